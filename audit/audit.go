@@ -1,6 +1,7 @@
 package audit
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -57,6 +58,9 @@ type ListActs struct {
 	After string    // Next of the page before
 
 	Newest bool // the newest act comes first
+
+	// Until leaves out the acts of this time and later. The zero time is no limit.
+	Until time.Time
 }
 
 // Check returns the first error in the request: a [*countersign.MalformedError] or a [*countersign.LimitError].
@@ -67,7 +71,7 @@ func (r ListActs) Check() error {
 	case r.Limit > MaxPageLimit:
 		return &countersign.LimitError{Field: "page", Unit: "items", Limit: MaxPageLimit, Actual: int64(r.Limit)}
 	}
-	return countersign.CheckTime("since", r.Since)
+	return cmp.Or(countersign.CheckTime("since", r.Since), countersign.CheckTime("until", r.Until))
 }
 
 // A Page of [Store.ListActs].

@@ -2,26 +2,66 @@ package command
 
 import (
 	"context"
+	"errors"
+	"flag"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/ops"
 )
 
+// actsOptions are the flags that only the command acts has.
+type actsOptions struct {
+	actOperator, actAction, actRecord string
+	hasSince                          bool
+}
+
+func choosingActs(o *options, f *flag.FlagSet) {
+	printing(o, f)
+	f.Func("operator", "only acts of the operator with this `name`", setUnlessEmpty(&o.actOperator))
+	f.Func("action", "only acts with this `action`, as the column ACTION has it: retry, run, cancel, undo, pause, erase, …", setUnlessEmpty(&o.actAction))
+	f.Func("record", "only acts on the record with this subject, or with this `id` of yours", setUnlessEmpty(&o.actRecord))
+	f.Func("since", "from this `time` on, as in 12h, 1w or 2026-03-01; 0 is for ever. The default is 1d, and 0 with another filter", func(text string) error {
+		o.hasSince = true
+		return o.since.Set(text)
+	})
+	f.Var(&o.until, "until", "only acts before this `time`")
+	f.BoolVar(&o.newest, "newest", false, "the last act comes first")
+}
+
+// setUnlessEmpty refuses an empty text, as that of a variable which is not set. It would choose every act.
+func setUnlessEmpty(field *string) func(string) error {
+	return func(text string) error {
+		if strings.TrimSpace(text) == "" {
+			return errors.New("it is empty")
+		}
+		*field = text
+		return nil
+	}
+}
+
+func (c *call) actFilter() ops.ActFilter {
+	f := ops.ActFilter{Operator: c.actOperator, Action: ops.Action(c.actAction), Record: c.actRecord, Since: c.since.time(), Until: c.until.time()}
+	if f == (ops.ActFilter{}) && !c.hasSince {
+		f.Since = time.Now().Add(-time.Duration(day))
+	}
+	f.Newest = c.newest
+	f.Limit = audit.MaxPageLimit
+	return f
+}
+
+// printActs reads the whole period, a page at a time.
 func printActs(ctx context.Context, c *call) (bool, error) {
-	req := audit.ListActs{Since: c.since.time(), Limit: audit.MaxPageLimit, Newest: c.newest}
+	f := c.actFilter()
 	out := table{}
 	for {
-		page, err := c.db.ListActs(ctx, req)
+		page, err := ops.ListActs(ctx, c.db, f)
 		if err != nil {
 			return false, err
 		}
-		acts, err := ops.NameActs(ctx, c.db, page.Acts)
-		if err != nil {
-			return false, err
-		}
-		for _, a := range acts {
+		for _, a := range page.Acts {
 			if c.json {
 				if err := c.printJSON(a); err != nil {
 					return false, err
@@ -33,7 +73,7 @@ func printActs(ctx context.Context, c *call) (bool, error) {
 			}
 			out.row(a.At.UTC().Format(time.DateTime), a.Operator, a.Action, string(a.Subject), a.Reason, a.Title)
 		}
-		if req.After = page.Next; req.After == "" {
+		if f.After = page.Next; f.After == "" {
 			break
 		}
 	}

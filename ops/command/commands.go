@@ -136,12 +136,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "acts", about: "Print what operators have done, and why.", example: "-since 7d", run: printActs, flags: func(o *options, f *flag.FlagSet) {
-			printing(o, f)
-			o.since.age = day
-			f.Var(&o.since, "since", "from this `time` on, as in 12h, 1w or 2026-03-01; 0 is for ever")
-			f.BoolVar(&o.newest, "newest", false, "the last act comes first")
-		},
+		name: "acts", about: "Print what operators have done, and why.", example: "-since 7d", run: printActs, flags: choosingActs,
 	},
 	{
 		name: "console", about: "Serve the console on this machine, and print its link. Ctrl-C ends it.", example: "shop.db",

@@ -66,6 +66,7 @@ type options struct {
 	failsWith        string
 	until            moment
 
+	actsOptions
 	eraseOptions
 	limitsOptions
 }

@@ -31,20 +31,25 @@ func (r *request) filter() (ops.Filter, error) {
 		f.State = occurrence.InProgress
 	}
 	f.Newest = f.State == occurrence.Completed || f.State == occurrence.Cancelled
-	since, err := r.timeOf("since")
+	var err error
+	f.Since, f.Until, err = r.period()
+	return f, err
+}
+
+// period returns the times in the query. Both are zero if one is wrong.
+func (r *request) period() (since, until time.Time, err error) {
+	since, err = r.timeOf("since")
 	if err != nil {
-		return f, err
+		return time.Time{}, time.Time{}, err
 	}
-	until, err := r.timeOf("until")
+	until, err = r.timeOf("until")
 	if err != nil {
-		return f, err
+		return time.Time{}, time.Time{}, err
 	}
 	if !until.IsZero() && !since.Before(until) {
-		return f, &countersign.MalformedError{Field: "until", Reason: "is not later than since. An age counts back from now, as in since 2h until 1h"}
+		return time.Time{}, time.Time{}, &countersign.MalformedError{Field: "until", Reason: "is not later than since. An age counts back from now, as in since 2h until 1h"}
 	}
-	f.Since = since
-	f.Until = until
-	return f, nil
+	return since, until, nil
 }
 
 // timeOf reads a parameter that is a date or an age. An age counts back from the store's time, by which records have their times.

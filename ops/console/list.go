@@ -101,7 +101,7 @@ func (r *request) readPage(f ops.Filter) (ops.Page, error) {
 func objectionToFilter(err error) (string, bool) {
 	text, _ := malformedInput(err)
 	field, rest, _ := strings.Cut(text, " ")
-	isTyped := slices.Contains([]string{"name", "tenant", "error", "since", "until"}, field)
+	isTyped := slices.Contains([]string{"name", "tenant", "error", "since", "until", "operator", "action", "record"}, field)
 	return "The filter “" + field + "” " + rest + ".", isTyped
 }
 

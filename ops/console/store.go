@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/timer"
@@ -110,10 +109,10 @@ func (s operatorStore) story(ctx context.Context, subject countersign.Subject, e
 	return story, err
 }
 
-func (s operatorStore) acts(ctx context.Context, after string, limit int) (audit.Page, error) {
+func (s operatorStore) acts(ctx context.Context, f ops.ActFilter) (ops.ActPage, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	return s.db.ListActs(ctx, audit.ListActs{Newest: true, After: after, Limit: limit})
+	return ops.ListActs(ctx, s.db, f)
 }
 
 // do carries out a decision in the operator's name, for those items that offer its action and are as they were seen.

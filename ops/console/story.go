@@ -39,6 +39,7 @@ type storyPage struct {
 	EarlierURL string
 	Unknown    []string
 	JobsURL    string // of a trigger
+	ActsURL    string // of the audit log, for the record
 }
 
 // A treeNode is a record of the story, below the one that has caused it.
@@ -97,6 +98,7 @@ func showStory(r *request) (response, error) {
 
 func (r *request) storyPage(story ops.Story) storyPage {
 	data := storyPage{Record: r.record(story.Items[0]), Verdict: r.verdictOf(story), Earlier: story.Earlier, Unknown: story.Unknown}
+	data.ActsURL = actsLink(ops.ActFilter{Record: string(data.Record.Subject)})
 	if story.Earlier > 0 {
 		data.EarlierURL = extend(data.Record.URL, "entries", strconv.Itoa(longStory))
 	}

@@ -270,9 +270,10 @@ function addSelection(form) {
 // Shortcuts. None of them changes anything.
 
 function focusRow(step) {
-  const rows = [...document.querySelectorAll("[data-row]")].filter((row) => row.querySelector("a, summary"));
+  const target = "a:not(.narrow), summary"; // a link that only narrows a filter does not stand for its row
+  const rows = [...document.querySelectorAll("[data-row]")].filter((row) => row.querySelector(target));
   const current = rows.findIndex((row) => row.contains(document.activeElement));
-  rows[current < 0 ? 0 : current + step]?.querySelector("a, summary").focus();
+  rows[current < 0 ? 0 : current + step]?.querySelector(target).focus();
 }
 
 function pickRow() {

@@ -56,16 +56,19 @@ func (a *Acts) ListActs(ctx context.Context, req audit.ListActs) (audit.Page, er
 	if err := txn.CheckCall(ctx, a == nil, req.Check()); err != nil {
 		return audit.Page{}, err
 	}
-	since := table.LowestPosition
+	within := period{since: table.LowestPosition, until: highestPosition}
 	if !req.Since.IsZero() {
-		since[0] = req.Since.UnixMicro()
+		within.since[0] = req.Since.UnixMicro()
+	}
+	if !req.Until.IsZero() {
+		within.until = table.Position{req.Until.UnixMicro(), math.MinInt64, math.MinInt64}
 	}
 	limit := cmp.Or(req.Limit, audit.DefaultPageLimit)
 	list := a.listOldest
 	if req.Newest {
 		list = a.listNewest
 	}
-	rows, next, err := list(ctx, since, req.After, limit)
+	rows, next, err := list(ctx, within, req.After, limit)
 	if err != nil {
 		return audit.Page{}, err
 	}
@@ -76,15 +79,22 @@ func (a *Acts) ListActs(ctx context.Context, req audit.ListActs) (audit.Page, er
 	return page, nil
 }
 
+// A period has the acts between two positions.
+type period struct{ since, until table.Position }
+
+var highestPosition = table.Position{math.MaxInt64, math.MaxInt64, math.MaxInt64}
+
 var errCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 
-func (a *Acts) listOldest(ctx context.Context, after table.Position, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
+func (a *Acts) listOldest(ctx context.Context, within period, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
+	after := within.since
 	if cursor != "" {
 		if _, err := fmt.Sscanf(cursor, "%d.%d", &after[0], &after[1]); err != nil {
 			return nil, "", errCursor
 		}
 	}
 	rows, err = readActs(ctx, a, actsAfter, after, limit)
+	rows = keepBefore(rows, within.until)
 	if len(rows) == limit {
 		next = cursorOf(rows[limit-1])
 	}
@@ -92,15 +102,21 @@ func (a *Acts) listOldest(ctx context.Context, after table.Position, cursor stri
 }
 
 // listNewest has the last and the first act of the page in its cursor.
-func (a *Acts) listNewest(ctx context.Context, since table.Position, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
-	if cursor == "" {
-		rows, err = readActs(ctx, a, lastActs, since, limit)
-	} else {
+func (a *Acts) listNewest(ctx context.Context, within period, cursor string, limit int) (rows []schema.ActRow, next string, err error) {
+	backward := table.Backward[schema.ActRow]{PositionOf: positionOf, Read: a.between}
+	switch {
+	case cursor != "":
 		var before, top table.Position
 		if _, err := fmt.Sscanf(cursor, "%d.%d.%d.%d", &before[0], &before[1], &top[0], &top[1]); err != nil {
 			return nil, "", errCursor
 		}
-		rows, err = table.Backward[schema.ActRow]{PositionOf: positionOf, Read: a.between}.Last(ctx, since, before, top, limit)
+		rows, err = backward.Last(ctx, within.since, before, top, limit)
+	case within.until != highestPosition:
+		top := within.until
+		top[0] += time.Hour.Microseconds() // no page tells yet how dense the acts are
+		rows, err = backward.Last(ctx, within.since, within.until, top, limit)
+	default:
+		rows, err = readActs(ctx, a, lastActs, within.since, limit)
 	}
 	if len(rows) == limit {
 		next = cursorOf(rows[limit-1]) + "." + cursorOf(rows[0])
@@ -117,7 +133,11 @@ func (a *Acts) between(ctx context.Context, after, before table.Position, limit 
 		after[1]--
 	}
 	rows, err := readActs(ctx, a, actsAfter, after, limit)
-	return slices.DeleteFunc(rows, func(row schema.ActRow) bool { return positionOf(row).Compare(before) >= 0 }), err
+	return keepBefore(rows, before), err
+}
+
+func keepBefore(rows []schema.ActRow, before table.Position) []schema.ActRow {
+	return slices.DeleteFunc(rows, func(row schema.ActRow) bool { return positionOf(row).Compare(before) >= 0 })
 }
 
 func readActs(ctx context.Context, a *Acts, query *table.Query[schema.ActRow], after table.Position, limit int) ([]schema.ActRow, error) {

@@ -47,6 +47,8 @@ func compareTimeRanges(p *Pair) {
 		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: at, Until: at})
 		p.read("FindOccurrences", occurrence.FindOccurrences{Cause: scriptCause, From: at, Until: at.Add(time.Hour), Limit: 2})
 		p.readPages("ListActs", audit.ListActs{Since: at, Limit: 1})
+		p.readPages("ListActs", audit.ListActs{Until: at, Limit: 1})
+		p.readPages("ListActs", audit.ListActs{Until: at, Limit: 1, Newest: true})
 	}
 	another := countersign.NewSubject(countersign.MessageSubject, "handler", "another")
 	p.read("FindOccurrences", occurrence.FindOccurrences{Cause: another, From: scriptStart, Until: edge})

@@ -1,0 +1,185 @@
+package ops
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/search"
+	"github.com/countersign/countersign/store"
+)
+
+const (
+	// The audit log is ordered by time, and has no other index. So a filter passes over acts: at most so many for a page, in reads
+	// of the second size.
+	mostActsSearched = 10_000
+	actsOfOneRead    = 2_000
+
+	// shortestJobPrefix is how many digits of its id name a job, as in [Search].
+	shortestJobPrefix = 4
+)
+
+// An ActFilter chooses acts of the audit log. An act must fit all fields that are set. The zero value chooses all, the oldest first.
+type ActFilter struct {
+	Operator string // the whole name; case matters
+	Action   Action // as the log has it, also one of your own. [Abort] is there as [Cancel], and chooses the same
+
+	// Record is a subject, or an id of yours as for [Find]. An id finds only records that are still stored. The acts of a job include
+	// those on its calls, and the acts of an owner those on its outbox messages. The id in a job's subject can be shortened.
+	Record string
+
+	Since time.Time // only acts of this time or later
+	Until time.Time // only acts before this time
+
+	Newest bool   // the newest act comes first
+	Limit  int    // 0 is [audit.DefaultPageLimit]; at most [audit.MaxPageLimit]
+	After  string // Next of the page before, with the same filter
+}
+
+// An ActPage is a page of [ListActs].
+type ActPage struct {
+	Acts []Act  `json:"acts"`
+	Next string `json:"next,omitzero"` // where the next page begins; empty if there is none
+
+	// IsCut says that the search has stopped before the page was full, and before the end of the log. Go on with Next.
+	IsCut bool `json:"cut,omitzero"`
+}
+
+// ListActs returns a page of the acts that a filter chooses, with the titles of [NameActs]. It looks at no more than 10,000 acts of the
+// filter's period, so a page can be short or empty although more acts fit: see [ActPage].IsCut.
+//
+// A wrong filter gets a [*countersign.MalformedError] or a [*countersign.LimitError].
+func ListActs(ctx context.Context, db store.Backend, f ActFilter) (ActPage, error) {
+	if err := errors.Join(check(ctx, db), f.check()); err != nil {
+		return ActPage{}, err
+	}
+	s := actSearch{db: db, filter: f, limit: cmp.Or(f.Limit, audit.DefaultPageLimit), next: f.After}
+	if err := s.findSubjects(ctx); err != nil {
+		return ActPage{}, err
+	}
+	if err := s.fillPage(ctx); err != nil {
+		return ActPage{}, err
+	}
+	acts, err := NameActs(ctx, db, s.found)
+	if err != nil {
+		return ActPage{}, err
+	}
+	return ActPage{Acts: append([]Act{}, acts...), Next: s.next, IsCut: s.next != "" && len(acts) < s.limit}, nil
+}
+
+func (f ActFilter) check() error {
+	if !f.Until.IsZero() && f.Until.Before(f.Since) {
+		return &countersign.MalformedError{Field: "until", Reason: "is before since"}
+	}
+	return cmp.Or(
+		countersign.CheckText("operator", f.Operator, countersign.MaxIdentityBytes),
+		countersign.CheckText("action", string(f.Action), countersign.MaxIdentityBytes),
+		countersign.CheckText("record", f.Record, audit.MaxReasonBytes),
+		audit.ListActs{Since: f.Since, Until: f.Until, Limit: f.Limit}.Check(),
+	)
+}
+
+// An actSearch is one call of [ListActs]. It reads only through the store's public method, so a wrapper can hide acts.
+type actSearch struct {
+	db       store.Backend
+	filter   ActFilter
+	subjects map[countersign.Subject]bool // that the filter's Record stands for
+	limit    int
+
+	found []audit.Act
+	next  string // the store's cursor behind the last act that was looked at
+}
+
+func (s *actSearch) findSubjects(ctx context.Context) error {
+	subject := countersign.Subject(s.filter.Record)
+	s.subjects = map[countersign.Subject]bool{subject: true} // an application can record any text as a subject
+	if countersign.CheckIdentity("record", s.filter.Record) != nil {
+		return nil
+	}
+	if _, _, err := subject.Parse(); err == nil {
+		return nil
+	}
+	items, err := search.Find(ctx, storeOf(s.db), s.filter.Record)
+	for _, i := range items {
+		s.subjects[i.Subject] = true
+	}
+	return err
+}
+
+// fillPage reads until the page is full, the log ends, or it has looked at enough acts.
+//
+// The store has a cursor only for the end of a read. So if the page fills up before that, the same read is made again with a limit
+// that ends it there.
+func (s *actSearch) fillPage(ctx context.Context) error {
+	f := s.filter
+	wholeRead := actsOfOneRead
+	if f.Operator == "" && f.Action == "" && f.Record == "" {
+		wholeRead = s.limit
+	}
+	req := audit.ListActs{Since: f.Since, Until: f.Until, Newest: f.Newest, After: s.next, Limit: wholeRead}
+	for left := mostActsSearched; left > 0 && len(s.found) < s.limit; {
+		page, err := s.db.ListActs(ctx, req)
+		if err != nil {
+			return err
+		}
+		fitting, used := s.choose(page.Acts)
+		if used < min(len(page.Acts), req.Limit) {
+			req.Limit = used
+			continue
+		}
+		s.found = append(s.found, fitting...)
+		s.next = page.Next
+		if s.next == "" {
+			break
+		}
+		left -= req.Limit
+		req.After = s.next
+		req.Limit = min(wholeRead, left)
+	}
+	return nil
+}
+
+// choose returns as many fitting acts as the page has room for, and how many acts it has needed for that.
+func (s *actSearch) choose(acts []audit.Act) (fitting []audit.Act, used int) {
+	for n, a := range acts {
+		if !s.fits(a) {
+			continue
+		}
+		if len(s.found)+len(fitting) == s.limit {
+			return fitting, n
+		}
+		fitting = append(fitting, a)
+	}
+	return fitting, len(acts)
+}
+
+func (s *actSearch) fits(a audit.Act) bool {
+	f := s.filter
+	switch {
+	case f.Operator != "" && a.Operator != f.Operator:
+		return false
+	case f.Action != "" && Action(a.Action) != f.Action && (f.Action != Abort || Action(a.Action) != Cancel):
+		return false
+	case !f.Until.IsZero() && !a.At.Before(f.Until): // a store from outside may not know the field
+		return false
+	}
+	return f.Record == "" || s.isAboutRecord(a)
+}
+
+func (s *actSearch) isAboutRecord(a audit.Act) bool {
+	if s.subjects[a.Subject] || s.subjects[ownerOfEffect(a.Subject)] {
+		return true
+	}
+	job, _ := jobOfAct(newAct(a))
+	if job == "" {
+		return false
+	}
+	prefix, isJob := strings.CutPrefix(s.filter.Record, countersign.JobSubject+"/")
+	isShortened := isJob && len(prefix) >= shortestJobPrefix && strings.HasPrefix(job, strings.ToLower(prefix))
+	return isShortened || s.subjects[record.JobSubject(job)]
+}
