@@ -104,6 +104,7 @@ func (l *callLedger) Settle(ctx context.Context, a jobcall.Answer) error {
 	case jobstep.Refused:
 		job.Refusal = cmp.Or(outcome.Value, "refused")
 	case jobstep.Open:
+		job.Error = a.Error
 		outcome.Event = ResponseLost
 	}
 	return l.settle(ctx, job, outcome)

@@ -25,6 +25,10 @@ type JobCall struct {
 	// One of these can become the step's outcome with a RecordEvidence.
 	Result  string // JSON, at most receipt.MaxResponseBytes
 	Refusal string // why the other system has refused the call for good
+
+	// Error is for a RecordEvidence that leaves the call in doubt: what its function has returned, in at most occurrence.MaxErrorBytes.
+	// The store keeps it with the job's steps until the doubt ends.
+	Error string
 }
 
 func (c JobCall) check(key string) error {
@@ -42,6 +46,9 @@ func (c JobCall) check(key string) error {
 		return err
 	}
 	if err := countersign.CheckText("refusal", c.Refusal, MaxReasonBytes); err != nil {
+		return err
+	}
+	if err := countersign.CheckText("error", c.Error, occurrence.MaxErrorBytes); err != nil {
 		return err
 	}
 	if err := countersign.CheckText("form", c.Form, receipt.MaxResponseBytes/2); err != nil {

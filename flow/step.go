@@ -115,9 +115,7 @@ func (s *step) admit() error {
 		}
 	}
 	if s.Retries != f.head.Retries { // an operator has retried the flow
-		s.Retries = f.head.Retries
-		s.Attempts = 0
-		s.IsStuck = false
+		s.Step = s.Retried(f.head.Retries)
 	}
 	switch {
 	case s.isExhausted() && !s.canBeGivenUp() && !s.IsInDoubt():

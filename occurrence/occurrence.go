@@ -91,6 +91,14 @@ type Occurrence struct {
 	// against the limit on attempts, nor for the back-off.
 	UncountedAttempts int `json:",omitzero"`
 
+	// EarlierAttempts is how many attempts came before the last retry by an operator, after which Attempt begins again. If it is 0
+	// although RetriedBy is set, the number is not known, as after a release that does not store it has changed the job.
+	EarlierAttempts int `json:",omitzero"`
+
+	// ClaimedAt is when the running attempt began, while the job is InProgress. It is zero if that is not known, as after a release
+	// that does not store it has given or renewed the lease.
+	ClaimedAt time.Time `json:",omitzero"`
+
 	// HeldSince is set while a waiting job is held, because the deployed code can't go on with what it has stored. LastError says
 	// why. A held job keeps its order key, counts no attempts, and is tried again at growing intervals of up to [LongestRetry].
 	HeldSince time.Time `json:",omitzero"`
@@ -118,6 +126,12 @@ type Act struct {
 	Operator string
 	Reason   string
 	At       time.Time
+}
+
+// AllAttempts returns how often the job was tried, also before an operator has retried it. If isExact is false, the number of those
+// earlier attempts is not known, and n leaves them out.
+func (o Occurrence) AllAttempts() (n int, isExact bool) {
+	return o.EarlierAttempts + o.Attempt, o.EarlierAttempts > 0 || o.RetriedBy.At.IsZero()
 }
 
 // Clone returns a copy that shares no memory with o.

@@ -39,7 +39,8 @@ func publicItems(items []record.Item) []Item { return convertAll(items, publicIt
 func publicItem(i record.Item) Item {
 	return Item{
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
-		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown, Attempts: i.Attempts, Due: i.Due, Wait: i.Wait,
+		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
+		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: OpenStep(i.OldStep), Unread: i.Unread,
 		Actions: convertAll(i.Actions, func(a record.Action) Action { return Action(a) }),
 	}
@@ -48,7 +49,8 @@ func publicItem(i record.Item) Item {
 func privateItem(i Item) record.Item {
 	return record.Item{
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
-		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown, Attempts: i.Attempts, Due: i.Due, Wait: i.Wait,
+		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
+		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: record.OpenStep(i.OldStep), Unread: i.Unread,
 		Actions: convertAll(i.Actions, func(a Action) record.Action { return record.Action(a) }),
 	}

@@ -32,13 +32,15 @@ type FlowStep struct {
 	At       time.Time           `json:"at"`                // of its last change
 	Until    time.Time           `json:"until,omitzero"`    // the end of an open sleep, or the timeout of an open wait
 	Of       string              `json:"of,omitzero"`       // the name of the signal, or of the child's flow
-	Attempts int                 `json:"attempts,omitzero"` // that have failed
+	Attempts int                 `json:"attempts,omitzero"` // that have failed, also before an operator's retry
 	By       string              `json:"by,omitzero"`       // the operator who has given it its outcome
 	Link     countersign.Subject `json:"link,omitzero"`     // its call, or its child
 
 	HasUndo        bool `json:"has_undo,omitzero"`
 	IsIrreversible bool `json:"irreversible,omitzero"`
 	IsClosing      bool `json:"closing,omitzero"` // it is a wait that closes its signal: see flow.Signal.AwaitOnly
+
+	MoreAttempts bool `json:"more_attempts,omitzero"` // as in [Item]
 }
 
 // A FlowSignal is a signal that was sent to a flow.

@@ -30,7 +30,7 @@ type Filter struct {
 	Name string
 
 	Tenant string    // only items with this [Item].Tenant
-	Since  time.Time // only items whose [Item].Since is this time or later; waiting and claimed jobs count from their recording
+	Since  time.Time // only items whose [Item].Since is this time or later; waiting jobs count from their recording
 	Until  time.Time // only items before this time, which is compared like Since
 	Error  string    // only the items of the [ErrorGroup] with this Pattern; or any other text that their error has, in upper or lower case
 	Newest bool      // of quarantined, completed or cancelled jobs, the one that has ended last comes first

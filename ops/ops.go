@@ -37,7 +37,7 @@ type Item struct {
 	Subject countersign.Subject `json:"subject"`
 	Title   string              `json:"title,omitzero"` // of a job its trigger and your id, of an effect its kind
 	State   string              `json:"state"`          // as in "quarantined"
-	Since   time.Time           `json:"since,omitzero"` // since when it is in this state, or of a delivery, when it came first; zero if that is not stored
+	Since   time.Time           `json:"since,omitzero"` // since when it is in this state or attempt, or of a delivery, when it came first; zero if that is not stored
 	Error   string              `json:"error,omitzero"` // what went wrong last; the only field that can quote a payload
 	Note    string              `json:"note,omitzero"`  // what to know before a decision, in a sentence
 	Actions []Action            `json:"actions,omitempty"`
@@ -52,9 +52,14 @@ type Item struct {
 	IsOriginUnknown bool `json:"origin_unknown,omitzero"`
 
 	// Cause is what has recorded or sent it, if that is known. An application can set any text: see [countersign.WithCause].
-	Cause    countersign.Subject `json:"cause,omitzero"`
-	Attempts int                 `json:"attempts,omitzero"`
-	Due      time.Time           `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease
+	Cause countersign.Subject `json:"cause,omitzero"`
+
+	// Attempts counts all attempts of a job, also those before an operator's retry. MoreAttempts says that there can have been more:
+	// an outbox message and a partition count anew after a retry, and so does a job that an earlier release has changed since.
+	Attempts     int  `json:"attempts,omitzero"`
+	MoreAttempts bool `json:"more_attempts,omitzero"`
+
+	Due time.Time `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease
 
 	// Wait says why a waiting or held job does not run: "due", "scheduled", "retrying", "sleeping", "awaiting_signal",
 	// "awaiting_children", "in_doubt", "held", "rate_limited" or "behind_order_key". Each is also a State of a [Filter].

@@ -306,6 +306,9 @@ type EffectStatus struct {
 	// while a relay makes the next attempt: RetryAt is then the end of its lease.
 	IsDelayed bool `json:",omitzero"`
 
+	// IsRetried says that Attempts is not zero, and leaves out the attempts before an operator's retry.
+	IsRetried bool `json:",omitzero"`
+
 	Receipt    *durable.Receipt // without its payload; nil while the effect is pending
 	ReceivedAt time.Time        // the store's time of the receipt
 }

@@ -63,7 +63,7 @@ func (m *machine[T]) ask(ctx context.Context) (result T, found bool, err error) 
 // deny records that the look-up has found nothing. Each such call costs the job an attempt, or one that always fails would be made for
 // ever. If as many attempts have failed already, as after a crash, the policy can have the call made again at once.
 func (m *machine[T]) deny(ctx context.Context) Outcome {
-	reason := m.ledger.Record().Reason
+	reason := cmp.Or(m.lastError, m.ledger.Record().Reason)
 	if err := m.ledger.Settle(ctx, Answer{State: jobstep.NotDone}); err != nil {
 		return m.fail(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/redact"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -20,6 +21,8 @@ type machine[T any] struct {
 	Call[T]
 	attempt *jobstep.Attempt
 	ledger  Ledger
+
+	lastError string // that has put the call in doubt, if it is known
 }
 
 // run chooses the first step of the machine by what earlier attempts have stored.
@@ -28,6 +31,7 @@ func (m *machine[T]) run(ctx context.Context) Outcome {
 		return m.refuse(err)
 	}
 	stored, found, err := m.attempt.Stored(m.Name, m.Job.Epoch, func() ([]receipt.Receipt, error) { return m.readSteps(ctx) })
+	m.lastError = stored.Error
 	switch {
 	case err != nil:
 		return m.end(Halted, m.attempt.FailBeforeFunction(err))
@@ -129,6 +133,7 @@ func (m *machine[T]) send(ctx context.Context, limit time.Duration) Outcome {
 		return m.confirm(ctx, result)
 	}
 	answer, kind := m.classify(failure)
+	m.lastError = answer.Error
 	if err := m.ledger.Settle(ctx, answer); err != nil {
 		return m.fail(err)
 	}
@@ -152,7 +157,8 @@ func (m *machine[T]) classify(failure error) (Answer, Kind) {
 	case runner.IsNotDone(failure):
 		return Answer{State: jobstep.NotDone, Reason: reasonOfCall(failure)}, NoEffect
 	}
-	return Answer{State: jobstep.Open, Reason: reasonOfCall(failure)}, 0
+	text := repeat.ErrorText(fmt.Sprint(failure), occurrence.MaxErrorBytes) // Error can panic
+	return Answer{State: jobstep.Open, Reason: reasonOfCall(failure), Error: text}, 0
 }
 
 // reasonOfCall returns what the ledger keeps of an error. A bare type would leave an operator puzzled.

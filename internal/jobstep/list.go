@@ -34,6 +34,7 @@ type Step struct {
 	Result   []byte    // JSON; nil if there is none
 	Until    time.Time // when a sleep was to end
 	Reason   string    // why a call was refused
+	Error    string    // with which a call has come into doubt; empty after a crash
 	Record   string    // the key of a call in the ledger
 	Evidence string    // with which an operator has confirmed a call
 }
@@ -91,6 +92,7 @@ func StepOf(r receipt.Receipt) Step {
 		note := DecodeNote(r.Response)
 		s.State = note.State
 		s.Evidence = note.Evidence
+		s.Error = note.Error
 	case kind == Sleep:
 		var length time.Duration
 		_ = json.Unmarshal(r.Response, &length) // only shown

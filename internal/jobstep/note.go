@@ -19,6 +19,10 @@ type Note struct {
 	State    State  `json:"state"`
 	Evidence string `json:"evidence,omitzero"` // of an operator
 	Form     Form   `json:"form"`
+
+	// Error is what the function of a call in doubt has returned. It can quote a payload. So it is here, where pruning and erasure
+	// take it with the job's steps, and not in the record, which outlives them.
+	Error string `json:"error,omitzero"`
 }
 
 // DecodeNote reads a note. A damaged one says that the call may have happened.

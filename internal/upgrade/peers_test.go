@@ -44,6 +44,9 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		defer func() { require.NoError(t, db.Close()) }()
 		p := pair{T: t, db: db, older: older, newer: peer.Worker{DB: db, Name: "new"}}
 		p.do(p.older, peer.Prepare)
+		p.loseFactsOfAttempts()
+		p.loseFailuresOfAStep()
+		p.deleteErrorsOfCalls()
 		p.writeTheSame()
 		p.finishDeliveries()
 		p.handOverFlows("a", p.older, p.newer)

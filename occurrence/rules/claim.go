@@ -174,6 +174,7 @@ func candidatesByQueue(lanes []*Lane, after *Candidate) (queues [][]Pick) {
 func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i = withLostLease(i)
 	i.State, i.Worker, i.LeaseUntil, i.DueAt = occurrence.InProgress, r.Worker, now.Add(lease(r.Lease)), time.Time{}
+	i.ClaimedAt = now
 	i.Attempt++
 	i.Epoch++
 	i.FirstRecordedAt = time.Time{}

@@ -56,12 +56,14 @@ func (i Item) settled(already bool) occurrence.Settled {
 // wait lets the item be claimed again from a time on.
 func (i *Item) wait(due time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = occurrence.Waiting, due, time.Time{}, time.Time{}
+	i.ClaimedAt = time.Time{}
 	i.WaitsFor = ""
 	i.WaitReason = ""
 }
 
 func (i *Item) end(state occurrence.State, now time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = state, time.Time{}, time.Time{}, now
+	i.ClaimedAt = time.Time{}
 	i.FirstRecordedAt = time.Time{}
 	i.HeldSince = time.Time{}
 	if state != occurrence.Quarantined {

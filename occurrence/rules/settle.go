@@ -185,6 +185,9 @@ func DecideRetry(i Item, r occurrence.RetryQuarantined, now time.Time) (Decision
 	if !i.GivenUpAt.IsZero() {
 		return Decision{Item: i}, &occurrence.GivenUpError{ID: i.ID, GiveUpID: i.GiveUpID()}
 	}
+	if attempts, isExact := i.AllAttempts(); isExact { // a number that is unknown stays so
+		i.EarlierAttempts = attempts
+	}
 	i.Attempt, i.Failed, i.Postponed = 0, false, 0
 	i.UncountedAttempts = 0
 	i.FailingSince = time.Time{}

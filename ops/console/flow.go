@@ -24,6 +24,11 @@ type stepRow struct {
 	URL   string // of its call or its child
 }
 
+// FailedAttempts is empty if there were none.
+func (s stepRow) FailedAttempts() string {
+	return attemptsInWords(s.Attempts, "failed attempt", s.MoreAttempts)
+}
+
 // stepBadges are the states of steps that no record has.
 var stepBadges = map[string]state{
 	"done": {"Done", good}, "undone": {"Undone", neutral}, "left": {"Left", neutral}, "running": {"Running", busy},

@@ -86,12 +86,12 @@ func TestOverviewLeadsToAJobThatHasLostItsWorker(t *testing.T) {
 	_, err = db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: countersign.DefaultScope(), Triggers: []string{"export"}, Worker: "w"})
 	require.NoError(t, err)
 	ann := newClient(t, db, "ann")
-	assert.Contains(t, ann.get("?page=list&kind=job&state=running").text(), "Running lease ends")
+	assert.Contains(t, ann.get("?page=list&kind=job&state=running").text(), "Running began just now lease ends")
 
 	database.Advance(24 * time.Hour)
 	overview := ann.get("")
 	assert.NotContains(t, overview.text(), "next ", "the tick is overdue")
 	lost := overview.click("1").click("jobs that have lost their worker")
-	assert.Contains(t, lost.text(), "Worker lost lease ended")
+	assert.Regexp(t, "Worker lost began .* lease ended", lost.text())
 	assert.Contains(t, lost.click("export march").text(), "export march Worker lost")
 }

@@ -112,13 +112,32 @@ type record struct {
 	State      string // see [badgeOf]
 	Since      time.Time
 	Due        time.Time
-	Attempts   int
+	Attempts   string // in words; empty if there were none
 	Error      string
 	Note       string
 	HasOldStep bool // its note has a warning, which no page may leave out
 	WaitsFor   string
 	Buttons    []button // none if the operator may not act
 	Pick       string   // the value of its check box; empty if it has none
+}
+
+// attemptsInWords returns "" for none.
+func attemptsInWords(n int, noun string, mayBeMore bool) string {
+	switch {
+	case n == 0:
+		return ""
+	case mayBeMore:
+		return "at least " + count(n, noun, noun+"s")
+	}
+	return count(n, noun, noun+"s")
+}
+
+// SinceLabel says what has happened at the time Since, unless the state tells that.
+func (r record) SinceLabel() string {
+	if r.State == "claimed" || r.State == stateAbandoned {
+		return "began"
+	}
+	return ""
 }
 
 // DueLabel says what happens at the time Due.
@@ -194,7 +213,7 @@ func (r *request) record(item ops.Item) record {
 	rec.State = badgeOf(item)
 	rec.Since = item.Since
 	rec.Due = item.Due
-	rec.Attempts = item.Attempts
+	rec.Attempts = attemptsInWords(item.Attempts, "attempt", item.MoreAttempts)
 	rec.Error = item.Error
 	rec.Note = item.Note
 	rec.HasOldStep = item.OldStep.Name != ""

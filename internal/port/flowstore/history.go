@@ -150,6 +150,11 @@ type Step struct {
 	IsStuck   bool   `json:"stuck,omitzero"`
 	Retries   int    `json:"retries,omitzero"`
 
+	// EarlierAttempts have failed before those retries. A release that does not know the field drops it, so it is whole only while
+	// CountedRetries equals Retries.
+	EarlierAttempts int `json:"earlier_attempts,omitzero"`
+	CountedRetries  int `json:"counted_retries,omitzero"`
+
 	// InputSum is a short hash of the input of a child.
 	InputSum string `json:"input,omitzero"`
 	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
@@ -182,6 +187,24 @@ type Child struct {
 
 // HasSucceeded reports whether the step has a result.
 func (s Step) HasSucceeded() bool { return s.Outcome != nil && s.Outcome.Failure == nil }
+
+// AllAttempts returns how many attempts have failed, also before an operator's retries. If isExact is false, there can be more.
+func (s Step) AllAttempts() (n int, isExact bool) {
+	return s.EarlierAttempts + s.Attempts, s.CountedRetries == s.Retries
+}
+
+// Retried returns the step with all of its attempts left, after operators have retried its flow so often.
+func (s Step) Retried(retries int) Step {
+	failed, isExact := s.AllAttempts()
+	if isExact {
+		s.CountedRetries = retries
+	}
+	s.EarlierAttempts = failed
+	s.Retries = retries
+	s.Attempts = 0
+	s.IsStuck = false
+	return s
+}
 
 // IsPointOfNoReturn reports whether the step is irreversible and has succeeded.
 func (s Step) IsPointOfNoReturn() bool { return s.IsIrreversible && s.HasSucceeded() }

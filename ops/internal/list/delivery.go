@@ -2,6 +2,7 @@ package list
 
 import (
 	"context"
+	"slices"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/operating/backlog"
@@ -14,14 +15,14 @@ import (
 func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err error) {
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
 		if f.State == "" || string(f.State) == string(state) {
-			all = append(all, deliveriesIn(v.DB, f, state))
+			all = append(all, deliveriesIn(v, f, state))
 		}
 	}
 	if f.State == "" {
-		all = append(all, overdueDeliveries(v.DB, f))
+		all = append(all, overdueDeliveries(v, f))
 	}
 	if isListed := waitingFilters[string(f.State)]; isListed != nil {
-		all = append(all, waitingDeliveries(v.DB, f, isListed))
+		all = append(all, waitingDeliveries(v, f, isListed))
 	}
 	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
 		all = append(all, failingMessages(v, f))
@@ -51,28 +52,31 @@ func endOfGate(f Filter, next string) string {
 	return next
 }
 
-func deliveriesIn(db store.Backend, f Filter, state ack.State) part {
-	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
-		page, err := db.ListEvidence(ctx, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit})
-		for _, r := range page.Records {
-			if state != ack.EffectConfirmed || !r.IsReserved() { // otherwise a worker does the rest just now
-				items = append(items, record.DeliveryItem(r))
-			}
-		}
-		return f.keep(items), endOfGate(f, page.Next), err
+// listEvidence returns the items of those records of a page that isListed chooses, and that the filter lets pass.
+func listEvidence(ctx context.Context, v *record.View, f Filter, req ack.ListEvidence, isListed func(ack.Record) bool) (_ []record.Item, next string, err error) {
+	page, err := v.DB.ListEvidence(ctx, req)
+	if err != nil {
+		return nil, "", err
+	}
+	items, err := v.DeliveryItems(ctx, slices.DeleteFunc(page.Records, func(r ack.Record) bool { return !isListed(r) }))
+	return f.keep(items), page.Next, err
+}
+
+func deliveriesIn(v *record.View, f Filter, state ack.State) part {
+	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		items, next, err := listEvidence(ctx, v, f, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit}, func(r ack.Record) bool {
+			return state != ack.EffectConfirmed || !r.IsReserved() // otherwise a worker does the rest just now
+		})
+		return items, endOfGate(f, next), err
 	}}
 }
 
 // overdueDeliveries lists the unfinished deliveries whose messages have stopped coming.
-func overdueDeliveries(db store.Backend, f Filter) part {
-	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
-		page, err := db.ListEvidence(ctx, ack.ListEvidence{Overdue: true, After: after, Limit: limit})
-		for _, r := range page.Records {
-			if r.IsOverdue() && !inspect.IsFailedCall(r) { // a ledger that doesn't know the filter returns all records
-				items = append(items, record.DeliveryItem(r))
-			}
-		}
-		return f.keep(items), page.Next, err
+func overdueDeliveries(v *record.View, f Filter) part {
+	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		return listEvidence(ctx, v, f, ack.ListEvidence{Overdue: true, After: after, Limit: limit}, func(r ack.Record) bool {
+			return r.IsOverdue() && !inspect.IsFailedCall(r) // a ledger that doesn't know the filter returns all records
+		})
 	}}
 }
 
@@ -85,16 +89,12 @@ var waitingFilters = map[string]func(ack.Record) bool{
 	string(ack.EffectIndeterminate): func(r ack.Record) bool { return record.HasOpenCall(r) && !r.IsReserved() },
 }
 
-func waitingDeliveries(db store.Backend, f Filter, isListed func(ack.Record) bool) part {
-	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
-		page, err := db.ListEvidence(ctx, ack.ListEvidence{Waiting: true, After: after, Limit: limit})
-		for _, r := range page.Records {
+func waitingDeliveries(v *record.View, f Filter, isListed func(ack.Record) bool) part {
+	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		return listEvidence(ctx, v, f, ack.ListEvidence{Waiting: true, After: after, Limit: limit}, func(r ack.Record) bool {
 			isWaiting := !r.State.IsFinished() && !r.State.NeedsAttention() // a ledger that doesn't know the filter returns all records
-			if isWaiting && isListed(r) {
-				items = append(items, record.DeliveryItem(r))
-			}
-		}
-		return f.keep(items), page.Next, err
+			return isWaiting && isListed(r)
+		})
 	}}
 }
 

@@ -67,8 +67,10 @@ func jobPart(v *record.View, place string, req inspect.ListJobs, f Filter) part 
 				return false
 			case req.Held:
 				return !f.hasTime(o.HeldSince)
-			case o.State == occurrence.Waiting, o.State == occurrence.InProgress:
+			case o.State == occurrence.Waiting:
 				return !f.hasTime(o.RecordedAt)
+			case o.State == occurrence.InProgress:
+				return !f.hasTime(o.ClaimedAt)
 			}
 			return !f.hasTime(o.EndedAt)
 		})

@@ -16,7 +16,7 @@ import (
 func EffectItem(owner string, s relay.EffectStatus) Item {
 	i := Item{
 		Subject: countersign.NewSubject(countersign.EffectSubject, owner, s.Effect.ID), Title: s.Effect.Kind, State: StatePending, Since: s.RequestedAt, Error: s.Error,
-		Name: s.Effect.Kind, Attempts: s.Attempts, Cause: s.Origin.Cause, Tenant: s.Origin.Tenant, IsOriginUnknown: !s.Origin.IsKnown,
+		Name: s.Effect.Kind, Attempts: s.Attempts, MoreAttempts: s.IsRetried, Cause: s.Origin.Cause, Tenant: s.Origin.Tenant, IsOriginUnknown: !s.Origin.IsKnown,
 	}
 	if reserved.IsOwner(owner) {
 		i.Title += " " + WithKey(owner)

@@ -39,6 +39,7 @@ func (i *Item) describeFlow(o occurrence.Occurrence, now time.Time) {
 	i.Flow, _ = jobstep.FlowName(o.Trigger)
 	i.WaitsFor = o.WaitsFor
 	i.Attempts = 0 // each step has its own
+	i.MoreAttempts = false
 	if o.State == occurrence.Completed {
 		i.describeEnd(o)
 	}
@@ -84,7 +85,7 @@ func (i *Item) checkCaller(job occurrence.Occurrence) {
 	}
 }
 
-// CheckCall is checkCaller for an item that can be any delivery. It reads only the job of a call that is in doubt.
+// CheckCall completes an item that can be any delivery with what the job of a call knows. It reads nothing unless the call is in doubt.
 func (v *View) CheckCall(ctx context.Context, i *Item) error {
 	id, isCall := JobOfCall(*i)
 	if !isCall || !slices.Contains(i.Actions, GiveUp) {
@@ -94,6 +95,15 @@ func (v *View) CheckCall(ctx context.Context, i *Item) error {
 	if IsGone(err) {
 		return nil
 	}
+	if err != nil {
+		return err
+	}
 	i.checkCaller(job)
+	errs, err := v.readDoubts(ctx, []occurrence.ReadOccurrence{{Scope: job.Scope, ID: job.ID}})
+	for key, text := range errs {
+		if DeliverySubject(key) == i.Subject {
+			i.Error = text
+		}
+	}
 	return err
 }

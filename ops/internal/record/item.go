@@ -48,6 +48,7 @@ type Item struct {
 	Tenant       string
 	Cause        countersign.Subject
 	Attempts     int
+	MoreAttempts bool
 	Due          time.Time
 	Wait         string
 	Flow         string
@@ -139,6 +140,14 @@ func Plural(n int, what string) string {
 		return "1 " + what
 	}
 	return fmt.Sprintf("%d %ss", n, what)
+}
+
+// PluralOrMore is [Plural] for a number that can be a lower bound, as in "at least 2 attempts".
+func PluralOrMore(n int, what string, mayBeMore bool) string {
+	if mayBeMore {
+		return "at least " + Plural(n, what)
+	}
+	return Plural(n, what)
 }
 
 // FormatTime returns a time as notes and verdicts have it.

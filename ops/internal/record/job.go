@@ -28,9 +28,10 @@ func GiveUpOf(o occurrence.Occurrence) occurrence.ReadOccurrence {
 }
 
 func (v *View) jobItem(o occurrence.Occurrence) Item {
+	attempts, isExact := o.AllAttempts()
 	i := Item{
 		Subject: JobSubject(o.ID), Title: TitleOf(o), State: string(o.State), Since: o.EndedAt, Error: o.LastError,
-		Name: o.Trigger, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: o.Attempt,
+		Name: o.Trigger, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: attempts, MoreAttempts: !isExact,
 	}
 	switch o.State {
 	case occurrence.Quarantined:
@@ -115,6 +116,9 @@ func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 			i.checkGiveUp(JobSubject(id), compensating[id])
 		}
 		items = append(items, i)
+	}
+	if err := v.addErrorsOfDoubts(ctx, jobs, items); err != nil {
+		return nil, err
 	}
 	if err := v.checkOldSteps(ctx, jobs, items); err != nil {
 		return nil, err

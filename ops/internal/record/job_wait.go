@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"time"
 
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -43,7 +42,6 @@ func (v *View) IsKindPaused(id string) bool { return v.waits[id].IsPaused }
 // currentError returns the error that holds a waiting or running job up, or "". The store keeps LastError after a job has recovered.
 // Operators choose jobs by their errors, so such an error belongs only in the story.
 func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
-	hasStepSinceError := o.UncountedAttempts > 0 && o.Attempt <= o.UncountedAttempts
 	isJustRetried := o.State == occurrence.Waiting && o.DueAt.Equal(o.RetriedBy.At) && o.Attempt == 0
 	switch {
 	case wait.LosesLeases:
@@ -51,8 +49,6 @@ func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 	case wait.Reason == jobwait.Retrying, wait.Reason == jobwait.Held:
 		return o.LastError
 	case isJustRetried: // it has not run since its quarantine, so nothing shows that it has recovered
-		return o.LastError
-	case wait.Reason == jobwait.InDoubt && !hasStepSinceError:
 		return o.LastError
 	}
 	return ""
@@ -62,7 +58,7 @@ func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 func (v *View) describeRun(i *Item, o occurrence.Occurrence) {
 	i.Error = currentError(o, v.waitOfJob(o))
 	i.Actions = []Action{Cancel}
-	i.Since = time.Time{}
+	i.Since = o.ClaimedAt
 	i.Due = o.LeaseUntil
 	if o.LeaseUntil.Before(v.Now) {
 		i.Note = inspect.AbandonedNote

@@ -18,6 +18,7 @@ func TenantOf(key eventlog.ObserverKey) string {
 // PartitionItem returns the item of a partition that an observer has not caught up with.
 func PartitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
 	i := Item{Subject: PartitionSubject(key, p.Source), State: StateRetrying, Error: p.LastError, Name: key.Name, Tenant: TenantOf(key), Attempts: p.Attempts}
+	i.MoreAttempts = p.Attempts > 0 && !p.OperatorAt.IsZero()
 	switch {
 	case p.Quarantined:
 		i.State = StateQuarantined

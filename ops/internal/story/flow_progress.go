@@ -77,8 +77,9 @@ func (h *history) takers() map[int]string {
 
 func (h *history) describeStep(s flowstore.Step) FlowStep {
 	e := h.entryOf(s)
+	failed, isExact := s.AllAttempts()
 	step := FlowStep{
-		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: s.Of, Attempts: s.Attempts, By: e.By, Link: e.Link,
+		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: s.Of, Attempts: failed, MoreAttempts: !isExact, By: e.By, Link: e.Link,
 		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible, IsClosing: s.IsClosing,
 	}
 	step.State, step.Detail = h.progressOf(s)

@@ -68,6 +68,7 @@ type FlowStep struct {
 	By                                 string
 	Link                               countersign.Subject
 	HasUndo, IsIrreversible, IsClosing bool
+	MoreAttempts                       bool
 }
 
 // A FlowSignal is an ops.FlowSignal.

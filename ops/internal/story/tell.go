@@ -108,7 +108,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	}
 	if _, _, isCall := jobstep.ParseCallKey(key); isCall {
 		t.item(d.Item)
-		t.addCall(d.Record)
+		t.addCall(d)
 		return relatives{cause: d.Item.Cause}, nil
 	}
 	if err := t.addJobOfDelivery(ctx, key, &d); err != nil {
@@ -180,7 +180,7 @@ func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, so
 		t.item(i)
 		return nil
 	}
-	i.Title = fmt.Sprintf("at event %d, after %s", p.From, record.Plural(p.Attempts, "failure"))
+	i.Title = fmt.Sprintf("at event %d, after %s", p.From, record.PluralOrMore(p.Attempts, "failure", i.MoreAttempts))
 	t.item(i)
 	if !p.Quarantined {
 		t.add(Entry{At: p.RetryAt, Subject: i.Subject, Stage: stageEvent, What: "due", Error: p.LastError, Planned: true})

@@ -40,7 +40,7 @@ func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i rec
 		}
 		t.add(e)
 	}
-	ended := o.Attempt
+	ended := i.Attempts
 	if o.State == occurrence.InProgress {
 		ended--
 	}

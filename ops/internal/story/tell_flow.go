@@ -154,6 +154,7 @@ func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *
 			return err
 		}
 		if record.IsInDoubt(call) {
+			t.noteMissingError(s.Call)
 			if i.Wait != string(jobwait.InDoubt) { // else its note says so
 				i.AddNote("Nobody knows whether one of its calls has happened.")
 			}
@@ -169,6 +170,9 @@ func (t *teller) addStepsOfFlow(h *history, steps []flowstore.Step) {
 	if undos < 0 {
 		undos = len(steps)
 	}
+	if slices.ContainsFunc(steps, hasUnknownAttempts) {
+		t.unknown(unknownAttempts)
+	}
 	for _, s := range steps[:undos] {
 		t.add(h.entryOf(s))
 	}
@@ -178,6 +182,11 @@ func (t *teller) addStepsOfFlow(h *history, steps []flowstore.Step) {
 	}
 }
 
+func hasUnknownAttempts(s flowstore.Step) bool {
+	_, isExact := s.AllAttempts()
+	return !isExact
+}
+
 // entryOf returns the entry of a step or an undo. It has the time of the step's last change, but that of a child has its start.
 func (h *history) entryOf(s flowstore.Step) Entry {
 	e := Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageStep, What: cmp.Or(stepWords[s.Kind], stageStep), Error: s.LastError}
@@ -185,8 +194,8 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 		e.What = "undo_" + e.What
 	}
 	facts := []string{h.stateOf(s)}
-	if s.Attempts > 0 {
-		facts = append(facts, record.Plural(s.Attempts, "failed attempt"))
+	if failed, isExact := s.AllAttempts(); failed > 0 {
+		facts = append(facts, record.PluralOrMore(failed, "failed attempt", !isExact))
 	}
 	if s.IsClosing {
 		facts = append(facts, h.closingOf(s))
@@ -198,6 +207,9 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	if s.Call.Record != "" {
 		e.Stage = stageCall
 		e.Link = record.DeliverySubject(s.Call.Record)
+	}
+	if s.Call.State == jobstep.Open { // LastError is that of an earlier attempt
+		e.Error = s.Call.Error
 	}
 	if s.Child != nil {
 		e.Link = record.JobSubject(h.childOf(s).ID)
@@ -243,6 +255,7 @@ func (t *teller) addEndOfFlow(h *history, i record.Item) {
 	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: i.State}
 	switch {
 	case o.State == occurrence.InProgress:
+		t.addClaim(o, "")
 		e.At = o.LeaseUntil
 		e.What = "lease_ends"
 		e.By = o.Worker

@@ -113,33 +113,52 @@ func (t *teller) readWholeJob(ctx context.Context, id string) (o occurrence.Occu
 	return o, err
 }
 
+const unknownAttempts = "How many attempts came before an operator's retry is not known, because an earlier release has not stored it."
+
+// addClaim adds when the running attempt of a job, or the run of a flow, began.
+func (t *teller) addClaim(o occurrence.Occurrence, detail string) {
+	if o.ClaimedAt.IsZero() {
+		t.unknown("When the running attempt began is not known, because an earlier release has not stored it.")
+		return
+	}
+	t.add(Entry{At: o.ClaimedAt, Subject: record.JobSubject(o.ID), Stage: stageJob, What: "claimed", By: o.Worker, Detail: detail})
+}
+
 // addProgress adds how a job has ended, or what comes next.
 func (t *teller) addProgress(o occurrence.Occurrence, i record.Item) {
-	if record.HasEnded(o) && o.Attempt > 1 {
+	if i.MoreAttempts {
+		t.unknown(unknownAttempts)
+	}
+	if record.HasEnded(o) && i.Attempts > 1 {
 		t.unknown("A job that is completed or cancelled keeps only its last error. The logs of the workers have more.")
 	}
-	e := Entry{At: o.EndedAt, Subject: record.JobSubject(o.ID), Stage: stageJob, What: string(o.State), Detail: "after " + record.Plural(o.Attempt, "attempt")}
+	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: string(o.State)}
+	if i.Attempts > 0 {
+		e.Detail = "after " + record.PluralOrMore(i.Attempts, "attempt", i.MoreAttempts)
+	}
 	switch o.State {
 	case occurrence.Waiting:
 		e.At = o.DueAt
 		e.What = "due"
 		e.Error = i.Error
 		e.Planned = true
-		if o.Attempt == 0 {
-			e.Detail = ""
-		}
 	case occurrence.InProgress:
+		attempt := fmt.Sprint("attempt ", i.Attempts)
+		if i.MoreAttempts {
+			attempt += " since an operator's retry"
+		}
+		t.addClaim(o, attempt)
 		e.At = o.LeaseUntil
 		e.What = "lease_ends"
 		e.By = o.Worker
-		e.Detail = fmt.Sprintf("of attempt %d; then another worker can claim it", o.Attempt)
+		e.Detail = "of " + attempt + "; then another worker can claim it"
 		e.Planned = true
 	case occurrence.Quarantined:
 		e.Error = o.LastError
 		e.Failed = true
 	case occurrence.Completed, occurrence.Cancelled:
 		if o.LastError != "" {
-			e.Detail += ", and this was the last error"
+			e.Detail = strings.TrimPrefix(e.Detail+", and this was the last error", ", and ")
 			e.Error = o.LastError
 		}
 	}

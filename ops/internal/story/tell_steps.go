@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
@@ -36,6 +35,7 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *recor
 			return err
 		}
 		if record.IsInDoubt(call) {
+			t.noteMissingError(s)
 			i.AddNote(fmt.Sprintf("Nobody knows whether its call %q has happened, and cancelling the job does not undo it. Resolve %s.", s.Name, record.DeliverySubject(s.Record)))
 		}
 	}
@@ -43,8 +43,8 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *recor
 }
 
 func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
-	e := Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Detail: s.Name + ": " + string(s.State), Payload: s.Result, Error: s.Reason}
-	e.Failed = slices.Contains([]jobstep.State{jobstep.NotDone, jobstep.Refused, jobstep.GivenUp}, s.State)
+	e := Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Detail: s.Name + ": " + string(s.State), Payload: s.Result, Error: cmp.Or(s.Reason, s.Error)}
+	e.Failed = s.Error != "" || slices.Contains([]jobstep.State{jobstep.NotDone, jobstep.Refused, jobstep.GivenUp}, s.State)
 	switch {
 	case s.Kind == jobstep.Call:
 		e.Stage = stageCall
@@ -56,9 +56,18 @@ func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
 }
 
 // addCall adds what the ledger knows about a call. Its evidence is the step's result.
-func (t *teller) addCall(r ack.Record) {
+func (t *teller) addCall(d record.Delivery) {
+	r := d.Record
+	r.Reason = d.Item.Error // that of the ledger is redacted
 	s := record.DeliverySubject(r.Key)
 	t.add(Entry{At: cmp.Or(r.KeySince, r.AttemptedAt), Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageCall)
 	t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Payload: []byte(r.Evidence)})
+}
+
+// noteMissingError says so if the store does not have the error that has put a call in doubt.
+func (t *teller) noteMissingError(call jobstep.Step) {
+	if call.Error == "" {
+		t.unknown("No error is stored for a call in doubt if its worker has died during the call, or if an earlier release has run its job.")
+	}
 }

@@ -289,7 +289,7 @@ func (j judge) judgeState(i record.Item) (urgency, string) {
 		if i.Due.Before(j.Now) {
 			return beingRetried, "has lost its worker, and goes on when another one claims it"
 		}
-		return stillRunning, "is running"
+		return stillRunning, "is running" + phrase(" since ", i.Since)
 	}
 	return j.judgeWait(i)
 }

@@ -27,7 +27,7 @@ func Cases() []suite.Case {
 		events.Cases, jobs.Cases, outbox.Cases, outbox.MessageCases, jobs.ScheduleCases, maintenance.ClockJumpCases, events.ProjectionCases,
 		ledger.EvidenceCases, ledger.LetterCases, ledger.AcknowledgmentCases,
 		outages.HandleCases, transactions.Cases, transactions.ConcurrencyCases, values.RecoverCases,
-		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.CallCases,
+		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.AttemptCases, jobs.CallCases,
 		flows.Cases, flows.RequestCases, flows.RaceCases, flows.ErasureCases, flows.AttentionCases,
 		maintenance.RetentionCases, maintenance.OperationsCases, maintenance.UnfinishedCases,
 		outages.WireCases, outages.KillCases, rows.OutageCases,

@@ -119,9 +119,9 @@ func orEmpty(s string) string {
 }
 
 // isOutsideTheModel reports whether a field is left out of comparisons. The wording of a message is no part of the contract. An adapter
-// that decides about jobs by itself can leave FailingSince and WaitReason zero, so other tests check those fields.
+// that decides about jobs by itself can leave the other fields zero, so other tests check them.
 func isOutsideTheModel(field string) bool {
-	return field == "Message" || field == "FailingSince" || field == "WaitReason"
+	return field == "Message" || field == "FailingSince" || field == "WaitReason" || field == "ClaimedAt" || field == "EarlierAttempts"
 }
 
 func showStruct(v reflect.Value, newline string) string {

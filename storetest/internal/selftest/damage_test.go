@@ -266,7 +266,7 @@ var excusedDamages = []string{
 	`\.Lease\.WithoutFlows `,
 
 	// See isOutsideTheModel in package deep.
-	`\.(FailingSince|WaitReason)\b`,
+	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts)\b`,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,

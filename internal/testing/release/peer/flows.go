@@ -42,7 +42,7 @@ func (w Worker) doFlows(ctx context.Context, verb Verb, ids []string) (done []st
 		case Send:
 			err = relay.Send(ctx, w.DB, relay.Message{Kind: EventStore, Key: key, ID: id, Payload: []byte(id)})
 		default:
-			err = errors.ErrUnsupported
+			err = w.moveJob(ctx, verb, id)
 		}
 		if err != nil {
 			return nil, err

@@ -39,6 +39,9 @@ func (w *world) operate(ctx context.Context, p *process) error {
 		w.resolveDoubts(ctx, p)
 		w.pauseOrResume(ctx, p)
 		w.sendNow(ctx, p)
+		if w.goesWrong("retry", 4) {
+			w.retryPoison(ctx, p)
+		}
 		if w.goesWrong("erasure", 2) {
 			w.erase(ctx, p)
 		}
@@ -92,6 +95,14 @@ func (w *world) sendNow(ctx context.Context, p *process) {
 		if slices.Contains(item.Actions, ops.Run) {
 			w.decide(ctx, p, ops.Decision{Action: ops.Run, Subject: item.Subject})
 		}
+	}
+}
+
+// retryPoison gives the job that always fails one more round of attempts.
+func (w *world) retryPoison(ctx context.Context, p *process) {
+	job, err := occurrence.NewClient(w.db, jobs).Read(ctx, "poison", "poison")
+	if err == nil && job.State == occurrence.Quarantined && job.RetriedBy.At.IsZero() {
+		w.decide(ctx, p, ops.Decision{Action: ops.Retry, Subject: countersign.NewSubject(countersign.JobSubject, job.ID)})
 	}
 }
 

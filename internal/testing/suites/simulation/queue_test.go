@@ -50,7 +50,18 @@ func (w *world) checkJobs() {
 func checkStep(before, after occurrence.Occurrence, now time.Time, live int) string {
 	limits := settings[after.Trigger]
 	isClaimed := after.State == occurrence.InProgress && (before.State != after.State || before.Worker != after.Worker || before.Epoch != after.Epoch)
+	isRetried := before.State == occurrence.Quarantined && after.RetriedBy != before.RetriedBy
 	switch {
+	case isRetried && (after.Attempt != 0 || after.EarlierAttempts != before.EarlierAttempts+before.Attempt):
+		return "a retry has lost attempts"
+	case isRetried:
+		return ""
+	case after.EarlierAttempts != before.EarlierAttempts:
+		return "only a retry changes the earlier attempts"
+	case isClaimed && !after.ClaimedAt.Equal(now), !isClaimed && after.State == occurrence.InProgress && !after.ClaimedAt.Equal(before.ClaimedAt):
+		return "its attempt does not have the time of its claim"
+	case after.State != occurrence.InProgress && !after.ClaimedAt.IsZero():
+		return "it has the time of an attempt that has ended"
 	case !before.EndedAt.IsZero() && after.State != before.State:
 		return "it had ended"
 	case after.Attempt > limits.AttemptLimit, after.State == occurrence.Quarantined && after.Attempt < limits.AttemptLimit:

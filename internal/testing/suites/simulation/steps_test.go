@@ -41,6 +41,7 @@ type checkoutBooks struct {
 	reserved   int
 	charges    int
 	calls      int       // that are under way
+	lastError  string    // of the latest call that has left doubt
 	sleptAt    time.Time // when a handler has first reached the sleep
 	shippedFor string    // the key of the shipment
 }
@@ -155,7 +156,7 @@ func (w *world) chargeCard(p *process, n int) (string, error) {
 	case p.network.isDead() || w.goesWrong(topic, 5):
 		return "", ack.NotReached(errLost)
 	case w.goesWrong(topic, 5):
-		return "", errTimeout
+		return "", w.timeOut(n)
 	}
 	w.changeBooks(n, func(b *checkoutBooks) { b.calls++ })
 	if w.goesWrong(topic, 3) {
@@ -169,9 +170,27 @@ func (w *world) chargeCard(p *process, n int) (string, error) {
 		w.fail("checkout %d was charged twice", n)
 	}
 	if w.goesWrong(topic, 3) {
-		return "", errTimeout
+		return "", w.timeOut(n)
 	}
 	return chargeOf(n), nil
+}
+
+// timeOut returns an error that no other call has.
+func (w *world) timeOut(n int) error {
+	err := fmt.Errorf("%w of checkout %d at %v", errTimeout, n, time.Now())
+	w.changeBooks(n, func(b *checkoutBooks) { b.lastError = err.Error() })
+	return err
+}
+
+// checkErrorOfCall compares the stored error of a call in doubt with the books. Only a call whose answer was never stored may lack it.
+func (w *world) checkErrorOfCall(ctx context.Context, n int, r ack.Record) {
+	books := w.booksOf(n)
+	job, err := w.db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: flowQueue, ID: books.id})
+	call := jobstep.ByName(job.Receipts)["charge"]
+	mayLack := call.Error == "" && (books.lastError == "" || !strings.Contains(r.Reason, "ack.Safe"))
+	if err == nil && call.State == jobstep.Open && call.Error != books.lastError && !mayLack {
+		w.fail("checkout %d is in doubt with the error %q, and has had %q", n, call.Error, books.lastError)
+	}
 }
 
 // resolveCalls decides by the bank's books. The decision meets faults, so it can arrive much later.
@@ -182,6 +201,7 @@ func (w *world) resolveCalls(ctx context.Context, p *process) {
 		if err != nil || r.State != ack.EffectIndeterminate || books.calls > 0 {
 			continue
 		}
+		w.checkErrorOfCall(ctx, n, r)
 		resolution := ack.Resolution{Record: r, Operator: "operator", Absent: books.charges == 0}
 		if books.charges > 0 {
 			resolution.Evidence = chargeOf(n)

@@ -2730,9 +2730,13 @@ type Occurrence struct {
 	FailingSince *timestamppb.Timestamp `protobuf:"bytes,31,opt,name=failing_since,json=failingSince,proto3" json:"failing_since,omitempty"`
 	// What its last run has left it waiting for: "sleeping", "awaiting_signal", "awaiting_children", "in_doubt" or "scheduled".
 	// Is empty if it has not run, was woken, is held, or waits for the back-off of a failed attempt.
-	WaitReason    string `protobuf:"bytes,32,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WaitReason string `protobuf:"bytes,32,opt,name=wait_reason,json=waitReason,proto3" json:"wait_reason,omitempty"`
+	// When the running attempt began, while it is claimed. Is unset if that is not known.
+	ClaimedAt *timestamppb.Timestamp `protobuf:"bytes,33,opt,name=claimed_at,json=claimedAt,proto3" json:"claimed_at,omitempty"`
+	// How often it was tried before the last retry by an operator. If it is 0 although retried_by is set, the number is not known.
+	EarlierAttempts int32 `protobuf:"varint,34,opt,name=earlier_attempts,json=earlierAttempts,proto3" json:"earlier_attempts,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Occurrence) Reset() {
@@ -2987,6 +2991,20 @@ func (x *Occurrence) GetWaitReason() string {
 		return x.WaitReason
 	}
 	return ""
+}
+
+func (x *Occurrence) GetClaimedAt() *timestamppb.Timestamp {
+	if x != nil {
+		return x.ClaimedAt
+	}
+	return nil
+}
+
+func (x *Occurrence) GetEarlierAttempts() int32 {
+	if x != nil {
+		return x.EarlierAttempts
+	}
+	return 0
 }
 
 // An Act is what an operator has done.
@@ -6901,7 +6919,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\atrigger\x18\x03 \x01(\tR\atrigger\x12%\n" +
-	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xd2\t\n" +
+	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xb8\n" +
+	"\n" +
 	"\n" +
 	"Occurrence\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -6944,7 +6963,10 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\breceipts\x18\x1e \x03(\v2\x17.countersign.v1.ReceiptR\breceipts\x12?\n" +
 	"\rfailing_since\x18\x1f \x01(\v2\x1a.google.protobuf.TimestampR\ffailingSince\x12\x1f\n" +
 	"\vwait_reason\x18  \x01(\tR\n" +
-	"waitReason\"e\n" +
+	"waitReason\x129\n" +
+	"\n" +
+	"claimed_at\x18! \x01(\v2\x1a.google.protobuf.TimestampR\tclaimedAt\x12)\n" +
+	"\x10earlier_attempts\x18\" \x01(\x05R\x0fearlierAttempts\"e\n" +
 	"\x03Act\x12\x1a\n" +
 	"\boperator\x18\x01 \x01(\tR\boperator\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12*\n" +
@@ -7440,123 +7462,124 @@ var file_countersign_v1_store_proto_depIdxs = []int32{
 	38,  // 58: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
 	62,  // 59: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
 	87,  // 60: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	87,  // 61: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
-	0,   // 62: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	88,  // 63: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	87,  // 64: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
-	37,  // 65: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
-	0,   // 66: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 67: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	43,  // 68: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	47,  // 69: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	87,  // 70: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 71: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	46,  // 72: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	48,  // 73: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	50,  // 74: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	62,  // 75: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	63,  // 76: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	47,  // 77: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 78: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	52,  // 79: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	55,  // 80: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	46,  // 81: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 82: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	50,  // 83: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	57,  // 84: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	88,  // 85: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 86: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	62,  // 87: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 88: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	62,  // 89: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 90: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	87,  // 91: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	65,  // 92: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	66,  // 93: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	67,  // 94: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	68,  // 95: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	69,  // 96: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	70,  // 97: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	71,  // 98: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	72,  // 99: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	73,  // 100: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	74,  // 101: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	75,  // 102: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	76,  // 103: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	78,  // 104: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	79,  // 105: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	78,  // 106: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	78,  // 107: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	80,  // 108: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	72,  // 109: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	72,  // 110: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	81,  // 111: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	83,  // 112: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	85,  // 113: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	85,  // 114: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	85,  // 115: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	86,  // 116: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	86,  // 117: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	23,  // 118: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	0,   // 119: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	88,  // 120: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	77,  // 121: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	82,  // 122: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	84,  // 123: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	48,  // 124: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 125: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	1,   // 126: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 127: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 128: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 129: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 130: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 131: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 132: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 133: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	20,  // 134: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
-	28,  // 135: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	29,  // 136: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	30,  // 137: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	33,  // 138: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	34,  // 139: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	36,  // 140: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	39,  // 141: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	41,  // 142: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	42,  // 143: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	44,  // 144: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	49,  // 145: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	53,  // 146: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	56,  // 147: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	58,  // 148: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	60,  // 149: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 150: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 151: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 152: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 153: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 154: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 155: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	25,  // 156: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	21,  // 157: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
-	35,  // 158: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	35,  // 159: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	31,  // 160: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	35,  // 161: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	35,  // 162: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	37,  // 163: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	40,  // 164: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	35,  // 165: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	35,  // 166: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	45,  // 167: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	51,  // 168: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	54,  // 169: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	59,  // 170: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	59,  // 171: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	61,  // 172: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	150, // [150:173] is the sub-list for method output_type
-	127, // [127:150] is the sub-list for method input_type
-	127, // [127:127] is the sub-list for extension type_name
-	127, // [127:127] is the sub-list for extension extendee
-	0,   // [0:127] is the sub-list for field type_name
+	87,  // 61: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
+	87,  // 62: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	0,   // 63: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
+	88,  // 64: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	87,  // 65: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	37,  // 66: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
+	0,   // 67: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 68: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	43,  // 69: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	47,  // 70: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	87,  // 71: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 72: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	46,  // 73: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	48,  // 74: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	50,  // 75: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	62,  // 76: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	63,  // 77: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	47,  // 78: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 79: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	52,  // 80: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	55,  // 81: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	46,  // 82: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 83: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	50,  // 84: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	57,  // 85: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
+	88,  // 86: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
+	1,   // 87: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	62,  // 88: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 89: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	62,  // 90: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 91: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	87,  // 92: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	65,  // 93: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	66,  // 94: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	67,  // 95: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	68,  // 96: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	69,  // 97: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	70,  // 98: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	71,  // 99: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	72,  // 100: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	73,  // 101: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	74,  // 102: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	75,  // 103: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	76,  // 104: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	78,  // 105: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	79,  // 106: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	78,  // 107: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	78,  // 108: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	80,  // 109: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	72,  // 110: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	72,  // 111: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	81,  // 112: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	83,  // 113: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	85,  // 114: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	85,  // 115: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	85,  // 116: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	86,  // 117: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	86,  // 118: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	23,  // 119: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	0,   // 120: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	88,  // 121: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	77,  // 122: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	82,  // 123: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	84,  // 124: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	48,  // 125: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 126: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	1,   // 127: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 128: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 129: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 130: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 131: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 132: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 133: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 134: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 135: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	28,  // 136: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	29,  // 137: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	30,  // 138: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	33,  // 139: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	34,  // 140: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	36,  // 141: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	39,  // 142: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	41,  // 143: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	42,  // 144: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	44,  // 145: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	49,  // 146: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	53,  // 147: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	56,  // 148: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	58,  // 149: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	60,  // 150: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 151: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 152: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 153: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 154: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 155: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 156: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	25,  // 157: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 158: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	35,  // 159: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	35,  // 160: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	31,  // 161: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	35,  // 162: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	35,  // 163: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	37,  // 164: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	40,  // 165: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	35,  // 166: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	35,  // 167: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	45,  // 168: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	51,  // 169: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	54,  // 170: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	59,  // 171: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	59,  // 172: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	61,  // 173: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	151, // [151:174] is the sub-list for method output_type
+	128, // [128:151] is the sub-list for method input_type
+	128, // [128:128] is the sub-list for extension type_name
+	128, // [128:128] is the sub-list for extension extendee
+	0,   // [0:128] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }

@@ -135,6 +135,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	job.EndedAt = b.now
 	job.DueAt = time.Time{}
 	job.LeaseUntil = time.Time{}
+	job.ClaimedAt = time.Time{}
 	job.HeldSince = time.Time{}
 	job.FailingSince = time.Time{}
 	job.WaitsFor = ""
@@ -147,7 +148,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 		job.State = occurrence.Cancelled
 		job.CancelledBy = occurrence.Act{Operator: cmp.Or(head.Cancel.Operator, queuerules.Replacer), Reason: head.Cancel.Reason, At: b.now}
 	}
-	isJustCompleted := job.State == occurrence.Completed && !f.isJobChanged && job.LastError == f.job.LastError && job.Failures == ""
+	isJustCompleted := job.State == occurrence.Completed && !f.isJobChanged && job.LastError == f.job.LastError
 	b.putJob(f, job)
 	f.isJustCompleted = isJustCompleted
 

@@ -21,6 +21,8 @@ var (
 	ownerNames   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Show("owner_key owner_id"))
 )
 
+var parkedKeys = table.NewQuery(schema.ParkedTable, "owner_key effect_id", "", table.Show("owner_key effect_id"))
+
 // ListEffects implements [inspect.Reader].
 func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (effects []inspect.Effect, next string, err error) {
 	find := in.pendingEffects
@@ -33,19 +35,25 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 	}
 	owners := table.Find(ownerNames)
 	leases := table.Find(leaseOf)
+	parked := table.Find(parkedKeys) // such a row stays after a retry
 	names := map[int64]string{}
 	for _, row := range rows {
+		parked.Add(schema.ParkedRow{Owner: row.Owner, Effect: row.ID})
 		if _, isAsked := names[row.Owner]; !isAsked {
 			names[row.Owner] = ""
 			owners.Add(schema.OwnerRow{Key: row.Owner})
 			leases.Add(schema.RelayLeaseRow{Owner: row.Owner})
 		}
 	}
-	if err := in.db.Read(ctx, &owners.Read, &leases.Read); err != nil {
+	if err := in.db.Read(ctx, &owners.Read, &leases.Read, &parked.Read); err != nil {
 		return nil, "", err
 	}
 	for row := range owners.Each {
 		names[row.Key] = row.ID
+	}
+	wasParked := map[schema.EffectKey]bool{}
+	for row := range parked.Each {
+		wasParked[schema.EffectKey{Owner: row.Owner, ID: row.Effect}] = true
 	}
 	now, err := in.db.Now(ctx)
 	if err != nil {
@@ -62,6 +70,7 @@ func (in *inspector) ListEffects(ctx context.Context, req inspect.ListEffects) (
 		status := row.Status()
 		if lease, ok := tried[schema.EffectKey{Owner: row.Owner, ID: row.ID}]; ok && row.Phase == schema.EffectQueued {
 			lease.DescribeAttempts(&status, now)
+			status.IsRetried = status.Attempts > 0 && wasParked[schema.EffectKey{Owner: row.Owner, ID: row.ID}]
 		}
 		effects = append(effects, inspect.Effect{Owner: names[row.Owner], EffectStatus: status})
 	}

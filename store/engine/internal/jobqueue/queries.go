@@ -1,6 +1,8 @@
 package jobqueue
 
 import (
+	"fmt"
+
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -25,7 +27,7 @@ var (
 	LockUniqueKey      = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "", table.Locked)
 	LastOccurrence     = table.NewQuery(schema.OccurrenceTable, "queue_key", "", table.Reversed, table.Show("queue_key number"))
 	MoveOccurrence     = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
-	CompleteOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at") // a completion changes no other columns
+	CompleteOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at acts event_store wake_at") // a completion changes no other columns
 
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	DueIndex        = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number trigger_id phase at attempt priority order_key"))
@@ -43,6 +45,15 @@ var StoppingOfTrigger = table.NewQuery(schema.OccurrenceTable, "queue_key trigge
 type JobKey struct {
 	Queue  int64
 	Number uint64
+}
+
+// Address returns the key as a short text. The record of a call has that of its job.
+func (k JobKey) Address() string { return fmt.Sprintf("%d/%d", k.Queue, k.Number) }
+
+// ParseAddress is the inverse of [JobKey.Address].
+func ParseAddress(address string) (k JobKey, isValid bool) {
+	_, err := fmt.Sscanf(address, "%d/%d", &k.Queue, &k.Number)
+	return k, err == nil
 }
 
 // KeyOf returns the primary key of a row.

@@ -390,7 +390,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 		slices.SortFunc(dirty, func(a, b *openItem) int { return cmp.Compare(a.Number, b.Number) })
 		for n, i := range dirty {
 			write := moved
-			if i.State == occurrence.Completed && i.Failures == "" { // else the column acts must lose them
+			if i.State == occurrence.Completed {
 				write = done
 			}
 			if !i.exists {

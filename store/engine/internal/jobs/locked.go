@@ -2,7 +2,6 @@ package jobs
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -103,7 +102,9 @@ func (j Locked) WaitsAfter() (epoch uint64, waits bool) {
 }
 
 // Address returns a short text with which [ReadRefs] finds the job.
-func (j Locked) Address() string { return fmt.Sprintf("%d/%d", j.queue, j.item.Number) }
+func (j Locked) Address() string {
+	return jobqueue.JobKey{Queue: j.queue, Number: j.item.Number}.Address()
+}
 
 // ReadRefs returns where the jobs with these addresses are. It leaves out those whose queue is gone.
 func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[string]Ref, error) {
@@ -111,15 +112,14 @@ func ReadRefs(ctx context.Context, db driver.Reader, addresses []string) (map[st
 	queues := table.Find(jobqueue.QueueByKey)
 	scopes := map[int64]countersign.Scope{}
 	for _, address := range addresses {
-		var queue int64
-		var number uint64
-		if _, err := fmt.Sscanf(address, "%d/%d", &queue, &number); err != nil {
+		place, isValid := jobqueue.ParseAddress(address)
+		if !isValid {
 			continue
 		}
-		places[address] = jobqueue.JobKey{Queue: queue, Number: number}
-		if _, asked := scopes[queue]; !asked {
-			scopes[queue] = countersign.Scope{}
-			queues.Add(schema.QueueRow{Key: queue})
+		places[address] = place
+		if _, asked := scopes[place.Queue]; !asked {
+			scopes[place.Queue] = countersign.Scope{}
+			queues.Add(schema.QueueRow{Key: place.Queue})
 		}
 	}
 	if err := db.Read(ctx, &queues.Read); err != nil {

@@ -1,6 +1,7 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -165,6 +166,7 @@ func (b *callBatch) decide(r *ledgerRequest, known *ack.Record, now time.Time) (
 			return *known, false, err
 		}
 	}
+	note.Error = cmp.Or(r.advance.Job.Error, note.Error)
 	b.putNote(c, note, record, 0, now)
 	b.putOutcome(c, r.advance.Job, now)
 	_, waits := c.job.WaitsAfter()
@@ -234,6 +236,9 @@ func (b *callBatch) putNote(c call, note jobstep.Note, record ack.Record, epoch 
 		note.State = jobstep.NotDone
 	default:
 		note.State = jobstep.Done
+	}
+	if note.State != jobstep.Open { // the next attempt must not inherit it
+		note.Error = ""
 	}
 	if note.State == jobstep.Done && record.Evidence != jobstep.Answered {
 		note.Evidence = record.Evidence

@@ -40,7 +40,7 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 	receipts := table.Find(schema.ReceiptHeads)
 	rows := page.Rows()
 	for _, row := range rows {
-		if row.Phase == schema.EffectParked {
+		if row.Phase == schema.EffectParked || row.Phase == schema.EffectQueued { // the row stays after a retry
 			parked.Add(schema.ParkedRow{Owner: key, Effect: row.ID})
 		}
 		if row.ReceiptID != "" {
@@ -65,7 +65,12 @@ func (r *Relays) ListEffects(ctx context.Context, req relay.ListEffects) ([]rela
 		}
 	}
 	for p := range parked.Each {
-		s := &all[indexByID[p.Effect]]
+		i := indexByID[p.Effect]
+		s := &all[i]
+		if rows[i].Phase == schema.EffectQueued {
+			s.IsRetried = s.Attempts > 0
+			continue
+		}
 		s.Error = p.Error
 		s.ParkedAt = p.ParkedAt
 	}

@@ -2,11 +2,9 @@ package schema
 
 import (
 	"encoding/hex"
-	"encoding/json"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
@@ -108,28 +106,6 @@ var (
 	OccurrenceAt    = table.NewQuery(OccurrenceTable, "queue_key number", "", table.Confirmed)
 )
 
-// An OccurrenceActs has what operators have done with an occurrence, and other rare fields. It is stored as JSON, because few have any.
-//
-// An older release that moves a job writes the column anew, without the fields that it does not know. Unlike columns of their own,
-// they can therefore never be out of date.
-type OccurrenceActs struct {
-	Retried, Cancelled occurrence.Act
-	KeyErased          bool `json:",omitzero"` // it was erased while it held an order key
-
-	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
-	HeldSince time.Time `json:",omitzero"` // a completion leaves it behind
-	WaitsFor  string    `json:",omitzero"`
-
-	// These are stored only in some phases: see [Phase.KeepsFailures].
-	FailingSince time.Time      `json:",omitzero"`
-	Failures     failurelog.Log `json:",omitzero"`
-
-	FirstRecordedAt time.Time    `json:",omitzero"` // see [queuerules.Item]
-	Wait            jobwait.Wait `json:",omitzero"` // see [queuerules.Item].WaitReason
-
-	Children int `json:",omitzero"` // of a pruned flow that is deleted with the last of them: how many are still stored
-}
-
 // NewIDRow returns the row for the id of a new job that has its number.
 func NewIDRow(queue int64, i *queuerules.Item) IDRow {
 	return IDRow{Queue: queue, ID: IDOf(i.ID), Number: i.Number, Sum: i.Sum, Kind: string(i.Kind), IsGenerated: i.HasGeneratedID}
@@ -165,13 +141,15 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	done := OccurrenceActs{Retried: i.RetriedBy, Cancelled: i.CancelledBy, Uncounted: i.UncountedAttempts, HeldSince: i.HeldSince, WaitsFor: i.WaitsFor}
 	done.FirstRecordedAt = i.FirstRecordedAt
 	done.Wait = jobwait.Wait(i.WaitReason)
+	done.EarlierAttempts = i.EarlierAttempts
+	if r.Phase == Leased && !i.ClaimedAt.IsZero() {
+		done.ClaimedAt = i.ClaimedAt.UnixMicro()
+	}
 	if r.Phase.KeepsFailures() {
 		done.FailingSince = i.FailingSince
 		done.Failures = i.Failures
 	}
-	if done != (OccurrenceActs{}) {
-		r.Acts = failurelog.Marshal(done)
-	}
+	r.Acts = done.encode()
 	r.SetWake(i.Scope.EventStore)
 	return r
 }
@@ -202,6 +180,10 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		i.RetriedBy = known.Retried
 		i.CancelledBy = known.Cancelled
 		i.UncountedAttempts = known.Uncounted
+		i.EarlierAttempts = known.EarlierAttempts
+		if r.Phase == Leased && known.ClaimedAt != 0 {
+			i.ClaimedAt = time.UnixMicro(known.ClaimedAt).UTC()
+		}
 		if r.Phase.KeepsFailures() {
 			i.FailingSince = known.FailingSince
 			i.Failures = known.Failures
@@ -246,12 +228,6 @@ func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 		r.At += BlockedOffset
 	}
 	r.SetWake(eventStore)
-}
-
-// DecodeActs returns what the column acts has.
-func (r *OccurrenceRow) DecodeActs() (known OccurrenceActs) {
-	_ = json.Unmarshal(r.Acts, &known) // it is empty, or as NewOccurrenceRow has written it
-	return known
 }
 
 // OccurrenceRowAt returns the look-up of an occurrence by its primary key.

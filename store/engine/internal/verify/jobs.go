@@ -239,6 +239,9 @@ func checkState(o *schema.OccurrenceRow) (rule, detail string) {
 	case len(o.Acts) > 0 && !json.Valid(o.Acts):
 		return "occurrence_acts", "what operators have done is not JSON"
 	}
+	if earlier := o.DecodeActs().EarlierAttempts; earlier < 0 || uint64(earlier+o.Attempt) > o.Epoch {
+		return "occurrence_attempt", fmt.Sprintf("%d attempts before a retry and %d after it came with epoch %d", earlier, o.Attempt, o.Epoch)
+	}
 	return "", ""
 }
 

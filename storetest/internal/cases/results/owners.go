@@ -215,6 +215,7 @@ func compareEffects(p *Pair) {
 	failAll(true)
 	p.writeTwice("RetryParked", resolve("a"))
 	p.reopen()
+	failAll(false)
 	failAll(true)
 	p.writeTwice("SkipParked", resolve("b"))
 	p.write("RecordReceipt", fullReceipt(sample.LongOwner("a"), "a1"))

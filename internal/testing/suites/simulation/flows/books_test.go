@@ -27,6 +27,8 @@ type flowBooks struct {
 	signals   map[string]int       // how many were accepted, by name
 	taken     map[signal]string    // the step that a handler has seen take each of them
 
+	retriedFailures map[string]int // how many failed attempts of each step an operator's retries have forgiven
+
 	firstRunAt  time.Time
 	firstUndoAt time.Time // when the function of an undo has first begun
 
@@ -78,7 +80,7 @@ func (w *world) booksOf(key string) *flowBooks {
 		w.books[key] = &flowBooks{
 			key: key, effects: map[string]*effect{}, byStep: map[string]*effect{}, keys: map[string]string{},
 			outcomes: map[string]string{}, reachedAt: map[string]time.Time{}, cutShort: map[string]bool{},
-			signals: map[string]int{}, taken: map[signal]string{},
+			signals: map[string]int{}, taken: map[signal]string{}, retriedFailures: map[string]int{},
 		}
 	}
 	return w.books[key]

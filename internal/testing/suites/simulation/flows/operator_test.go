@@ -88,7 +88,7 @@ func (w *world) resultOf(e *effect) string {
 func (w *world) repair(b *flowBooks, history flowstore.History) bool {
 	if b.job.Attempt-b.job.UncountedAttempts >= occurrence.DefaultAttemptLimit {
 		w.isPoisoned = false
-		w.retry(b)
+		w.retry(b, history)
 		return true
 	}
 	if !strings.Contains(b.job.LastError, "its outcome") {
@@ -104,11 +104,11 @@ func (w *world) repair(b *flowBooks, history flowstore.History) bool {
 		case !isNamed:
 			continue
 		case isFailedUndo && w.oneIn(2):
-			w.retry(b)
+			w.retry(b, history)
 		case isFailedUndo, step.Child != nil && isOpen && step.Child.IsLost:
 			w.writeOffChild(b, step)
 		case isExhausted && w.oneIn(2):
-			w.retry(b)
+			w.retry(b, history)
 		case isExhausted:
 			w.finishByHand(b, step)
 		default:
@@ -129,7 +129,19 @@ func (w *world) decide(b *flowBooks, d ops.Decision) {
 	w.must(err)
 }
 
-func (w *world) retry(b *flowBooks) { w.decide(b, ops.Decision{Action: ops.Retry}) }
+// retry also compares the failed attempts of the open steps with those that earlier retries have seen.
+func (w *world) retry(b *flowBooks, history flowstore.History) {
+	for _, step := range history.Steps {
+		if step.Outcome != nil || step.Retries != history.Retries {
+			continue
+		}
+		b.retriedFailures[step.Name] += step.Attempts
+		if failed, isExact := step.AllAttempts(); failed != b.retriedFailures[step.Name] || !isExact {
+			w.fail("%q of %s has failed %d times, and its history says %d, exactly: %t", step.Name, b.key, b.retriedFailures[step.Name], failed, isExact)
+		}
+	}
+	w.decide(b, ops.Decision{Action: ops.Retry})
+}
 
 // outcomeFor returns the decision that a step has failed, or that an undo was done by hand.
 func outcomeFor(step flowstore.Step) ops.Decision {

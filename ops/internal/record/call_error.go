@@ -1,0 +1,73 @@
+package record
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// The error that has put a call in doubt is stored with the steps of its job. The ledger has only what is safe to keep for longer.
+
+// readDoubts is [inspect.DoubtReader.ReadDoubts]. It returns nothing if the store can't tell.
+func (v *View) readDoubts(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]string, error) {
+	reader, canTell := v.Reader.(inspect.DoubtReader)
+	if !canTell || len(jobs) == 0 {
+		return nil, nil
+	}
+	return reader.ReadDoubts(ctx, jobs)
+}
+
+// addErrorsOfDoubts gives each job that is in doubt the error of its call, or of the first by name. items are those of jobs.
+func (v *View) addErrorsOfDoubts(ctx context.Context, jobs []occurrence.Occurrence, items []Item) error {
+	var places []occurrence.ReadOccurrence
+	for n, o := range jobs {
+		if items[n].Wait == string(jobwait.InDoubt) {
+			places = append(places, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
+		}
+	}
+	byCall, err := v.readDoubts(ctx, places)
+	byJob := map[string]string{}
+	for _, key := range slices.Sorted(maps.Keys(byCall)) {
+		id, _, _ := jobstep.ParseCallKey(key)
+		byJob[id] = cmp.Or(byJob[id], byCall[key])
+	}
+	for n, o := range jobs {
+		items[n].Error = cmp.Or(byJob[o.ID], items[n].Error)
+	}
+	return err
+}
+
+// DeliveryItems returns records of the ledger as items, with the errors of the calls that are in doubt.
+func (v *View) DeliveryItems(ctx context.Context, records []ack.Record) ([]Item, error) {
+	byCall, err := v.readErrorsOfCalls(ctx, records)
+	var items []Item
+	for _, r := range records {
+		i := DeliveryItem(r)
+		i.Error = cmp.Or(byCall[r.Key], i.Error)
+		items = append(items, i)
+	}
+	return items, err
+}
+
+func (v *View) readErrorsOfCalls(ctx context.Context, records []ack.Record) (map[string]string, error) {
+	calls := slices.DeleteFunc(slices.Clone(records), func(r ack.Record) bool {
+		_, _, isCall := jobstep.ParseCallKey(r.Key)
+		return !isCall || !IsInDoubt(r)
+	})
+	reader, canTell := v.Reader.(inspect.DoubtReader)
+	if !canTell || len(calls) == 0 {
+		return nil, nil
+	}
+	scopes, err := v.Scopes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return reader.ReadErrorsOfCalls(ctx, scopes, calls)
+}

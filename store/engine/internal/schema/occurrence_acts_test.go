@@ -1,0 +1,31 @@
+package schema
+
+import (
+	"encoding/json"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestActsAreTheSameWithAndWithoutReflection(t *testing.T) {
+	for _, acts := range []OccurrenceActs{{ClaimedAt: 1_767_000_000_123_456}, {ClaimedAt: math.MinInt64}, {ClaimedAt: 1, Uncounted: 2}, {EarlierAttempts: 3}} {
+		row := OccurrenceRow{Acts: acts.encode()}
+		var reflected OccurrenceActs
+		require.NoError(t, json.Unmarshal(row.Acts, &reflected))
+		assert.Equal(t, acts, reflected)
+		assert.Equal(t, acts, row.DecodeActs())
+	}
+	reordered := OccurrenceRow{Acts: []byte(`{"ClaimedAt":1,"Uncounted":2}`)}
+	assert.Equal(t, OccurrenceActs{ClaimedAt: 1, Uncounted: 2}, reordered.DecodeActs())
+}
+
+// Each job pays for this, once when it is claimed and once when it is completed.
+func TestTimeOfAClaimCostsOneAllocation(t *testing.T) {
+	var row OccurrenceRow
+	assert.LessOrEqual(t, testing.AllocsPerRun(10, func() {
+		row.Acts = OccurrenceActs{ClaimedAt: 1_767_000_000_123_456}.encode()
+		row.DecodeActs()
+	}), 1.0)
+}
