@@ -45,7 +45,7 @@ func (w Worker) moveJob(ctx context.Context, verb Verb, id string) (err error) {
 	case FailStep:
 		err = w.failStep(ctx)
 	case EraseOrder:
-		err = w.DB.(occurrence.Eraser).EraseOccurrence(ctx, occurrence.EraseOccurrence(order))
+		_, err = w.DB.(occurrence.Eraser).EraseOccurrence(ctx, occurrence.EraseOccurrence(order))
 	case PruneOrder:
 		_, err = w.DB.CancelOccurrence(ctx, order)
 		if err == nil {
