@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -63,6 +64,8 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	case g.c.Confirms != s.Confirms():
 		return &countersign.MalformedError{Field: "contract's Confirms", Reason: fmt.Sprintf("is %t, and the source says %t", g.c.Confirms, s.Confirms())}
 	}
+	leave := report(ctx, g.ledger, port.GateDuty, g.c.OperationScope, s)
+	defer leave()
 	var reconciling sync.WaitGroup
 	defer reconciling.Wait()
 	ctx, stop := context.WithCancelCause(ctx)

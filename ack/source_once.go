@@ -78,6 +78,8 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
 	}
 	c.consumer.options.HoldsAll = true
+	leave := report(ctx, db, port.ConsumerDuty, handler, s)
+	defer leave()
 	var sweeping sync.WaitGroup
 	defer sweeping.Wait()
 	running, stop := context.WithCancel(ctx)

@@ -28,7 +28,7 @@ const (
 
 	// After the start, work is reported only when it has waited for a while, because another service may be about to take it.
 	neglectedAge = 10 * time.Second
-	// In the role Web, all work is for other processes, so only its age shows that there are none.
+	// In the role Web, all work is for other processes, which a deployment can start later.
 	neglectedAgeOnWeb = time.Minute
 )
 
@@ -48,8 +48,8 @@ const (
 		"call Handle of that kind with Service.Worker before Run, unless a consumer or another service handles them"
 	warnOtherQueue = "app: jobs or flows are stored in a queue that this service does not work on: " +
 		"set Options.Scope to that queue or to its whole event store, unless another service handles them"
-	warnNoWorker = "app: work is waiting, and this process has the role web: " +
-		"run a process with the role worker or both, with its handlers and its publisher"
+	warnNoWorker = "app: work is waiting that no listed process handles, and this process has the role web: " +
+		"run a process with the role worker or both, with its handlers and its publisher, unless one of an older release does that work"
 )
 
 // warnOfOptions makes the checks that need no read.
@@ -96,17 +96,8 @@ type finding struct {
 type checker struct {
 	*Service
 
-	// These are as of the last check, and nil before the first.
-	known  map[finding]bool
-	oldest map[placeKey]time.Time // when the oldest work of each place became due
+	known map[finding]bool // as of the last check; nil before the first
 }
-
-type placeKey struct {
-	kind, name string
-	scope      countersign.Scope
-}
-
-func keyOf(p ops.Place) placeKey { return placeKey{kind: p.Kind, name: p.Name, scope: p.Scope} }
 
 // keepChecking checks the store until ctx ends.
 func (s *Service) keepChecking(ctx context.Context) error {
@@ -125,17 +116,14 @@ func (s *Service) keepChecking(ctx context.Context) error {
 
 func (c *checker) check(ctx context.Context, overview ops.Overview) {
 	present := map[finding]bool{}
-	oldest := map[placeKey]time.Time{}
-	isAnyJobRunning := slices.ContainsFunc(overview.Places, func(p ops.Place) bool { return p.Kind == ops.TriggerPlace && p.Running > 0 })
 	for _, place := range overview.Places {
 		kind, hasWork := unclaimedWork(place)
-		if !hasWork {
+		if !hasWork || !place.NoListedProcess {
 			continue
 		}
-		oldest[keyOf(place)] = place.Since
 		found := finding{warning: c.missingPart(place, kind), kind: kind}
 		if !c.options.Role.doesWork() {
-			found.warning = c.missingWorker(place, overview.Now, isAnyJobRunning)
+			found.warning = missingWorker(place, overview.Now)
 		}
 		isFirstCheck := c.known == nil
 		isAboutToBeTaken := !isFirstCheck && place.Later+place.Held == 0 && place.Age(overview.Now) < neglectedAge
@@ -149,7 +137,6 @@ func (c *checker) check(ctx context.Context, overview ops.Overview) {
 		}
 	}
 	c.known = present
-	c.oldest = oldest
 }
 
 func (c *checker) warn(ctx context.Context, found finding, place ops.Place) {
@@ -179,14 +166,9 @@ func (c *checker) missingPart(place ops.Place, kind string) string {
 	return ""
 }
 
-// missingWorker returns the warning if no other process seems to do the work of a place, or "". Old work alone does not show that:
-// a worker can be behind, or busy with other kinds.
-func (c *checker) missingWorker(place ops.Place, now time.Time, isAnyJobRunning bool) string {
-	hasMoved := !c.oldest[keyOf(place)].Equal(place.Since)
-	hasBusyWorker := place.Kind != ops.RelayPlace && isAnyJobRunning
-	// A pause, a rate limit and a failing publisher each leave a note.
-	hasOtherCause := place.Kind != ops.SchedulePlace && place.Note != ""
-	if place.Age(now) < neglectedAgeOnWeb || hasMoved || hasBusyWorker || hasOtherCause {
+// missingWorker returns the warning of the role Web for a place that no listed process handles, or "".
+func missingWorker(place ops.Place, now time.Time) string {
+	if place.Age(now) < neglectedAgeOnWeb {
 		return ""
 	}
 	return warnNoWorker

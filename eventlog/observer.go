@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -254,6 +255,9 @@ func (o *Observer) Run(ctx context.Context) error {
 		return err
 	}
 	defer r.end()
+	sequence := o.o.Sequence
+	leave := runner.Report(ctx, o.store, port.Duty{Kind: port.ObserverDuty, Scope: sequence.Namespace.Scope(), Sequence: sequence.Name, Names: []string{o.o.Name}}, "")
+	defer leave()
 	var backoff runner.Backoff
 	for {
 		began := time.Now()

@@ -240,6 +240,8 @@ func (w *Worker) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	leave := runner.Report(ctx, w.queue, port.Duty{Kind: port.JobDuty, Scope: r.claim.Scope, Names: r.claim.Triggers}, r.claim.Worker)
+	defer leave()
 	end := r.begin(ctx)
 	defer end()
 	if schedules, ok := port.As[Schedules](w.queue); ok {

@@ -41,6 +41,8 @@ type Backlog struct {
 	Deadlocked int `json:"deadlocked,omitzero"`
 	OldSteps   int `json:"old_steps,omitzero"`
 	Unread     int `json:"unread,omitzero"`
+
+	NoListedProcess bool `json:"no_listed_process,omitzero"`
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
@@ -94,6 +96,8 @@ func backlogOf(p Place) Backlog {
 		Deadlocked: p.Deadlocked,
 		OldSteps:   p.OldSteps,
 		Unread:     p.Unread,
+
+		NoListedProcess: p.NoListedProcess,
 	}
 	if p.Error != "" {
 		b.Note += ": " + p.Error

@@ -84,6 +84,10 @@ type Place struct {
 	Deadlocked int `json:"deadlocked,omitzero"` // of Stuck, see [Item].IsDeadlocked. They are also among Waiting or Later
 	OldSteps   int `json:"old_steps,omitzero"`  // how many of the oldest held or retrying flows have an [Item].OldStep
 	Unread     int `json:"unread,omitzero"`     // flows with [Item].Unread. They need attention, but are not among Stuck
+
+	// NoListedProcess says that work is waiting or a schedule exists, and that no running process of [ReadProcesses] handles it. A
+	// process that is not listed there can still do so, such as one of an older release. It is false for gates and erasures.
+	NoListedProcess bool `json:"no_listed_process,omitzero"`
 }
 
 // Age returns how long the oldest work has waited at a time of the store, or 0 if none waits.

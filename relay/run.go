@@ -68,6 +68,8 @@ func (r *Relay) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	leave := runner.Report(ctx, run.store, port.Duty{Kind: port.RelayDuty, Names: run.o.Kinds, All: len(run.o.Kinds) == 0}, "")
+	defer leave()
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.Parked = run.logParked })
 	publishing, end := runner.WithGrace(ctx, run.o.StopTimeout)
 	defer end()

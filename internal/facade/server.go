@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -21,12 +22,38 @@ type (
 	Workers = port.Workers
 	// An Attendance is one stream of a remote worker.
 	Attendance = port.Attendance
+	// A Duty is what a remote worker claims, as operators see it.
+	Duty = port.Duty
 	// A CancelledJob was cancelled while a worker ran it.
 	CancelledJob = port.CancelledJob
 )
 
 // ConfirmInterval is how often a server calls [Workers].Confirm.
 const ConfirmInterval = port.ConfirmInterval
+
+// AddClaim returns the duty of a remote worker that has made a claim, and whether that says anything new. known is nil before its
+// first claim, and is not changed.
+func AddClaim(known *Duty, req occurrence.ClaimOccurrences) (_ *Duty, isNew bool) {
+	scope := cmp.Or(req.Scope, countersign.DefaultScope())
+	claimed := Duty{Kind: port.JobDuty, Scope: scope, Names: req.Triggers, All: len(req.Triggers) == 0}
+	duties := []Duty{claimed}
+	if known != nil {
+		isUnknown := func(name string) bool {
+			_, found := slices.BinarySearch(known.Names, name)
+			return !found
+		}
+		if known.IsPartial || ((known.All || !claimed.All) && !slices.ContainsFunc(claimed.Names, isUnknown)) {
+			return known, false
+		}
+		duties = append(duties, *known)
+	}
+	merged := port.MergeDuties(duties)[0]
+	merged.IsPartial = len(merged.Names) > mostClaimedNames
+	return &merged, true
+}
+
+// mostClaimedNames is the number of a worker's triggers after which [AddClaim] adds no more.
+const mostClaimedNames = 1_000
 
 // ErrSuperseded says that an attendance has arrived after a later one of the same worker. It matches [countersign.ErrConflict].
 var ErrSuperseded = port.ErrSuperseded

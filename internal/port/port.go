@@ -29,6 +29,9 @@ type Port interface {
 	// Workers returns nil if the port is that of a transaction.
 	Workers() Workers
 
+	// Processes returns nil if the port is that of a transaction.
+	Processes() Processes
+
 	// ListHandlers returns the names of the handlers that have answers and begin with prefix, in ascending order.
 	ListHandlers(ctx context.Context, prefix string) ([]string, error)
 }

@@ -54,6 +54,9 @@ type Attendance struct {
 
 	// Process is the same in streams of which the worker uses only the newest. It can be empty.
 	Process string
+
+	// Duty is what the worker has claimed, for [Workers].Confirm to store. It is nil while the server does not know that.
+	Duty *Duty
 }
 
 // A CancelledJob was cancelled while a worker ran it.

@@ -53,6 +53,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		p.handOverFlows("b", p.newer, p.older)
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
+		p.listProcessesBesideTheRelease()
 		checkIndexes(t, db)
 	})
 }

@@ -23,6 +23,10 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	processes, err := ops.ReadProcesses(ctx, c.db)
+	if err != nil {
+		return false, err
+	}
 	maxAge := time.Duration(cmp.Or(c.maxAge, defaultMaxAge))
 	needy := 0
 	var late []ops.Backlog
@@ -39,11 +43,11 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 				return false, err
 			}
 		}
-		return found, nil
+		return found, c.printProcessesJSON(processes)
 	}
 	if len(all) == 0 {
 		fmt.Fprintln(c.out, "nothing waits")
-		return false, nil
+		return false, c.printProcesses(processes, all)
 	}
 	t := c.table("KIND", "NAME", "WAITING", "SINCE", "RUNNING", "STUCK", "NOTE")
 	for _, b := range all {
@@ -56,6 +60,9 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	c.printReasons(all)
 	c.printWaits(all)
 	if err := c.printFlowProblems(ctx, all); err != nil {
+		return false, err
+	}
+	if err := c.printProcesses(processes, all); err != nil {
 		return false, err
 	}
 	if len(late) > 0 {

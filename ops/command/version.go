@@ -1,16 +1,13 @@
 package command
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"slices"
-)
 
-// noVersion is what Go records for source that has no version.
-const noVersion = "(devel)"
+	"github.com/countersign/countersign/internal/buildinfo"
+)
 
 // A build says from which source the command was built.
 type build struct {
@@ -19,23 +16,9 @@ type build struct {
 	Go         string `json:"go"`
 }
 
-const libraryModule = "github.com/countersign/countersign"
-
-// describeBuild returns the version of the library's module. For the command countersign, that is info.Main also under
-// "go tool" in an application: Main is the module that has the package main. For other programs, it is a dependency.
 func describeBuild(info *debug.BuildInfo) build {
-	library := &info.Main
-	if at := slices.IndexFunc(info.Deps, func(m *debug.Module) bool { return m.Path == libraryModule }); at >= 0 {
-		library = info.Deps[at]
-	}
-	b := build{Version: library.Version, Go: info.GoVersion}
-	if replacement := library.Replace; replacement != nil {
-		// The required version says nothing about the code that was built.
-		b.Version = replacement.Version
-		b.ReplacedBy = replacement.Path
-	}
-	b.Version = cmp.Or(b.Version, noVersion)
-	return b
+	version, replacedBy := buildinfo.Library(info)
+	return build{Version: version, ReplacedBy: replacedBy, Go: info.GoVersion}
 }
 
 func (b build) String() string {

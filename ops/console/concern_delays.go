@@ -162,7 +162,7 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 	concurrency := formatNumber(late.limits.Concurrency)
 	switch late.cause {
 	case noRunner:
-		f.Advice = "Check that " + d.group.words.runner + " is running."
+		d.adviseOnRunner(f, p)
 	case lostWorker:
 		f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
 		f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: filterLink("list", runningJobsOf(p))})

@@ -144,7 +144,8 @@ func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
 	case g.RetryAt.After(d.now):
 		f.Advice = "The next attempt is " + formatRelative(g.RetryAt, d.now) + ". If the receiver is back, you can end the delay."
 	case !g.RetryAt.IsZero() && d.now.Sub(g.RetryAt) > d.maxAge:
-		f.Advice = "The next attempt was due " + formatRelative(g.RetryAt, d.now) + ". Check that " + g.words.runner + " is running."
+		f.Advice = "The next attempt was due " + formatRelative(g.RetryAt, d.now) + ". "
+		d.adviseOnRunner(&f, g.Place)
 	default:
 		f.Advice = "The relay keeps trying."
 	}

@@ -119,15 +119,16 @@ func needsMayAct(o Operator) error {
 }
 
 var routes = map[string]route{
-	"overview": {get: showOverview},
-	"list":     {get: showList},
-	"search":   {get: showSearch},
-	"story":    {get: showStory},
-	"audit":    {get: showAudit},
-	"action":   {get: previewAction, post: doAction, refuse: needsMayAct},
-	"bulk":     {get: previewBulk, post: doBulk, refuse: needsMayAct},
-	"erase":    eraseRoute,
-	"limits":   limitsRoute,
+	"overview":  {get: showOverview},
+	"list":      {get: showList},
+	"search":    {get: showSearch},
+	"story":     {get: showStory},
+	"audit":     {get: showAudit},
+	"processes": {get: showProcesses},
+	"action":    {get: previewAction, post: doAction, refuse: needsMayAct},
+	"bulk":      {get: previewBulk, post: doBulk, refuse: needsMayAct},
+	"erase":     eraseRoute,
+	"limits":    limitsRoute,
 }
 
 // ServeHTTP implements [http.Handler].

@@ -46,6 +46,7 @@ func menuItems(usage inspect.Usage, section string) []menuItem {
 	items := []menuItem{
 		{Icon: "overview", Label: "Overview", Key: "o", URL: overviewLink},
 		{Icon: "alert", Label: everyKind.title, Key: "n", URL: listLink("")},
+		{Icon: "process", Label: "Processes", Key: "w", URL: processesLink},
 	}
 	heading := "Records"
 	for _, k := range listKinds {

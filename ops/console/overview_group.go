@@ -73,6 +73,7 @@ func severity(t tone) int { return slices.Index([]tone{good, warning, bad}, t) }
 func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent bool) {
 	g.addCounts(p)
 	g.Note = cmp.Or(g.Note, p.Note)
+	g.NoListedProcess = g.NoListedProcess || p.NoListedProcess
 	g.WaitsFor = cmp.Or(g.WaitsFor, p.WaitsFor)
 	g.Error = cmp.Or(g.Error, shortenMiddle(p.Error, maxErrorBytes))
 	g.FailingItem = cmp.Or(g.FailingItem, p.FailingItem)

@@ -46,6 +46,7 @@ type storePort struct {
 func (p *storePort) Engine() any                { return p.store }
 func (p *storePort) Connections() int           { return p.connections }
 func (p *storePort) Workers() port.Workers      { return jobs.Workers(p.queues) }
+func (p *storePort) Processes() port.Processes  { return p.store.base.reporter }
 func (*storePort) IsTx() bool                   { return false }
 func (*storePort) Savepoints() *savepoint.Stack { return nil }
 
@@ -77,6 +78,7 @@ type txPort struct {
 func (p *txPort) Engine() any                  { return p.tx }
 func (*txPort) Connections() int               { return 0 }
 func (*txPort) Workers() port.Workers          { return nil }
+func (*txPort) Processes() port.Processes      { return nil }
 func (*txPort) IsTx() bool                     { return true }
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
 

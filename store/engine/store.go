@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 	"github.com/countersign/countersign/store/engine/internal/owners"
+	"github.com/countersign/countersign/store/engine/internal/presence"
 	"github.com/countersign/countersign/store/engine/internal/projections"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 	"github.com/countersign/countersign/store/engine/internal/seal"
@@ -53,6 +54,8 @@ type storeBase struct {
 	forInTx driver.Driver // without the faults, whose wrapper would hide the type of its transactions
 	faults  driver.Faults
 	slots   slots
+
+	reporter *presence.Reporter
 }
 
 // processState is common to the stores of a process on one database: see [Beside].
@@ -138,6 +141,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		faults:  faults,
 		slots:   newSlots(opts.Connections),
 	}
+	base.reporter = presence.NewReporter(base.forInTx) // the faults of a test are meant for the commits of the user's code
 	base.handle = txn.Handle{
 		DB:          base.target.Guard(),
 		Rows:        &txn.RowCache{},

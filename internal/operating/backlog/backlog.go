@@ -84,6 +84,8 @@ type Place struct {
 	Deadlocked int
 	OldSteps   int
 	Unread     int
+
+	NoListedProcess bool
 }
 
 // A Report is one look at a store.
@@ -112,7 +114,7 @@ type Jobs struct {
 type Options struct {
 	Timeout   time.Duration // of each request to the store; 0 is none
 	IdleGates bool          // also find the gates at which nothing waits, with a request for each
-	Workers   bool          // also note the remote workers of the triggers with waiting jobs
+	Workers   bool          // also find out which places no listed process handles
 }
 
 // A reader collects a report.

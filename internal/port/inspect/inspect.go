@@ -29,11 +29,15 @@ type Reader interface {
 	// the queues that have a trigger with this name: see [IsNamed]. For a unique key, it looks at the jobs of the key's trigger.
 	FindJobs(ctx context.Context, scopes []countersign.Scope, id string, depth Depth) (FoundJobs, error)
 
-	// ListWorkers returns the remote workers that have a stream, as far as the store knows, in no particular order.
-	ListWorkers(ctx context.Context) ([]Worker, error)
+	// ListProcesses returns a page of the processes and of the remote workers that have a stream, in no particular order. now is the
+	// store's time. after is "" for the first page, and next for the last one.
+	ListProcesses(ctx context.Context, now time.Time, after string) (page []Process, next string, err error)
 
-	// FindJobsOfWorker returns jobs that are leased to the remote workers with this name. Only if there is such a worker, it looks at
-	// all leases of its scope.
+	// ListLeaseHolders returns the sorted names of the workers whose leases have not ended. It looks at all leases of the queues.
+	ListLeaseHolders(ctx context.Context, scopes []countersign.Scope, now time.Time) ([]string, error)
+
+	// FindJobsOfWorker returns jobs that are leased to the listed workers with this name, or to those of the processes or the host with
+	// it. Only if there is such a worker, it looks at all leases.
 	FindJobsOfWorker(ctx context.Context, scopes []countersign.Scope, name string, limit int) ([]occurrence.Occurrence, error)
 
 	// FindSchedules returns the schedules with this id, by their queues.
@@ -88,12 +92,6 @@ type FoundJobs struct {
 	Jobs        []occurrence.Occurrence
 	WithTrigger []countersign.Scope
 	IsPartial   bool // the id is a unique key, and the depth has left out jobs of its trigger
-}
-
-// A Worker is a remote worker with a stream. If its server has died, it is still there for some time.
-type Worker struct {
-	Scope  countersign.Scope // a queue, or an event store
-	SeenAt time.Time         // when a server has last written its row
 }
 
 // ListJobs is the request of [Reader.ListJobs].

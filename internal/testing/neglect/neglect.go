@@ -59,6 +59,7 @@ func Lines(places []ops.Place) []string {
 		p.Next = p.Next.UTC()
 		p.FailingSince = p.FailingSince.UTC()
 		p.RetryAt = p.RetryAt.UTC()
+		p.NoListedProcess = false // it tells of processes, and not of the work
 		lines[i] = fmt.Sprintf("%+v", p)
 	}
 	return lines

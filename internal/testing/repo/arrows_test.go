@@ -12,7 +12,7 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"internal/isolation", "internal/remedy", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/tenant"},
+	{"internal/isolation", "internal/remedy", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/buildinfo", "internal/tenant"},
 	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port", "internal/failurelog"},
@@ -32,12 +32,13 @@ var floors = [][]string{
 	{"ops/internal/list", "ops/internal/search", "ops/internal/story", "ops/internal/decision"},
 	{"ops/internal/count", "ops/internal/limits", "ops/internal/bulk", "ops/internal/erasure"},
 	{"ops", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
+	{"internal/operating/processtext"},
 	{"observe", "ops/console", "observe/internal/waiting", "internal/testing/neglect", "store/internal/deferred", "store/internal/migrate", "internal/testing/harness/lengths", "internal/testing/harness/repeatable"},
 	{"store/engine/internal/table", "app"},
 	{"store/engine/internal/schema"},
 	{"store/engine/internal/txn"},
 	{"store/engine/internal/acts", "store/engine/internal/jobqueue"},
-	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/erasure"},
+	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/erasure", "store/engine/internal/presence"},
 	{"store/engine/internal/flows"},
 	{"store/engine/internal/inspector"},
 	{"store/engine/internal/claims", "store/engine/internal/schedules"},

@@ -162,7 +162,13 @@ func (plainReader) FindByPrefix(context.Context, string, int) (inspect.Found, er
 	return inspect.Found{}, nil
 }
 
-func (plainReader) ListWorkers(context.Context) ([]inspect.Worker, error) { return nil, nil }
+func (plainReader) ListProcesses(context.Context, time.Time, string) ([]inspect.Process, string, error) {
+	return nil, "", nil
+}
+
+func (plainReader) ListLeaseHolders(context.Context, []countersign.Scope, time.Time) ([]string, error) {
+	return nil, nil
+}
 
 func (plainReader) FindJobsOfWorker(context.Context, []countersign.Scope, string, int) ([]occurrence.Occurrence, error) {
 	return nil, nil

@@ -29,6 +29,7 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 	if err := c.admitClaim(req); err != nil {
 		return err
 	}
+	c.noteClaim(req)
 	if m.GetNoIsolation() {
 		ctx = facade.WithoutIsolation(ctx)
 	}

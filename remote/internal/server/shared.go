@@ -50,11 +50,21 @@ func (t *sharedTasks[Key, Task]) join(s *Server, key Key, fresh func() Task) (jo
 	}
 }
 
-// isRunning reports whether a key has a task.
-func (t *sharedTasks[Key, Task]) isRunning(key Key) bool {
+// find returns the task of a key, if it has one. The task can stop at any time.
+func (t *sharedTasks[Key, Task]) find(key Key) (found Task, isRunning bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.running[key] != nil
+	shared := t.running[key]
+	if shared == nil {
+		return found, false
+	}
+	return shared.task, true
+}
+
+// isRunning reports whether a key has a task.
+func (t *sharedTasks[Key, Task]) isRunning(key Key) bool {
+	_, isRunning := t.find(key)
+	return isRunning
 }
 
 // keepRunning runs a task, and starts it again after a panic of the store.

@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -46,6 +47,8 @@ const (
 	Finish   Verb = "finish"   // finishes the deliveries that Admit has reserved
 	Work     Verb = "work"     // completes the jobs that are due
 	Publish  Verb = "publish"  // publishes the effects that are due
+	Lease    Verb = "lease"    // leases one job that is due, and leaves it running
+	Verify   Verb = "verify"   // returns what is wrong with the store
 )
 
 // EventStore has the events, and the jobs of Record and Schedule. An id "a/b" is in the namespace "a".
@@ -68,6 +71,11 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return w.work(ctx)
 	case Publish:
 		return w.publish(ctx)
+	case Lease:
+		_, err := w.DB.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: EventStore}, Worker: w.Name, Lease: occurrence.MaxLease})
+		return nil, err
+	case Verify:
+		return w.verify(ctx)
 	}
 	write := map[Verb]func(context.Context, string) (bool, error){
 		Handle: w.handle, Commit: w.commit, Append: w.append, Record: w.record, Admit: w.admit, Schedule: w.schedule, Finish: w.finish,
@@ -209,6 +217,23 @@ func (w Worker) work(ctx context.Context) (done []string, err error) {
 			done = append(done, strings.Trim(string(job.Payload), `"`))
 		}
 	}
+}
+
+func (w Worker) verify(ctx context.Context) (found []string, _ error) {
+	var s engine.Store
+	switch db := w.DB.(type) {
+	case *sqlite.Store:
+		s = db.Store
+	case *postgres.Store:
+		s = db.Store
+	case *mongo.Store:
+		s = db.Store
+	}
+	violations, err := engine.Verify(ctx, s, nil)
+	for _, v := range violations {
+		found = append(found, fmt.Sprint(v))
+	}
+	return found, err
 }
 
 func (w Worker) publish(ctx context.Context) (done []string, err error) {

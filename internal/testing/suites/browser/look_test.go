@@ -72,6 +72,7 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("search", ann+"?page=search&q="+url.QueryEscape(shop.OrderID(incident.Bounced)))
 	visit("story", "", "place-order")
 	visit("audit", ann+"?page=audit")
+	visit("processes", ann+"?page=processes")
 	visit("unknown", ann+"?page=story&subject=owner/order-99")
 	visit("nothing", ann+"?page=search&q=order-99")
 

@@ -107,8 +107,11 @@ func (s remoteShop) export() []byte {
 // rows counts the rows of the shop's workers.
 func (s remoteShop) rows() (n int) {
 	s.Helper()
-	for line := range strings.Lines(string(s.export())) {
-		if strings.Contains(line, `"workers/`) && strings.Contains(line, s.all.EventStore) {
+	tables := engine.Tables()
+	properties := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]
+	for row, err := range engine.Rows(s.Context(), s.engine, properties) {
+		require.NoError(s, err)
+		if strings.HasPrefix(row[0].(string), "workers/") && strings.Contains(row[1].(string), s.all.EventStore) {
 			n++
 		}
 	}
@@ -422,26 +425,29 @@ func TestCancellationsOfAllWorkersAreWatched(t *testing.T) {
 }
 
 func TestRowsOfWorkersJoinTheTools(t *testing.T) {
-	withRemoteWorkers(t, showWorkers, moveWorkers, dropWorkers, pruneWorkers)
+	withRemoteWorkers(t, showWorkers, moveWorkers, dropWorkers, pruneWorkers, reportProcess)
 }
 
 func showWorkers(s remoteShop) {
-	note := func(queue countersign.Scope) string {
+	isUnhandled := func(queue countersign.Scope) bool {
 		status, err := ops.Status(s.Context(), s.db)
 		require.NoError(s, err)
 		name := countersign.NewSubject(countersign.TriggerSubject, queue.EventStore, queue.Namespace, remoteJob.Trigger())
-		return status[slices.IndexFunc(status, func(b ops.Backlog) bool { return b.Name == string(name) })].Note
+		return status[slices.IndexFunc(status, func(b ops.Backlog) bool { return b.Name == string(name) })].NoListedProcess
 	}
 	name := "host-" + s.all.EventStore
 	job := s.begin(s.eu, name)
 	s.begin(s.eu, "other")
 	s.record(remoteJob, "", occurrence.RecordOptions{Scope: s.eu})
 	s.record(remoteJob, "", occurrence.RecordOptions{Scope: s.us})
-	assert.Empty(s, note(s.eu))
-	s.attend(s.eu, "other")
+	assert.True(s, isUnhandled(s.eu))
+	other := s.attend(s.eu, "other")
+	assert.False(s, isUnhandled(s.eu), "its kinds are unknown")
+	other.Duty, _ = facade.AddClaim(nil, occurrence.ClaimOccurrences{Scope: s.eu, Triggers: []string{"another"}})
+	require.NoError(s, s.Confirm(s.Context(), []facade.Attendance{other}))
+	assert.True(s, isUnhandled(s.eu))
 	s.attend(s.all, name)
-	assert.Contains(s, note(s.eu), "2 remote workers")
-	assert.Contains(s, note(s.us), "1 remote worker,")
+	assert.False(s, isUnhandled(s.us))
 
 	page, err := ops.Search(s.Context(), s.db, name)
 	require.NoError(s, err)
@@ -452,12 +458,12 @@ func showWorkers(s remoteShop) {
 	assert.Empty(s, erasable, "the job is not the data of a person with that name")
 
 	s.advance(3 * facade.ConfirmInterval)
-	assert.NotContains(s, note(s.us), "remote", "its server has died")
+	assert.True(s, isUnhandled(s.us), "its server has died")
 }
 
 // The worker has found the new store before the import.
 func moveWorkers(s remoteShop) {
-	a := s.attend(s.eu, "w")
+	s.attend(s.eu, "of the old store")
 	s.begin(s.eu, "w")
 	target := memory.New()
 	workers, _ := facade.WorkersOf(target)
@@ -467,7 +473,29 @@ func moveWorkers(s remoteShop) {
 	var again bytes.Buffer
 	require.NoError(s, engine.Export(s.Context(), target.Store, &again))
 	assert.Equal(s, string(export), again.String())
-	assert.Contains(s, again.String(), a.ID)
+	list, err := ops.ReadProcesses(s.Context(), target)
+	require.NoError(s, err)
+	require.Len(s, list.Processes, 1)
+	assert.Equal(s, "w", list.Processes[0].Name)
+}
+
+// Retention deletes the row of a process that has not written it for a day.
+func reportProcess(s remoteShop) {
+	w := occurrence.NewWorker(s.db, s.eu, occurrence.WorkerOptions{})
+	remoteJob.Handle(w, func(context.Context, string, occurrence.Claimed) error { return nil })
+	ctx, stop := context.WithCancel(s.Context())
+	var running sync.WaitGroup
+	defer running.Wait()
+	defer stop()
+	running.Go(func() { _ = w.Run(ctx) })
+	require.Eventually(s, func() bool { return s.rows() == 1 }, time.Minute, 50*time.Millisecond)
+	list, err := ops.ReadProcesses(s.Context(), s.db)
+	require.NoError(s, err)
+	duty := ops.Duty{Kind: ops.TriggerPlace, Scope: s.eu, Names: []string{remoteJob.Trigger()}}
+	assert.True(s, slices.ContainsFunc(list.Processes, func(p ops.Process) bool { return !p.Silent && assert.ObjectsAreEqual([]ops.Duty{duty}, p.Duties) }))
+	s.advance(48 * time.Hour)
+	s.prune()
+	assert.Zero(s, s.rows())
 }
 
 func dropWorkers(s remoteShop) {
@@ -483,7 +511,9 @@ func dropWorkers(s remoteShop) {
 		}
 		require.NoError(s, errorOf(db.DropNamespace(s.Context(), countersign.Namespace{EventStore: s.eu.EventStore, Name: s.eu.Namespace})))
 		assert.Equal(s, 2, s.rows())
-		assert.NotContains(s, string(s.export()), "of the tenant")
+		list, err := ops.ReadProcesses(s.Context(), s.db)
+		require.NoError(s, err)
+		assert.False(s, slices.ContainsFunc(list.Processes, func(p ops.Process) bool { return p.Name == "of the tenant" }))
 	}
 }
 

@@ -21,8 +21,8 @@ var lockPropertyIfFree = table.With(schema.LockProperty, table.SkipLocked)
 // workersPerPage is how many rows of workers are read at once, and deleted in one transaction.
 const workersPerPage = 250
 
-// readWorkers returns a page of the properties whose names have a prefix. after is "" for the first page, and next for the last one.
-func readWorkers(ctx context.Context, db driver.Reader, prefix, after string) (rows []schema.PropertyRow, next string, err error) {
+// ReadWorkers returns a page of the properties whose names have a prefix. after is "" for the first page, and next for the last one.
+func ReadWorkers(ctx context.Context, db driver.Reader, prefix, after string) (rows []schema.PropertyRow, next string, err error) {
 	page := table.Find(schema.PropertiesAfter, schema.PropertyRow{Name: cmp.Or(after, prefix)})
 	page.Limit = workersPerPage
 	if err := db.Read(ctx, &page.Read); err != nil {
@@ -38,7 +38,7 @@ func readWorkers(ctx context.Context, db driver.Reader, prefix, after string) (r
 // EachWorkerPage calls f with the pages of the properties whose names have a prefix, such as [schema.WorkersPrefix].
 func EachWorkerPage(ctx context.Context, db driver.Reader, prefix string, f func([]schema.PropertyRow) error) error {
 	for after := ""; ; {
-		rows, next, err := readWorkers(ctx, db, prefix, after)
+		rows, next, err := ReadWorkers(ctx, db, prefix, after)
 		if err != nil || len(rows) == 0 {
 			return err
 		}
@@ -58,7 +58,7 @@ func DropWorkers(ctx context.Context, tx driver.Tx, scope countersign.Scope) err
 
 // FindAbandonedWorkers looks at a page of rows. after is "" for the first page, and next for the last one.
 func FindAbandonedWorkers(ctx context.Context, db driver.Reader, after string, now time.Time) (abandoned []schema.PropertyRow, next string, err error) {
-	rows, next, err := readWorkers(ctx, db, schema.WorkersPrefix, after)
+	rows, next, err := ReadWorkers(ctx, db, schema.WorkersPrefix, after)
 	return keepAbandoned(rows, now), next, err
 }
 

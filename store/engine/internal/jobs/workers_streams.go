@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/store/engine/internal/presence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -40,6 +41,9 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 func withConfirmation(w schema.Worker, a port.Attendance, now time.Time) (_ schema.Worker, ok bool) {
 	streams := w.OpenStreams()
 	i := indexOfStream(streams, a.ID)
+	if i >= 0 && a.Duty != nil {
+		streams[i].Duty = &presence.Encode(*a.Duty)[0]
+	}
 	if i < 0 {
 		i = indexOfStream(streams, "")
 	}

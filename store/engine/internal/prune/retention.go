@@ -166,7 +166,7 @@ func (p *pruning) evidence(ctx context.Context) (end bool, err error) {
 	return p.pruned.Evidence < prunedAtOnce, err
 }
 
-// workers deletes the rows of remote workers that no server confirms any more, with any policy.
+// workers deletes the rows of processes and of remote workers that nobody confirms any more, with any policy.
 func (p *pruning) workers(ctx context.Context) (end bool, err error) {
 	p.next.Name, err = jobs.SweepWorkers(ctx, p.queues, p.next.Name)
 	return p.next.Name == "", err

@@ -11,14 +11,14 @@ import (
 	"github.com/countersign/countersign/internal/digest"
 )
 
-// WorkersPrefix begins the names of the properties that belong to remote workers. Older releases copy them, and otherwise ignore them.
+// WorkersPrefix begins the names of the properties that belong to remote workers and to processes. Exports leave them out.
 const WorkersPrefix = "workers/"
 
 // WorkerRowLife is how long the row of a remote worker is kept after it was written last. A server confirms the rows of its open
 // streams many times in this period, so older rows are those of servers that have stopped.
 const WorkerRowLife = 24 * time.Hour
 
-// A Worker is the row of a remote worker. Its JSON is stored as a property, so it needs no migration and every backend has it.
+// A Worker is the row of a remote worker, or of a [Process]. Its JSON is stored as a property, so it needs no migration and every backend has it.
 //
 // The worker's next call can go to another server, so all that decides about it is here. A random id names a stream, since a counter
 // would begin again after the row was deleted. The suspects count only as far as their own rows confirm them, so settling a job need
@@ -39,6 +39,8 @@ type Worker struct {
 	Streams []WorkerStream `json:"streams,omitzero"`
 
 	Isolation Isolation `json:"isolation,omitzero"` // only claims change it
+
+	Process *Process `json:"process,omitzero"` // nil in the row of a remote worker
 }
 
 // A WorkerStream keeps the leases of its worker from ending early. Several processes can have streams under one name.
@@ -47,6 +49,7 @@ type WorkerStream struct {
 	Process string    `json:"process,omitzero"` // as the worker has sent it
 	SeenAt  time.Time `json:"seen_at"`          // when its server has stored or confirmed it last
 	HasLeft bool      `json:"left,omitzero"`    // its server has stopped
+	Duty    *Duty     `json:"duty,omitzero"`    // what its worker claims; nil if that is unknown, also after 1d212f7b has written the row
 }
 
 // OpenStreams returns a copy of Streams, also for a row that an older release has written.

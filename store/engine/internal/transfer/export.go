@@ -59,7 +59,7 @@ func Export(ctx context.Context, db driver.Reader, w io.Writer) error {
 			if err != nil {
 				return err
 			}
-			if isStoreProperty(t, row, backfill.Property) {
+			if isStoreProperty(t, row, backfill.Property) || isWorker(t, row) {
 				continue
 			}
 			line := exportedRow{t.Name, map[string]any{}}

@@ -93,7 +93,8 @@ func isStoreProperty(t *driver.Table, row []any, name string) bool {
 	return t == &schema.PropertyTable.Table && row[0] == name
 }
 
-// isWorker reports whether a row is that of a remote worker. Workers can attend a store that is waiting for its import.
+// isWorker reports whether a row is that of a process or a remote worker. It is not copied, because they work on the old store. The new
+// one can have its own while it is waiting for its import.
 func isWorker(t *driver.Table, row []any) bool {
 	return t == &schema.PropertyTable.Table && schema.IsWorkerProperty(row[0].(string))
 }
@@ -168,17 +169,13 @@ func (r *importRun) add(ctx context.Context, t *driver.Table, row []any) error {
 		r.id = []schema.PropertyRow{{Name: row[0].(string), Value: row[1].(string)}}
 		return nil
 	}
-	if isStoreProperty(t, row, backfill.Property) { // release 1d212f7b exports it
+	if isStoreProperty(t, row, backfill.Property) || isWorker(t, row) { // release 1d212f7b exports these
 		return nil
 	}
-	kind := driver.Insert
-	if isWorker(t, row) {
-		kind = driver.Put
-	}
-	at := slices.IndexFunc(r.batch, func(w driver.Write) bool { return w.Table == t && w.Kind == kind })
+	at := slices.IndexFunc(r.batch, func(w driver.Write) bool { return w.Table == t })
 	if at < 0 {
 		at = len(r.batch)
-		r.batch = append(r.batch, driver.Write{Change: &driver.Change{Kind: kind, Table: t}, Rows: driver.Rows{Width: len(t.Columns)}})
+		r.batch = append(r.batch, driver.Write{Change: &driver.Change{Kind: driver.Insert, Table: t}, Rows: driver.Rows{Width: len(t.Columns)}})
 	}
 	copy(r.batch[at].Add(), row)
 	r.rows++

@@ -3,6 +3,7 @@ package verify
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -35,7 +36,7 @@ func (v *verifier) property(row schema.PropertyRow) {
 	v.worker(row)
 }
 
-// worker verifies a property of the store, if it is the row of a remote worker.
+// worker verifies a property of the store, if it is the row of a remote worker or of a process.
 func (v *verifier) worker(row schema.PropertyRow) {
 	if !schema.IsWorkerProperty(row.Name) {
 		return
@@ -48,6 +49,8 @@ func (v *verifier) worker(row schema.PropertyRow) {
 		v.wrong(0, "worker_record", what, "it is not the record of a worker")
 	case schema.WorkerProperty(w.Scope(), w.Name) != row.Name:
 		v.wrong(0, "worker_record", what, "it is that of another worker, %q", w.Name)
+	case strings.HasPrefix(row.Name, schema.ProcessesPrefix()) != (w.Process != nil):
+		v.wrong(0, "worker_record", what, "it mixes up a process and a remote worker")
 	}
 }
 

@@ -1,0 +1,182 @@
+package presence
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+const (
+	gathering    = 250 * time.Millisecond // lets runners that start together share a write, which comes after their first claims
+	firstRetry   = 5 * time.Second        // after a write has failed; it doubles up to the usual interval
+	writeTimeout = 10 * time.Second
+	lastMoment   = time.Second // how long the database can hold up a runner that stops
+)
+
+// A Reporter implements [port.Processes] for the runners of one store. Make it with [NewReporter].
+type Reporter struct {
+	db      driver.Driver
+	changed chan struct{} // has a value if the row is out of date
+	turn    chan struct{} // has a value while a call may write
+
+	mu            sync.Mutex
+	entries       map[*entry]bool
+	name, version string // that the user has set
+
+	// These belong to the call that has the turn.
+	id         string // of the row; empty before the first write
+	mayHaveRow bool
+	hasSwept   bool
+}
+
+// An entry is one call of [Reporter.Report].
+type entry struct {
+	duty   port.Duty
+	worker string
+}
+
+// NewReporter returns a reporter without runners.
+func NewReporter(db driver.Driver) *Reporter {
+	return &Reporter{db: db, changed: make(chan struct{}, 1), turn: make(chan struct{}, 1), entries: map[*entry]bool{}}
+}
+
+// SetName implements [port.Processes].
+func (r *Reporter) SetName(name, version string) {
+	r.change(func() {
+		r.name = name
+		r.version = version
+	})
+}
+
+// change applies a change of what the row says, and reports whether it leaves no runner.
+func (r *Reporter) change(apply func()) (isEmpty bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	apply()
+	select {
+	case r.changed <- struct{}{}:
+	default:
+	}
+	return len(r.entries) == 0
+}
+
+// Report implements [port.Processes].
+func (r *Reporter) Report(ctx context.Context, d port.Duty, worker string) {
+	// A write that is cancelled could still commit after the deletion, so it gets a moment to finish.
+	writing, end := runner.WithGrace(ctx, lastMoment)
+	defer end()
+	own := &entry{duty: d, worker: worker}
+	r.change(func() { r.entries[own] = true })
+	select {
+	case r.turn <- struct{}{}:
+		r.keepWriting(ctx, writing)
+		<-r.turn
+	case <-ctx.Done():
+	}
+	wasLast := r.change(func() { delete(r.entries, own) })
+	if wasLast {
+		r.leave(writing)
+	}
+}
+
+// keepWriting is steps 2 and 3. It returns when ctx ends.
+func (r *Reporter) keepWriting(ctx, writing context.Context) {
+	retry := firstRetry
+	for pause := port.ReportInterval; r.awaitWrite(ctx, pause); {
+		if err := r.write(writing); err != nil {
+			pause = retry
+			retry = min(2*retry, port.ReportInterval)
+			continue
+		}
+		pause = port.ReportInterval
+		retry = firstRetry
+		if !r.hasSwept {
+			r.hasSwept = sweep(ctx, r.db) == nil
+		}
+	}
+}
+
+// awaitWrite waits until the row has changed or the pause is over. It returns false if ctx has ended.
+func (r *Reporter) awaitWrite(ctx context.Context, pause time.Duration) bool {
+	due, stopTimer := timer.Start(pause)
+	defer stopTimer()
+	select {
+	case <-r.changed:
+		_ = runner.Sleep(ctx, gathering)
+	case <-due:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// describe returns what the row must say now.
+func (r *Reporter) describe() *schema.Process {
+	process := identify()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	select {
+	case <-r.changed:
+	default:
+	}
+	process.Name = cmp.Or(r.name, process.Name)
+	process.Version = cmp.Or(r.version, process.Version)
+	entries := slices.Collect(maps.Keys(r.entries))
+	process.Duties = dutiesOf(entries)
+	process.Workers, process.HasMoreWorkers = workersOf(entries)
+	return &process
+}
+
+func (r *Reporter) write(ctx context.Context) error {
+	if r.id == "" {
+		r.id = rand.Text()
+	}
+	r.mayHaveRow = true
+	worker := schema.Worker{Process: r.describe()}
+	return transact(ctx, r.db, func(ctx context.Context, tx driver.Tx) error {
+		now, err := tx.Now(ctx)
+		if err != nil {
+			return err
+		}
+		row := worker.Seen(countersign.Scope{}, r.id, now).Row()
+		return tx.Write(ctx, table.Put(schema.PropertyTable, row).Write)
+	})
+}
+
+// leave deletes the row. If another runner has begun meanwhile, it has the turn already, or writes the row again.
+func (r *Reporter) leave(ctx context.Context) {
+	select {
+	case r.turn <- struct{}{}:
+		defer func() { <-r.turn }()
+	default:
+		return
+	}
+	if r.mayHaveRow {
+		row := schema.PropertyRow{Name: schema.WorkerProperty(countersign.Scope{}, r.id)}
+		r.mayHaveRow = deleteRows(ctx, r.db, row) != nil
+	}
+}
+
+func deleteRows(ctx context.Context, db driver.Driver, rows ...schema.PropertyRow) error {
+	return transact(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+		return tx.Write(ctx, table.Delete(schema.PropertyTable, rows...).Write)
+	})
+}
+
+func transact(ctx context.Context, db driver.Driver, body func(context.Context, driver.Tx) error) error {
+	ctx, cancel := context.WithTimeout(ctx, writeTimeout)
+	defer cancel()
+	return txn.Run(ctx, db, body, func(unknown error) error { return unknown })
+}

@@ -1,0 +1,55 @@
+package schema
+
+import (
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+)
+
+// A Process is what the row of a process with runners says about it. That row is a [Worker] with the zero scope, which no remote
+// worker has, and with a random name. So release 1d212f7b finds it sound, and deletes it when it is abandoned.
+type Process struct {
+	Instance string `json:"instance"` // random; the same in the rows of all stores that the process has opened
+	Name     string `json:"name"`
+	Host     string `json:"host,omitzero"`
+	PID      int    `json:"pid,omitzero"`
+	Version  string `json:"version,omitzero"`
+	Library  string `json:"library,omitzero"`
+
+	Duties         []Duty   `json:"duties,omitzero"`
+	Workers        []string `json:"workers,omitzero"` // the names in the leases of its jobs
+	HasMoreWorkers bool     `json:"more_workers,omitzero"`
+}
+
+// A Duty is the stored form of a [port.Duty].
+type Duty struct {
+	Kind        port.DutyKind `json:"kind"`
+	EventStore  string        `json:"event_store,omitzero"`
+	Application bool          `json:"application,omitzero"`
+	Namespace   string        `json:"namespace,omitzero"`
+	Sequence    string        `json:"sequence,omitzero"`
+	Names       []string      `json:"names,omitzero"`
+	All         bool          `json:"all,omitzero"`
+	IsPartial   bool          `json:"partial,omitzero"`
+}
+
+// EncodeDuty returns the stored form of a duty.
+func EncodeDuty(d port.Duty) Duty {
+	return Duty{
+		Kind: d.Kind, EventStore: d.Scope.EventStore, Application: d.Scope.Application, Namespace: d.Scope.Namespace,
+		Sequence: d.Sequence, Names: d.Names, All: d.All, IsPartial: d.IsPartial,
+	}
+}
+
+// Decode is the inverse of [EncodeDuty].
+func (d Duty) Decode() port.Duty {
+	scope := countersign.Scope{EventStore: d.EventStore, Application: d.Application, Namespace: d.Namespace}
+	return port.Duty{Kind: d.Kind, Scope: scope, Sequence: d.Sequence, Names: d.Names, All: d.All, IsPartial: d.IsPartial}
+}
+
+// ProcessesPrefix begins the names of the rows of processes.
+func ProcessesPrefix() string { return WorkersPrefixOf(countersign.Scope{}) }
+
+// IsSilent reports whether the process of a row has missed its time to write it. A time from the future proves nothing either.
+func (w Worker) IsSilent(now time.Time) bool { return now.Sub(w.SeenAt).Abs() > port.ReportLife }
