@@ -6,6 +6,7 @@
 //   - [List] returns what needs attention, and [Find] looks a record up by its id.
 //   - [Show] returns the history of one record.
 //   - [Do] carries out an operator's [Decision].
+//   - [Status] returns what waits, and [ReadProcesses] who works on it.
 //
 // For example:
 //
