@@ -35,7 +35,7 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 //   - the record whose subject it is;
 //   - what [Find] returns;
 //   - if neither exists, the record that another system knows under it: see below;
-//   - the jobs that a remote worker with this name is running;
+//   - the jobs that a listed process, host or worker with this name is running: see [ReadProcesses];
 //   - jobs whose ids begin with it, if it has at least 4 digits, and owners, messages and deliveries whose ids begin with it.
 //
 // The text can also be the beginning of a subject of a job, an owner or a delivery, as in "job/8f0c". Spaces around it don't count.

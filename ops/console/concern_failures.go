@@ -145,7 +145,7 @@ func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
 		f.Advice = "The next attempt is " + formatRelative(g.RetryAt, d.now) + ". If the receiver is back, you can end the delay."
 	case !g.RetryAt.IsZero() && d.now.Sub(g.RetryAt) > d.maxAge:
 		f.Advice = "The next attempt was due " + formatRelative(g.RetryAt, d.now) + ". "
-		d.adviseOnRunner(&f, g.Place)
+		d.adviseOnRunner(f, g.Place)
 	default:
 		f.Advice = "The relay keeps trying."
 	}
