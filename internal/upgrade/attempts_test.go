@@ -46,8 +46,11 @@ func (p pair) loseFactsOfAttempts() {
 
 	id = record()
 	move(p.older, peer.Claim, peer.Quarantine)
-	move(p.newer, peer.Retry, peer.Claim)
-	assert.Equal(p, "2 false", attempts(move(p.older, peer.Complete)))
+	assert.Equal(p, "2 false", attempts(move(p.newer, peer.Retry, peer.Claim, peer.Complete)))
+
+	id = record()
+	move(p.newer, peer.Claim)
+	assert.Equal(p, "1 false", attempts(move(p.older, peer.Complete)))
 	job, err := p.db.ReadOccurrence(p.Context(), occurrence.ReadOccurrence{Scope: peer.AttemptQueue, ID: id})
 	require.NoError(p, err)
 	assert.Zero(p, job.ClaimedAt, "the release leaves it in the row")
