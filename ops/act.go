@@ -35,7 +35,7 @@ var deeds = map[Action]string{
 	Retry: "retried it", Skip: "skipped it", Cancel: "cancelled it", Run: "made it due", Undo: "cancelled it with undoing",
 	Found: "confirmed that it has happened", Absent: "confirmed that it has not happened", GiveUp: "gave it up",
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
-	Dismiss: "dismissed its unread signals", limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
+	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
 }
 
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.

@@ -12,18 +12,18 @@ import (
 type ErasureQuery struct {
 	ID string `json:"id"` // your id of the person, or of something of theirs, such as an order
 
-	// Tenant limits the erasure to one namespace. Messages, owners and deliveries have none. They are then left alone, unless they
-	// belong to a job of the tenant.
+	// Tenant limits the erasure to one namespace. A message, a request or a delivery has none of its own, and belongs to the tenant of
+	// the records that it has caused. A record with the id whose tenant is not known is listed: see [ErasureRecord].MayHaveData.
 	Tenant string `json:"tenant,omitzero"`
 
-	// Scan reads the names of all records, as [Scan] does, so its time grows with the store. It also finds names that have the id as a
-	// part, such as "welcome-customer-7". Without it, only indexes are read, and [ErasurePlan].Unknown says what that can miss.
+	// Scan reads the names and causes of all records, as [Scan] does, and all dead letters, so its time grows with the store. Without it,
+	// a plan reads only indexes, and [ErasurePlan].Unknown says what that can miss.
 	Scan bool `json:"scan"`
 
 	// Bounded keeps a search without Scan from growing with the finished jobs. For a unique key or a schedule it then looks at the last
 	// 1,000 jobs of a kind in each state, and at those that were replaced under the key. If there are more, the plan IsPartial, or the
-	// schedule has an Obstacle. [EraseAll] does not scan either, and keeps the jobs for which it would. Among many tenants it also
-	// searches fewer records for what they have caused, and the others have an Obstacle. It has no effect with Scan.
+	// schedule has an Obstacle. Among many tenants it also searches fewer records for what they have caused, and the others have an
+	// Obstacle. [EraseAll] does not scan either, so it is never complete. Bounded has no effect with Scan.
 	Bounded bool `json:"bounded,omitzero"`
 
 	// WholeID leaves the names alone that have the id only as a part, as "jo.ann@example.com" has "ann@example.com".
@@ -40,8 +40,8 @@ type ErasurePlan struct {
 	// Records are in the order of their erasure: each comes before the record that leads to it. Those that were erased before are left out.
 	Records []ErasureRecord `json:"records"`
 
-	// LeftAlone are records that the search has met, but that may belong to somebody else. Their Why says so. They are the first 100
-	// that MayHaveData, and the first 100 others.
+	// LeftAlone are records that the search has met, and that are not erased. Their Why says why. They are the first 1,000 that
+	// MayHaveData and wait for [DecideErasure], and the first 100 others.
 	LeftAlone []ErasureRecord `json:"left_alone,omitempty"`
 
 	Warnings []string `json:"warnings,omitempty"` // why a person should read the records before they are erased, in sentences
@@ -49,7 +49,7 @@ type ErasurePlan struct {
 	Kept     []string `json:"kept"`               // what every erasure keeps, in sentences
 
 	IsCut     bool   `json:"cut,omitzero"`     // the id has more records than the limit, so [EraseAll] refuses the plan
-	IsPartial bool   `json:"partial,omitzero"` // the search has left out causes or jobs with a unique key: scan before the erasure
+	IsPartial bool   `json:"partial,omitzero"` // the search has stopped at a limit, or an erasure could not scan
 	Seen      string `json:"seen"`             // differs between two plans that would erase different records
 }
 
@@ -64,7 +64,8 @@ type ErasureRecord struct {
 	// NeedsConfirmation says that only a part of a name links it to the id. [EraseAll] keeps it unless you confirm the plan.
 	NeedsConfirmation bool `json:"needs_confirmation,omitzero"`
 
-	// MayHaveData says that an outbox message was left alone although one of the records may have sent it. The erasure is then not complete.
+	// MayHaveData says that the record is only listed: it may be the person's, but no stored fact says so. The erasure is not complete
+	// until an operator has erased or kept it: see [DecideErasure].
 	MayHaveData bool `json:"may_have_data,omitzero"`
 }
 
@@ -73,8 +74,8 @@ type ErasureOutcome struct {
 	Erased    int  `json:"erased"`           // records, in this call
 	IsStopped bool `json:"stopped,omitzero"` // progress has returned false, so there is more to do, and Remains is empty
 
-	// IsComplete says that the search finds no more data of the id. Remains still says what was left alone, what that search can't
-	// find, and what every erasure keeps.
+	// IsComplete says that no record which has the id, or to which a stored cause leads, has data left, and that no listed record waits
+	// for a decision. Remains still says what was left alone, what no search can find, and what every erasure keeps.
 	IsComplete bool `json:"complete"`
 
 	// Caller is the job whose handler has called EraseAll, if the search has met it. It keeps its data, and the erasure can be complete
@@ -88,8 +89,12 @@ type ErasureOutcome struct {
 // PlanErasure finds the records that have an id, and all that they have caused: messages, deliveries and their dead letters, jobs and
 // flows, schedules, owners, outbox messages and the errors of partitions. It changes nothing. Show the plan, and pass it to [EraseAll].
 //
-// "customer-7" never takes "customer-70", or a job kind or a handler with that name. Causes are only followed downwards, so the other
-// jobs of a batch that has recorded one for this id are not taken either.
+// A record is taken because it has the id, or because a stored cause leads to it. "customer-7" never takes "customer-70", or a job kind
+// or a handler with that name. Causes are only followed downwards, so the other jobs of a batch are not taken either. Under a key that
+// people share, single outbox messages are taken, and with each of them what a consumer has stored under the id of its publication.
+//
+// A time or a payload is never a reason to erase. A scan only lists the dead letters that have the id in their content, and the outbox
+// messages without a cause that have it in their payload or were sent while one of the records was handled: see [DecideErasure].
 //
 // White space around the id is removed, with a warning, unless a record has the id with it. A tenant that the store does not know, and
 // the subject of a record in the place of an id, are a [*countersign.MalformedError].
@@ -114,8 +119,9 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // only link to one that stays, so that a later search finds both. For the same reason you can call EraseAll again after an error or a
 // crash, with the same plan or a new one: it finds the rest, and does nothing twice.
 //
-// An erased job may no longer lead to the jobs that it has recorded. If a plan without Scan has such a job, EraseAll first scans, for at
-// most 10 seconds. What only the scan finds remains, with the jobs that lead to it. If the scan takes longer, all such jobs remain.
+// Only a scan follows all causes. So for a plan without Scan, EraseAll first scans, for at most 10 seconds. What only the scan finds
+// remains, with the records that lead to it. If the scan takes longer, the erasure keeps each record that may be such a link, and is
+// not complete.
 //
 // progress is called after each record with the number of erased ones, and can be nil. If it returns false, EraseAll stops.
 //
@@ -127,4 +133,21 @@ func EraseAll(ctx context.Context, db store.Backend, d Decision, plan ErasurePla
 	}
 	outcome, err := erasure.Erase(ctx, storeOf(db), privateDecision(d), privatePlan(plan), progress)
 	return publicOutcome(outcome), err
+}
+
+// DecideErasure decides about records that the erasure of an id has listed: those in [ErasurePlan].LeftAlone that MayHaveData. q is the
+// query of that plan. With the action [Erase] it erases the records. With [Keep] it notes that they are somebody else's, and erasures
+// with the same id and tenant no longer list them, unless their content changes. Each record gets an entry in the audit log. Of d it
+// needs only the Action, the Operator, the Reason and DryRun.
+//
+// It searches as [EraseAll] does, once for all subjects. Afterwards, erase the id again: a record that was the only link to a listed one
+// has waited for the decision. You can still erase a record that was kept.
+//
+// If a subject is not listed, or can't be erased now, the error matches [countersign.ErrRefused] and says why, and nothing is changed.
+// After an error of the database, some records can be decided already, and a new plan lists the others.
+func DecideErasure(ctx context.Context, db store.Backend, d Decision, q ErasureQuery, subjects ...countersign.Subject) error {
+	if err := check(ctx, db); err != nil {
+		return err
+	}
+	return erasure.Decide(ctx, storeOf(db), privateDecision(d), erasure.Query(q), subjects)
 }

@@ -44,28 +44,25 @@ func TestErasureTakesTheLastErrorOfAMessageWithASharedKey(t *testing.T) {
 	d.requireErased(fullScan)
 }
 
-func TestErasureSparesAnIDOfTheSameShape(t *testing.T) {
-	for _, c := range []struct {
-		own, other string
-		isComplete bool
-	}{
-		{"ann@example.com", "bonus-bob@example.org", true},
-		{"cus_NffrFeUfNV2Hib", "cus_QpL0xAbTz81Kmw", true},
-		{"3f2a9c1e-7b4d-4e8a-9c21-5d6e7f8a9b0c", "a81bc81b-dead-4e5d-abff-90865d1e13b1", false}, // it can be the person's order
-		{"4711", "4712", false},
-	} {
+func TestErasureListsACausedJobThatIsNamedAfterSomebodyElse(t *testing.T) {
+	for own, other := range map[string]string{"ann@example.com": "bonus-bob@example.org", "cus_NffrFeUfNV2Hib": "cus_QpL0xAbTz81Kmw"} {
 		d := newPrivacyDesk(t)
-		require.NoError(t, d.handle(t.Context(), "refer", c.own, strangersData, plainJob, &occurrence.RecordOptions{ID: c.other}))
-		q := ops.ErasureQuery{ID: c.own, Scan: true}
+		require.NoError(t, d.handle(t.Context(), "refer", own, strangersData, plainJob, &occurrence.RecordOptions{ID: other}))
+		q := ops.ErasureQuery{ID: own, Scan: true}
+		require.False(t, d.erase(d.plan(q)).IsComplete, own)
+		d.decideAll(ops.Keep, q, 1)
 		outcome := d.erase(d.plan(q))
-		require.Equal(t, c.isComplete, outcome.IsComplete, c.own)
-		for _, r := range outcome.Remains.Records {
-			d.do(ops.Erase, r.Subject)
-		}
-		outcome = d.erase(d.plan(q))
-		assert.True(t, outcome.IsComplete, c.own)
-		require.Len(t, outcome.Remains.LeftAlone, 1, c.own)
+		assert.True(t, outcome.IsComplete, own)
+		require.Len(t, outcome.Remains.LeftAlone, 1, own)
 		assert.Equal(t, "waiting", outcome.Remains.LeftAlone[0].State)
+	}
+}
+
+func TestErasureFollowsACauseToAnOrderWhoseIDLooksLikeThePersons(t *testing.T) {
+	for own, order := range map[string]string{"3f2a9c1e-7b4d-4e8a-9c21-5d6e7f8a9b0c": "a81bc81b-dead-4e5d-abff-90865d1e13b1", "4711": "4712"} {
+		d := newPrivacyDesk(t)
+		require.NoError(t, d.handle(t.Context(), "order", own, personalData, plainJob, &occurrence.RecordOptions{ID: order}))
+		d.requireErased(ops.ErasureQuery{ID: own, Scan: true})
 	}
 }
 
@@ -113,19 +110,19 @@ func TestErasureOfAChildSparesItsBatchAndListsTheCopyOfItsResult(t *testing.T) {
 	d.requireErased(fullScan)
 }
 
-func TestErasureTakesTheMessagesThatAJobHasSentUnderItsOwnID(t *testing.T) {
+func TestErasureTakesTheMessagesThatAJobHasSentUnderASharedKey(t *testing.T) {
 	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
-		send := func(ctx context.Context, data string) error {
+		ship := d.define("ship", func(ctx context.Context, data string) error {
 			return relay.Send(ctx, d.db, relay.Message{Kind: "shipped", Key: "order-1", Payload: []byte(data)})
-		}
-		require.NoError(d, send(d.Context(), strangersData))
-		d.advance(time.Hour)
-		require.NoError(d, d.handle(d.Context(), "checkout", person, personalData, d.define("ship", send), &occurrence.RecordOptions{ID: "order-1"}))
+		})
+		d.record(ship, strangersData, occurrence.RecordOptions{})
+		require.NoError(d, d.handle(d.Context(), "checkout", person, personalData, ship, &occurrence.RecordOptions{ID: "order-1"}))
 		d.work()
-		assert.False(d, d.erase(d.plan(q)).IsComplete)
+		strangers := d.copiesOf(strangersData)
+		assert.False(d, d.erase(d.plan(q)).IsComplete, "the message is not published")
 		d.publish()
 		d.requireErased(q)
-		assert.Equal(d, 1, d.copiesOf(strangersData))
+		assert.Equal(d, strangers, d.copiesOf(strangersData))
 	})
 }
 
@@ -137,28 +134,27 @@ func TestUnpublishedMessageWithoutAKeyRemains(t *testing.T) {
 	d.work()
 	require.Len(t, d.erase(d.plan(fullScan)).Remains.Records, 1, "pending")
 	d.park("1", "too large")
-	d.advance(time.Hour)
-	require.NoError(t, relay.Send(t.Context(), d.db, relay.Message{Kind: "mail", Payload: []byte(strangersData)}))
 	remains := d.erase(d.plan(fullScan)).Remains.Records
 	require.Len(t, remains, 1, "parked")
 	d.do(ops.Skip, remains[0].Subject)
-	d.do(ops.Erase, remains[0].Subject)
 	d.requireErased(fullScan)
 }
 
-func TestJobBehindAForeignUniqueKeyCanBeErasedByItsID(t *testing.T) {
+func TestJobBehindAForeignUniqueKeyIsListed(t *testing.T) {
 	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		invoice := d.define("invoice", func(ctx context.Context, data string) error {
-			_, err := plainJob.Record(ctx, d.db, data, nil)
+			_, err := relayJob.Record(ctx, d.db, data, nil)
 			return err
 		})
 		require.NoError(d, d.handle(d.Context(), "checkout", person, personalData, invoice, &occurrence.RecordOptions{UniqueKey: "invoice-88"}))
 		d.work()
 		remains := d.erase(d.plan(q)).Remains
 		require.Len(d, remains.Records, 1)
-		id := strings.TrimPrefix(string(remains.LeftAlone[0].Subject), "job/")
-		assert.Contains(d, remains.Records[0].Obstacle, "erase the id "+id)
-		assert.Equal(d, 1, d.erase(d.plan(ops.ErasureQuery{ID: id})).Erased)
+		assert.Contains(d, remains.Records[0].Obstacle, "until you have decided")
+		listed := listedIn(remains)
+		require.Len(d, listed, 2, "a job with its answer, and the job that it has recorded")
+		require.ErrorContains(d, d.decide(ops.Erase, q, listed[1]), "only it leads there")
+		d.decideAll(ops.Erase, q, 2)
 		d.requireErased(q)
 	})
 }
@@ -188,7 +184,7 @@ func TestErasureRepairsOrRefusesAMistake(t *testing.T) {
 	}
 	spaced := d.record(plainJob, strangersData, occurrence.RecordOptions{ID: person + " "})
 	assert.Equal(t, []countersign.Subject{spaced}, subjectsOfErasure(d.plan(ops.ErasureQuery{ID: person + " "}).Records))
-	pasted := ops.ErasureQuery{ID: " " + person + "\n"}
+	pasted := ops.ErasureQuery{ID: " " + person + "\n", WholeID: true}
 	assert.Len(t, d.plan(pasted).Warnings, 1)
 	d.requireErased(pasted)
 	assert.Equal(t, 1, d.copiesOf(strangersData))

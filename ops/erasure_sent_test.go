@@ -2,11 +2,17 @@ package ops_test
 
 import (
 	"context"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -30,27 +36,39 @@ func (d *privacyDesk) publishKeys(n int) {
 
 func mailTo(id, address string) string { return `{"customer":"` + id + `","to":"` + address + `"}` }
 
-func TestErasureTakesAMessageUnderAnotherKeyWhosePayloadHasTheID(t *testing.T) {
-	for _, key := range []string{"", "order-1"} {
-		d := newPrivacyDesk(t)
-		d.record(plainJob, personalData, occurrence.RecordOptions{UniqueKey: person})
-		d.work()
-		d.send(key, mailTo(person, personalData))
-		d.send(key, mailTo(person+"0", strangersData))
-		d.send(person+"0", strangersData)
-		outcome := d.erase(d.plan(fullScan))
-		assert.Zero(t, outcome.Erased, "only the job leads to the message, which is not published")
-		assert.False(t, outcome.IsComplete)
-		d.publishKeys(3)
-		d.requireErased(fullScan)
-		assert.Equal(t, 2, d.copiesOf(strangersData))
-	}
+func listedIn(plan ops.ErasurePlan) []countersign.Subject {
+	return subjectsOfErasure(slices.DeleteFunc(slices.Clone(plan.LeftAlone), func(r ops.ErasureRecord) bool { return !r.MayHaveData }))
 }
 
-func TestErasureIsNotCompleteWhileAMessageMayHaveBeenSentForThePerson(t *testing.T) {
+func (d *privacyDesk) decide(action ops.Action, q ops.ErasureQuery, subjects ...countersign.Subject) error {
+	decision := byAnn
+	decision.Action = action
+	return ops.DecideErasure(d.Context(), d.db, decision, q, subjects...)
+}
+
+// decideAll decides about all listed records, which must be so many.
+func (d *privacyDesk) decideAll(action ops.Action, q ops.ErasureQuery, want int) {
+	d.Helper()
+	listed := listedIn(d.plan(q))
+	require.Len(d, listed, want)
+	require.NoError(d, d.decide(action, q, listed...))
+}
+
+func (d *privacyDesk) keepLetter(id, body string) countersign.Subject {
+	d.Helper()
+	p, err := inspect.ReachLedger(d.Context(), d.db)
+	require.NoError(d, err)
+	origin := deadletter.Origin{Key: "billing:" + id, MessageID: id, Delivery: "1"}
+	_, err = p.Letters().KeepLetter(d.Context(), deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte(body)}})
+	require.NoError(d, err)
+	return countersign.NewSubject(countersign.DeliverySubject, origin.Key)
+}
+
+func TestTimeAndPayloadOnlyListAMessageWithoutACause(t *testing.T) {
 	for _, c := range []struct{ key, payload string }{
 		{"", personalData},
 		{"order-1", personalData},
+		{"order-1", mailTo(person, personalData)},
 		{person + "0", mailTo(person, personalData)},
 		{"digest", mailTo(person, personalData) + mailTo(person+"0", "")},
 	} {
@@ -58,34 +76,152 @@ func TestErasureIsNotCompleteWhileAMessageMayHaveBeenSentForThePerson(t *testing
 		d.send(c.key, strangersData)
 		d.advance(time.Hour)
 		d.send(c.key, c.payload)
+		d.send(c.key, mailTo(person+"0", strangersData))
 		require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, plainJob, nil))
-		d.publishKeys(2)
+		d.publishKeys(3)
 		outcome := d.erase(d.plan(fullScan))
 		assert.Equal(t, 2, outcome.Erased)
 		assert.False(t, outcome.IsComplete, c.key)
-		assert.False(t, d.erase(d.plan(fullScan)).IsComplete, "nor the second time")
-		require.Len(t, outcome.Remains.LeftAlone, 1, c.key)
-		assert.True(t, outcome.Remains.LeftAlone[0].MayHaveData)
-		d.do(ops.Erase, outcome.Remains.LeftAlone[0].Subject)
+		assert.False(t, d.erase(d.plan(quickSearch)).IsComplete, "nor the second time")
+		assert.Equal(t, 1, d.copiesOf(personalData))
+		d.decideAll(ops.Erase, fullScan, 1)
 		d.requireErased(fullScan)
-		assert.Equal(t, 1, d.copiesOf(strangersData))
+		assert.Equal(t, 2, d.copiesOf(strangersData))
 	}
 }
 
-func TestErasureListsAPossibleMessageOfAJobThatItHasMadeUnfindable(t *testing.T) {
+func TestMessageWithAnotherCauseIsNeitherErasedNorListed(t *testing.T) {
+	d := newPrivacyDesk(t)
+	require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, plainJob, &occurrence.RecordOptions{ID: "order-1"}))
+	d.work()
+	other := countersign.WithCause(t.Context(), "message/checkout/customer-8")
+	require.NoError(t, relay.Send(other, d.db, relay.Message{Kind: "mail", Key: "order-1", Payload: []byte(mailTo(person, strangersData))}))
+	d.publish()
+	d.requireErased(fullScan)
+	assert.Equal(t, 1, d.copiesOf(strangersData))
+}
+
+func TestSenderStaysWhileOnlyItsTimeListsAMessage(t *testing.T) {
+	d := newPrivacyDesk(t)
+	d.record(plainJob, personalData, occurrence.RecordOptions{UniqueKey: person})
+	d.work()
+	d.send("order-1", strangersData)
 	for _, q := range []ops.ErasureQuery{quickSearch, fullScan} {
-		d := newPrivacyDesk(t)
-		d.record(plainJob, personalData, occurrence.RecordOptions{UniqueKey: person})
-		d.work()
-		d.send("order-1", personalData)
 		outcome := d.erase(d.plan(q))
-		assert.Equal(t, 1, outcome.Erased)
-		assert.False(t, outcome.IsComplete)
-		assert.Len(t, outcome.Remains.LeftAlone, 1)
+		assert.Zero(t, outcome.Erased)
+		assert.Len(t, listedIn(outcome.Remains), 1)
 	}
+	require.ErrorContains(t, d.decide(ops.Erase, fullScan, listedIn(d.plan(fullScan))...), "not published yet")
+	d.decideAll(ops.Keep, fullScan, 1)
+	d.requireErased(fullScan)
 }
 
-func TestErasureFindsTheMessageOfAStepInTheMiddleOfAFlow(t *testing.T) {
+func TestMessageOfAJobThatRetentionHasDeletedIsListed(t *testing.T) {
+	d := newPrivacyDesk(t)
+	require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, d.define("mail", func(ctx context.Context, data string) error {
+		return relay.Send(ctx, d.db, relay.Message{Kind: "mail", Payload: []byte(data)})
+	}), nil))
+	d.work()
+	d.publish()
+	d.advance(48 * time.Hour)
+	_, err := retention.PruneAll(t.Context(), d.db.(retention.Store), retention.Policy{Jobs: time.Hour}, nil)
+	require.NoError(t, err)
+	assert.False(t, d.erase(d.plan(fullScan)).IsComplete)
+	d.decideAll(ops.Erase, fullScan, 1)
+	d.requireErased(fullScan)
+}
+
+func TestKeepingARecordHoldsForOneIDAndOneContent(t *testing.T) {
+	d := newPrivacyDesk(t)
+	letter := d.keepLetter("msg-1", mailTo(person, personalData)+mailTo("customer-8", ""))
+	d.keepLetter("msg-2", mailTo(person+"0", strangersData))
+	dryRun := ops.Decision{Action: ops.Keep, Operator: "ann", Reason: "r", DryRun: true}
+	require.NoError(t, ops.DecideErasure(t.Context(), d.db, dryRun, fullScan, letter))
+	d.decideAll(ops.Keep, fullScan, 1)
+	require.NoError(t, d.decide(ops.Keep, fullScan, letter), "a repetition")
+	log, err := d.db.ListActs(t.Context(), audit.ListActs{})
+	require.NoError(t, err)
+	require.Len(t, log.Acts, 1)
+	assert.Equal(t, []string{"ann", "keep", string(letter)}, []string{log.Acts[0].Operator, log.Acts[0].Action, string(log.Acts[0].Subject)})
+	assert.NotContains(t, log.Acts[0].Reason, person)
+
+	outcome := d.erase(d.plan(fullScan))
+	assert.True(t, outcome.IsComplete)
+	require.Len(t, outcome.Remains.LeftAlone, 1)
+	assert.Equal(t, "ann has said that it is somebody else's.", outcome.Remains.LeftAlone[0].Why)
+	assert.Len(t, listedIn(d.plan(ops.ErasureQuery{ID: "customer-8", Scan: true})), 1, "for another id")
+
+	d.keepLetter("msg-1", mailTo(person, personalData))
+	d.decideAll(ops.Keep, fullScan, 1)
+	require.NoError(t, d.decide(ops.Erase, fullScan, letter), "the operator was wrong")
+	d.requireErased(fullScan)
+	assert.Equal(t, 1, d.copiesOf(strangersData))
+}
+
+func TestDecisionAboutARecordThatIsNotListedChangesNothing(t *testing.T) {
+	d := newPrivacyDesk(t)
+	listed := d.keepLetter("msg-1", mailTo(person, personalData))
+	own := d.record(plainJob, personalData, occurrence.RecordOptions{ID: person})
+	for _, action := range []ops.Action{ops.Erase, ops.Keep} {
+		for _, wrong := range []countersign.Subject{own, d.keepLetter("msg-2", strangersData), "nothing"} {
+			require.ErrorContains(t, d.decide(action, fullScan, listed, wrong), "does not list it")
+		}
+		require.ErrorIs(t, d.decide(action, fullScan), countersign.ErrMalformed)
+		require.ErrorIs(t, ops.DecideErasure(t.Context(), d.db, ops.Decision{Action: action, Operator: "ann"}, fullScan, listed), countersign.ErrMalformed)
+	}
+	require.ErrorIs(t, d.decide(ops.Skip, fullScan, listed), countersign.ErrMalformed)
+	assert.Zero(t, countActs(t, d.db))
+}
+
+// The request has no tenant, and only its job shows which it is. So no interruption may leave the request without that job.
+func TestErasureOfOneTenantTakesItsRequestsAfterEachInterruption(t *testing.T) {
+	d := newPrivacyDesk(t)
+	for n, data := range []string{personalData, strangersData} {
+		request := strconv.Quote(person) + " key-" + strconv.Itoa(n)
+		require.NoError(t, d.handle(t.Context(), "POST", request, data, plainJob, &occurrence.RecordOptions{ID: "order-1", Scope: tenant(n)}))
+		ctx := countersign.WithCause(t.Context(), countersign.NewSubject(countersign.MessageSubject, "POST", request))
+		require.NoError(t, relay.Send(ctx, d.db, relay.Message{Kind: "placed", Key: person, Payload: []byte(data)}))
+	}
+	q := ops.ErasureQuery{ID: person, Scan: true, Tenant: tenant(0).Namespace}
+	assert.False(t, d.erase(d.plan(q)).IsComplete, "the message is not published")
+	d.publish()
+	for range 2 {
+		_, err := ops.EraseAll(t.Context(), d.db, byAnn, d.plan(q), func(int) bool { return false })
+		require.NoError(t, err)
+	}
+	assert.Zero(t, d.copiesOf(personalData))
+	assert.True(t, d.erase(d.plan(q)).IsComplete)
+	assert.Equal(t, 3, d.copiesOf(strangersData))
+}
+
+func TestErasureOfOneTenantListsWhatMayBeAnothers(t *testing.T) {
+	d := newPrivacyDesk(t)
+	q := ops.ErasureQuery{ID: "order-1", Scan: true, Tenant: tenant(0).Namespace}
+	cause := d.record(plainJob, personalData, occurrence.RecordOptions{ID: q.ID, Scope: tenant(0)})
+	_, err := plainJob.Record(countersign.WithCause(t.Context(), cause), d.db, personalData, &occurrence.RecordOptions{Scope: tenant(1)})
+	require.NoError(t, err)
+	require.NoError(t, d.handle(t.Context(), "h", q.ID, personalData, plainJob, nil))
+	require.NoError(t, relay.Send(t.Context(), d.db,
+		relay.Message{Kind: "mail", Key: q.ID, Tenant: q.Tenant, Payload: []byte(personalData)},
+		relay.Message{Kind: "mail", Key: q.ID, Tenant: tenant(1).Namespace, Payload: []byte(strangersData)},
+		relay.Message{Kind: "mail", Key: q.ID, Payload: []byte(personalData)}))
+	d.publish()
+	assert.Equal(t, 2, d.erase(d.plan(q)).Erased, "the job and the message of the tenant")
+	d.decideAll(ops.Erase, q, 4)
+	d.requireErased(q)
+	assert.Equal(t, 1, d.copiesOf(strangersData))
+}
+
+func TestErasureWithoutItsScanIsNotComplete(t *testing.T) {
+	d := newPrivacyDesk(t)
+	require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, plainJob, nil))
+	outcome := d.erase(d.plan(ops.ErasureQuery{ID: person, Bounded: true}))
+	assert.Equal(t, 2, outcome.Erased)
+	assert.False(t, outcome.IsComplete)
+	assert.True(t, outcome.Remains.IsPartial)
+}
+
+func TestErasureListsTheMessageOfAStepInTheMiddleOfAFlow(t *testing.T) {
 	d := newPrivacyDesk(t)
 	trial := flow.Define[string, string]("trial", flow.Options{})
 	trial.Handle(d.worker, func(f *flow.Run, data string) (string, error) {
@@ -93,7 +229,7 @@ func TestErasureFindsTheMessageOfAStepInTheMiddleOfAFlow(t *testing.T) {
 			return "", err
 		}
 		_, err := flow.Step(f, "remind", func(ctx context.Context, _ string) (string, error) {
-			return "", relay.Send(ctx, d.db, relay.Message{Kind: "mail", Payload: []byte(mailTo(person, data))})
+			return "", relay.Send(countersign.WithCause(ctx, ""), d.db, relay.Message{Kind: "mail", Payload: []byte(data)})
 		})
 		if err != nil {
 			return "", err
@@ -107,16 +243,18 @@ func TestErasureFindsTheMessageOfAStepInTheMiddleOfAFlow(t *testing.T) {
 		d.advance(2 * time.Hour)
 	}
 	d.publish()
+	d.decideAll(ops.Erase, fullScan, 1)
 	d.requireErased(fullScan)
 }
 
 func TestErasureReadsAllOfManyLargeMessages(t *testing.T) {
 	d := newPrivacyDesk(t)
 	require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, plainJob, nil))
+	d.advance(time.Hour)
 	for range 4 {
 		d.send("", mailTo(person, personalData)+strings.Repeat(" ", 600<<10))
 	}
-	assert.Len(t, d.plan(fullScan).Records, 6)
+	assert.Len(t, listedIn(d.plan(fullScan)), 4)
 }
 
 func TestBatchRemainsWithTheResultOfAStepThatIsNamedAfterThePerson(t *testing.T) {

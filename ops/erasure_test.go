@@ -352,7 +352,7 @@ func TestErasureDoesNotEndOrFollowAJobThatOthersShare(t *testing.T) {
 		d.work()
 		assert.Len(d, d.plan(q).LeftAlone, 1)
 		assert.False(d, d.erase(d.plan(q)).IsComplete, "nobody knows whose the job is that it has recorded")
-		d.do(ops.Erase, remains[0].Subject)
+		d.decideAll(ops.Keep, q, 1)
 		d.requireErased(q)
 		assert.Equal(d, 1, d.copiesOf(strangersData))
 	})

@@ -30,6 +30,8 @@ const (
 	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
 	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
 	Dismiss     Action = "dismiss" // say that the unread signals of a flow that has ended are dealt with. They stay in its history
+
+	Keep Action = "keep" // say that a record which an erasure has listed is somebody else's: only for [DecideErasure]
 )
 
 // An Item is a record as it is now.

@@ -14,11 +14,11 @@ import (
 //
 // A record is found if the id is one of its names, or a whole part of one, between characters that are neither letters nor digits. So
 // "customer-7" finds "welcome-customer-7", the ticks of a schedule with this id and the HTTP requests of this caller, but not
-// "customer-70". The names of a job are your id, its unique key and its order key. A message of relay.Send that is found by its ID,
-// and not by its key, is returned as an effect.
+// "customer-70". The names of a job are your id, its unique key and its order key. An outbox message that is not found by its key or
+// its owner is returned as an effect.
 //
-// Scan also returns the jobs that a found record has recorded, directly or through other jobs, and the jobs and outbox messages that
-// have the id of a found job in a name. The store does not know what has sent any other outbox message.
+// Scan also returns the jobs and outbox messages that a found record has caused, directly or through others, and those that have the id
+// of a found job in a name. With an outbox message it returns what a consumer has stored under the id of its publication.
 //
 // A store that is not built on package engine is a [*store.UnsupportedError].
 func Scan(ctx context.Context, db store.Backend, id string) ([]Item, error) {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -57,14 +58,26 @@ func (s *shell) removeObstacles(flags string) {
 	}
 }
 
-func TestEraseByIDIsNotCompleteWhileAMessageMayHaveTheData(t *testing.T) {
-	onEachBackend(t, func(s *shell) {
-		job := s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})
-		require.NoError(s, relay.Send(s.Context(), s.db, relay.Message{Kind: "mail", Key: "shop", Payload: markedJSON}))
-		s.complete(job)
-		assert.Contains(s, s.run(exitFound, "erase -reason asked -id "+customer), "1 record erased; NOT known to be complete: outbox messages")
-		assert.Equal(s, []string{"outbox"}, s.markedTables())
-	})
+func TestEraseByIDWaitsForTheDecisionsAboutListedRecords(t *testing.T) {
+	s := newShell(t, "sqlite")
+	job := s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})
+	s.publish(relay.Message{Kind: "mail", Key: "shop", ID: "own", Payload: markedJSON}, relay.Message{Kind: "mail", Key: "shop", ID: "other"})
+	s.complete(job)
+	erase := "erase -reason asked -id " + customer
+	assert.Contains(s, s.run(exitFound, erase), "1 record erased; NOT complete: 0 remaining, and 2 listed")
+	subjectOf := func(id string) string {
+		return " " + string(countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey("shop"), id))
+	}
+	s.run(exitError, erase+" -listed maybe"+subjectOf("own"))
+	s.run(exitError, erase+" -listed keep")
+	s.run(exitFound, erase+" -listed keep"+subjectOf("unknown"))
+	assert.Contains(s, s.run(0, erase+" -dry-run -listed erase"+subjectOf("own")), "would be erased")
+	assert.Equal(s, []string{"outbox"}, s.markedTables())
+	s.run(0, erase+" -listed erase"+subjectOf("own"))
+	s.run(exitFound, erase)
+	s.run(0, erase+" -listed keep"+subjectOf("other"))
+	s.run(0, erase)
+	assert.Empty(s, s.markedTables())
 }
 
 func TestEraseByIDNeedsTheMarkOfAPreviewWithAWarning(t *testing.T) {

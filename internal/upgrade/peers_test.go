@@ -51,6 +51,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		p.finishDeliveries()
 		p.handOverFlows("a", p.older, p.newer)
 		p.handOverFlows("b", p.newer, p.older)
+		p.eraseBesideTheRelease()
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
 		p.listProcessesBesideTheRelease()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -16,6 +15,7 @@ import (
 type eraseOptions struct {
 	eraseID     string
 	wholeID     bool
+	listed      string
 	allowErase  bool
 	allowLimits bool
 }
@@ -28,6 +28,7 @@ var eraseCommand = command{
 		singleFlag(f, &o.eraseID, "id", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
 		singleFlag(f, &o.seen, "seen", "the `mark` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
 		singleFlag(f, &o.tenant, "tenant", "with -id: only the records of this `namespace`")
+		singleFlag(f, &o.listed, "listed", "with -id: decide about the subjects, which the erasure has listed. The `decision` is erase, or keep if they are somebody else's")
 		f.BoolVar(&o.wholeID, "whole", false, "with -id: leave the names alone that have the id only as a part")
 		f.BoolVar(&o.scan, "scan", true, "with -id: read the names of all records; with -scan=false the preview reads only indexes, which is quick and can miss some")
 		f.IntVar(&o.limit, "limit", 0, "with -id: refuse an id that has more records than this; the default is 5000")
@@ -51,6 +52,8 @@ func singleFlag(f *flag.FlagSet, target *string, name, usage string) {
 func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
 	query := ops.ErasureQuery{ID: c.eraseID, Tenant: c.tenant, Scan: c.scan, WholeID: c.wholeID, Limit: c.limit}
 	switch {
+	case c.listed != "":
+		return false, c.decideListed(ctx, query)
 	case (c.eraseID == "") == (len(c.args) == 0):
 		return false, c.misused("name either subjects, or an id with -id")
 	case c.eraseID != "":
@@ -106,6 +109,44 @@ func (c *call) eraseByID(ctx context.Context, query ops.ErasureQuery) (isIncompl
 	return !outcome.IsComplete, c.printErasureOutcome(outcome)
 }
 
+// decideListed erases or keeps the listed records that the arguments name.
+func (c *call) decideListed(ctx context.Context, query ops.ErasureQuery) error {
+	action := ops.Action(c.listed)
+	done, isKnown := map[ops.Action]string{ops.Erase: "erased", ops.Keep: "kept"}[action]
+	switch {
+	case !isKnown:
+		return c.misused("-listed must be erase or keep")
+	case query.ID == "" || len(c.args) == 0 || c.seen != "":
+		return c.misused("-listed needs -id and the subjects of listed records, and takes no -seen")
+	case strings.TrimSpace(c.reason) == "" || c.reason == placeholderReason:
+		return c.misused("-reason must say why")
+	}
+	var subjects []countersign.Subject
+	for _, arg := range c.args {
+		subject, err := c.subject(ctx, arg)
+		if err != nil {
+			return err
+		}
+		subjects = append(subjects, subject)
+	}
+	if err := ops.DecideErasure(ctx, c.db, c.decision(action), query, subjects...); err != nil {
+		return err
+	}
+	if c.json {
+		return c.printJSON(struct {
+			Action   ops.Action            `json:"action"`
+			Subjects []countersign.Subject `json:"subjects"`
+			DryRun   bool                  `json:"dry_run,omitzero"`
+		}{action, subjects, c.dryRun})
+	}
+	text := "%s %s; erase the id again to complete the erasure\n"
+	if c.dryRun {
+		text = "%s would be %s; nothing was changed\n"
+	}
+	_, err := fmt.Fprintf(c.out, text, count(len(subjects), "record"), done)
+	return err
+}
+
 // A refusedErasureError says why the command has not begun an erasure.
 type refusedErasureError struct{ objection string }
 
@@ -145,15 +186,16 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	}
 	c.printErasureRecords("Remains", o.Remains.Records)
 	c.printLimitsOfErasure(o.Remains)
-	verdict := "complete: no record that the scan finds has data any more"
+	verdict := "complete: no record that has the id, or to which a stored cause leads, has data any more"
+	undecided, _ := splitLeftAlone(o.Remains)
 	switch {
+	case len(undecided) > 0:
+		verdict = fmt.Sprintf("NOT complete: %d remaining, and %d listed. Decide about the listed records, and run this command again", len(o.Remains.Records), len(undecided))
 	case len(o.Remains.Records) > 0:
 		verdict = fmt.Sprintf("NOT complete: %d remaining. Do what the list says, and run this command again", len(o.Remains.Records))
 		if !c.scan {
 			verdict += ", without -scan=false"
 		}
-	case slices.ContainsFunc(o.Remains.LeftAlone, func(r ops.ErasureRecord) bool { return r.MayHaveData }):
-		verdict = "NOT known to be complete: outbox messages that were left alone may have this person's data. Check them now, because a later search may not list them"
 	case !o.IsComplete:
 		verdict = "NOT known to be complete: the search could not follow all causes. Run this command again with a scan"
 	case !o.Remains.Scan:
@@ -162,9 +204,6 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	if o.IsComplete && len(o.Remains.LeftAlone) > 0 {
 		verdict += ", apart from those that were left alone"
 	}
-	if o.IsComplete {
-		verdict += ". Payloads, and outbox messages that were sent under other keys at other times, were not searched"
-	}
 	if o.Erased == 0 && o.IsComplete {
 		verdict += ". If you have expected some, check the id"
 	}
@@ -172,8 +211,28 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	return err
 }
 
+// splitLeftAlone returns the records that wait for a decision, and the others that are left alone.
+func splitLeftAlone(plan ops.ErasurePlan) (undecided, others []ops.ErasureRecord) {
+	for _, r := range plan.LeftAlone {
+		if r.MayHaveData {
+			undecided = append(undecided, r)
+		} else {
+			others = append(others, r)
+		}
+	}
+	return undecided, others
+}
+
 func (c *call) printLimitsOfErasure(plan ops.ErasurePlan) {
-	c.printErasureRecords("Left alone, because they may be somebody else's", plan.LeftAlone)
+	undecided, others := splitLeftAlone(plan)
+	c.printErasureRecords("Listed, because they may have this person's data", undecided)
+	if len(undecided) > 0 {
+		c.printSentences("To decide about them", []string{
+			"Read each one with show -payload. Then repeat this command with its subject and without -seen, and add",
+			"-listed erase if it is this person's, or -listed keep if it is somebody else's.",
+		})
+	}
+	c.printErasureRecords("Left alone", others)
 	c.printSentences("Not searched", plan.Unknown)
 	c.printSentences("Kept by design", plan.Kept)
 }
@@ -193,7 +252,11 @@ func (c *call) printErasureRecords(heading string, records []ops.ErasureRecord) 
 		}
 		fmt.Fprintln(c.out, clean(fmt.Sprintf("  %s  %s", r.Subject, facts)))
 		if r.Obstacle == "" {
-			fmt.Fprintln(c.out, "    "+clean(strings.TrimSpace(r.Why+" "+r.Consequence)))
+			text := r.Why + " " + r.Consequence
+			if r.MayHaveData {
+				text = r.Why + " If you erase it: " + r.Consequence
+			}
+			fmt.Fprintln(c.out, "    "+clean(strings.TrimSpace(text)))
 			continue
 		}
 		fmt.Fprintln(c.out, "    "+clean(r.Obstacle))

@@ -22,6 +22,8 @@ var eraseRoute = route{get: previewErasure, post: doErasure, refuse: needsMayEra
 // maxErasureRows is how many records each list of the page shows.
 const maxErasureRows = 200
 
+const objectionNotForGood = "Tick the box to confirm that this can't be taken back."
+
 var errMayNotErase = &problem{
 	status: http.StatusForbidden, Icon: "lock", Title: "You may not erase",
 	Text:    "Nothing was changed. Erasing needs a right of its own. Send this page's link to somebody who has it.",
@@ -50,7 +52,8 @@ type erasePage struct {
 
 	Plan                         ops.ErasurePlan // of the preview, or what remains
 	Erasable, Blocked, LeftAlone erasureList
-	EndsWork                     int // of the erasable records
+	Listed                       erasureList // these wait for a decision
+	EndsWork                     int         // of the erasable records
 	Kinds                        []kindCount
 	Tenants                      []button // narrow the erasure, if it has several
 	HasParts                     bool
@@ -60,7 +63,6 @@ type erasePage struct {
 type erasureProgress struct {
 	Subjects  []countersign.Subject // that the operator has agreed to
 	LeftAlone []ops.ErasureRecord   // for the result: afterwards nothing may lead to them
-	IsPartial bool
 	Erased    int
 }
 
@@ -74,6 +76,7 @@ type erasureList struct {
 }
 
 type erasureRow struct {
+	Subject                    countersign.Subject
 	Record                     record
 	Why, Consequence, Obstacle string
 	EndsWork                   bool
@@ -113,10 +116,8 @@ func (p *erasePage) WholeURL() string {
 	return erasureLink(q)
 }
 
-// MayHaveData reports whether outbox messages were left alone that the person's records may have sent.
-func (p *erasePage) MayHaveData() bool {
-	return slices.ContainsFunc(p.Plan.LeftAlone, func(r ops.ErasureRecord) bool { return r.MayHaveData })
-}
+// DecideURL is that of the form for the listed records. A result can come from a scan, although its preview had none.
+func (p *erasePage) DecideURL() string { return erasureLink(p.Plan.ErasureQuery) }
 
 // Flags are those of the command for the same erasure.
 func (p *erasePage) Flags() string {
@@ -176,15 +177,18 @@ func (p *erasePage) offer(r *request, plan ops.ErasurePlan, status int) (respons
 
 // agreeTo begins the progress with the records of a plan that can be erased.
 func (p *erasePage) agreeTo(plan ops.ErasurePlan) {
-	p.Progress = erasureProgress{IsPartial: plan.IsPartial}
+	p.Progress = erasureProgress{}
 	for _, record := range plan.Records {
 		if record.Obstacle == "" {
 			p.Progress.Subjects = append(p.Progress.Subjects, record.Subject)
 		}
 	}
 	for _, record := range plan.LeftAlone {
+		if record.MayHaveData { // each search lists it again
+			continue
+		}
 		brief := ops.Item{Subject: record.Subject, Title: record.Title, State: record.State, Tenant: record.Tenant}
-		p.Progress.LeftAlone = append(p.Progress.LeftAlone, ops.ErasureRecord{Item: brief, Why: record.Why, MayHaveData: record.MayHaveData})
+		p.Progress.LeftAlone = append(p.Progress.LeftAlone, ops.ErasureRecord{Item: brief, Why: record.Why})
 	}
 }
 
@@ -212,7 +216,8 @@ func (p *erasePage) show(r *request, plan ops.ErasurePlan) {
 	p.EndsWork = len(ending)
 	p.Erasable = r.erasureList(append(ending, finished...))
 	p.Blocked = r.erasureList(blocked)
-	p.LeftAlone = r.erasureList(plan.LeftAlone)
+	p.Listed = r.erasureList(slices.DeleteFunc(slices.Clone(plan.LeftAlone), func(e ops.ErasureRecord) bool { return !e.MayHaveData }))
+	p.LeftAlone = r.erasureList(slices.DeleteFunc(slices.Clone(plan.LeftAlone), func(e ops.ErasureRecord) bool { return e.MayHaveData }))
 	p.HasParts = p.Query.Scan && !p.Query.WholeID
 	slices.Sort(tenants)
 	if tenants = slices.Compact(tenants); len(tenants) < 2 {
@@ -251,19 +256,22 @@ func (r *request) erasureList(records []ops.ErasureRecord) erasureList {
 			e.Actions = nil
 			e.Error = ""
 		}
-		list.Rows = append(list.Rows, erasureRow{Record: r.rows([]ops.Item{e.Item})[0], Why: e.Why, Consequence: e.Consequence, Obstacle: e.Obstacle, EndsWork: e.EndsWork})
+		list.Rows = append(list.Rows, erasureRow{Subject: e.Subject, Record: r.rows([]ops.Item{e.Item})[0], Why: e.Why, Consequence: e.Consequence, Obstacle: e.Obstacle, EndsWork: e.EndsWork})
 	}
 	return list
 }
 
 func doErasure(r *request) (response, error) {
 	page := newErasePage(r)
+	if page.Query.ID != "" && r.PostForm.Has("listed") {
+		return page.decide(r)
+	}
 	if page.Query.ID == "" || decodeField(r.PostForm.Get("progress"), &page.Progress) != nil {
 		return response{}, errBadForm
 	}
 	page.Form = decisionFormOf(r, ops.Erase)
 	if page.Form.Objection == "" && r.PostForm.Get("for_good") == "" {
-		page.Form.Objection = "Tick the box to confirm that this can't be taken back."
+		page.Form.Objection = objectionNotForGood
 	}
 	if page.Form.Objection != "" {
 		return page.preview(r, http.StatusBadRequest)
@@ -299,7 +307,7 @@ func (p *erasePage) scanAndErase(r *request) (response, error) {
 
 // erase does one step of the erasure.
 func (p *erasePage) erase(r *request) (response, error) {
-	plan := ops.ErasurePlan{ErasureQuery: p.Query, LeftAlone: p.Progress.LeftAlone, IsPartial: p.Progress.IsPartial}
+	plan := ops.ErasurePlan{ErasureQuery: p.Query, LeftAlone: p.Progress.LeftAlone}
 	plan.Seen = "form" // the operator has confirmed exactly these subjects
 	for _, subject := range p.Progress.Subjects {
 		plan.Records = append(plan.Records, ops.ErasureRecord{Item: ops.Item{Subject: subject}})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/console"
@@ -86,18 +87,30 @@ func TestErasurePreviewsErasesAndSaysThatItIsComplete(t *testing.T) {
 	assert.Contains(t, result.get(eraseLink).text(), "There is nothing to erase")
 }
 
-func TestErasureIsNotCalledCompleteWhileAMessageMayHaveTheData(t *testing.T) {
-	db := withProfiles(t, 0)
-	recordProfile(t, db, occurrence.RecordOptions{UniqueKey: "customer-7"})
-	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	profileJob.Handle(worker, func(ctx context.Context, address string, _ occurrence.Claimed) error {
-		return relay.Send(ctx, db, relay.Message{Kind: "mail", Key: "order-1", Payload: []byte(address)})
-	})
-	_, err := worker.RunDue(t.Context())
-	require.NoError(t, err)
+func TestErasureWaitsForTheDecisionsAboutListedRecords(t *testing.T) {
+	db := withProfiles(t, 1)
+	for _, id := range []string{"own", "other"} {
+		require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "order-1", ID: id, Payload: []byte("for customer-7")}))
+	}
+	subjectOf := func(id string) string {
+		return string(countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey("order-1"), id))
+	}
 	result := clientOf(t, db, eraser).get(eraseLink).confirmErasure()
-	assert.Contains(t, result.text(), "Not known to be complete 1 record was erased. Outbox messages that were left alone may have")
-	assert.Contains(t, result.text(), "nothing tells whose it is")
+	assert.Contains(t, result.text(), "Not complete: 2 records need your decision 1 record was erased.")
+	assert.Contains(t, result.text(), "its payload has the id")
+	assert.Equal(t, http.StatusBadRequest, result.submit("listed", "keep", "reason", "r").status, "without a record")
+	assert.Equal(t, http.StatusBadRequest, result.submit("listed", "erase", "reason", "r", "subject", subjectOf("own")).status, "without the tick")
+	assert.Contains(t, result.confirmErasure("listed", "erase", "subject", subjectOf("own")).text(), "not published yet")
+
+	claims, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r"})
+	require.NoError(t, err)
+	_, err = db.SettleEffects(t.Context(), relay.SettleEffects{Lease: claims[0].Lease, Results: []relay.Result{{EffectID: "own", Outcome: durable.Applied}}})
+	require.NoError(t, err)
+	result.confirmErasure("listed", "erase", "subject", subjectOf("own"))
+	result.submit("listed", "keep", "reason", "r", "subject", subjectOf("other"))
+	done := result.get(eraseLink + "&scan=yes").text()
+	assert.Contains(t, done, "There is nothing to erase")
+	assert.Contains(t, done, "eve has said that it is somebody else's")
 }
 
 func TestErasingNeedsItsOwnRight(t *testing.T) {

@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"context"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -11,28 +12,51 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/relay"
 )
 
 // An ErasureReader is a [Reader] with the reads for the plan of an erasure.
 type ErasureReader interface {
-	// ScanNames is [Reader.Scan]. It returns the jobs apart from the other records, with their queues.
-	ScanNames(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.ReadOccurrence, others []countersign.Subject, err error)
+	// ScanNames is [Reader.Scan]. It also follows what the known records have caused, and need not return those again.
+	ScanNames(ctx context.Context, scopes []countersign.Scope, id string, known []countersign.Subject) (Scanned, error)
 
 	// ReadErasable returns those of these jobs that exist.
 	ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]ErasableJob, error)
 
-	// ScanSent reads the times of all messages of relay.Send, and visits those that are wanted.
-	ScanSent(ctx context.Context, isWanted func(committed time.Time) bool, visit func(SentMessage)) error
+	// ScanUnlinked visits the outbox messages that no cause may lead to: they have none, or it is a job that was pruned or erased.
+	ScanUnlinked(ctx context.Context, scopes []countersign.Scope, visit func(UnlinkedMessage)) error
 
 	// ScanSteps reads the names of all steps that can have a result, and returns those that have the id as a part, job by job.
 	ScanSteps(ctx context.Context, id string) ([]receipt.Key, error)
 }
 
-// A SentMessage is a message of relay.Send, published or not.
+// Scanned has the records that have an id, and all that they may have caused.
+type Scanned struct {
+	Jobs   []occurrence.ReadOccurrence
+	Sent   []SentMessage         // also all those of the owners that were found
+	Copies []countersign.Subject // the messages and deliveries that are named after a publication of those
+	Others []countersign.Subject
+}
+
+// A SentMessage is an outbox message without its payload.
 type SentMessage struct {
-	Owner, ID   string
-	CommittedAt time.Time
-	Payload     []byte
+	Owner, ID              string
+	Origin                 relay.Origin
+	CommittedAt, NotBefore time.Time
+	IsPending, IsParked    bool   // a parked message is pending, too
+	Publication            string // the id that its receivers get; only ScanNames sets it
+}
+
+// Subject returns the subject of the message.
+func (m SentMessage) Subject() countersign.Subject {
+	return countersign.NewSubject(countersign.EffectSubject, m.Owner, m.ID)
+}
+
+// An UnlinkedMessage is a result of [ErasureReader.ScanUnlinked].
+type UnlinkedMessage struct {
+	SentMessage
+	Payload   []byte
+	HasSender bool // its cause is still stored, but has lost its keys
 }
 
 // An ErasableJob is a job without its payload, and with what only an erasure needs to know.
@@ -48,6 +72,16 @@ const ErasedText = "erased"
 
 // IsSeparator reports whether a character stands between the parts of a name.
 func IsSeparator(r rune) bool { return !unicode.In(r, unicode.Letter, unicode.Number, unicode.Mark) }
+
+var uuids = regexp.MustCompile(`(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
+
+// UUIDsIn returns the UUIDs in a name. The id of a publication is one.
+func UUIDsIn(name string) []string {
+	if strings.Count(name, "-") < 4 { // a scan asks for each row
+		return nil
+	}
+	return uuids.FindAllString(name, -1)
+}
 
 // HasCaller reports whether a name is the id that package idempotency gives to a request of this caller.
 func HasCaller(name, caller string) bool {

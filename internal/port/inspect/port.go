@@ -26,7 +26,7 @@ type Port interface {
 	// ErasePartition erases the errors of a partition and of the events that were skipped in it. If there were any, it records the act.
 	ErasePartition(ctx context.Context, key eventlog.ObserverKey, source string, act audit.Act) error
 
-	// EraseOutboxMessage deletes one message of a reserved owner with its receipt, and records the act. It refuses one that is pending.
+	// EraseOutboxMessage deletes one effect with its receipt and its errors, and records the act. It refuses one that is pending.
 	EraseOutboxMessage(ctx context.Context, owner, id string, act audit.Act) (found bool, err error)
 
 	// EndEffectDelay lets relays claim an effect now that waits for its next attempt, and records the act. For any other effect it

@@ -211,6 +211,7 @@ function showProgress(main) {
     if (event.target.id === "stop") isStopped = true;
   });
   main.addEventListener("submit", async (event) => {
+    if (event.target.id !== "bulk") return;
     event.preventDefault();
     isStopped = false;
     do {

@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -127,11 +126,8 @@ func erasePartition(ctx context.Context, v *record.View, d Decision, names []str
 	return v.Port.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
 }
 
-// eraseEffect deletes one message of relay.Send, and leaves the others with its key.
+// eraseEffect deletes one outbox message, and leaves the others of its key or owner.
 func eraseEffect(ctx context.Context, v *record.View, d Decision, names []string) error {
-	if !reserved.IsOwner(names[0]) {
-		return &countersign.MalformedError{Field: "action", Reason: "is only possible for a message of relay.Send: erase the owner of this effect"}
-	}
 	if _, err := v.Letters(ctx); err != nil { // the ledger can wait for the message's receipt, so they are in one store
 		return err
 	}

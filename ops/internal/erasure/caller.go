@@ -30,7 +30,7 @@ func (p *planner) isCalledBy(n *node) bool {
 // spareCaller takes the calling job out of the erasure, if the walk has met it.
 func (p *planner) spareCaller() {
 	for _, n := range p.order {
-		if n.isTaken && p.isCalledBy(n) {
+		if p.isCalledBy(n) {
 			p.spare(n, n)
 		}
 	}
@@ -49,20 +49,21 @@ func (p *planner) spare(n, caller *node) {
 	p.caller = caller.subject
 	n.isCaller = true
 	n.isTaken = false
+	n.isListed = false
 	n.obstacle = ""
 	n.why = fmt.Sprintf(whyOfCaller, caller.subject)
 	if n == caller {
 		n.why = whyCaller
 	}
 	p.passed = slices.Insert(p.passed, 0, n)
-	for _, below := range n.taken {
+	for _, below := range n.children {
 		if n.includes(below) {
 			p.spare(below, caller)
 		}
 	}
 	for _, above := range p.order {
 		switch {
-		case !slices.Contains(above.taken, n) || !above.includes(n):
+		case !slices.Contains(above.children, n) || !above.includes(n):
 		case above.job != nil:
 			p.spare(above, caller)
 		default: // a schedule, which would go on if it were spared

@@ -1,11 +1,15 @@
-// Package erasure finds the records of one person, and erases them in an order that keeps the rest findable.
+// Package erasure finds the records of one person, and erases them in an order that keeps the rest findable. It has three rules:
+//
+//   - A record is erased because it has the id, or because a stored link leads to it: its cause, or the id of a job or of a
+//     publication in its name. See judge.go.
+//   - What may be the person's for any other reason is only listed, until an operator decides. See listed.go and decide.go.
+//   - The erasure is complete when a scan finds no record with data that is taken or listed. See run.go.
 //
 // An erasure stores no progress. It erases each record before the one that leads to it, and keeps a record that is the only link to one
-// that stays. So a new search finds the rest after a crash, and proves that the erasure is complete. The [planner] has the rules.
+// that stays. So a new search finds the rest after a crash. Only the decision to keep a listed record is stored, in the audit log.
 //
-//   - search.go and read.go build the graph of records, names.go matches their names, and plan.go walks it.
-//   - caller.go, parts.go, remains.go and sent.go decide about records that may be somebody else's.
-//   - run.go erases them, and searches again. text.go has the sentences for the operator.
+// search.go and read.go build the graph of records, and the [planner] walks it. batches.go, caller.go and parts.go protect the records
+// that serve others too. text.go has the sentences for the operator.
 //
-// It reads through package record, and writes only through package decision. It uses neither stories nor the search.
+// It reads through package record, and erases only through package decision. It uses neither stories nor the search.
 package erasure

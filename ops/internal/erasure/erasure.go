@@ -67,20 +67,14 @@ func Erase(ctx context.Context, s record.Store, d decision.Decision, plan Plan, 
 	}
 	isConfirmed := d.Seen != ""
 	d.Seen = "" // it is not that of a record
-	first, err := newPlanner(ctx, s, plan.Query, nil)
+	p, err := searchToErase(ctx, s, plan.Query, start{})
 	if err != nil {
 		return Outcome{}, err
 	}
-	p, err := first.protectLinks(ctx)
-	if err != nil {
-		return Outcome{}, err
-	}
-	plan.IsPartial = plan.IsPartial && p == first // else a scan has closed the gaps
 	if plan.IsCut || p.isCut {
-		limit := int64(plan.limit())
-		return Outcome{}, &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
+		return Outcome{}, plan.limitError()
 	}
-	r := &run{planner: p, first: first, decision: d, failures: map[countersign.Subject]error{}}
+	r := newRun(p, d)
 	r.keepOthers(plan, isConfirmed)
 	if err := r.eraseInOrder(ctx, progress); err != nil || r.outcome.IsStopped {
 		return r.outcome, err

@@ -16,7 +16,7 @@ import (
 func searchTypedID(ctx context.Context, s record.Store, q Query) (*planner, error) {
 	trimmed := strings.TrimSpace(q.ID)
 	if trimmed != q.ID && q.check() == nil {
-		p, err := newPlanner(ctx, s, q, nil)
+		p, err := newPlanner(ctx, s, q, start{})
 		if err != nil || p.hasWholeMatch() {
 			return p, err
 		}
@@ -25,7 +25,7 @@ func searchTypedID(ctx context.Context, s record.Store, q Query) (*planner, erro
 	if err := q.check(); err != nil {
 		return nil, err
 	}
-	return newPlanner(ctx, s, q, nil)
+	return newPlanner(ctx, s, q, start{})
 }
 
 func (p *planner) hasWholeMatch() bool {
@@ -73,3 +73,8 @@ func (q Query) check() error {
 }
 
 func (q Query) limit() int { return cmp.Or(q.Limit, defaultErasureLimit) }
+
+func (q Query) limitError() error {
+	limit := int64(q.limit())
+	return &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
+}

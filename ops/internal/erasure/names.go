@@ -89,37 +89,43 @@ func jobsNamedIn(names []string) (jobs []countersign.Subject) {
 	return jobs
 }
 
+// namedIn returns the keys of the edges from the jobs and publications whose ids are parts of some names.
+func namedIn(names []string) []countersign.Subject {
+	keys := jobsNamedIn(names)
+	for _, name := range names {
+		for _, id := range inspect.UUIDsIn(name) {
+			keys = append(keys, publicationKey(id))
+		}
+	}
+	return keys
+}
+
+// publicationKey stands for an outbox message in the edges. Its receivers know only this id, which is a hash of its subject.
+func publicationKey(id string) countersign.Subject { return countersign.Subject("publication " + id) }
+
 var (
 	digitRuns   = regexp.MustCompile(`[0-9]+`)
-	uuids       = regexp.MustCompile(`(?i)[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}`)
 	addresses   = regexp.MustCompile(`[\pL\pN._%+-]+@[\pL\pN-]+(\.[\pL\pN-]+)+`)
 	tokens      = regexp.MustCompile(`_[0-9A-Za-z]{10,}`) // as in cus_NffrFeUfNV2Hib
 	generatedID = regexp.MustCompile(`^[A-Z2-7]{26}$`)    // by rand.Text, for a job that is recorded without an id
 )
 
-const uuidShape = "UUID"
-
-// shapeOf returns what "customer-7" and "customer-70" have in common, or two mail addresses, or two UUIDs.
+// shapeOf returns what "customer-7" and "customer-70" have in common, or two mail addresses.
 func shapeOf(name string) string {
 	name = addresses.ReplaceAllString(name, "ADDRESS")
-	name = uuids.ReplaceAllString(name, uuidShape)
+	for _, id := range inspect.UUIDsIn(name) {
+		name = strings.ReplaceAll(name, id, "0")
+	}
 	name = tokens.ReplaceAllString(name, "_0")
 	return digitRuns.ReplaceAllString(name, "0")
 }
 
-// isBareID reports whether an id is only numbers or a UUID. Its shape then does not say whether it is that of a person or of an order.
-func isBareID(id string) bool {
-	shape := shapeOf(id)
-	return shape == uuidShape || strings.TrimFunc(shape, func(r rune) bool { return r == '0' || inspect.IsSeparator(r) }) == ""
-}
-
-// hasOtherID reports whether a name has a part with the shape of id. The names must not have id itself. For a bare id the whole name
-// must have the shape, because most names have some number.
+// hasOtherID reports whether a name has a part with the shape of id. The names must not have id itself. The shape of a number or a UUID
+// does not say whether it is that of a person or of an order, so no name has another such id. This is never a reason to erase.
 func hasOtherID(names []string, id string) bool {
-	shape, isBare := shapeOf(id), isBareID(id)
-	return slices.ContainsFunc(names, func(name string) bool {
-		return shapeOf(name) == shape || (!isBare && inspect.HasPart(shapeOf(name), shape))
-	})
+	shape := shapeOf(id)
+	isBare := strings.TrimFunc(shape, func(r rune) bool { return r == '0' || inspect.IsSeparator(r) }) == ""
+	return !isBare && slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(shapeOf(name), shape) })
 }
 
 // isChosenName reports whether the application has chosen a name, and has not made it from the id of a job.

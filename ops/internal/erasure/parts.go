@@ -12,7 +12,7 @@ import (
 // markCertain marks the records that are the person's by more than a part of a name.
 func (p *planner) markCertain() {
 	for _, n := range p.order {
-		if n.match == wholeMatch || n.isFresh || n.isCaller {
+		if n.match == wholeMatch || n.isFresh || n.isCaller || n.isChosen {
 			n.markCertain()
 		}
 	}
@@ -24,7 +24,7 @@ func (n *node) markCertain() {
 		return
 	}
 	n.isCertain = true
-	for _, below := range n.taken {
+	for _, below := range n.children {
 		switch {
 		case n.includes(below) || below.match != partMatch:
 			below.markCertain()
@@ -52,5 +52,5 @@ func (n *node) leadsToErasure(visited map[*node]bool) bool {
 		return false
 	}
 	visited[n] = true
-	return n.needsConfirmation() || slices.ContainsFunc(n.taken, func(below *node) bool { return below.leadsToErasure(visited) })
+	return n.needsConfirmation() || slices.ContainsFunc(n.children, func(below *node) bool { return below.leadsToErasure(visited) })
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
 )
@@ -18,65 +19,81 @@ import (
 // The records form a graph. Its roots have the id in a name, and an edge leads from a record to one that it has caused, or that is named
 // after it. The planner walks it depth first, and reads what is below a record when it gets there.
 //
-// An erased job loses its keys and its cause, and these are the edges. So two rules keep all that is not erased findable, wherever a
-// run ends:
+// An erased job loses its keys and its cause, and an erased outbox message is deleted. These are the edges. So two rules keep all that is
+// not erased findable, wherever a run ends:
 //
 //   - A record is erased after all that is below it.
 //   - A record stays if it is needed to find one that stays: see [planner.holdBackOne].
 type planner struct {
 	*record.View
 	query Query
+	start start
 
 	nodes map[countersign.Subject]*node
 	found []*node                         // in the order in which they were found
 	below map[countersign.Subject][]*node // the edges; their start need not be a node
 
-	order     []*node // that were visited, each after those below it
-	passed    []*node // that were met, and may be somebody else's
+	order     []*node // that are taken or listed, each after those below it
+	passed    []*node // that were met, and are left alone
 	records   int     // that need an erasure
 	searches  int     // for what a record has caused
 	isCut     bool
 	isPartial bool
 
+	isUnscanned bool // an erasure had to do without its scan
+
 	callers []countersign.Subject // see [callersOf]
 	caller  countersign.Subject   // the one that was met
 
-	unattributed []*node // outbox messages that a taken record may have sent: see [planner.findSentMeanwhile]
+	keepers map[string]string // see [planner.findKeeper]
+}
+
+// A start has what a search knows besides its query.
+type start struct {
+	ended  []*node               // jobs that belong to the id, although an erasure has just taken their keys and causes
+	chosen []countersign.Subject // listed records that an operator wants erased
 }
 
 // A node is a record in the graph of a [planner].
 type node struct {
-	subject   countersign.Subject
-	kind      string
-	names     []string
-	match     match
-	tenant    string
-	job       *inspect.ErasableJob // nil for the other kinds
-	isCause   bool                 // it is only known as the cause of a job, and is not read
-	isFresh   bool                 // the erasure has just ended this job, so a scan can't find it by a key
-	isScanned bool                 // a scan has found it, and so also all that it has caused
+	subject countersign.Subject
+	kind    string
+	names   []string
+	match   match
+	tenant  string
+	job     *inspect.ErasableJob // nil for the other kinds
+	sent    inspect.SentMessage  // zero for the other kinds
+	cause   countersign.Subject
+	isCause bool // it is only known as the cause of another record, and is not read
+	isFresh bool // this job has run while it was erased
 
 	// Reading the record sets these.
 	isRead      bool
-	item        record.Item // not of a job: those are read together
+	isExpanded  bool        // the records below it were searched
+	item        record.Item // not of a job or an outbox message: those are read for the plan
 	hasData     bool
-	from, until time.Time // when it was handled; until is zero if it never was
-
-	stepTimes []time.Time // when the steps of a job were stored; not known for a completed one that is no flow
+	version     string            // changes when its subject gets other content
+	from, until time.Time         // when it was handled; until is zero if it never was
+	stepTimes   []time.Time       // when the steps of a job were stored; not known for a completed one that is no flow
+	letters     []deadletter.Head // of a delivery
 
 	// The walk sets these.
-	isVisited        bool
+	standing         standing
 	isTaken          bool
+	isListed         bool // it has data, and waits for an operator's decision
+	isKept           bool // an operator has said that it is somebody else's
+	isChosen         bool // an operator wants it erased
 	isCertain        bool // see [planner.markCertain]
 	isCaller         bool // see [planner.spare]
+	lacksTenant      bool // see [planner.judgeWithoutTenant]
 	why              string
 	obstacle         string
 	isBlockedByOther bool    // the obstacle is that of another record
-	taken            []*node // those below it that were visited
-	doubtful         []*node // those below it that were left alone, and may as well be the person's
+	children         []*node // those below it that are taken or listed
 	isIncluded       bool    // it belongs to the record above it
 	erasedWith       *node   // the job whose erasure includes this one
 	leadsTo          *node   // a record below it that stays, and that only it leads to
+	witnessOf        *node   // the record that belongs to the tenant because it has caused this one
 }
 
 func (n *node) needsErasure() bool { return n.isTaken && n.hasData }
@@ -91,18 +108,20 @@ func (n *node) ownID() string {
 	if n.job != nil {
 		return n.job.IdempotencyID
 	}
-	return n.names[0]
+	return strings.TrimPrefix(n.names[0], inspect.WithoutCaller(""))
 }
 
 func (n *node) isFlow() bool { return n.job != nil && jobstep.IsFlow(n.job.Trigger) }
 
-// includes reports whether the store erases a record below n together with n.
+// includes reports whether a record below n is a part of n, and so is never erased later.
 func (n *node) includes(below *node) bool {
 	switch {
 	case n.kind == countersign.ScheduleSubject:
 		return below.job != nil && below.job.Schedule != ""
 	case n.kind == countersign.OwnerSubject:
 		return below.kind == countersign.EffectSubject
+	case n.kind == countersign.DeliverySubject:
+		return below.kind == countersign.MessageSubject
 	case n.job == nil:
 		return false
 	case below.job == nil:
@@ -112,34 +131,27 @@ func (n *node) includes(below *node) bool {
 	return parent == n.job.ID || below.job.ID == record.GiveUpOf(n.job.Occurrence).ID
 }
 
-// isFoundAfterErasure reports whether a search for id still starts from the record when it is erased.
-func (n *node) isFoundAfterErasure(id string) bool {
-	if n.job != nil {
-		return matchOf([]string{n.job.IdempotencyID}, id) != noMatch
+// isFoundAfterErasure reports whether a scan still gets from the id to the records below n when n is erased. An erased outbox message
+// no longer leads to the records of its receivers.
+func (p *planner) isFoundAfterErasure(n *node) bool {
+	switch n.kind {
+	case countersign.JobSubject:
+		return n.job != nil && p.isID(matchOf([]string{n.job.IdempotencyID}, p.query.ID)) && !p.isOfOtherTenant(n)
+	case countersign.MessageSubject, countersign.DeliverySubject, countersign.PartitionSubject: // its subject is their cause
+		return p.isID(matchOf(n.names, p.query.ID))
 	}
-	return n.match != noMatch && n.kind == countersign.MessageSubject && n.item.State != record.StateFailing
+	return false
 }
 
-// cutsLink reports whether its erasure hides from a later scan the jobs that it has caused.
-func (n *node) cutsLink(id string) bool {
-	return n.job != nil && n.needsErasure() && !n.until.IsZero() && !n.isFoundAfterErasure(id)
-}
-
-// isShared reports whether a job was only caused by the id, and has a unique key. Requests of others with that key are merged into it.
-func (n *node) isShared() bool { return n.job != nil && n.match == noMatch && n.job.UniqueKey != "" }
-
-// newPlanner searches and walks. ended are jobs that belong to the id although nothing leads to them any more.
-func newPlanner(ctx context.Context, s record.Store, q Query, ended []*node) (*planner, error) {
+// newPlanner searches and walks.
+func newPlanner(ctx context.Context, s record.Store, q Query, from start) (*planner, error) {
 	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
 	}
 	v.SetDepth(q.Bounded, q.Scan)
-	p := &planner{View: v, query: q, callers: callersOf(ctx), nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
+	p := &planner{View: v, query: q, start: from, callers: callersOf(ctx), nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
 	if err := p.findRoots(ctx); err != nil {
-		return nil, err
-	}
-	if err := p.addEnded(ctx, ended); err != nil {
 		return nil, err
 	}
 	for _, n := range p.roots() {
@@ -147,10 +159,15 @@ func newPlanner(ctx context.Context, s record.Store, q Query, ended []*node) (*p
 			return nil, err
 		}
 	}
-	p.spareCaller()
-	if err := p.findRemains(ctx); err != nil {
+	if err := p.listUnlinked(ctx); err != nil {
 		return nil, err
 	}
+	p.combine()
+	p.spareCaller()
+	if err := p.findBatches(ctx); err != nil {
+		return nil, err
+	}
+	p.postponeWitnesses()
 	p.markCertain()
 	p.holdBack()
 	return p, nil
@@ -180,83 +197,114 @@ func (p *planner) roots() []*node {
 
 // visit walks a record and all below it. above is nil for a root.
 func (p *planner) visit(ctx context.Context, n, above *node) error {
-	if n.isVisited || p.isCut {
+	if n.standing == taken || p.isCut {
 		return nil
 	}
-	if why, isDoubtful := p.whyOthers(n, above); why != "" {
-		p.pass(n, why)
-		if isDoubtful {
-			above.doubtful = append(above.doubtful, n)
-		}
+	v, err := p.judge(ctx, n, above)
+	if err != nil {
+		return err
+	}
+	return p.enter(ctx, n, v)
+}
+
+// enter gives a record a standing, unless it has a higher one, and visits those below it.
+func (p *planner) enter(ctx context.Context, n *node, v verdict) error {
+	if v.standing <= n.standing {
 		return nil
 	}
-	n.isVisited = true
+	wasListed := n.standing == listed
+	n.standing = v.standing
+	n.why = v.why
+	if v.standing == spared {
+		p.passed = append(p.passed, n)
+		return nil
+	}
 	if err := p.readNode(ctx, n); err != nil {
 		return err
 	}
 	if n.kind == countersign.ScheduleSubject && !n.hasData { // its jobs are roots themselves, if they have the id
 		return nil
 	}
-	n.isTaken = p.query.Tenant == "" || n.tenant != "" || (above != nil && above.isTaken)
-	n.why = whyTaken(n, above)
-	n.isIncluded = above != nil && above.includes(n)
-	if !n.isTaken { // but what it has caused can be the tenant's
-		p.pass(n, "It belongs to no tenant.")
-	}
-	if n.needsErasure() {
-		p.isCut = p.records == p.query.limit()
-		if p.isCut {
-			return nil
-		}
-		p.records++
-	}
-	if n.isShared() && !record.HasEnded(n.job.Occurrence) && n.obstacle == "" {
-		n.obstacle = obstacleShared
-	}
-	if err := p.findBelow(ctx, n); err != nil {
+	if err := p.classify(ctx, n); err != nil || p.isCut {
 		return err
 	}
-	for _, below := range p.below[n.subject] {
+	if err := p.expand(ctx, n); err != nil {
+		return err
+	}
+	n.children = nil
+	for _, below := range slices.Concat(p.below[n.subject], p.below[publicationKey(n.sent.Publication)]) {
 		if err := p.visit(ctx, below, n); err != nil {
 			return err
 		}
-		if !below.isVisited {
-			continue
+		if below.standing >= listed {
+			n.children = append(n.children, below)
 		}
-		n.taken = append(n.taken, below)
-		// A child that is erased before its parent would wake that parent.
-		if n.job != nil && below.job != nil && n.includes(below) && n.needsErasure() && below.needsErasure() {
-			below.erasedWith = n
-		}
+	}
+	if wasListed {
+		p.removeFromOrder(n)
 	}
 	p.order = append(p.order, n)
 	return nil
 }
 
-// whyOthers says why a record may belong to somebody else, or returns "". isDoubtful says that nothing in its names tells whose it is.
-func (p *planner) whyOthers(n, above *node) (why string, isDoubtful bool) {
-	switch {
-	case above != nil && above.includes(n):
-		return "", false
-	case p.query.Tenant != "" && n.tenant != "" && n.tenant != p.query.Tenant:
-		return "It belongs to another tenant.", false
-	case n.match == wholeMatch, n.isFresh:
-		return "", false
-	case n.match == partMatch && !p.query.WholeID:
-		return "", false
-	case above == nil:
-		return "The id is only a part of its name.", false
-	case n.match == noMatch && hasOtherID(n.names, p.query.ID):
-		return fmt.Sprintf("It was caused by %s, but is named after another id of the same form.", above.subject), isBareID(p.query.ID)
-	case above.isShared():
-		return fmt.Sprintf("It was caused by %s, which has a unique key and so can have worked for others too.", above.subject), true
+// classify sets what follows from the standing of a record that was read.
+func (p *planner) classify(ctx context.Context, n *node) error {
+	n.protectShared()
+	if n.standing == listed {
+		keeper, err := p.findKeeper(ctx, n)
+		n.isKept = keeper != ""
+		n.isListed = n.hasData && !n.isKept
+		if n.isKept {
+			n.why = fmt.Sprintf("%s has said that it is somebody else's.", keeper)
+			p.passed = append(p.passed, n)
+		}
+		return err
 	}
-	return "", false
+	n.isTaken = true
+	n.isListed = false
+	n.isKept = false
+	n.lacksTenant = false
+	isCountedWithOwner := n.kind == countersign.EffectSubject && p.nodes[record.OwnerSubject(n.sent.Owner)] != nil
+	if n.hasData && !isCountedWithOwner {
+		p.isCut = p.records == p.query.limit()
+		p.records++
+	}
+	return nil
 }
 
-func (p *planner) pass(n *node, why string) {
-	n.why = why
-	p.passed = append(p.passed, n)
+func (p *planner) removeFromOrder(n *node) {
+	p.order = slices.DeleteFunc(p.order, func(other *node) bool { return other == n })
+}
+
+// combine takes the chosen records, and lets a record stand for those that the store erases together with it.
+func (p *planner) combine() {
+	for _, subject := range p.start.chosen {
+		if n := p.nodes[subject]; n != nil && n.standing == listed {
+			n.choose()
+		}
+	}
+	for _, n := range p.order {
+		pending := 0
+		for _, below := range n.children {
+			if !n.includes(below) {
+				continue
+			}
+			below.isIncluded = true
+			switch {
+			case !n.hasData:
+			case !n.isTaken: // the decision about n is also about this one
+				below.isListed = false
+			case n.job != nil && below.job != nil && below.needsErasure(): // a child that is erased before its parent would wake it
+				below.erasedWith = n
+			case n.kind == countersign.OwnerSubject:
+				isDue := below.sent.IsPending && !below.sent.NotBefore.After(p.Now) // the erasure discards the other timers
+				below.hasData = isDue && pending < mostPendingListed
+				if isDue {
+					pending++
+				}
+			}
+		}
+	}
 }
 
 // holdBack gives an obstacle to each record that must stay because another one does.
@@ -273,16 +321,16 @@ func (p *planner) holdBack() {
 
 // holdBackOne keeps a record whose erasure would include one that must stay, or would cut the way to it. Those below it come first.
 func (p *planner) holdBackOne(n *node) {
-	for _, below := range n.taken {
+	for _, below := range n.children {
 		stays := below.leadsTo
-		if below.needsErasure() && below.obstacle != "" {
+		if below.isListed || below.needsErasure() && below.obstacle != "" {
 			stays = below
 		}
 		if stays == nil {
 			continue
 		}
 		isIncluded := stays == below && n.includes(below)
-		isOnlyLink := below.match == noMatch // else a search starts from there
+		isOnlyLink := !p.isOwn(below) // else a search starts from there
 		if isOnlyLink {
 			n.leadsTo = stays
 		}
@@ -290,20 +338,32 @@ func (p *planner) holdBackOne(n *node) {
 		case n.obstacle != "":
 		case isIncluded:
 			n.holdBack(obstacleIncludes, stays)
-		case isOnlyLink && !n.isFoundAfterErasure(p.query.ID):
+		case isOnlyLink && stays.isListed && !p.keepsTimesAfterErasure(n):
+			n.holdBack("It stays until you have decided about %s, because only it leads there.", stays)
+		case isOnlyLink && !p.isFoundAfterErasure(n):
 			n.holdBack("It stays until %s is erased, because only it leads there.", stays)
 		}
 	}
+	if n.witnessOf == nil || n.obstacle != "" {
+		return
+	}
+	if stays := n.witnessOf.findStayingWithoutTenant(map[*node]bool{}); stays != nil {
+		n.holdBack("It stays until %s is erased, because it shows that this one belongs to the tenant.", stays)
+	}
 }
 
-// mostLeftAlone limits [Plan].LeftAlone.
-const mostLeftAlone = 100
+// These limit [Plan].LeftAlone.
+const (
+	mostListed    = 1_000
+	mostLeftAlone = 100
+)
 
 func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
-	taken := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.needsErasure() })
+	toErase := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.needsErasure() })
+	toDecide := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.isListed })
 	var others []*node
 	for _, n := range p.passed {
-		if n.isTaken || slices.Contains(others, n) || slices.Contains(p.unattributed, n) {
+		if n.isTaken || n.isListed || slices.Contains(others, n) {
 			continue
 		}
 		if err := p.readNode(ctx, n); err != nil {
@@ -316,22 +376,17 @@ func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
 			break
 		}
 	}
-	plan = Plan{Query: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(taken), Unknown: p.unknown(), Kept: keptByErasure()}
-	plan.Records, err = p.recordsOf(ctx, taken)
+	plan = Plan{Query: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(toErase), Unknown: p.unknown(), Kept: keptByErasure()}
+	plan.Records, err = p.recordsOf(ctx, toErase)
 	if err != nil {
 		return Plan{}, err
 	}
-	plan.LeftAlone, err = p.recordsOf(ctx, others)
+	plan.LeftAlone, err = p.recordsOf(ctx, slices.Concat(toDecide[:min(len(toDecide), mostListed)], others))
 	if err != nil {
 		return Plan{}, err
 	}
-	unattributed, err := p.unattributedRecords(ctx)
-	if err != nil {
-		return Plan{}, err
-	}
-	plan.LeftAlone = append(unattributed, plan.LeftAlone...)
 	var erasable []string
-	for _, n := range taken {
+	for _, n := range toErase {
 		if n.obstacle == "" {
 			erasable = append(erasable, string(n.subject))
 		}
@@ -342,18 +397,20 @@ func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
 }
 
 func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]Record, error) {
-	if err := p.readJobItems(ctx, nodes); err != nil {
+	if err := p.readItems(ctx, nodes); err != nil {
 		return nil, err
 	}
 	records := make([]Record, len(nodes))
 	for at, n := range nodes {
-		records[at] = Record{Item: n.item, Why: n.why}
+		records[at] = Record{Item: n.item, Why: n.why, MayHaveData: n.isListed}
 		if n.isBlockedByOther { // none of its own actions helps
 			records[at].Actions = nil
 		}
 		if n.isTaken {
 			records[at].Obstacle = n.obstacle
 			records[at].NeedsConfirmation = n.needsConfirmation() && n.obstacle == ""
+		}
+		if n.isTaken || n.isListed {
 			records[at].Consequence, records[at].EndsWork = consequenceOf(n)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strconv"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
@@ -34,12 +35,21 @@ func readErasable(ctx context.Context, v *record.View, places []occurrence.ReadO
 	return byID, err
 }
 
-// readJobItems sets the items of the jobs among some nodes.
-func (p *planner) readJobItems(ctx context.Context, nodes []*node) error {
+// readItems sets the items of the jobs and outbox messages among some nodes.
+func (p *planner) readItems(ctx context.Context, nodes []*node) error {
 	var jobs []occurrence.Occurrence
 	for _, n := range nodes {
-		if n.job != nil {
+		switch {
+		case n.job != nil:
 			jobs = append(jobs, n.job.Occurrence)
+		case n.kind == countersign.EffectSubject:
+			item, err := p.Read(ctx, n.subject)
+			if record.IsGone(err) { // the next search will not have it
+				item = record.Item{Subject: n.subject}
+			} else if err != nil {
+				return err
+			}
+			n.item = item
 		}
 	}
 	items, err := p.JobItems(ctx, jobs)
@@ -70,8 +80,6 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 		err = p.readDeliveryNode(ctx, n, names[0])
 	case countersign.OwnerSubject:
 		err = p.readOwnerNode(ctx, n, names[0])
-	case countersign.EffectSubject:
-		err = p.readEffectNode(ctx, n, names[0], names[1])
 	case countersign.PartitionSubject:
 		err = p.readPartitionNode(ctx, n, record.ObserverOf(names), names[4])
 	case countersign.ScheduleSubject:
@@ -126,6 +134,10 @@ func isUnerased(errorText string) bool { return errorText != "" && errorText != 
 func (p *planner) readDeliveryNode(ctx context.Context, n *node, key string) error {
 	d, err := p.ReadDelivery(ctx, key)
 	n.item = d.Item
+	n.letters = d.Letters
+	for _, letter := range d.Letters {
+		n.version += letter.ID
+	}
 	r := d.Record
 	n.hasData = len(d.Letters)+len(d.Refused) > 0 || isUnerased(r.Reason)
 	if r.Key == "" {
@@ -154,20 +166,19 @@ func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) (err
 	return err
 }
 
-func (p *planner) readEffectNode(ctx context.Context, n *node, owner, id string) error {
-	e, err := p.ReadEffect(ctx, owner, id)
-	if err != nil {
-		return err
-	}
-	n.item, err = p.Read(ctx, n.subject)
+// setSent takes the place of a read, because the search has all that the walk needs of an outbox message.
+func (n *node) setSent(m inspect.SentMessage) {
+	n.sent = m
+	n.tenant = m.Origin.Tenant
+	n.version = strconv.FormatInt(m.CommittedAt.UnixMicro(), 10)
+	n.isRead = true
 	n.hasData = true
 	switch {
-	case !e.ParkedAt.IsZero():
+	case m.IsParked:
 		n.obstacle = obstacleParked
-	case e.Receipt == nil:
+	case m.IsPending:
 		n.obstacle = obstaclePending
 	}
-	return err
 }
 
 func (p *planner) readPartitionNode(ctx context.Context, n *node, key eventlog.ObserverKey, source string) error {

@@ -14,28 +14,35 @@ import (
 	"github.com/countersign/countersign/ops/internal/record"
 )
 
-// linkScanTimeout limits the scan with which [Erase] checks a plan that was made without one.
-const linkScanTimeout = 10 * time.Second
+// scanTimeout limits the scan with which an erasure checks a plan that was made without one.
+const scanTimeout = 10 * time.Second
 
-// protectLinks returns a planner whose erasure hides nothing from a later scan: one that has scanned, or p with more obstacles.
-func (p *planner) protectLinks(ctx context.Context) (*planner, error) {
-	_, canScan := p.Reader.(inspect.ErasureReader)
-	cutsLink := func(n *node) bool { return n.obstacle == "" && n.cutsLink(p.query.ID) }
-	if p.query.Scan || p.isCut || !canScan || !slices.ContainsFunc(p.order, cutsLink) {
-		return p, nil
-	}
-	if !p.query.Bounded {
-		q := p.query
-		q.Scan = true
-		limited, cancel := context.WithTimeout(ctx, linkScanTimeout)
+// searchToErase returns a planner that has scanned, because only a scan follows all links. If there is no time for that, the planner
+// keeps the records whose erasure would hide something from a later scan.
+func searchToErase(ctx context.Context, s record.Store, q Query, from start) (*planner, error) {
+	if !q.Scan && !q.Bounded {
+		withScan := q
+		withScan.Scan = true
+		limited, cancel := context.WithTimeout(ctx, scanTimeout)
 		defer cancel()
-		scanned, err := newPlanner(limited, p.Store, q, nil)
-		if err == nil || limited.Err() == nil || ctx.Err() != nil {
-			return scanned, err
+		p, err := newPlanner(limited, s, withScan, from)
+		isTooSlow := err != nil && limited.Err() != nil && ctx.Err() == nil
+		if !isTooSlow && !errors.Is(err, errors.ErrUnsupported) {
+			return p, err
 		}
 	}
+	p, err := newPlanner(ctx, s, q, from)
+	if err != nil {
+		return nil, err
+	}
+	if _, canScan := p.Reader.(inspect.ErasureReader); q.Scan || !canScan {
+		return p, nil
+	}
+	p.isUnscanned = true
 	for _, n := range p.order {
-		if cutsLink(n) {
+		hasRun := n.job != nil && !n.until.IsZero()
+		hasSent := n.kind == countersign.EffectSubject || n.kind == countersign.OwnerSubject
+		if (hasRun || hasSent) && n.needsErasure() && n.obstacle == "" && !p.isFoundAfterErasure(n) {
 			n.obstacle = obstacleUnscanned
 		}
 	}
@@ -52,18 +59,27 @@ func checkDecision(d decision.Decision, plan Plan) error {
 	case d.Seen != "" && d.Seen != plan.Seen:
 		return &countersign.MalformedError{Field: "seen", Reason: "is not that of the plan: read its records again, and confirm it by its Seen"}
 	}
-	d.Subject = record.OwnerSubject("any") // so that a wrong operator is refused before the first record
+	return checkSignature(d)
+}
+
+// checkSignature refuses a wrong operator or reason before the first record.
+func checkSignature(d decision.Decision) error {
+	d.Action = record.Erase
+	d.Subject = record.OwnerSubject("any")
 	return cmp.Or(d.Check(), d.CheckForAll(0))
 }
 
-// A run is one call of [Erase].
+// A run erases the records of a planner.
 type run struct {
 	*planner
-	first    *planner // the search as the plan has made it; the other one can have scanned in addition
 	decision decision.Decision
 	failures map[countersign.Subject]error // the store's refusals
 	ended    []*node                       // jobs that the run has cancelled
 	outcome  Outcome
+}
+
+func newRun(p *planner, d decision.Decision) *run {
+	return &run{planner: p, decision: d, failures: map[countersign.Subject]error{}}
 }
 
 // keepOthers keeps the records that the operator has not agreed to.
@@ -137,7 +153,7 @@ func (r *run) noteErased(n *node) {
 	if n.job != nil && !record.HasEnded(n.job.Occurrence) {
 		r.ended = append(r.ended, n)
 	}
-	for _, below := range n.taken {
+	for _, below := range n.children {
 		if below.erasedWith == n {
 			r.noteErased(below)
 		}
@@ -146,7 +162,7 @@ func (r *run) noteErased(n *node) {
 
 // lookAgain completes the outcome. A worker can have claimed a job just before its erasure, so the search also starts from those jobs.
 func (r *run) lookAgain(ctx context.Context, preview Plan) error {
-	p, err := newPlanner(ctx, r.Store, r.query, r.ended)
+	p, err := newPlanner(ctx, r.Store, r.query, start{ended: r.ended})
 	if err != nil {
 		return err
 	}
@@ -163,30 +179,21 @@ func (r *run) lookAgain(ctx context.Context, preview Plan) error {
 		case rec.Obstacle != "":
 		case before != nil && (before.obstacle == obstacleUnscanned || before.obstacle == obstaclePart || before.isBlockedByOther):
 			rec.Obstacle = before.obstacle
-		case before != nil && r.first.nodes[rec.Subject] == nil:
-			rec.Obstacle = obstacleScanned
 		case failure != nil && !hasChanged:
 			rec.Obstacle = obstacleRefused
 			rec.Error = failure.Error()
+		case r.query.Scan && !preview.Scan && !hasRecord(preview.Records, rec.Subject):
+			rec.Obstacle = obstacleScanned
 		default:
 			rec.Obstacle = obstacleNew
 		}
 	}
-	unattributed, err := r.unattributedRecords(ctx) // the preview lacks them if it had no scan
-	if err != nil {
-		return err
-	}
-	for _, rec := range slices.Concat(unattributed, preview.LeftAlone) { // the erased records no longer lead to them
-		if !slices.ContainsFunc(remains.LeftAlone, func(other Record) bool { return other.Subject == rec.Subject }) {
+	for _, rec := range preview.LeftAlone { // the erased records may no longer lead to them, as they do to those that are still listed
+		if !rec.MayHaveData && !hasRecord(remains.LeftAlone, rec.Subject) && !hasRecord(remains.Records, rec.Subject) {
 			remains.LeftAlone = append(remains.LeftAlone, rec)
 		}
 	}
-	// The erased records no longer lead to where the earlier searches have stopped.
-	gaps := r.gaps()
-	if preview.IsPartial && len(gaps) == 0 && !remains.IsPartial {
-		gaps = []string{unknownEarlier}
-	}
-	for _, gap := range gaps {
+	for _, gap := range r.gaps() { // the erased records no longer lead to where the search has stopped
 		remains.IsPartial = true
 		if !slices.Contains(remains.Unknown, gap) {
 			remains.Unknown = append(remains.Unknown, gap)
@@ -195,7 +202,11 @@ func (r *run) lookAgain(ctx context.Context, preview Plan) error {
 	remains.Warnings = nil
 	r.outcome.Remains = remains
 	r.outcome.Caller = cmp.Or(r.caller, p.caller)
-	isUncertain := slices.ContainsFunc(remains.LeftAlone, func(rec Record) bool { return rec.MayHaveData })
-	r.outcome.IsComplete = len(remains.Records) == 0 && !remains.IsCut && !remains.IsPartial && !isUncertain
+	isUndecided := slices.ContainsFunc(p.order, func(n *node) bool { return n.isListed })
+	r.outcome.IsComplete = len(remains.Records) == 0 && !remains.IsCut && !remains.IsPartial && !isUndecided
 	return nil
+}
+
+func hasRecord(records []Record, subject countersign.Subject) bool {
+	return slices.ContainsFunc(records, func(rec Record) bool { return rec.Subject == subject })
 }

@@ -1,7 +1,9 @@
 package erasure
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -9,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
@@ -24,10 +27,10 @@ const (
 	mostPendingRead     = 100 // outbox messages of one owner, among which it looks for some that are due
 	mostPendingListed   = 3   // of those
 
-	pageSize = 1_000 // of outbox messages
+	pageSize = 1_000 // of outbox messages, dead letters and acts
 )
 
-// add returns the node of a record. A new one is put below the jobs that it is named after.
+// add returns the node of a record. A new one is put below the jobs and publications that it is named after.
 func (p *planner) add(subject countersign.Subject, names []string) *node {
 	if n := p.nodes[subject]; n != nil {
 		return n
@@ -36,7 +39,7 @@ func (p *planner) add(subject countersign.Subject, names []string) *node {
 	n.kind, _, _ = strings.Cut(string(subject), "/")
 	p.nodes[subject] = n
 	p.found = append(p.found, n)
-	p.link(n, jobsNamedIn(names)...)
+	p.link(n, namedIn(names)...)
 	return n
 }
 
@@ -89,11 +92,39 @@ func (p *planner) addJob(job inspect.ErasableJob) {
 	if job.Schedule != "" {
 		p.link(n, record.ScheduleSubject(job.Scope, job.Schedule))
 	}
-	if job.Cause == "" {
+	p.linkToCause(n, job.Cause)
+}
+
+// addSent returns the node of an outbox message.
+func (p *planner) addSent(m inspect.SentMessage) *node {
+	n := p.add(m.Subject(), namesOfSubject(m.Subject()))
+	if n.isRead {
+		n.sent.Publication = cmp.Or(n.sent.Publication, m.Publication)
+		return n
+	}
+	n.setSent(m)
+	p.link(n, record.OwnerSubject(m.Owner))
+	p.linkToCause(n, m.Origin.Cause)
+	return n
+}
+
+func (p *planner) addStatus(owner string, e relay.EffectStatus) *node {
+	n := p.addSent(inspect.SentMessage{
+		Owner: owner, ID: e.Effect.ID, Origin: e.Origin, CommittedAt: e.RequestedAt, NotBefore: e.Effect.NotBefore,
+		IsPending: e.Receipt == nil, IsParked: !e.ParkedAt.IsZero(),
+	})
+	n.from, n.until = e.RequestedAt, e.ReceivedAt
+	return n
+}
+
+// linkToCause puts a record below its cause, and below what that is named after. So retention can delete the cause's own record.
+func (p *planner) linkToCause(n *node, cause countersign.Subject) {
+	if cause == "" {
 		return
 	}
-	p.link(n, append(jobsNamedIn(namesOfSubject(job.Cause)), job.Cause)...)
-	if kind, names, _ := job.Cause.Parse(); kind == countersign.EffectSubject {
+	n.cause = cause
+	p.link(n, append(namedIn(namesOfSubject(cause)), cause)...)
+	if kind, names, _ := cause.Parse(); kind == countersign.EffectSubject {
 		p.link(n, record.OwnerSubject(names[0]))
 	}
 }
@@ -128,7 +159,10 @@ func (p *planner) findRoots(ctx context.Context) error {
 	for _, n := range named {
 		n.match = wholeMatch // also if its subject has only the hash of the id
 	}
-	if err != nil || !p.query.Scan {
+	if err != nil {
+		return err
+	}
+	if err := p.addEnded(ctx); err != nil || !p.query.Scan {
 		return err
 	}
 	return p.scan(ctx, scopes)
@@ -145,56 +179,101 @@ func (p *planner) addNamed(ctx context.Context, id string, more ...finder) (name
 			return nil, err
 		}
 		for _, i := range items {
-			named = append(named, p.addSubject(i.Subject))
+			owner, isSplit := p.splitKey(i.Subject)
+			switch {
+			case !isSplit:
+				named = append(named, p.addSubject(i.Subject))
+			case !p.query.Scan: // else the scan returns them
+				err = p.addMessagesOf(ctx, owner, func(relay.EffectStatus) bool { return true })
+			}
+			if err != nil {
+				return nil, err
+			}
 		}
 	}
 	return named, nil
 }
 
+// splitKey reports whether a subject is an outbox key whose messages are judged one by one, because tenants can share the key.
+func (p *planner) splitKey(subject countersign.Subject) (owner string, isSplit bool) {
+	kind, names, _ := subject.Parse() // the store has made it
+	if kind != countersign.OwnerSubject {
+		return "", false
+	}
+	return names[0], p.query.Tenant != "" && reserved.IsOwner(names[0])
+}
+
+// addMessagesOf adds the wanted ones among the first messages of an owner.
+func (p *planner) addMessagesOf(ctx context.Context, owner string, isWanted func(relay.EffectStatus) bool) error {
+	page, err := p.DB.ListEffects(ctx, relay.ListEffects{Owner: owner, Limit: pageSize})
+	for _, e := range page {
+		if isWanted(e) {
+			p.addStatus(owner, e)
+		}
+	}
+	p.isPartial = p.isPartial || len(page) == pageSize
+	return err
+}
+
+// scan adds the records that have the id, and all that these and the known ones may have caused.
 func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 	reader, ok := p.Reader.(inspect.ErasureReader)
 	if !ok {
 		return record.Unsupported(p.DB, "Scan")
 	}
-	jobs, others, err := reader.ScanNames(ctx, scopes, p.query.ID)
+	for _, n := range p.found {
+		if n.kind != countersign.DeliverySubject {
+			continue
+		}
+		if err := p.expand(ctx, n); err != nil { // so that the scan also follows the messages of its letters
+			return err
+		}
+	}
+	found, err := reader.ScanNames(ctx, scopes, p.query.ID, slices.Collect(maps.Keys(p.nodes)))
 	if err != nil {
 		return err
 	}
-	slices.Reverse(jobs) // see roots
-	if err := p.addJobs(ctx, jobs); err != nil {
+	slices.Reverse(found.Jobs) // see roots
+	if err := p.addJobs(ctx, found.Jobs); err != nil {
 		return err
 	}
-	for _, subject := range others {
+	for _, subject := range found.Others {
+		if _, isSplit := p.splitKey(subject); isSplit {
+			continue
+		}
 		n := p.addSubject(subject)
 		// The scan has matched the id in a dead letter, which the key of its delivery need not have.
 		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall {
 			n.match = max(n.match, partMatch)
 		}
 	}
+	for _, m := range found.Sent {
+		p.addSent(m)
+	}
+	for _, subject := range found.Copies {
+		p.addSubject(subject)
+	}
 	for _, n := range p.found { // a cause can have the id, and be pruned or no record at all
-		if n.job == nil || n.job.Cause == "" || p.nodes[n.job.Cause] != nil {
+		if n.cause == "" || p.nodes[n.cause] != nil {
 			continue
 		}
-		if names := namesOfSubject(n.job.Cause); matchOf(names, p.query.ID) != noMatch {
-			p.add(n.job.Cause, names).isCause = true
+		if names := namesOfSubject(n.cause); matchOf(names, p.query.ID) != noMatch {
+			p.add(n.cause, names).isCause = true
 		}
-	}
-	for _, n := range p.found {
-		n.isScanned = true
 	}
 	return nil
 }
 
 // addEnded adds the jobs that an erasure has just ended, if they have run meanwhile.
-func (p *planner) addEnded(ctx context.Context, ended []*node) error {
-	places := make([]occurrence.ReadOccurrence, len(ended))
-	for at, n := range ended {
+func (p *planner) addEnded(ctx context.Context) error {
+	places := make([]occurrence.ReadOccurrence, len(p.start.ended))
+	for at, n := range p.start.ended {
 		places[at] = occurrence.ReadOccurrence{Scope: n.job.Scope, ID: n.job.ID}
 	}
 	if err := p.addJobs(ctx, places); err != nil {
 		return err
 	}
-	for _, before := range ended {
+	for _, before := range p.start.ended {
 		if n := p.nodes[before.subject]; n != nil && n.job != nil {
 			n.isFresh = n.job.Epoch != before.job.Epoch
 		}
@@ -202,14 +281,19 @@ func (p *planner) addEnded(ctx context.Context, ended []*node) error {
 	return nil
 }
 
-// findBelow adds the records that one has caused, and those that keep it from being erased.
-func (p *planner) findBelow(ctx context.Context, n *node) error {
+// expand reads a record, and adds those that it has caused or includes. A scan has added most of them.
+func (p *planner) expand(ctx context.Context, n *node) error {
+	if err := p.readNode(ctx, n); err != nil || n.isExpanded || n.isCause {
+		return err
+	}
+	n.isExpanded = true
+	if err := p.findMessagesOfLetters(ctx, n); err != nil {
+		return err
+	}
 	_, names, _ := n.subject.Parse()
 	switch {
-	case n.isCause:
-		return nil
 	case n.kind == countersign.OwnerSubject && n.hasData:
-		return p.findBelowOwner(ctx, n, names[0])
+		return p.findBelowOwner(ctx, names[0])
 	case n.kind == countersign.ScheduleSubject && n.hasData:
 		return p.findTicks(ctx, n, record.ScopeOf(names[0], names[1]), names[2])
 	case n.until.IsZero():
@@ -227,15 +311,33 @@ func (p *planner) findBelow(ctx context.Context, n *node) error {
 			return err
 		}
 	}
+	if p.query.Scan {
+		return nil
+	}
 	if err := p.findSentBy(ctx, n); err != nil {
 		return err
-	}
-	if n.isScanned && !n.isFresh {
-		return nil
 	}
 	isPartial, err := p.findCausedBy(ctx, n.subject, n.from, n.until)
 	p.isPartial = p.isPartial || isPartial
 	return err
+}
+
+// findMessagesOfLetters adds the messages whose dead letters a delivery has: with their errors, or the answer of a later attempt.
+func (p *planner) findMessagesOfLetters(ctx context.Context, delivery *node) error {
+	for _, letter := range delivery.letters {
+		m := deadletter.Message{Handler: cmp.Or(letter.Handler, record.GateOf(letter.Key)), ID: letter.MessageID}
+		if countersign.CheckIdentity("handler", m.Handler) != nil {
+			continue
+		}
+		answer, err := p.DB.ReadAnswer(ctx, m.Handler, m.ID)
+		if err != nil {
+			return err
+		}
+		if answer == nil || answer.BodySum == letter.PayloadSum { // else it is about another message with this id
+			p.link(p.addSubject(countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID)), delivery.subject)
+		}
+	}
+	return nil
 }
 
 func (p *planner) maySearch() bool {
@@ -251,44 +353,15 @@ func (p *planner) findCausedBy(ctx context.Context, cause countersign.Subject, f
 	return found.IsPartial || len(found.Jobs) == occurrence.MaxPageLimit, p.addJobs(ctx, found.Jobs)
 }
 
-// findSentBy adds the outbox messages that have the id of a record as their key, and were sent while it was handled. Its story shows
-// the same ones.
+// findSentBy adds the outbox messages that a record has caused under its own id as their key. Causes have no index, so only a scan
+// finds those under other keys.
 func (p *planner) findSentBy(ctx context.Context, n *node) error {
-	if n.kind == countersign.EffectSubject {
-		return nil
-	}
-	key := strings.TrimPrefix(n.ownID(), inspect.WithoutCaller(""))
+	key := n.ownID()
 	owner := reserved.OwnerOfKey(key)
-	if key == "" || generatedID.MatchString(key) || durable.CheckOwner(owner) != nil || p.nodes[record.OwnerSubject(owner)] != nil {
+	if n.kind == countersign.EffectSubject || !isChosenName(key) || durable.CheckOwner(owner) != nil || p.nodes[record.OwnerSubject(owner)] != nil {
 		return nil
 	}
-	for req := (relay.ListEffects{Owner: owner, Limit: pageSize}); ; {
-		page, err := p.DB.ListEffects(ctx, req)
-		if err != nil {
-			return err
-		}
-		for _, e := range page {
-			req.After = e.Effect.ID
-			if isBetween(e.RequestedAt, n.from, n.until) {
-				sent := p.addSubject(countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID))
-				sent.from, sent.until = e.RequestedAt, e.ReceivedAt
-				p.link(sent, n.subject)
-			}
-		}
-		if len(page) < pageSize {
-			return nil
-		}
-		if !p.query.Scan {
-			p.isPartial = true
-			return nil
-		}
-	}
-}
-
-// isBetween reports whether an outbox message was committed while a record was handled.
-func isBetween(committed, from, until time.Time) bool {
-	const clockError = 5 * time.Millisecond // a transaction estimates the time of a server again for each request
-	return !committed.Before(from) && !committed.After(until.Add(clockError))
+	return p.addMessagesOf(ctx, owner, func(e relay.EffectStatus) bool { return e.Origin.Cause == n.subject })
 }
 
 // findBelowJob adds what the handler of a job has stored under the job's id, its compensation, its children and its calls in doubt.
@@ -354,17 +427,23 @@ func (p *planner) addCallsInDoubt(ctx context.Context, job occurrence.Occurrence
 }
 
 // findBelowOwner adds the first outbox messages that keep an owner from being erased, and the jobs that publishers have recorded.
-func (p *planner) findBelowOwner(ctx context.Context, n *node, owner string) error {
+func (p *planner) findBelowOwner(ctx context.Context, owner string) error {
+	if p.query.Scan {
+		return nil
+	}
 	pending, err := p.DB.ReadPending(ctx, durable.ReadPending{Owner: owner, Limit: mostPendingRead})
 	if err != nil {
 		return err
 	}
-	due := slices.DeleteFunc(pending, func(e durable.Effect) bool { return e.NotBefore.After(p.Now) }) // the erasure discards the others
+	due := slices.DeleteFunc(pending, func(e durable.Effect) bool { return e.NotBefore.After(p.Now) })
 	for _, e := range due[:min(len(due), mostPendingListed)] {
-		p.link(p.addSubject(countersign.NewSubject(countersign.EffectSubject, owner, e.ID)), n.subject)
-	}
-	if p.query.Scan {
-		return nil
+		status, err := p.ReadEffect(ctx, owner, e.ID)
+		if err != nil && !record.IsGone(err) {
+			return err
+		}
+		if err == nil {
+			p.addStatus(owner, status)
+		}
 	}
 	effects, err := p.DB.ListEffects(ctx, relay.ListEffects{Owner: owner, Limit: mostSearchedEffects})
 	if err != nil {

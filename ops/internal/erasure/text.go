@@ -21,9 +21,8 @@ const (
 	obstacleUnsearched = "The search has stopped before it has looked for what this record has caused. Erase the others and search again, or scan."
 	obstacleManyJobs   = "Its tenant has too many jobs for this search to find all that the schedule has recorded. It goes on until you erase it with a scan."
 	obstacleNew        = "It has appeared or changed since the preview, or could not be erased then. Erase the id again."
-	obstacleUnscanned  = "It has run, and only it leads to the jobs that it may have recorded. No scan has looked for those in time. Erase the id with the command, which scans."
-	obstacleScanned    = "Only a scan finds it, so the preview did not have it. Erase the id again, with a scan."
-	obstacleUnsent     = "This outbox message is not published yet, and may have this person's data. If it does, erase it by its subject once it is published or skipped."
+	obstacleUnscanned  = "Only it leads to the records that it may have caused, and no scan has looked for those in time. Erase the id with the command, which scans."
+	obstacleScanned    = "The preview, which was made without a scan, did not have it. Erase the id again, with a scan."
 	obstaclePart       = "The id is only a part of its name, or of the name of a record that leads to it, so it can be somebody else's. " +
 		"If it is this person's, confirm the plan by its Seen. If it is not, search for the whole id only."
 	obstacleRefused = "The store has refused to erase it. Its error says why."
@@ -37,12 +36,9 @@ const (
 		"or erase it with all its children: erase the id %s."
 	obstacleStep = "It keeps the result of a step or a child that is named after the id, and can have worked for others too. Once it has finished, " +
 		"wait until retention deletes its steps, or erase it with all its children: erase the id %s."
-	obstacleDoubtful = "It has caused %s, which was left alone and may be this person's. If it is, erase the id %s first. " +
-		"If it is not, erase only this record, by its subject, with the command."
 )
 
-// whyUnattributed is the Why of a record that MayHaveData.
-const whyUnattributed = "It was sent while %s was handled, and nothing tells whose it is. If it has this person's data, erase it by its subject, with the command."
+const whyOtherTenant = "It belongs to another tenant."
 
 // The Why of the job that calls [Erase], and of the records that it needs.
 const (
@@ -54,8 +50,8 @@ const (
 const (
 	unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
 		"A scan finds them, but an erased job may no longer lead to them."
-	unknownKeys    = "The id is a unique key, and its job kind has too many jobs to look at all of them, so older jobs with this key can be missing. A scan finds them."
-	unknownEarlier = "The search before the erasure has not looked at all jobs, so some can be missing. A scan finds most of them."
+	unknownKeys      = "The id is a unique key, and its job kind has too many jobs to look at all of them, so older jobs with this key can be missing. A scan finds them."
+	unknownUnscanned = "No scan has looked for the other records of the id, or for the outbox messages that these have sent. Erase the id with a scan."
 )
 
 // manyRecords is from how many records on a plan has a warning.
@@ -64,20 +60,20 @@ const manyRecords = 100
 func keptByErasure() []string {
 	return []string{
 		"The ids of jobs, messages and owners stay, with their states and times, so that no work is repeated. So do the names of steps, and the evidence of deliveries.",
-		"The audit log keeps its entries and their reasons, and gets one for each erasure.",
+		"The audit log keeps its entries and their reasons, and gets one for each record that is erased or kept.",
 		"Events stay, and so does what observers and projections have made of them. To erase encrypted events, destroy the person's key.",
 		"Your own tables, other systems, logs and backups are not touched.",
 	}
 }
 
 func (p *planner) unknown() []string {
-	all := []string{"Payloads are not searched. A record under another id, such as an order number, is only found if one with this id has caused it. " +
-		"An outbox message is only found by its key or id, or if its key is the id of the record that has sent it. " +
-		"A scan also looks into those that were sent in the first or last minute of a record, or just before a step of a flow."}
+	all := []string{"A record under another id, such as an order number, is only found if a stored cause leads to it. " +
+		"Retention deletes some of these links: the keys of a job, a job without an id, and an outbox message. " +
+		"Only dead letters, and outbox messages to which no cause leads, are searched for the id in their content."}
 	if !p.query.Scan {
-		all = append(all, "Without a scan, these are not found: names that have the id only as a part, finished jobs that have it only as their order key, "+
-			"outbox messages that have it as their id but have another key, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
-			"A scan finds most of them, so a job that may lead to some is only erased after a scan.")
+		all = append(all, "Without a scan, these are not found: names that have the id only as a part, HTTP requests, finished jobs that have it only as their "+
+			"order key, outbox messages and dead letters under other keys, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
+			"So an erasure scans before it begins.")
 	}
 	if p.Port == nil {
 		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
@@ -93,32 +89,36 @@ func (p *planner) gaps() (all []string) {
 	if p.IsKeyPartial {
 		all = append(all, unknownKeys)
 	}
+	if p.isUnscanned {
+		all = append(all, unknownUnscanned)
+	}
 	return all
 }
 
-func (p *planner) warnings(taken []*node) (all []string) {
+func (p *planner) warnings(toErase []*node) (all []string) {
 	tenants := map[string]bool{}
-	for _, n := range taken {
-		if n.tenant != "" {
+	for _, n := range p.order {
+		isErasedWithOwner := n.isTaken && n.kind == countersign.EffectSubject
+		if n.tenant != "" && (n.needsErasure() || isErasedWithOwner) {
 			tenants[n.tenant] = true
 		}
 	}
 	switch {
 	case p.isCut:
 		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", record.Plural(p.query.limit(), "record")))
-	case len(taken) >= manyRecords:
-		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", record.Plural(len(taken), "record")))
+	case len(toErase) >= manyRecords:
+		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", record.Plural(len(toErase), "record")))
 	}
 	if parts := p.countParts(); parts > 0 {
 		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", record.Plural(parts, "name")))
 	}
-	if foreign := countForeignWork(taken); foreign > 0 {
+	if foreign := countForeignWork(toErase); foreign > 0 {
 		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", record.Plural(foreign, "unfinished job")))
 	}
 	if len(tenants) > 1 {
 		all = append(all, fmt.Sprintf("The records belong to %d tenants, in which the id can mean different people.", len(tenants)))
 	}
-	if p.isPartial && len(taken) > 0 {
+	if p.isPartial && len(toErase) > 0 {
 		all = append(all, "The search could not follow all causes. Scan before you erase.")
 	}
 	if p.IsKeyPartial {
@@ -128,30 +128,14 @@ func (p *planner) warnings(taken []*node) (all []string) {
 }
 
 // countForeignWork counts the jobs that an erasure would end although the application has named them after something else.
-func countForeignWork(taken []*node) (count int) {
-	for _, n := range taken {
+func countForeignWork(toErase []*node) (count int) {
+	for _, n := range toErase {
 		isEnded := n.job != nil && !record.HasEnded(n.job.Occurrence) && n.obstacle == ""
 		if isEnded && n.match == noMatch && !n.isIncluded && slices.ContainsFunc(n.names, isChosenName) {
 			count++
 		}
 	}
 	return count
-}
-
-func whyTaken(n, above *node) string {
-	switch {
-	case n.match == wholeMatch:
-		return "It has the id."
-	case n.match == partMatch:
-		return "The id is a part of its name."
-	case above == nil:
-		return "It has run during the erasure."
-	case above.includes(n):
-		return fmt.Sprintf("It belongs to %s.", above.subject)
-	case n.job == nil:
-		return fmt.Sprintf("It is named after %s.", above.subject)
-	}
-	return fmt.Sprintf("It was caused by %s.", above.subject)
 }
 
 func consequenceOf(n *node) (text string, endsWork bool) {
@@ -166,7 +150,7 @@ func consequenceOf(n *node) (text string, endsWork bool) {
 	case countersign.DeliverySubject:
 		return "Its dead letters, refusals and error are deleted. A dead letter can be the only copy of its message.", false
 	case countersign.EffectSubject:
-		return "The outbox message and its receipt are deleted.", false
+		return "The outbox message, its receipt and its errors are deleted. The other messages with its key stay.", false
 	case countersign.ScheduleSubject:
 		return "The schedule is removed, and all its jobs are erased. Make sure that your program does not set it again.", true
 	case countersign.PartitionSubject:

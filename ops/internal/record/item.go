@@ -32,6 +32,7 @@ const (
 	Abort       Action = "abort"
 	GiveOutcome Action = "outcome"
 	Dismiss     Action = "dismiss"
+	Keep        Action = "keep"
 )
 
 // An Item is a record as it is now: see ops.Item.

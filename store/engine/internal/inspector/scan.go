@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
@@ -22,7 +23,6 @@ var (
 	failureNamesAfter  = table.NewQuery(schema.FailureTable, "", "handler message_id", table.Show("handler message_id"))
 	letterNamesAfter   = table.NewQuery(schema.LetterTable, "", "message_key", table.Show("message_key message_id"))
 	ownerNamesAfter    = table.NewQuery(schema.OwnerTable, "", "owner_key", table.Show("owner_key owner_id moved"))
-	effectNamesAfter   = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id"))
 )
 
 // A nameScan collects the records that have an id in one of their names, and what they have caused.
@@ -33,6 +33,13 @@ type nameScan struct {
 	isFound map[countersign.Subject]bool
 	places  map[countersign.Subject]occurrence.ReadOccurrence // of the jobs among them
 	err     error
+
+	storeID      string
+	knownIDs     map[string]bool           // of the outbox messages that the caller knows
+	ownerKeys    map[int64]bool            // of the owners that were found
+	isSent       map[schema.EffectKey]bool // the messages in sent
+	sent         []inspect.SentMessage
+	publications map[string]bool // the ids of those
 }
 
 func (s *nameScan) add(subject countersign.Subject) {
@@ -46,14 +53,23 @@ func (s *nameScan) hasID(name string) bool {
 	return inspect.HasPart(name, s.id) || inspect.HasCaller(name, s.id)
 }
 
-// isRelated reports whether a name has the id as a part, or the id of a job that was found.
+// isRelated reports whether a name has the id as a part, or the id of a job or of a publication that was found.
 func (s *nameScan) isRelated(name string) bool {
 	for part := range strings.FieldsFuncSeq(name, inspect.IsSeparator) {
 		if len(part) == idDigits && s.isFound[countersign.NewSubject(countersign.JobSubject, part)] {
 			return true
 		}
 	}
-	return s.hasID(name)
+	return s.hasID(name) || s.hasPublication(name)
+}
+
+func (s *nameScan) hasPublication(name string) bool {
+	return len(s.publications) > 0 && slices.ContainsFunc(inspect.UUIDsIn(name), func(id string) bool { return s.publications[id] })
+}
+
+// isCaused reports whether a cause was found, or is named after the id. Retention can have deleted its record.
+func (s *nameScan) isCaused(cause countersign.Subject) bool {
+	return s.isFound[cause] || slices.ContainsFunc(idsOfCause(cause), s.isRelated)
 }
 
 // scanRows visits the rows that a query finds after a row, unless the scan has failed before.
@@ -69,10 +85,10 @@ func scanRows[R any](ctx context.Context, s *nameScan, q *table.Query[R], after 
 	})
 }
 
-// scanNames adds those of the rows that have the id in one of their names.
-func scanNames[R any](ctx context.Context, s *nameScan, q *table.Query[R], after R, namesOf func(R) []string, subjectOf func(R) countersign.Subject) {
+// scanNames adds those of the rows whose name is wanted.
+func scanNames[R any](ctx context.Context, s *nameScan, q *table.Query[R], after R, isWanted func(R) bool, subjectOf func(R) countersign.Subject) {
 	scanRows(ctx, s, q, after, func(row R) {
-		if slices.ContainsFunc(namesOf(row), s.hasID) {
+		if isWanted(row) {
 			s.add(subjectOf(row))
 		}
 	})
@@ -80,50 +96,78 @@ func scanNames[R any](ctx context.Context, s *nameScan, q *table.Query[R], after
 
 // Scan implements [inspect.Reader].
 func (in *inspector) Scan(ctx context.Context, scopes []countersign.Scope, id string) ([]countersign.Subject, error) {
-	s, err := in.scan(ctx, scopes, id)
+	s, err := in.scan(ctx, scopes, id, nil)
 	if err != nil {
 		return nil, err
 	}
-	return s.found, nil
+	s.copies(ctx)
+	return s.found, s.err
 }
 
 // ScanNames implements [inspect.ErasureReader].
-func (in *inspector) ScanNames(ctx context.Context, scopes []countersign.Scope, id string) (jobs []occurrence.ReadOccurrence, others []countersign.Subject, err error) {
-	s, err := in.scan(ctx, scopes, id)
+func (in *inspector) ScanNames(ctx context.Context, scopes []countersign.Scope, id string, known []countersign.Subject) (inspect.Scanned, error) {
+	s, err := in.scan(ctx, scopes, id, known)
 	if err != nil {
-		return nil, nil, err
+		return inspect.Scanned{}, err
 	}
+	found := inspect.Scanned{Sent: s.sent}
 	for _, subject := range s.found {
 		if place, isJob := s.places[subject]; isJob {
-			jobs = append(jobs, place)
-		} else {
-			others = append(others, subject)
+			found.Jobs = append(found.Jobs, place)
+		} else if !strings.HasPrefix(string(subject), countersign.EffectSubject+"/") {
+			found.Others = append(found.Others, subject)
 		}
 	}
-	return jobs, others, nil
+	found.Copies = s.copies(ctx)
+	return found, s.err
 }
 
-// scan looks at causes before what they can have caused: messages and deliveries, then jobs, then the outbox. A job can be the cause
-// of one in a queue that was read before, so the jobs are read until no more are found.
-func (in *inspector) scan(ctx context.Context, scopes []countersign.Scope, id string) (*nameScan, error) {
+// scan looks at messages and deliveries first, because they have no causes. A job or an outbox message can be the cause of one that was
+// read before it, so these are read until no more are found.
+func (in *inspector) scan(ctx context.Context, scopes []countersign.Scope, id string, known []countersign.Subject) (*nameScan, error) {
 	queues, err := in.keysOf(ctx, scopes)
 	if err != nil {
 		return nil, err
 	}
-	s := &nameScan{db: in.db, id: id, isFound: map[countersign.Subject]bool{}, places: map[countersign.Subject]occurrence.ReadOccurrence{}}
-	s.messages(ctx)
-	s.deliveries(ctx)
-	for known := -1; known < len(s.found); {
-		known = len(s.found)
-		for _, queue := range queues {
-			s.jobs(ctx, queue, in.scopes[queue])
+	s := &nameScan{
+		db: in.db, id: id, isFound: map[countersign.Subject]bool{}, places: map[countersign.Subject]occurrence.ReadOccurrence{},
+		knownIDs: map[string]bool{}, ownerKeys: map[int64]bool{}, isSent: map[schema.EffectKey]bool{}, publications: map[string]bool{},
+	}
+	s.storeID, s.err = txn.ReadProperty(ctx, in.db, schema.PropertyByName, txn.IDProperty)
+	for _, subject := range known {
+		s.isFound[subject] = true
+		if kind, names, _ := subject.Parse(); kind == countersign.EffectSubject {
+			s.knownIDs[names[1]] = true
 		}
+	}
+	s.messages(ctx, s.hasID)
+	s.deliveries(ctx, s.hasID)
+	for hasMore := true; hasMore; {
+		for before := -1; before < len(s.found); {
+			before = len(s.found)
+			for _, queue := range queues {
+				s.jobs(ctx, queue, in.scopes[queue])
+			}
+		}
+		before := len(s.sent)
+		s.owners(ctx)
+		s.outbox(ctx)
+		hasMore = before < len(s.sent)
 	}
 	for _, queue := range queues {
 		s.schedules(ctx, queue, in.scopes[queue])
 	}
-	s.owners(ctx)
 	return s, s.err
+}
+
+// copies adds what consumers have stored under the ids of the publications, and returns it.
+func (s *nameScan) copies(ctx context.Context) []countersign.Subject {
+	before := len(s.found)
+	if len(s.publications) > 0 {
+		s.messages(ctx, s.hasPublication)
+		s.deliveries(ctx, s.hasPublication)
+	}
+	return s.found[before:]
 }
 
 func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scope) {
@@ -132,8 +176,7 @@ func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scop
 		if schedule, isTick := scheduleOfTick(id); isTick { // the parts of its time are nobody's id
 			id = schedule
 		}
-		names := append(idsOfCause(r.Cause), id, r.UniqueKey, r.OrderKey)
-		if s.isFound[r.Cause] || slices.ContainsFunc(names, s.isRelated) {
+		if s.isCaused(r.Cause) || slices.ContainsFunc([]string{id, r.UniqueKey, r.OrderKey}, s.isRelated) {
 			place := occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, r.Trigger, r.IdempotencyID)}
 			subject := countersign.NewSubject(countersign.JobSubject, place.ID)
 			s.places[subject] = place
@@ -144,7 +187,7 @@ func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scop
 
 func (s *nameScan) schedules(ctx context.Context, queue int64, scope countersign.Scope) {
 	scanNames(ctx, s, scheduleNamesAfter, schema.ScheduleRow{Queue: queue},
-		func(r schema.ScheduleRow) []string { return []string{r.ID} },
+		func(r schema.ScheduleRow) bool { return s.hasID(r.ID) },
 		func(r schema.ScheduleRow) countersign.Subject {
 			return countersign.NewSubject(countersign.ScheduleSubject, scope.EventStore, scope.Namespace, r.ID)
 		})
@@ -165,50 +208,38 @@ func idsOfCause(cause countersign.Subject) []string {
 	return names[len(names)-1:]
 }
 
-// owners finds owners, and single outbox messages. The other messages with their keys can be those of other persons.
 func (s *nameScan) owners(ctx context.Context) {
-	messages := map[int64][]string{} // their ids, by owner
-	scanRows(ctx, s, effectNamesAfter, schema.EffectRow{Owner: math.MinInt64}, func(r schema.EffectRow) {
-		if s.isRelated(r.ID) {
-			messages[r.Owner] = append(messages[r.Owner], r.ID)
-		}
-	})
 	scanRows(ctx, s, ownerNamesAfter, schema.OwnerRow{Key: math.MinInt64}, func(r schema.OwnerRow) {
-		isOutbox := r.IsReserved()
-		switch {
-		case s.hasID(r.ID), isOutbox && s.isRelated(r.ID):
+		if s.hasID(r.ID) || r.IsReserved() && s.isRelated(r.ID) {
+			s.ownerKeys[r.Key] = true
 			s.add(countersign.NewSubject(countersign.OwnerSubject, r.ID))
-		case isOutbox:
-			for _, id := range messages[r.Key] {
-				s.add(countersign.NewSubject(countersign.EffectSubject, r.ID, id))
-			}
 		}
 	})
 }
 
-func (s *nameScan) messages(ctx context.Context) {
+func (s *nameScan) messages(ctx context.Context, isWanted func(name string) bool) {
 	scanNames(ctx, s, answerNamesAfter, schema.AnswerRow{},
-		func(r schema.AnswerRow) []string { return []string{r.ID} },
+		func(r schema.AnswerRow) bool { return isWanted(r.ID) },
 		func(r schema.AnswerRow) countersign.Subject {
 			return countersign.NewSubject(countersign.MessageSubject, r.Handler, r.ID)
 		})
 	scanNames(ctx, s, failureNamesAfter, deadletter.Failure{},
-		func(r deadletter.Failure) []string { return []string{r.ID} },
+		func(r deadletter.Failure) bool { return isWanted(r.ID) },
 		func(r deadletter.Failure) countersign.Subject {
 			return countersign.NewSubject(countersign.MessageSubject, r.Handler, r.ID)
 		})
 }
 
-func (s *nameScan) deliveries(ctx context.Context) {
+func (s *nameScan) deliveries(ctx context.Context, isWanted func(name string) bool) {
 	withoutScope := func(key string) string { return key[strings.Index(key, ":")+1:] }
 	subjectOf := func(key string) countersign.Subject { return countersign.NewSubject(countersign.DeliverySubject, key) }
 	scanNames(ctx, s, keysAfter, schema.EvidenceRow{},
-		func(r schema.EvidenceRow) []string { return []string{withoutScope(r.Key)} },
+		func(r schema.EvidenceRow) bool { return isWanted(withoutScope(r.Key)) },
 		func(r schema.EvidenceRow) countersign.Subject { return subjectOf(r.Key) })
 	scanNames(ctx, s, refusedAfter, schema.RefusedRow{},
-		func(r schema.RefusedRow) []string { return []string{withoutScope(r.Key)} },
+		func(r schema.RefusedRow) bool { return isWanted(withoutScope(r.Key)) },
 		func(r schema.RefusedRow) countersign.Subject { return subjectOf(r.Key) })
 	scanNames(ctx, s, letterNamesAfter, deadletter.Head{},
-		func(r deadletter.Head) []string { return []string{r.MessageID} },
+		func(r deadletter.Head) bool { return isWanted(r.MessageID) },
 		func(r deadletter.Head) countersign.Subject { return subjectOf(r.Key) })
 }

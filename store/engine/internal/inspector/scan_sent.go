@@ -4,12 +4,14 @@ import (
 	"context"
 	"math"
 	"slices"
-	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/receipt"
+	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -18,36 +20,169 @@ import (
 const payloadBytesAtOnce = 1 << 20
 
 var (
-	effectTimesAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id", table.Show("owner_key effect_id committed_at"))
-	effectPayloads   = table.With(schema.EffectByID, table.MaxBytes(payloadBytesAtOnce))
-	stepNamesAfter   = table.NewQuery(schema.EffectReceiptTable, "", "event_store namespace occurrence effect", table.Show("event_store namespace occurrence effect"))
+	scannedEffectsAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id",
+		table.Show("owner_key effect_id not_before phase committed_at "+schema.OriginColumns))
+	effectPayloads = table.With(schema.EffectByID, table.MaxBytes(payloadBytesAtOnce))
+	stepNamesAfter = table.NewQuery(schema.EffectReceiptTable, "", "event_store namespace occurrence effect", table.Show("event_store namespace occurrence effect"))
+	jobPhaseAt     = table.With(schema.OccurrenceAt, table.Show("queue_key number phase"))
 )
 
-// ScanSent implements [inspect.ErasureReader].
-func (in *inspector) ScanSent(ctx context.Context, isWanted func(committed time.Time) bool, visit func(inspect.SentMessage)) error {
-	return table.EachPage(ctx, in.db, effectTimesAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
-		wanted := slices.DeleteFunc(page.Rows(), func(r schema.EffectRow) bool { return !isWanted(r.CommittedAt) })
-		if len(wanted) == 0 {
-			return nil
+func sentMessageOf(owner string, r schema.EffectRow) inspect.SentMessage {
+	return inspect.SentMessage{
+		Owner: owner, ID: r.ID, Origin: r.Origin, CommittedAt: r.CommittedAt, NotBefore: r.NotBefore,
+		IsPending: r.Phase != 0, IsParked: r.Phase == schema.EffectParked,
+	}
+}
+
+// readOwnerIDs returns the ids of the owners of some effects, by their keys. It leaves out the owners that were deleted meanwhile.
+func readOwnerIDs(ctx context.Context, db driver.Reader, effects []schema.EffectRow) (map[int64]string, error) {
+	if len(effects) == 0 {
+		return nil, nil
+	}
+	owners := table.Find(ownerNames)
+	for at, row := range effects {
+		if at == 0 || effects[at-1].Owner != row.Owner {
+			owners.Add(schema.OwnerRow{Key: row.Owner})
 		}
-		owners := table.Find(ownerNames)
-		for at, row := range wanted {
-			if at == 0 || wanted[at-1].Owner != row.Owner {
-				owners.Add(schema.OwnerRow{Key: row.Owner})
+	}
+	if err := db.Read(ctx, &owners.Read); err != nil {
+		return nil, err
+	}
+	ids := map[int64]string{}
+	for owner := range owners.Each {
+		ids[owner.Key] = owner.ID
+	}
+	return ids, nil
+}
+
+// outbox finds the messages of the owners that were found, and single ones under keys that other people can share.
+func (s *nameScan) outbox(ctx context.Context) {
+	if s.err != nil {
+		return
+	}
+	s.err = table.EachPage(ctx, s.db, scannedEffectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
+		rows := slices.DeleteFunc(page.Rows(), func(r schema.EffectRow) bool {
+			isWanted := s.ownerKeys[r.Owner] || s.isCaused(r.Origin.Cause) || s.isRelated(r.ID) || s.knownIDs[r.ID]
+			return !isWanted || s.isSent[schema.EffectKey{Owner: r.Owner, ID: r.ID}]
+		})
+		owners, err := readOwnerIDs(ctx, s.db, rows)
+		for _, row := range rows {
+			owner, exists := owners[row.Owner]
+			isKnown := s.isFound[countersign.NewSubject(countersign.EffectSubject, owner, row.ID)]
+			isNamed := reserved.IsOwner(owner) && s.isRelated(row.ID) // the id of another owner's effect is mostly a word that all use
+			if exists && (isKnown || isNamed || s.ownerKeys[row.Owner] || s.isCaused(row.Origin.Cause)) {
+				s.addSent(owner, row)
 			}
 		}
-		if err := in.db.Read(ctx, &owners.Read); err != nil {
+		return err
+	})
+}
+
+func (s *nameScan) addSent(owner string, row schema.EffectRow) {
+	m := sentMessageOf(owner, row)
+	m.Publication = relayrules.PublicationID(s.storeID, owner, row.ID)
+	s.sent = append(s.sent, m)
+	s.isSent[schema.EffectKey{Owner: row.Owner, ID: row.ID}] = true
+	s.publications[m.Publication] = true
+	if !s.ownerKeys[row.Owner] { // else the owner stands for it
+		s.add(m.Subject())
+	}
+}
+
+// ScanUnlinked implements [inspect.ErasureReader].
+func (in *inspector) ScanUnlinked(ctx context.Context, scopes []countersign.Scope, visit func(inspect.UnlinkedMessage)) error {
+	queues, err := in.keysOf(ctx, scopes)
+	if err != nil {
+		return err
+	}
+	return table.EachPage(ctx, in.db, scannedEffectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
+		rows := page.Rows()
+		phases, err := in.readSenders(ctx, queues, rows)
+		if err != nil {
 			return err
 		}
-		names := map[int64]string{}
-		for owner := range owners.Each {
-			names[owner.Key] = owner.ID
+		rows = slices.DeleteFunc(rows, func(r schema.EffectRow) bool {
+			job, isJob := sendingJob(r.Origin.Cause)
+			phase, isStored := phases[job]
+			hasLostLink := isJob && (!isStored || phase > schema.Pruned)
+			return r.Origin.Cause != "" && !hasLostLink
+		})
+		owners, err := readOwnerIDs(ctx, in.db, rows)
+		if err != nil {
+			return err
 		}
-		wanted = slices.DeleteFunc(wanted, func(r schema.EffectRow) bool { return !reserved.IsOwner(names[r.Owner]) })
-		return in.readPayloads(ctx, wanted, func(r schema.EffectRow) {
-			visit(inspect.SentMessage{Owner: names[r.Owner], ID: r.ID, CommittedAt: r.CommittedAt, Payload: r.Payload.Bytes})
+		return in.readPayloads(ctx, rows, func(r schema.EffectRow) {
+			job, _ := sendingJob(r.Origin.Cause)
+			_, hasSender := phases[job]
+			if owner, exists := owners[r.Owner]; exists {
+				visit(inspect.UnlinkedMessage{SentMessage: sentMessageOf(owner, r), Payload: r.Payload.Bytes, HasSender: hasSender})
+			}
 		})
 	})
+}
+
+// sendingJob returns the id of the job that a cause is, or whose call it is.
+func sendingJob(cause countersign.Subject) (id [32]byte, isJob bool) {
+	kind, names, err := cause.Parse()
+	switch {
+	case err != nil:
+	case kind == countersign.JobSubject && len(names[0]) == idDigits: // an application can set any cause
+		return schema.IDOf(names[0]), true
+	case kind == countersign.DeliverySubject:
+		if job, _, isCall := jobstep.ParseCallKey(names[0]); isCall {
+			return schema.IDOf(job), true
+		}
+	}
+	return id, false
+}
+
+// readSenders returns the phases of the jobs that have caused some effects and are still stored, by their ids. It looks for a job in
+// its message's tenant, and only then everywhere, because a job can name another tenant.
+func (in *inspector) readSenders(ctx context.Context, queues []int64, effects []schema.EffectRow) (map[[32]byte]schema.Phase, error) {
+	tenants := map[[32]byte]string{} // by job
+	for _, row := range effects {
+		if job, isJob := sendingJob(row.Origin.Cause); isJob {
+			tenants[job] = row.Origin.Tenant
+		}
+	}
+	phases := map[[32]byte]schema.Phase{}
+	for _, isOwnTenant := range []bool{true, false} {
+		var ids []schema.IDRow
+		for job, tenant := range tenants {
+			_, isFound := phases[job]
+			for _, queue := range queues {
+				if !isFound && isOwnTenant == (in.scopes[queue].Namespace == tenant) {
+					ids = append(ids, schema.IDRow{Queue: queue, ID: job})
+				}
+			}
+		}
+		for some := range slices.Chunk(ids, table.PageRows) {
+			if err := in.readPhases(ctx, some, phases); err != nil {
+				return nil, err
+			}
+		}
+	}
+	return phases, nil
+}
+
+// readPhases adds the phases of those of some jobs that exist.
+func (in *inspector) readPhases(ctx context.Context, wanted []schema.IDRow, phases map[[32]byte]schema.Phase) error {
+	ids := table.Find(numberByID, wanted...)
+	if err := in.db.Read(ctx, &ids.Read); err != nil {
+		return err
+	}
+	jobs := table.Find(jobPhaseAt, placesOf(ids.Rows())...)
+	if err := in.db.Read(ctx, &jobs.Read); err != nil {
+		return err
+	}
+	idAt := map[schema.IDRow][32]byte{}
+	for id := range ids.Each {
+		idAt[schema.IDRow{Queue: id.Queue, Number: id.Number}] = id.ID
+	}
+	for job := range jobs.Each {
+		phases[idAt[schema.IDRow{Queue: job.Queue, Number: job.Number}]] = job.Phase
+	}
+	return nil
 }
 
 // readPayloads visits the whole rows of those of some effects that still exist.

@@ -15,7 +15,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// EraseMessage is the port's EraseOutboxMessage. It deletes what retention would, which also deletes an owner that is left empty.
+// EraseMessage is the port's EraseOutboxMessage. It deletes what retention would, so every release can work with what is left, and
+// retention deletes a reserved owner that has become empty. A message with a receipt has no place in the order of its key, and no
+// lease covers it. So neither the other messages nor a relay that holds the owner are affected.
 func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act audit.Act) (found bool, err error) {
 	if err := cmp.Or(durable.CheckOwner(owner), countersign.CheckIdentity("id", id), act.Check()); err != nil {
 		return false, err
@@ -27,7 +29,7 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 	err = txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		found = false
 		locked := table.Find(schema.LockOwner, schema.OwnerRow{ID: owner})
-		if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 || !locked.Row(0).IsReserved() {
+		if err := tx.Read(ctx, &locked.Read); err != nil || locked.Found.Len() == 0 {
 			return err
 		}
 		effects := table.Find(schema.EffectByID, schema.EffectRow{Owner: locked.Row(0).Key, Effect: durable.Effect{ID: id}})
@@ -51,8 +53,13 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 				cleared.Add(lease)
 			}
 		}
+		marks := table.Delete(schema.MarkTable)
+		if !message.NotBefore.IsZero() { // that of a cancelled timer stays until its time
+			marks.Add(schema.MarkRow{Kind: message.Kind, At: message.NotBefore.UnixMicro(), Owner: message.Owner, Effect: id})
+		}
 		return tx.Write(ctx,
 			cleared.Write,
+			marks.Write,
 			table.Delete(schema.OutboxTable, message).Write,
 			table.Delete(schema.ReceiptTable, schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}}).Write,
 			table.Delete(schema.ParkedTable, schema.ParkedRow{Owner: message.Owner, Effect: id}).Write,

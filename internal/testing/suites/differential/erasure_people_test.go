@@ -1,0 +1,238 @@
+package differential
+
+import (
+	"context"
+	"encoding/base64"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/require"
+)
+
+// People with similar ids in different tenants use every feature, with the same order numbers. One of them is erased. Whenever the
+// erasure says that it is complete, an export has none of that person's markers. Until then it names records, and dealing with only
+// those completes it. The others keep all their markers at each point.
+func TestErasureTakesAllOfOnePersonAndNothingOfTheOthers(t *testing.T) {
+	t.Parallel()
+	inMemory, onDisk := 4, 1
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+		inMemory, onDisk = 1_000, 16
+	}
+	t.Run("memory", func(t *testing.T) {
+		for seed := range inMemory {
+			eraseOnePerson(t, memoryHarness(), func(s *memory.Store) engine.Store { return s.Store }, seed)
+		}
+	})
+	seeds := func(from int) (all []int) { // the backends share the variants between them
+		for n := range onDisk {
+			all = append(all, from+n)
+		}
+		return all
+	}
+	t.Run("sqlite", func(t *testing.T) {
+		eraseOnePerson(t, sqliteHarness(), func(s *sqlite.Store) engine.Store { return s.Store }, seeds(2)...)
+	})
+	t.Run("postgres", func(t *testing.T) {
+		eraseOnePerson(t, postgresHarness(serverenv.Postgres.Address(t)), func(s *postgres.Store) engine.Store { return s.Store }, seeds(3)...)
+	})
+	t.Run("mongo", func(t *testing.T) {
+		eraseOnePerson(t, mongoHarness(serverenv.Mongo.Address(t)), func(s *mongo.Store) engine.Store { return s.Store }, seeds(1)...)
+	})
+}
+
+type erasableStore[T once.Tx] interface {
+	countersigntest.Store
+	store.Backend
+	once.Database[T]
+}
+
+// eraseOnePerson plays a round for each seed, all in one database. The seed's lowest bits choose the limit to a tenant, and retention.
+func eraseOnePerson[S erasableStore[T], T once.Tx](t *testing.T, h storetest.Harness, engineOf func(S) engine.Store, seeds ...int) {
+	open := h.New(t)
+	database := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (S, error) {
+		db, err := open(ctx, storetest.OpenOptions{Clock: o.Clock})
+		typed, _ := db.(S)
+		return typed, err
+	})
+	db := database.Open()
+	for _, seed := range seeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			m := newMarket[T](t, db, db, seed)
+			r := erasureRound[T]{market: m, engine: engineOf(db), random: rand.New(rand.NewPCG(uint64(seed), 53))}
+			r.play(seed&1 == 1)
+			database.Advance(48 * time.Hour)
+			if seed&2 == 2 {
+				policy := retention.Policy{Jobs: time.Hour, Answers: time.Duration(r.random.IntN(2)) * time.Hour}
+				_, err := retention.PruneAll(t.Context(), any(db).(retention.Store), policy, nil)
+				require.NoError(t, err)
+			}
+			r.erase()
+		})
+	}
+}
+
+type erasureRound[T once.Tx] struct {
+	*market[T]
+	engine engine.Store
+	random *rand.Rand
+	query  ops.ErasureQuery
+}
+
+// play lets the people use the features in a random order. The first of them is the one to be erased.
+func (r *erasureRound[T]) play(hasTenant bool) {
+	id := fmt.Sprintf("customer-%d7", r.seed)
+	r.query = ops.ErasureQuery{ID: id, Scan: true}
+	r.people = []*person{{id: id, tenant: "eu", name: "ada"}, {id: id + "0", tenant: "us", name: "bea"}}
+	if hasTenant {
+		r.query.Tenant = "eu"
+		r.people = append(r.people, &person{id: id, tenant: "uk", name: "cyn"})
+	}
+	var actions []func()
+	for _, p := range r.people {
+		r.join(p)
+		for _, feature := range r.features() {
+			actions = append(actions, func() { feature(p) })
+		}
+	}
+	r.random.Shuffle(len(actions), func(i, j int) { actions[i], actions[j] = actions[j], actions[i] })
+	for _, act := range actions {
+		act()
+	}
+	r.work()
+	r.consume(r.publish())
+	r.work()
+	for _, p := range r.people {
+		r.request(p, "late", false) // its message is still pending
+	}
+}
+
+func (r *erasureRound[T]) erase() {
+	own, others := r.markers()
+	require.Greater(r, len(own), 10)
+	crashes := 1 + r.random.IntN(2)
+	for pass := range 20 {
+		plan, err := ops.PlanErasure(r.Context(), r.db, r.query)
+		require.NoError(r, err)
+		crashAt := 1 + r.random.IntN(25)
+		goesOn := func(erased int) bool { return pass >= crashes || erased < crashAt }
+		outcome, err := ops.EraseAll(r.Context(), r.db, ops.Decision{Operator: "ann", Reason: "asked", Seen: plan.Seen}, plan, goesOn)
+		require.NoError(r, err)
+		left, kept := r.markers()
+		require.Equal(r, others, kept, "the markers of the others")
+		if outcome.IsComplete {
+			require.Empty(r, left, "the erasure is called complete")
+			violations, err := engine.Verify(r.Context(), r.engine, nil)
+			require.NoError(r, err)
+			require.Empty(r, violations)
+			return
+		}
+		if !outcome.IsStopped {
+			r.dealWith(outcome.Remains)
+		}
+	}
+	r.Fatal("the erasure is never complete")
+}
+
+// dealWith does what an operator would. Only the test knows whose a listed record is.
+func (r *erasureRound[T]) dealWith(remains ops.ErasurePlan) {
+	decide := func(action ops.Action, i ops.Item) {
+		_, err := ops.Do(r.Context(), r.db, ops.Decision{Action: action, Subject: i.Subject, Seen: i.Seen, Operator: "ann", Reason: "asked"})
+		require.NoError(r, err)
+	}
+	listed := map[ops.Action][]countersign.Subject{}
+	for _, record := range remains.LeftAlone {
+		if !record.MayHaveData {
+			continue
+		}
+		action := ops.Keep
+		if r.ownerOf(record) == r.people[0] {
+			action = ops.Erase
+			if record.State == "parked" {
+				decide(ops.Skip, record.Item)
+			}
+		}
+		listed[action] = append(listed[action], record.Subject)
+	}
+	require.NotZero(r, len(listed)+len(remains.Records), "the erasure is not complete, and names no record")
+	for _, record := range remains.Records {
+		switch {
+		case slices.Contains(record.Actions, ops.Absent):
+			decide(ops.Absent, record.Item)
+		case record.State == "parked":
+			decide(ops.Skip, record.Item)
+		}
+	}
+	r.publish()
+	for _, action := range []ops.Action{ops.Keep, ops.Erase} {
+		if len(listed[action]) > 0 {
+			require.NoError(r, ops.DecideErasure(r.Context(), r.db, ops.Decision{Action: action, Operator: "ann", Reason: "read"}, r.query, listed[action]...))
+		}
+	}
+}
+
+func (r *erasureRound[T]) ownerOf(record ops.ErasureRecord) *person {
+	for _, p := range r.people {
+		isNamed := func(name string) bool { return strings.Contains(string(record.Subject), name) }
+		if record.Tenant == p.tenant || isNamed("."+p.name) || slices.ContainsFunc(p.publications, isNamed) {
+			return p
+		}
+	}
+	r.Fatalf("%s is listed, and belongs to nobody of this round: %s", record.Subject, record.Why)
+	return nil
+}
+
+var (
+	markerPattern = regexp.MustCompile(`secret\.[a-z]+\.[0-9]+\.[a-z]+\.[0-9]+\.`)
+	base64Run     = regexp.MustCompile(`[A-Za-z0-9+/]{24,}=*`)
+)
+
+// markers returns those in an export: of the person who is erased in this round, and all others.
+func (r *erasureRound[T]) markers() (own, others []string) {
+	var export strings.Builder
+	require.NoError(r, engine.Export(r.Context(), r.engine, &export))
+	found := map[string]bool{}
+	addMarkers(found, export.String())
+	for _, marker := range slices.Sorted(maps.Keys(found)) {
+		if strings.HasPrefix(marker, fmt.Sprintf("secret.%s.%d.", r.people[0].name, r.seed)) {
+			own = append(own, marker)
+		} else {
+			others = append(others, marker)
+		}
+	}
+	return own, others
+}
+
+// addMarkers also looks into base64 and hexadecimal, at any depth.
+func addMarkers(found map[string]bool, text string) {
+	for _, marker := range markerPattern.FindAllString(text, -1) {
+		found[marker] = true
+	}
+	for _, run := range base64Run.FindAllString(text, -1) {
+		decoded, err := hex.DecodeString(run)
+		if err != nil {
+			decoded, _ = base64.StdEncoding.DecodeString(run) // many runs are neither
+		}
+		addMarkers(found, string(decoded))
+	}
+}

@@ -1,0 +1,38 @@
+//go:build unix
+
+package upgrade
+
+import (
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// eraseBesideTheRelease erases single messages of a key that both versions use. That of the release has no cause, and is only listed.
+func (p pair) eraseBesideTheRelease() {
+	const person = "ada/1"
+	_, err := p.newer.Do(countersign.WithCause(p.Context(), person), peer.Send, "shared/caused")
+	require.NoError(p, err)
+	p.do(p.older, peer.Send, "shared/unknown")
+	p.do(p.older, peer.Handle, person)
+	assert.Equal(p, []string{"shared/caused", "shared/unknown"}, p.do(p.older, peer.Publish))
+	p.do(p.older, peer.Send, "shared/later")
+
+	byAnn := ops.Decision{Action: ops.Erase, Operator: "ann", Reason: "asked"}
+	plan, err := ops.PlanErasure(p.Context(), p.db, ops.ErasureQuery{ID: person, Scan: true, WholeID: true})
+	require.NoError(p, err)
+	outcome, err := ops.EraseAll(p.Context(), p.db, byAnn, plan, nil)
+	require.NoError(p, err)
+	assert.False(p, outcome.IsComplete)
+	unknown := countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey("shared"), "shared/unknown")
+	assert.True(p, slices.ContainsFunc(outcome.Remains.LeftAlone, func(r ops.ErasureRecord) bool { return r.Subject == unknown && r.MayHaveData }))
+	require.NoError(p, ops.DecideErasure(p.Context(), p.db, byAnn, plan.ErasureQuery, unknown))
+
+	p.do(p.older, peer.Send, "shared/unknown", "shared/caused") // their ids are new again
+	assert.Equal(p, []string{"shared/later", "shared/unknown", "shared/caused"}, p.do(p.older, peer.Publish))
+}
