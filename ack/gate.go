@@ -277,7 +277,7 @@ func (t *task) acknowledge() {
 			_ = t.recordWithRetry(Step{Event: AcknowledgmentFailed, Value: t.c.redact(err)}, Step{Event: GiveBack})
 		}
 	case confirmed && mine:
-		_ = t.recordWithRetry(Step{Event: AcknowledgmentConfirmed})
+		_ = t.recordWithRetry(Step{Event: AcknowledgmentConfirmed, Value: keys.Identity(t.message.ID)})
 	}
 }
 

@@ -193,10 +193,15 @@ type Record struct {
 
 	Evidence       string    `json:"evidence,omitzero"` // the id under which the effect, or a dead letter, is found
 	EvidencedAt    time.Time `json:"evidenced_at,omitzero"`
-	Reference      string    `json:"reference,omitzero"` // of the commit in your database that knows the evidence
+	Reference      string    `json:"reference,omitzero"`    // of the commit in your database that knows the evidence
+	CommittedAt    time.Time `json:"committed_at,omitzero"` // when Reference was recorded; zero if an older release has written the record since
 	AcknowledgeAt  time.Time `json:"acknowledge_at,omitzero"`
 	AcknowledgedAt time.Time `json:"acknowledged_at,omitzero"`
 	Reason         string    `json:"reason,omitzero"` // of the latest failure
+
+	// AcknowledgedDelivery is the delivery for which the broker has confirmed the acknowledgment. It is empty if an older release has
+	// written the record since.
+	AcknowledgedDelivery string `json:"acknowledged_delivery,omitzero"`
 
 	Operator       string    `json:"operator,omitzero"` // who has decided by hand
 	OperatorReason string    `json:"operator_reason,omitzero"`
@@ -425,6 +430,8 @@ func (s Step) check(r RecordEvidence) error {
 		return nil
 	case value == evidenceValue && s.Value == "":
 		return &RefusedError{Key: r.Key, Event: s.Event, Reason: NoEvidence}
+	case value == deliveryValue:
+		return countersign.CheckText(value, s.Value, countersign.MaxIdentityBytes)
 	case value == reasonValue:
 		return countersign.CheckText(value, s.Value, MaxReasonBytes)
 	}

@@ -25,7 +25,7 @@ const (
 	Absent                  Event = "absent"                // a look-up or a person says that the effect has not happened
 	LocalCommitted          Event = "local_committed"       // the evidence is committed in your database: a reference to that commit
 	Acknowledging           Event = "acknowledging"         // the broker is told next
-	AcknowledgmentConfirmed Event = "acknowledged"          // the broker has confirmed the acknowledgment
+	AcknowledgmentConfirmed Event = "acknowledged"          // the broker has confirmed the acknowledgment: optionally, the id of that delivery
 	AcknowledgmentFailed    Event = "acknowledgment_failed" // the acknowledgment has failed: the reason
 	GiveUp                  Event = "give_up"               // nobody may try again: the reason
 	DeadLettered            Event = "dead_lettered"         // the message was stored as a dead letter: its id
@@ -34,12 +34,13 @@ const (
 const (
 	evidenceValue = "evidence"
 	reasonValue   = "reason"
+	deliveryValue = "delivery"
 )
 
 // values says what the value of an event is; empty if it has none.
 var values = map[Event]string{
 	Reserve: "", Renew: "", GiveBack: reasonValue, Intent: "handoff", HandoffCommitted: "", AttemptBegun: "attempt", Evidenced: evidenceValue, Denied: reasonValue, ResponseLost: reasonValue, Interrupted: reasonValue,
-	Found: evidenceValue, Absent: "", LocalCommitted: "reference", Acknowledging: "", AcknowledgmentConfirmed: "", AcknowledgmentFailed: reasonValue, GiveUp: reasonValue, DeadLettered: evidenceValue,
+	Found: evidenceValue, Absent: "", LocalCommitted: "reference", Acknowledging: "", AcknowledgmentConfirmed: deliveryValue, AcknowledgmentFailed: reasonValue, GiveUp: reasonValue, DeadLettered: evidenceValue,
 }
 
 // A Transition is an event that can happen in a state.

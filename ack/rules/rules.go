@@ -279,6 +279,9 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 		if r.Reference != "" && r.Reference != s.Value {
 			return false
 		}
+		if r.Reference == "" {
+			r.CommittedAt = now
+		}
 		r.Reference = s.Value
 	case ack.Acknowledging:
 		if r.Reference == "" {
@@ -287,6 +290,7 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 		r.State, r.AcknowledgeAt = ack.AcknowledgmentPending, now
 	case ack.AcknowledgmentConfirmed:
 		r.State, r.AcknowledgedAt, r.Owner, r.LeaseUntil = ack.Acknowledged, now, "", time.Time{}
+		r.AcknowledgedDelivery = s.Value
 	case ack.AcknowledgmentFailed:
 		r.Reason = s.Value
 	case ack.GiveUp:

@@ -129,8 +129,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", record.Plural(r.Deliveries, "time"), r.Delivery)})
 	t.add(Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageEffect)
-	t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Detail: r.Evidence})
-	t.add(Entry{At: r.AcknowledgedAt, Subject: s, Stage: stageAcknowledgment, What: "acknowledged"})
+	t.addEvidence(r)
 	related := relatives{cause: d.Item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: record.JobOf(key)}
 	if r.AcknowledgedAt.After(related.until) { // the local transaction comes after the evidence
 		related.until = r.AcknowledgedAt

@@ -82,7 +82,7 @@ func compareLedger(p *Pair) {
 	found.Operator = scriptOperator
 	found.Reason = sample.LongText("seen", ack.MaxReasonBytes)
 	advance(found)
-	advance(request(step(ack.LocalCommitted), ack.Step{Event: ack.Acknowledging}, ack.Step{Event: ack.AcknowledgmentConfirmed}))
+	advance(request(step(ack.LocalCommitted), ack.Step{Event: ack.Acknowledging}, step(ack.AcknowledgmentConfirmed)))
 	p.refuse("RecordEvidence", request(reserve))
 	p.read("ListActs", audit.ListActs{})
 	p.prune()
