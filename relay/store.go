@@ -183,6 +183,9 @@ type Publication struct {
 	// Repeated says that the effect may have been published before, for example because a relay has crashed.
 	Repeated bool
 
+	// CommittedAt is when the effect was stored, by the store's clock. A look-up need not search what the receiver got before.
+	CommittedAt time.Time
+
 	Trace string // of the commit, as it is stored. Send the [TraceHeaders] instead
 }
 

@@ -17,8 +17,9 @@
 //   - Each message is stored in the stream at least once, and those with the same key or owner in their order. It counts as
 //     published only after the server has acknowledged it.
 //   - The same message always has the same Nats-Msg-Id. The stream removes repetitions within its duplicate window, which
-//     is two minutes by default. After a longer outage a repetition can be stored too, and out of order. Consumers then
-//     recognise it by that header.
+//     is two minutes by default. After a longer outage, the publisher looks for that id in the stream before it repeats
+//     a message. If it lacks the rights or can't find the message, a repetition can be stored too, and out of order.
+//     Consumers then recognise it by that header.
 //   - A message is parked for an operator if no retry can help: its subject is invalid, or it is larger than the server or
 //     the stream allows. Everything else is retried, for example if no stream takes the subject yet.
 package natsjetstream

@@ -39,8 +39,9 @@ type Options struct {
 
 // A Publisher is a [relay.Publisher] for JetStream.
 type Publisher struct {
-	js jetstream.Publisher
-	o  Options
+	js     jetstream.Publisher
+	o      Options
+	lookup *lookup // nil if js can only publish
 }
 
 var _ relay.Publisher = (*Publisher)(nil)
@@ -50,14 +51,17 @@ func New(js jetstream.Publisher, o Options) *Publisher {
 	if o.Subject == nil {
 		o.Subject = func(p relay.Publication) string { return p.Effect.Kind }
 	}
-	return &Publisher{js, o}
+	return &Publisher{js: js, o: o, lookup: newLookup(js)}
 }
 
-// Publish implements [relay.Publisher].
+// Publish implements [relay.Publisher]. It first looks for a publication that is Repeated, so the relay needs no [relay.Options].Lookup.
 func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	subject := p.o.Subject(pub)
 	if !isSubject(subject) {
 		return relay.Never(fmt.Errorf("%w %q", jetstream.ErrInvalidSubject, subject))
+	}
+	if pub.Repeated && p.lookup != nil && p.lookup.isPublished(ctx, subject, pub) {
+		return nil
 	}
 	payload := pub.Effect.Payload
 	msg := &nats.Msg{Subject: subject, Data: payload.Bytes, Header: nats.Header{

@@ -92,12 +92,13 @@ func (c choice) claimed(storeID, owner string) relay.Claimed {
 	claimed := relay.Claimed{Lease: relay.Lease{Owner: owner, Epoch: c.lease.Epoch}}
 	for i, row := range c.effects {
 		p := relay.Publication{
-			ID:       relayrules.PublicationID(storeID, owner, row.ID),
-			Owner:    owner,
-			Effect:   row.Effect,
-			Attempt:  1,
-			Repeated: c.lease.IsRepeated(row.Effect),
-			Trace:    row.Trace,
+			ID:          relayrules.PublicationID(storeID, owner, row.ID),
+			Owner:       owner,
+			Effect:      row.Effect,
+			Attempt:     1,
+			Repeated:    c.lease.IsRepeated(row.Effect),
+			CommittedAt: row.CommittedAt,
+			Trace:       row.Trace,
 		}
 		if i == 0 { // the lease counts only the attempts of the first effect
 			p.Attempt = c.lease.Attempts
