@@ -156,12 +156,14 @@ func Example_state() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	book := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("book")}
+	pen := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("pen")}
 	for _, msg := range []struct {
 		ID      string
-		Body    []byte
-		Command Add // decoded from the body
-	}{{"message-1", []byte("book"), Add{"book"}}, {"message-2", []byte("pen"), Add{"pen"}}, {"message-2", []byte("pen"), Add{"pen"}}} {
-		res, err := orders.Handle(ctx, grant, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
+		Payload durable.Payload // the body, and the versions that its sender has given it
+		Command Add             // decoded from the body
+	}{{"message-1", book, Add{"book"}}, {"message-2", pen, Add{"pen"}}, {"message-2", pen, Add{"pen"}}} {
+		res, err := orders.Handle(ctx, grant, durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}, msg.Command)
 		fmt.Println(res.AckSafe(), err)
 	}
 	// Output:

@@ -149,7 +149,7 @@ func ExampleEffects() {
 	orders := durable.NewHost(db, machine, nil)
 	grant, err := orders.Acquire(t.Context(), "order-42")
 	if err == nil {
-		_, err = orders.Handle(t.Context(), grant, durable.Inbox{ID: "message-1", Fingerprint: durable.Fingerprint([]byte("pay"))}, "pay")
+		_, err = orders.Handle(t.Context(), grant, durable.Inbox{ID: "message-1", Fingerprint: durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("pay")})}, "pay")
 	}
 	fmt.Println(err, countersigntest.Effects[Invoice](t, db, "order-42", "mail", 1)[0].Payload.Cents)
 	// Output: <nil> 1999

@@ -12,7 +12,7 @@ import (
 // with another fingerprint is refused.
 type Inbox struct {
 	ID          string
-	Fingerprint []byte // opaque, compared exactly; may be empty. [Fingerprint] makes one
+	Fingerprint []byte // may be empty. [FingerprintPayload] makes one; any other is opaque, and compared exactly
 
 	// PublishedAt is when the message was published, as the broker says: the same in each delivery. Set it if old inbox
 	// records are to be deleted: see package [github.com/countersign/countersign/retention].
@@ -95,6 +95,9 @@ func (c Commit) Check() error {
 		return err
 	}
 	if err := countersign.CheckIdentity("inbox id", c.Inbox.ID); err != nil {
+		return err
+	}
+	if err := checkFingerprint(c.Inbox.Fingerprint); err != nil {
 		return err
 	}
 	if err := countersign.CheckTime("time of publication", c.Inbox.PublishedAt); err != nil {

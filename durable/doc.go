@@ -11,7 +11,7 @@
 //
 //	orders := durable.NewHost(db, orderMachine, nil)
 //	grant, err := orders.Acquire(ctx, "order-42")
-//	inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}
+//	inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}
 //	res, err := orders.Handle(ctx, grant, inbox, command)
 //	if res.AckSafe() {
 //		msg.Ack()

@@ -19,6 +19,11 @@ type (
 	added struct{ Item string }
 )
 
+// payloadOf returns a message's body with the versions that its sender has given it.
+func payloadOf(body string) durable.Payload {
+	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(body)}
+}
+
 // orderMachine accepts up to two items for each order.
 var orderMachine = durable.Machine[order, add, added]{
 	Version: 1,
@@ -43,10 +48,10 @@ func ExampleHost() {
 	ctx := context.Background()
 	msg := struct {
 		ID      string
-		Body    []byte
+		Payload durable.Payload
 		Command add
 		Ack     func()
-	}{ID: "msg-1", Body: []byte(`{"Item":"book"}`), Command: add{Item: "book"}, Ack: func() { fmt.Println("acknowledged") }}
+	}{ID: "msg-1", Payload: payloadOf(`{"Item":"book"}`), Command: add{Item: "book"}, Ack: func() { fmt.Println("acknowledged") }}
 
 	db := memory.New()
 	orders := durable.NewHost(db, orderMachine, nil)
@@ -54,7 +59,7 @@ func ExampleHost() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	res, err := orders.Handle(ctx, auth, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
+	res, err := orders.Handle(ctx, auth, durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}, msg.Command)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -78,7 +83,7 @@ func ExampleHost_Handle() {
 		log.Fatal(err)
 	}
 	handle := func(id, item string) {
-		res, err := orders.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint([]byte(item))}, add{Item: item})
+		res, err := orders.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf(item))}, add{Item: item})
 		if stale, ok := errors.AsType[*durable.StaleFenceError](err); ok {
 			fmt.Println(id, "stale:", stale.Current > stale.Fence)
 		} else if refusal, ok := errors.AsType[*durable.RefusalError](err); ok {
@@ -124,7 +129,7 @@ func ExampleMachine_snapshot() {
 	visits := map[string]int{"a": 0, "b": 1, "c": 3}
 	for _, id := range []string{"a", "b", "b", "c"} {
 		body := fmt.Append(nil, visits[id])
-		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint(body)}, visits[id]); err != nil {
+		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf(string(body)))}, visits[id]); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -157,15 +162,15 @@ func ExampleUpcast() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := first.Handle(ctx, auth, durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte("book"))}, add{Item: "book"}); err != nil {
+	if _, err := first.Handle(ctx, auth, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book"))}, add{Item: "book"}); err != nil {
 		log.Fatal(err)
 	}
 	for _, id := range []string{"msg-2", "msg-3"} {
-		if _, err := second.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"}); err != nil {
+		if _, err := second.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"}); err != nil {
 			log.Fatal(err)
 		}
 	}
-	_, err = first.Handle(ctx, auth, durable.Inbox{ID: "msg-4", Fingerprint: durable.Fingerprint([]byte("lamp"))}, add{Item: "lamp"})
+	_, err = first.Handle(ctx, auth, durable.Inbox{ID: "msg-4", Fingerprint: durable.FingerprintPayload(payloadOf("lamp"))}, add{Item: "lamp"})
 	fmt.Println(err)
 	// Output:
 	// has [book]
@@ -182,11 +187,11 @@ func ExampleHost_instances() {
 	second := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
 
 	grant := durable.Grant{Owner: "order-42"} // without Acquire
-	res, err := first.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte("book"))}, add{Item: "book"})
+	res, err := first.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book"))}, add{Item: "book"})
 	fmt.Println("position", res.Through, err)
-	res, err = second.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"})
+	res, err = second.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"})
 	fmt.Println("position", res.Through, err)
-	res, err = first.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"}) // delivered again, to the other process
+	res, err = first.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"}) // delivered again, to the other process
 	fmt.Println("position", res.Through, res.Duplicate, err)
 	// Output:
 	// position 1 <nil>
@@ -220,11 +225,11 @@ func ExampleUpcast_rollingDeploy() {
 	next := durable.NewHost(db, nextMachine, &durable.HostOptions{Create: true})
 
 	grant := durable.Grant{Owner: "order-42"}
-	_, err := next.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte("book"))}, add{Item: "book"})
+	_, err := next.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book"))}, add{Item: "book"})
 	fmt.Println(err)
-	_, err = old.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.Fingerprint([]byte("pen"))}, add{Item: "pen"})
+	_, err = old.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"})
 	fmt.Println(err)
-	_, err = next.Handle(ctx, grant, durable.Inbox{ID: "msg-3", Fingerprint: durable.Fingerprint([]byte("lamp"))}, add{Item: "lamp"})
+	_, err = next.Handle(ctx, grant, durable.Inbox{ID: "msg-3", Fingerprint: durable.FingerprintPayload(payloadOf("lamp"))}, add{Item: "lamp"})
 	fmt.Println(err)
 	// Output:
 	// has []
@@ -253,7 +258,7 @@ func ExampleNotYet() {
 		log.Fatal(err)
 	}
 	for _, message := range []string{"paid", "placed", "paid"} {
-		res, err := payments.Handle(ctx, auth, durable.Inbox{ID: message, Fingerprint: durable.Fingerprint([]byte(message))}, message)
+		res, err := payments.Handle(ctx, auth, durable.Inbox{ID: message, Fingerprint: durable.FingerprintPayload(payloadOf(message))}, message)
 		fmt.Println(message, res.AckSafe(), errors.Is(err, countersign.ErrRetryable))
 	}
 	// Output:
@@ -272,6 +277,24 @@ func ExampleFingerprint() {
 	}
 	// Output:
 	// true <nil>
+	// true <nil>
+	// false durable: owner "order-42": inbox id "msg-1" is known with other content
+}
+
+// The same bytes under another schema version are another message. A fingerprint without versions still matches.
+func ExampleFingerprintPayload() {
+	orders := durable.NewHost(memory.New(), orderMachine, &durable.HostOptions{Create: true})
+	body := []byte("book")
+	for _, fingerprint := range [][]byte{
+		durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: body}),
+		durable.Fingerprint(body), // from a process that has not switched yet
+		durable.FingerprintPayload(durable.Payload{SchemaVersion: 2, CodecVersion: 1, Bytes: body}),
+	} {
+		res, err := orders.Handle(context.Background(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "msg-1", Fingerprint: fingerprint}, add{Item: "book"})
+		fmt.Println(res.Duplicate, err)
+	}
+	// Output:
+	// false <nil>
 	// true <nil>
 	// false durable: owner "order-42": inbox id "msg-1" is known with other content
 }

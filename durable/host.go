@@ -1,7 +1,6 @@
 package durable
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -9,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -165,6 +165,9 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 	if err := auth.Check(); err != nil {
 		return Committed{}, err
 	}
+	if err := checkFingerprint(in.Fingerprint); err != nil {
+		return Committed{}, err
+	}
 	if t := telemetry.Of(h.store); t != nil {
 		var end func(bool, error)
 		ctx, end = telemetry.Begin(ctx, t, countersign.Operation{Name: countersign.HandleCommand, ID: auth.Owner})
@@ -277,7 +280,7 @@ func completed(img Image, in Inbox) (through uint64, ok bool, err error) {
 		if r.ID != in.ID {
 			continue
 		}
-		if !bytes.Equal(r.Fingerprint, in.Fingerprint) {
+		if !digest.IsSameMessage(r.Fingerprint, in.Fingerprint) {
 			return 0, false, &IdentityConflictError{Kind: InboxIdentity, Owner: img.Owner, ID: in.ID}
 		}
 		return r.CommittedThrough, true, nil

@@ -44,7 +44,8 @@ type Store interface {
 	//  1. The commit is malformed: [*countersign.MalformedError] or
 	//     [*countersign.LimitError]. The owner does not exist: [*UnknownOwnerError].
 	//  2. The inbox id is recorded with another fingerprint:
-	//     [*IdentityConflictError]. With the same fingerprint the commit is a
+	//     [*IdentityConflictError]. With the same fingerprint, or with one that
+	//     matches as [FingerprintPayload] says, the commit is a
 	//     duplicate: the result has the position after the first commit, and nothing
 	//     else is checked. Otherwise, if an operator has closed the owner:
 	//     [*ClosedError]. If the message is so old that its inbox record may have been

@@ -22,7 +22,7 @@ func Example() {
 	ctx := context.Background()
 	db := memory.New() // or sqlite.Open, postgres.Open, mongo.Open
 	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("cups: 12")}
-	done, err := db.CommitOwner(ctx, durable.Commit{Owner: "shelf-1", Create: true, Inbox: durable.Inbox{ID: "delivery-1", Fingerprint: durable.Fingerprint(payload.Bytes)}, State: durable.Append(payload)})
+	done, err := db.CommitOwner(ctx, durable.Commit{Owner: "shelf-1", Create: true, Inbox: durable.Inbox{ID: "delivery-1", Fingerprint: durable.FingerprintPayload(payload)}, State: durable.Append(payload)})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -45,7 +45,7 @@ func Example() {
 		return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(s)}
 	}
 	_, err := db.CommitOwner(ctx, durable.Commit{
-		Owner: "order-42", Create: true, Inbox: durable.Inbox{ID: "message-1", Fingerprint: durable.Fingerprint([]byte("place order 42"))}, State: durable.Append(text("placed")),
+		Owner: "order-42", Create: true, Inbox: durable.Inbox{ID: "message-1", Fingerprint: durable.FingerprintPayload(text("place order 42"))}, State: durable.Append(text("placed")),
 		Effects: []durable.Intent{{ID: "confirm", Kind: "mail", Payload: text("thank you")}, {ID: "invoice", Kind: "mail", Payload: text("24.00")}},
 	})
 	if err != nil {

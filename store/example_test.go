@@ -23,7 +23,7 @@ func ExampleAtomically() {
 	transfer := func(owner, change string) durable.Commit {
 		return durable.Commit{
 			Owner: owner,
-			Inbox: durable.Inbox{ID: "transfer-7", Fingerprint: durable.Fingerprint([]byte("transfer"))},
+			Inbox: durable.Inbox{ID: "transfer-7", Fingerprint: durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("transfer")})},
 			State: durable.Append(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(change)}),
 		}
 	}

@@ -27,7 +27,7 @@ func Example() {
 	if _, err := db.CommitOwner(ctx, durable.Commit{
 		Owner:   "order-42",
 		Create:  true,
-		Inbox:   durable.Inbox{ID: "message-1", Fingerprint: durable.Fingerprint([]byte("place order 42"))},
+		Inbox:   durable.Inbox{ID: "message-1", Fingerprint: durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("place order 42")})},
 		State:   durable.Append(placed),
 		Effects: []durable.Intent{{ID: "announce", Kind: "orders", Payload: placed}},
 	}); err != nil {

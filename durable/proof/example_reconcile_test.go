@@ -45,7 +45,7 @@ func ExampleReconcileOwner() {
 		return
 	}
 	_, err = db.CommitOwner(ctx, durable.Commit{
-		Owner: "store-7", Inbox: durable.Inbox{ID: "delivery-1", Fingerprint: durable.Fingerprint([]byte("restock"))},
+		Owner: "store-7", Inbox: durable.Inbox{ID: "delivery-1", Fingerprint: durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("restock")})},
 		State: durable.Append(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("shelf-1: 12 cups")}),
 	})
 	if err != nil {

@@ -1,12 +1,12 @@
 package rules
 
 import (
-	"bytes"
 	"maps"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/digest"
 )
 
 // DecideCommit decides the request of [durable.Store].CommitOwner, which lists the
@@ -29,7 +29,7 @@ func DecideCommit(s Slice, c durable.Commit) (Plan, error) {
 	// Check the inbox before position and fence: a redelivery is still a duplicate
 	// after later commits and under a new fence.
 	if first, ok := s.Inbox[c.Inbox.ID]; ok {
-		if !bytes.Equal(first.Fingerprint, c.Inbox.Fingerprint) {
+		if !digest.IsSameMessage(first.Fingerprint, c.Inbox.Fingerprint) {
 			return Plan{}, &durable.IdentityConflictError{Kind: durable.InboxIdentity, Owner: c.Owner, ID: c.Inbox.ID}
 		}
 		return planDuplicate(head, first, c.Inbox), nil

@@ -66,7 +66,7 @@ func (o *contract) commit(c durable.Commit) string {
 		if r.ID != c.Inbox.ID {
 			continue
 		}
-		if string(r.Fingerprint) != string(c.Inbox.Fingerprint) {
+		if !isSameMessage(string(r.Fingerprint), string(c.Inbox.Fingerprint)) {
 			return "identity_conflict inbox " + c.Inbox.ID
 		}
 		return fmt.Sprintf("duplicate %d", r.CommittedThrough)
@@ -423,13 +423,28 @@ func pendingIDs(img durable.Image) []string {
 	return ids
 }
 
+// fingerprints are those of one body: without versions, and with two pairs of them.
+var fingerprints = [][]byte{
+	durable.Fingerprint([]byte("body")),
+	durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte("body")}),
+	durable.FingerprintPayload(durable.Payload{SchemaVersion: 2, CodecVersion: 1, Bytes: []byte("body")}),
+}
+
+// isSameMessage reports whether two fingerprints are equal, or one is the other with versions.
+func isSameMessage(a, b string) bool {
+	addsVersions := func(long, short string) bool {
+		return len(short) == 32 && len(long) == 60 && long[:52] == short+"countersign/inbox/v1"
+	}
+	return a == b || addsVersions(a, b) || addsVersions(b, a)
+}
+
 func drawCommit(t *rapid.T, img durable.Image) durable.Commit {
 	head := img.Head
 	c := durable.Commit{
 		Owner:            "order-42",
 		ExpectedPosition: near(t, head.Position, "expected position"),
 		Fence:            near(t, head.Fence, "fence"),
-		Inbox:            durable.Inbox{ID: inboxIDs.Draw(t, "inbox"), Fingerprint: []byte("sum")},
+		Inbox:            durable.Inbox{ID: inboxIDs.Draw(t, "inbox"), Fingerprint: rapid.SampledFrom(fingerprints).Draw(t, "fingerprint")},
 		Effects:          rapid.SliceOfN(rapid.Custom(drawEffect), 0, 3).Draw(t, "effects"),
 	}
 	pending := pendingIDs(img)

@@ -91,7 +91,8 @@ func handle(ctx context.Context, orders *durable.Host[Order, Command, Order], m 
 	if err := json.Unmarshal([]byte(m.body), &command); err != nil {
 		return "", err
 	}
-	inbox := durable.Inbox{ID: m.id, Fingerprint: durable.Fingerprint([]byte(m.body))}
+	body := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(m.body)} // these messages name no versions
+	inbox := durable.Inbox{ID: m.id, Fingerprint: durable.FingerprintPayload(body)}
 	result, err := orders.Handle(ctx, durable.Grant{Owner: m.order}, inbox, command)
 	switch {
 	case errors.Is(err, errNotAllowed):

@@ -46,7 +46,8 @@ func handle(ctx context.Context, shop *durable.Host[orders, delivery, delivery],
 	if err := json.Unmarshal(line, &d); err != nil {
 		return "refused", nil // poison: nobody will ever be able to read it
 	}
-	res, err := shop.Handle(ctx, auth, durable.Inbox{ID: d.ID, Fingerprint: durable.Fingerprint(line)}, d)
+	body := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: line}
+	res, err := shop.Handle(ctx, auth, durable.Inbox{ID: d.ID, Fingerprint: durable.FingerprintPayload(body)}, d)
 	var conflict *durable.IdentityConflictError
 	var refusal *durable.RefusalError
 	switch {

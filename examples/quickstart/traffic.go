@@ -133,7 +133,7 @@ func ship(ctx context.Context, tx store.Backend, order Order) (parcel string, er
 	parcel = "parcel-of-" + order.ID
 	packed := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(`"packed"`)}
 	_, err = tx.CommitOwner(ctx, durable.Commit{
-		Owner: parcel, Create: true, Inbox: durable.Inbox{ID: "pack", Fingerprint: durable.Fingerprint(packed.Bytes)}, State: durable.Append(packed),
+		Owner: parcel, Create: true, Inbox: durable.Inbox{ID: "pack", Fingerprint: durable.FingerprintPayload(packed)}, State: durable.Append(packed),
 	})
 	if err != nil {
 		return "", err

@@ -1,4 +1,4 @@
-// Package digest makes ids out of several texts.
+// Package digest makes ids out of several texts, and has the format of inbox fingerprints.
 package digest
 
 import (

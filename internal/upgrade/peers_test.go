@@ -3,6 +3,7 @@
 package upgrade
 
 import (
+	"fmt"
 	"math"
 	"os"
 	"slices"
@@ -12,8 +13,10 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -42,13 +45,14 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		db, err := at.Open(t.Context())
 		require.NoError(t, err)
 		defer func() { require.NoError(t, db.Close()) }()
-		p := pair{T: t, db: db, older: older, newer: peer.Worker{DB: db, Name: "new"}}
+		p := pair{T: t, db: db, older: older, newer: peer.Worker{DB: db, Name: "new", Fingerprint: durable.FingerprintPayload}}
 		p.do(p.older, peer.Prepare)
 		p.loseFactsOfAttempts()
 		p.loseFailuresOfAStep()
 		p.deleteErrorsOfCalls()
 		p.writeTheSame()
 		p.finishDeliveries()
+		p.tellDeliveriesOfTheRelease()
 		p.handOverFlows("a", p.older, p.newer)
 		p.handOverFlows("b", p.newer, p.older)
 		p.eraseBesideTheRelease()
@@ -116,6 +120,18 @@ func (p pair) finishDeliveries() {
 	require.NoError(p, err)
 	require.Len(p, waiting.Records, 1)
 	assert.Equal(p, "n1/new", waiting.Records[0].Key)
+}
+
+// tellDeliveriesOfTheRelease shows a delivery that the release has finished, and one whose record it has written again.
+func (p pair) tellDeliveriesOfTheRelease() {
+	p.do(p.older, peer.Admit, "n0/old")
+	for _, key := range []string{"n0/new", "n0/old"} {
+		story, err := ops.Show(p.Context(), p.db, countersign.NewSubject(countersign.DeliverySubject, key), ops.ShowOptions{})
+		require.NoError(p, err)
+		told := fmt.Sprint(story.Entries)
+		assert.Contains(p, told, "e, under version 1 of the contract; the local state has committed the evidence as row, at an unknown time")
+		assert.Contains(p, told, "for which delivery is unknown")
+	}
 }
 
 // handOverFlows lets one version begin steps, calls, debounced jobs and outbox messages, and the other one go on with them.

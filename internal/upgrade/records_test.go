@@ -116,6 +116,9 @@ func (f *filling) commit(c durable.Commit) {
 	}
 	c.Create = true
 	c.Inbox.Fingerprint, c.Inbox.PublishedAt = []byte{0, 1}, f.clock.Now()
+	if c.Inbox.ID == "m2" {
+		c.Inbox.Fingerprint = durable.FingerprintPayload(payload)
+	}
 	_, err := f.db.CommitOwner(f.ctx, c)
 	require.NoError(f, err)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest/internal/deep"
 	"github.com/countersign/countersign/storetest/internal/model"
@@ -254,6 +255,14 @@ var ownerMutants = []mutant{
 	{"an empty fingerprint matches all", inOwners, sends(func(b *broken, c *commit) {
 		if known := b.knows(c.Owner, c.Inbox.ID); known != nil && len(known.Fingerprint) == 0 {
 			c.Inbox.Fingerprint = nil
+		}
+	})},
+	{"drops the versions of a fingerprint", inOwners + " fixtures/inbox_outbox_deduplication", sends(func(_ *broken, c *commit) {
+		c.Inbox.Fingerprint = digest.ParseInbox(c.Inbox.Fingerprint).Body
+	})},
+	{"compares a fingerprint with versions byte by byte", "fixtures/inbox_outbox_deduplication", sends(func(b *broken, c *commit) {
+		if known := b.knows(c.Owner, c.Inbox.ID); known != nil && !bytes.Equal(known.Fingerprint, c.Inbox.Fingerprint) {
+			c.Inbox.Fingerprint = []byte("another")
 		}
 	})},
 	{"keeps the fingerprint as text", inOwners + " " + inContents, sends(func(_ *broken, c *commit) { c.Inbox.Fingerprint = bytes.ToValidUTF8(c.Inbox.Fingerprint, []byte("?")) })},

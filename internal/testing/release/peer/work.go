@@ -60,6 +60,8 @@ const triggerID = "job"
 type Worker struct {
 	DB   store.Backend
 	Name string // unique among the workers of a store
+
+	Fingerprint func(durable.Payload) []byte // of the messages of Commit; nil is durable.Fingerprint of their bytes
 }
 
 // Do returns the ids of the records that this call has written or finished, also after an error.
@@ -141,8 +143,11 @@ func handle[T transaction](ctx context.Context, db once.Database[T], worker, id 
 func (w Worker) commit(ctx context.Context, id string) (bool, error) {
 	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(id)}
 	commit := durable.Commit{
-		Owner: "peer-" + namespaceOf(id).Name, Create: true, Inbox: durable.Inbox{ID: id},
+		Owner: "peer-" + namespaceOf(id).Name, Create: true, Inbox: durable.Inbox{ID: id, Fingerprint: durable.Fingerprint(payload.Bytes)},
 		State: durable.Append(payload), Effects: []durable.Intent{{ID: id, Kind: EventStore, Payload: payload}},
+	}
+	if w.Fingerprint != nil {
+		commit.Inbox.Fingerprint = w.Fingerprint(payload)
 	}
 	for {
 		head, err := w.DB.LoadOwner(ctx, durable.LoadOwner{Owner: commit.Owner, Parts: &durable.Parts{}})

@@ -69,7 +69,7 @@ func commitDecision(t *testing.T, db durable.Store, decision durable.Decision[Ad
 	machine := orderMachine
 	machine.Decide = func(OrderState, Add) (durable.Decision[Added], error) { return decision, nil }
 	host := durable.NewHost(db, machine, &durable.HostOptions{Create: true})
-	_, err := host.Handle(t.Context(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "message-1", Fingerprint: durable.Fingerprint([]byte("add"))}, Add{})
+	_, err := host.Handle(t.Context(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "message-1", Fingerprint: durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("add")})}, Add{})
 	require.NoError(t, err)
 }
 

@@ -39,11 +39,13 @@ var orderMachine = durable.Machine[OrderState, Add, Added]{
 // A commandMessage is a message with its decoded body.
 type commandMessage struct {
 	brokerMessage
+	Payload durable.Payload // the body with its versions
 	Command Add
 }
 
 func newAddBook(id string) *commandMessage {
-	return &commandMessage{brokerMessage{ID: id, Body: []byte("book")}, Add{Item: "book"}}
+	book := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("book")}
+	return &commandMessage{brokerMessage{ID: id, Body: book.Bytes}, book, Add{Item: "book"}}
 }
 
 // newCommit returns the first commit of an owner.
@@ -67,7 +69,7 @@ func TestOwnersHandle(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
 	deliver := func(msg *commandMessage) string {
-		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}
+		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}
 		res, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, inbox, msg.Command)
 		switch {
 		case res.AckSafe(): // committed, by this call or by an earlier one
@@ -98,7 +100,7 @@ func TestOwnersAcquire(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
 	takeOver := func(msg *commandMessage) error {
-		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}
+		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}
 
 		orders := durable.NewHost(db, orderMachine, nil)
 		grant, err := orders.Acquire(ctx, "order-42") // once, when this process starts to work on the order
@@ -126,7 +128,7 @@ func TestOwnersWithOwnRows(t *testing.T) {
 				return false, err
 			}
 			orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true})
-			_, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: msg.ID, Fingerprint: durable.Fingerprint(msg.Body)}, msg.Command)
+			_, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}, msg.Command)
 			if durable.RefusesDelivery(err) {
 				return false, once.Refuse(err) // otherwise the message would be redelivered for ever
 			}

@@ -405,7 +405,7 @@ func (w *world) commit(ctx context.Context, host *durable.Host[int, int, int], g
 		}
 		grants[owner] = grant
 	}
-	committed, err := host.Handle(ctx, grant, durable.Inbox{ID: fmt.Sprint(message)}, message)
+	committed, err := host.Handle(ctx, grant, durable.Inbox{ID: fmt.Sprint(message), Fingerprint: w.fingerprint(message)}, message)
 	if err != nil {
 		if _, stale := errors.AsType[*durable.StaleFenceError](err); stale {
 			delete(grants, owner)
@@ -414,6 +414,15 @@ func (w *world) commit(ctx context.Context, host *durable.Host[int, int, int], g
 	}
 	w.acknowledge(message, committed.AckSafe(), fmt.Sprint("through ", committed.Through))
 	return nil
+}
+
+// fingerprint binds versions in every other delivery, as during a deployment that switches to them.
+func (w *world) fingerprint(message int) []byte {
+	body := durable.Payload{SchemaVersion: 2, CodecVersion: 1, Bytes: fmt.Append(nil, message)}
+	if w.roll(fmt.Sprint("fingerprint ", message), 2) == 0 {
+		return durable.Fingerprint(body.Bytes)
+	}
+	return durable.FingerprintPayload(body)
 }
 
 func ownerOf(message int) string { return fmt.Sprint("owner ", message%owners) }

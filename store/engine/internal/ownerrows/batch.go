@@ -185,7 +185,7 @@ func (b *Batch) take(records *ownerRecords) {
 	}
 	for row := range records.inbox.Each {
 		if s := byKey[row.Owner]; s != nil { // else the owner has another key now
-			txn.Put(&s.Inbox, row.ID, row.InboxRecord)
+			txn.Put(&s.Inbox, row.ID, row.Record())
 		}
 	}
 	for _, row := range append(records.received.Rows(), records.effects.Rows()...) { // whole rows replace others
@@ -229,7 +229,7 @@ func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 			history.Add(schema.RecordRow{Owner: key, Record: e, CommittedAt: now})
 		}
 		if r.Plan.Inbox != nil {
-			inbox.Add(schema.InboxRow{Owner: key, InboxRecord: *r.Plan.Inbox, CommittedAt: now})
+			inbox.Add(schema.NewInboxRow(key, *r.Plan.Inbox, now))
 		}
 		var added []schema.EffectRow
 		for _, e := range r.Plan.Effects {

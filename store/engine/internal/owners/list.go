@@ -27,7 +27,7 @@ func (o *Owners) ListMessages(ctx context.Context, req durable.ListMessages) ([]
 	}
 	all := []durable.HandledMessage{}
 	for row := range page.Each {
-		all = append(all, durable.HandledMessage{InboxRecord: row.InboxRecord, At: row.CommittedAt})
+		all = append(all, durable.HandledMessage{InboxRecord: row.Record(), At: row.CommittedAt})
 	}
 	return all, nil
 }

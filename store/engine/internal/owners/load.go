@@ -80,7 +80,7 @@ func (o *Owners) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.
 		}
 	}
 	for row := range inbox.Each {
-		img.Inbox = append(img.Inbox, row.InboxRecord)
+		img.Inbox = append(img.Inbox, row.Record())
 	}
 	for row := range receipts.Each {
 		img.Receipts = append(img.Receipts, row.Receipt)

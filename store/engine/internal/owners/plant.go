@@ -49,7 +49,7 @@ func Plant(ctx context.Context, o *Owners, img durable.Image) error {
 			snapshots.Add(schema.RecordRow{Owner: key, Record: *img.Snapshot, CommittedAt: now})
 		}
 		for _, r := range img.Inbox {
-			inbox.Add(schema.InboxRow{Owner: key, InboxRecord: r, CommittedAt: now})
+			inbox.Add(schema.NewInboxRow(key, r, now))
 		}
 		received := map[string]string{}
 		for _, r := range img.Receipts {

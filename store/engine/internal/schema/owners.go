@@ -35,13 +35,6 @@ type (
 		durable.Record
 		CommittedAt time.Time
 	}
-
-	// An InboxRow is a message that an owner has handled.
-	InboxRow struct {
-		Owner int64
-		durable.InboxRecord
-		CommittedAt time.Time
-	}
 )
 
 // The tables and common queries of owners.
@@ -91,6 +84,8 @@ var (
 			table.Required("committed_through", &r.CommittedThrough),
 			table.Required("committed_at", &r.CommittedAt),
 			table.Optional("published_at", &r.PublishedAt),
+			table.Optional("schema_version", &r.schemaVersion),
+			table.Optional("codec_version", &r.codecVersion),
 		}
 	})
 

@@ -135,6 +135,9 @@ func (c *ownerCheck) inbox(r *schema.InboxRow) {
 	c.others++
 	c.noteMessage(r)
 	c.position("inbox_position", fmt.Sprintf(", inbox record %q", r.ID), r.CommittedThrough)
+	if v, isBound := r.Version(); isBound {
+		c.version(fmt.Sprintf(", inbox record %q", r.ID), durable.Payload{SchemaVersion: v.Schema, CodecVersion: v.Codec})
+	}
 }
 
 func (c *ownerCheck) latest(r *schema.LatestRow) {

@@ -317,7 +317,7 @@ func (g *Generator) ownerRequest() any {
 	c := durable.Commit{
 		Owner: owner, ExpectedPosition: g.near(img.Position), Fence: g.near(img.Fence),
 		Create: g.OneIn(3),
-		Inbox:  durable.Inbox{ID: g.id("m"), Fingerprint: Pick(g, []byte("sum"), []byte("sum"), []byte("sum"), nil, []byte{0xff, 0})},
+		Inbox:  durable.Inbox{ID: g.id("m"), Fingerprint: Pick(g, fingerprints...)},
 	}
 	if g.OneIn(25) {
 		mode = Pick(g, durable.EventHistory, durable.Snapshot)
@@ -483,4 +483,14 @@ func (g *Generator) save(key eventlog.ObserverKey) eventlog.SaveObserver {
 		req.Partitions = append(req.Partitions, p)
 	}
 	return req
+}
+
+// fingerprints are mostly those of one body, without versions or with them.
+var fingerprints = [][]byte{
+	durable.Fingerprint([]byte("body")),
+	durable.Fingerprint([]byte("body")),
+	durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte("body")}),
+	durable.FingerprintPayload(durable.Payload{SchemaVersion: 2, CodecVersion: 1, Bytes: []byte("body")}),
+	nil,
+	{0xff, 0},
 }
