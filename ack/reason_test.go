@@ -34,13 +34,15 @@ func reasonOf(t *testing.T, redact func(string) string, err error) string {
 	return reason
 }
 
+func panicWithSecret(context.Context) error { panic("card 4242") }
+
 func TestReasonHasOnlySafeText(t *testing.T) {
 	secret := errors.New("card 4242")
 	limit := &countersign.LimitError{Field: "answer", Unit: "bytes", Limit: 1, Actual: 2}
 	ended, cancel := context.WithCancelCause(t.Context())
 	cancel(secret)
 	var panicked error
-	runner.Call(t.Context(), time.Hour, &panicked, func(context.Context) error { panic(secret) })
+	runner.Call(t.Context(), time.Hour, &panicked, panicWithSecret)
 	for i, test := range []struct {
 		err  error
 		want string
@@ -56,7 +58,7 @@ func TestReasonHasOnlySafeText(t *testing.T) {
 		{fmt.Errorf("card 4242: %w", context.DeadlineExceeded), "context deadline exceeded"},
 		{countersign.ContextError(ended), "context canceled"},
 		{runner.ErrStuck, runner.ErrStuck.Error()},
-		{panicked, "the handler has panicked"},
+		{panicked, "the handler has panicked in ack_test.panicWithSecret"},
 		{&once.RefusedError{Reason: "card 4242"}, "*once.RefusedError"},
 		{&once.HandlerError{Handler: "pay", ID: "1", Err: secret}, `once: handler "pay" failed on message "1": *errors.errorString`},
 		{&once.HandlerError{Handler: "pay", ID: "1", Err: fmt.Errorf("card 4242: %w", limit)}, `once: handler "pay" failed on message "1": ` + limit.Error()},

@@ -8,6 +8,7 @@ import (
 	"runtime/debug"
 	"time"
 
+	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
@@ -37,7 +38,7 @@ func (f *Run) callHandler(input []byte) returned {
 		r := returned{fault: "its handler has ended its goroutine"}
 		defer func() {
 			if p := recover(); p != nil {
-				r = returned{fault: fmt.Sprintf("its handler has panicked: %v\n%s", p, debug.Stack())}
+				r = returned{fault: "its handler has panicked: " + errorgroup.DescribePanic(p, debug.Stack())}
 			}
 			if r.fault != "" {
 				r.site = panicSite(callers())

@@ -10,7 +10,6 @@ package errorgroup
 import (
 	"fmt"
 	"hash/crc32"
-	"path"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -35,38 +34,16 @@ func Pattern(text string, ownIDs ...string) string {
 	if text == "" || IsPattern(text) {
 		return text
 	}
-	text, stack, _ := strings.Cut(text, "\ngoroutine ")
+	text, function, _ := splitPanic(text)
 	text = oneLine(text)
 	for _, id := range ownIDs {
 		text = maskOwnID(text, oneLine(id))
 	}
 	text = mask(text)
-	if function := panickingFunction(stack); function != "" {
-		text = oneLine(text + " (in " + function + ")")
+	if function != "" {
+		text = oneLine(withFunction(text, function))
 	}
 	return opening + shorten(text) + closing
-}
-
-// panickingFunction returns the function that has panicked, or "" if the stack does not show it. The rest of a stack differs with the
-// path that has led there, and its line numbers with each deployment.
-func panickingFunction(stack string) string {
-	// If a deferred function has panicked again, the first panic is the lowest.
-	at := strings.LastIndex(stack, "\npanic(")
-	if at < 0 {
-		return ""
-	}
-	_, frames, _ := strings.Cut(stack[at+1:], "\n")
-	for line := range strings.Lines(frames) {
-		if strings.Contains(line, ellipsis) { // the store has cut the stack here
-			break
-		}
-		arguments := strings.LastIndexByte(line, '(')
-		isRuntime := strings.HasPrefix(line, "runtime.") || strings.HasPrefix(line, "internal/")
-		if arguments > 0 && line[0] != '\t' && !isRuntime {
-			return path.Base(line[:arguments])
-		}
-	}
-	return ""
 }
 
 // IsPattern reports whether a text has the form of a pattern.

@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -119,6 +120,33 @@ func TestPanicsAreGroupedByTheFunctionThatHasPanicked(t *testing.T) {
 		defer func() { panic(recover()) }()
 		return customer{}.addressText()
 	})), "by another path, and passed on")
+}
+
+func TestFunctionOfAPanicOutlastsItsStack(t *testing.T) {
+	const function = "errorgroup_test.customer.addressText"
+	var text string
+	func() {
+		defer func() { text = errorgroup.DescribePanic(recover(), debug.Stack()) }()
+		_ = customer{}.addressText()
+	}()
+	assert.Equal(t, function, errorgroup.PanickingFunction(repeat.ErrorText(text, 200)))
+	assert.Equal(t, errorgroup.Pattern(panicOf(customer{}.addressText)), errorgroup.Pattern("panic: "+text), "as an earlier release has stored it")
+	assert.Equal(t, "«the handler has panicked (in shop.run.func2)»", errorgroup.Pattern("the handler has panicked in shop.run.func2"))
+	assert.Empty(t, errorgroup.PanickingFunction("the cook has panicked in the kitchen."))
+}
+
+func TestPanicInOtherCodeAlsoNamesItsCaller(t *testing.T) {
+	const start = "boom\ngoroutine 7 [running]:\npanic({0x1, 0x2})\n\t/go/src/runtime/panic.go:1 +0x1\n"
+	const caller = "shop/billing.charge(0x1)\n\t/src/shop/billing/charge.go:9 +0x1\n"
+	for callee, want := range map[string]string{
+		"": "billing.charge",
+		"encoding/json.(*encodeState).error(...)\n\t/go/src/encoding/json/encode.go:1\n":          "json.(*encodeState).error, called by billing.charge",
+		"example.com/pdf.Render(0x1)\n\t/mod/example.com/pdf@v1.0.0/pdf.go:1\n":                   "pdf.Render, called by billing.charge",
+		"github.com/countersign/countersign/flow.Step[...](0x1)\n\t/countersign/flow/step.go:1\n": "flow.Step[...], called by billing.charge",
+	} {
+		assert.Equal(t, want, errorgroup.PanickingFunction(start+callee+caller))
+		assert.Equal(t, want, errorgroup.PanickingFunction("it has panicked in "+want+"; more"))
+	}
 }
 
 func TestRandomBase64FormsOneGroup(t *testing.T) {

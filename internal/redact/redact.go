@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
@@ -46,6 +47,14 @@ var ownValues = []error{
 // quietPackages have errors that quote no message. Those of the event log can quote a unique value.
 var quietPackages = []string{"", "/ack", "/durable", "/trigger", "/once", "/occurrence", "/receipt", "/store", "/internal/broker", "/internal/redact", "/internal/runner"}
 
+// describePanic leaves out the value and the stack, which can quote data. The name of a function can't.
+func describePanic(err *runner.PanicError) string {
+	if function := errorgroup.PanickingFunction(err.Error()); function != "" {
+		return "the handler has panicked in " + function
+	}
+	return "the handler has panicked"
+}
+
 // Describe returns what is safe to say about an error: the text of the library's own errors, and the type of all others. hasText is
 // false if that is nothing but a type.
 func Describe(err error) (text string, hasText bool) {
@@ -59,8 +68,8 @@ func Describe(err error) (text string, hasText bool) {
 	if marked, ok := errors.AsType[*safe](err); ok {
 		return marked.Error(), true
 	}
-	if _, ok := errors.AsType[*runner.PanicError](err); ok {
-		return "the handler has panicked", true
+	if panicked, ok := errors.AsType[*runner.PanicError](err); ok {
+		return describePanic(panicked), true
 	}
 	causes := causesOf(err)
 	if !isOwn(err) {

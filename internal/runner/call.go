@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"runtime/debug"
 	"time"
+
+	"github.com/countersign/countersign/internal/errorgroup"
 )
 
 var errGoexit error = goexit{}
@@ -28,7 +30,7 @@ func Call(ctx context.Context, limit time.Duration, err *error, handler func(ctx
 	*err = errGoexit
 	defer func() {
 		if p := recover(); p != nil {
-			*err = &PanicError{fmt.Sprintf("panic: %v\n%s", p, debug.Stack())}
+			*err = &PanicError{"panic: " + errorgroup.DescribePanic(p, debug.Stack())}
 		}
 	}()
 	*err = handler(ctx)
