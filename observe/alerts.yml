@@ -102,6 +102,17 @@ groups:
             Its ticks are lost. `countersign status` has the error. Mostly its payload no longer matches the trigger's schema. Correct it,
             and set the schedule again.
 
+      - alert: CountersignEffectsFail
+        expr: >-
+          max by (job, kind) (countersign_effects_failing) > 0
+          and max by (job, kind) (countersign_effects_oldest_age_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} effects {{ $labels.kind }} fail, and are tried again"
+          description: >-
+            `countersign status` shows the relay's last error, and the time of the next attempt. Later messages with the same keys wait too.
+
       - alert: CountersignEffectsWait
         expr: max by (job, kind) (countersign_effects_oldest_age_seconds) > 600
         for: 5m
@@ -130,6 +141,27 @@ groups:
           description: >-
             `countersign list` has their subjects, and `countersign show SUBJECT` what was tried. Ask the other system what has happened,
             and record the answer with `countersign resolve`: `countersign show SUBJECT` prints the command. Do not repeat the call before.
+
+      # A message that is delivered again and again never grows old. It is stuck after ten attempts, or an hour.
+      - alert: CountersignMessagesStuck
+        expr: max by (job, gate) (countersign_messages_stuck{gate!="countersign.call"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} messages of {{ $labels.gate }} keep failing, have stopped coming, or are in doubt"
+          description: >-
+            `countersign list` has their subjects, and `countersign show SUBJECT` the last error of one. If the handler fails, correct the
+            cause: the next delivery then succeeds.
+
+      - alert: CountersignMessagesFail
+        expr: max by (job, gate) (countersign_messages_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} messages of {{ $labels.gate }} fail, and are delivered again"
+          description: >-
+            Some have been failing at any time in the last 15 minutes. `countersign status` shows how many, and the console groups them by
+            their errors.
 
       - alert: CountersignMessagesWait
         expr: max by (job, gate) (countersign_messages_oldest_age_seconds) > 600
@@ -169,6 +201,15 @@ groups:
           description: >-
             `countersign status` shows how many events wait, and whether a runner holds the observer. If one does, look in its log for
             errors. A new projection is behind until it is built.
+
+      - alert: CountersignPartitionsFail
+        expr: max by (job, sequence, observer) (countersign_observers_failing) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The observer {{ $labels.observer }} of {{ $labels.sequence }} fails at {{ $value }} partitions, and tries again"
+          description: >-
+            `countersign list` has their subjects and errors. Their later events wait. Correct the cause before they are quarantined.
 
       - alert: CountersignPartitionsQuarantined
         expr: max by (job, sequence, observer) (countersign_observers_quarantined) > 0

@@ -53,8 +53,18 @@ type health struct {
 	*waiting            // nil if the store does not answer
 }
 
+// total is [backlog.Totals] with the names of JSON.
+type total struct {
+	Backlog int  `json:"backlog"`
+	Running int  `json:"running"`
+	Failing int  `json:"failing"`
+	Stuck   int  `json:"stuck"`
+	AtLeast bool `json:"at_least,omitzero"`
+}
+
 type waiting struct {
-	Jobs struct {
+	Total total `json:"total,omitzero"`
+	Jobs  struct {
 		Waiting       int     `json:"waiting"`
 		OldestSeconds float64 `json:"oldest_seconds"`
 		Quarantined   int     `json:"quarantined"`
@@ -62,6 +72,7 @@ type waiting struct {
 		Deadlocked    int     `json:"deadlocked,omitzero"`
 		Unread        int     `json:"unread,omitzero"`
 
+		Backlog int            `json:"backlog,omitzero"`
 		Failing int            `json:"failing,omitzero"`
 		Waits   ops.WaitCounts `json:"waits,omitzero"`
 	} `json:"jobs"`
@@ -80,10 +91,15 @@ type waiting struct {
 		GivenUp        int     `json:"given_up"`
 		Refused        int     `json:"refused,omitzero"`
 		OldestSeconds  float64 `json:"oldest_seconds,omitzero"`
+		Waiting        int     `json:"waiting,omitzero"`
+		Failing        int     `json:"failing,omitzero"`
+		Stuck          int     `json:"stuck,omitzero"`
+		DeadLetters    int     `json:"dead_letters,omitzero"`
 	} `json:"messages"`
 	Observers struct {
 		Lag           uint64  `json:"lag"` // of the one that is furthest behind
 		Quarantined   int     `json:"quarantined"`
+		Failing       int     `json:"failing,omitzero"`
 		OldestSeconds float64 `json:"oldest_seconds,omitzero"`
 	} `json:"observers"`
 	Erasures struct {
@@ -91,8 +107,7 @@ type waiting struct {
 	} `json:"erasures,omitzero"`
 
 	jobAges    map[string]float64 // the seconds of the oldest job for each cause of a wait
-	stuck      int
-	hasFailure bool // within failureShownFor
+	hasFailure bool               // within failureShownFor
 }
 
 // Handler returns a handler for health checks. It answers 200 if the store answers and everything is within the limits, and
@@ -129,8 +144,8 @@ func (h *health) check(l Limits) {
 	h.checkAge("event of an observer or a projection", h.Observers.OldestSeconds, l.Age)
 	h.checkAge("message at a gate", h.Messages.OldestSeconds, l.Age)
 	h.checkAge("erasure", h.Erasures.OldestSeconds, l.Age)
-	if l.Stuck && h.stuck > 0 {
-		h.Problems = append(h.Problems, fmt.Sprintf("records that need an operator: %d", h.stuck))
+	if l.Stuck && h.Total.Stuck > 0 {
+		h.Problems = append(h.Problems, "records that need an operator: "+backlog.Number(h.Total.Stuck, h.Total.AtLeast))
 	}
 	if l.Stuck && h.hasFailure {
 		h.Problems = append(h.Problems, "a delivery was refused or given up in the last hour")
@@ -178,9 +193,12 @@ const (
 
 func (s Status) sum(now time.Time) *waiting {
 	w := waiting{jobAges: map[string]float64{}}
+	var totals backlog.Totals
 	for _, p := range s.Overview.Places {
-		w.add(p, now)
+		totals.Add(backlog.Place(p))
+		w.add(backlog.Place(p), now)
 	}
+	w.Total = total(totals)
 	w.Messages.UnknownOutcome = s.Messages[ack.EffectIndeterminate]
 	w.Messages.GivenUp = s.Messages[ack.TerminalFailure]
 	for _, o := range s.Observers {
@@ -189,14 +207,13 @@ func (s Status) sum(now time.Time) *waiting {
 	return &w
 }
 
-func (w *waiting) add(p ops.Place, now time.Time) {
+func (w *waiting) add(p backlog.Place, now time.Time) {
 	age := Age(now, p.Since)
-	w.stuck += p.Stuck
 	w.hasFailure = w.hasFailure || !p.FailedAt.IsZero() && now.Sub(p.FailedAt) < failureShownFor
 	switch p.Kind {
 	case ops.TriggerPlace:
 		w.addJobs(p, age)
-		w.addCauses(backlog.Place(p), now)
+		w.addCauses(p, now)
 	case ops.SchedulePlace:
 		w.Schedules.Failing += p.Stuck
 		w.Schedules.OldestSeconds = max(w.Schedules.OldestSeconds, age)
@@ -207,8 +224,13 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 		w.Effects.OldestSeconds = max(w.Effects.OldestSeconds, age)
 	case ops.ProjectionPlace, ops.ObserverPlace:
 		w.Observers.Quarantined += p.Stuck
+		w.Observers.Failing += p.Failing
 		w.Observers.OldestSeconds = max(w.Observers.OldestSeconds, age)
 	case ops.GatePlace:
+		w.Messages.Waiting += p.Waiting
+		w.Messages.Failing += p.Failing
+		w.Messages.Stuck += p.Stuck
+		w.Messages.DeadLetters += p.DeadLetters
 		w.Messages.Refused += p.Refused
 		w.Messages.OldestSeconds = max(w.Messages.OldestSeconds, age)
 	case ops.ErasurePlace:
@@ -216,9 +238,10 @@ func (w *waiting) add(p ops.Place, now time.Time) {
 	}
 }
 
-func (w *waiting) addJobs(p ops.Place, age float64) {
-	w.Jobs.Waiting += p.Waiting + p.Later
-	w.Jobs.Quarantined += p.Stuck - p.Held - p.Deadlocked
+func (w *waiting) addJobs(p backlog.Place, age float64) {
+	w.Jobs.Waiting += p.AllWaiting()
+	w.Jobs.Backlog += p.Backlog()
+	w.Jobs.Quarantined += p.Stopped()
 	w.Jobs.Held += p.Held
 	w.Jobs.Deadlocked += p.Deadlocked
 	w.Jobs.Unread += p.Unread

@@ -86,7 +86,7 @@ func TestOnlyHeldFlowsAreUnhealthy(t *testing.T) {
 		m := observe.New(db, observe.Options{})
 		code, body := get(t, m.Handler(observe.Limits{Age: time.Nanosecond}))
 		assert.Equal(t, http.StatusOK, code, body)
-		assert.Contains(t, body, `"waiting":1,"oldest_seconds":0,"quarantined":0,"held":1`)
+		assert.Contains(t, body, `"waiting":2,"oldest_seconds":0,"quarantined":0,"held":1`)
 		code, body = get(t, m.Handler(observe.Limits{Stuck: true}))
 		assert.Equal(t, http.StatusServiceUnavailable, code)
 		assert.Contains(t, body, "records that need an operator: 1")

@@ -130,7 +130,8 @@ func TestHealth(t *testing.T) {
 		assert.Equal(t, http.StatusOK, code)
 		assert.JSONEq(t, `{
 			"healthy": true, "problems": [], "read_at": "`+time.Now().Format(time.RFC3339Nano)+`",
-			"jobs": {"waiting": 6, "oldest_seconds": 60, "quarantined": 2},
+			"total": {"backlog": 15, "running": 0, "failing": 0, "stuck": 8},
+			"jobs": {"waiting": 6, "backlog": 6, "oldest_seconds": 60, "quarantined": 2},
 			"effects": {"oldest_seconds": 3600, "parked": 4},
 			"messages": {"unknown_outcome": 5, "given_up": 0},
 			"observers": {"lag": 8, "quarantined": 2}

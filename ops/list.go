@@ -45,12 +45,14 @@ type Page struct {
 // States returns the values of [Filter].State for a kind of subjects, or nil if [List] doesn't have the kind.
 //
 // Most are an [Item].State. Of jobs, "waiting" also has the held ones, and "completed" also has the flows that have "failed".
+// "claimed" is divided into "running", and "abandoned" for the jobs whose lease has ended. Those are also "waiting".
 // Each [Item].Wait is a state too, which has the waiting jobs with that reason.
 // "deadlocked" is the flows with [Item].IsDeadlocked, and "unread" is those with [Item].Unread.
 // Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
-// attempt has failed. Of deliveries, "waiting" is those that have not had their effect yet, and "effect_indeterminate" also has the
-// calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and that have no answer; their subjects are
-// of the kind message. "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
+// attempt has failed. Of deliveries, "running" is those that a worker handles, and "waiting" is the other unfinished ones that are not stuck.
+// "effect_indeterminate" also has the calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and
+// that have no answer; their subjects are of the kind message.
+// "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
 func States(kind string) []string { return list.States(kind) }
 
 // List returns a page of what a filter finds. By default that is what needs somebody:
@@ -62,11 +64,12 @@ func States(kind string) []string { return list.States(kind) }
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;
 //   - schedules that record no jobs because of an error.
 //
-// The jobs of all queues are in one order: waiting ones in that of their claims, with delayed ones at the end; claimed ones by the end of
-// their leases; all others by the time at which they have ended. In a list by the reason of a wait, the delayed ones come first.
+// The jobs of all queues are in one order: waiting ones in that of their claims, after the abandoned ones and before the delayed ones;
+// claimed ones by the end of their leases; all others by the time at which they have ended.
+// In a list by the reason of a wait, the delayed ones come first.
 //
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
-// State "failed", the reason of a wait, or a State of another kind than job.
+// State "failed" or "running", the reason of a wait, or a State of another kind than job.
 // A filter that makes no sense is a [*countersign.MalformedError].
 func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err := check(ctx, db); err != nil {

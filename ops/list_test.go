@@ -211,7 +211,8 @@ func TestListsOfOtherKinds(t *testing.T) {
 			{Kind: "partition", State: "quarantined"}:         nil,
 			{Kind: "delivery", State: "refused"}:              {"delivery/pay:bad", "delivery/ship:bad"},
 			{Kind: "delivery", Name: "pay"}:                   {"delivery/pay:bad"},
-			{Kind: "delivery", State: "waiting"}:              {"delivery/pay:slow"},
+			{Kind: "delivery", State: "waiting"}:              nil,
+			{Kind: "delivery", State: "running"}:              {"delivery/pay:slow"},
 			{Kind: "delivery", State: "terminal_failure"}:     {"delivery/a%20b%2F1"},
 			{Since: time.Now().Add(time.Second), Name: "pay"}: nil,
 		} {

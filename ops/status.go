@@ -17,7 +17,7 @@ import (
 type Backlog struct {
 	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule" or "erasure"
 	Name    string    `json:"name"`           // a trigger's subject, a kind of effects, an observer, or a schedule
-	Waiting int       `json:"waiting"`        // jobs, owners with effects, events, or messages
+	Waiting int       `json:"waiting"`        // jobs, for whatever reason they wait; owners with effects, events, or messages
 	Since   time.Time `json:"since,omitzero"` // when the oldest one could first have run, by the store's clock; zero if none could
 	Running int       `json:"running"`
 	Stuck   int       `json:"stuck"`         // what an operator must decide about: see [List]
@@ -27,6 +27,7 @@ type Backlog struct {
 	WaitsFor string `json:"waits_for,omitzero"` // see [Place].WaitsFor
 
 	// [Place] explains these.
+	Backlog      int        `json:"backlog,omitzero"`
 	Waits        WaitCounts `json:"waits,omitzero"`
 	Failing      int        `json:"failing,omitzero"`
 	FailingSince time.Time  `json:"failing_since,omitzero"`
@@ -43,6 +44,9 @@ type Backlog struct {
 	Unread     int `json:"unread,omitzero"`
 
 	NoListedProcess bool `json:"no_listed_process,omitzero"`
+
+	Abandoned   int `json:"abandoned,omitzero"`
+	DeadLetters int `json:"dead_letters,omitzero"`
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
@@ -82,6 +86,7 @@ func backlogOf(p Place) Backlog {
 		Running:      p.Running,
 		Stuck:        p.Stuck,
 		Note:         p.Note,
+		Backlog:      p.Backlog(),
 		Waits:        p.Waits,
 		Failing:      p.Failing,
 		FailingSince: p.FailingSince,
@@ -98,6 +103,9 @@ func backlogOf(p Place) Backlog {
 		Unread:     p.Unread,
 
 		NoListedProcess: p.NoListedProcess,
+
+		Abandoned:   p.Abandoned,
+		DeadLetters: p.DeadLetters,
 	}
 	if p.Error != "" {
 		b.Note += ": " + p.Error
@@ -106,7 +114,7 @@ func backlogOf(p Place) Backlog {
 	case TriggerPlace:
 		b.Kind = countersign.JobSubject
 		b.Name = string(p.Subject)
-		b.Waiting += p.Later
+		b.Waiting = backlog.Place(p).AllWaiting()
 		b.WaitsFor = p.WaitsFor
 		if name, isFlow := jobstep.FlowName(p.Name); isFlow {
 			b.Flow = name

@@ -67,7 +67,8 @@ type Place struct {
 	// Waits has the waiting jobs of a trigger by reason: those among Waiting, Later and Held, except the ones that have lost their worker.
 	Waits WaitCounts `json:"waits,omitzero"`
 
-	// Failing counts the jobs or outbox messages whose last attempt has failed, and that will be tried again. Held jobs are not among them.
+	// Failing counts the jobs, outbox messages, messages of ack.Once or partitions whose last attempt has failed, and that will be tried
+	// again. Held jobs are not among them. A message that has failed for long is also among Stuck.
 	Failing      int                 `json:"failing,omitzero"`
 	FailingSince time.Time           `json:"failing_since,omitzero"` // the first failure of the job that has been failing longest
 	FailingItem  countersign.Subject `json:"failing_item,omitzero"`  // that job, or an outbox message that fails. Error is its error
@@ -88,7 +89,14 @@ type Place struct {
 	// NoListedProcess says that work is waiting or a schedule exists, and that no running process of [ReadProcesses] handles it. A
 	// process that is not listed there can still do so, such as one of an older release. It is false for gates and erasures.
 	NoListedProcess bool `json:"no_listed_process,omitzero"`
+
+	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker
+	DeadLetters int `json:"dead_letters,omitzero"` // of a gate, the stored messages that have not been handled
 }
+
+// Backlog returns how much work should have been done by now: what is due, and what has failed and waits for its next attempt. It leaves
+// out what is stuck, and what waits as planned, such as a job for tomorrow. Of a relay, it counts outbox messages and not their keys.
+func (p Place) Backlog() int { return backlog.Place(p).Backlog() }
 
 // Age returns how long the oldest work has waited at a time of the store, or 0 if none waits.
 func (p Place) Age(now time.Time) time.Duration {

@@ -71,7 +71,7 @@ func TestStatusLeadsToTheOutcomeOfAHeldFlow(t *testing.T) {
 	onEachBackend(t, func(sh *shell) {
 		s := newFlowShell(sh, "stuck-1", "stuck-2", "stuck-3", "waits")
 		out := s.run(exitFound, "status")
-		assert.Regexp(s, `flow +flow:checkout +1 +\S+ +0 +3 +3 flows are held`, out) // a replay can be due by now
+		assert.Regexp(s, `flow +flow:checkout +4 +\S+ +0 +3 +3 flows are held`, out) // a replay can be due by now
 		assert.Contains(s, out, `flow:checkout: signal "settled" in step "settlement" (1)`)
 		assert.Contains(s, out, "the carrier is away")
 		assert.NotContains(s, out, "without-undo")

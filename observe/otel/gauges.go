@@ -3,6 +3,7 @@ package otel
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -36,38 +37,65 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 		return gauge
 	}
 	g.up = count("countersign.store.up", "", "1 if the store answers, otherwise 0.")
+	always := func(name, unit, description string, value func(ops.Place) int) placeCount {
+		return placeCount{gauge: count(name, unit, description), value: value, hasZero: true}
+	}
+	unlessZero := func(name, unit, description string, value func(ops.Place) int) placeCount {
+		return placeCount{gauge: count(name, unit, description), value: value}
+	}
 	g.ofPlaces = map[string]placeGauges{
 		ops.TriggerPlace: {
-			waiting: count("countersign.jobs.waiting", "{job}", "Jobs that wait for a worker, at most 10000 of each trigger."),
-			age:     age("countersign.jobs.oldest_age", "How long the oldest job has been due, failing, or without its worker."),
-			stuck:   count("countersign.jobs.quarantined", "{job}", "Jobs that have failed too often, and wait for an operator."),
+			age: age("countersign.jobs.oldest_age", "How long the oldest job has been due, failing, or without its worker."),
+			counts: []placeCount{
+				always("countersign.jobs.waiting", "{job}", "Jobs that wait, for whatever reason, at most 10000 of each trigger.", waitingJobsOf),
+				always("countersign.jobs.quarantined", "{job}", "Jobs that have failed too often, and wait for an operator.", quarantinedJobsOf),
+				unlessZero("countersign.jobs.backlog", "{job}", "Waiting jobs that are due, or have failed and wait for their next attempt.", ops.Place.Backlog),
+				unlessZero("countersign.jobs.failing", "{job}", "Jobs and flows whose last attempt has failed, and that are tried again.", failingOf),
+				unlessZero("countersign.jobs.held", "{job}", "Jobs and flows that can't go on, and wait for a deployment or an operator.",
+					func(p ops.Place) int { return p.Held }),
+				unlessZero("countersign.flows.deadlocked", "{flow}", "Flows that wait for each other, because the order keys of parents and children form a cycle.",
+					func(p ops.Place) int { return p.Deadlocked }),
+				unlessZero("countersign.flows.unread", "{flow}", "Flows that have ended with unread signals, until an operator dismisses them.",
+					func(p ops.Place) int { return p.Unread }),
+			},
 		},
 		ops.SchedulePlace: {
-			age:   age("countersign.schedules.oldest_age", "How long a tick has waited for a worker to record it."),
-			stuck: count("countersign.schedules.failing", "{schedule}", "Schedules whose last tick was refused."),
+			age:    age("countersign.schedules.oldest_age", "How long a tick has waited for a worker to record it."),
+			counts: []placeCount{always("countersign.schedules.failing", "{schedule}", "Schedules whose last tick was refused.", stuckOf)},
 		},
 		ops.RelayPlace: {
-			age:   age("countersign.effects.oldest_age", "How long the oldest effect that is due has waited for its publication."),
-			stuck: count("countersign.effects.parked", "{effect}", "Effects that could not be published, and wait for an operator."),
+			age: age("countersign.effects.oldest_age", "How long the oldest effect that is due has waited for its publication."),
+			counts: []placeCount{
+				always("countersign.effects.parked", "{effect}", "Effects that could not be published, and wait for an operator.", stuckOf),
+				unlessZero("countersign.effects.waiting", "{effect}", "Outbox messages that are due, and not published yet.", ops.Place.Backlog),
+				unlessZero("countersign.effects.failing", "{effect}", "Outbox messages whose last attempt has failed, and that are tried again.", failingOf),
+			},
 		},
 		ops.ObserverPlace: {
-			waiting: count("countersign.observers.lag", "{event}", "Events that an observer has not handled yet."),
-			age:     age("countersign.observers.oldest_age", "How long the oldest event has waited for an observer or a projection."),
-			stuck:   count("countersign.observers.quarantined", "{partition}", "Partitions that have failed too often, and wait for an operator."),
+			age: age("countersign.observers.oldest_age", "How long the oldest event has waited for an observer or a projection."),
+			counts: []placeCount{
+				always("countersign.observers.lag", "{event}", "Events that an observer has not handled yet.", ops.Place.Backlog),
+				always("countersign.observers.quarantined", "{partition}", "Partitions that have failed too often, and wait for an operator.", stuckOf),
+				unlessZero("countersign.observers.failing", "{partition}", "Partitions whose last attempt has failed, and that are tried again.", failingOf),
+			},
 		},
 		ops.GatePlace: {
 			age: age("countersign.messages.oldest_age", "How long the oldest unfinished message has waited for a delivery or a look-up."),
+			counts: []placeCount{
+				unlessZero("countersign.messages.waiting", "{message}", "Unfinished messages that wait for their next delivery, and are not stuck.", ops.Place.Backlog),
+				unlessZero("countersign.messages.failing", "{message}", "Messages of ack.Once whose handler has failed, and that have no answer.", failingOf),
+				unlessZero("countersign.messages.stuck", "{message}", "Messages and calls that keep failing, have stopped coming, or are in doubt.", stuckOf),
+				unlessZero("countersign.messages.dead_letters", "{message}", "Messages that are stored as dead letters, and have not been handled.",
+					func(p ops.Place) int { return p.DeadLetters }),
+			},
 		},
 		ops.ErasurePlace: {
 			age: age("countersign.erasures.oldest_age", "How long ago the oldest unfinished erasure began."),
 		},
 	}
-	g.jobsHeld = count("countersign.jobs.held", "{job}", "Jobs and flows that can't go on, and wait for a deployment or an operator.")
-	g.flowsDeadlocked = count("countersign.flows.deadlocked", "{flow}", "Flows that wait for each other, because the order keys of parents and children form a cycle.")
-	g.flowsUnread = count("countersign.flows.unread", "{flow}", "Flows that have ended with unread signals, until an operator dismisses them.")
+	g.total = count("countersign.work", "", "The backlog, and what is running, failing and stuck, of all kinds of work.")
+	g.atLeast = count("countersign.work.at_least", "", "1 if counting has stopped at a limit, so that there can be more than the gauges say.")
 	g.jobsByReason = count("countersign.jobs.waiting_by_reason", "{job}", "Waiting jobs and flows, by the reason of their wait.")
-	g.jobsFailing = count("countersign.jobs.failing", "{job}", "Jobs and flows whose last attempt has failed, and that are tried again.")
-	g.effectsWaiting = count("countersign.effects.waiting", "{effect}", "Outbox messages that are due, and not published yet.")
 	g.messagesUnknown = count("countersign.messages.unknown_outcome", "{message}", "Messages of which nobody knows whether their effect has happened.")
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")
@@ -81,9 +109,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 type gauges struct {
 	monitor *observe.Monitor
 
-	up, jobsHeld, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
-
-	jobsByReason, jobsFailing, effectsWaiting, flowsDeadlocked, flowsUnread metric.Int64Observable
+	up, total, atLeast, jobsByReason, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
 
 	ofPlaces map[string]placeGauges // by the kind of place
 
@@ -94,8 +120,36 @@ type gauges struct {
 
 // placeGauges are the gauges of one kind of places. All kinds have an age.
 type placeGauges struct {
-	age            metric.Float64Observable
-	waiting, stuck metric.Int64Observable
+	age    metric.Float64Observable
+	counts []placeCount
+}
+
+// A placeCount is a gauge that adds up one number of the places of a series.
+type placeCount struct {
+	gauge   metric.Int64Observable
+	value   func(ops.Place) int
+	hasZero bool // otherwise it is 0 for most places, and has a series only while it is not
+}
+
+// These use only the core's public API, because this module can run beside a newer core.
+func waitingJobsOf(p ops.Place) int     { return p.Waiting + p.Later + p.Held }
+func quarantinedJobsOf(p ops.Place) int { return p.Stuck - p.Held - p.Deadlocked }
+func failingOf(p ops.Place) int         { return p.Failing }
+func stuckOf(p ops.Place) int           { return p.Stuck }
+
+// totals are the numbers of the gauge countersign.work, by the values of its label "state".
+var totals = map[string]func(ops.Place) int{
+	"backlog": ops.Place.Backlog,
+	"running": func(p ops.Place) int { return p.Running },
+	"failing": failingOf,
+	"stuck":   stuckOf,
+}
+
+func sumOf(places []ops.Place, value func(ops.Place) int) (sum int64) {
+	for _, p := range places {
+		sum += int64(value(p))
+	}
+	return sum
 }
 
 // labels are the attributes of a value: their names and values in turn.
@@ -107,39 +161,9 @@ type placeSeries struct {
 	labels labels
 }
 
-// A sum has what the places of a series have together.
-type sum struct {
-	age            float64 // the highest
-	waiting, stuck int64
-
-	held, deadlocked, unread int64 // not among stuck
-
-	failingJobs, outboxMessages int64
-	byReason                    map[string]int64 // without the reasons that no job has
-}
-
-func (s *sum) add(p ops.Place, now time.Time) {
-	s.age = max(s.age, p.Age(now).Seconds())
-	s.waiting += int64(p.Waiting + p.Later)
-	s.stuck += int64(p.Stuck - p.Held - p.Deadlocked)
-	s.held += int64(p.Held)
-	s.deadlocked += int64(p.Deadlocked)
-	s.unread += int64(p.Unread)
-	s.outboxMessages += int64(p.Messages)
-	if p.Kind != ops.TriggerPlace {
-		return
-	}
-	s.failingJobs += int64(p.Failing)
-	for reason, count := range countsByReason(p.Waits) {
-		if count > 0 {
-			s.byReason[reason] += int64(count)
-		}
-	}
-}
-
-// countsByReason returns the counts by the values of the label "reason". It uses only the core's public API, because this module can
-// run beside a newer core.
-func countsByReason(c ops.WaitCounts) map[string]int {
+// countsByReason returns the waiting jobs of a place by the values of the label "reason".
+func countsByReason(p ops.Place) map[string]int {
+	c := p.Waits
 	return map[string]int{
 		"due":               c.Due,
 		"scheduled":         c.Scheduled,
@@ -151,6 +175,7 @@ func countsByReason(c ops.WaitCounts) map[string]int {
 		"held":              c.Held,
 		"rate_limited":      c.RateLimited,
 		"behind_order_key":  c.BehindOrderKey,
+		"abandoned":         p.Abandoned,
 	}
 }
 
@@ -204,64 +229,59 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 		return nil
 	}
 	o.ObserveInt64(g.up, 1)
-	for s, sum := range g.sums(status) {
-		of := g.ofPlaces[s.kind]
-		with := s.labels.option()
-		o.ObserveFloat64(of.age, sum.age, with)
-		if of.waiting != nil {
-			o.ObserveInt64(of.waiting, sum.waiting, with)
-		}
-		if of.stuck != nil {
-			o.ObserveInt64(of.stuck, sum.stuck, with)
-		}
-		g.observeUnlessZero(o, sum, with)
+	all := status.Overview.Places
+	now := status.Now()
+	for series, places := range g.bySeries(all) {
+		g.observeSeries(o, series, places, now)
 	}
-	refused := 0
-	for _, p := range status.Overview.Places {
-		refused += p.Refused
+	for state, value := range totals {
+		o.ObserveInt64(g.total, sumOf(all, value), labels{"state", state}.option())
 	}
-	o.ObserveInt64(g.messagesRefused, int64(refused))
+	var atLeast int64
+	if slices.ContainsFunc(all, func(p ops.Place) bool { return p.AtLeast }) {
+		atLeast = 1
+	}
+	o.ObserveInt64(g.atLeast, atLeast)
+	o.ObserveInt64(g.messagesRefused, sumOf(all, func(p ops.Place) int { return p.Refused }))
 	o.ObserveInt64(g.messagesUnknown, int64(status.Messages[ack.EffectIndeterminate]))
 	o.ObserveInt64(g.messagesGivenUp, int64(status.Messages[ack.TerminalFailure]))
 	return nil
 }
 
-// observeUnlessZero reports the gauges that are 0 for most places. They have a series only while they are not.
-func (g *gauges) observeUnlessZero(o metric.Observer, s *sum, with metric.ObserveOption) {
-	if s.held > 0 {
-		o.ObserveInt64(g.jobsHeld, s.held, with)
+func (g *gauges) observeSeries(o metric.Observer, series placeSeries, places []ops.Place, now time.Time) {
+	of := g.ofPlaces[series.kind]
+	with := series.labels.option()
+	for _, c := range of.counts {
+		if sum := sumOf(places, c.value); sum > 0 || c.hasZero {
+			o.ObserveInt64(c.gauge, sum, with)
+		}
 	}
-	if s.deadlocked > 0 {
-		o.ObserveInt64(g.flowsDeadlocked, s.deadlocked, with)
+	var oldest time.Duration
+	byReason := map[string]int64{}
+	for _, p := range places {
+		oldest = max(oldest, p.Age(now))
+		for reason, count := range countsByReason(p) {
+			byReason[reason] += int64(count)
+		}
 	}
-	if s.unread > 0 {
-		o.ObserveInt64(g.flowsUnread, s.unread, with)
-	}
-	if s.failingJobs > 0 {
-		o.ObserveInt64(g.jobsFailing, s.failingJobs, with)
-	}
-	if s.outboxMessages > 0 {
-		o.ObserveInt64(g.effectsWaiting, s.outboxMessages, with)
-	}
-	for reason, count := range s.byReason {
-		o.ObserveInt64(g.jobsByReason, count, with, metric.WithAttributes(attribute.String("reason", reason)))
+	o.ObserveFloat64(of.age, oldest.Seconds(), with)
+	for reason, count := range byReason {
+		if count > 0 {
+			o.ObserveInt64(g.jobsByReason, count, with, metric.WithAttributes(attribute.String("reason", reason)))
+		}
 	}
 }
 
-func (g *gauges) sums(status observe.Status) map[placeSeries]*sum {
-	now := status.Now()
-	sums := map[placeSeries]*sum{}
+func (g *gauges) bySeries(places []ops.Place) map[placeSeries][]ops.Place {
+	bySeries := map[placeSeries][]ops.Place{}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for _, p := range status.Overview.Places {
+	for _, p := range places {
 		s := seriesOf(p)
 		s.labels = g.limit(s.labels)
-		if sums[s] == nil {
-			sums[s] = &sum{byReason: map[string]int64{}}
-		}
-		sums[s].add(p, now)
+		bySeries[s] = append(bySeries[s], p)
 	}
-	return sums
+	return bySeries
 }
 
 // queue returns the name of a queue: its event store and its namespace, if it has one.

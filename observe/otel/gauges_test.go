@@ -29,6 +29,8 @@ func TestGauges(t *testing.T) {
 			"countersign.effects.oldest_age kind=sms: 0",
 			"countersign.effects.parked kind=mail: 0",
 			"countersign.effects.parked kind=sms: 4",
+			"countersign.effects.waiting kind=mail: 1",
+			"countersign.jobs.backlog queue=shop,trigger=send: 3",
 			"countersign.jobs.oldest_age queue=shop,trigger=send: 60",
 			"countersign.jobs.quarantined queue=shop,trigger=send: 1",
 			"countersign.jobs.waiting queue=shop,trigger=send: 3",
@@ -39,6 +41,11 @@ func TestGauges(t *testing.T) {
 			"countersign.observers.oldest_age observer=reader,sequence=shop/eu/log: 0",
 			"countersign.observers.quarantined observer=reader,sequence=shop/eu/log: 2",
 			"countersign.store.up : 1",
+			"countersign.work state=backlog: 12",
+			"countersign.work state=failing: 0",
+			"countersign.work state=running: 0",
+			"countersign.work state=stuck: 7",
+			"countersign.work.at_least : 0",
 		}, r.metrics(t))
 		time.Sleep(time.Second)
 		assert.Contains(t, r.metrics(t), "countersign.jobs.oldest_age queue=shop,trigger=send: 61")
@@ -96,7 +103,7 @@ func TestGaugesAreLimited(t *testing.T) {
 		require.NoError(t, otel.RegisterGauges(observe.New(&waiting.Store{Namespaces: 999}, observe.Options{}), r.options))
 		for range 2 {
 			all := r.metrics(t)
-			assert.Equal(t, 3*201+11, len(all)) // Len would print them all
+			assert.Equal(t, 4*201+17, len(all)) // Len would print them all
 			assert.Contains(t, all, "countersign.jobs.waiting queue=_OTHER,trigger=_OTHER: 2400")
 		}
 	})

@@ -53,7 +53,7 @@ func (c *call) isKind(arg string) bool {
 }
 
 // otherStates are words that people know from elsewhere.
-var otherStates = map[string]occurrence.State{"running": occurrence.InProgress, "in_progress": occurrence.InProgress, "canceled": occurrence.Cancelled}
+var otherStates = map[string]occurrence.State{"in_progress": occurrence.InProgress, "canceled": occurrence.Cancelled}
 
 func stateNamed(word string) occurrence.State {
 	word = strings.ReplaceAll(strings.ToLower(word), "-", "_")
@@ -75,7 +75,7 @@ func naming(o *options, f *flag.FlagSet) {
 func filtering(o *options, f *flag.FlagSet) {
 	naming(o, f)
 	f.StringVar(&o.state, "state", "", "only records in this `state`, instead of those that need attention. Of jobs: waiting, running, completed,\n"+
-		"quarantined, cancelled or failed, or why they wait: due, scheduled, retrying, sleeping, awaiting_signal,\n"+
+		"quarantined, cancelled or failed, or why they wait: abandoned, due, scheduled, retrying, sleeping, awaiting_signal,\n"+
 		"awaiting_children, in_doubt, held, rate_limited or behind_order_key.\n"+
 		"For another kind, any word makes the command print its states")
 	searching(o, f)

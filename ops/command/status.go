@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
@@ -52,11 +53,12 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	t := c.table("KIND", "NAME", "WAITING", "SINCE", "RUNNING", "STUCK", "NOTE")
 	for _, b := range all {
 		kind, name := namesOf(b)
-		t.row(kind, name, waitingCell(b), ageAt(now, b.Since), fmt.Sprint(b.Running), fmt.Sprint(b.Stuck), noteCell(b, now))
+		t.row(kind, name, waitingCell(b), ageAt(now, b.Since), backlog.Number(b.Running, b.AtLeast), backlog.Number(b.Stuck, b.AtLeast), noteCell(b, now))
 	}
 	if err := t.Flush(); err != nil {
 		return false, err
 	}
+	c.printTotals(all)
 	c.printReasons(all)
 	c.printWaits(all)
 	if err := c.printFlowProblems(ctx, all); err != nil {
@@ -72,13 +74,37 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 		kind, name := namesOf(b)
 		fmt.Fprintf(c.out, "  %s %s\n", kind, clean(name))
 	}
-	switch {
-	case needy == 1:
-		fmt.Fprintf(c.out, "\n1 needs attention:\n  %s\n", c.line("list"))
-	case needy > 1:
-		fmt.Fprintf(c.out, "\n%d need attention:\n  %s\n", needy, c.line("list"))
+	if needy > 0 {
+		if err := c.printNeedy(ctx); err != nil {
+			return false, err
+		}
 	}
 	return found, nil
+}
+
+// printTotals prints the numbers that the console has above its chart.
+func (c *call) printTotals(all []ops.Backlog) {
+	var t backlog.Totals
+	for _, b := range all {
+		t.Add(backlog.Place{Waiting: b.Backlog, Running: b.Running, Failing: b.Failing, Stuck: b.Stuck, AtLeast: b.AtLeast})
+	}
+	number := func(n int) string { return backlog.Number(n, t.AtLeast) }
+	fmt.Fprintf(c.out, "\nin all: backlog %s, running %s, failing %s, stuck %s\n", number(t.Backlog), number(t.Running), number(t.Failing), number(t.Stuck))
+}
+
+// printNeedy says how many records list prints. That is more than what is stuck: it also has refused messages, for example.
+func (c *call) printNeedy(ctx context.Context) error {
+	counts, err := ops.Count(ctx, c.db, ops.Filter{})
+	if err != nil {
+		return err
+	}
+	needy := counts[0]
+	verb := "need"
+	if needy.Count == 1 && !needy.AtLeast {
+		verb = "needs"
+	}
+	fmt.Fprintf(c.out, "\n%s %s attention:\n  %s\n", number(needy.Count, needy.AtLeast), verb, c.line("list"))
+	return nil
 }
 
 // storeTime returns the time by which ages count. This machine's clock can differ from it.

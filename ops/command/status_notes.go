@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/repeat"
@@ -17,11 +18,7 @@ const noteBytes = 240
 
 // waitingCell returns how much waits. For the outbox that is its messages, and [noteCell] has the keys.
 func waitingCell(b ops.Backlog) string {
-	count := max(b.Waiting, b.Messages)
-	if b.AtLeast && count > 0 {
-		return fmt.Sprint(count, "+")
-	}
-	return fmt.Sprint(count)
+	return backlog.Number(max(b.Waiting, b.Backlog), b.AtLeast)
 }
 
 // noteCell returns the note and the error. Each is shortened by itself, so that a long subject in the note can't push the error out.
@@ -35,7 +32,8 @@ func noteCell(b ops.Backlog, now time.Time) string {
 	}
 	if b.Error != "" {
 		note := strings.TrimSuffix(b.Note, ": "+b.Error)
-		clauses = append(clauses, repeat.ErrorText(note, noteBytes)+": "+repeat.ErrorText(b.Error, noteBytes))
+		message, _ := errorgroup.SplitStack(b.Error)
+		clauses = append(clauses, repeat.ErrorText(note, noteBytes)+": "+repeat.ErrorText(message, noteBytes))
 	} else if b.Note != "" {
 		clauses = append(clauses, repeat.ErrorText(b.Note, noteBytes))
 	}
@@ -63,12 +61,11 @@ func describeReasons(b ops.Backlog) string {
 	var parts []string
 	for _, wait := range jobwait.All() {
 		if byWait[wait] > 0 {
-			parts = append(parts, fmt.Sprint(byWait[wait], " ", wait))
+			parts = append(parts, backlog.Number(byWait[wait], b.AtLeast)+" "+string(wait))
 		}
 	}
-	text := strings.Join(parts, ", ")
-	if b.AtLeast {
-		return "at least " + text
+	if b.Abandoned > 0 {
+		parts = append(parts, backlog.Number(b.Abandoned, b.AtLeast)+" abandoned")
 	}
-	return text
+	return strings.Join(parts, ", ")
 }

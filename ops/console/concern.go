@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -56,9 +57,33 @@ func (r *request) concerns(groups []*group, now time.Time) ([]concern, error) {
 				return nil, err
 			}
 		}
-		concerns = append(concerns, concern{Group: g, Findings: d.findings})
+		g.HasCard = true
+		concerns = append(concerns, concern{Group: g, Findings: withoutRepeatedErrors(d.findings)})
 	}
 	return concerns, nil
+}
+
+// withoutRepeatedErrors leaves each long error of a card only where it is first shown, as when three calls have met the same outage.
+func withoutRepeatedErrors(findings []finding) []finding {
+	isShown := map[string]bool{}
+	showOnce := func(errorText *string) {
+		text := *errorText
+		if isShown[text] && foldError(text).Folded != "" {
+			*errorText = "(the same error as above)"
+		}
+		isShown[text] = true
+	}
+	for i := range findings {
+		f := &findings[i]
+		for j := range f.Failures.Groups {
+			showOnce(&f.Failures.Groups[j].Error)
+		}
+		for j := range f.Samples {
+			showOnce(&f.Samples[j].Error)
+		}
+		showOnce(&f.Error)
+	}
+	return findings
 }
 
 func (d *diagnosis) add(f finding) { d.findings = append(d.findings, f) }
@@ -79,7 +104,7 @@ func (d *diagnosis) countJobs(n int, oneDoes, manyDo string) string {
 	if jobstep.IsFlow(d.group.Name) {
 		noun = "flow"
 	}
-	return count(n, noun+" "+oneDoes, noun+"s "+manyDo)
+	return d.group.count(n, noun+" "+oneDoes, noun+"s "+manyDo)
 }
 
 func (d *diagnosis) checkPause() error {
@@ -87,13 +112,13 @@ func (d *diagnosis) checkPause() error {
 	if !g.Paused {
 		return nil
 	}
-	f := finding{Headline: "Paused, with " + count(g.Waiting, "job", "jobs") + " waiting", Advice: "None of its jobs begins until somebody resumes it."}
+	f := finding{Headline: "Paused, with " + g.count(backlog.Place(g.Place).AllWaiting(), "job", "jobs") + " waiting", Advice: "None of its jobs begins until somebody resumes it."}
 	if g.Tenants > 1 {
 		f.Headline = "Paused in " + count(g.paused, "tenant", "tenants")
 	}
 	for _, p := range g.urgent {
 		if p.Paused && f.Note == "" { // it says who has paused it, and why
-			f.Note = p.Note
+			f.Note = g.noteOf(p)
 		}
 	}
 	if d.operator.MayAct {

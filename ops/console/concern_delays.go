@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -50,55 +49,36 @@ func (d *diagnosis) checkLateness() error {
 // findDelays returns the longest delay first. It takes the same reads for any number of tenants.
 func (d *diagnosis) findDelays() ([]delay, error) {
 	places := slices.SortedStableFunc(slices.Values(d.group.late), func(a, b ops.Place) int { return a.Since.Compare(b.Since) })
-	facts, err := d.readJobFacts(places)
+	limits, err := d.readLimits(places)
 	if err != nil {
 		return nil, err
 	}
 	var delays []delay
 	for _, p := range places {
-		cause := facts.causeOf(p)
+		cause := causeOf(p, limits)
 		if i := slices.IndexFunc(delays, func(other delay) bool { return other.cause == cause }); i >= 0 {
 			delays[i].places++
 		} else {
-			delays = append(delays, delay{cause: cause, oldest: p, limits: facts.limits[p.Subject], places: 1})
+			delays = append(delays, delay{cause: cause, oldest: p, limits: limits[p.Subject], places: 1})
 		}
 	}
 	return delays, nil
 }
 
-// jobFacts are what the causes of late jobs depend on, beyond their places.
-type jobFacts struct {
-	limits        map[countersign.Subject]ops.Limits
-	hasLostWorker map[string]bool // by tenant
-}
-
-func (d *diagnosis) readJobFacts(late []ops.Place) (jobFacts, error) {
-	facts := jobFacts{limits: map[countersign.Subject]ops.Limits{}, hasLostWorker: map[string]bool{}}
-	if d.group.Kind != ops.TriggerPlace {
-		return facts, nil
-	}
-	if slices.ContainsFunc(late, hasJobsWithoutReason) {
-		firstToExpire, err := d.firstItems(d.filterFor(occurrence.InProgress), pageSize)
-		if err != nil {
-			return facts, err
-		}
-		for _, item := range firstToExpire {
-			if item.Name == d.group.Name && strings.HasPrefix(item.Note, inspect.AbandonedNote) {
-				facts.hasLostWorker[item.Tenant] = true
-			}
-		}
-	}
-	if !slices.ContainsFunc(late, mayBeLimited) {
-		return facts, nil
+// readLimits returns the limits of the group's job kinds, if one of them can be the cause of a delay.
+func (d *diagnosis) readLimits(late []ops.Place) (map[countersign.Subject]ops.Limits, error) {
+	limits := map[countersign.Subject]ops.Limits{}
+	if d.group.Kind != ops.TriggerPlace || !slices.ContainsFunc(late, mayBeLimited) {
+		return limits, nil
 	}
 	kinds, err := d.store.limits(d.Context(), d.filterFor(""))
 	if _, isErased := errors.AsType[*ops.UnknownSubjectError](err); isErased { // since the overview was read
-		return facts, nil
+		return limits, nil
 	}
 	for _, kind := range kinds {
-		facts.limits[kind.Subject] = kind.Limits
+		limits[kind.Subject] = kind.Limits
 	}
-	return facts, err
+	return limits, err
 }
 
 // mayBeLimited is false if a place tells by itself that no limit keeps its jobs waiting.
@@ -108,13 +88,13 @@ func mayBeLimited(p ops.Place) bool {
 
 func rateLimited(p ops.Place) int { return backlog.Place(p).RateLimited() }
 
-func (f jobFacts) causeOf(p ops.Place) delayCause {
-	limits, hasLimits := f.limits[p.Subject]
+func causeOf(p ops.Place, allLimits map[countersign.Subject]ops.Limits) delayCause {
+	limits, hasLimits := allLimits[p.Subject]
 	isFirstOfKeyDue := p.Running == 0 && p.Waiting > p.Waits.BehindOrderKey // it can be retrying, and so is not among Waits.Due
 	switch {
 	case rateLimited(p) > 0:
 		return workingRateLimit
-	case p.Running == 0 && hasJobsWithoutReason(p) && f.hasLostWorker[p.Scope.Namespace]:
+	case p.Running == 0 && p.Abandoned > 0:
 		return lostWorker
 	case p.Waits.BehindOrderKey > 0 && p.Waits.Due == 0 && !isFirstOfKeyDue:
 		return heldOrderKey
@@ -136,6 +116,7 @@ func (d *diagnosis) describeDelay(late delay) finding {
 		f.Note = p.Note
 	}
 	if g.Tenants > 1 {
+		f.Note = backlog.Place{Note: f.Note}.NoteWithoutCounts()
 		f.Tenant = p.Scope.Namespace
 		f.MoreTenants = late.places - 1
 	}
@@ -165,7 +146,7 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 		d.adviseOnRunner(f, p)
 	case lostWorker:
 		f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
-		f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: filterLink("list", runningJobsOf(p))})
+		f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: jobsLink(p, stateAbandoned)})
 	case busyRunners:
 		f.Advice = "Some of it is running, but the oldest does not get its turn."
 		if late.limits.Concurrency > 0 {
@@ -175,9 +156,9 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 	case fullConcurrency:
 		f.Advice = "Its concurrency of " + concurrency + " is used up, so more workers would not help. " +
 			"Raise it, or find out why the running jobs take so long."
-		f.Buttons = append(f.Buttons, button{Label: "See what runs", URL: filterLink("list", runningJobsOf(p))})
+		f.Buttons = append(f.Buttons, button{Label: "See what runs", URL: jobsLink(p, stateRunning)})
 	case workingRateLimit:
-		f.Headline = d.countJobs(rateLimited(p), "waits for the rate limit", "wait for the rate limit")
+		f.Headline = d.countJobs(rateLimited(d.group.Place), "waits for the rate limit", "wait for the rate limit")
 		f.Note = ""
 		f.Advice = rateLimitAdvice(p, late.limits.RateLimit, d.now)
 	case possibleRateLimit:
@@ -187,17 +168,9 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 	}
 }
 
-// hasJobsWithoutReason is true if jobs have lost their worker, but also if the store does not tell reasons or has cut a count.
-func hasJobsWithoutReason(p ops.Place) bool {
-	withReason := 0
-	for _, n := range backlog.ByWait(p.Waits) {
-		withReason += n
-	}
-	return p.Waiting+p.Later+p.Held > withReason
-}
-
-func runningJobsOf(p ops.Place) ops.Filter {
-	return ops.Filter{Kind: countersign.JobSubject, Trigger: p.Subject, State: occurrence.InProgress}
+// jobsLink leads to the jobs of a place in a state.
+func jobsLink(p ops.Place, state occurrence.State) string {
+	return filterLink("list", ops.Filter{Kind: countersign.JobSubject, Trigger: p.Subject, State: state})
 }
 
 func rateLimitAdvice(p ops.Place, limit occurrence.RateLimit, now time.Time) string {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -24,7 +25,7 @@ const (
 // checkStuck tells of the records that have stopped for good, and wait for a decision.
 func (d *diagnosis) checkStuck() error {
 	g := d.group
-	stuck := g.Stuck - g.Held - g.Deadlocked
+	stuck := backlog.Place(g.Place).Stopped()
 	if stuck+g.Failed == 0 {
 		return nil
 	}
@@ -42,6 +43,8 @@ func (d *diagnosis) checkStuck() error {
 	case ops.TriggerPlace:
 		f.Advice = "A quarantined job is not tried again by itself. Repair the cause, and then retry."
 		err = d.addFailures(&f, d.filterFor(occurrence.Quarantined), stuck)
+	case ops.ProjectionPlace, ops.ObserverPlace:
+		err = d.addFailures(&f, d.filterFor(occurrence.Quarantined), stuck)
 	default:
 		err = d.addFailures(&f, d.filterFor(""), stuck)
 	}
@@ -52,12 +55,12 @@ func (d *diagnosis) checkStuck() error {
 func stuckHeadline(g *group, stuck int) string {
 	var parts []string
 	if stuck > 0 && g.areCallsOfJobs() {
-		parts = append(parts, count(stuck, "call needs a decision", "calls need a decision"))
+		parts = append(parts, g.count(stuck, "call needs a decision", "calls need a decision"))
 	} else if stuck > 0 {
-		parts = append(parts, count(stuck, g.words.oneStuck, g.words.stuck))
+		parts = append(parts, g.count(stuck, g.words.oneStuck, g.words.stuck))
 	}
 	if g.Failed > 0 {
-		parts = append(parts, count(g.Failed, "message was", "messages were")+" refused or given up")
+		parts = append(parts, g.count(g.Failed, "message was", "messages were")+" refused or given up")
 	}
 	return strings.Join(parts, ". ")
 }
@@ -67,9 +70,9 @@ func stuckInAPIWords(g *group, stuck int) string {
 	case stuck == 0:
 		return ""
 	case g.Kind == ops.RelayPlace:
-		return count(stuck, "effect is parked", "effects are parked")
+		return g.count(stuck, "effect is parked", "effects are parked")
 	case g.Kind == ops.GatePlace:
-		return count(stuck, "delivery needs a decision", "deliveries need a decision")
+		return g.count(stuck, "delivery needs a decision", "deliveries need a decision")
 	}
 	return ""
 }
@@ -91,13 +94,16 @@ func (d *diagnosis) checkHeld() error {
 	return err
 }
 
-// checkFailing tells of the jobs and outbox messages that fail, and are tried again by themselves.
+// checkFailing tells of the records that fail, and are tried again by themselves.
 func (d *diagnosis) checkFailing() error {
 	g := d.group
 	if g.Failing == 0 {
 		return nil
 	}
 	retrying := d.filterFor(occurrence.State(jobwait.Retrying))
+	if g.Kind == ops.GatePlace {
+		retrying.State = stateFailing
+	}
 	var f finding
 	if err := d.addFailures(&f, retrying, g.Failing); err != nil {
 		return err
@@ -105,10 +111,17 @@ func (d *diagnosis) checkFailing() error {
 	if len(f.Failures.Groups) == 0 && len(f.Samples) == 0 { // their next attempts are running
 		f.Error = g.Error
 	}
-	if g.Kind == ops.RelayPlace {
-		d.describeFailingOutbox(&f, retrying)
-	} else {
+	switch g.Kind {
+	case ops.TriggerPlace:
 		d.describeFailingJobs(&f)
+	case ops.RelayPlace:
+		d.describeFailingOutbox(&f, retrying)
+	case ops.GatePlace:
+		f.Headline = g.count(g.Failing, "message is failing", "messages are failing")
+		f.Advice = "The broker delivers a message again until its handler succeeds, or its attempts are used up."
+	default:
+		f.Headline = g.count(g.Failing, "partition is failing", "partitions are failing")
+		f.Advice = "Attempts go on by themselves, with growing delays. The later events of a partition wait until then."
 	}
 	d.add(f)
 	return nil

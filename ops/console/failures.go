@@ -64,7 +64,7 @@ func (r *request) failureGroups(f ops.Filter) (failureGroups, error) {
 		group := f
 		group.Error = g.Pattern
 		shown := failureGroup{
-			Count: formatCount(g.Count, found.IsCut), Error: shortenMiddle(g.Example.Error, maxErrorBytes), First: g.First, Last: g.Last, URL: groupLink(group, g, found.IsCut),
+			Count: formatCount(g.Count, found.IsCut), Error: g.Example.Error, First: g.First, Last: g.Last, URL: groupLink(group, g, found.IsCut),
 			remedy: g.Remedy,
 		}
 		if g.Remedy != "" && r.operator.MayAct {

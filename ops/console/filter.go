@@ -27,8 +27,8 @@ func (r *request) filter() (ops.Filter, error) {
 	if f.Trigger != "" || f.State != "" { // as in ops.List
 		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
 	}
-	if f.State == "running" { // as its tab and the command call it
-		f.State = occurrence.InProgress
+	if f.State == occurrence.InProgress { // it has no tab, because it would count jobs without a worker as running
+		f.State = stateRunning
 	}
 	f.Newest = f.State == occurrence.Completed || f.State == occurrence.Cancelled
 	var err error

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -25,7 +23,6 @@ type listPage struct {
 	Records      []record
 	Bulk         []button // for all that the filter finds
 	Selection    selectionForm
-	RunningURL   string // on a list of waiting jobs
 	Pager        pager
 }
 
@@ -62,11 +59,6 @@ func showList(r *request) (response, error) {
 		}
 	}
 	data.addSelection(r, f, page.Items)
-	if f.Kind == countersign.JobSubject && f.State == occurrence.Waiting {
-		running := all
-		running.State = occurrence.InProgress
-		data.RunningURL = filterLink("list", running)
-	}
 	if f.After != "" {
 		data.Pager.FirstURL = filterLink("list", all)
 	}

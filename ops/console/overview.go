@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -39,7 +40,8 @@ type overviewPage struct {
 	IsPart   bool
 	Now      time.Time
 	MaxAge   time.Duration
-	Total    *group
+	Total    *group // of all places, for the colour and the longest wait
+	Totals   backlog.Totals
 	Urgent   int // groups
 	Concerns []concern
 	Sections []section // only of the kinds that the store has
@@ -86,6 +88,7 @@ func showOverview(r *request) (response, error) {
 	}
 	for _, p := range overview.Places {
 		data.Total.add(p, overview.Now, r.maxAge, urgent[p])
+		data.Totals.Add(backlog.Place(p))
 	}
 	if byTenant {
 		data.Title = data.Total.Label()

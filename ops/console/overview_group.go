@@ -15,17 +15,18 @@ import (
 )
 
 // A group is a row of the overview: one place, or the places that have the same name in several tenants. The fields of Place are
-// sums, or those of the place that has waited longest. Unlike that of a place, its Waiting counts outbox messages and not their keys.
+// sums, or those of the place that has waited longest.
 type group struct {
 	ops.Place
 	words   placeKind
 	Tenants int
 	Tenant  string // if there is only one, and it is not the default
-	Keys    int    // that have outbox messages
 	Age     time.Duration
 	Tone    tone
 	Buttons []button
+	HasCard bool // then the card has its error
 
+	noted  ops.Place   // the first place whose note has more than counts
 	paused int         // places
 	urgent []ops.Place // those that need attention
 	late   []ops.Place // of these, those whose work does not get its turn. Their Since is never a first failure
@@ -47,6 +48,9 @@ func (r *request) groups(words placeKind, o ops.Overview, urgent map[ops.Place]b
 	for _, g := range groups {
 		if g.Tenants == 1 && g.Scope != countersign.DefaultScope() {
 			g.Tenant = g.Scope.Namespace
+		}
+		if g.Tenants > 1 {
+			g.Note = g.noteOf(g.noted)
 		}
 		if g.Kind == ops.TriggerPlace && r.operator.MayChangeLimits {
 			g.Buttons = append(g.Buttons, button{Label: "Limits", URL: g.limitsURL()})
@@ -74,8 +78,11 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.addCounts(p)
 	g.Note = cmp.Or(g.Note, p.Note)
 	g.NoListedProcess = g.NoListedProcess || p.NoListedProcess
+	if g.noted.Note == "" && backlog.Place(p).NoteWithoutCounts() != "" {
+		g.noted = p
+	}
 	g.WaitsFor = cmp.Or(g.WaitsFor, p.WaitsFor)
-	g.Error = cmp.Or(g.Error, shortenMiddle(p.Error, maxErrorBytes))
+	g.Error = cmp.Or(g.Error, p.Error)
 	g.FailingItem = cmp.Or(g.FailingItem, p.FailingItem)
 	g.Next = earlier(g.Next, p.Next)
 	g.RetryAt = earlier(g.RetryAt, p.RetryAt)
@@ -107,26 +114,35 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 
 func (g *group) addCounts(p ops.Place) {
 	g.Tenants++
-	g.Waiting += max(p.Waiting, p.Messages)
-	g.Later += p.Later
-	g.Running += p.Running
-	g.Stuck += p.Stuck
-	g.Held += p.Held
-	g.Deadlocked += p.Deadlocked
-	g.OldSteps += p.OldSteps
-	g.Unread += p.Unread
-	g.Failed += p.Failed
-	g.Failing += p.Failing
-	g.Messages += p.Messages
-	g.Waits = backlog.AddWaits(g.Waits, backlog.ByWait(p.Waits))
-	g.AtLeast = g.AtLeast || p.AtLeast
-	if p.Kind == ops.RelayPlace {
-		g.Keys += p.Waiting
-	}
+	(*backlog.Place)(&g.Place).AddCounts(backlog.Place(p))
 	if p.Paused {
 		g.Paused = true
 		g.paused++
 	}
+}
+
+// noteOf returns the note of one of the group's places. If there are several, it says whose note that is, and leaves out the counts,
+// which would contradict the sums beside them.
+func (g *group) noteOf(p ops.Place) string {
+	if g.Tenants == 1 {
+		return p.Note
+	}
+	note := backlog.Place(p).NoteWithoutCounts()
+	if note == "" {
+		return ""
+	}
+	return "in the tenant " + cmp.Or(p.Scope.Namespace, p.Scope.EventStore) + ": " + note
+}
+
+// Number returns one of the group's counts.
+func (g *group) Number(n int) string { return formatCount(n, g.AtLeast && n > 0) }
+
+// count returns one of the group's counts with its words, as in "1 job is" and "10,000+ jobs are".
+func (g *group) count(n int, one, many string) string {
+	if g.AtLeast {
+		return g.Number(n) + " " + many
+	}
+	return count(n, one, many)
 }
 
 // isPlannedBacklog reports whether only a working rate limit keeps the jobs of a place waiting.
@@ -191,8 +207,10 @@ func (g *group) ListURL(state occurrence.State) string {
 	switch {
 	case g.Kind == ops.RelayPlace && state == occurrence.Waiting:
 		f.State = "pending"
-	case g.Kind == ops.TriggerPlace, g.Kind == ops.GatePlace && state == occurrence.Waiting:
+	case g.Kind == ops.TriggerPlace, g.Kind == ops.GatePlace:
 		f.State = state
+	case f.Kind == countersign.PartitionSubject && state == "": // its default list also has those that are tried again
+		f.State = occurrence.Quarantined
 	case f.Kind == "" || state != "":
 		return ""
 	}
@@ -204,8 +222,7 @@ func (g *group) Cell(n int, state occurrence.State) button {
 	if n == 0 {
 		return button{}
 	}
-	isCut := g.AtLeast && n == max(g.Waiting, g.Running, g.Stuck) // a count that is cut is the largest
-	return button{Label: formatCount(n, isCut), URL: g.ListURL(state)}
+	return button{Label: g.Number(n), URL: g.ListURL(state)}
 }
 
 // A reasonCount is the number of records that wait for one reason, with the link to their list.
@@ -222,22 +239,25 @@ var reasonWords = map[jobwait.Wait]string{
 
 // Reasons returns why the group's records wait. It is empty if the store does not tell.
 func (g *group) Reasons() []reasonCount {
+	var reasons []reasonCount
+	add := func(n int, state, words string) {
+		if n > 0 {
+			f := g.filter()
+			f.State = occurrence.State(state)
+			reasons = append(reasons, reasonCount{Label: g.Number(n) + " " + words, URL: filterLink("list", f), Tone: stateOf(state).Tone})
+		}
+	}
 	counts := backlog.ByWait(g.Waits)
-	if g.Kind == ops.RelayPlace {
+	if g.Kind != ops.TriggerPlace && g.Kind != ops.GatePlace {
 		counts[jobwait.Retrying] = g.Failing
 	}
-	largest := 0
-	for _, n := range counts {
-		largest = max(largest, n)
-	}
-	var reasons []reasonCount
 	for _, wait := range jobwait.All() {
-		if n := counts[wait]; n > 0 {
-			f := g.filter()
-			f.State = occurrence.State(wait)
-			label := formatCount(n, g.AtLeast && n == largest) + " " + reasonWords[wait]
-			reasons = append(reasons, reasonCount{Label: label, URL: filterLink("list", f), Tone: stateOf(string(wait)).Tone})
-		}
+		add(counts[wait], string(wait), reasonWords[wait])
+	}
+	if g.Tenants > 1 { // otherwise the note has these
+		add(g.Abandoned, stateAbandoned, "without a worker")
+		add(g.Deadlocked, stateDeadlocked, "deadlocked")
+		add(g.Unread, stateUnread, "with unread signals")
 	}
 	return reasons
 }
@@ -247,18 +267,16 @@ func (g *group) HasReasons() bool { return g.Waits != ops.WaitCounts{} }
 
 // Outbox is as in "300 messages in 3 keys". It is empty if no outbox message waits.
 func (g *group) Outbox() string {
-	messages := formatCount(g.Messages, g.AtLeast) + " messages"
+	keys := g.Waiting
 	switch {
-	case g.Keys == 0:
+	case g.Kind != ops.RelayPlace, keys == 0:
 		return ""
 	case g.Messages == 0: // the store does not tell
-		return "messages in " + count(g.Keys, "key", "keys")
-	case g.Messages == 1:
-		return "1 message"
-	case g.Messages <= g.Keys: // messages without a key count as one each
-		return messages
+		return "messages in " + g.count(keys, "key", "keys")
+	case g.Messages <= keys: // messages without a key count as one each
+		return g.count(g.Messages, "message", "messages")
 	}
-	return messages + " in " + count(g.Keys, "key", "keys")
+	return g.count(g.Messages, "message", "messages") + " in " + g.count(keys, "key", "keys")
 }
 
 // filter finds the group's records that need attention.

@@ -91,7 +91,7 @@ func TestOverviewLeadsToAJobThatHasLostItsWorker(t *testing.T) {
 	database.Advance(24 * time.Hour)
 	overview := ann.get("")
 	assert.NotContains(t, overview.text(), "next ", "the tick is overdue")
-	lost := overview.click("1").click("jobs that have lost their worker")
-	assert.Regexp(t, "Worker lost began .* lease ended", lost.text())
+	lost := overview.click("1")
+	assert.Regexp(t, "Waiting 1 Running 0 .* Worker lost began .* lease ended", lost.text())
 	assert.Contains(t, lost.click("export march").text(), "export march Worker lost")
 }

@@ -15,9 +15,6 @@ import (
 	"github.com/countersign/countersign/relay"
 )
 
-// maxErrorBytes is how much of an error a table shows. The story has all of it.
-const maxErrorBytes = 300
-
 // A tone is the colour of something, and a class in the style sheet.
 type tone string
 
@@ -35,8 +32,14 @@ type state struct {
 	Tone  tone
 }
 
-// stateAbandoned is shown for a claimed job whose lease has ended.
-const stateAbandoned = "abandoned"
+// The states of lists that divide the claimed jobs. stateAbandoned is also shown as the state of a job whose lease has ended.
+const (
+	stateRunning   = "running"
+	stateAbandoned = "abandoned"
+)
+
+// stateFailing is the state of messages and schedules that fail.
+const stateFailing = "failing"
 
 // The states of lists that have only flows. Pages also show them as the states of these flows.
 const (
@@ -47,6 +50,7 @@ const (
 var states = map[string]state{
 	stateAbandoned:           {"Worker lost", warning},
 	"claimed":                {"Running", busy},
+	stateRunning:             {Tone: busy},
 	"reserved":               {Tone: busy},
 	"pending_effect":         {Tone: busy},
 	"catching_up":            {Tone: busy},
@@ -67,7 +71,7 @@ var states = map[string]state{
 	"quarantined":            {Tone: bad},
 	"failed":                 {Tone: warning},
 	"parked":                 {Tone: bad},
-	"failing":                {Tone: bad},
+	stateFailing:             {Tone: bad},
 	stateDeadlocked:          {Tone: bad},
 	stateUnread:              {"Unread signals", warning},
 
@@ -240,12 +244,11 @@ func isRemedy(item ops.Item, action ops.Action, v verb) bool {
 	return v.isRemedy
 }
 
-// rows returns the records of a table, in which errors are short.
+// rows returns the records of a table.
 func (r *request) rows(items []ops.Item) []record {
 	records := make([]record, len(items))
 	for i, item := range items {
 		records[i] = r.record(item)
-		records[i].Error = shortenMiddle(item.Error, maxErrorBytes)
 		// Only a flow's own story offers this, so that it is not hit in place of its neighbour.
 		records[i].Buttons = slices.DeleteFunc(records[i].Buttons, func(b button) bool { return b.URL == actionLink(item.Subject, ops.Abort) })
 	}

@@ -109,6 +109,8 @@ func (s *site) functions(command string) template.FuncMap {
 		"phrases":    phrasesOf,
 		"count":      count,
 		"isHidden":   func(errorText string) bool { return errorText == hiddenError },
+		"short":      shortError,
+		"fold":       foldError,
 		"advice":     func(text string) string { return printable.Advice(text, command) },
 		"command":    func() string { return command },
 	}

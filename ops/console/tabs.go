@@ -38,7 +38,7 @@ func (r *request) tabs(kind listKind, f ops.Filter) (tabs, error) {
 func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 	var all tabs
 	current := f.State
-	names := ops.States(kind.kind)
+	names := tabNames(kind.kind)
 	// The default list gets a tab of its own, unless it is the list of one state.
 	if i := slices.IndexFunc(names, func(name string) bool { return stateOf(name).Label == kind.allLabel }); i < 0 {
 		names = slices.Insert(names, 0, "")
@@ -60,7 +60,7 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 			t.setCount(counted, badge.Tone)
 		}
 		wait := jobwait.Wait(name)
-		isReason := kind.kind == countersign.JobSubject && slices.Contains(jobwait.All(), wait)
+		isReason := kind.kind == countersign.JobSubject && (name == stateAbandoned || slices.Contains(jobwait.All(), wait))
 		isCommon := isCounted && slices.Contains(commonWaits, wait)
 		switch {
 		case (name == stateDeadlocked || name == stateUnread) && !t.IsCurrent && !mayHaveRecords(f, counted): // most stores never have any
@@ -71,6 +71,21 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 		}
 	}
 	return all
+}
+
+// tabNames returns the states of a kind in the order of their tabs. "running" follows "waiting", and stands for "claimed".
+func tabNames(kind string) []string {
+	var names []string
+	for _, name := range ops.States(kind) {
+		switch name {
+		case string(occurrence.Waiting):
+			names = append(names, name, stateRunning)
+		case string(occurrence.InProgress), stateRunning:
+		default:
+			names = append(names, name)
+		}
+	}
+	return names
 }
 
 // kindTabs splits what needs attention by its kinds. A kind of which nothing does has no tab.
@@ -84,7 +99,7 @@ func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 		case countersign.TriggerSubject: // a pause is somebody's decision
 			continue
 		case countersign.ScheduleSubject: // their default list has all of them
-			ofKind.State = "failing"
+			ofKind.State = stateFailing
 		}
 		counts, err := r.store.counts(r.Context(), ofKind)
 		if err != nil {

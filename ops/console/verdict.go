@@ -42,8 +42,8 @@ func (r *request) verdictOf(story ops.Story) *verdictCard {
 	case busy, neutral:
 		card.Icon = card.Record.Kind
 	}
-	if card.IsOwn { // no other page has all of it
-		card.Record.Error = story.Items[0].Error
+	if !card.IsOwn { // its own story has all of it
+		card.Record.Error = shortError(card.Record.Error)
 	}
 	if v.State == "paused" {
 		card.Record.Buttons = r.resumeButtons(story.Items, story.Items[at])

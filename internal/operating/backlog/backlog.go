@@ -86,6 +86,9 @@ type Place struct {
 	Unread     int
 
 	NoListedProcess bool
+
+	Abandoned   int
+	DeadLetters int
 }
 
 // A Report is one look at a store.

@@ -15,6 +15,17 @@ const LongestSilence = time.Hour
 // coming.
 func IsStuckDelivery(r ack.Record) bool { return hasUnknownOutcome(r) || isSilent(r) }
 
+// IsRunningDelivery reports whether a worker handles the message of a record, or makes its call.
+func IsRunningDelivery(r ack.Record) bool { return isUnderWay(r) && r.IsReserved() }
+
+// IsWaitingDelivery reports whether a record waits for its message to come again, or for a relay, and needs no operator.
+func IsWaitingDelivery(r ack.Record) bool { return isUnderWay(r) && !r.IsReserved() }
+
+func isUnderWay(r ack.Record) bool {
+	isOpen := r.State == ack.Received || r.State == ack.Reserved || r.State == ack.PendingEffect || r.State == ack.EffectConfirmed
+	return isOpen && !inspect.IsFailedCall(r) && !IsStuckDelivery(r)
+}
+
 // hasUnknownOutcome is also true of a call whose worker has died. The state of such a record changes only with its next reservation.
 func hasUnknownOutcome(r ack.Record) bool {
 	isCall := r.Terms.Effect == ack.ExternalWithKey || r.Terms.Effect == ack.ExternalWithoutLookup

@@ -27,20 +27,19 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 		p.Deadlocked = len(detail.Deadlocked)
 		p.Stuck += p.Deadlocked
 		p.addNote("%s in a cycle of order keys%s: cancel and undo one flow of the cycle to free the others",
-			Counted(p.Deadlocked, "flow is deadlocked", "flows are deadlocked"), nameSome(detail.Deadlocked))
+			p.counted(p.Deadlocked, "flow is deadlocked", "flows are deadlocked"), nameSome(detail.Deadlocked))
 	}
 	p.Unread = detail.Unread
-	p.AtLeast = p.AtLeast || detail.IsUnreadCut
 	if p.Unread > 0 {
-		p.addNote("%s ended with unread signals", Counted(p.Unread, "flow has", "flows have"))
+		p.addNote("%s ended with unread signals", p.counted(p.Unread, "flow has", "flows have"))
 	}
 	p.OldSteps = detail.OldSteps
 	if p.OldSteps > 0 {
 		p.addNote("%s first sent more than 24 hours ago, whose key the other system may have forgotten: give the step its outcome instead of a retry",
-			Counted(p.OldSteps, "flow has a step", "flows have a step"))
+			p.counted(p.OldSteps, "flow has a step", "flows have a step"))
 	}
 	if p.Held > 0 { // last, because the error is about it
-		p.addNote("%s", Counted(p.Held, "flow is held", "flows are held"))
+		p.addNote("%s", p.counted(p.Held, "flow is held", "flows are held"))
 	}
 }
 

@@ -194,9 +194,9 @@ func (t *gateTally) addRecord(r ack.Record) {
 		t.unknown++
 	case isSilent(r):
 		t.silent++
-	case r.IsReserved() && r.State != ack.EffectConfirmed:
+	case IsRunningDelivery(r):
 		t.Running++
-	default:
+	case IsWaitingDelivery(r):
 		t.Waiting++
 	}
 }
@@ -214,24 +214,26 @@ func (t *gateTally) place(isCut bool) Place {
 	p.Kind = Gate
 	p.Stuck = t.unknown + t.silent + t.poisoned
 	p.Failed = t.givenUp + t.Refused
+	p.Failing = t.failing
+	p.DeadLetters = t.letters
 	p.AtLeast = isCut
 	if t.confirmed > 0 {
-		p.addNote("%s confirmed, and not acknowledged yet", Counted(t.confirmed, "effect", "effects"))
+		p.addNote("%s confirmed, and not acknowledged yet", p.counted(t.confirmed, "effect", "effects"))
 	}
 	if t.silent > 0 {
-		p.addNote("%s stopped coming", Counted(t.silent, "message has", "messages have"))
+		p.addNote("%s stopped coming", p.counted(t.silent, "message has", "messages have"))
 	}
 	if t.failing > 0 {
-		p.addNote("%s failing", Counted(t.failing, "message is", "messages are"))
+		p.addNote("%s failing", p.counted(t.failing, "message is", "messages are"))
 	}
 	if t.givenUp > 0 {
-		p.addNote("%s given up", Counted(t.givenUp, "was", "were"))
+		p.addNote("%s given up", p.counted(t.givenUp, "was", "were"))
 	}
 	if t.Refused > 0 {
-		p.addNote("%s refused", Counted(t.Refused, "delivery was", "deliveries were"))
+		p.addNote("%s refused", p.counted(t.Refused, "delivery was", "deliveries were"))
 	}
 	if t.letters > 0 {
-		p.addNote("%s kept", Counted(t.letters, "dead letter is", "dead letters are"))
+		p.addNote("%s kept", p.counted(t.letters, "dead letter is", "dead letters are"))
 	}
 	return p
 }

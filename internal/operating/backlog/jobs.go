@@ -40,23 +40,26 @@ func (r *reader) readTriggers(ctx context.Context, scope countersign.Scope) erro
 	for _, t := range triggers {
 		detail, _ := details.Get(port.Backlog{Name: t.Trigger})
 		r.report.Jobs = append(r.report.Jobs, Jobs{scope, t})
-		r.add(triggerPlace(scope, t, detail, r.report.Now))
+		r.add(TriggerPlace(scope, t, detail, r.report.Now))
 	}
 	return nil
 }
 
-func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail port.Detail, now time.Time) Place {
+// TriggerPlace returns the place of a trigger that ReadQueue has returned.
+func TriggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail port.Detail, now time.Time) Place {
+	waiting, running := CountJobs(t)
+	later := max(detail.Later-detail.HeldLater, 0)
 	p := Place{
 		Kind:    Trigger,
 		Name:    t.Trigger,
 		Scope:   scope,
 		Subject: triggerSubject(scope, t.Trigger),
-		Waiting: max(t.Counts[occurrence.Waiting]-detail.Later-(detail.Held-detail.HeldLater), 0) + t.Abandoned,
-		Later:   max(detail.Later-detail.HeldLater, 0),
-		Running: max(t.Counts[occurrence.InProgress]-t.Abandoned, 0),
+		Waiting: max(waiting-later-detail.Held, t.Abandoned),
+		Later:   later,
+		Running: running,
 		Stuck:   t.Counts[occurrence.Quarantined] + detail.Held,
 		Held:    detail.Held,
-		AtLeast: detail.IsCut,
+		AtLeast: detail.IsCut || detail.IsUnreadCut || HasCutCount(t),
 		Since:   t.WaitingSince,
 		Oldest:  detail.Oldest,
 		Next:    detail.Next,
@@ -64,6 +67,7 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 		Waits:   AddWaits(WaitCounts{}, detail.ByWait),
 
 		RateLimitedRetries: detail.RateLimitedRetries,
+		Abandoned:          t.Abandoned,
 	}
 	if p.Later == 0 && p.Held > 0 { // only held jobs are delayed
 		p.Next = time.Time{}
@@ -74,16 +78,21 @@ func triggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	p.describeLimits(t.Settings.RateLimit)
 	isFlow := jobstep.IsFlow(t.Trigger)
 	if p.Held > 0 && !isFlow {
-		p.addNote("%s", Counted(p.Held, "job is held", "jobs are held"))
+		p.addNote("%s", p.counted(p.Held, "job is held", "jobs are held"))
 	}
 	if t.Abandoned > 0 {
-		p.addNote("%s", Counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
+		p.addNote("%s", p.counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
 	}
 	if isFlow {
 		p.describeFlows(detail, now)
 	}
 	p.addFailingJobs(detail)
 	return p
+}
+
+// HasCutCount reports whether a count of unfinished jobs has reached the limit that all stores have.
+func HasCutCount(t occurrence.TriggerStatus) bool {
+	return max(t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Counts[occurrence.Quarantined]) >= occurrence.MaxCount
 }
 
 // RateLimited returns how many jobs could begin but for the rate limit, whether or not they have failed before.
@@ -103,12 +112,12 @@ func (p Place) WithoutFailures() Place {
 func (p *Place) describeLimits(limit occurrence.RateLimit) {
 	switch limited := p.RateLimited(); {
 	case limited > 0:
-		p.addNote("%s for the rate limit, as planned", Counted(limited, "job waits", "jobs wait"))
+		p.addNote("%s for the rate limit, as planned", p.counted(limited, "job waits", "jobs wait"))
 	case limit != (occurrence.RateLimit{}) && p.Waiting > 0:
 		p.addNote("it has a rate limit")
 	}
 	if p.Waits.BehindOrderKey > 0 {
-		p.addNote("%s for an earlier job with the same order key", Counted(p.Waits.BehindOrderKey, "job waits", "jobs wait"))
+		p.addNote("%s for an earlier job with the same order key", p.counted(p.Waits.BehindOrderKey, "job waits", "jobs wait"))
 	}
 }
 
@@ -125,9 +134,9 @@ func (p *Place) addFailingJobs(detail port.Detail) {
 	p.DueSince = p.Since
 	p.noteWaiting(detail.FailingSince, detail.FailingJob)
 	if jobstep.IsFlow(p.Name) {
-		p.addNote("%s failing", Counted(p.Failing, "flow is", "flows are"))
+		p.addNote("%s failing", p.counted(p.Failing, "flow is", "flows are"))
 	} else {
-		p.addNote("%s failing", Counted(p.Failing, "job is", "jobs are"))
+		p.addNote("%s failing", p.counted(p.Failing, "job is", "jobs are"))
 	}
 }
 

@@ -38,6 +38,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		Sequence: o.Key.Sequence.Name,
 		Waiting:  int(min(o.Lag, math.MaxInt32)),
 		Stuck:    o.Quarantined,
+		Failing:  o.Retrying,
 		AtLeast:  detail.IsCut,
 		Since:    detail.Since,
 		Oldest:   detail.Oldest,
@@ -50,7 +51,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		p.addNote("no runner holds it")
 	}
 	if o.Retrying > 0 {
-		p.addNote("%s tried again", Counted(o.Retrying, "partition is", "partitions are"))
+		p.addNote("%s tried again", p.counted(o.Retrying, "partition is", "partitions are"))
 	}
 	return p
 }

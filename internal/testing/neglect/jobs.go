@@ -62,7 +62,7 @@ func (f *filler) addJobs() {
 	f.record("delayed", "1", occurrence.Record{NotBefore: f.at(3 * time.Hour)})
 	f.record("delayed", "2", occurrence.Record{NotBefore: f.at(year)})
 
-	f.addTrigger("abandoned", "1", ops.Place{Waiting: 1, Since: f.at(time.Minute), Note: "1 job has lost its worker"})
+	f.addTrigger("abandoned", "1", ops.Place{Waiting: 1, Abandoned: 1, Since: f.at(time.Minute), Note: "1 job has lost its worker"})
 	f.record("abandoned", "1", occurrence.Record{})
 	f.claim("abandoned", time.Minute)
 

@@ -53,7 +53,7 @@ function morph(node, wanted) {
     return;
   }
   for (const name of node.getAttributeNames()) {
-    if (!wanted.hasAttribute(name)) node.removeAttribute(name);
+    if (!wanted.hasAttribute(name) && name !== "open") node.removeAttribute(name); // an error stays unfolded
   }
   for (const { name, value } of wanted.attributes) {
     if (node.getAttribute(name) !== value) node.setAttribute(name, value);
@@ -70,8 +70,8 @@ function morph(node, wanted) {
 const pollInterval = 2000;
 const maxGap = 20000;
 const spans = [30000, 60000, 120000, 300000, 600000];
-const storageKey = "countersign" + location.pathname;
-const tones = ["busy", "good", "bad"]; // of waiting, running and stuck
+const storageKey = "countersign/2" + location.pathname; // the number changes with the columns of a sample
+const tones = ["busy", "good", "bad", "warning"]; // of the backlog, running, stuck and failing
 
 function restoreSamples() {
   try {

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/list"
@@ -110,7 +110,7 @@ func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) erro
 	if err != nil {
 		return err
 	}
-	t.begin("", record.StateWaiting, string(occurrence.InProgress), record.StateQuarantined)
+	t.begin("", record.StateWaiting, string(occurrence.InProgress), record.StateRunning, record.StateAbandoned, record.StateQuarantined)
 	if v.Port != nil {
 		t.begin(list.WaitStates()...)
 		t.begin(record.StateDeadlocked, record.StateUnread)
@@ -131,34 +131,41 @@ func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) erro
 				continue
 			}
 			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
-			t.addTrigger(status, detail)
+			place := backlog.TriggerPlace(scope, status, detail, v.Now)
+			t.addTrigger(place)
 			if v.Port != nil {
-				t.addReasons(status, detail)
+				t.addReasons(place)
 			}
 		}
 	}
 	return nil
 }
 
-func (t tally) addTrigger(status occurrence.TriggerStatus, detail port.Detail) {
-	for _, state := range []occurrence.State{occurrence.Waiting, occurrence.InProgress, occurrence.Quarantined} {
-		t.add(string(state), status.Counts[state], status.Counts[state] >= occurrence.MaxCount)
+func (t tally) addTrigger(p backlog.Place) {
+	for state, n := range map[string]int{
+		"":                            p.Stuck + p.Unread,
+		record.StateWaiting:           p.AllWaiting(),
+		string(occurrence.InProgress): p.Running + p.Abandoned,
+		record.StateRunning:           p.Running,
+		record.StateAbandoned:         p.Abandoned,
+		record.StateQuarantined:       p.Stopped(),
+	} {
+		t.add(state, n, p.AtLeast && n > 0) // each stored state is read by itself, so a 0 is exact
 	}
-	quarantined := status.Counts[occurrence.Quarantined]
-	t.add("", quarantined+detail.Held+len(detail.Deadlocked)+detail.Unread, quarantined >= occurrence.MaxCount || detail.IsUnreadCut)
 }
 
 // addReasons marks all reasons as cut if some jobs have none, as behind a wrapper that does not pass the context on.
-func (t tally) addReasons(status occurrence.TriggerStatus, detail port.Detail) {
-	unexplained := status.Counts[occurrence.Waiting]
-	for _, n := range detail.ByWait {
+func (t tally) addReasons(p backlog.Place) {
+	byWait := backlog.ByWait(p.Waits)
+	unexplained := p.AllWaiting() - p.Abandoned
+	for _, n := range byWait {
 		unexplained -= n
 	}
-	for _, reason := range jobwait.All() {
-		t.add(string(reason), detail.ByWait[reason], detail.IsCut || unexplained > 0)
+	for reason, n := range byWait {
+		t.add(string(reason), n, p.AtLeast || unexplained > 0)
 	}
-	t.add(record.StateDeadlocked, len(detail.Deadlocked), false)
-	t.add(record.StateUnread, detail.Unread, detail.IsUnreadCut)
+	t.add(record.StateDeadlocked, p.Deadlocked, p.AtLeast && p.Deadlocked > 0)
+	t.add(record.StateUnread, p.Unread, p.AtLeast && p.Unread > 0)
 }
 
 // countEffects takes its numbers from the request that status makes.
@@ -172,8 +179,9 @@ func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) e
 	for _, b := range backlogs {
 		if f.HasName(countersign.EffectSubject, b.Kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: b.Kind})
-			t.add("", b.Parked, detail.IsCut)
-			t.add(record.StateParked, b.Parked, detail.IsCut)
+			isCut := detail.IsCut || (detail.IsPendingCut && b.Parked > 0)
+			t.add("", b.Parked, isCut)
+			t.add(record.StateParked, b.Parked, isCut)
 		}
 	}
 	if v.Port == nil {
@@ -183,7 +191,7 @@ func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) e
 	for _, kind := range details.Names() {
 		if f.HasName(countersign.EffectSubject, kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: kind})
-			t.add(record.StateRetrying, detail.Retrying, detail.IsCut)
+			t.add(record.StateRetrying, detail.Retrying, detail.IsCut || (detail.IsPendingCut && detail.Retrying > 0))
 			t.add(record.StatePending, detail.Pending+detail.Later, detail.IsCut || detail.IsPendingCut)
 		}
 	}
@@ -191,12 +199,14 @@ func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) e
 }
 
 func countPartitions(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+	ctx, details := port.WithDetails(ctx)
 	observers, err := list.FailingObservers(ctx, v, f)
 	t.begin("", record.StateQuarantined, record.StateRetrying)
 	for _, o := range observers {
-		t.add("", o.Quarantined+o.Retrying, false)
-		t.add(record.StateQuarantined, o.Quarantined, false)
-		t.add(record.StateRetrying, o.Retrying, false)
+		detail, _ := details.Get(port.Backlog{Name: o.Key.Name, Namespace: o.Key.Sequence.Namespace, Sequence: o.Key.Sequence.Name})
+		t.add("", o.Quarantined+o.Retrying, detail.IsCut)
+		t.add(record.StateQuarantined, o.Quarantined, detail.IsCut)
+		t.add(record.StateRetrying, o.Retrying, detail.IsCut)
 	}
 	return err
 }

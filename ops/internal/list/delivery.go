@@ -15,7 +15,7 @@ import (
 func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err error) {
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
 		if f.State == "" || string(f.State) == string(state) {
-			all = append(all, deliveriesIn(v, f, state))
+			all = append(all, deliveriesIn(v, f, state, isLeftAlone))
 		}
 	}
 	if f.State == "" {
@@ -23,6 +23,9 @@ func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err
 	}
 	if isListed := waitingFilters[string(f.State)]; isListed != nil {
 		all = append(all, waitingDeliveries(v, f, isListed))
+	}
+	if f.State == record.StateWaiting || f.State == record.StateRunning {
+		all = append(all, deliveriesIn(v, f, ack.EffectConfirmed, waitingFilters[string(f.State)]))
 	}
 	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
 		all = append(all, failingMessages(v, f))
@@ -62,11 +65,12 @@ func listEvidence(ctx context.Context, v *record.View, f Filter, req ack.ListEvi
 	return f.keep(items), page.Next, err
 }
 
-func deliveriesIn(v *record.View, f Filter, state ack.State) part {
+// isLeftAlone is false for a confirmed effect of which a worker does the rest just now.
+func isLeftAlone(r ack.Record) bool { return r.State != ack.EffectConfirmed || !r.IsReserved() }
+
+func deliveriesIn(v *record.View, f Filter, state ack.State, isListed func(ack.Record) bool) part {
 	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
-		items, next, err := listEvidence(ctx, v, f, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit}, func(r ack.Record) bool {
-			return state != ack.EffectConfirmed || !r.IsReserved() // otherwise a worker does the rest just now
-		})
+		items, next, err := listEvidence(ctx, v, f, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit}, isListed)
 		return items, endOfGate(f, next), err
 	}}
 }
@@ -83,7 +87,8 @@ func overdueDeliveries(v *record.View, f Filter) part {
 // waitingFilters choose among the deliveries that wait, by the state of a filter.
 var waitingFilters = map[string]func(ack.Record) bool{
 	"":                  func(r ack.Record) bool { return backlog.IsStuckDelivery(r) && !r.IsOverdue() }, // those have a part of their own
-	record.StateWaiting: func(r ack.Record) bool { return !inspect.IsFailedCall(r) },
+	record.StateWaiting: backlog.IsWaitingDelivery,
+	record.StateRunning: backlog.IsRunningDelivery,
 
 	// Their worker has died during the call.
 	string(ack.EffectIndeterminate): func(r ack.Record) bool { return record.HasOpenCall(r) && !r.IsReserved() },
@@ -119,7 +124,7 @@ func deadLetters(v *record.View, f Filter) part {
 	}}
 }
 
-// failingMessages lists all failing messages, or without a state in the filter, those that are stuck.
+// failingMessages lists all failing messages. Without a state in the filter it lists those that are stuck, and as "waiting" the others.
 func failingMessages(v *record.View, f Filter) part {
 	return part{"delivery/" + record.StateFailing, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		letters, err := v.Letters(ctx)
@@ -128,7 +133,8 @@ func failingMessages(v *record.View, f Filter) part {
 		}
 		failures, next, err := letters.ListFailures(ctx, deadletter.Page{Name: f.Name, After: after, Limit: limit})
 		for _, failure := range failures {
-			if f.State != "" || backlog.IsStuckFailure(failure, v.Now) {
+			isStuck := backlog.IsStuckFailure(failure, v.Now)
+			if f.State == record.StateFailing || isStuck == (f.State == "") {
 				items = append(items, v.FailureItem(failure))
 			}
 		}

@@ -92,7 +92,7 @@ func (f Filter) mayPassOver() bool {
 	if f.Kind != countersign.JobSubject {
 		return f.State != ""
 	}
-	return f.State == record.StateFailed || (f.State != record.StateHeld && slices.Contains(WaitStates(), string(f.State)))
+	return f.State == record.StateFailed || f.State == record.StateRunning || (f.State != record.StateHeld && slices.Contains(WaitStates(), string(f.State)))
 }
 
 // keep returns the items that the filter lets pass.

@@ -31,10 +31,17 @@ func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Held: true}
 	deadlocked := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Deadlocked: true}
 	unread := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Unread: true}
+	claimed := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.InProgress}
 	switch wait, isWait := waitOf(f.State); {
 	case isWait && wait != jobwait.Held:
 		byWait := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Wait: wait}
 		return []part{jobPart(v, countersign.JobSubject, byWait, f)}, nil
+	case f.State == occurrence.Waiting:
+		return []part{abandonedJobs(v, claimed, f), jobPart(v, countersign.JobSubject, req, f)}, nil
+	case f.State == record.StateAbandoned:
+		return []part{abandonedJobs(v, claimed, f)}, nil
+	case f.State == record.StateRunning:
+		return []part{runningJobs(v, claimed, f)}, nil
 	case f.State == record.StateFailed:
 		req.State = occurrence.Completed
 		req.Flows = true
@@ -51,6 +58,37 @@ func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 		}, nil
 	}
 	return []part{jobPart(v, countersign.JobSubject, req, f)}, nil
+}
+
+// abandonedJobs lists the claimed jobs whose lease has ended.
+func abandonedJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {
+	return part{record.StateAbandoned, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		claimed.After = after
+		claimed.Limit = limit
+		page, err := v.Reader.ListJobs(ctx, claimed)
+		if err != nil {
+			return nil, "", err
+		}
+		isRunning := func(o occurrence.Occurrence) bool { return o.LeaseUntil.After(v.Now) }
+		if v.Port != nil && slices.ContainsFunc(page.Occurrences, isRunning) { // the engine lists them by the end of their leases
+			page.Next = ""
+		}
+		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return isRunning(o) || !f.hasTime(o.RecordedAt) })
+		if len(jobs) == 0 {
+			return nil, page.Next, nil
+		}
+		items, err := v.JobItems(ctx, jobs)
+		return items, page.Next, err
+	}}
+}
+
+// runningJobs lists the other claimed jobs.
+func runningJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {
+	all := jobPart(v, countersign.JobSubject, claimed, f)
+	return part{all.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		items, next, err := all.list(ctx, after, limit)
+		return slices.DeleteFunc(items, func(i record.Item) bool { return !i.Due.After(v.Now) }), next, err // Due is the end of the lease
+	}}
 }
 
 func jobPart(v *record.View, place string, req inspect.ListJobs, f Filter) part {

@@ -36,7 +36,7 @@ var statesOfKinds = map[string][]string{
 	countersign.PartitionSubject: {record.StateQuarantined, record.StateRetrying},
 	countersign.DeliverySubject: {
 		string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed),
-		record.StateRefused, record.StateWaiting, record.StateFailing, record.StateDeadLetter,
+		record.StateRefused, record.StateWaiting, record.StateFailing, record.StateDeadLetter, record.StateRunning,
 	},
 	countersign.ScheduleSubject: {record.StateActive, record.StateFailing},
 	countersign.TriggerSubject:  {record.StateActive, record.StatePaused},
@@ -46,7 +46,7 @@ var statesOfKinds = map[string][]string{
 func jobStates() []string {
 	states := []string{record.StateWaiting, "claimed", "completed", record.StateQuarantined, "cancelled", record.StateHeld, record.StateFailed}
 	states = append(states, slices.DeleteFunc(WaitStates(), func(state string) bool { return state == record.StateHeld })...)
-	return append(states, record.StateDeadlocked, record.StateUnread)
+	return append(states, record.StateDeadlocked, record.StateUnread, record.StateRunning, record.StateAbandoned)
 }
 
 // WaitStates returns the states that are reasons for which jobs wait.
@@ -59,7 +59,8 @@ func WaitStates() (states []string) {
 
 // isUnfinishedState reports whether the jobs of a state wait or run.
 func isUnfinishedState(state occurrence.State) bool {
-	return state == occurrence.Waiting || state == occurrence.InProgress || state == record.StateDeadlocked || slices.Contains(jobwait.All(), jobwait.Wait(state))
+	others := []occurrence.State{occurrence.Waiting, occurrence.InProgress, record.StateRunning, record.StateAbandoned, record.StateDeadlocked}
+	return slices.Contains(others, state) || slices.Contains(jobwait.All(), jobwait.Wait(state))
 }
 
 // States returns the values of [Filter].State for a kind of subjects, or nil if there is no list of that kind.

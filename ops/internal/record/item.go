@@ -69,6 +69,7 @@ type OpenStep struct {
 
 // The states of lists that are not those of another package.
 const (
+	StateAbandoned   = "abandoned"
 	StateActive      = "active"
 	StateDeadlocked  = "deadlocked"
 	StateFailing     = "failing"
@@ -79,6 +80,7 @@ const (
 	StateQuarantined = "quarantined"
 	StateRefused     = "refused"
 	StateRetrying    = "retrying"
+	StateRunning     = "running"
 	StateUnread      = "unread"
 	StateWaiting     = "waiting"
 )

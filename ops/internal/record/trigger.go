@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/operating/ratetext"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -16,12 +17,13 @@ import (
 // TriggerItem returns the item of a job kind in one queue.
 func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 	i := Item{Subject: TriggerSubject(scope, t.Trigger), State: StateActive, Actions: []Action{Pause}, Name: t.Trigger, Tenant: scope.Namespace}
-	i.Title = fmt.Sprintf("%d waiting, %d of at most %d running, %d quarantined",
-		t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Settings.LiveLeases, t.Counts[occurrence.Quarantined])
+	waiting, running := backlog.CountJobs(t)
+	number := func(n int) string { return backlog.Number(n, backlog.HasCutCount(t)) }
+	counts := fmt.Sprintf("%s waiting, %s of at most %d running", number(waiting), number(running), t.Settings.LiveLeases)
+	i.Title = counts + ", " + number(t.Counts[occurrence.Quarantined]) + " quarantined"
 	if name, isFlow := jobstep.FlowName(t.Trigger); isFlow {
 		i.Flow = name
-		i.Title = fmt.Sprintf("%s: %d waiting, %d of at most %d running",
-			inspect.Label(t.Trigger), t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Settings.LiveLeases)
+		i.Title = inspect.Label(t.Trigger) + ": " + counts
 	}
 	if rate := t.Settings.RateLimit; rate != (occurrence.RateLimit{}) {
 		i.Title += ", rate limit " + ratetext.Limit(rate)

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -59,7 +60,7 @@ func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name 
 	i := record.TriggerItem(scope, status)
 	t.item(i)
 	t.noteAct(i.Subject, record.Pause, status.Settings.Paused)
-	running := status.Counts[occurrence.InProgress] - status.Abandoned
+	_, running := backlog.CountJobs(status)
 	t.factsOf(i.Subject).isFull = running > 0 && running >= status.Settings.LiveLeases
 	return nil
 }

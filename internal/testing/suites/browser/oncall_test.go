@@ -127,6 +127,7 @@ func TestEveryIncidentEndsInThreeClicks(t *testing.T) {
 		{"broker", theBrokerIsBack},
 		{"erasure", aCustomerAsksForErasure},
 		{"flow", aFlowIsHeld},
+		{"numbers", theOverviewIsTrue},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			defer b.lend(t)()

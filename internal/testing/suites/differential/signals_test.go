@@ -39,6 +39,7 @@ func TestSignalsAgree(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, neglect.Lines(want), neglect.Lines(overview.Places))
 			compareView(t, c, want)
+			compareTotalsInView(t, c, want)
 			compareStatus(t, c.db, want)
 			compareHealth(t, c.db, overview)
 		})
@@ -107,7 +108,7 @@ func compareStatus(t *testing.T, db store.Backend, places []ops.Place) {
 	for _, p := range places {
 		l := line{p.Waiting, p.Running, p.Stuck, shown(p.Since)}
 		if p.Kind == ops.TriggerPlace {
-			l.waiting += p.Later
+			l.waiting += p.Later + p.Held
 		}
 		switch {
 		case p.Kind == ops.GatePlace:
@@ -134,6 +135,9 @@ func compareHealth(t *testing.T, db store.Backend, overview ops.Overview) {
 		status, err = monitor.Status(t.Context())
 		return err == nil
 	}, time.Minute, time.Millisecond)
+	for i := range overview.Places {
+		overview.Places[i].NoListedProcess = false // the monitor does not read the processes
+	}
 	assert.Subset(t, overview.Places, status.Overview.Places)
 	assert.Equal(t, overview.NeedsAttention(0), status.Overview.NeedsAttention(0))
 

@@ -351,6 +351,7 @@ func (c console) compareJobs(t *testing.T) {
 				"recorded_at": shown(o.RecordedAt), "due_at": shown(o.DueAt), "worker": o.Worker, "lease_until": shown(o.LeaseUntil), "ended_at": shown(o.EndedAt),
 				"priority": fmt.Sprint(o.Priority), "order_key": o.OrderKey, "cause": string(o.Cause), "payload": string(o.Payload),
 				"event_store": scope.EventStore, "namespace": scope.Namespace, "id": o.ID, "subject": "job/" + o.ID,
+				"claimed_at": shown(o.ClaimedAt), "all_attempts": fmt.Sprint(o.Attempt),
 			})
 			states[string(o.State)]++
 		}
@@ -422,7 +423,7 @@ func (c console) compareEffects(t *testing.T) {
 		for _, e := range pending {
 			n++
 			row := found[owner+"/"+e.ID]
-			assert.Equal(t, e.Kind, row["kind"])
+			assert.Equal(t, []string{e.Kind, "1"}, []string{row["kind"], row["has_origin"]})
 			assert.Equal(t, readable(e.Payload.Bytes), row["payload"])
 			if !e.NotBefore.IsZero() {
 				assert.Equal(t, shown(e.NotBefore), row["next_attempt_at"])
@@ -521,6 +522,46 @@ func (c console) compareEvents(t *testing.T) {
 	}
 }
 
+// What an earlier release has not stored is null, and not 0 or the time of something else.
+func TestViewsShowFactsOnlyIfTheyAreStored(t *testing.T) {
+	t.Parallel()
+	for name, c := range consoles(t) {
+		t.Run(name, func(t *testing.T) {
+			ctx := t.Context()
+			_, err := occurrence.Define[int]("ship", occurrence.JobOptions{}).Record(ctx, c.db, 1, &occurrence.RecordOptions{ID: "1"})
+			require.NoError(t, err)
+			claim := func() occurrence.Claimed {
+				claimed, err := c.db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: shop, Worker: "w", Triggers: []string{"ship"}})
+				require.NoError(t, err)
+				require.Len(t, claimed, 1)
+				return claimed[0]
+			}
+			_, err = c.db.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: shop, Lease: claim().Lease, Error: "no", Never: true})
+			require.NoError(t, err)
+			_, err = c.db.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: shop, ID: occurrence.ID(shop, "ship", "1"), Operator: "ann"})
+			require.NoError(t, err)
+			claim()
+			job, err := c.db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: shop, ID: occurrence.ID(shop, "ship", "1")})
+			require.NoError(t, err)
+			require.NotZero(t, job.ClaimedAt)
+			require.NoError(t, relay.Send(countersign.WithCause(ctx, "message/pay/1"), c.db, relay.Message{Kind: "mail", Tenant: "eu"}))
+			facts := func() []string {
+				_, rows := c.query(t, "SELECT j.claimed_at, j.all_attempts, e.cause, e.tenant, e.has_origin FROM "+c.tables+"jobs j, "+c.tables+"pending_effects e")
+				return rows[0]
+			}
+			assert.Equal(t, []string{shown(job.ClaimedAt), "2", "message/pay/1", "eu", "1"}, facts())
+
+			without := "CAST(json_remove(CAST(acts AS TEXT), '$.ClaimedAt', '$.EarlierAttempts') AS BLOB)"
+			if name == "postgres" {
+				without = "convert_to(replace(replace(convert_from(acts, 'UTF8'), 'ClaimedAt', 'A'), 'EarlierAttempts', 'B'), 'UTF8')"
+			}
+			c.query(t, "UPDATE "+c.tables+"occurrences SET acts = "+without+" RETURNING number")
+			c.query(t, "UPDATE "+c.tables+"outbox SET cause = NULL, tenant = NULL, has_origin = NULL RETURNING kind")
+			assert.Equal(t, []string{"", "", "", "", "0"}, facts())
+		})
+	}
+}
+
 // Each subject in a view is that of the Go API, or null.
 func TestSubjectsInViews(t *testing.T) {
 	t.Parallel()
@@ -616,6 +657,7 @@ func TestQueriesOfTheGuide(t *testing.T) {
 			"job ship/order-46 waiting no worker has claimed it", "delivery payments:payment-42 effect_confirmed worker w handles it",
 			"partition mailer/order-44 catching_up its observer catches up", "observer mailer behind runner h catches up",
 		},
+		"How much is there?": {"job ship 3 1 1 1", "effect mail 3 0 1 1", "partition mailer 0 0 1 1", "observer mailer 4 0 0 0"},
 		"Who has changed something by hand?": {
 			"ann cancel job/" + occurrence.ID(shop, "ship", "order-41") + " ordered twice", "bob pause trigger/default/default/print-label no paper", "ann close owner/order-44 moved away", "ann erase owner/order-45 asked for it",
 		},

@@ -1,0 +1,107 @@
+package backlog
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/countersign/countersign/occurrence"
+)
+
+// This file defines the numbers that operators see. The console, status, counts, health and the metrics only show them. The view
+// unfinished_work repeats the definitions in its last four columns, and docs/reference/telemetry.md lists them.
+
+// Backlog returns how much work should have been done by now: what is due, and what has failed and waits for its next attempt. It leaves
+// out what runs, what is stuck, and what waits as planned, such as a job for tomorrow.
+func (p Place) Backlog() int {
+	switch {
+	case p.Kind == Relay: // its Waiting counts keys, which is all that a store without details tells
+		return max(p.Messages, p.Waiting)
+	case p.Kind == Trigger && p.Waits != WaitCounts{}:
+		return p.Waits.Due + p.Waits.Retrying + p.Waits.RateLimited + p.Waits.BehindOrderKey + p.Abandoned
+	}
+	return p.Waiting
+}
+
+// AllWaiting returns the jobs that neither run nor have ended, for whatever reason they wait. Of any other work, it is the backlog.
+func (p Place) AllWaiting() int {
+	if p.Kind == Trigger {
+		return p.Waiting + p.Later + p.Held
+	}
+	return p.Backlog()
+}
+
+// Stopped returns the stuck records that have no other name: quarantined jobs and partitions, parked outbox messages, and so on.
+func (p Place) Stopped() int { return p.Stuck - p.Held - p.Deadlocked }
+
+// CountJobs returns [Place.AllWaiting] and Running of a trigger. A job whose lease has ended does not run: it waits for another worker.
+func CountJobs(t occurrence.TriggerStatus) (waiting, running int) {
+	return t.Counts[occurrence.Waiting] + t.Abandoned, max(t.Counts[occurrence.InProgress]-t.Abandoned, 0)
+}
+
+// Totals are the numbers that all kinds of places have.
+type Totals struct {
+	Backlog int
+	Running int
+	Failing int
+	Stuck   int
+	AtLeast bool // counting has stopped at a limit in some place
+}
+
+// Add adds the numbers of a place.
+func (t *Totals) Add(p Place) {
+	t.Backlog += p.Backlog()
+	t.Running += p.Running
+	t.Failing += p.Failing
+	t.Stuck += p.Stuck
+	t.AtLeast = t.AtLeast || p.AtLeast
+}
+
+// AddCounts adds all counts of another place of the same kind, such as the same job kind in another tenant.
+func (p *Place) AddCounts(other Place) {
+	p.Waiting += other.Waiting
+	p.Later += other.Later
+	p.Running += other.Running
+	p.Stuck += other.Stuck
+	p.Held += other.Held
+	p.Failed += other.Failed
+	p.Refused += other.Refused
+	p.Waits = AddWaits(p.Waits, ByWait(other.Waits))
+	p.Failing += other.Failing
+	p.RateLimitedRetries += other.RateLimitedRetries
+	p.Messages += other.Messages
+	p.Deadlocked += other.Deadlocked
+	p.OldSteps += other.OldSteps
+	p.Unread += other.Unread
+	p.Abandoned += other.Abandoned
+	p.DeadLetters += other.DeadLetters
+	p.AtLeast = p.AtLeast || other.AtLeast
+}
+
+// Number returns a count, with a plus sign if counting has stopped at a limit. A place does not tell which of its counts has reached the
+// limit, so each has the sign unless it is 0.
+func Number(n int, atLeast bool) string {
+	if atLeast && n > 0 {
+		return fmt.Sprint(n, "+")
+	}
+	return fmt.Sprint(n)
+}
+
+// counted is [Counted] for a count of the place.
+func (p Place) counted(n int, one, several string) string {
+	if p.AtLeast {
+		return Number(n, true) + " " + several
+	}
+	return Counted(n, one, several)
+}
+
+// NoteWithoutCounts returns the clauses of the note that still hold when the place is added to others: all but those that begin with
+// a count.
+func (p Place) NoteWithoutCounts() string {
+	var kept []string
+	for clause := range strings.SplitSeq(p.Note, "; ") {
+		if strings.IndexAny(clause, "0123456789") != 0 {
+			kept = append(kept, clause)
+		}
+	}
+	return strings.Join(kept, "; ")
+}
