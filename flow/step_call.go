@@ -20,7 +20,7 @@ import (
 //   - A result: the call has happened. A zero struct, string or pointer is in doubt until lookUp finds it, if there is a lookUp.
 //   - A final error: it had no effect, and never will.
 //   - An error from [NotDone]: it had no effect, and is made again later.
-//   - Any other error, a panic or a crash: nobody knows, and the call is in doubt. Operators see the error, as that of any step.
+//   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
 //
 // A call in doubt is not made again. The flow waits, and asks lookUp at once and then at growing intervals. If that finds the call, its
 // result counts. If it finds none, that is believed once the request can't be under way any more: see [LookUpLag]. If lookUp is nil or
