@@ -24,8 +24,9 @@ func (p pair) eraseBesideTheRelease() {
 	p.do(p.older, peer.Send, "shared/later")
 
 	byAnn := ops.Decision{Action: ops.Erase, Operator: "ann", Reason: "asked"}
-	plan, err := ops.PlanErasure(p.Context(), p.db, ops.ErasureQuery{ID: person, Scan: true, WholeID: true})
+	plan, err := ops.PlanErasure(p.Context(), p.db, ops.ErasureQuery{ID: person, Scan: true})
 	require.NoError(p, err)
+	byAnn.Seen = plan.Seen // the id is a part of that of the follow-up job
 	outcome, err := ops.EraseAll(p.Context(), p.db, byAnn, plan, nil)
 	require.NoError(p, err)
 	assert.False(p, outcome.IsComplete)
