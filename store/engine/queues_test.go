@@ -106,7 +106,7 @@ func TestIdleWorkerAsksOnceASecond(t *testing.T) {
 		})
 		require.ErrorIs(t, w.Run(ctx), context.DeadlineExceeded)
 		assert.LessOrEqual(t, c.reads.Load()-reads, int64(610), "in ten minutes")
-		assert.Equal(t, transactions, c.transactions.Load())
+		assert.Equal(t, int64(9+1), c.transactions.Load()-transactions, "the process reports each minute, and leaves")
 	})
 }
 

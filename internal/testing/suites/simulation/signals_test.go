@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
@@ -228,6 +229,7 @@ func (p *plant) check() {
 		}
 		earliest, latest := s.bounds(now)
 		what := fmt.Sprintf("%s %s at %v, stopped: %t, books: %v to %v, reported: %+v", s.kind, s.name, now, s.stop == nil, earliest, latest, place)
+		require.False(t, place.NoListedProcess && s.stop != nil, "its process is not listed: %s", what)
 		if !latest.IsZero() {
 			require.False(t, place.Since.IsZero() || place.Since.After(latest), "work is hidden, or too young: %s", what)
 		}
@@ -237,6 +239,8 @@ func (p *plant) check() {
 		}
 		if place.Age(now) > overdueAfter {
 			require.Nil(t, s.stop, "its runner works: %s", what)
+			mayLookAlive := now.Sub(s.stoppedAt) <= port.ReportLife || s.kind == ops.GatePlace
+			require.True(t, place.NoListedProcess || mayLookAlive, "a process is said to handle it: %s", what)
 			overdue++
 		}
 	}
