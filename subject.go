@@ -52,8 +52,9 @@ func (s Subject) Parse() (kind string, names []string, err error) {
 
 type causeKey struct{}
 
-// WithCause returns a context for handling a message, a job or a delivery. Jobs that are recorded with it store this subject as their
-// cause, so that operators see why they exist. The library calls it for your handlers.
+// WithCause returns a context for handling a message, a job or a delivery. Jobs that are recorded with it, and outbox messages that
+// are sent with it, store this subject as their cause, so that operators see why they exist. The library calls it for your handlers
+// and observers.
 func WithCause(ctx context.Context, cause Subject) context.Context {
 	return context.WithValue(ctx, causeKey{}, cause)
 }

@@ -49,7 +49,6 @@ func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 				return Never(err)
 			}
 		}
-		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, t.key))
 		ctx = telemetry.WithRemote(ctx, t.message.Traceparent, t.message.Tracestate)
 		op := countersign.Operation{Name: countersign.HandleDelivery, Kind: t.c.OperationScope, ID: t.key}
 		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) error {

@@ -112,11 +112,14 @@ type task struct {
 // handle brings a delivery to its end. stop ends the gate.
 func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func(error)) {
 	m := d.Message()
-	t := &task{Gate: g, delivery: d, message: m, handler: handle, stopped: ctx, ctx: ctx, began: time.Now(), key: g.c.key(m), owner: g.o.ID + "/" + rand.Text()}
+	t := &task{Gate: g, delivery: d, message: m, handler: handle, began: time.Now(), key: g.c.key(m), owner: g.o.ID + "/" + rand.Text()}
 	if m.Key == "" {
 		t.key = g.c.OperationScope + ":?" + keys.Identity(m.ID)
 	}
-	t.log = g.o.Logger.With("subject", countersign.NewSubject(countersign.DeliverySubject, t.key))
+	subject := countersign.NewSubject(countersign.DeliverySubject, t.key)
+	t.log = g.o.Logger.With("subject", subject)
+	t.stopped = withOrigin(ctx, subject, d)
+	t.ctx = t.stopped
 	if g.c.Retention.Evidence > 0 && m.PublishedAt.IsZero() {
 		stop(&countersign.MalformedError{Field: "contract's Retention", Reason: "has an end for the evidence, and the source doesn't say when messages were published"})
 		t.nack("the contract doesn't fit the source", 0)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port"
@@ -161,7 +162,8 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 	if err != nil {
 		return err
 	}
-	err = runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) error {
+	cause := countersign.NewSubject(countersign.DeliverySubject, g.c.key(d.Message()))
+	err = runner.CallAside(withOrigin(ctx, cause, d), DefaultTimeout, func(ctx context.Context) error {
 		_, err := g.c.DeadLetter(ctx, d.Message(), reason)
 		return err
 	})

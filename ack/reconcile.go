@@ -25,7 +25,7 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (_ Finding, missing bool) {
 	}
 	var f Finding
 	err := runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) (err error) {
-		f, err = g.c.Lookup(ctx, r)
+		f, err = g.c.Lookup(countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, r.Key)), r)
 		return err
 	})
 	if err == nil && f.Evidence != "" {

@@ -107,6 +107,7 @@ type onceConsumer[Answer any, T once.Tx] struct {
 // handle makes one try, and answers the delivery.
 func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	m := d.Message()
+	ctx = withOrigin(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key), d)
 	tried := c.try(ctx, d)
 	if tried.hasLostTransaction() && tried.runs == 1 { // a second run tells a lost connection from one that the handler breaks
 		tried = c.try(ctx, d)

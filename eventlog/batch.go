@@ -6,7 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/tenant"
 )
 
 // A batch is events that one goroutine delivers in order, until one fails or the lease ends. The
@@ -52,13 +54,15 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		b.events, b.next = page.Events, page.Next
 		events = b.events
 	}
+	ctx = tenant.NewContext(ctx, b.hold.key().tenant())
+	partitionOf := b.hold.key().partitionSubjects()
 	for i, e := range events {
 		if b.hold.lease.Ready(ctx) != nil || !b.claimed.CompareAndSwap(int64(i), int64(i+1)) {
 			return
 		}
 		d := Delivery{Recorded: e, Replay: e.Number < b.replay, Attempt: b.attempt(e)}
 		runner.Call(ctx, b.hold.o.DeliveryTimeout, &b.err, func(ctx context.Context) error {
-			return b.hold.handler(ctx, d, b.progress)
+			return b.hold.handler(countersign.WithCause(ctx, partitionOf(e.Source)), d, b.progress)
 		})
 		if b.err != nil {
 			if ctx.Err() != nil {

@@ -125,7 +125,7 @@ func (t *task) work() {
 	runner.Call(t.starvation.Watch(t.ctx), t.timeout(), &err, func(ctx context.Context) error {
 		ctx = context.WithValue(ctx, taskKey{}, t)
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, t.ID))
-		ctx = tenant.With(ctx, t.Scope.Namespace)
+		ctx = tenant.NewContext(ctx, t.Scope.Namespace)
 		op := countersign.Operation{Name: countersign.HandleJob, Kind: t.Trigger, ID: t.ID, Trace: t.Trace}
 		return telemetry.Call(ctx, telemetry.Of(t.queue), op, t.callHandler)
 	})

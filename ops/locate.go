@@ -17,7 +17,8 @@ type LocateOptions struct {
 	// ShowOptions are for the stories. With Payloads, the result of a call also counts as its evidence.
 	ShowOptions
 
-	// Scan compares an idempotency key or evidence with all records. Its time grows with the store.
+	// Scan compares an idempotency key or evidence with all records, and looks at the causes of more outbox messages. Its time grows
+	// with the store.
 	Scan bool
 
 	// Bounded keeps the search for a unique key from reading all jobs of its kind. It looks at the last 1,000 of each state, and follows
@@ -45,8 +46,11 @@ type Location struct {
 	Note string `json:"note,omitzero"` // why it has found no record, or has no story
 }
 
-// Locate is [Search] with the stories of what it finds. Records belong together if one has caused the other. Outbox messages that have
-// the text as their key or ID belong to the first story, and so do replaced jobs and cancelled reminders.
+// Locate is [Search] with the stories of what it finds. Records belong together if one has caused the other. Unlike that of [Show], a
+// story also has the other jobs and outbox messages of its match's cause, unless their ids show that they are another order's.
+//
+// Other outbox messages that have the text as their key or ID belong to the first story of their tenant. Replaced jobs and cancelled
+// reminders belong to the first of all.
 func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions) (Location, error) {
 	if err := check(ctx, db); err != nil {
 		return Location{}, err

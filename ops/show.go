@@ -14,7 +14,7 @@ type ShowOptions struct {
 	Payloads bool // return payloads, answers and responses, which can have personal data
 
 	// Limit is of entries: the last ones. 0 is 200, and a negative one is no limit. A limit above 1,000 also lets Show look at more
-	// messages and effects of an owner, and at more of the audit log.
+	// messages and effects of an owner, at the causes of more outbox messages, and at more of the audit log.
 	Limit int
 }
 
@@ -55,7 +55,7 @@ type Entry struct {
 	HasPayload bool   `json:"has_content,omitzero"` // also if Payload is left out
 }
 
-// Show tells the story of a record: of a message of once.Do its answer and the jobs that it has recorded, with their steps, errors,
+// Show tells the story of a record: of a message of once.Do its answer, its outbox messages and its jobs, with their steps, errors,
 // receipts and the acts of operators; of a job or an effect also what has caused it; of a flow its steps, signals, undos, children and
 // end; of an owner its messages and effects. It only reads, and says in Unknown where it has stopped looking.
 // If there is no such record, the error is an [*UnknownSubjectError].

@@ -5,13 +5,13 @@ import "context"
 
 type key struct{}
 
-// With returns a context for a function that runs for a namespace. The empty name is that of an application's queue, and hides the
-// tenant of an outer function.
-func With(ctx context.Context, namespace string) context.Context {
+// NewContext returns a context for a function that runs for a namespace. The empty name is that of an application's queue, and hides
+// the tenant of an outer function.
+func NewContext(ctx context.Context, namespace string) context.Context {
 	return context.WithValue(ctx, key{}, namespace)
 }
 
-// Of returns what [With] has set, or "".
+// Of returns what [NewContext] has set, or "".
 func Of(ctx context.Context) string {
 	namespace, _ := ctx.Value(key{}).(string)
 	return namespace

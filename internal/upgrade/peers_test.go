@@ -56,6 +56,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		p.handOverFlows("a", p.older, p.newer)
 		p.handOverFlows("b", p.newer, p.older)
 		p.eraseBesideTheRelease()
+		p.keepOrigins()
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
 		p.listProcessesBesideTheRelease()

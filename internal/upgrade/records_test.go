@@ -143,7 +143,7 @@ func (f *filling) prune() {
 
 func (f *filling) owners() {
 	f.commit(durable.Commit{
-		Owner: "order-1", Inbox: durable.Inbox{ID: "m1"}, Latest: []durable.Latest{{Name: "stock", Payload: payload}},
+		Owner: "order-1", Inbox: durable.Inbox{ID: "m1"}, Latest: []durable.Latest{{Name: "stock", Payload: payload}}, Tenant: "eu",
 		Effects: []durable.Intent{{ID: "ship", Payload: payload, Kind: "parcel"}, {ID: "remind", Payload: payload, Kind: "mail", NotBefore: f.clock.Now().Add(time.Hour)}},
 	})
 	_, err := f.db.RecordReceipt(f.ctx, durable.RecordReceipt{Owner: "order-1", Receipt: durable.TerminalReceipt{ID: "parcel-7", EffectID: "ship", Outcome: durable.Applied, Payload: payload}})

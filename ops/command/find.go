@@ -34,6 +34,7 @@ func find(ctx context.Context, c *call) (bool, error) {
 		err := c.printItems(all)
 		for _, s := range stories {
 			c.noteVerdict(s)
+			c.noteRelated(s, all)
 		}
 		return false, err
 	}
@@ -60,7 +61,11 @@ func (c *call) noteVerdict(s ops.Story) {
 		c.note("  | " + clean(firstLine(s.Items[at].Error)))
 	}
 	if s.Verdict.NeedsAttention {
-		c.note("  to see what helps: " + c.line("show", string(s.Items[0].Subject)))
+		subject := s.Items[0].Subject
+		if s.Items[at].Cause != "" && !isCausedBy(s.Items, s.Items[at], subject) { // the story of one record lacks its siblings
+			subject = s.Verdict.Subject
+		}
+		c.note("  to see what helps: " + c.line("show", string(subject)))
 	}
 }
 

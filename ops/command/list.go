@@ -65,7 +65,7 @@ func (c *call) printItems(all []ops.Item) error {
 	}
 	out := c.table("SUBJECT", "STATE", "SINCE", "TITLE", "ERROR")
 	for _, i := range all {
-		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), i.Title, remarkOn(i))
+		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), titleWithOrigin(i), remarkOn(i))
 	}
 	return out.Flush()
 }

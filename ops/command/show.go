@@ -30,7 +30,7 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 	for n, i := range s.Items {
 		errorOf[i.Subject] = i.Error
 		numbers[i.Subject] = fmt.Sprint(n + 1)
-		fmt.Fprintf(c.out, "%d  %s\n", n+1, clean(strings.TrimSpace(string(i.Subject)+"  "+i.Title)))
+		fmt.Fprintf(c.out, "%d  %s\n", n+1, clean(strings.TrimSpace(string(i.Subject)+"  "+titleWithOrigin(i))))
 		c.printState(i)
 		switch {
 		case n == 0:

@@ -31,7 +31,7 @@ var listKinds = []listKind{
 		isUsed: func(u inspect.Usage) bool { return u.Jobs },
 	},
 	{
-		kind: countersign.EffectSubject, title: "Outbox", one: "outbox message", key: "e", hasTimes: true, nameLabel: "Kind of message", allLabel: "Parked",
+		kind: countersign.EffectSubject, title: "Outbox", one: "outbox message", key: "e", hasTimes: true, nameLabel: "Kind of message", allLabel: "Parked", hasTenant: true,
 		about:  "Outbox messages that are not sent yet. A parked one waits for your decision.",
 		isUsed: func(u inspect.Usage) bool { return u.Effects },
 	},

@@ -113,6 +113,9 @@ type record struct {
 	Tenant  string // empty for the default
 	URL     string // of its story; empty if it has none
 
+	Sender          *record // the cause of an outbox message
+	IsOriginUnknown bool
+
 	State      string // see [badgeOf]
 	Since      time.Time
 	Due        time.Time
@@ -214,6 +217,10 @@ func (r *request) record(item ops.Item) record {
 	if item.Tenant != countersign.DefaultScope().Namespace {
 		rec.Tenant = item.Tenant
 	}
+	if rec.Kind == countersign.EffectSubject && item.Cause != "" {
+		rec.Sender = new(recordOf(item.Cause))
+	}
+	rec.IsOriginUnknown = item.IsOriginUnknown
 	rec.State = badgeOf(item)
 	rec.Since = item.Since
 	rec.Due = item.Due

@@ -3,12 +3,16 @@ package console_test
 import (
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/console"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -103,4 +107,14 @@ func TestAuditLogDoesNotNameWhatWasErased(t *testing.T) {
 	log := ann.get("?page=audit").text()
 	assert.Contains(t, log, "ann Erased")
 	assert.NotContains(t, log, "order-1")
+}
+
+func TestOutboxMessageShowsItsCauseAndItsTenant(t *testing.T) {
+	db := memory.New()
+	require.NoError(t, relay.Send(countersign.WithCause(t.Context(), "message/place/msg-1"), db, relay.Message{Kind: "mail", Key: "ann", ID: "1", Tenant: "acme"}))
+	ann := newClient(t, db, "ann")
+	subject := countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey("ann"), "1")
+	for _, query := range []string{"?page=list&kind=effect&state=pending&tenant=acme", "?page=story&subject=" + url.QueryEscape(string(subject))} {
+		assert.Regexp(t, `tenant\s+acme\s*sent by\s+place msg-1`, ann.get(query).text())
+	}
 }

@@ -185,6 +185,7 @@ func TestVerifyFindsDamage(t *testing.T) {
 		{"inbox_position", "inbox", nil, values{"committed_through": int64(4)}},
 		{"effect_position", "outbox", nil, values{"accepted_at": int64(0)}},
 		{"effect_phase", "outbox", values{"effect_id": "a0"}, values{"phase": int64(4)}},
+		{"effect_origin", "outbox", values{"effect_id": "a0"}, values{"tenant": "eu", "has_origin": nil}},
 		{"timer_without_mark", "relay_marks", values{"effect_id": "timer1"}, nil},
 		{"receipt_position", "receipts", nil, values{"recorded_at": int64(4)}},
 		{"receipt_outcome", "receipts", nil, values{"outcome": "sent"}},

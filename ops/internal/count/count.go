@@ -170,6 +170,13 @@ func (t tally) addReasons(p backlog.Place) {
 
 // countEffects takes its numbers from the request that status makes.
 func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+	isLimited, err := v.IsLimited(ctx)
+	if err != nil {
+		return err
+	}
+	if isLimited || f.Tenant != "" {
+		return countEffectsOfTenants(ctx, v, f, t)
+	}
 	ctx, details := port.WithDetails(ctx)
 	backlogs, err := v.DB.ReadBacklog(ctx)
 	if err != nil {

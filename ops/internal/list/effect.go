@@ -16,15 +16,22 @@ func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
 			if err != nil {
 				return nil, "", err
 			}
-			items, err = v.EffectItems(ctx, effects)
-			return f.keep(items), next, err
+			if items, err = v.EffectItems(ctx, effects); err != nil {
+				return nil, "", err
+			}
+			items, err = v.ShownItems(ctx, f.keep(items))
+			return items, next, err
 		}}}, nil
 	}
 	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
 		page, err := v.DB.ListParked(ctx, relay.ListParked{Limit: limit, After: after})
+		if err != nil {
+			return nil, "", err
+		}
 		for _, p := range page.Parked {
 			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt, Origin: p.Origin}))
 		}
-		return f.keep(items), page.Next, err
+		items, err = v.ShownItems(ctx, f.keep(items))
+		return items, page.Next, err
 	}}}, nil
 }

@@ -23,7 +23,7 @@ type lister struct {
 // listers are in the order of a list of all kinds.
 var listers = []lister{
 	{countersign.JobSubject, true, jobParts},
-	{countersign.EffectSubject, false, effectParts},
+	{countersign.EffectSubject, true, effectParts},
 	{countersign.PartitionSubject, true, partitionParts},
 	{countersign.DeliverySubject, false, deliveryParts},
 	{countersign.ScheduleSubject, true, scheduleParts},

@@ -33,8 +33,9 @@ func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []
 	page = []record.Item{}
 	for _, p := range parts {
 		mostReads := p.mostReads(queues)
+		mayPassOver := f.mayPassOver() || (f.Tenant != "" && p.place == countersign.EffectSubject) // no index has the tenants of the outbox
 		for reads := 0; reads == 0 || after != ""; reads++ {
-			hasReadEnough := reads >= mostReads && (f.mayPassOver() || len(page) > 0)
+			hasReadEnough := reads >= mostReads && (mayPassOver || len(page) > 0)
 			if len(page) == f.Limit || hasReadEnough {
 				return page, p.place + " " + after, nil
 			}

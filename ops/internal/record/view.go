@@ -57,6 +57,10 @@ type View struct {
 	IsKeyPartial bool          // such a search for a unique key has not looked at all jobs
 
 	WorkLeft int // see [View.FindCaused]
+	IsScan   bool
+
+	outbox  outboxReader // see [View.FindSent]
+	tenants *tenantLimit // nil until it is read
 
 	Ledger            inspect.Port // see [View.Letters]
 	hasAskedForLedger bool
@@ -99,6 +103,7 @@ func (v *View) Scopes(ctx context.Context) (_ []countersign.Scope, err error) {
 // SetDepth decides how far the searches of the view go. A scan misses nothing, so it has no bound.
 func (v *View) SetDepth(isBounded, isScan bool) {
 	v.Depth = inspect.AllJobs
+	v.IsScan = isScan
 	if isBounded && !isScan {
 		v.Depth = inspect.RecentJobs
 		v.WorkLeft = mostWork

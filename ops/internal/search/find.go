@@ -52,7 +52,13 @@ func Scan(ctx context.Context, s record.Store, id string) ([]record.Item, error)
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, i)
+		isHidden, err := v.Hides(ctx, i.Tenant)
+		if err != nil {
+			return nil, err
+		}
+		if !isHidden {
+			all = append(all, i)
+		}
 	}
 	return all, nil
 }

@@ -135,8 +135,9 @@ func (s *search) addSubject(ctx context.Context, kind string, names []string) er
 	i, err := s.Read(ctx, countersign.NewSubject(kind, names...))
 	switch {
 	case err == nil && i.State != record.StateNotAnswered:
-		s.addMatches([]record.Item{i})
-		return nil
+		shown, err := s.ShownItems(ctx, []record.Item{i})
+		s.addMatches(shown)
+		return err
 	case err != nil && !record.IsGone(err):
 		return err
 	case len(names) > 1 || countersign.CheckIdentity("id", names[0]) != nil:

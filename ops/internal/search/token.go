@@ -163,5 +163,8 @@ func readMatches(ctx context.Context, v *record.View, subjects []countersign.Sub
 		}
 		items = append(items, i)
 	}
+	if items, err = v.ShownItems(ctx, items); err != nil {
+		return nil, err
+	}
 	return items, v.NameJobsOfCalls(ctx, items)
 }

@@ -38,9 +38,6 @@ func OfMatches(ctx context.Context, v *record.View, matches []record.Item, o Opt
 	for n := range stories {
 		c.finish(&stories[n], o)
 	}
-	if len(stories) > 0 && stories[0].Verdict.State == verdictStates[allDone] {
-		stories[0].Unknown = append(stories[0].Unknown, "Outbox messages don't store their cause. Only those with this id as their key, and recent ones with it as their ID, were looked for.")
-	}
 	return stories, nil
 }
 
@@ -61,14 +58,15 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 	slices.SortStableFunc(matches, func(a, b record.Item) int { return j.orderOfTelling(a) - j.orderOfTelling(b) })
 	var read, items int
 	for _, match := range matches {
-		if slices.ContainsFunc(stories, func(s Story) bool { return s.has(match.Subject) }) {
+		hasSiblings := match.Cause == "" || c.factsOf(match.Cause).isSearched
+		if hasSiblings && slices.ContainsFunc(stories, func(s Story) bool { return s.has(match.Subject) }) {
 			continue
 		}
-		story := Story{Items: []record.Item{match}, Entries: []Entry{}}
+		parts := []part{{Story: Story{Items: []record.Item{match}, Entries: []Entry{}}, tenant: match.Tenant}}
 		if read < mostStories || items < maxItems {
-			story, err = c.readStory(ctx, match.Subject, o)
+			parts, err = c.readParts(ctx, match, o)
 		} else {
-			story.cut()
+			parts[0].cut()
 		}
 		if record.IsGone(err) {
 			err = nil
@@ -78,13 +76,14 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 			return nil, err
 		}
 		read++
-		items += len(story.Items)
-		at := slices.IndexFunc(stories, func(s Story) bool { return record.IsSent(match) || j.isAside(match) || s.overlaps(story) })
-		if at < 0 {
-			stories = append(stories, story)
-			continue
+		for _, p := range parts {
+			items += len(p.Items)
+			if at := j.placeOf(p, stories); at >= 0 {
+				stories[at].join(p.Story)
+			} else {
+				stories = append(stories, p.Story)
+			}
 		}
-		stories[at].join(story)
 	}
 	for n := range stories {
 		if isCut {
@@ -92,6 +91,78 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 		}
 	}
 	return stories, nil
+}
+
+// A part is the story of a match, or of one tenant's messages with a key.
+type part struct {
+	Story
+	tenant string
+}
+
+// readParts returns the story of a match. Tenants can use the same key for their outbox messages, so a key has a story for each.
+func (c *collector) readParts(ctx context.Context, match record.Item, o Options) (parts []part, err error) {
+	tenants, err := c.newTeller(o).tenantsOfKey(ctx, match)
+	if err != nil {
+		return nil, err
+	}
+	isSplit := len(tenants) > 0 && len(tenants) <= mostStories
+	if !isSplit {
+		tenants = []string{match.Tenant}
+	}
+	for _, tenant := range tenants {
+		t := c.newTeller(o)
+		t.hasSiblings = true
+		if isSplit {
+			t.onlyTenant = &tenant
+		}
+		story, err := t.readStory(ctx, match.Subject)
+		if err != nil {
+			return nil, err
+		}
+		parts = append(parts, part{Story: story, tenant: tenant})
+	}
+	return parts, nil
+}
+
+// tenantsOfKey returns the tenants of the messages that a reserved owner carries, and nothing for any other record. The messages
+// without a tenant come last, so that they can join the story of one.
+func (t *teller) tenantsOfKey(ctx context.Context, i record.Item) (tenants []string, err error) {
+	if !isKey(i) {
+		return nil, nil
+	}
+	_, names, _ := i.Subject.Parse()
+	effects, _, err := t.effectsOf(ctx, names[0])
+	for _, e := range effects {
+		tenants = append(tenants, e.Origin.Tenant)
+	}
+	slices.Sort(tenants)
+	slices.Reverse(tenants)
+	return slices.Compact(tenants), err
+}
+
+// isKey reports whether an item is the owner that carries messages of relay.Send.
+func isKey(i record.Item) bool {
+	return record.IsSent(i) && record.KindOf(i.Subject) == countersign.OwnerSubject
+}
+
+// placeOf returns the index of the story that a part belongs to, or -1. An outbox message that no cause connects with a story joins the
+// first one that is not another tenant's.
+func (j judge) placeOf(p part, stories []Story) int {
+	if at := slices.IndexFunc(stories, func(s Story) bool { return j.isAside(p.Items[0]) || s.overlaps(p.Story) }); at >= 0 || !record.IsSent(p.Items[0]) {
+		return at
+	}
+	hasTenant := func(s Story, is func(tenant string) bool) bool {
+		return slices.ContainsFunc(s.Items, func(i record.Item) bool { return i.Tenant != "" && is(i.Tenant) })
+	}
+	isSame := func(tenant string) bool { return tenant == p.tenant }
+	if at := slices.IndexFunc(stories, func(s Story) bool { return hasTenant(s, isSame) }); at >= 0 {
+		return at
+	}
+	// An application that names the tenants of its messages can have all its jobs in the default queue.
+	isOther := func(tenant string) bool {
+		return p.tenant != "" && tenant != countersign.DefaultScope().Namespace
+	}
+	return slices.IndexFunc(stories, func(s Story) bool { return !hasTenant(s, isOther) })
 }
 
 func (s *Story) cut() {
@@ -122,7 +193,7 @@ func (s *Story) has(subject countersign.Subject) bool {
 func (s *Story) overlaps(other Story) bool {
 	return slices.ContainsFunc(other.Items, func(i record.Item) bool {
 		isTold := s.has(i.Subject) || slices.ContainsFunc(s.Entries, func(e Entry) bool { return e.Subject == i.Subject })
-		return isTold && !record.IsSetting(i)
+		return isTold && !record.IsSetting(i) && !isKey(i)
 	})
 }
 

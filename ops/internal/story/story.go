@@ -87,7 +87,7 @@ func Read(ctx context.Context, s record.Store, subject countersign.Subject, o Op
 		return Story{}, err
 	}
 	c := newCollector(v)
-	story, err := c.readStory(ctx, subject, o)
+	story, err := c.newTeller(o).readStory(ctx, subject)
 	if err != nil {
 		return Story{}, err
 	}

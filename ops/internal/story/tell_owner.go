@@ -3,6 +3,7 @@ package story
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -23,28 +24,45 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 	if err != nil {
 		return relatives{}, err
 	}
+	isHidden, err := t.Hides(ctx, e.Origin.Tenant)
+	if err != nil {
+		return relatives{}, err
+	}
+	if isHidden {
+		return relatives{}, t.UnknownError(items[0].Subject)
+	}
 	t.item(items[0])
 	requester, err := t.tellRequester(ctx, owner, e.Effect.AcceptedAt)
 	if err != nil {
 		return relatives{}, err
 	}
 	t.addEffect(owner, e, requester)
+	r := relatives{cause: e.Origin.Cause, from: e.RequestedAt}
 	if e.Effect.NotBefore.After(t.Now) && e.Receipt == nil { // a timer waits for no other effect until its time has come
-		return relatives{}, nil
+		return r, nil
 	}
 	if e.Receipt == nil && e.ParkedAt.IsZero() && e.Attempts == 0 {
-		return relatives{}, t.tellBlocker(ctx, owner, e.Effect)
+		return r, t.tellBlocker(ctx, owner, e.Effect)
 	}
-	return relatives{from: e.RequestedAt, until: e.ReceivedAt}, nil
+	r.until = e.ReceivedAt
+	return r, nil
 }
 
 // addEffect adds what has happened to an effect. requester is the id of the message that has requested it, or "".
 func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string) {
 	s := countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID)
-	t.add(Entry{
+	requested := Entry{
 		At: e.RequestedAt, Subject: s, Stage: stageEffect, What: "requested", By: requester, Link: record.OwnerSubject(owner),
 		Detail: withTrace(e.Effect.Kind, e.Trace), Payload: e.Effect.Payload.Bytes,
-	})
+	}
+	if requester == "" && e.Origin.Cause != "" {
+		requested.By = string(e.Origin.Cause)
+		requested.Link = e.Origin.Cause
+	}
+	t.add(requested)
+	if !e.Origin.IsKnown {
+		t.unknown(unknownOrigin)
+	}
 	t.add(Entry{At: e.ParkedAt, Subject: s, Stage: stageEffect, What: "parked", Error: e.Error, Failed: true})
 	switch {
 	case e.Receipt != nil:
@@ -147,28 +165,6 @@ func (t *teller) firstPending(ctx context.Context, owner string) (all []relay.Ef
 	return all, nil
 }
 
-// findSent returns the messages of relay.Send that have a record's id as their key, and were sent while it was handled. They don't store
-// their cause.
-func (t *teller) findSent(ctx context.Context, r relatives) (sent []countersign.Subject, err error) {
-	owner := reserved.OwnerOfKey(r.id)
-	if r.id == "" || r.until.IsZero() || durable.CheckOwner(owner) != nil {
-		return nil, nil
-	}
-	isAll, err := t.effects(ctx, owner, func(e relay.EffectStatus) {
-		const clockError = 5 * time.Millisecond // a transaction estimates the time of a server again for each request
-		if !e.RequestedAt.Before(r.from) && !e.RequestedAt.After(r.until.Add(clockError)) {
-			sent = append(sent, countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID))
-		}
-	})
-	if !isAll {
-		t.cut("Too many outbox messages have the key %s to look at all of them.", r.id)
-	}
-	if len(sent) > 0 {
-		t.unknown("Outbox messages don't store their cause. Those here have the key %s, and were sent at the same time.", r.id)
-	}
-	return sent, err
-}
-
 // tellBlocker tells which effect of the owner is published before one that was not tried yet.
 func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect) error {
 	pending, err := t.firstPending(ctx, owner)
@@ -178,6 +174,10 @@ func (t *teller) tellBlocker(ctx context.Context, owner string, e durable.Effect
 		}
 		if !holdsUpOthers(p) {
 			continue
+		}
+		if isHidden, err := t.Hides(ctx, p.Origin.Tenant); err != nil || isHidden {
+			t.unknown("An outbox message waits behind one of another tenant, because their order is kept.")
+			return err
 		}
 		items, err := t.EffectItems(ctx, []inspect.Effect{{Owner: owner, EffectStatus: p}})
 		if err != nil {
@@ -216,14 +216,19 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	added := map[string]bool{}
+	effects, hasAllEffects, err := t.effectsOf(ctx, id)
+	if err != nil {
+		return err
+	}
+	if !hasAllMessages || !hasAllEffects {
+		t.cut("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
+	}
 	var unsent []record.Item
 	var failed []inspect.Effect // at most one
-	add := func(e relay.EffectStatus) {
-		if added[e.Effect.ID] {
-			return
+	for _, e := range effects {
+		if t.onlyTenant != nil && *t.onlyTenant != e.Origin.Tenant {
+			continue
 		}
-		added[e.Effect.ID] = true
 		switch {
 		case holdsUpOthers(e) && failed == nil:
 			failed = []inspect.Effect{{Owner: id, EffectStatus: e}}
@@ -231,24 +236,40 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 			unsent = append(unsent, record.EffectItem(id, e))
 		}
 		t.addEffect(id, e, requesters[e.Effect.AcceptedAt])
-	}
-	hasAllEffects, err := t.effects(ctx, id, add)
-	if err != nil {
-		return err
-	}
-	if !hasAllMessages || !hasAllEffects {
-		t.cut("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
-		pending, err := t.firstPending(ctx, id)
-		if err != nil {
-			return err
-		}
-		for _, e := range pending {
-			add(e)
+		if e.Origin.Cause != "" {
+			t.ownEffects = append(t.ownEffects, member{Item: record.EffectItem(id, e), at: e.RequestedAt})
 		}
 	}
 	first, err := t.EffectItems(ctx, failed) // with the number of those behind it
 	t.addUnsent(append(first, unsent...))
 	return err
+}
+
+// effectsOf returns the effects of an owner, except those of hidden tenants. If there are too many, it returns those with the first
+// ids, and the first that are pending. The tellers of a collector share one read.
+func (t *teller) effectsOf(ctx context.Context, owner string) (all []relay.EffectStatus, isAll bool, err error) {
+	f := t.factsOf(record.OwnerSubject(owner))
+	if f.effects != nil {
+		return f.effects, f.hasAllEffects, nil
+	}
+	isAll, err = t.effects(ctx, owner, func(e relay.EffectStatus) { all = append(all, e) })
+	if err != nil {
+		return nil, false, err
+	}
+	if !isAll {
+		pending, err := t.firstPending(ctx, owner)
+		if err != nil {
+			return nil, false, err
+		}
+		for _, p := range pending {
+			if !slices.ContainsFunc(all, func(e relay.EffectStatus) bool { return e.Effect.ID == p.Effect.ID }) {
+				all = append(all, p)
+			}
+		}
+	}
+	f.hasAllEffects = isAll
+	f.effects, err = record.KeepShown(ctx, t.View, all, func(e relay.EffectStatus) string { return e.Origin.Tenant })
+	return f.effects, isAll, err
 }
 
 // addUnsent adds the items of effects that were not published. If there are too many, it adds those in the worst state.

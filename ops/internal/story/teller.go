@@ -42,8 +42,7 @@ const (
 )
 
 // readStory returns a story that needs [collector.finish].
-func (c *collector) readStory(ctx context.Context, subject countersign.Subject, o Options) (Story, error) {
-	t := c.newTeller(o)
+func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (Story, error) {
 	first, err := t.tell(ctx, subject)
 	if err != nil {
 		return Story{}, err
@@ -54,6 +53,11 @@ func (c *collector) readStory(ctx context.Context, subject countersign.Subject, 
 	}
 	if err := t.tellRecorded(ctx, subject, first); err != nil {
 		return Story{}, err
+	}
+	if t.hasSiblings {
+		if err := t.tellFamilies(ctx, first); err != nil {
+			return Story{}, err
+		}
 	}
 	if err := t.openJobs(ctx, &allowance{}); err != nil {
 		return Story{}, err
@@ -82,7 +86,8 @@ func (o Options) entries() int {
 func (c *collector) newTeller(o Options) *teller {
 	return &teller{
 		collector: c, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
-		told: map[countersign.Subject]bool{}, story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
+		told: map[countersign.Subject]bool{}, causes: map[countersign.Subject]relatives{},
+		story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
 	}
 }
 
@@ -95,6 +100,13 @@ type teller struct {
 	mostItems  int
 
 	onlyBlockers bool // leave out what the records have recorded or sent, because they don't wait for that
+
+	// These are for the story of a search.
+	hasSiblings bool
+	onlyTenant  *string  // whose effects the story of an owner has; nil is all
+	family      *family  // while siblings are told
+	ownEffects  []member // of the owner, if they have a cause
+	causes      map[countersign.Subject]relatives
 
 	story    Story
 	told     map[countersign.Subject]bool
@@ -157,40 +169,64 @@ func (t *teller) noteAct(s countersign.Subject, action record.Action, a occurren
 // tellCauses tells what has recorded a record, what has recorded that, and so on.
 func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) error {
 	for cause != "" && !t.told[cause] && len(t.story.Items) < maxItems {
+		if isHidden, err := t.hidesCause(ctx, cause); err != nil || isHidden {
+			t.unknown("%s was caused by a record of another tenant.", of)
+			return err
+		}
 		next, err := t.tell(ctx, cause)
 		if record.IsGone(err) {
-			t.unknown("%s was caused by %s, of which there is no record any more.", of, cause)
+			if record.KindOf(cause) != countersign.PartitionSubject { // that has a record only while it is stuck
+				t.unknown("%s was caused by %s, of which there is no record any more.", of, cause)
+			}
 			return nil
 		}
 		if err != nil {
 			return err
 		}
 		t.told[cause] = true // it can be escaped in another way than its item
+		t.causes[cause] = next
 		of = cause
 		cause = next.cause
 	}
 	return nil
 }
 
-// tellRecorded tells what a record has caused, what that has caused, and so on.
+// hidesCause reports whether a cause is a job or a partition of a hidden tenant.
+func (t *teller) hidesCause(ctx context.Context, cause countersign.Subject) (bool, error) {
+	switch kind, names, _ := cause.Parse(); kind { // a text of the application has no kind
+	case countersign.PartitionSubject:
+		return t.Hides(ctx, record.TenantOf(record.ObserverOf(names)))
+	case countersign.JobSubject:
+		place, err := t.FindJob(ctx, names[0])
+		if err != nil || place == nil {
+			return false, err
+		}
+		return t.Hides(ctx, place.Scope.Namespace)
+	}
+	return false, nil
+}
+
+// tellRecorded tells what a record has caused, what that has caused, and so on. Outbox messages that were applied come last, so that
+// they take no room from records that can decide the verdict.
 func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, r relatives) error {
 	type open struct {
 		subject countersign.Subject
 		relatives
 	}
-	for next := []open{{subject, r}}; len(next) > 0; next = next[1:] {
-		if t.onlyBlockers {
-			next[0].until = time.Time{}
-		}
-		recorded, err := t.findRecorded(ctx, next[0].subject, next[0].relatives)
+	var applied []countersign.Subject
+	for next := []open{{subject, r}}; len(next) > 0; {
+		related, more, err := t.findRelated(ctx, next[0].subject, next[0].relatives)
 		if err != nil {
 			return err
 		}
-		sent, err := t.findSent(ctx, next[0].relatives)
-		if err != nil {
-			return err
-		}
-		for _, s := range slices.Concat(next[0].others, recorded, sent) {
+		next = next[1:]
+		applied = append(applied, more...)
+		for len(related) > 0 || (len(next) == 0 && len(applied) > 0) {
+			if len(related) == 0 {
+				related, applied = applied, nil
+			}
+			s := related[0]
+			related = related[1:]
 			if t.told[s] {
 				continue
 			}
@@ -198,17 +234,43 @@ func (t *teller) tellRecorded(ctx context.Context, subject countersign.Subject, 
 				t.cut("There is more than is shown here. Look at the last records to see what they have caused.")
 				return nil
 			}
-			more, err := t.tell(ctx, s)
+			its, err := t.tell(ctx, s)
 			if record.IsGone(err) {
 				continue
 			}
 			if err != nil {
 				return err
 			}
-			next = append(next, open{s, more})
+			next = append(next, open{s, its})
 		}
 	}
 	return nil
+}
+
+// findRelated returns the records that belong to one, and apart from these its outbox messages that were applied.
+func (t *teller) findRelated(ctx context.Context, s countersign.Subject, r relatives) (related, applied []countersign.Subject, err error) {
+	if t.onlyBlockers {
+		r.until = time.Time{}
+	} else {
+		t.factsOf(s).isSearched = true
+	}
+	recorded, err := t.findRecorded(ctx, s, r)
+	if err != nil {
+		return nil, nil, err
+	}
+	sent, err := t.findSent(ctx, s, r)
+	if err != nil {
+		return nil, nil, err
+	}
+	if recorded, sent, err = t.keepFamily(ctx, recorded, sent); err != nil {
+		return nil, nil, err
+	}
+	open, applied := t.splitSent(sent)
+	// The first message is the parked one, if there is any. A crowd of jobs must not keep it out.
+	if len(open) > 0 && len(t.story.Items)+len(r.others)+len(recorded) >= t.mostItems {
+		return slices.Concat(r.others, open[:1], recorded), nil, nil
+	}
+	return slices.Concat(r.others, recorded, open), applied, nil
 }
 
 // findRecorded returns the jobs that something has recorded. If too many others were recorded while it was handled, it also looks just
@@ -217,7 +279,7 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 	if r.until.IsZero() {
 		return nil, nil
 	}
-	req := inspect.FindCaused{Cause: cause, From: r.from, ID: r.id, Limit: maxItems}
+	req := inspect.FindCaused{Cause: cause, From: r.from, ID: r.id, Limit: t.mostFound()}
 	for n, until := range append([]time.Time{r.until}, r.commits...) {
 		t.used.searches++
 		if t.used.searches > maxSearches || t.WorkLeft <= 0 {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/relay"
 )
 
 // facts are what a verdict must know about a record, and what its item does not say.
@@ -20,6 +21,12 @@ type facts struct {
 
 	isAborted bool   // it is a flow that was ended without undoing
 	undoneFor string // why an unfinished flow is being undone, as in "has failed"; else empty
+
+	isSearched     bool // a story has looked for what it has caused
+	isFoundByCause bool // it is an outbox message, and a story has reached it from what has sent it
+
+	effects       []relay.EffectStatus // of an owner: see [teller.effectsOf]
+	hasAllEffects bool
 
 	ahead  record.Item         // the job that holds its order key
 	blocks countersign.Subject // the job or the outbox message that waits for this record only because their order is kept

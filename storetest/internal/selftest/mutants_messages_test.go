@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
@@ -49,6 +50,11 @@ var messageMutants = []mutant{
 			r.Results[i].Reason = ""
 		}
 	})},
+	{"ignores the tenant of a message", "messages/keep_their_first_origin", eachMessage(func(m *relay.Message) { m.Tenant = "" })},
+	{"ignores the cause of a message", "messages/keep_their_first_origin", sendsWith(func(ctx context.Context) context.Context {
+		return countersign.WithCause(ctx, "")
+	})},
+	{"ignores the tenant of a commit", "messages/of_commits_keep_their_origin", sends(func(_ *broken, c *durable.Commit) { c.Tenant = "" })},
 	{"lets users commit to a reserved owner", "messages/have_owners_that_take_no_commits", sends(func(_ *broken, c *durable.Commit) {
 		c.Owner = "x" + c.Owner
 	})},

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
@@ -67,10 +68,32 @@ func (w *world) send(ctx context.Context, p *process, number int) {
 		text := fmt.Sprint(p.name, " attempt ", attempt)
 		err := p.InTx(ctx, func(ctx context.Context, tx *userTx) error {
 			tx.write(func() { o.change(func() { o.committed[key] = append(o.committed[key], text) }) })
-			return relay.Send(ctx, tx, relay.Message{Kind: messageKind, Key: key, ID: text, Payload: []byte(text)})
+			origin := originOf(text)
+			m := relay.Message{Kind: messageKind, Key: key, ID: text, Payload: []byte(text), Tenant: origin.Tenant}
+			return relay.Send(countersign.WithCause(ctx, origin.Cause), tx, m)
 		})
 		if err == nil {
 			o.change(func() { o.sends[number]++ })
+		}
+	}
+}
+
+// originOf returns the origin with which a message is sent. No two messages have the same.
+func originOf(id string) relay.Origin {
+	return relay.Origin{Cause: countersign.NewSubject(countersign.MessageSubject, "send", id), Tenant: "tenant of " + id, IsKnown: true}
+}
+
+// checkOrigins checks the messages that retention has left.
+func (w *world) checkOrigins(ctx context.Context, db relay.Operations) {
+	for _, key := range messageKeys {
+		stored, err := db.ListEffects(ctx, relay.ListEffects{Owner: relay.OwnerOfKey(key)})
+		if err != nil {
+			w.fail("the messages with the key %q can't be read: %v", key, err)
+		}
+		for _, m := range stored {
+			if m.Origin != originOf(m.Effect.ID) {
+				w.fail("message %q has the origin %+v", m.Effect.ID, m.Origin)
+			}
 		}
 	}
 }

@@ -572,6 +572,7 @@ func (w *world) unfinished(ctx context.Context) string {
 		if unfinished := w.unfinishedOutbox(); unfinished != "" {
 			return unfinished
 		}
+		w.checkOrigins(ctx, w.db)
 	}
 	if unfinished := w.unfinishedRemoteJobs(ctx); unfinished != "" {
 		return unfinished

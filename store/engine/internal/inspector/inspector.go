@@ -43,6 +43,7 @@ type inspector struct {
 	scopes   scopesByKey
 	triggers []schema.QueueTriggerRow // of all queues; nil until they are read
 	gaps     gaps
+	outbox   *outboxSample // nil until it is read
 
 	firstPages map[occurrence.State]firstPage // see [inspector.listForToken]
 }

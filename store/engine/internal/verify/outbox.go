@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -26,6 +27,9 @@ func (c *ownerCheck) effect(r *schema.EffectRow) {
 	c.position("effect_position", what, r.AcceptedAt)
 	c.version(what, r.Payload)
 	c.effects++
+	if !r.Origin.IsKnown && r.Origin != (relay.Origin{}) {
+		c.wrong("effect_origin", what, "it has a cause or a tenant, but counts as a message of an earlier release")
+	}
 	if r.ReceiptID != "" {
 		c.receiptOfEffect(what, r.ReceiptID, r.AcceptedAt)
 	}

@@ -29,6 +29,8 @@ var MessageCases = []suite.Case{
 	messageCase("outlast_an_outage", sendDuringOutage),
 	messageCase("of_concurrent_senders_all_arrive", sendAtOnce, suite.NeedTransactions),
 	messageCase("keep_the_reason_of_a_rejection", rejectMessage, suite.NeedRelayOperations),
+	messageCase("keep_their_first_origin", sendWithOrigins, suite.NeedRelayOperations),
+	messageCase("of_commits_keep_their_origin", commitWithOrigins, suite.NeedOwners, suite.NeedRelayOperations),
 	messageCase("have_owners_that_take_no_commits", commitToKey, suite.NeedOwners, suite.NeedClosing),
 	messageCase("are_pruned_with_their_owners", pruneMessages, suite.NeedOwners, suite.NeedRetention),
 	messageCase("are_erased_and_their_key_goes_on", eraseMessages, suite.NeedOwners, suite.NeedClosing),

@@ -183,6 +183,7 @@ func (p *Pair) checkSubjectKeys() {
 
 func compareMessages(p *Pair) {
 	message := relay.Message{Kind: sample.LongName("kind"), Key: sample.LongText("key", relay.MaxKeyBytes), ID: sample.LongText("id", relay.MaxKeyBytes), Payload: []byte("\x00\xff")}
+	message.Tenant = sample.LongName("tenant")
 	p.writeTwice("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
 	message.Payload = nil
 	p.refuse("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
@@ -191,4 +192,11 @@ func compareMessages(p *Pair) {
 		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Results: []relay.Result{result}})
 	}
 	p.read("ListEffects", relay.ListEffects{Owner: relay.OwnerOfKey(message.Key), ID: message.ID})
+
+	message.ID = "parked"
+	p.write("SendMessages", relay.SendMessages{Messages: []relay.Message{message}})
+	for _, c := range p.write("ClaimEffects", relay.ClaimEffects{Relay: "r"}).([]relay.Claimed) {
+		p.write("SettleEffects", relay.SettleEffects{Lease: c.Lease, Failed: message.ID, Error: "too large", Park: true})
+	}
+	p.read("ListParked", relay.ListParked{})
 }

@@ -1,0 +1,38 @@
+//go:build unix
+
+package upgrade
+
+import (
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// keepOrigins lets each version repeat a message of the other one. The release then publishes both, which rewrites their rows.
+func (p pair) keepOrigins() {
+	const key, ofNewer, ofOlder = "origins", "origins/new", "origins/old"
+	origin := relay.Origin{Cause: "message/place/1", Tenant: "eu", IsKnown: true}
+	send := func(id string) {
+		m := relay.Message{Kind: peer.EventStore, Key: key, ID: id, Payload: []byte(id), Tenant: origin.Tenant}
+		require.NoError(p, relay.Send(countersign.WithCause(p.Context(), origin.Cause), p.db, m))
+	}
+	send(ofNewer)
+	p.do(p.older, peer.Send, ofNewer, ofOlder)
+	send(ofOlder)
+	p.collect([]string{ofNewer, ofOlder}, func() []string { return p.do(p.older, peer.Publish) })
+
+	stored, err := p.db.ListEffects(p.Context(), relay.ListEffects{Owner: relay.OwnerOfKey(key)})
+	require.NoError(p, err)
+	require.Len(p, stored, 2)
+	assert.NotNil(p, stored[0].Receipt)
+	assert.Equal(p, origin, stored[0].Origin)
+	assert.Zero(p, stored[1].Origin)
+
+	story, err := ops.Show(p.Context(), p.db, countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey(key), ofOlder), ops.ShowOptions{})
+	require.NoError(p, err)
+	assert.True(p, story.Items[0].IsOriginUnknown)
+	assert.Contains(p, story.Unknown, "The cause and the tenant of an outbox message are unknown if an earlier release has stored it.")
+}

@@ -1,0 +1,30 @@
+package count
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+// countEffectsOfTenants reads the lists, because the backlog of the outbox does not tell tenants apart.
+func countEffectsOfTenants(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+	for _, state := range list.States(countersign.EffectSubject) {
+		if state != record.StateParked && v.Port == nil {
+			continue
+		}
+		f.State = occurrence.State(state)
+		n := 0
+		isCut, err := list.Visit(ctx, v, countersign.EffectSubject, f, mostListed, func(record.Item) { n++ })
+		if err != nil {
+			return err
+		}
+		t.add(state, n, isCut)
+		if state == record.StateParked {
+			t.add("", n, isCut)
+		}
+	}
+	return nil
+}

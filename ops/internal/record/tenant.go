@@ -1,0 +1,82 @@
+package record
+
+import (
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
+)
+
+// A wrapper limits an operator to some tenants by leaving the others out of ListQueues. A sender can name a tenant that has no queue,
+// so a missing queue alone hides nothing. It does once the wrapper is seen to leave out any.
+
+// A tenantLimit says whose records a view may show.
+type tenantLimit struct {
+	isLimited bool
+	isShown   map[string]bool // the tenants that have a queue which the wrapper shows
+}
+
+func (v *View) readTenantLimit(ctx context.Context) (*tenantLimit, error) {
+	if v.tenants != nil {
+		return v.tenants, nil
+	}
+	reader, canTell := v.Reader.(inspect.OriginReader)
+	if !canTell {
+		v.tenants = &tenantLimit{}
+		return v.tenants, nil
+	}
+	// In this order, a queue that is created meanwhile does not look hidden.
+	all, err := reader.ListQueues(ctx)
+	if err != nil {
+		return nil, err
+	}
+	shown, err := v.DB.ListQueues(port.Mark(ctx, func(m *port.Marks) { m.Survey = nil }))
+	if err != nil {
+		return nil, err
+	}
+	limit := &tenantLimit{isShown: map[string]bool{}}
+	isListed := map[countersign.Scope]bool{}
+	for _, scope := range shown {
+		isListed[scope] = true
+		limit.isShown[scope.Namespace] = true
+	}
+	limit.isLimited = slices.ContainsFunc(all, func(scope countersign.Scope) bool { return !isListed[scope] })
+	v.tenants = limit
+	return limit, nil
+}
+
+// IsLimited reports whether the store hides some queues.
+func (v *View) IsLimited(ctx context.Context) (bool, error) {
+	limit, err := v.readTenantLimit(ctx)
+	return err == nil && limit.isLimited, err
+}
+
+// Hides reports whether the store hides the records of a tenant. It hides none that have no tenant.
+func (v *View) Hides(ctx context.Context, tenant string) (bool, error) {
+	if tenant == "" {
+		return false, nil
+	}
+	limit, err := v.readTenantLimit(ctx)
+	return err == nil && limit.isLimited && !limit.isShown[tenant], err
+}
+
+// KeepShown returns the records whose tenants the store does not hide.
+func KeepShown[R any](ctx context.Context, v *View, records []R, tenantOf func(R) string) (shown []R, err error) {
+	for _, r := range records {
+		isHidden, err := v.Hides(ctx, tenantOf(r))
+		if err != nil {
+			return nil, err
+		}
+		if !isHidden {
+			shown = append(shown, r)
+		}
+	}
+	return shown, nil
+}
+
+// ShownItems is [KeepShown] for items.
+func (v *View) ShownItems(ctx context.Context, items []Item) ([]Item, error) {
+	return KeepShown(ctx, v, items, func(i Item) string { return i.Tenant })
+}
