@@ -36,6 +36,6 @@
 //
 // # Names that you can skip
 //
-// [Delivery], [BufferedSource], [LimitedSource], [EnvelopeDelivery] and [Capacity] are for authors of sources. [AdmitDelivery],
-// [RecordEvidence] and [Transitions] are for authors of backends.
+// [Delivery], [BufferedSource], [LimitedSource], [ReplaySource], [EnvelopeDelivery] and [Capacity] are for authors of sources.
+// [AdmitDelivery], [RecordEvidence] and [Transitions] are for authors of backends.
 package ack

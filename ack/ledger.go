@@ -530,10 +530,13 @@ type RefusedDelivery struct {
 	Delivery    string
 	Refusal     Refusal
 	Reason      string      // if it was malformed
-	Fingerprint Fingerprint // zero if it was malformed
+	Fingerprint Fingerprint // of a gate, zero if it was malformed or exhausted. [Once] stores the SHA-256 of the payload, as version 1
 	Count       int         // how often it came
 	FirstAt     time.Time
 	LastAt      time.Time
+
+	// HandledAt is when its message was handled after all, because it came again or was replayed. It is zero otherwise.
+	HandledAt time.Time `json:",omitzero"`
 }
 
 // A Reason says why a request was refused.

@@ -23,4 +23,4 @@ func (c Contract) redact(err error) string {
 }
 
 // refusedLine is logged when a message leaves its broker unhandled.
-const refusedLine = "ack: a message was refused, and will not be handled: if you need it, find its dead letter in the console or with `countersign list`, and send it again"
+const refusedLine = "ack: a message was refused, and will not be handled: if you need it, find its dead letter in the console or with `countersign list`, and replay it or send it again"

@@ -23,7 +23,8 @@ const (
 	KeptByNobody
 )
 
-// An Envelope is a message as its broker has it. A dead letter in the store keeps it, so that the message can be published again.
+// An Envelope is a message as its broker has it. A dead letter in the store keeps it, so that the message can be replayed or
+// published again.
 type Envelope struct {
 	Subject    string // or the topic, or the queue
 	RoutingKey []byte // by which the broker routes or orders the message

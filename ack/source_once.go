@@ -30,6 +30,8 @@ import (
 //   - A failing message is stored as [Exhausted], and becomes a dead letter, at [Options].AttemptLimit, at the limit of a
 //     [LimitedSource], or shortly before its ExpiresAt.
 //   - If the database fails, a delivery of a LimitedSource is held, so that the outage uses up no deliveries.
+//   - A dead letter that an operator has marked for replay is handled again, if s is a [ReplaySource]. Such letters are handled one at
+//     a time, within the Concurrency, and in no order.
 //
 // A delivery that has a Deadline is extended while its handler runs, for up to [Options].MaxExtension.
 //
@@ -78,6 +80,7 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
 	}
 	c.consumer.options.HoldsAll = true
+	c.consumer.options.SideTask = c.replayMarked(s)
 	leave := report(ctx, db, port.ConsumerDuty, handler, s)
 	defer leave()
 	var sweeping sync.WaitGroup
@@ -108,10 +111,7 @@ type onceConsumer[Answer any, T once.Tx] struct {
 func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	m := d.Message()
 	ctx = withOrigin(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key), d)
-	tried := c.try(ctx, d)
-	if tried.hasLostTransaction() && tried.runs == 1 { // a second run tells a lost connection from one that the handler breaks
-		tried = c.try(ctx, d)
-	}
+	tried := c.tryTwice(ctx, d)
 	failure := tried.err
 	handlerFailed := tried.handlerFailed || tried.hasLostTransaction()
 	if c.quarantineRefusedJob(ctx, d, failure) {
@@ -126,7 +126,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	why, reason := refusalOf(failure)
 	backoff := d.message.ReceiveCount
 	isAtLimit := false
-	isOwnFailure := handlerFailed && !tried.wasCancelled
+	isOwnFailure := tried.isOwnFailure()
 	switch {
 	case isOwnFailure:
 		attempts, err := c.countFailure(ctx, d, text)

@@ -62,6 +62,7 @@ func (*onceConsumer[Answer, T]) dropBody(context.Context, *heldDelivery, string)
 func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
 	m := h.message
 	req := newRefusal(c.name, m, why, reason)
+	req.Fingerprints = []Fingerprint{{Version: deadletter.PayloadVersion, Sum: sha256.Sum256(m.Payload)}}
 	req.Terms.KeepFor = c.options.KeepRefusals
 	if ledger, ok := c.db.(Ledger); ok {
 		_, err := ledger.AdmitDelivery(ctx, req)
@@ -81,7 +82,14 @@ func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDeliv
 }
 
 func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) deadletter.Letter {
-	return newLetter(keys.Refusal(c.name, h.message.Key, h.message.ID), h.message, contentOf(h), reason, c.options.KeepRefusals)
+	content := contentOf(h)
+	content.Received = receivedOf(h, content)
+	letter := newLetter(keys.Refusal(c.name, h.message.Key, h.message.ID), h.message, content, reason, c.options.KeepRefusals)
+	letter.Handler = c.name
+	if h.handledAs != h.message.Key { // the second key of a position
+		letter.MessageID = h.handledAs
+	}
+	return letter
 }
 
 func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelivery, reason string) error {
@@ -90,6 +98,7 @@ func (c *onceConsumer[Answer, T]) storeLetter(ctx context.Context, h *heldDelive
 	if !port.IsHidden(err) {
 		return err
 	}
+	letter.Content.Received = nil // nobody replays an answer
 	content, err := json.Marshal(letter.Content)
 	if err != nil {
 		return err

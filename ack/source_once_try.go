@@ -30,6 +30,20 @@ func (t onceTry) hasLostTransaction() bool {
 	return !once.AckSafe(t.err) && !once.IsDeadLetter(t.err) && !errors.Is(t.err, runner.ErrBusy)
 }
 
+// isOwnFailure reports whether the try counts against the message.
+func (t onceTry) isOwnFailure() bool {
+	return (t.handlerFailed || t.hasLostTransaction()) && !t.wasCancelled
+}
+
+// tryTwice makes a second try after a lost transaction. That tells a lost connection from one that the handler breaks.
+func (c *onceConsumer[Answer, T]) tryTwice(ctx context.Context, d *heldDelivery) onceTry {
+	tried := c.try(ctx, d)
+	if tried.hasLostTransaction() && tried.runs == 1 {
+		return c.try(ctx, d)
+	}
+	return tried
+}
+
 // try calls [once.Do] in a goroutine of its own, which the handler can end.
 func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) onceTry {
 	limit := runner.LongestCall
@@ -54,7 +68,7 @@ func (c *onceConsumer[Answer, T]) try(ctx context.Context, d *heldDelivery) once
 	return t
 }
 
-// do calls [once.Do], and notes the runs of the handler in t. It sets d.handledAs to the key that the handler gets.
+// do calls [once.Do], and notes the runs of the handler in t. It sets d.handledAs to the key of the answer.
 func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *onceTry) error {
 	m := d.Message()
 	run := func(ctx context.Context, tx T, key string) (Answer, error) {
@@ -75,7 +89,7 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *on
 		_, err := once.Do(ctx, c.db, message, func(ctx context.Context, tx T) (Answer, error) { return run(ctx, tx, m.Key) })
 		return err
 	}
-	_, err := once.Do(ctx, position.DB[T]{Database: c.db}, message, func(ctx context.Context, p *position.Tx[T]) (Answer, error) {
+	_, err := once.Do(ctx, position.DB[T]{Database: c.db, FoundAs: &d.handledAs}, message, func(ctx context.Context, p *position.Tx[T]) (Answer, error) {
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, p.ID))
 		return run(ctx, p.Inner, p.ID) // handlers name their rows and jobs by that key
 	})

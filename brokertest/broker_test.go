@@ -185,6 +185,17 @@ func (b *fakeBroker) source() ack.Source {
 
 func (*fakeSource) Confirms() bool { return true }
 
+func (s *fakeSource) DecodeLetter(e ack.Envelope) (ack.Message, error) {
+	m := broker.ReadEnvelope(e, e.Subject)
+	switch s.fault {
+	case "letter is not decoded":
+		m.Payload = bytes.ToValidUTF8(m.Payload, nil)
+	case "letter loses its headers":
+		m.Headers = nil
+	}
+	return m, nil
+}
+
 func (s *fakeSource) DeliveryLimit() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()

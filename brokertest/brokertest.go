@@ -125,6 +125,7 @@ var cases = []testCase{
 	{"rejected_foreign_message_is_kept", false, keepForeignDeadLetter},
 	{"message_stays_without_its_dead_letter", false, breakDeadLetters},
 	{"rejected_message_is_kept_in_the_store", false, keepLetterInStore},
+	{"replayed_letter_is_the_same_message", false, replayLetters},
 
 	{"messages_of_a_key_keep_their_order_through_a_failure", false, keepKeyOrder},
 	{"failing_message_uses_no_delivery_of_its_neighbour", false, spareNeighbour},

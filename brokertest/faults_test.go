@@ -58,6 +58,8 @@ var faults = []struct {
 	{"rejected messages are dropped", "message_stays_without_its_dead_letter", fakeLease, "has not taken it"},
 	{"acknowledged before its dead letter", "message_stays_without_its_dead_letter", fakeLease, "got no delivery"},
 	{"destination is claimed", "rejected_message_is_kept_in_the_store", fakeLease, "the store has the dead letters"},
+	{"letter is not decoded", "replayed_letter_is_the_same_message", fakeLease, "decoded with the Payload"},
+	{"letter loses its headers", "replayed_letter_is_the_same_message", fakeLease, "the replayed message is"},
 	{"order key is lost", "messages_of_a_key_keep_their_order_through_a_failure", fakeLease, "succeeded have"},
 	{"deliveries are counted for the whole queue", "failing_message_uses_no_delivery_of_its_neighbour", fakeLease, "succeeded have"},
 	{"nothing is described", "sent_message_keeps_its_kind_and_key", fakeLease, `has the Kind ""`},

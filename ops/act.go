@@ -35,6 +35,7 @@ var deeds = map[Action]string{
 	Retry: "retried it", Skip: "skipped it", Cancel: "cancelled it", Run: "made it due", Undo: "cancelled it with undoing",
 	Found: "confirmed that it has happened", Absent: "confirmed that it has not happened", GiveUp: "gave it up",
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
+	Replay: "marked it for replay", Withdraw: "withdrew its replay",
 	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
 }
 

@@ -19,6 +19,7 @@ func storeOf(db store.Backend) record.Store {
 		DB:           db,
 		UnknownError: func(s countersign.Subject) error { return &UnknownSubjectError{Subject: s} },
 		ChangedError: func(s countersign.Subject) error { return &ChangedError{Subject: s} },
+		ReplayError:  func(s countersign.Subject, why string) error { return &ReplayError{Subject: s, Why: why} },
 	}
 }
 

@@ -23,6 +23,9 @@ type DeadLetter struct {
 	// message is handled. If it stays, the broker has deleted the message, for example because of its age.
 	Provisional bool `json:"provisional,omitzero"`
 
+	// HandledAt is when its message was handled after all, because it came again or was replayed. It is zero otherwise.
+	HandledAt time.Time `json:"handled_at,omitzero"`
+
 	PublishedAt   time.Time `json:"published_at,omitzero"`
 	SchemaVersion uint32    `json:"schema_version,omitzero"`
 
@@ -39,7 +42,7 @@ type Header struct {
 	Value []byte `json:"value"`
 }
 
-// ReadDeadLetters returns the dead letters of a delivery subject with their bodies, the oldest first, so that you can publish them again.
+// ReadDeadLetters returns the dead letters of a delivery subject with their bodies, the oldest first. To have them handled, use [Replay].
 // There are several if different messages had the same key, and none after they were erased. Call it only for operators who may see
 // payloads. [List] finds the subjects, with the Kind "delivery" and the State "dead_letter".
 //
@@ -59,6 +62,14 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	if err != nil {
 		return nil, err
 	}
+	reviews, err := letters.ReviewLetters(ctx, names)
+	if err != nil {
+		return nil, err
+	}
+	handledAt := map[string]time.Time{}
+	for _, r := range reviews[names[0]] {
+		handledAt[r.ID] = r.HandledAt
+	}
 	all := []DeadLetter{}
 	for page := (deadletter.Page{Name: names[0], Limit: record.MostOfOneRead}); ; {
 		heads, next, err := letters.ListLetters(ctx, page)
@@ -71,7 +82,7 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 				return nil, err
 			}
 			if found {
-				all = append(all, newDeadLetter(h, content))
+				all = append(all, newDeadLetter(h, content, handledAt[h.ID]))
 			}
 		}
 		if next == "" {
@@ -82,10 +93,10 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	}
 }
 
-func newDeadLetter(h deadletter.Head, c deadletter.Content) DeadLetter {
+func newDeadLetter(h deadletter.Head, c deadletter.Content, handledAt time.Time) DeadLetter {
 	letter := DeadLetter{
 		ID: h.ID, Delivery: h.Delivery, Reason: h.Reason, At: h.KeptAt, Provisional: h.Provisional, PublishedAt: h.PublishedAt, SchemaVersion: h.SchemaVersion,
-		Subject: c.Subject, Key: c.Key, OrderKey: c.OrderKey, Body: c.Body,
+		Subject: c.Subject, Key: c.Key, OrderKey: c.OrderKey, Body: c.Body, HandledAt: handledAt,
 	}
 	for _, header := range c.Headers {
 		letter.Headers = append(letter.Headers, Header(header))

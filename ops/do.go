@@ -16,7 +16,7 @@ type Decision struct {
 	Reason   string // required
 
 	// Seen is that of the [Item] that the operator has looked at. It is required to skip an event of a partition and to decide about a delivery,
-	// because these can change at any time. For a job or an effect it is optional.
+	// because these can change at any time. For a job or an effect, and for [Replay] and [Withdraw], it is optional.
 	//
 	// A job or an effect that was retrying is still as it was seen after further failures: for [Run] whatever their errors are, and for
 	// [Cancel], [Undo] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a sleep or a

@@ -96,7 +96,7 @@ type change struct {
 }
 
 // questions are the actions that answer the same question about a record.
-var questions = [][]Action{{Found, Absent, GiveUp}, {Retry, Skip, GiveOutcome}, {Run}, {Dismiss}}
+var questions = [][]Action{{Found, Absent, GiveUp}, {Retry, Skip, GiveOutcome}, {Run}, {Dismiss}, {Replay, Withdraw}}
 
 func (c *change) isByOperator() bool {
 	done := Action(c.act.Action)
@@ -136,6 +136,9 @@ func readChange(ctx context.Context, v *record.View, s countersign.Subject, c *c
 		r, err := v.DB.GetEvidence(ctx, names[0])
 		c.noteAct(s, "resolve", occurrence.Act{Operator: r.Operator, Reason: r.OperatorReason, At: r.OperatorAt})
 		c.isShown = Action(c.act.Action) != Absent || !r.AttemptedAt.After(c.act.At) // the other decisions are final
+		if done := Action(c.act.Action); done == Replay || done == Withdraw {        // a consumer can have changed it since
+			c.isShown = false
+		}
 		return err
 	case countersign.EffectSubject:
 		wasParked := c.action == Retry || c.action == Skip

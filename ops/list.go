@@ -52,7 +52,8 @@ type Page struct {
 // attempt has failed. Of deliveries, "running" is those that a worker handles, and "waiting" is the other unfinished ones that are not stuck.
 // "effect_indeterminate" also has the calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and
 // that have no answer; their subjects are of the kind message.
-// "dead_letter" is the deliveries that [ReadDeadLetters] has something for.
+// "dead_letter" is the deliveries that [ReadDeadLetters] has something for, and "replaying" is those of them that are marked for [Replay].
+// No list has a refused delivery or a dead letter whose message was handled later. A search finds it in the state "handled".
 func States(kind string) []string { return list.States(kind) }
 
 // List returns a page of what a filter finds. By default that is what needs somebody:

@@ -31,7 +31,9 @@ const (
 	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
 	Dismiss     Action = "dismiss" // say that the unread signals of a flow that has ended are dealt with. They stay in its history
 
-	Keep Action = "keep" // say that a record which an erasure has listed is somebody else's: only for [DecideErasure]
+	Keep     Action = "keep"     // say that a record which an erasure has listed is somebody else's: only for [DecideErasure]
+	Replay   Action = "replay"   // mark the dead letters of a delivery, so that ack.Once handles them again: see [ReplayError]
+	Withdraw Action = "withdraw" // take those marks back, unless a consumer is replaying the letter
 )
 
 // An Item is a record as it is now.

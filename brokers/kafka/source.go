@@ -27,7 +27,8 @@ type SourceOptions struct {
 	// [ack.Message].IDIsPosition. It must not change the record.
 	Key func(r *kgo.Record) string
 	// Payload returns what the handler gets. Nil takes the record's Value, which is nil for a tombstone. The payload also tells a
-	// repetition from a conflict. The result must be the same each time, and it must not change the record.
+	// repetition from a conflict. The result must be the same each time, and it must not change the record. When a dead letter is
+	// replayed, the record has only its Topic, Key, Value and Headers.
 	Payload func(r *kgo.Record) []byte
 
 	// Logger gets the problems that the source outlasts, such as brokers that are away, failed commits, and records that the broker has

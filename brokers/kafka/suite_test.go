@@ -42,6 +42,12 @@ func (l *lateSource) Receive(ctx context.Context) (ack.Delivery, error) {
 	return l.source.Receive(ctx)
 }
 
+func (l *lateSource) DecodeLetter(e ack.Envelope) (ack.Message, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.source.(ack.ReplaySource).DecodeLetter(e) // a letter comes after a Receive
+}
+
 func (l *lateSource) made() (ack.BufferedSource, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -76,6 +76,7 @@ func Source(client *gcppubsub.Client, subscription string, o SourceOptions) ack.
 		Fetch:           s.pull,
 		Acknowledge:     s.acknowledge,
 		SetLease:        s.modifyAckDeadline,
+		DecodeLetter:    decodeLetter,
 		ErrorCode:       errorCode,
 		FetchSize:       s.fetchSize,
 		DeliveryLimit:   s.deliveryLimit,

@@ -64,6 +64,7 @@ func Source(client *awssqs.Client, queue string, o SourceOptions) ack.Source {
 		Fetch:           q.receive,
 		Acknowledge:     q.delete,
 		SetLease:        q.changeVisibility,
+		DecodeLetter:    decodeLetter,
 		ErrorCode:       errorCode,
 		FetchSize:       q.fetchSize,
 		DeliveryLimit:   q.deliveryLimit,

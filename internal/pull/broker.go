@@ -24,6 +24,9 @@ type Broker struct {
 	// It gets no more handles than a fetch has returned.
 	SetLease func(ctx context.Context, handles []string, seconds int32) []error
 
+	// DecodeLetter is that of [ack.ReplaySource]. It is nil in the released modules.
+	DecodeLetter func(e ack.Envelope) (ack.Message, error)
+
 	// ErrorCode returns the broker's code for the error of a request, such as "AccessDenied", or "". It can be nil.
 	ErrorCode func(err error) string
 

@@ -34,6 +34,7 @@ type Source struct {
 var (
 	_ ack.LimitedSource  = (*Source)(nil)
 	_ ack.BufferedSource = (*Source)(nil)
+	_ ack.ReplaySource   = (*Source)(nil)
 )
 
 // A fetch is a request for messages that is under way.
@@ -66,6 +67,14 @@ func (s *Source) Confirms() bool { return s.broker.Confirms }
 
 // DeliveryLimit implements [ack.LimitedSource].
 func (s *Source) DeliveryLimit() int { return s.broker.DeliveryLimit() }
+
+// DecodeLetter implements [ack.ReplaySource].
+func (s *Source) DecodeLetter(e ack.Envelope) (ack.Message, error) {
+	if s.broker.DecodeLetter == nil {
+		return ack.Message{}, ack.Safe(errors.New("the broker's module is too old: update it"))
+	}
+	return s.broker.DecodeLetter(e)
+}
 
 // Receive implements [ack.Source]. Its fetches outlast ctx, because a cancelled one can leave messages
 // leased to nobody.

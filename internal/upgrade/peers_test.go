@@ -53,6 +53,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		p.writeTheSame()
 		p.finishDeliveries()
 		p.tellDeliveriesOfTheRelease()
+		p.replayLettersOfTheRelease()
 		p.handOverFlows("a", p.older, p.newer)
 		p.handOverFlows("b", p.newer, p.older)
 		p.eraseBesideTheRelease()

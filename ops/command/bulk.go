@@ -32,6 +32,9 @@ var targets = map[ops.Action]ops.Filter{
 	ops.Abort:       {Kind: countersign.JobSubject},
 	ops.GiveOutcome: {Kind: countersign.JobSubject, State: stateHeld},
 	ops.Dismiss:     {Kind: countersign.JobSubject, State: stateUnread},
+
+	ops.Replay:   {Kind: countersign.DeliverySubject, State: stateDeadLetter},
+	ops.Withdraw: {Kind: countersign.DeliverySubject, State: stateReplaying},
 }
 
 // isBulk reports whether the call has a filter, instead of the names of records.

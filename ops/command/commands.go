@@ -100,6 +100,8 @@ var commands = []command{
 		access: Write, own: (*call).isRecord, min: 1, most: 1, run: giveOutcome, flags: givingOutcome,
 	},
 	dismissCommand,
+	replayCommand,
+	withdrawCommand,
 	{
 		name: "resolve", args: "SUBJECT", about: "Say what became of the effect of a delivery, after you have asked the other system.", example: `-evidence ch_1234 -seen 5f0a7c21 -reason "found in the provider's list" delivery/shop%2Fpayments:order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: 1, run: resolve, flags: func(o *options, f *flag.FlagSet) {

@@ -8,6 +8,25 @@ import (
 	"github.com/countersign/countersign/ops"
 )
 
+// The states of deliveries that have dead letters.
+const (
+	stateDeadLetter = "dead_letter"
+	stateReplaying  = "replaying"
+)
+
+var (
+	replayCommand = command{
+		name: "replay", args: "SUBJECT...", about: "Mark dead letters of ack.Once, so that their consumer handles them again. Their order is not kept.",
+		example: `-reason "the handler is fixed" delivery/orders:order-42`,
+		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Replay), flags: selecting,
+	}
+	withdrawCommand = command{
+		name: "withdraw", args: "SUBJECT...", about: "Take back the replay of dead letters that no consumer has taken yet.",
+		example: `-reason "the fix is not deployed" delivery/orders:order-42`,
+		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Withdraw), flags: selecting,
+	}
+)
+
 // printLetters prints JSON, because bodies and headers can have any bytes.
 func printLetters(ctx context.Context, c *call) (bool, error) {
 	if !c.payload {

@@ -139,6 +139,7 @@ var meanings = map[ops.Action]string{
 	ops.Pause: "to let no more jobs begin", ops.Resume: "to let jobs begin again", ops.Close: "to refuse all later commits", ops.Erase: "to delete its data",
 	ops.Run: "to run it now", ops.Undo: "to cancel it and undo its steps", ops.Abort: "to end it at once, and undo nothing",
 	ops.Dismiss: "once you have dealt with its unread signals",
+	ops.Replay:  "to have it handled again, once the cause is fixed", ops.Withdraw: "to take its replay back",
 }
 
 func meaningOf(i ops.Item, a ops.Action) string {

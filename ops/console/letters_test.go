@@ -2,6 +2,7 @@ package console_test
 
 import (
 	"net/http"
+	"net/url"
 	"testing"
 
 	"github.com/countersign/countersign/internal/port"
@@ -35,4 +36,21 @@ func TestDeadLettersNeedTheRightToPayloads(t *testing.T) {
 		require.Equal(t, http.StatusOK, p.status, p.url.String())
 		assert.NotContains(t, p.html, "private", p.url.String())
 	}
+}
+
+func TestReplayNeedsTheRightToAct(t *testing.T) {
+	db := memory.New()
+	origin := deadletter.Origin{Key: "orders:order-1", MessageID: "order-1", Delivery: "d", Handler: "orders"}
+	_, err := port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+	require.NoError(t, err)
+	ann := newClient(t, db, "ann")
+	link := func(action string) string {
+		return "?page=action&action=" + action + "&subject=delivery/orders:order-1"
+	}
+	assert.Equal(t, http.StatusForbidden, ann.as("reader").send(http.MethodPost, link("replay"), url.Values{"reason": {"fixed"}}, nil).status)
+
+	preview := ann.get(link("replay"))
+	assert.Contains(t, preview.submit("reason", "fixed").text(), "It is marked for replay")
+	assert.Equal(t, http.StatusConflict, preview.submit("reason", "a double click").status)
+	assert.Contains(t, ann.get(link("withdraw")).submit("reason", "too early").text(), "Fix the cause, and then replay it")
 }

@@ -41,6 +41,9 @@ const (
 // stateFailing is the state of messages and schedules that fail.
 const stateFailing = "failing"
 
+// stateReplaying is that of a delivery whose dead letter is marked for replay.
+const stateReplaying = "replaying"
+
 // The states of lists that have only flows. Pages also show them as the states of these flows.
 const (
 	stateDeadlocked = "deadlocked"
@@ -65,6 +68,8 @@ var states = map[string]state{
 	"paused":                 {Tone: warning},
 	"refused":                {Tone: warning},
 	"dead_letter":            {Tone: warning},
+	stateReplaying:           {Tone: busy},
+	"handled":                {Tone: good},
 	"effect_confirmed":       {Tone: warning},
 	"terminal_failure":       {"Given up", warning},
 	"effect_indeterminate":   {"In doubt", bad},

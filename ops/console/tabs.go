@@ -63,7 +63,7 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 		isReason := kind.kind == countersign.JobSubject && (name == stateAbandoned || slices.Contains(jobwait.All(), wait))
 		isCommon := isCounted && slices.Contains(commonWaits, wait)
 		switch {
-		case (name == stateDeadlocked || name == stateUnread) && !t.IsCurrent && !mayHaveRecords(f, counted): // most stores never have any
+		case (name == stateDeadlocked || name == stateUnread || name == stateReplaying) && !t.IsCurrent && !mayHaveRecords(f, counted): // most stores never have any
 		case !isReason:
 			all.States = append(all.States, t)
 		case t.IsCurrent || isCommon || mayHaveRecords(f, counted) || counts == nil:

@@ -53,6 +53,15 @@ var verbs = map[ops.Action]verb{
 		Label: "Dismiss", Confirm: "Dismiss", BulkLabel: "Dismiss all", Done: "Dismissed", IsFinal: true,
 		Consequence: "The flow no longer needs attention. Nothing reads its unread signals, so deal with them by hand first. They stay in its story.",
 	},
+	ops.Replay: {
+		Label: "Replay", Confirm: "Replay", BulkLabel: "Replay all", Done: "Marked for replay", isRemedy: true,
+		Consequence: "Its consumer handles the dead letter again, with its original id, so it has its effect once. Later messages with its order key " +
+			"may have been handled already, and several letters are replayed in no order. Repair the cause first, or it becomes a dead letter again.",
+	},
+	ops.Withdraw: {
+		Label: "Withdraw replay", Confirm: "Withdraw the replay", BulkLabel: "Withdraw all replays", Done: "Replay withdrawn",
+		Consequence: "The message stays a dead letter, and is not replayed. That is too late if a consumer has taken it.",
+	},
 	ops.Skip: {
 		Label: "Skip", Confirm: "Skip for good", BulkLabel: "Skip all", Done: "Skipped", IsFinal: true,
 		Consequence: "The outbox message or event that fails is left out, and its receiver never gets it. Later ones go on.",

@@ -35,7 +35,8 @@ func TestConformanceInTheShardedLayout(t *testing.T) {
 	h.Rounds = backendtest.Limit(3)
 	backendtest.RunMode(t, h, "random", "once", "transactions",
 		"flows/each_kind_of_step_is_made_and_undone_once", "flows/each_queue_has_its_own_flows", "flows/concurrent_flows_end_whole_or_undone",
-		"evidence/dead_letters_are_erased_and_expire", "evidence/provisional_letters_end_with_their_failure", "evidence/failed_attempts_count_until_the_answer")
+		"evidence/dead_letters_are_erased_and_expire", "evidence/provisional_letters_end_with_their_failure", "evidence/failed_attempts_count_until_the_answer",
+		"evidence/marked_letter_has_one_taker", "evidence/letter_that_was_handled_later_is_no_problem")
 }
 
 func TestClusterSuiteOnThreeNodes(t *testing.T) {

@@ -3,22 +3,15 @@
 package keys
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 // Identity returns an id of the broker as the ledger can store it.
-func Identity(id string) string {
-	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {
-		return id
-	}
-	sum := sha256.Sum256([]byte(id))
-	return hex.EncodeToString(sum[:])
-}
+func Identity(id string) string { return deadletter.ShortID(id) }
 
 // Second returns the key of a message at a position that another message has had before.
 func Second(position string, published time.Time) string {
@@ -27,10 +20,10 @@ func Second(position string, published time.Time) string {
 
 // Refusal returns the key under which the refusals and the dead letters of a message are stored. id is the broker's.
 func Refusal(scope, messageKey, id string) string {
-	key := scope + ":" + Identity(messageKey)
-	if messageKey == "" {
-		key = scope + ":?" + Identity(id)
+	if messageKey != "" {
+		return deadletter.Message{Handler: scope, ID: messageKey}.Key()
 	}
+	key := scope + ":?" + Identity(id)
 	if len(key) > countersign.MaxIdentityBytes { // the name of a handler can take all the room
 		key = Identity(key)
 	}

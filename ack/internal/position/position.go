@@ -13,14 +13,17 @@ import (
 )
 
 // DB is a database for [once.Do] in which the ids of messages are positions.
-type DB[T once.Tx] struct{ Database once.Database[T] }
+type DB[T once.Tx] struct {
+	Database once.Database[T]
+	FoundAs  *string // is set to the key of a message that has a record already
+}
 
 // Telemetry returns that of the database.
 func (p DB[T]) Telemetry() countersign.Telemetry { return telemetry.Of(p.Database) }
 
 // InTx implements [once.Database].
 func (p DB[T]) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx[T]) error) error {
-	return p.Database.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, &Tx[T]{Inner: tx}) })
+	return p.Database.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, &Tx[T]{Inner: tx, foundAs: p.FoundAs}) })
 }
 
 // Tx chooses between the two keys of a message. It holds the lock of the first one until
@@ -28,10 +31,20 @@ func (p DB[T]) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx[T
 type Tx[T once.Tx] struct {
 	Inner T
 	ID    string // the chosen key, after LockMessage has found no record
+
+	foundAs *string
 }
 
 // LockMessage returns the record of the message under either key.
 func (p *Tx[T]) LockMessage(ctx context.Context, key once.Key) (*once.Record, error) {
+	record, err := p.lockBoth(ctx, key)
+	if record != nil && record.ID != "" {
+		*p.foundAs = record.ID
+	}
+	return record, err
+}
+
+func (p *Tx[T]) lockBoth(ctx context.Context, key once.Key) (*once.Record, error) {
 	// PublishedNow leaves the timestamp of the record alone, and a retention gap to the second look-up.
 	first, err := p.Inner.LockMessage(ctx, once.Key{Handler: key.Handler, ID: key.ID, PublishedNow: true})
 	if err != nil {

@@ -64,7 +64,12 @@ type Options struct {
 	HoldsAll    bool          // also the deliveries that the broker needs no help with
 	Logger      *slog.Logger
 	Redact      func(error) string
+	SideTask    SideTask // can be nil
 }
+
+// A SideTask handles messages that don't come from the source. It must return after receiving has ended. Its handlers get the context
+// handling, and it calls them with try, so that they count towards the concurrency.
+type SideTask func(receiving, handling context.Context, try func(handle func()))
 
 // Tell calls the broker, and logs a failure. Its timeout then has the same result.
 func (o *Options) Tell(ctx context.Context, call func(ctx context.Context) error) {

@@ -39,6 +39,8 @@ func Run[M any, D Delivery[M]](ctx context.Context, s Source[D], c Consumer[M, D
 	defer endDraining()
 	storing, endStoring := runner.WithGrace(handling, o.StopTimeout)
 	defer endStoring()
+	var side sync.WaitGroup
+	defer side.Wait()
 	receiving, stop := context.WithCancel(ctx)
 	defer stop()
 
@@ -55,6 +57,9 @@ func Run[M any, D Delivery[M]](ctx context.Context, s Source[D], c Consumer[M, D
 		draining:      draining,
 		storing:       storing,
 		fetchingEnded: make(chan struct{}),
+	}
+	if o.SideTask != nil {
+		side.Go(func() { o.SideTask(receiving, handling, in.try) })
 	}
 	err := in.receiveAll(ctx)
 	stop()

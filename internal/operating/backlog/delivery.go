@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
 
 // LongestSilence is after how long without a delivery an unfinished message counts as stuck. It is six times [ack.LongestRetry].
-const LongestSilence = time.Hour
+const LongestSilence = deadletter.LongestSilence
 
 // IsStuckDelivery reports whether a record needs an operator: nobody knows whether its effect has happened, or its message has stopped
 // coming.

@@ -31,6 +31,7 @@ type gateTally struct {
 
 	failing, poisoned int // messages of ack.Once, and those of them that are stuck
 	letters           int
+	marks             markTally
 }
 
 // gateTallies are the tallies by the gates' scopes.
@@ -70,6 +71,9 @@ func (r *reader) readGates(ctx context.Context) error {
 			return err
 		}
 		if err := r.readLetters(ctx, p.Letters(), gates); err != nil {
+			return err
+		}
+		if err := r.readMarks(ctx, p.Letters(), gates); err != nil {
 			return err
 		}
 	}
@@ -113,18 +117,8 @@ func (r *reader) readDeliveries(ctx context.Context, lister deliveryLister, coun
 			}
 		}
 	}
-	refused, err := ask(ctx, r, func(ctx context.Context) (ack.RefusedPage, error) {
-		return lister.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{Limit: ack.MaxPageLimit})
-	})
-	if err != nil {
+	if err := r.readRefusals(ctx, lister, gates); err != nil {
 		return err
-	}
-	gates.isCut = gates.isCut || refused.Next != ""
-	for _, d := range refused.Deliveries {
-		for _, t := range gates.of(d.Key) {
-			t.Refused++
-			t.FailedAt = latest(t.FailedAt, d.LastAt)
-		}
 	}
 	if !r.options.IdleGates {
 		return nil
@@ -235,5 +229,6 @@ func (t *gateTally) place(isCut bool) Place {
 	if t.letters > 0 {
 		p.addNote("%s kept", p.counted(t.letters, "dead letter is", "dead letters are"))
 	}
+	t.marks.addNotes(&p)
 	return p
 }

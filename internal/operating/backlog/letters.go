@@ -54,22 +54,82 @@ func (t *gateTally) addFailure(f deadletter.Failure, now time.Time) {
 	}
 }
 
-// readLetters counts the dead letters. They are no further failures: each belongs to a delivery that was refused, was given up,
-// or has stopped coming.
+// readLetters counts the dead letters whose messages are not handled. They are no further failures: each belongs to a delivery that
+// was refused, was given up, or has stopped coming.
 func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gates *gateTallies) error {
 	page := deadletter.Page{Limit: ack.MaxPageLimit}
-	heads, err := ask(ctx, r, func(ctx context.Context) (heads []deadletter.Head, err error) {
-		heads, page.After, err = letters.ListLetters(ctx, page)
-		return heads, err
-	})
-	gates.isCut = gates.isCut || page.After != ""
-	for _, h := range heads {
-		if h.Provisional && r.report.Now.Sub(h.KeptAt) <= LongestSilence { // its message still comes
-			continue
+	count := 0
+	lastKey := ""
+	for range mostPages {
+		byKey, err := ask(ctx, r, func(ctx context.Context) (map[string]deadletter.Reviews, error) {
+			heads, next, err := letters.ListLetters(ctx, page)
+			if err != nil {
+				return nil, err
+			}
+			page.After = next
+			var keys []string
+			for _, h := range heads {
+				if h.Key != lastKey { // the letters of a key can be on two pages
+					lastKey = h.Key
+					keys = append(keys, h.Key)
+				}
+			}
+			return letters.ReviewLetters(ctx, keys)
+		})
+		if err != nil {
+			return err
 		}
-		for _, t := range gates.of(h.Key) {
-			t.letters++
+		for key, reviews := range byKey {
+			dead := countDead(reviews, r.report.Now)
+			count += dead
+			if dead > 0 {
+				for _, t := range gates.of(key) {
+					t.letters += dead
+				}
+			}
+		}
+		if page.After == "" || count >= ack.MaxPageLimit {
+			break
 		}
 	}
-	return err
+	gates.isCut = gates.isCut || page.After != ""
+	return nil
+}
+
+func countDead(reviews deadletter.Reviews, now time.Time) (n int) {
+	for _, letter := range reviews {
+		stillComes := letter.Provisional && now.Sub(letter.KeptAt) <= LongestSilence
+		if letter.HandledAt.IsZero() && !stillComes {
+			n++
+		}
+	}
+	return n
+}
+
+// readRefusals counts the refused deliveries whose messages are not handled.
+func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates *gateTallies) error {
+	req := ack.ListRefusedDeliveries{Limit: ack.MaxPageLimit}
+	count := 0
+	for range mostPages {
+		page, err := ask(ctx, r, func(ctx context.Context) (ack.RefusedPage, error) { return lister.ListRefusedDeliveries(ctx, req) })
+		if err != nil {
+			return err
+		}
+		for _, d := range page.Deliveries {
+			if !d.HandledAt.IsZero() {
+				continue
+			}
+			count++
+			for _, t := range gates.of(d.Key) {
+				t.Refused++
+				t.FailedAt = latest(t.FailedAt, d.LastAt)
+			}
+		}
+		req.After = page.Next
+		if req.After == "" || count >= ack.MaxPageLimit {
+			break
+		}
+	}
+	gates.isCut = gates.isCut || req.After != ""
+	return nil
 }

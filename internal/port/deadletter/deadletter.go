@@ -5,11 +5,14 @@ package deadletter
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"time"
 )
 
 // A Store keeps dead letters and failed attempts. Only ReadLetter returns a part of a message.
 type Store interface {
+	Replays
+
 	// KeepLetter stores a letter of any size, and returns its id. Contents under one key that differ only in their headers are one
 	// letter, so the request can be repeated after any error. A letter that is not provisional never becomes so. A large letter takes
 	// several transactions, and is partial until the last one.
@@ -22,7 +25,8 @@ type Store interface {
 	// FindLetters returns letters by their MessageID or their OrderKey. A prefix is only that of a MessageID.
 	FindLetters(ctx context.Context, m Match) ([]Head, error)
 
-	// ReadLetter returns the content of a letter. It is not found if the letter is partial, or has been deleted.
+	// ReadLetter returns the content of a letter. It is not found if the letter is partial, or has been deleted. If its parts
+	// are not what was stored, the error matches [ErrDamaged].
 	ReadLetter(ctx context.Context, h Head) (c Content, found bool, err error)
 
 	// DeleteProvisional deletes the provisional letters with a key and a payload.
@@ -56,6 +60,12 @@ type Store interface {
 	FindFailures(ctx context.Context, m Match) ([]Failure, error)
 }
 
+// ErrDamaged is the cause of an error about the content of a letter.
+var ErrDamaged = errors.New("its parts are not what was stored")
+
+// PayloadVersion is the version of the fingerprint in a refusal of ack.Once. Its sum is the [Sum] of the message.
+const PayloadVersion = 1
+
 // A Letter is a message that can leave its broker without having been handled.
 type Letter struct {
 	Origin
@@ -78,7 +88,7 @@ type Origin struct {
 	// the message was handled: it has an answer of Handler with its MessageID and PayloadSum, or without a Handler, its evidence allows
 	// the acknowledgment.
 	Provisional bool
-	Handler     string
+	Handler     string // of ack.Once; empty for a gate: see [Origin.Consumer]
 }
 
 // A Sum is the SHA-256 of a message's payload. That can be another part of the message than its body.
@@ -94,6 +104,23 @@ type Content struct {
 	OrderKey []byte // by which the broker routes or orders it
 	Headers  []Header
 	Body     []byte
+
+	Received *Received `json:",omitzero"` // nil in the letters of gates and of 1d212f7b
+}
+
+// Received has what a replay needs of a message, besides its origin and what its source decodes. Its JSON is stored format. It has
+// bytes instead of texts, because JSON would change what is not UTF-8.
+type Received struct {
+	Kind            []byte `json:"kind,omitempty"`
+	Subject         []byte `json:"subject,omitempty"`
+	OrderKey        []byte `json:"order_key,omitempty"`
+	Traceparent     []byte `json:"traceparent,omitempty"`
+	Tracestate      []byte `json:"tracestate,omitempty"`
+	Nanosecond      int    `json:"nanosecond,omitzero"` // of its time of publication
+	IDIsPosition    bool   `json:"id_is_position,omitzero"`
+	OrderedBySource bool   `json:"ordered_by_source,omitzero"`
+	HasEmptyBody    bool   `json:"empty_body,omitzero"` // and not a nil one
+	HasAddedKind    bool   `json:"added_kind,omitzero"` // the last header was not among those of the message
 }
 
 // A Header of a message. Names can repeat.

@@ -50,7 +50,7 @@ var errorKinds = map[error][]error{
 		&occurrence.NotQuarantinedError{}, &occurrence.FinishedError{}, &occurrence.NotWaitingError{}, &occurrence.GivenUpError{}, &occurrence.StepError{},
 		&flow.UnknownError{}, &flow.TooLateError{}, &flow.NoResultError{},
 		&relay.LeaseLostError{}, &relay.NotParkedError{}, &ack.RefusedError{}, ack.ErrNoEvidence,
-		&ops.UnknownSubjectError{}, &receipt.UnknownReceiptError{}, &store.StatementError{}, &store.UnsupportedError{}, store.ErrNestedTransaction,
+		&ops.UnknownSubjectError{}, &ops.ReplayError{}, &receipt.UnknownReceiptError{}, &store.StatementError{}, &store.UnsupportedError{}, store.ErrNestedTransaction,
 	},
 	countersign.ErrConflict: {&ops.ChangedError{}, &durable.PositionConflictError{}, &projection.CheckpointConflictError{}, &eventlog.ScopesViolatedError{}},
 	countersign.ErrRetryable: {

@@ -7,9 +7,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/decision"
@@ -76,7 +78,7 @@ func doOne(ctx context.Context, v *record.View, d decision.Decision, seen record
 		return now, decision.NotOffered(record.Run, record.Item{Note: "Its next attempt is due or under way already, so there is no delay to end."})
 	case hasChanged(d.Action, seen, now):
 		return now, v.ChangedError(seen.Subject)
-	case !slices.Contains(now.Actions, d.Action) && d.Action != record.GiveOutcome && d.Action != record.Dismiss: // only the history knows about these
+	case !slices.Contains(now.Actions, d.Action) && !explainsItself(d.Action, now):
 		return now, decision.NotOffered(d.Action, now)
 	}
 	d.Subject = seen.Subject
@@ -84,8 +86,20 @@ func doOne(ctx context.Context, v *record.View, d decision.Decision, seen record
 	return now, decision.CarryOut(ctx, v, d)
 }
 
+// explainsItself reports whether an action is tried although the item does not offer it, because the store knows better: only the
+// history knows about the steps and the signals of a flow, and only the letters know why they can't be replayed.
+func explainsItself(action record.Action, i record.Item) bool {
+	if action == record.Replay || action == record.Withdraw {
+		return record.KindOf(i.Subject) == countersign.DeliverySubject
+	}
+	return action == record.GiveOutcome || action == record.Dismiss
+}
+
 // hasChanged reports whether a record is no longer what the operator has chosen.
 func hasChanged(action record.Action, seen, now record.Item) bool {
+	if action == record.Erase && deadletter.IsVersion(now.Seen) { // its data must go, whatever has become of its letters
+		return false
+	}
 	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State
 	return !selection.IsAsSeen(string(action), seen.Seen, now.Seen) || hasOtherState || hasOtherWait(jobwait.Wait(seen.Wait), jobwait.Wait(now.Wait))
 }

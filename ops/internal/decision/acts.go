@@ -31,9 +31,12 @@ var acts = map[string]map[record.Action]act{
 	countersign.EffectSubject:    {record.Retry: resolveEffect, record.Skip: resolveEffect, record.Run: sendNow, record.Erase: eraseEffect},
 	countersign.PartitionSubject: {record.Retry: retryPartition, record.Skip: retryPartition, record.Erase: erasePartition},
 	countersign.ScheduleSubject:  {record.Erase: eraseSchedule},
-	countersign.DeliverySubject:  {record.Found: resolveDelivery, record.Absent: resolveDelivery, record.GiveUp: resolveDelivery, record.Erase: eraseDelivery},
-	countersign.TriggerSubject:   {record.Pause: configureTrigger, record.Resume: configureTrigger},
-	countersign.OwnerSubject:     {record.Close: endOwner, record.Erase: endOwner},
+	countersign.DeliverySubject: {
+		record.Found: resolveDelivery, record.Absent: resolveDelivery, record.GiveUp: resolveDelivery, record.Erase: eraseDelivery,
+		record.Replay: changeMarks, record.Withdraw: changeMarks,
+	},
+	countersign.TriggerSubject: {record.Pause: configureTrigger, record.Resume: configureTrigger},
+	countersign.OwnerSubject:   {record.Close: endOwner, record.Erase: endOwner},
 }
 
 func settleJob(ctx context.Context, v *record.View, d Decision, names []string) error {

@@ -72,10 +72,10 @@ type node struct {
 	isExpanded  bool        // the records below it were searched
 	item        record.Item // not of a job or an outbox message: those are read for the plan
 	hasData     bool
-	version     string            // changes when its subject gets other content
-	from, until time.Time         // when it was handled; until is zero if it never was
-	stepTimes   []time.Time       // when the steps of a job were stored; not known for a completed one that is no flow
-	letters     []deadletter.Head // of a delivery
+	version     string             // changes when its subject gets other content
+	from, until time.Time          // when it was handled; until is zero if it never was
+	stepTimes   []time.Time        // when the steps of a job were stored; not known for a completed one that is no flow
+	letters     deadletter.Reviews // of a delivery
 
 	// The walk sets these.
 	standing         standing

@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
-	"github.com/countersign/countersign/store"
 )
 
 func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err error) {
@@ -31,10 +30,13 @@ func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err
 		all = append(all, failingMessages(v, f))
 	}
 	if f.State == "" || f.State == record.StateRefused {
-		all = append(all, refusedDeliveries(v.DB, f))
+		all = append(all, refusedDeliveries(v, f))
 	}
 	if f.State == record.StateDeadLetter {
 		all = append(all, deadLetters(v, f))
+	}
+	if f.State == record.StateReplaying {
+		all = append(all, markedLetters(v, f))
 	}
 	return all, nil
 }
@@ -103,12 +105,13 @@ func waitingDeliveries(v *record.View, f Filter, isListed func(ack.Record) bool)
 	}}
 }
 
-func refusedDeliveries(db store.Backend, f Filter) part {
-	return part{"delivery/refused", func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
-		page, err := db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
-		for _, d := range page.Deliveries {
-			items = append(items, record.RefusedItem(d))
+func refusedDeliveries(v *record.View, f Filter) part {
+	return part{"delivery/refused", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		page, err := v.DB.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
+		if err != nil {
+			return nil, "", err
 		}
+		items, err := v.RefusedItems(ctx, page.Deliveries)
 		return f.keep(items), endOfGate(f, page.Next), err
 	}}
 }
@@ -120,7 +123,31 @@ func deadLetters(v *record.View, f Filter) part {
 			return nil, "", err
 		}
 		heads, next, err := letters.ListLetters(ctx, deadletter.Page{After: after, Limit: limit})
-		return f.keep(record.LetterItems(heads)), next, err
+		if err != nil {
+			return nil, "", err
+		}
+		items, err := v.LetterItems(ctx, record.KeysOfLetters(heads))
+		items = slices.DeleteFunc(items, func(i record.Item) bool { return i.State == record.StateHandled })
+		return f.keep(items), next, err
+	}}
+}
+
+func markedLetters(v *record.View, f Filter) part {
+	return part{"delivery/" + record.StateReplaying, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		letters, err := v.Letters(ctx)
+		if err != nil || letters == nil {
+			return nil, "", err
+		}
+		marks, next, err := letters.ListMarks(ctx, deadletter.Page{After: after, Limit: limit})
+		if err != nil {
+			return nil, "", err
+		}
+		var keys []string
+		for _, m := range marks {
+			keys = append(keys, m.Key)
+		}
+		items, err := v.LetterItems(ctx, keys)
+		return f.keep(keepState(items, record.StateReplaying)), next, err
 	}}
 }
 

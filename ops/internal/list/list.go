@@ -36,7 +36,7 @@ var statesOfKinds = map[string][]string{
 	countersign.PartitionSubject: {record.StateQuarantined, record.StateRetrying},
 	countersign.DeliverySubject: {
 		string(ack.EffectIndeterminate), string(ack.TerminalFailure), string(ack.EffectConfirmed),
-		record.StateRefused, record.StateWaiting, record.StateFailing, record.StateDeadLetter, record.StateRunning,
+		record.StateRefused, record.StateWaiting, record.StateFailing, record.StateDeadLetter, record.StateRunning, record.StateReplaying,
 	},
 	countersign.ScheduleSubject: {record.StateActive, record.StateFailing},
 	countersign.TriggerSubject:  {record.StateActive, record.StatePaused},

@@ -1,19 +1,23 @@
 package record
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
 
-// mostLetters is how many letters of one delivery are read for its item and its story.
-const mostLetters = 100
-
-// StateDeadLetter is the state of a delivery of which the store has a body.
-const StateDeadLetter = "dead_letter"
+// The states of a delivery of which the store has a body or a refusal, and no record.
+const (
+	StateDeadLetter = "dead_letter"
+	StateReplaying  = "replaying" // a letter is marked for replay
+	StateHandled    = "handled"   // its message was handled after all
+)
 
 // Letters returns the dead letters and failed attempts, or nil if db keeps none. A wrapper can have them in another store than the jobs.
 func (v *View) Letters(ctx context.Context) (deadletter.Store, error) {
@@ -40,14 +44,13 @@ func (v *View) RequireLetters(ctx context.Context) (deadletter.Store, error) {
 	return letters, err
 }
 
-// readLetters returns the first letters with a key.
-func (v *View) readLetters(ctx context.Context, key string) ([]deadletter.Head, error) {
+// ReviewLetters returns the first letters of each key.
+func (v *View) ReviewLetters(ctx context.Context, keys ...string) (map[string]deadletter.Reviews, error) {
 	letters, err := v.Letters(ctx)
 	if err != nil || letters == nil {
 		return nil, err
 	}
-	heads, _, err := letters.ListLetters(ctx, deadletter.Page{Name: key, Limit: mostLetters})
-	return heads, err
+	return letters.ReviewLetters(ctx, keys)
 }
 
 // FindLetters returns an item for each key that has such letters.
@@ -57,29 +60,125 @@ func (v *View) FindLetters(ctx context.Context, m deadletter.Match) ([]Item, err
 		return nil, err
 	}
 	heads, err := letters.FindLetters(ctx, m)
-	return LetterItems(heads), err
-}
-
-// LetterItems returns an item for each run of letters with the same key.
-func LetterItems(heads []deadletter.Head) (items []Item) {
-	for _, h := range slices.CompactFunc(heads, func(a, b deadletter.Head) bool { return a.Key == b.Key }) {
-		items = append(items, letterItem(h))
+	if err != nil {
+		return nil, err
 	}
-	return items
+	return v.LetterItems(ctx, KeysOfLetters(heads))
 }
 
-func letterItem(h deadletter.Head) Item {
-	i := Item{Subject: DeliverySubject(h.Key), Title: h.Delivery, State: StateDeadLetter, Since: h.KeptAt, Error: h.Reason, Name: GateOf(h.Key)}
-	i.Actions = []Action{Erase}
-	i.Note = "The store keeps the message as a dead letter, until you erase it or it expires."
-	if h.Provisional {
+// KeysOfLetters returns the key of each letter.
+func KeysOfLetters(heads []deadletter.Head) (keys []string) {
+	for _, h := range heads {
+		keys = append(keys, h.Key)
+	}
+	return keys
+}
+
+// LetterItems returns one item for each of the keys that has letters.
+func (v *View) LetterItems(ctx context.Context, keys []string) (items []Item, err error) {
+	byKey, err := v.ReviewLetters(ctx, keys...)
+	for _, key := range keys {
+		if reviews := byKey[key]; reviews != nil {
+			items = append(items, letterItem(reviews))
+			delete(byKey, key)
+		}
+	}
+	return items, err
+}
+
+// RefusedItems returns an item for each refusal whose message is not handled, with the letters of its key.
+func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) (items []Item, err error) {
+	refused = slices.DeleteFunc(slices.Clone(refused), isHandled)
+	var keys []string
+	for _, d := range refused {
+		keys = append(keys, d.Key)
+	}
+	byKey, err := v.ReviewLetters(ctx, keys...)
+	for _, d := range refused {
+		i := RefusedItem(d)
+		if reviews := byKey[d.Key]; reviews != nil {
+			i.addLetter(letterItem(reviews))
+		}
+		items = append(items, i)
+	}
+	return items, err
+}
+
+func isHandled(d ack.RefusedDelivery) bool { return !d.HandledAt.IsZero() }
+
+// refusalsItem returns the item of a key that has refusals. One whose message is not handled speaks for all.
+func refusalsItem(refused []ack.RefusedDelivery) Item {
+	if at := slices.IndexFunc(refused, func(d ack.RefusedDelivery) bool { return !isHandled(d) }); at >= 0 {
+		return RefusedItem(refused[at])
+	}
+	i := RefusedItem(refused[0])
+	i.State = StateHandled
+	i.Since = refused[0].HandledAt
+	i.Error = ""
+	i.Note = "It was refused at first, and its message was handled later."
+	return i
+}
+
+// letterItem returns the item of the letters of one key. The one about which an operator can do most speaks for all.
+func letterItem(all deadletter.Reviews) Item {
+	r := slices.MinFunc(all, func(a, b deadletter.Review) int { return cmp.Compare(rankOf(a), rankOf(b)) })
+	i := Item{
+		Subject: DeliverySubject(r.Key), Title: r.Delivery, State: StateDeadLetter, Since: r.KeptAt, Error: r.Reason, Name: GateOf(r.Key),
+		Seen: all.Version(), Note: "The store keeps the message as a dead letter, until you erase it or it expires.",
+	}
+	if r.Provisional {
 		i.Note = "The store keeps a copy of the message until it is handled, in case the broker deletes it."
 	}
+	switch r.Obstacle {
+	case "":
+		i.Actions = []Action{Replay}
+		i.AddNote("Fix the cause, and then replay it.")
+	case deadletter.Marked:
+		i.State = StateReplaying
+		i.Since = r.Mark.At
+		i.Note = fmt.Sprintf("It is marked for replay, and waits for a consumer of %s.", r.Mark.Handler)
+		if slices.ContainsFunc(all, func(other deadletter.Review) bool { return other.Obstacle == "" }) {
+			i.Actions = []Action{Replay}
+		}
+		i.Actions = append(i.Actions, Withdraw)
+	case deadletter.Handled:
+		i.State = StateHandled
+		i.Since = r.HandledAt
+		i.Error = ""
+		i.Note = "Its dead letter is no longer needed, and retention deletes it."
+	case deadletter.StillDelivered: // the note says so
+	default:
+		i.AddNote("It can't be replayed, because " + r.Obstacle.Cause() + ".")
+	}
+	i.Actions = append(i.Actions, Erase)
 	return i
+}
+
+func rankOf(r deadletter.Review) int {
+	switch r.Obstacle {
+	case deadletter.Marked:
+		return 0
+	case "":
+		return 1
+	case deadletter.Handled:
+		return 3
+	}
+	return 2
 }
 
 // addLetter says that the store has the body of a delivery.
 func (i *Item) addLetter(letter Item) {
+	switch {
+	case i.State == StateHandled && letter.State != StateHandled: // it is that of another message
+		*i = letter
+		return
+	case i.State == StateRefused && letter.State == StateReplaying:
+		i.State = letter.State
+		i.Note = ""
+	case i.State == StateRefused && slices.Contains(letter.Actions, Replay): // nobody need send it again
+		i.Note = ""
+	}
 	i.AddNote(letter.Note)
 	i.Actions = append(i.Actions, letter.Actions...)
+	i.Seen = cmp.Or(i.Seen, letter.Seen)
 }

@@ -93,13 +93,25 @@ func (v *View) FindDeliveries(ctx context.Context, id string) (items []Item, err
 	if err != nil {
 		return nil, err
 	}
-	for _, d := range refused {
-		if !slices.ContainsFunc(found, func(r ack.Record) bool { return r.Key == d.Key }) {
-			items = append(items, RefusedItem(d))
-		}
-	}
 	letters, err := v.FindLetters(ctx, deadletter.Match{ID: id, Limit: occurrence.MaxPageLimit})
-	return WithLetters(items, letters), err
+	if err != nil {
+		return nil, err
+	}
+	for _, first := range refused {
+		if slices.ContainsFunc(found, func(r ack.Record) bool { return r.Key == first.Key }) {
+			continue
+		}
+		d, err := v.ReadDelivery(ctx, first.Key) // only all its refusals and letters say whether it was handled
+		if IsGone(err) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		items = append(items, d.Item)
+		letters = slices.DeleteFunc(letters, func(letter Item) bool { return letter.Subject == d.Item.Subject })
+	}
+	return WithLetters(items, letters), nil
 }
 
 // WithLetters notes the letters in the items of their deliveries, and adds those that have none.

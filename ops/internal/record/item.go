@@ -33,6 +33,8 @@ const (
 	GiveOutcome Action = "outcome"
 	Dismiss     Action = "dismiss"
 	Keep        Action = "keep"
+	Replay      Action = "replay"
+	Withdraw    Action = "withdraw"
 )
 
 // An Item is a record as it is now: see ops.Item.

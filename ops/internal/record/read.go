@@ -145,7 +145,7 @@ type Delivery struct {
 	Item    Item
 	Record  ack.Record
 	Refused []ack.RefusedDelivery
-	Letters []deadletter.Head
+	Letters deadletter.Reviews
 }
 
 // ReadDelivery returns all that the ledger has under a key, or [ErrUnknown].
@@ -159,7 +159,8 @@ func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err er
 		return d, err
 	}
 	d.Refused = page.Deliveries
-	d.Letters, err = v.readLetters(ctx, key)
+	letters, err := v.ReviewLetters(ctx, key)
+	d.Letters = letters[key]
 	switch {
 	case err != nil:
 		return d, err
@@ -169,15 +170,15 @@ func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err er
 			return d, err
 		}
 	case len(d.Refused) > 0:
-		d.Item = RefusedItem(d.Refused[0])
+		d.Item = refusalsItem(d.Refused)
 	case len(d.Letters) > 0:
-		d.Item = letterItem(d.Letters[0])
+		d.Item = letterItem(d.Letters)
 		return d, nil
 	default:
 		return d, v.UnknownError(DeliverySubject(key))
 	}
 	if len(d.Letters) > 0 {
-		d.Item.addLetter(letterItem(d.Letters[0]))
+		d.Item.addLetter(letterItem(d.Letters))
 	}
 	return d, nil
 }

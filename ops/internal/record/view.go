@@ -27,11 +27,12 @@ const (
 	settledAfter = time.Minute
 )
 
-// A Store is the caller's store. It comes with the constructors of two errors, because their types belong to package ops.
+// A Store is the caller's store. It comes with the constructors of errors, because their types belong to package ops.
 type Store struct {
 	DB           store.Backend
 	UnknownError func(countersign.Subject) error // its result matches [ErrUnknown]
 	ChangedError func(countersign.Subject) error // its result matches [ErrChanged]
+	ReplayError  func(s countersign.Subject, why string) error
 }
 
 // Within returns the store as one of its transactions has it.

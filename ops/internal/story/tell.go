@@ -126,6 +126,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	if err := t.addLetters(ctx, d.Letters); err != nil {
 		return relatives{}, err
 	}
+	t.addHandled(d.Item)
 	r := d.Record
 	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", record.Plural(r.Deliveries, "time"), r.Delivery)})
 	t.add(Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})

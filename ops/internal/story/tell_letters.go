@@ -14,9 +14,10 @@ import (
 const mostLetterBytes = 16 << 20
 
 // addLetters adds the letters of a delivery. Their subjects and headers are payloads, like their bodies.
-func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error {
+func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) error {
 	read := 0
-	for _, h := range heads {
+	for _, h := range letters {
+		t.addMark(h.Mark)
 		kept := Entry{
 			At: h.KeptAt, Subject: record.DeliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
 			Detail: record.Plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
@@ -34,7 +35,7 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 			t.add(kept)
 			continue
 		}
-		content, _, err := t.Ledger.Letters().ReadLetter(ctx, h)
+		content, _, err := t.Ledger.Letters().ReadLetter(ctx, h.Head)
 		if err != nil {
 			return err
 		}
@@ -46,6 +47,22 @@ func (t *teller) addLetters(ctx context.Context, heads []deadletter.Head) error 
 		}
 	}
 	return nil
+}
+
+// addMark adds nothing for the zero mark, which has no time.
+func (t *teller) addMark(m deadletter.Mark) {
+	marked := Entry{At: m.At, Subject: record.DeliverySubject(m.Key), Stage: stageAcknowledgment, What: "marked for replay", By: m.Operator}
+	if m.Taker != "" && !m.IsFree(t.Now) {
+		marked.Detail = "a consumer has taken it"
+	}
+	t.add(marked)
+}
+
+// addHandled ends the story of a refused delivery whose message was handled later. That of a gate has its record instead.
+func (t *teller) addHandled(i record.Item) {
+	if i.State == record.StateHandled {
+		t.add(Entry{At: i.Since, Subject: i.Subject, Stage: stageAcknowledgment, What: "handled"})
+	}
 }
 
 // formatHeaders returns a line for each header, and for what else the broker knew about the message.

@@ -416,6 +416,10 @@ func judgeDelivery(i record.Item) (urgency, string) {
 		return hasFailed, "was given up, and is never handled again"
 	case record.StateRefused:
 		return keepsFailing, "was refused, and not handled"
+	case record.StateHandled:
+		return allDone, "is done: it was refused at first, and handled later"
+	case record.StateReplaying:
+		return stillWaiting, "is marked for replay, and waits for its consumer"
 	case record.StateDeadLetter:
 		return keepsFailing, "is a dead letter: it has left its broker without being handled"
 	case string(ack.EffectConfirmed):

@@ -13,12 +13,15 @@ const (
 	inLetterErasure = "evidence/dead_letters_are_erased_and_expire"
 	inProvisional   = "evidence/provisional_letters_end_with_their_failure"
 	inFailures      = "evidence/failed_attempts_count_until_the_answer"
+	inMarks         = "evidence/marked_letter_has_one_taker"
+	inHandledLater  = "evidence/letter_that_was_handled_later_is_no_problem"
 )
 
 // brokenLetters has the faults whose fields are set.
 type brokenLetters struct {
 	deadletter.Store
 	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures bool
+	ignoresLeases, ignoresAnswers                              bool
 }
 
 // A brokenPort hands out broken letters.
@@ -75,9 +78,30 @@ func (l brokenLetters) CountFailure(ctx context.Context, m deadletter.Message, r
 	return l.Store.CountFailure(ctx, m, reason)
 }
 
+func (l brokenLetters) TakeMark(ctx context.Context, handler, taker string) (deadletter.Review, bool, error) {
+	if l.ignoresLeases {
+		taker = "anybody"
+	}
+	return l.Store.TakeMark(ctx, handler, taker)
+}
+
+func (l brokenLetters) ReviewLetters(ctx context.Context, keys []string) (map[string]deadletter.Reviews, error) {
+	byKey, err := l.Store.ReviewLetters(ctx, keys)
+	for _, reviews := range byKey {
+		for n := range reviews {
+			if l.ignoresAnswers {
+				reviews[n] = deadletter.Review{Head: reviews[n].Head}
+			}
+		}
+	}
+	return byKey, err
+}
+
 var letterMutants = []mutant{
 	{"a dead letter has no headers", inLetterBytes, brokenLetters{dropsHeaders: true}.asFault()},
 	{"no dead letter is provisional", inProvisional, brokenLetters{keepsForGood: true}.asFault()},
 	{"erases no dead letters", inLetterErasure, brokenLetters{erasesNothing: true}.asFault()},
 	{"counts no failed attempts", inFailures, brokenLetters{forgetsFailures: true}.asFault()},
+	{"gives a mark to several consumers", inMarks, brokenLetters{ignoresLeases: true}.asFault()},
+	{"a dead letter stays one after its answer", inHandledLater, brokenLetters{ignoresAnswers: true}.asFault()},
 }

@@ -26,6 +26,8 @@ var (
 	attemptsSource []byte
 	//go:embed flows.go
 	flowsSource []byte
+	//go:embed letters.go
+	lettersSource []byte
 	//go:embed testdata/main.go
 	mainSource []byte
 )
@@ -45,7 +47,9 @@ type Program string
 // test ends.
 func Build(t testing.TB) Program {
 	t.Helper()
-	files := map[string][]byte{"work.go": workSource, "flows.go": flowsSource, "attempts.go": attemptsSource, "program/main.go": mainSource}
+	files := map[string][]byte{
+		"work.go": workSource, "flows.go": flowsSource, "attempts.go": attemptsSource, "letters.go": lettersSource, "program/main.go": mainSource,
+	}
 	dir := filepath.Join(release.Checkout(t, release.Fourth), "internal", "testing", "peer")
 	require.NoError(t, os.RemoveAll(dir)) // the release's own
 	require.NoError(t, os.MkdirAll(filepath.Join(dir, "program"), 0o700))

@@ -78,9 +78,13 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return nil, err
 	case Verify:
 		return w.verify(ctx)
+	case PruneLetters:
+		_, err := w.DB.PruneEvidence(ctx, 0)
+		return nil, err
 	}
 	write := map[Verb]func(context.Context, string) (bool, error){
 		Handle: w.handle, Commit: w.commit, Append: w.append, Record: w.record, Admit: w.admit, Schedule: w.schedule, Finish: w.finish,
+		Exhaust: w.exhaust, EraseLetter: w.eraseLetter,
 	}[verb]
 	if write == nil {
 		return w.doFlows(ctx, verb, ids)

@@ -128,6 +128,7 @@ func TestEveryIncidentEndsInThreeClicks(t *testing.T) {
 		{"erasure", aCustomerAsksForErasure},
 		{"flow", aFlowIsHeld},
 		{"numbers", theOverviewIsTrue},
+		{"replay", deadLettersAreReplayed},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			defer b.lend(t)()

@@ -1,7 +1,7 @@
 // Package simulation runs the real library on a database that loses requests and replies, under
 // processes that pause and die. Each history has hosts, some with checkpoints, and observers, workers or relays. Every
 // eleventh also has once.Do, a gate for each effect shape, the reconciler, two projections, retention
-// and an operator who resolves, pauses and erases. Its broker and its provider keep their own
+// and an operator who resolves, pauses, replays and erases. Its broker and its provider keep their own
 // books, and the checks use those. In half of these, the store keeps the dead letters.
 //
 // Every eighth sends messages with relay.Send, while retention deletes the owners of their keys. In another eighth, the processes

@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"errors"
+	"fmt"
 	"hash/fnv"
 	"io"
 	"math/rand/v2"
@@ -97,7 +98,10 @@ func (n *network) step(ctx context.Context, what, queries string) (fate, error) 
 	if n.isDead() {
 		return 0, store.ErrClosed
 	}
-	c := ctx.Value(callerKey{}).(*caller)
+	c, isNamed := ctx.Value(callerKey{}).(*caller)
+	if !isNamed { // the engine waits for a busy owner in the background
+		c = &caller{name: fmt.Sprint("background ", n.world.steps.Load()), sent: map[string]uint64{}}
+	}
 	luck := c.luck(n.world.seed, what+queries)
 	f, wait := draw(luck, what == "read"), time.Duration(1+luck.Int64N(int64(latency)))
 	if n.world.calm.Load() {

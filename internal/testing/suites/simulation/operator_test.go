@@ -42,6 +42,7 @@ func (w *world) operate(ctx context.Context, p *process) error {
 		if w.goesWrong("retry", 4) {
 			w.retryPoison(ctx, p)
 		}
+		w.replayLetters(ctx, p)
 		if w.goesWrong("erasure", 2) {
 			w.erase(ctx, p)
 		}

@@ -117,6 +117,7 @@ func (w *world) runLaterDays(ctx context.Context) {
 	w.runDay(ctx, 2*day, func() { w.broker.replay(w.canReplay) })
 	w.checkOrders()
 	w.checkFailuresEnded()
+	w.checkHandledAreNoProblem()
 	// The next pass of retention finishes the erasures whose processes have died.
 	if _, err := retention.PruneAll(ctx, engine.New(engine.DriverOf(w.db.Store), engineOptions), retention.Policy{}, nil); err != nil {
 		w.fail("%v", err)

@@ -11,4 +11,7 @@
 //   - Only the parts of dead letters have bodies and headers. They change only under the lock of their letter's row.
 //   - A success knows nothing of earlier failures. The count and the provisional letter of a message are obsolete once it has an
 //     answer. Reads leave them out, and the consumer that wrote them, pruning and erasure delete them.
+//   - A refusal and a dead letter stay when their message is handled later. Reads say so, and pruning deletes them no later than the
+//     answer or the record on which that rests: see letters_review.go.
+//   - An operator can mark a letter for replay: see marks.go.
 package ledger

@@ -3,7 +3,6 @@ package ledger
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -96,10 +95,7 @@ func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by dea
 
 // ForgetFailures deletes the counts of messages, and their provisional letters with these payloads.
 func ForgetFailures(ctx context.Context, tx driver.Tx, payloads Payloads) error {
-	messages := slices.SortedFunc(maps.Keys(payloads), func(a, b deadletter.Message) int {
-		return cmp.Or(strings.Compare(a.Handler, b.Handler), strings.Compare(a.ID, b.ID))
-	})
-	_, err := deleteFailures(ctx, tx, messages, payloads.has)
+	_, err := deleteFailures(ctx, tx, payloads.sorted(), payloads.has)
 	return err
 }
 

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
@@ -98,6 +99,15 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 		row = table.Put(schema.LetterTable)
 		head.Stored = before.Stored
 		head.Provisional = head.Provisional && before.Provisional
+		if before.ExpiresAt.IsZero() && w.KeepFor > 0 {
+			marks, err := readMarks(ctx, tx, schema.PropertyByName, []deadletter.Head{before})
+			if err != nil {
+				return false, err
+			}
+			if len(marks) > 0 { // a marked letter has no expiry
+				head.ExpiresAt = time.Time{}
+			}
+		}
 	}
 	parts := table.Put(schema.LetterPartTable)
 	add := func(bytes []byte) {
@@ -204,14 +214,17 @@ func (l letters) ReadLetter(ctx context.Context, h deadletter.Head) (deadletter.
 	}
 	for now := range again.Each {
 		if now.KeptAt.Equal(h.KeptAt) && !now.IsPartial() { // so nobody has deleted it meanwhile
-			return content, false, &store.UnusableError{Reason: fmt.Sprintf("the dead letter %s of message %.80q is damaged", h.ID, h.Key)}
+			return content, false, &store.UnusableError{Reason: fmt.Sprintf("the dead letter %s of message %.80q is damaged", h.ID, h.Key), Err: deadletter.ErrDamaged}
 		}
 	}
 	return content, false, nil
 }
 
-// deleteLetters deletes letters that the transaction has locked.
+// deleteLetters deletes letters that the transaction has locked, and their marks.
 func deleteLetters(ctx context.Context, tx driver.Tx, heads []deadletter.Head) error {
+	if err := deleteMarks(ctx, tx, heads); err != nil {
+		return err
+	}
 	for _, h := range heads {
 		if _, err := tx.DeleteAll(ctx, &schema.LetterPartTable.Table, h.Key, h.ID); err != nil {
 			return err

@@ -25,10 +25,12 @@ type envelope struct {
 	Key      []byte      `json:"key,omitempty"`
 	OrderKey []byte      `json:"order_key,omitempty"`
 	Headers  [][2][]byte `json:"headers,omitempty"` // names and values
+
+	Received *deadletter.Received `json:"received,omitempty"`
 }
 
 func encodeEnvelope(c deadletter.Content) []byte {
-	e := envelope{Subject: []byte(c.Subject), Key: []byte(c.Key), OrderKey: c.OrderKey}
+	e := envelope{Subject: []byte(c.Subject), Key: []byte(c.Key), OrderKey: c.OrderKey, Received: c.Received}
 	for _, h := range c.Headers {
 		e.Headers = append(e.Headers, [2][]byte{[]byte(h.Name), h.Value})
 	}
@@ -41,7 +43,7 @@ func decodeContent(body, encodedEnvelope []byte) (deadletter.Content, error) {
 	if err := json.Unmarshal(encodedEnvelope, &e); err != nil {
 		return deadletter.Content{}, err
 	}
-	c := deadletter.Content{Subject: string(e.Subject), Key: string(e.Key), OrderKey: e.OrderKey, Body: body}
+	c := deadletter.Content{Subject: string(e.Subject), Key: string(e.Key), OrderKey: e.OrderKey, Body: body, Received: e.Received}
 	for _, h := range e.Headers {
 		c.Headers = append(c.Headers, deadletter.Header{Name: string(h[0]), Value: h[1]})
 	}

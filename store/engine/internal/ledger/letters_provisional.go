@@ -1,8 +1,11 @@
 package ledger
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -24,6 +27,12 @@ type Payloads map[deadletter.Message]deadletter.Sum
 func (p Payloads) has(h deadletter.Head) bool {
 	sum, ok := p[h.Message()]
 	return ok && sum == h.PayloadSum
+}
+
+func (p Payloads) sorted() []deadletter.Message {
+	return slices.SortedFunc(maps.Keys(p), func(a, b deadletter.Message) int {
+		return cmp.Or(strings.Compare(a.Handler, b.Handler), strings.Compare(a.ID, b.ID))
+	})
 }
 
 // splitLetters tells the letters that count from the obsolete ones.

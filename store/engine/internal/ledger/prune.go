@@ -94,6 +94,9 @@ func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliverie
 		if err := deleteProvisionalOfRecords(ctx, tx, goneKeys); err != nil {
 			return err
 		}
+		if err := deleteHandledOfKeys(ctx, tx, goneKeys); err != nil {
+			return err
+		}
 		if err := raiseWatermarks(ctx, tx, watermarks); err != nil {
 			return err
 		}

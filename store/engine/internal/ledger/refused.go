@@ -15,6 +15,7 @@ import (
 
 var (
 	refusedByID  = table.NewQuery(schema.RefusedTable, "message_key delivery", "")
+	lockRefusal  = table.With(refusedByID, table.Locked)
 	refusedAfter = table.NewQuery(schema.RefusedTable, "", "message_key delivery")
 	refusedOf    = table.NewQuery(schema.RefusedTable, "message_key", "delivery")
 )
@@ -67,6 +68,21 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.RefusedPage{}, err
 	}
+	rows, next, err := l.readRefused(ctx, req)
+	if err != nil {
+		return ack.RefusedPage{}, err
+	}
+	if _, err := noteHandled(ctx, l.db, rows); err != nil {
+		return ack.RefusedPage{}, err
+	}
+	page := ack.RefusedPage{Deliveries: []ack.RefusedDelivery{}, Next: next}
+	for _, row := range rows {
+		page.Deliveries = append(page.Deliveries, row.RefusedDelivery)
+	}
+	return page, nil
+}
+
+func (l *Ledger) readRefused(ctx context.Context, req ack.ListRefusedDeliveries) (rows []schema.RefusedRow, next string, err error) {
 	after := schema.RefusedRow{}
 	after.Key, after.Delivery = parseRefusedCursor(req.After)
 	found := table.Find(refusedAfter, after)
@@ -76,17 +92,14 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 	}
 	found.Limit = cmp.Or(req.Limit, ack.DefaultPageLimit)
 	if err := l.db.Read(ctx, &found.Read); err != nil {
-		return ack.RefusedPage{}, err
+		return nil, "", err
 	}
-	page := ack.RefusedPage{Deliveries: []ack.RefusedDelivery{}}
-	for row := range found.Each {
-		page.Deliveries = append(page.Deliveries, row.RefusedDelivery)
+	rows = found.Rows()
+	if len(rows) == found.Limit {
+		last := rows[len(rows)-1]
+		next = refusedCursor(last.Key, last.Delivery)
 	}
-	if n := len(page.Deliveries); n == found.Limit {
-		last := page.Deliveries[n-1]
-		page.Next = refusedCursor(last.Key, last.Delivery)
-	}
-	return page, nil
+	return rows, next, nil
 }
 
 // refusedCursor joins a key and a delivery with a newline. If they have newlines of their own, a last line has the key's length.

@@ -53,6 +53,9 @@ func (p *pruning) answers(ctx context.Context) (end bool, err error) {
 		if err := ledger.ForgetFailures(ctx, tx, answered); err != nil { // only the answers say that they are obsolete
 			return err
 		}
+		if err := ledger.DeleteHandled(ctx, tx, answered); err != nil {
+			return err
+		}
 		if err := tx.Read(ctx, &known.Read); err != nil {
 			return err
 		}

@@ -56,6 +56,7 @@ var parts = []func(*pruning, context.Context) (end bool, err error){
 	(*pruning).reservedOwners,
 	(*pruning).steps, (*pruning).calls, (*pruning).failures, (*pruning).provisionalLetters,
 	(*pruning).workers,
+	(*pruning).handledLetters, (*pruning).strayMarks,
 }
 
 // nothing keeps the number of a part that is gone. Processes of 1d212f7b share the cursors, and still have those parts.

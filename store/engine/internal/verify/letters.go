@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"strings"
 
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
@@ -62,6 +63,18 @@ func (v *verifier) strayLetterParts(ctx context.Context) error {
 		}
 		return nil
 	})
+}
+
+// replayMark verifies a property of the store, if it marks a letter for replay. It need not have a letter, because 1d212f7b deletes
+// letters without their marks.
+func (v *verifier) replayMark(row schema.PropertyRow) {
+	if !strings.HasPrefix(row.Name, schema.ReplaysPrefix) {
+		return
+	}
+	v.looked()
+	if _, isIntact := schema.DecodeReplay(row); !isIntact {
+		v.wrong(0, "replay_mark", fmt.Sprintf("property %q", row.Name), "it is not the mark of its dead letter")
+	}
 }
 
 func (v *verifier) failures(ctx context.Context) error {

@@ -34,6 +34,7 @@ func (v *verifier) storeID(ctx context.Context) error {
 func (v *verifier) property(row schema.PropertyRow) {
 	v.watermark(row)
 	v.worker(row)
+	v.replayMark(row)
 }
 
 // worker verifies a property of the store, if it is the row of a remote worker or of a process.

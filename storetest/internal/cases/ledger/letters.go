@@ -31,6 +31,8 @@ var LetterCases = []suite.Case{
 	{Group: "evidence", Name: "dead_letters_are_erased_and_expire", Needs: suite.OperationsNeeds, Run: withLetters(eraseLetters)},
 	{Group: "evidence", Name: "provisional_letters_end_with_their_failure", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, listingNeeds...), Run: withLetters(keepProvisionally)},
 	{Group: "evidence", Name: "failed_attempts_count_until_the_answer", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, suite.OperationsNeeds...), Run: withLetters(countFailures)},
+	{Group: "evidence", Name: "marked_letter_has_one_taker", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, suite.OperationsNeeds...), Run: withLetters(replayLetters)},
+	{Group: "evidence", Name: "letter_that_was_handled_later_is_no_problem", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, suite.OperationsNeeds...), Run: withLetters(handleLettersLater)},
 }
 
 // A letterTest has two handles: one writes as a consumer does, and an operator uses the other.
@@ -193,7 +195,6 @@ func keepProvisionally(l letterTest) {
 	}
 	l.keep("given up", deadletter.Content{}, 0)
 	provisional("orders", "given up") // it was published again
-	l.answer("given up")
 	l.answer("answered")
 	l.answer("reused")
 	for _, id := range []string{"forgotten", "reused"} {

@@ -1,0 +1,73 @@
+package ack
+
+import (
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign/ack/internal/letters"
+	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/once"
+)
+
+// replayMarked returns the task that handles the dead letters which an operator has marked, or nil if the source leaves none.
+func (c *onceConsumer[Answer, T]) replayMarked(s Source) receiver.SideTask {
+	if _, isJobs := s.(*jobs); isJobs { // a job is quarantined instead
+		return nil
+	}
+	return func(receiving, handling context.Context, try func(handle func())) {
+		replayer := letters.Replayer{Store: c.letters, Handler: c.name, Logger: c.options.Logger, BeginsLate: c.isBehindWrapper(receiving)}
+		replayer.Handle = func(ctx context.Context, h deadletter.Head, content deadletter.Content) (result deadletter.Result, err error) {
+			try(func() {
+				if err = receiving.Err(); err == nil { // else the stop has begun while it was waiting
+					result, err = c.replay(ctx, s, h, content)
+				}
+			})
+			return result, err
+		}
+		replayer.Run(receiving, handling)
+	}
+}
+
+// isBehindWrapper reports whether the user's code sees each request for letters.
+func (c *onceConsumer[Answer, T]) isBehindWrapper(ctx context.Context) bool {
+	_, isLedger := c.db.(Ledger)
+	_, err := port.Reach(ctx, c.db, port.GetEvidence, func(context.Context) error { return errors.ErrUnsupported })
+	return !isLedger || err != nil
+}
+
+// replay makes one try with a dead letter. An error says that a stop or an outage has prevented a result.
+func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s Source, h deadletter.Head, content deadletter.Content) (deadletter.Result, error) {
+	m, problem := decodeLetter(ctx, s, h, content)
+	if err := ctx.Err(); err != nil {
+		return deadletter.Result{}, err
+	}
+	if problem != "" {
+		c.logger(Message{Key: content.Key}).ErrorContext(ctx, refusedReplayLine, "reason", problem)
+		return deadletter.Result{Undecoded: problem}, nil
+	}
+	limited, cancel := context.WithTimeout(ctx, c.options.MaxExtension) // a handler that hangs would hold up all other letters
+	defer cancel()
+	d := &heldDelivery{message: m, handledAs: m.Key}
+	tried := c.tryTwice(limited, d)
+	why, reason := refusalOf(tried.err)
+	switch {
+	case once.AckSafe(tried.err):
+		return deadletter.Result{HandledAs: d.handledAs}, nil
+	case why != "":
+		c.logger(m).ErrorContext(ctx, refusedReplayLine, "reason", reason)
+		return deadletter.Result{Obstacle: obstacles[why]}, nil
+	case tried.isOwnFailure():
+		text := Contract{}.redact(tried.err)
+		c.logFailure(ctx, m, "kept as a dead letter", tried, text)
+		return deadletter.Result{Failure: text}, nil
+	case tried.wasCancelled: // its error can be the handler's
+		return deadletter.Result{}, context.Canceled
+	}
+	return deadletter.Result{}, tried.err
+}
+
+const refusedReplayLine = "ack: a replay was refused"
+
+var obstacles = map[Refusal]deadletter.Obstacle{Conflict: deadletter.Conflict, RetentionGap: deadletter.RetentionGap, Malformed: deadletter.Malformed}

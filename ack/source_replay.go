@@ -1,0 +1,103 @@
+package ack
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// A ReplaySource is a [Source] whose dead letters in the store can be replayed. An operator marks a letter with the action Replay of
+// package ops. [Once] then has the source decode it, and handles the message without the broker. With any other source, the replay
+// is refused, and the letter's reason says so.
+type ReplaySource interface {
+	Source
+
+	// DecodeLetter returns the message of a dead letter. The envelope is that of an [EnvelopeDelivery]. For any other delivery, it
+	// has the message's Subject, OrderKey, Headers and Payload.
+	//
+	// Set Payload and Headers as Receive does. A replay with another Payload than at first is refused. Also set Kind, Subject,
+	// OrderKey, IDIsPosition and the trace as far as the envelope has them, because old letters have not stored those. All other
+	// fields are ignored.
+	//
+	// It can be called concurrently with Receive, and before the first one. It must not need the broker. Wrap an error in [Safe] to
+	// show its text to the operator.
+	DecodeLetter(e Envelope) (Message, error)
+}
+
+// receivedOf returns what a letter keeps of the message that its handler got. content is that of the same delivery.
+func receivedOf(h *heldDelivery, content deadletter.Content) *deadletter.Received {
+	m := h.message
+	_, hasEnvelope := h.original.(EnvelopeDelivery)
+	return &deadletter.Received{
+		Kind: []byte(m.Kind), Subject: []byte(m.Subject), OrderKey: []byte(m.OrderKey),
+		Traceparent: []byte(m.Traceparent), Tracestate: []byte(m.Tracestate),
+		Nanosecond: m.PublishedAt.Nanosecond(), IDIsPosition: m.IDIsPosition, OrderedBySource: m.OrderedBySource,
+		HasEmptyBody: content.Body != nil && len(content.Body) == 0,
+		HasAddedKind: !hasEnvelope && len(content.Headers) > len(m.Headers),
+	}
+}
+
+// envelopeOfLetter returns the envelope as the source has given it.
+func envelopeOfLetter(c deadletter.Content) Envelope {
+	received := cmp.Or(c.Received, &deadletter.Received{})
+	e := Envelope{Subject: c.Subject, RoutingKey: c.OrderKey, Body: c.Body}
+	if len(e.Body) == 0 && !received.HasEmptyBody { // a tombstone of Kafka must stay one
+		e.Body = nil
+	}
+	for _, h := range c.Headers {
+		e.Headers = append(e.Headers, Header(h))
+	}
+	if received.HasAddedKind && len(e.Headers) > 0 {
+		e.Headers = e.Headers[:len(e.Headers)-1]
+	}
+	return e
+}
+
+// decodeLetter returns the message of a letter as its handler got it at first, or else why there is none.
+func decodeLetter(ctx context.Context, s Source, h deadletter.Head, c deadletter.Content) (m Message, problem string) {
+	decoder, ok := s.(ReplaySource)
+	if !ok {
+		return m, "its source can't decode dead letters: update the broker's module, or implement ack.ReplaySource in your source and its wrappers"
+	}
+	var decoded Message
+	err := runner.CallAside(ctx, DefaultTimeout, func(context.Context) (err error) {
+		decoded, err = decoder.DecodeLetter(envelopeOfLetter(c))
+		return err
+	})
+	if err != nil {
+		return m, "its source has failed to decode it: " + Contract{}.redact(err)
+	}
+	if sha256.Sum256(decoded.Payload) != h.PayloadSum { // it would be a conflict with the message that the broker may still have
+		return m, "its source has decoded another payload than at first"
+	}
+	m = Message{
+		ID: h.Delivery, Key: c.Key, SchemaVersion: h.SchemaVersion, PublishedAt: h.PublishedAt, ReceiveCount: 1,
+		Payload: bytes.Clone(decoded.Payload), Headers: decoded.Headers,
+		Kind: decoded.Kind, Subject: decoded.Subject, OrderKey: cmp.Or(h.OrderKey, decoded.OrderKey), IDIsPosition: decoded.IDIsPosition,
+		Traceparent: decoded.Traceparent, Tracestate: decoded.Tracestate,
+	}
+	if c.Received != nil {
+		m.restore(*c.Received)
+	}
+	return m, ""
+}
+
+// restore sets the fields that a letter has stored. The options of a source can have decided them, and can have changed since.
+func (m *Message) restore(r deadletter.Received) {
+	m.Kind = string(r.Kind)
+	m.Subject = string(r.Subject)
+	m.OrderKey = string(r.OrderKey)
+	m.OrderedBySource = r.OrderedBySource
+	m.IDIsPosition = r.IDIsPosition
+	m.Traceparent = string(r.Traceparent)
+	m.Tracestate = string(r.Tracestate)
+	// The letter's row has microseconds. If they differ, it has those of a later publication.
+	if rest := time.Duration(r.Nanosecond - m.PublishedAt.Nanosecond()); !m.PublishedAt.IsZero() && rest > 0 && rest < time.Microsecond {
+		m.PublishedAt = m.PublishedAt.Add(rest)
+	}
+}

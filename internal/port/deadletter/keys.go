@@ -1,0 +1,42 @@
+package deadletter
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"strings"
+
+	"github.com/countersign/countersign"
+)
+
+// The results of this file's functions are stored format.
+
+// ShortID returns an id of a broker or a sender as a key of the ledger has it.
+func ShortID(id string) string {
+	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {
+		return id
+	}
+	sum := sha256.Sum256([]byte(id))
+	return hex.EncodeToString(sum[:])
+}
+
+// Key returns the key of the ledger under which the refusals and the letters of a message are stored.
+func (m Message) Key() string {
+	key := m.Handler + ":" + ShortID(m.ID)
+	if len(key) > countersign.MaxIdentityBytes { // the name of a handler can take all the room
+		return ShortID(key)
+	}
+	return key
+}
+
+// Consumer returns the name of the handler or the gate that has stored a letter, or "" if that is not known. Gates don't store it,
+// and 1d212f7b does so only for provisional letters. Their key has it, unless that is a hash.
+func (o Origin) Consumer() string {
+	if o.Handler != "" {
+		return o.Handler
+	}
+	name, hasID := strings.CutSuffix(o.Key, ":"+ShortID(o.MessageID))
+	if !hasID {
+		return ""
+	}
+	return name
+}

@@ -1,0 +1,41 @@
+package command_test
+
+import (
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestDeadLettersAreReplayedOneOrAll(t *testing.T) {
+	clock := &stillClock{time.Now()}
+	s, db := newServerAt(t, clock)
+	for _, origin := range []deadletter.Origin{
+		{Key: "orders:1", MessageID: "1", Handler: "orders"},
+		{Key: "orders:2", MessageID: "2", Handler: "orders"},
+		{Key: "orders:3", MessageID: "3", Provisional: true}, // of a gate
+		{Key: "returns:1", MessageID: "1", Handler: "returns"},
+	} {
+		origin.Delivery = "d"
+		_, err := port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+		require.NoError(t, err)
+	}
+	assert.Contains(t, s.run(0, "show delivery/orders:1"), " replay -seen L")
+	assert.Contains(t, s.run(0, "replay -dry-run -reason fixed delivery/orders:1"), "would be replaying")
+	assert.Contains(t, s.run(0, "replay -operator ann -reason fixed delivery/orders:1"), "is now replaying")
+	assert.Contains(t, s.run(1, "replay -reason fixed delivery/orders:1"), "marked for replay already")
+	assert.Contains(t, s.run(0, "withdraw -reason early delivery/orders:1"), "is now dead_letter")
+	assert.Regexp(t, `(?s)ann +replay .* fixed.*withdraw .* early`, s.run(0, "acts"))
+
+	preview := s.run(0, "replay -reason fixed -name orders -dry-run")
+	assert.Contains(t, preview, "would replay 2 of 3 records")
+	assert.Contains(t, preview, "because it belongs to a gate")
+	out := s.run(1, "replay -reason fixed -name orders "+regexp.MustCompile(`-all -seen \w+`).FindString(preview))
+	assert.Contains(t, out, "2 done, 0 changed meanwhile, 1 refused")
+	assert.Contains(t, s.run(0, "status"), "2 are marked for replay")
+	assert.Contains(t, s.run(0, "withdraw -reason early -all -dry-run"), "would withdraw 2 of 2 records")
+}

@@ -1,0 +1,42 @@
+package decision
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+// changeMarks marks the dead letters of a delivery for replay, or withdraws their marks.
+func changeMarks(ctx context.Context, v *record.View, d Decision, names []string) error {
+	letters, err := v.RequireLetters(ctx)
+	if err != nil {
+		return err
+	}
+	now, err := v.ReadDelivery(ctx, names[0])
+	if err != nil {
+		return err
+	}
+	subject := now.Item.Subject
+	req := deadletter.Decision{Key: names[0], By: d.operator()}
+	if d.Seen != "" {
+		if d.Seen != now.Item.Seen {
+			return v.ChangedError(subject)
+		}
+		req.Seen = now.Letters.Version()
+	}
+	change := letters.MarkLetters
+	if d.Action == record.Withdraw {
+		change = letters.UnmarkLetters
+	}
+	obstacle, err := change(ctx, req)
+	switch {
+	case err != nil || obstacle == "":
+		return err
+	case obstacle == deadletter.Changed:
+		return v.ChangedError(subject)
+	case obstacle == deadletter.NoLetter && now.Item.State == record.StateHandled:
+		obstacle = deadletter.Handled
+	}
+	return v.ReplayError(subject, string(obstacle))
+}

@@ -1,0 +1,303 @@
+package ledger
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// A refused message can be handled later: it is published again, moved back from a dead-letter queue, or replayed. Whoever handles it
+// knows nothing of its refusal, so that a success costs nothing. This file finds the answer or the record that says so. The view
+// unfinished_work repeats the rule for refusals in SQL, and must follow it.
+
+// mostLettersOfKey is how many letters of one key are reviewed. A sender can use one key for any number of messages.
+const mostLettersOfKey = 100
+
+var answerTimes = table.With(schema.AnswerByID, table.Show("handler message_id body_sum published_at answered_at"))
+
+// A refusalID is the primary key of a refused delivery.
+type refusalID struct{ key, delivery string }
+
+// outcomes are what the store knows about the messages of some letters and refusals.
+type outcomes struct {
+	letters  map[string][]deadletter.Head // by their keys
+	refusals map[refusalID]ack.RefusedDelivery
+	answers  map[deadletter.Message]schema.AnswerRow // with the rows that say how far answers were pruned
+	records  map[string]ack.Record
+}
+
+// readOutcomes reads what decides about letters and refusals. It also reads the refusal of each letter.
+func readOutcomes(ctx context.Context, db driver.Reader, heads []deadletter.Head, refused []schema.RefusedRow) (outcomes, error) {
+	o := outcomes{
+		letters: map[string][]deadletter.Head{}, refusals: map[refusalID]ack.RefusedDelivery{},
+		answers: map[deadletter.Message]schema.AnswerRow{}, records: map[string]ack.Record{},
+	}
+	if len(heads)+len(refused) == 0 {
+		return o, nil
+	}
+	answers := newLookUps(answerTimes, answerOf)
+	records := newLookUps(evidenceOf, func(key string) schema.EvidenceRow { return schema.EvidenceRow{Key: key} })
+	refusals := newLookUps(refusedByID, refusedRowOf)
+	for _, h := range heads {
+		o.letters[h.Key] = append(o.letters[h.Key], h)
+		records.add(h.Key)
+		refusals.add(refusalID{h.Key, h.Delivery})
+		if m := messageOf(h); m.Handler != "" {
+			answers.add(m)
+			answers.add(deadletter.Message{Handler: m.Handler}) // see schema.PrunedRow
+		}
+	}
+	for _, r := range refused {
+		records.add(r.Key)
+		for _, m := range messagesOfKey(r.Key) {
+			answers.add(m)
+		}
+	}
+	if err := db.Read(ctx, &answers.found.Read, &records.found.Read, &refusals.found.Read); err != nil {
+		return o, err
+	}
+	for a := range answers.found.Each {
+		o.answers[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a
+	}
+	for row := range records.found.Each {
+		o.records[row.Key], _ = row.Decode(time.Time{}) // Verify reports a damaged one
+	}
+	for r := range refusals.found.Each {
+		o.refusals[refusalID{r.Key, r.Delivery}] = r.RefusedDelivery
+	}
+	return o, nil
+}
+
+// lookUps collect the look-ups of a read, and leave out repetitions.
+type lookUps[K comparable, R any] struct {
+	found   *table.Read[R]
+	rowOf   func(K) R
+	isAsked map[K]bool
+}
+
+func newLookUps[K comparable, R any](q *table.Query[R], rowOf func(K) R) lookUps[K, R] {
+	return lookUps[K, R]{found: table.Find(q), rowOf: rowOf, isAsked: map[K]bool{}}
+}
+
+func (l lookUps[K, R]) add(key K) {
+	if !l.isAsked[key] {
+		l.isAsked[key] = true
+		l.found.Add(l.rowOf(key))
+	}
+}
+
+func refusedRowOf(id refusalID) schema.RefusedRow {
+	return schema.RefusedRow{RefusedDelivery: ack.RefusedDelivery{Key: id.key, Delivery: id.delivery}}
+}
+
+func headOfKey(key string) deadletter.Head {
+	return deadletter.Head{Origin: deadletter.Origin{Key: key}}
+}
+
+func messageOf(h deadletter.Head) deadletter.Message {
+	return deadletter.Message{Handler: h.Consumer(), ID: h.MessageID}
+}
+
+// messagesOfKey returns the messages that can have a key. Both the name of a handler and an id can have colons.
+func messagesOfKey(key string) (all []deadletter.Message) {
+	for at := 1; at < len(key)-1; at++ {
+		if key[at] == ':' {
+			all = append(all, deadletter.Message{Handler: key[:at], ID: key[at+1:]})
+		}
+	}
+	return all
+}
+
+// refusalHandledAt returns when the message of a refusal was handled, or zero.
+func (o outcomes) refusalHandledAt(r ack.RefusedDelivery) time.Time {
+	if at := o.gateHandledAt(r); !at.IsZero() {
+		return at
+	}
+	payload := r.Fingerprint.Sum
+	knowsPayload := r.Fingerprint.Version != 0 // 1d212f7b stores none for ack.Once
+	for _, h := range o.letters[r.Key] {
+		if !knowsPayload && h.Delivery == r.Delivery {
+			payload = h.PayloadSum
+			knowsPayload = true
+		}
+		// Only a letter has the id of the answer if that is long, or is the second one of a position.
+		if knowsPayload && h.PayloadSum == payload && h.Handler != "" && !o.answeredAt(h).IsZero() {
+			return o.answeredAt(h)
+		}
+	}
+	if r.Fingerprint.Version == 0 && r.Refusal != ack.Exhausted && r.Refusal != ack.RetentionGap {
+		return time.Time{}
+	}
+	for _, m := range messagesOfKey(r.Key) {
+		// An earlier answer can be that of another message at the same position.
+		a, isAnswered := o.answers[m]
+		if isAnswered && !a.AnsweredAt.Before(r.FirstAt) && (!knowsPayload || a.BodySum == payload) {
+			return a.AnsweredAt
+		}
+	}
+	return time.Time{}
+}
+
+// gateHandledAt returns when a gate has finished the message of a refusal, or zero. An exhausted message is that of the record. Any
+// other one was not admitted, so only a record that began later can be its own.
+func (o outcomes) gateHandledAt(r ack.RefusedDelivery) time.Time {
+	record := o.records[r.Key]
+	isDone := record.State == ack.Acknowledged || record.State == ack.AcknowledgmentPending
+	isOwn := r.Refusal == ack.Exhausted || (r.Refusal != ack.Conflict && record.ReceivedAt.After(r.FirstAt))
+	if !isDone || !isOwn {
+		return time.Time{}
+	}
+	return cmp.Or(record.AcknowledgedAt, record.EvidencedAt, record.ReceivedAt)
+}
+
+// answeredAt returns when ack.Once has handled the message of a letter, or zero.
+func (o outcomes) answeredAt(h deadletter.Head) time.Time {
+	a, isAnswered := o.answers[messageOf(h)]
+	mayBeOther := h.Handler == "" && a.AnsweredAt.Before(h.KeptAt) // 1d212f7b stores only the first id of a position
+	if !isAnswered || a.BodySum != h.PayloadSum || mayBeOther {
+		return time.Time{}
+	}
+	return a.AnsweredAt
+}
+
+// letterHandledAt returns when the message of a letter was handled, or zero.
+func (o outcomes) letterHandledAt(h deadletter.Head) time.Time {
+	if !o.isOfGate(h) {
+		return o.answeredAt(h)
+	}
+	if r, isRefused := o.refusals[refusalID{h.Key, h.Delivery}]; isRefused {
+		return o.gateHandledAt(r)
+	}
+	return time.Time{}
+}
+
+// isOfGate reports whether a letter is known to be that of a gate. A letter without a handler can also be one that ack.Once of
+// 1d212f7b has stored. That has no record, and its refusal has no fingerprint.
+func (o outcomes) isOfGate(h deadletter.Head) bool {
+	_, hasRecord := o.records[h.Key]
+	hasFingerprint := o.refusals[refusalID{h.Key, h.Delivery}].Fingerprint.Version != 0
+	return h.Handler == "" && (h.Provisional || hasRecord || hasFingerprint)
+}
+
+// obstacleTo returns what is known to prevent the replay of a letter, or "".
+func (o outcomes) obstacleTo(h deadletter.Head) deadletter.Obstacle {
+	m := messageOf(h)
+	a, isAnswered := o.answers[m]
+	refusal := o.refusals[refusalID{h.Key, h.Delivery}].Refusal
+	mayBePosition := h.MessageID == h.Delivery && !h.PublishedAt.IsZero() // then the consumer can choose a second id
+	prunedThrough := o.answers[deadletter.Message{Handler: m.Handler}].PublishedAt
+	// Without a time of publication, an answer has that of its delivery, which is after the letter.
+	earliest := cmp.Or(h.PublishedAt, h.KeptAt)
+	switch {
+	case !o.letterHandledAt(h).IsZero():
+		return deadletter.Handled
+	case o.isOfGate(h):
+		return deadletter.OfGate
+	case h.IsPartial():
+		return deadletter.Incomplete
+	case m.Handler == "" || refusal == ack.Malformed:
+		return deadletter.Malformed
+	case refusal == ack.Conflict, isAnswered && a.BodySum != h.PayloadSum && !mayBePosition:
+		return deadletter.Conflict
+	case refusal == ack.RetentionGap, !isAnswered && countersign.CheckRetention(m.Handler, m.ID, earliest, prunedThrough) != nil:
+		return deadletter.RetentionGap
+	}
+	return ""
+}
+
+// review adds to a letter what has become of it. mark is zero if it has none.
+func (o outcomes) review(h deadletter.Head, mark deadletter.Mark, now time.Time) deadletter.Review {
+	r := deadletter.Review{Head: h, HandledAt: o.letterHandledAt(h), Obstacle: o.obstacleTo(h), Mark: mark}
+	switch {
+	case r.Obstacle != "":
+	case !mark.At.IsZero():
+		r.Obstacle = deadletter.Marked
+	case h.Provisional && now.Sub(h.KeptAt) <= deadletter.LongestSilence: // a replay would overtake the messages before it
+		r.Obstacle = deadletter.StillDelivered
+	}
+	return r
+}
+
+// ReviewLetters implements [deadletter.Replays].
+func (l letters) ReviewLetters(ctx context.Context, keys []string) (map[string]deadletter.Reviews, error) {
+	if err := txn.CheckIDs(keys); err != nil {
+		return nil, err
+	}
+	heads, err := readLettersOfKeys(ctx, l.db, keys)
+	if err != nil || len(heads) == 0 {
+		return nil, err
+	}
+	now, err := l.db.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all, err := reviewLetters(ctx, l.db, schema.PropertyByName, heads, now)
+	byKey := map[string]deadletter.Reviews{}
+	for _, r := range all {
+		byKey[r.Key] = append(byKey[r.Key], r)
+	}
+	return byKey, err
+}
+
+// readLettersOfKeys returns the first letters of each key.
+func readLettersOfKeys(ctx context.Context, db driver.Reader, keys []string) ([]deadletter.Head, error) {
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	heads := newLookUps(lettersOfKey, headOfKey)
+	heads.found.Limit = mostLettersOfKey
+	for _, key := range keys {
+		heads.add(key)
+	}
+	if err := db.Read(ctx, &heads.found.Read); err != nil {
+		return nil, err
+	}
+	return heads.found.Rows(), nil
+}
+
+// reviewLetters leaves out the obsolete provisional letters. It reads the marks with a query for properties.
+func reviewLetters(ctx context.Context, db driver.Reader, q *propertyQuery, heads []deadletter.Head, now time.Time) (deadletter.Reviews, error) {
+	heads, _, err := splitLetters(ctx, db, heads)
+	if err != nil {
+		return nil, err
+	}
+	marks, err := readMarks(ctx, db, q, heads)
+	if err != nil {
+		return nil, err
+	}
+	o, err := readOutcomes(ctx, db, heads, nil)
+	if err != nil {
+		return nil, err
+	}
+	var all deadletter.Reviews
+	for _, h := range heads {
+		all = append(all, o.review(h, marks[markName(h)], now))
+	}
+	return all, nil
+}
+
+// noteHandled sets the HandledAt of refusals, and returns what that rests on.
+func noteHandled(ctx context.Context, db driver.Reader, refused []schema.RefusedRow) (outcomes, error) {
+	var keys []string
+	for _, r := range refused {
+		keys = append(keys, r.Key)
+	}
+	heads, err := readLettersOfKeys(ctx, db, slices.Compact(keys))
+	if err != nil {
+		return outcomes{}, err
+	}
+	o, err := readOutcomes(ctx, db, heads, refused)
+	for n := range refused {
+		refused[n].HandledAt = o.refusalHandledAt(refused[n].RefusedDelivery)
+	}
+	return o, err
+}

@@ -1,0 +1,139 @@
+package ledger
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/storetest/internal/suite"
+)
+
+// giveUp stores what ack.Once leaves of an exhausted message with an empty sum, or a gate if the handler is empty.
+func (l letterTest) giveUp(handler, id string, keepFor time.Duration) {
+	l.Helper()
+	l.refuse(handler, id, keepFor)
+	origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Delivery: "d", Reason: "no", Handler: handler}
+	_, err := l.consumer.KeepLetter(l.Context(), deadletter.Letter{Origin: origin, KeepFor: keepFor})
+	l.must("keep a dead letter", err)
+}
+
+// refuse is giveUp for a message whose body the broker keeps.
+func (l letterTest) refuse(handler, id string, keepFor time.Duration) {
+	l.Helper()
+	req := ack.AdmitDelivery{Key: "orders:" + id, Delivery: "d", Malformed: "no", Refusal: ack.Exhausted, Terms: ack.Terms{KeepFor: keepFor}}
+	if handler != "" {
+		req.Fingerprints = []ack.Fingerprint{{Version: deadletter.PayloadVersion}}
+	}
+	_, err := l.operator.AdmitDelivery(l.Context(), req)
+	l.must("refuse a delivery", err)
+}
+
+func (l letterTest) decide(action ops.Action, id string) error {
+	_, err := ops.Do(l.Context(), l.operator, ops.Decision{Action: action, Subject: letterSubject(id), Operator: "ann", Reason: "fixed"})
+	return err
+}
+
+func (l letterTest) prune(p retention.Policy) {
+	l.Helper()
+	_, err := retention.PruneAll(l.Context(), l.operator.Backend.(retention.Store), p, nil)
+	l.must("PruneAll", err)
+}
+
+// race makes a request several times at once, and returns how often it has reported success.
+func (l letterTest) race(what string, request func(n int) (bool, error)) (successes int) {
+	l.Helper()
+	results := make([]bool, 3)
+	errs := make([]error, len(results))
+	var racing sync.WaitGroup
+	for n := range results {
+		racing.Go(func() {
+			defer suite.FailOnPanic(l)
+			results[n], errs[n] = request(n)
+		})
+	}
+	racing.Wait()
+	l.must(what, errors.Join(errs...))
+	return len(slices.DeleteFunc(results, func(ok bool) bool { return !ok }))
+}
+
+func replayLetters(l letterTest) {
+	ctx := l.Context()
+	l.giveUp("orders", "replayed", time.Hour)
+	l.giveUp("orders", "erased", 0)
+	marks := l.race("Replay", func(int) (bool, error) {
+		err := l.decide(ops.Replay, "replayed")
+		if refusal, ok := errors.AsType[*ops.ReplayError](err); ok && refusal.Why == string(deadletter.Marked) {
+			return false, nil
+		}
+		return true, err
+	})
+	if marks != 1 {
+		l.Fatalf("%d operators have marked one letter", marks)
+	}
+	l.must("Replay", l.decide(ops.Replay, "erased"))
+	l.must("Erase", l.decide(ops.Erase, "erased"))
+	l.db.Clock.Pass(2 * time.Hour)
+	l.prune(retention.Policy{})
+	l.expectListed(ops.Filter{State: "replaying"}, letterSubject("replayed"))
+
+	takes := l.race("TakeMark", func(n int) (bool, error) {
+		_, found, err := l.consumer.TakeMark(ctx, "orders", fmt.Sprint("consumer ", n))
+		return found, err
+	})
+	if takes != 1 {
+		l.Fatalf("%d consumers have taken one mark", takes)
+	}
+	l.db.Clock.Pass(deadletter.MarkLease + time.Second)
+	taken, found, err := l.consumer.TakeMark(ctx, "orders", "successor")
+	if err != nil || !found || taken.Mark.Takes != 2 {
+		l.Fatalf("after the lease: want the second take, got %+v, %v", taken.Mark, err)
+	}
+	stale := taken.Mark
+	stale.Taker = "consumer 0"
+	l.must("EndMark", l.consumer.EndMark(ctx, stale, deadletter.Result{Failure: "too late"}))
+	l.expectListed(ops.Filter{State: "replaying"}, letterSubject("replayed"))
+	l.must("EndMark", l.consumer.EndMark(ctx, taken.Mark, deadletter.Result{Failure: "another bug"}))
+	l.expectListed(ops.Filter{State: "replaying"})
+	l.prune(retention.Policy{})
+	letters, err := ops.ReadDeadLetters(ctx, l.operator, letterSubject("replayed"))
+	if err != nil || len(letters) != 1 || letters[0].Reason != "the replay has failed: another bug" {
+		l.Errorf("after a failed replay: want the letter with its new error, got %+v, %v", letters, err)
+	}
+}
+
+func handleLettersLater(l letterTest) {
+	l.giveUp("orders", "handled", 0)
+	l.giveUp("orders", "dead", 0)
+	l.refuse("orders", "at:the:broker", 0)
+	l.giveUp("", "of a gate", 0)
+	l.db.Clock.Pass(time.Second)
+	l.answer("handled")
+	l.answer("at:the:broker")
+	_, err := l.operator.AdmitDelivery(l.Context(), ack.AdmitDelivery{
+		Key: "orders:of a gate", Delivery: "e", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}},
+		Terms: ack.Terms{Effect: ack.Reproducible, Lease: time.Minute, KeepFor: time.Hour},
+		Steps: []ack.Step{{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}, {Event: ack.Acknowledging}},
+	})
+	l.must("AdmitDelivery", err)
+	expectOneProblem := func() {
+		l.Helper()
+		l.expectListed(ops.Filter{}, letterSubject("dead"))
+		l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("dead"))
+	}
+	expectOneProblem()
+
+	l.db.Clock.Pass(2 * time.Hour)
+	l.prune(retention.Policy{Answers: time.Hour})
+	expectOneProblem()
+	for _, id := range []string{"handled", "at:the:broker", "of a gate"} {
+		if err := l.decide(ops.Replay, id); !errors.As(err, new(*ops.UnknownSubjectError)) {
+			l.Errorf("pruning has left a record of %q: %v", id, err)
+		}
+	}
+}
