@@ -49,7 +49,8 @@ type Backlog struct {
 	DeadLetters int `json:"dead_letters,omitzero"`
 }
 
-// Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing.
+// Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing. [ReadProcesses] tells who
+// does the work.
 //
 // It has what [ReadOverview] has, without the places where nothing waits, and with all gates in one backlog. Large numbers are cut: see
 // [github.com/countersign/countersign/occurrence.MaxCount], [github.com/countersign/countersign/ack.MaxCount] and

@@ -18,8 +18,8 @@ type Workers interface {
 	// If the row has an attendance that was sent later, the error is [ErrSuperseded].
 	Attend(ctx context.Context, a Attendance) error
 
-	// Confirm keeps the rows of open streams from being deleted as abandoned. Call it every [ConfirmInterval]. It changes no row
-	// that lacks the ID by now, and creates none.
+	// Confirm keeps the rows of open streams from being deleted as abandoned. Call it every [ConfirmInterval], and for the streams
+	// whose Duty has changed. It changes no row that lacks the ID by now, and creates none.
 	Confirm(ctx context.Context, open []Attendance) error
 
 	// ExpireAbsent takes a.ID out of the worker's row. If it was the last stream there, the same transaction deletes the row, and ends
