@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
-	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/observe/otel"
 	"github.com/countersign/countersign/retention"
@@ -37,13 +36,12 @@ func (erasingStore) ListErasures(context.Context) ([]retention.Erasure, error) {
 	return []retention.Erasure{{Owner: "ann", Since: time.Now()}}, nil
 }
 
-// neglectedStore returns a store in which work of every kind is overdue.
+// neglectedStore returns a store in which work of every kind is late, failing or stuck.
 func neglectedStore(t *testing.T) observe.Store {
 	t.Helper()
 	database := countersigntest.Memory(t)
 	db := database.Open()
-	_, err := neglect.Fill(t.Context(), db, database.Now(), database.Advance)
-	require.NoError(t, err)
+	incident.CauseRandom(t, 1, db, database.Now(), database.Advance)
 	flows := incident.NewFlowTrouble(db)
 	flows.Deadlock(t)
 	flows.LeaveUnread(t, "bill-1")
@@ -151,7 +149,7 @@ func TestAlerts(t *testing.T) {
 			switch {
 			case strings.HasSuffix(metric, "_oldest_age_seconds"): // the limit of ops.Overview.NeedsAttention
 				assert.Regexp(t, `^max by \([^)]*\) \(`+metric+`\) > 600$`, alerts[metric], metric)
-			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|unknown_outcome|given_up|refused)$").MatchString(metric):
+			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|stuck|unknown_outcome|given_up|refused)$").MatchString(metric):
 				assert.Contains(t, alerts[metric], "> 0", "%s has no alert", metric)
 			}
 		}

@@ -66,12 +66,12 @@ func (t *markTally) add(marks []deadletter.Mark, isUntaken bool, now time.Time) 
 
 func (t markTally) addNotes(p *Place) {
 	if t.all > 0 {
-		p.addNote("%s marked for replay", Counted(t.all, "is", "are"))
+		p.addNote("%s marked for replay", p.counted(t.all, "is", "are"))
 	}
 	if t.longest > time.Minute { // also a running consumer can be unable to take it
 		p.addNote("the oldest mark has waited for %s", Counted(int(t.longest/time.Minute), "minute", "minutes"))
 	}
 	if t.untaken > 0 {
-		p.addNote("nobody takes %s, because no listed process handles %s", Counted(t.untaken, "mark", "marks"), strings.Join(t.handlers, " or "))
+		p.addNote("nobody takes %s, because no listed process handles %s", p.counted(t.untaken, "mark", "marks"), strings.Join(t.handlers, " or "))
 	}
 }

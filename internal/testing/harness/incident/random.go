@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -246,7 +247,10 @@ func (n *night) pickGate() Account {
 
 // admit lets a random gate begin an attempt, and record some steps.
 func (n *night) admit(id string, steps ...ack.Step) Account {
-	account := n.pickGate()
+	return n.admitAt(n.pickGate(), id, steps...)
+}
+
+func (n *night) admitAt(account Account, id string, steps ...ack.Step) Account {
 	key := account.Name + ":" + id
 	terms := ack.Terms{Effect: ack.ExternalWithoutLookup, Lease: 20 * time.Minute}
 	n.check(n.db.AdmitDelivery(n.ctx, ack.AdmitDelivery{Key: key, Delivery: id, Owner: "w", Attempt: id, Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms}))
@@ -291,17 +295,38 @@ func (n *night) addNewMessages() {
 	})
 	n.sometimes(func(id string) { n.books.Add(n.failMessage(id, 9), failing, "waiting", "failing") })
 	n.sometimes(func(id string) { n.books.Add(n.failMessage(id, 10), Numbers{Failing: 1, Stuck: 1}, "", "failing") })
-	n.sometimes(func(id string) { n.books.Add(n.refuse(id), Numbers{}, "", "refused", "dead_letter") })
+	n.addRefusals()
 }
 
-// refuse stores a refusal and a dead letter.
-func (n *night) refuse(id string) Account {
-	account := n.pickGate()
-	key := account.Name + ":" + id
-	n.check(n.db.AdmitDelivery(n.ctx, ack.AdmitDelivery{Key: key, Delivery: id, Malformed: "no amount"}))
-	origin := deadletter.Origin{Key: key, MessageID: id, Delivery: id, Handler: account.Name, PayloadSum: deadletter.Sum{1}}
-	n.check(port.Of(n.db).Letters().KeepLetter(n.ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("{}")}}))
-	return account
+// addRefusals adds refused messages. Those that are handled later count for nothing.
+func (n *night) addRefusals() {
+	payload, other := deadletter.Sum{1}, deadletter.Sum{2}
+	refuse := func(id string) Account {
+		account := n.pickGate()
+		n.check(n.db.AdmitDelivery(n.ctx, ack.AdmitDelivery{Key: account.Name + ":" + id, Delivery: id, Malformed: "no such column", Refusal: ack.Exhausted}))
+		return account
+	}
+	keepLetter := func(id string) Account {
+		account := refuse(id)
+		origin := deadletter.Origin{Key: account.Name + ":" + id, MessageID: id, Delivery: id, Handler: account.Name, PayloadSum: payload}
+		n.check(port.Of(n.db).Letters().KeepLetter(n.ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("{}")}}))
+		return account
+	}
+	answer := func(account Account, id string, body deadletter.Sum) Account {
+		n.check(nil, store.Atomically(n.ctx, n.db, func(ctx context.Context, tx store.Backend) error {
+			return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: account.Name, ID: id, BodySum: body}, Answer: []byte("1")})
+		}))
+		return account
+	}
+	n.sometimes(func(id string) { n.books.Add(keepLetter(id), Numbers{}, "", "refused", "dead_letter") })
+	n.sometimes(func(id string) {
+		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "", "refused", "dead_letter")
+	})
+	n.sometimes(func(id string) { answer(keepLetter(id), id, payload) })
+	n.sometimes(func(id string) { answer(refuse("urn:"+id), "urn:"+id, payload) })
+	n.sometimes(func(id string) {
+		n.admitAt(refuse(id), id, evidenced, ack.Step{Event: ack.LocalCommitted, Value: "row"}, ack.Step{Event: ack.Acknowledging})
+	})
 }
 
 // addObservers gives each tenant an observer that has failed at some events, and has not come to the others.
