@@ -20,7 +20,7 @@ func TestSeedIsReproduced(t *testing.T) {
 	chosen := variedSeeds
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
 		chosen = nil
-		for n := range uint64(1000) {
+		for n := range *seeds {
 			chosen = append(chosen, n+1)
 		}
 	}
