@@ -126,6 +126,7 @@ func TestEveryIncidentEndsInThreeClicks(t *testing.T) {
 		{"order", whereIsTheOrder},
 		{"broker", theBrokerIsBack},
 		{"erasure", aCustomerAsksForErasure},
+		{"listed", anErasureListsAMessage},
 		{"flow", aFlowIsHeld},
 		{"numbers", theOverviewIsTrue},
 		{"replay", deadLettersAreReplayed},
