@@ -116,7 +116,7 @@ func TestErasureTakesTheMessagesThatAJobHasSentUnderASharedKey(t *testing.T) {
 			return relay.Send(ctx, d.db, relay.Message{Kind: "shipped", Key: "order-1", Payload: []byte(data)})
 		})
 		d.record(ship, strangersData, occurrence.RecordOptions{})
-		require.NoError(d, d.handle(d.Context(), "checkout", person, personalData, ship, &occurrence.RecordOptions{ID: "order-1"}))
+		require.NoError(d, d.handle(d.Context(), "checkout", person, personalData, ship, nil))
 		d.work()
 		strangers := d.copiesOf(strangersData)
 		assert.False(d, d.erase(d.plan(q)).IsComplete, "the message is not published")

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -210,6 +211,27 @@ func TestErasureOfOneTenantListsWhatMayBeAnothers(t *testing.T) {
 	d.decideAll(ops.Erase, q, 4)
 	d.requireErased(q)
 	assert.Equal(t, 1, d.copiesOf(strangersData))
+}
+
+// A oneTenantStore shows an operator only the queues of the first tenant.
+type oneTenantStore struct{ store.Wrapper }
+
+func (oneTenantStore) ListQueues(context.Context) ([]countersign.Scope, error) {
+	return []countersign.Scope{tenant(0)}, nil
+}
+
+func TestErasureLeavesTheMessagesOfAHiddenTenant(t *testing.T) {
+	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+		for n, data := range []string{personalData, strangersData} {
+			d.record(plainJob, "", occurrence.RecordOptions{Scope: tenant(n)})
+			require.NoError(d, relay.Send(d.Context(), d.db, relay.Message{Kind: "mail", Key: person, Tenant: tenant(n).Namespace, Payload: []byte(mailTo(person, data))}))
+		}
+		d.publish()
+		d.db = oneTenantStore{store.Wrap(d.db)}
+		assert.Empty(d, d.plan(q).LeftAlone)
+		d.requireErased(q)
+		assert.Equal(d, 1, d.copiesOf(strangersData))
+	})
 }
 
 func TestErasureWithoutItsScanIsNotComplete(t *testing.T) {

@@ -126,9 +126,13 @@ func (p *planner) whySuspect(ctx context.Context, letters deadletter.Store, head
 func (p *planner) suspectMessages(ctx context.Context, reader inspect.ErasureReader, scopes []countersign.Scope) (suspects []suspect, err error) {
 	const noCause = "No stored cause says whose it is, and "
 	senders := p.findSenders()
+	isHidden := func(tenant string) bool {
+		isShown := func(scope countersign.Scope) bool { return scope.Namespace == tenant }
+		return p.hidesTenants && tenant != "" && !slices.ContainsFunc(scopes, isShown)
+	}
 	err = reader.ScanUnlinked(ctx, scopes, func(m inspect.UnlinkedMessage) {
 		switch tenant := m.Origin.Tenant; {
-		case p.isWalked(m.Subject()):
+		case p.isWalked(m.Subject()), isHidden(tenant):
 		case p.query.Tenant != "" && tenant != p.query.Tenant && namesTenant(tenant):
 		case p.mentionsID(string(m.Payload)):
 			suspects = append(suspects, suspect{node: p.addSent(m.SentMessage), why: noCause + "its payload has the id."})

@@ -40,7 +40,8 @@ type planner struct {
 	isCut     bool
 	isPartial bool
 
-	isUnscanned bool // an erasure had to do without its scan
+	hidesTenants bool // a wrapper of the store does
+	isUnscanned  bool // an erasure had to do without its scan
 
 	callers []countersign.Subject // see [callersOf]
 	caller  countersign.Subject   // the one that was met

@@ -24,6 +24,7 @@ import (
 const (
 	mostErasureSearches = 100 // without a scan: records for which it looks what they have caused
 	mostSearchedEffects = 10  // without a scan: of one owner
+	mostSentRead        = 100 // without a scan: outbox messages of one cause
 	mostPendingRead     = 100 // outbox messages of one owner, among which it looks for some that are due
 	mostPendingListed   = 3   // of those
 
@@ -108,13 +109,18 @@ func (p *planner) addSent(m inspect.SentMessage) *node {
 	return n
 }
 
-func (p *planner) addStatus(owner string, e relay.EffectStatus) *node {
-	n := p.addSent(inspect.SentMessage{
-		Owner: owner, ID: e.Effect.ID, Origin: e.Origin, CommittedAt: e.RequestedAt, NotBefore: e.Effect.NotBefore,
-		IsPending: e.Receipt == nil, IsParked: !e.ParkedAt.IsZero(),
-	})
-	n.from, n.until = e.RequestedAt, e.ReceivedAt
-	return n
+// addStatuses adds some messages of an owner, except those of tenants that a wrapper hides.
+func (p *planner) addStatuses(ctx context.Context, owner string, all ...relay.EffectStatus) error {
+	shown, err := record.KeepShown(ctx, p.View, all, func(e relay.EffectStatus) string { return e.Origin.Tenant })
+	for _, e := range shown {
+		n := p.addSent(inspect.SentMessage{
+			Owner: owner, ID: e.Effect.ID, Origin: e.Origin, CommittedAt: e.RequestedAt, NotBefore: e.Effect.NotBefore,
+			IsPending: e.Receipt == nil, IsParked: !e.ParkedAt.IsZero(),
+		})
+		n.from = e.RequestedAt
+		n.until = e.ReceivedAt
+	}
+	return err
 }
 
 // linkToCause puts a record below its cause, and below what that is named after. So retention can delete the cause's own record.
@@ -132,6 +138,10 @@ func (p *planner) linkToCause(n *node, cause countersign.Subject) {
 // findRoots adds the records that have the id, and after a scan also all that they may have caused.
 func (p *planner) findRoots(ctx context.Context) error {
 	scopes, err := p.Scopes(ctx)
+	if err != nil {
+		return err
+	}
+	p.hidesTenants, err = p.IsLimited(ctx)
 	if err != nil {
 		return err
 	}
@@ -184,7 +194,7 @@ func (p *planner) addNamed(ctx context.Context, id string, more ...finder) (name
 			case !isSplit:
 				named = append(named, p.addSubject(i.Subject))
 			case !p.query.Scan: // else the scan returns them
-				err = p.addMessagesOf(ctx, owner, func(relay.EffectStatus) bool { return true })
+				err = p.addMessagesOf(ctx, owner)
 			}
 			if err != nil {
 				return nil, err
@@ -200,19 +210,17 @@ func (p *planner) splitKey(subject countersign.Subject) (owner string, isSplit b
 	if kind != countersign.OwnerSubject {
 		return "", false
 	}
-	return names[0], p.query.Tenant != "" && reserved.IsOwner(names[0])
+	return names[0], (p.query.Tenant != "" || p.hidesTenants) && reserved.IsOwner(names[0])
 }
 
-// addMessagesOf adds the wanted ones among the first messages of an owner.
-func (p *planner) addMessagesOf(ctx context.Context, owner string, isWanted func(relay.EffectStatus) bool) error {
+// addMessagesOf adds the first messages of a key.
+func (p *planner) addMessagesOf(ctx context.Context, owner string) error {
 	page, err := p.DB.ListEffects(ctx, relay.ListEffects{Owner: owner, Limit: pageSize})
-	for _, e := range page {
-		if isWanted(e) {
-			p.addStatus(owner, e)
-		}
+	if err != nil {
+		return err
 	}
 	p.isPartial = p.isPartial || len(page) == pageSize
-	return err
+	return p.addStatuses(ctx, owner, page...)
 }
 
 // scan adds the records that have the id, and all that these and the known ones may have caused.
@@ -247,7 +255,11 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 			n.match = max(n.match, partMatch)
 		}
 	}
-	for _, m := range found.Sent {
+	shown, err := record.KeepShown(ctx, p.View, found.Sent, func(m inspect.SentMessage) string { return m.Origin.Tenant })
+	if err != nil {
+		return err
+	}
+	for _, m := range shown {
 		p.addSent(m)
 	}
 	for _, subject := range found.Copies {
@@ -353,15 +365,31 @@ func (p *planner) findCausedBy(ctx context.Context, cause countersign.Subject, f
 	return found.IsPartial || len(found.Jobs) == occurrence.MaxPageLimit, p.addJobs(ctx, found.Jobs)
 }
 
-// findSentBy adds the outbox messages that a record has caused under its own id as their key. Causes have no index, so only a scan
-// finds those under other keys.
+// findSentBy adds the outbox messages that a record has caused. Causes have no index, so only a scan finds all of them.
 func (p *planner) findSentBy(ctx context.Context, n *node) error {
-	key := n.ownID()
-	owner := reserved.OwnerOfKey(key)
-	if n.kind == countersign.EffectSubject || !isChosenName(key) || durable.CheckOwner(owner) != nil || p.nodes[record.OwnerSubject(owner)] != nil {
+	req := inspect.FindSent{Cause: n.subject, Limit: mostSentRead, Owner: reserved.OwnerOfKey(n.ownID()), Times: []time.Time{n.from, n.until}}
+	sent, _, err := p.FindSent(ctx, req)
+	if err != nil {
+		return err
+	}
+	for _, e := range sent.Effects {
+		if err := p.addEffect(ctx, e.Owner, e.ID); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addEffect adds an outbox message, if it still exists.
+func (p *planner) addEffect(ctx context.Context, owner, id string) error {
+	status, err := p.ReadEffect(ctx, owner, id)
+	if record.IsGone(err) {
 		return nil
 	}
-	return p.addMessagesOf(ctx, owner, func(e relay.EffectStatus) bool { return e.Origin.Cause == n.subject })
+	if err != nil {
+		return err
+	}
+	return p.addStatuses(ctx, owner, status)
 }
 
 // findBelowJob adds what the handler of a job has stored under the job's id, its compensation, its children and its calls in doubt.
@@ -437,12 +465,8 @@ func (p *planner) findBelowOwner(ctx context.Context, owner string) error {
 	}
 	due := slices.DeleteFunc(pending, func(e durable.Effect) bool { return e.NotBefore.After(p.Now) })
 	for _, e := range due[:min(len(due), mostPendingListed)] {
-		status, err := p.ReadEffect(ctx, owner, e.ID)
-		if err != nil && !record.IsGone(err) {
+		if err := p.addEffect(ctx, owner, e.ID); err != nil {
 			return err
-		}
-		if err == nil {
-			p.addStatus(owner, status)
 		}
 	}
 	effects, err := p.DB.ListEffects(ctx, relay.ListEffects{Owner: owner, Limit: mostSearchedEffects})

@@ -72,7 +72,7 @@ func (p *planner) unknown() []string {
 		"Only dead letters, and outbox messages to which no cause leads, are searched for the id in their content."}
 	if !p.query.Scan {
 		all = append(all, "Without a scan, these are not found: names that have the id only as a part, HTTP requests, finished jobs that have it only as their "+
-			"order key, outbox messages and dead letters under other keys, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
+			"order key, dead letters and older outbox messages under other keys, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
 			"So an erasure scans before it begins.")
 	}
 	if p.Port == nil {
