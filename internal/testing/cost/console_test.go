@@ -106,6 +106,19 @@ func addFinished(t *testing.T, db *meteredDB, tenants, first, end int) {
 	publishAll(t, s)
 }
 
+// fillOutbox stores as many published effects as a search for causes looks at.
+func fillOutbox(t *testing.T, s engine.Store) {
+	t.Helper()
+	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1}
+	concurrently(t, 0, 1000, func(i int) error {
+		return errorOf(s.CommitOwner(t.Context(), durable.Commit{
+			Owner: fmt.Sprint("sender-", i), Create: true, Inbox: durable.Inbox{ID: "m"}, State: durable.Append(payload),
+			Effects: []durable.Intent{{ID: "e", Kind: "mail", Payload: payload}},
+		}))
+	})
+	publishAll(t, s)
+}
+
 func publishAll(t *testing.T, s engine.Store) {
 	t.Helper()
 	for {
@@ -152,6 +165,7 @@ func TestNoPageOfTheConsoleGrowsWithFinishedRecords(t *testing.T) {
 			}
 			// These fill each page, and reach the limits of the searches by cause, key and error. They end at two times, because a list
 			// that goes backwards reads less while all its jobs have one time.
+			fillOutbox(t, s)
 			addFinished(t, db, tenants, 0, 1100)
 			db.clock.Advance(time.Hour) // the due jobs are late in both measurements, so the overview has the same cards
 			addFinished(t, db, tenants, 1100, 2200)

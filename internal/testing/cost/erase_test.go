@@ -22,6 +22,7 @@ func TestErasureWithoutAScanDoesNotGrowWithFinishedRecords(t *testing.T) {
 			require.Len(t, plan.Records, 1)
 		})
 	}
+	fillOutbox(t, s)
 	addFinished(t, db, 1, 0, 1100)
 	db.clock.Advance(time.Hour)
 	addFinished(t, db, 1, 1100, 1600) // they fill the last page that the search for caused jobs reads

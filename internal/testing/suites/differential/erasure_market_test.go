@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/require"
@@ -191,7 +192,11 @@ func (m *market[T]) features() []func(p *person) {
 			require.NoError(m, errors.Join(m.send(ctx, m.db, p, "placed", m.order()), m.send(ctx, m.db, p, "noted", p.id)))
 		},
 		func(p *person) {
-			m.consume([]ack.Message{{ID: "1", Key: m.newID(p), Kind: "poison", Payload: m.mark(p, "letter").bytes()}})
+			key := m.newID(p)
+			m.consume([]ack.Message{{ID: "1", Key: key, Kind: "poison", Payload: m.mark(p, "letter").bytes()}})
+			letter := countersign.NewSubject(countersign.DeliverySubject, "billing:"+key)
+			_, err := ops.Do(ctx, m.db, ops.Decision{Action: ops.Replay, Subject: letter, Operator: "ann", Reason: "fixed"}) // no consumer takes it
+			require.NoError(m, err)
 		},
 	}
 }
