@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -46,6 +47,8 @@ type overviewPage struct {
 	Concerns []concern
 	Sections []section // only of the kinds that the store has
 	Pager    pager
+
+	HasConsumer bool // there is no section, but a consumer runs, whose handled messages are in none
 }
 
 type section struct {
@@ -100,7 +103,18 @@ func showOverview(r *request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
+	if len(data.Sections) == 0 && !data.IsPart {
+		list, err := r.store.processes(r.Context())
+		if err != nil {
+			return response{}, err
+		}
+		data.HasConsumer = slices.ContainsFunc(list.Processes, isConsuming)
+	}
 	return response{template: "overview", title: data.Title, section: overviewLink, data: data}, nil
+}
+
+func isConsuming(p ops.Process) bool {
+	return !p.Silent && slices.ContainsFunc(p.Duties, func(d ops.Duty) bool { return d.Kind == string(port.ConsumerDuty) })
 }
 
 func (p *overviewPage) addSection(r *request, words placeKind, groups []*group) {

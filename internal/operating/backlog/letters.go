@@ -117,6 +117,9 @@ func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates 
 		}
 		for _, d := range page.Deliveries {
 			if !d.HandledAt.IsZero() {
+				if r.options.IdleGates {
+					gates.of(d.Key)
+				}
 				continue
 			}
 			count++
