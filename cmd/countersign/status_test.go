@@ -41,7 +41,7 @@ func TestLateWorkChangesTheExitCodeOnlyOnRequest(t *testing.T) {
 
 	assert.Contains(t, s.run(0, "status "+file), "late, for more than 10m:\n  job trigger/default/default/export\n")
 	s.run(exitFound, "status -max-age 2d "+file)
-	assert.Contains(t, s.run(0, "list -state running "+file), "lease ended 3d ago")
+	assert.Contains(t, s.run(0, "list -state abandoned "+file), "lease ended 3d ago")
 }
 
 type stoppedClock time.Time

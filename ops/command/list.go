@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -75,6 +76,8 @@ func remarkOn(i ops.Item) string {
 	switch {
 	case i.IsDeadlocked:
 		return "deadlocked in a cycle of order keys: cancel and undo one of its flows"
+	case strings.HasPrefix(i.Note, inspect.AbandonedNote):
+		return strings.TrimSuffix("abandoned, "+dueOf(i)+"; "+firstLine(i.Error), "; ")
 	case i.Unread > 0:
 		return strings.TrimSuffix(count(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
 	case i.OldStep.Name != "":

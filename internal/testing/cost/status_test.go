@@ -208,6 +208,7 @@ func TestBatchesGiveTheAnswersOfSingleQueues(t *testing.T) {
 				backlogs, err := ops.Status(t.Context(), s)
 				for i := range backlogs {
 					backlogs[i].Waits = ops.WaitCounts{} // they come back through the context, which the forgetful store drops
+					backlogs[i].Backlog = 0              // without them, it also has the jobs for later
 				}
 				return backlogs, err
 			},
