@@ -171,7 +171,7 @@ func hasMarker(text string) bool {
 func (s *shell) markedTables() []string {
 	s.Helper()
 	marked := map[string]bool{}
-	for line := range strings.Lines(s.run(0, "export")) {
+	for line := range strings.Lines(string(s.stdout("export"))) {
 		var row struct{ Table string }
 		require.NoError(s, json.Unmarshal([]byte(line), &row))
 		if hasMarker(line) {

@@ -271,6 +271,7 @@ func TestJSONIsAlwaysJSON(t *testing.T) {
 		{exitFound, "undo -reason r " + invoiceJob}, {0, "undo -reason r -dry-run send-invoice"}, {0, "dismiss -reason r -dry-run send-invoice"}, {exitError, "outcome -step s -result { -reason r " + invoiceJob},
 		{0, "skip -reason r effect/order-42/confirm"}, {exitError, "resolve -absent -reason r delivery/x"},
 		{0, "pause -reason r send-invoice"}, {0, "resume -reason r send-invoice"}, {0, "close -reason r owner/order-42"}, {0, "erase -reason r owner/order-42"},
+		{exitFound, "replay -reason r delivery/x"}, {0, "withdraw -reason r -all -dry-run"},
 		{exitFound, "letters -payload delivery/x"}, {0, "find -scan order-42"}, {exitError, "list -nonsense"}, {exitError, "status DIR/none.db"}, {exitFound, "show owner/nobody"}, {exitError, "mend"},
 	} {
 		args := append(strings.Fields(strings.ReplaceAll(c.line, "DIR", folder)), "-json")
