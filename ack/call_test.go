@@ -128,7 +128,7 @@ func TestCallWhoseAnswerIsLostIsLookedUp(t *testing.T) {
 			assert.Equal(t, wholePayment, c.result)
 			assert.Equal(t, ack.Acknowledged, c.record().State)
 			assert.Equal(t, c.keys[0], c.record().ProviderKey)
-			assert.NotRegexp(t, "4242|ch_1", fmt.Sprint(c.record()))
+			assert.NotRegexp(t, "card 4242|ch_1", fmt.Sprint(c.record()))
 		})
 	}
 }

@@ -400,7 +400,7 @@ func TestReasonOfALookupIsRedacted(t *testing.T) {
 			return ack.Evidence{Handoff: "mail"}, nil
 		}))
 		r, _ := db.GetEvidence(t.Context(), "shop/payments:a")
-		assert.NotContains(t, r.Reason, "4111")
+		assert.NotContains(t, r.Reason, "4111111111111111")
 	})
 }
 

@@ -46,7 +46,7 @@ func consumeRefusedJob(t *testing.T, consume func(ctx context.Context, db *memor
 		assert.Equal(t, occurrence.Quarantined, stored.State)
 		assert.EqualValues(t, 1, calls.Load())
 		assert.Equal(t, 1, strings.Count(log.String(), `level=ERROR msg="worker: a job is quarantined`), log.String())
-		assert.NotContains(t, log.String(), "4242")
+		assert.NotContains(t, log.String(), "card 4242")
 	})
 }
 

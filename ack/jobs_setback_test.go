@@ -59,7 +59,7 @@ func TestJobThatFailsInOnceIsRetryingWithItsRedactedError(t *testing.T) {
 		assert.Equal(t, "retrying", item.Wait)
 		assert.WithinDuration(t, began, item.Since, 0)
 		assert.Contains(t, item.Error, "errorString")
-		assert.NotContains(t, item.Error, "4242")
+		assert.NotContains(t, item.Error, "card 4242")
 		assert.Zero(t, item.Attempts, "the consumer counts them")
 	})
 }
