@@ -18,7 +18,7 @@ import (
 // A ProcessList has the processes that work on a store.
 type ProcessList struct {
 	Now       time.Time `json:"now"`       // the store's time
-	Processes []Process `json:"processes"` // the running ones by name, version and host, and then the silent ones, the latest first
+	Processes []Process `json:"processes"` // the running ones by program, version and host, and then the silent ones, the latest first
 
 	// Unlisted has the sorted names of the workers that are running jobs, and that belong to none of the processes. Such a worker
 	// is of an older release, has only just started, or does not report itself: see [ReadProcesses].
@@ -26,8 +26,10 @@ type ProcessList struct {
 }
 
 // A Process is a program that runs workers, relays, consumers, gates, observers or projections. Empty fields are unknown.
+// A remote worker is listed once for each process that uses its name, with what that process has told its server.
 type Process struct {
-	Name    string `json:"name"` // of the program's file, unless it has called [NameProcess]; of a remote worker, the name in its claims
+	Name    string `json:"name"`             // of the program's file, unless it has called [NameProcess]; of a remote worker, the name in its claims
+	Program string `json:"program,omitzero"` // only of a remote worker: the name of its program
 	Host    string `json:"host,omitzero"`
 	PID     int    `json:"pid,omitzero"`
 	Version string `json:"version,omitzero"` // of the program's module, or its commit, unless it has called [NameProcess]
@@ -170,8 +172,8 @@ func (c *census) processes() []Process {
 
 func processOf(row inspect.Process) Process {
 	p := Process{
-		Name: row.Name, Host: row.Host, PID: row.PID, Version: row.Version, Library: row.Library, Remote: row.IsRemote,
-		SeenAt: row.SeenAt, Silent: row.IsSilent, Duties: []Duty{},
+		Name: row.Name, Program: row.Program, Host: row.Host, PID: row.PID, Version: row.Version, Library: row.Library,
+		Remote: row.IsRemote, SeenAt: row.SeenAt, Silent: row.IsSilent, Duties: []Duty{},
 	}
 	for _, d := range row.Duties {
 		p.Duties = append(p.Duties, dutiesOf(d)...)
@@ -208,11 +210,18 @@ func compareProcesses(a, b Process) int {
 	case b.Silent:
 		return -1
 	}
-	return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Version, b.Version), cmp.Compare(a.Host, b.Host), cmp.Compare(a.PID, b.PID))
+	return cmp.Or(
+		cmp.Compare(cmp.Or(a.Program, a.Name), cmp.Or(b.Program, b.Name)),
+		cmp.Compare(a.Version, b.Version),
+		cmp.Compare(a.Host, b.Host),
+		cmp.Compare(a.PID, b.PID),
+		cmp.Compare(a.Name, b.Name),
+	)
 }
 
 // NameProcess sets the name and the version with which [ReadProcesses] lists this process, for the runners of db. An empty one is
-// taken from the build. Give all replicas of a program the same name, so that their versions are compared.
+// taken from the build. Give all replicas of a program the same name, so that their versions are compared. It does not apply to
+// remote workers: their client is no backend, and a server's name is not passed on to them.
 //
 // It writes nothing itself, and you can call it before or after the runners have started. A name or a version must pass
 // [countersign.CheckIdentity]. If db neither is a backend nor embeds one, the error is a [*countersign.MalformedError].

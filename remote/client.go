@@ -46,7 +46,8 @@ type ClientOptions struct {
 //
 // Each run of a worker keeps a stream open, so that the server gives its jobs to others five seconds after it has died. If the worker
 // can't reconnect within three seconds, the contexts of its handlers end with an [*occurrence.LeaseExpiredError]. It goes on when a
-// server is back.
+// server is back. The stream also tells the server the name and the version of the program, the version of the library, the host and
+// the process id, which operators see in the list of processes.
 type Client struct {
 	conn      *client.Conn
 	err       error // in the arguments of NewClient

@@ -24,12 +24,17 @@ type (
 	Attendance = port.Attendance
 	// A Duty is what a remote worker claims, as operators see it.
 	Duty = port.Duty
+	// An Origin says which program a remote worker is, and where it runs.
+	Origin = port.Origin
 	// A CancelledJob was cancelled while a worker ran it.
 	CancelledJob = port.CancelledJob
 )
 
 // ConfirmInterval is how often a server calls [Workers].Confirm.
 const ConfirmInterval = port.ConfirmInterval
+
+// OwnOrigin returns the origin of this process.
+func OwnOrigin() Origin { return port.OwnOrigin() }
 
 // AddClaim returns the duty of a remote worker that has made a claim, and whether that says anything new. known is nil before its
 // first claim, and is not changed.

@@ -57,6 +57,9 @@ type Attendance struct {
 
 	// Duty is what the worker has claimed, for [Workers].Confirm to store. It is nil while the server does not know that.
 	Duty *Duty
+
+	// Origin is what the worker says about its process, for operators. The server limits the size of its texts.
+	Origin Origin
 }
 
 // A CancelledJob was cancelled while a worker ran it.

@@ -81,7 +81,7 @@ func (c *call) printProcessTable(list ops.ProcessList) error {
 	fmt.Fprintln(c.out)
 	t := c.table("PROCESS", "HOST", "VERSION", "LIBRARY", "SEEN", "HANDLES")
 	for _, p := range shown {
-		t.row(p.Name, hostCell(p), cmp.Or(p.Version, processtext.Unknown), cmp.Or(p.Library, processtext.Unknown), seenCell(p, list.Now), dutiesCell(p))
+		t.row(processCell(p), hostCell(p), cmp.Or(p.Version, processtext.Unknown), cmp.Or(p.Library, processtext.Unknown), seenCell(p, list.Now), dutiesCell(p))
 	}
 	if err := t.Flush(); err != nil {
 		return err
@@ -92,11 +92,22 @@ func (c *call) printProcessTable(list ops.ProcessList) error {
 	return nil
 }
 
-func hostCell(p ops.Process) string {
-	if p.Remote {
-		return "remote"
+func processCell(p ops.Process) string {
+	switch {
+	case p.Program != "":
+		return fmt.Sprintf("%s (remote worker: %s)", p.Program, p.Name)
+	case p.Remote:
+		return p.Name + " (remote worker)"
 	}
-	return fmt.Sprintf("%s, pid %d", cmp.Or(p.Host, processtext.Unknown), p.PID)
+	return p.Name
+}
+
+func hostCell(p ops.Process) string {
+	host := cmp.Or(p.Host, processtext.Unknown)
+	if p.PID == 0 {
+		return host
+	}
+	return fmt.Sprintf("%s, pid %d", host, p.PID)
 }
 
 func seenCell(p ops.Process, now time.Time) string {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -62,5 +63,43 @@ func TestStatusListsProcesses(t *testing.T) {
 		out = s.run(0, "status")
 		assert.Contains(t, out, "22 are running and 1 silent")
 		assert.Contains(t, out, "several versions of shop", "also if they have no room in the table")
+	})
+}
+
+func TestStatusComparesVersionsOfRemoteWorkers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		workers, _ := facade.WorkersOf(memory.Open(s.databases[shopDSN]))
+		attend := func(worker string, o facade.Origin) facade.Attendance {
+			a := facade.Attendance{Worker: worker, ID: "stream of " + o.Host, Origin: o}
+			require.NoError(t, workers.Attend(t.Context(), a))
+			return a
+		}
+		current := facade.Origin{Program: "mailer", Host: "new", PID: 7, Version: "v2", Library: "v0.2.0"}
+		attend("a", current)
+		attend("b", current)
+		attend("mute", facade.Origin{})
+		attend("python", facade.Origin{Program: "resizer", Host: "py", Version: "1.0"})
+		out := s.run(0, "status")
+		assert.Regexp(t, `mailer \(remote worker: a\) +new, pid 7 +v2 +v0.2.0 `, out)
+		assert.Regexp(t, `mute \(remote worker\) +unknown +unknown +unknown `, out)
+		assert.Regexp(t, `resizer \(remote worker: python\) +py +1.0 +unknown `, out)
+		assert.NotContains(t, out, "several versions")
+
+		old := attend("a", facade.Origin{Program: "mailer", Host: "old", PID: 8, Version: "v1", Library: "v0.1.0"})
+		out = s.run(0, "status")
+		assert.Regexp(t, `worker: a\) +old, .*\n.*worker: a\) +new, .*\n.*worker: b\) +new, `, out)
+		assert.Contains(t, out, "several versions of mailer are running: v1 on old; v2 on new\n")
+		assert.Contains(t, out, "several versions of the library are running: v0.1.0 on old; v0.2.0 on new\n")
+		assert.Contains(t, s.run(0, "status -json"), `"name":"a","program":"mailer","host":"old","pid":8,"version":"v1","library":"v0.1.0","remote":true`)
+
+		_, err := workers.ExpireAbsent(t.Context(), old)
+		require.NoError(t, err)
+		assert.NotContains(t, s.run(0, "status"), "several versions")
+
+		dropped := attend("c", facade.Origin{}) // as after a server of 1d212f7b has written the row
+		dropped.Origin = old.Origin
+		require.NoError(t, workers.Confirm(t.Context(), []facade.Attendance{dropped}))
+		assert.Contains(t, s.run(0, "status"), "v1 on old")
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -43,6 +44,12 @@ func TestProcessesSayWhoHandlesLateWork(t *testing.T) {
 		assert.Contains(t, page, "Several versions of my_<shop> are running: v1 on ")
 		assert.Contains(t, page, "jobs: mail")
 		assert.NotContains(t, page, "Silent")
+		workers, _ := facade.WorkersOf(n.Open())
+		origin := facade.Origin{Program: "my_<shop>", Host: "<far>", PID: 7, Version: "v0"}
+		require.NoError(t, workers.Attend(t.Context(), facade.Attendance{Worker: "w-1", ID: "stream", Origin: origin}))
+		page = n.ann.get("?page=processes").text()
+		assert.Contains(t, page, "Several versions of my_<shop> are running: v0 on <far>; v1 on ")
+		assert.Regexp(t, `remote worker: w-1\s*<far>\s*pid 7\s*v0`, page)
 		n.Advance(5 * time.Minute)
 		assert.Contains(t, n.ann.get("?page=processes").text(), "Silent")
 	})

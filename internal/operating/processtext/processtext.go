@@ -84,15 +84,14 @@ func Join(texts []string, most int, separator string) string {
 func Notes(list ops.ProcessList) []string {
 	libraries := hostsByVersion{}
 	programs := map[string]hostsByVersion{}
-	for _, p := range list.Processes {
-		if p.Silent || p.Remote {
-			continue
+	for _, p := range runningPrograms(list) {
+		if programs[p.Program] == nil {
+			programs[p.Program] = hostsByVersion{}
 		}
-		if programs[p.Name] == nil {
-			programs[p.Name] = hostsByVersion{}
+		programs[p.Program].add(p.Version, p.Host)
+		if p.Library != "" || !p.isRemote { // a worker in another language has no library
+			libraries.add(p.Library, p.Host)
 		}
-		programs[p.Name].add(p.Version, p.Host)
-		libraries.add(p.Library, p.Host)
 	}
 	var notes []string
 	for _, name := range slices.Sorted(maps.Keys(programs)) {
@@ -108,6 +107,28 @@ func Notes(list ops.ProcessList) []string {
 		notes = append(notes, fmt.Sprintf("jobs are leased to %s not listed, perhaps of an older release: %s", holders, Join(list.Unlisted, mostExamples, ", ")))
 	}
 	return notes
+}
+
+// A runningProgram is a process of the operating system.
+type runningProgram struct {
+	port.Origin
+	isRemote bool
+}
+
+// runningPrograms returns a process with several remote workers only once. If a remote worker has not named its program, it is
+// compared only with those that share its name.
+func runningPrograms(list ops.ProcessList) []runningProgram {
+	var running []runningProgram
+	isCounted := map[port.Origin]bool{}
+	for _, p := range list.Processes {
+		o := port.Origin{Program: cmp.Or(p.Program, p.Name), Host: p.Host, PID: p.PID, Version: p.Version, Library: p.Library}
+		if p.Silent || (p.Remote && p.PID != 0 && isCounted[o]) {
+			continue
+		}
+		isCounted[o] = true
+		running = append(running, runningProgram{Origin: o, isRemote: p.Remote})
+	}
+	return running
 }
 
 // hostsByVersion has the host of each process, by its version.

@@ -10,6 +10,7 @@ import (
 type Process struct {
 	Instance string // the same in all rows of an operating system's process; empty for a remote worker
 	Name     string
+	Program  string // of a remote worker
 	Host     string
 	PID      int
 	Version  string

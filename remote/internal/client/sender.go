@@ -2,6 +2,7 @@ package client
 
 import (
 	"cmp"
+	"maps"
 	"net"
 	"net/http"
 	"slices"
@@ -25,7 +26,8 @@ type sender struct {
 	client        atomic.Pointer[http.Client]
 	template      *http.Transport // the client has a clone of it; nil if the user has given another kind of RoundTripper
 	authorization string
-	isSingleUse   bool // no connection has a second request
+	header        http.Header // is added to each request
+	isSingleUse   bool        // no connection has a second request
 }
 
 // newSender returns a sender with the settings of a user's client, except for those that would break polls, streams or guarantees.
@@ -79,6 +81,7 @@ func tune(given *http.Transport, scheme string, isGRPC bool) *http.Transport {
 func (s *sender) Do(r *http.Request) (*http.Response, error) {
 	e := exchangeOf(r.Context())
 	e.isEncoded.Store(true)
+	maps.Copy(r.Header, s.header.Clone())
 	if s.authorization != "" {
 		r.Header.Set("Authorization", s.authorization)
 	}

@@ -54,6 +54,7 @@ func (c *call) attend(ctx context.Context, m *pb.AttendRequest, send func(*pb.At
 		return err
 	}
 	a := facade.Attendance{Scope: wire.DecodeScope(m.GetScope()), Worker: m.GetWorker(), ID: rand.Text(), SentAt: sentAt, Process: m.GetProcess()}
+	a.Origin = wire.DecodeOrigin(c.request.Header)
 	if err := c.caller().permit(a.Scope, c.rights...); err != nil {
 		return err
 	}

@@ -72,7 +72,7 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("search", ann+"?page=search&q="+url.QueryEscape(shop.OrderID(incident.Bounced)))
 	visit("story", "", "place-order")
 	visit("audit", ann+"?page=audit")
-	visit("processes", ann+"?page=processes")
+	visit("processes-empty", ann+"?page=processes")
 	visit("unknown", ann+"?page=story&subject=owner/order-99")
 	visit("nothing", ann+"?page=search&q=order-99")
 
@@ -103,6 +103,10 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("list-waiting", waits+"?page=list&kind=job&state=waiting")
 	visit("list-retrying", "", "Retrying")
 	visit("bulk-waiting", waits+"?page=list&kind=job&state=waiting", "Run all now")
+
+	fleet, _ := serve(t, newFleet(t, suffix))
+	visit("processes", fleet+"?page=processes")
+	assert.Equal(t, 4, evaluate[int](b, `document.querySelectorAll("tr[data-row]").length`))
 
 	db := countersigntest.Memory(t).Open()
 	empty, _ := serve(t, db)

@@ -29,7 +29,7 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 		streams = streams[1:]
 		streams[0] = schema.WorkerStream{SeenAt: w.SeenAt}
 	}
-	streams = append(streams, schema.WorkerStream{ID: a.ID, Process: a.Process, SeenAt: w.SeenAt})
+	streams = append(streams, schema.WorkerStream{ID: a.ID, Process: a.Process, SeenAt: w.SeenAt, Origin: schema.Origin(a.Origin)})
 	w.Streams = streams
 	w.Stream = a.ID
 	w.SentAt = a.SentAt.UTC()
@@ -41,6 +41,9 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 func withConfirmation(w schema.Worker, a port.Attendance, now time.Time) (_ schema.Worker, ok bool) {
 	streams := w.OpenStreams()
 	i := indexOfStream(streams, a.ID)
+	if i >= 0 {
+		streams[i].Origin = schema.Origin(a.Origin) // a server of 1d212f7b may have dropped it
+	}
 	if i >= 0 && a.Duty != nil {
 		streams[i].Duty = &presence.Encode(*a.Duty)[0]
 	}

@@ -2,12 +2,8 @@ package presence
 
 import (
 	"crypto/rand"
-	"os"
-	"path/filepath"
-	"runtime/debug"
 	"slices"
 
-	"github.com/countersign/countersign/internal/buildinfo"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
@@ -24,16 +20,8 @@ var instance = rand.Text()
 
 // identify returns what the operating system and the build say about this process.
 func identify() schema.Process {
-	p := schema.Process{Instance: instance, PID: os.Getpid()}
-	p.Host, _ = os.Hostname() // it stays unknown after an error
-	if len(os.Args) > 0 {
-		p.Name = filepath.Base(os.Args[0])
-	}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		p.Version = buildinfo.Program(info)
-		p.Library, _ = buildinfo.Library(info)
-	}
-	return p
+	o := port.OwnOrigin()
+	return schema.Process{Instance: instance, Name: o.Program, Host: o.Host, PID: o.PID, Version: o.Version, Library: o.Library}
 }
 
 func dutiesOf(entries []*entry) []schema.Duty {

@@ -2,6 +2,7 @@ package presence
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/port"
@@ -23,7 +24,7 @@ func List(ctx context.Context, db driver.Reader, now time.Time, after string) (p
 		case w.Process != nil:
 			page = append(page, decodeProcess(w, now))
 		case w.Stream != "":
-			page = append(page, decodeRemote(w, now))
+			page = append(page, decodeRemote(w, now)...)
 		}
 	}
 	return page, next, err
@@ -41,24 +42,39 @@ func decodeProcess(w schema.Worker, now time.Time) inspect.Process {
 	return p
 }
 
-// decodeRemote returns the duties of the open streams, or those of all streams if the worker is silent.
-func decodeRemote(w schema.Worker, now time.Time) inspect.Process {
-	var open, ended []port.Duty
-	for _, s := range w.OpenStreams() {
-		duty := port.Duty{Kind: port.JobDuty, Scope: w.Scope(), IsPartial: true} // its server has not told what it claims
-		if s.Duty != nil {
-			duty = s.Duty.Decode()
+// decodeRemote returns a process for each origin of the open streams, or of all streams if the worker is silent. Processes that share
+// a worker's name can have different versions.
+func decodeRemote(w schema.Worker, now time.Time) []inspect.Process {
+	streams := slices.DeleteFunc(w.OpenStreams(), func(s schema.WorkerStream) bool {
+		return s.HasLeft || now.Sub(s.SeenAt).Abs() > streamReportLife
+	})
+	isSilent := len(streams) == 0
+	if isSilent {
+		streams = w.OpenStreams()
+	}
+	var processes []inspect.Process
+	indexOf := map[schema.Origin]int{}
+	for _, s := range streams {
+		o := s.Origin
+		if _, isKnown := indexOf[o]; !isKnown {
+			indexOf[o] = len(processes)
+			processes = append(processes, inspect.Process{
+				Name: w.Name, Program: o.Program, Host: o.Host, PID: o.PID, Version: o.Version, Library: o.Library,
+				IsRemote: true, IsSilent: isSilent, Workers: []string{w.Name},
+			})
 		}
-		if s.HasLeft || now.Sub(s.SeenAt).Abs() > streamReportLife {
-			ended = append(ended, duty)
-		} else {
-			open = append(open, duty)
+		p := &processes[indexOf[o]]
+		p.Duties = port.MergeDuties(append(p.Duties, dutyOfStream(w, s)))
+		if s.SeenAt.After(p.SeenAt) {
+			p.SeenAt = s.SeenAt
 		}
 	}
-	p := inspect.Process{Name: w.Name, IsRemote: true, SeenAt: w.SeenAt, Duties: port.MergeDuties(open), Workers: []string{w.Name}}
-	if len(open) == 0 {
-		p.IsSilent = true
-		p.Duties = port.MergeDuties(ended)
+	return processes
+}
+
+func dutyOfStream(w schema.Worker, s schema.WorkerStream) port.Duty {
+	if s.Duty == nil { // its server has not told what it claims
+		return port.Duty{Kind: port.JobDuty, Scope: w.Scope(), IsPartial: true}
 	}
-	return p
+	return s.Duty.Decode()
 }

@@ -50,6 +50,16 @@ type WorkerStream struct {
 	SeenAt  time.Time `json:"seen_at"`          // when its server has stored or confirmed it last
 	HasLeft bool      `json:"left,omitzero"`    // its server has stopped
 	Duty    *Duty     `json:"duty,omitzero"`    // what its worker claims; nil if that is unknown, also after 1d212f7b has written the row
+	Origin  Origin    `json:"origin,omitzero"`  // zero in the same case, and if the worker has sent none
+}
+
+// An Origin is the stored form of a port.Origin.
+type Origin struct {
+	Program string `json:"program,omitzero"`
+	Host    string `json:"host,omitzero"`
+	PID     int    `json:"pid,omitzero"`
+	Version string `json:"version,omitzero"`
+	Library string `json:"library,omitzero"`
 }
 
 // OpenStreams returns a copy of Streams, also for a row that an older release has written.
