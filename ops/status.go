@@ -136,5 +136,5 @@ func backlogOf(p Place) Backlog {
 }
 
 func (b Backlog) isIdle() bool {
-	return b.Waiting+b.Running+b.Stuck == 0 && b.Since.IsZero() && b.Note == ""
+	return b.Waiting+b.Backlog+b.Running+b.Stuck == 0 && b.Since.IsZero() && b.Note == ""
 }

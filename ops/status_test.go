@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -107,4 +108,16 @@ func TestAgesOfProjections(t *testing.T) {
 	_, err = db.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: projection.Key("p")})
 	require.NoError(t, err)
 	requireAge(time.Hour, "")
+}
+
+func TestStatusHasAKindOfMessagesThatOnlyWaitsBehindAnother(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "paid", Key: "order-1"}, relay.Message{Kind: "shipped", Key: "order-1"}))
+	all, err := ops.Status(t.Context(), db)
+	require.NoError(t, err)
+	backlogs := map[string]int{}
+	for _, b := range all {
+		backlogs[b.Name] = b.Backlog
+	}
+	assert.Equal(t, map[string]int{"paid": 1, "shipped": 1}, backlogs)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -194,6 +195,7 @@ func (c *call) printFirstFlows(ctx context.Context, b ops.Backlog, state occurre
 	}
 	i := story.Items[0]
 	fmt.Fprintf(c.out, "\n%s  %s\n", i.Subject, clean(i.Title))
+	i.Error, _ = errorgroup.SplitStack(i.Error) // show has the stack
 	c.printState(i)
 	i.Actions = slices.DeleteFunc(i.Actions, func(a ops.Action) bool { return a == ops.Abort }) // it is no remedy
 	c.printCommands(i, story.OpenSteps)

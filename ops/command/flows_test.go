@@ -1,15 +1,18 @@
 package command_test
 
 import (
+	"log/slog"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func flowSubject(name, id string) string {
@@ -71,3 +74,20 @@ func TestEachRetryCommandWarnsOfAnOldStep(t *testing.T) {
 	assert.NotContains(t, s.run(0, "show june"), warning)
 	assert.Equal(t, 1, strings.Count(s.run(0, "retry -reason back flow:invoice"), warning))
 }
+
+func TestStatusAndListHaveTheFunctionOfAPanicInPlaceOfItsStack(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+	renew := flow.Define[string, string]("renew", flow.Options{})
+	renew.Handle(worker, renewWithoutPrice)
+	_, err := renew.Start(t.Context(), db, "", nil)
+	require.NoError(t, err)
+	_, err = worker.RunDue(t.Context())
+	require.NoError(t, err)
+	for _, out := range []string{s.run(1, "status"), s.run(0, "list")} {
+		assert.Contains(t, out, "no price (in command_test.renewWithoutPrice)")
+		assert.NotContains(t, out, "goroutine")
+	}
+}
+
+func renewWithoutPrice(*flow.Run, string) (string, error) { panic("no price") }

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/stretchr/testify/assert"
@@ -38,4 +39,11 @@ func TestDeadLettersAreReplayedOneOrAll(t *testing.T) {
 	assert.Contains(t, out, "2 done, 0 changed meanwhile, 1 refused")
 	assert.Contains(t, s.run(0, "status"), "2 are marked for replay")
 	assert.Contains(t, s.run(0, "withdraw -reason early -all -dry-run"), "would withdraw 2 of 2 records")
+}
+
+func TestStatusSaysWhatNeedsAttentionAlthoughNothingIsStuck(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:1", Delivery: "d", Malformed: "a bug", Refusal: ack.Exhausted})
+	require.NoError(t, err)
+	assert.Contains(t, s.run(0, "status"), "1 needs attention")
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode"
 
+	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/operating/commandhook"
 	"github.com/countersign/countersign/internal/operating/printable"
 )
@@ -92,13 +93,15 @@ func (t table) row(cells ...string) {
 }
 
 // firstLine returns the first line of a text that can be long. Of a long line it keeps both ends, because the cause of an error is last.
+// Of a panic, it has the function in place of the stack.
 func firstLine(text string) string {
 	const ofEachEnd = 60
-	line, _, hasMoreLines := strings.Cut(text, "\n")
+	message, stack := errorgroup.SplitStack(text)
+	line, _, hasMoreLines := strings.Cut(message, "\n")
 	if runes := []rune(line); len(runes) > 2*ofEachEnd {
 		line = string(runes[:ofEachEnd]) + "…" + string(runes[len(runes)-ofEachEnd:])
 	}
-	if hasMoreLines {
+	if hasMoreLines || stack != "" {
 		line += "…"
 	}
 	return line

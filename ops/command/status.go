@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -74,7 +76,7 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 		kind, name := namesOf(b)
 		fmt.Fprintf(c.out, "  %s %s\n", kind, clean(name))
 	}
-	if needy > 0 {
+	if needy > 0 || slices.ContainsFunc(all, hasOtherListed) {
 		if err := c.printNeedy(ctx); err != nil {
 			return false, err
 		}
@@ -92,6 +94,11 @@ func (c *call) printTotals(all []ops.Backlog) {
 	fmt.Fprintf(c.out, "\nin all: backlog %s, running %s, failing %s, stuck %s\n", number(t.Backlog), number(t.Running), number(t.Failing), number(t.Stuck))
 }
 
+// hasOtherListed reports whether list can have records of a backlog that are not stuck.
+func hasOtherListed(b ops.Backlog) bool {
+	return b.Kind == countersign.DeliverySubject || (b.Kind == countersign.PartitionSubject && b.Failing > 0)
+}
+
 // printNeedy says how many records list prints. That is more than what is stuck: it also has refused messages, for example.
 func (c *call) printNeedy(ctx context.Context) error {
 	counts, err := ops.Count(ctx, c.db, ops.Filter{})
@@ -99,6 +106,9 @@ func (c *call) printNeedy(ctx context.Context) error {
 		return err
 	}
 	needy := counts[0]
+	if needy.Count == 0 {
+		return nil
+	}
 	verb := "need"
 	if needy.Count == 1 && !needy.AtLeast {
 		verb = "needs"
