@@ -403,3 +403,15 @@ func TestPublishedMessageIsFoundByItsKeyOrItsTimeInALargeOutbox(t *testing.T) {
 	items, _ := outline(show(t, s.db, job))
 	assert.ElementsMatch(t, []string{"place order-1 completed:", "paid with the key order-1 applied:", "mail without a key applied:"}, items)
 }
+
+func TestOrderOfABatchKeepsItsMessageIfItsIDContainsThatOfAnother(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	ship := s.kind("ship", nil)
+	s.handleMessage(func(ctx context.Context) error {
+		return errors.Join(
+			recordWithID(ctx, s, ship, "order-7"), recordWithID(ctx, s, ship, "order-7-2"),
+			relay.Send(ctx, s.db, relay.Message{Kind: "mail", ID: "mail-order-7-2"}))
+	})
+	parked := failFirstMessage(t, s.db, true)
+	assert.Equal(t, parked, onlyVerdict(t, s.db, "order-7-2").Subject)
+}

@@ -10,9 +10,13 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -217,4 +221,46 @@ func TestKeyOfAnHTTPRequestWithACallerGivesItsVerdict(t *testing.T) {
 	assert.Equal(t, "failed", declined.State)
 	assert.Contains(t, declined.Text, "HTTP status 402")
 	assert.Contains(t, locate(t, s.db, "decl").Note, "HTTP request")
+}
+
+func TestVerdictOfAFailingMessageAgreesWithStatus(t *testing.T) {
+	for _, hasCopy := range []bool{false, true} {
+		database := countersigntest.Memory(t)
+		db := database.Open()
+		letters := port.Of(db).Letters()
+		fail := func() ops.Verdict {
+			_, err := letters.CountFailure(t.Context(), deadletter.Message{Handler: "orders", ID: "order-1"}, "a bug")
+			require.NoError(t, err)
+			if hasCopy {
+				origin := deadletter.Origin{Key: "orders:order-1", MessageID: "order-1", Delivery: "d", Handler: "orders", Reason: "a bug", Provisional: true}
+				_, err = letters.KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+				require.NoError(t, err)
+			}
+			return onlyVerdict(t, db, "order-1")
+		}
+		for range 9 {
+			assert.Equal(t, "retrying", fail().State)
+		}
+		stuck := fail()
+		assert.Contains(t, stuck.Text, "is stuck: it has failed 10 times")
+		assert.True(t, stuck.NeedsAttention)
+
+		database.Advance(2 * time.Hour)
+		assert.Regexp(t, "has stopped coming|is a dead letter", onlyVerdict(t, db, "order-1").Text)
+	}
+}
+
+func TestVerdictOfADeliveryThatHasStoppedComingNeedsAttention(t *testing.T) {
+	database := countersigntest.Memory(t)
+	db := database.Open()
+	terms := ack.Terms{Effect: ack.ExternalWithoutLookup, Lease: time.Minute}
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "shop:order-1", Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms})
+	require.NoError(t, err)
+	steps := []ack.Step{{Event: ack.Denied, Value: "no"}, {Event: ack.GiveBack}}
+	_, err = db.RecordEvidence(t.Context(), ack.RecordEvidence{Key: "shop:order-1", Owner: "w", FencingVersion: 1, Steps: steps})
+	require.NoError(t, err)
+	assert.False(t, onlyVerdict(t, db, "order-1").NeedsAttention)
+	database.Advance(2 * time.Hour)
+	assert.Equal(t, "The message shop:order-1 is not finished, and has stopped coming.", onlyVerdict(t, db, "order-1").Text)
+	assert.True(t, onlyVerdict(t, db, "order-1").NeedsAttention)
 }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port"
@@ -119,6 +121,13 @@ func refusalsItem(refused []ack.RefusedDelivery) Item {
 	return i
 }
 
+const copyNote = "The store keeps a copy of the message until it is handled, in case the broker deletes it."
+
+// IsCopy reports whether the item of a dead letter is only the copy of a message that its broker still delivers.
+func IsCopy(i Item, now time.Time) bool {
+	return strings.HasPrefix(i.Note, copyNote) && now.Sub(i.Since) <= deadletter.LongestSilence
+}
+
 // letterItem returns the item of the letters of one key. The one about which an operator can do most speaks for all.
 func letterItem(all deadletter.Reviews) Item {
 	r := slices.MinFunc(all, func(a, b deadletter.Review) int { return cmp.Compare(rankOf(a), rankOf(b)) })
@@ -127,7 +136,7 @@ func letterItem(all deadletter.Reviews) Item {
 		Seen: all.Version(), Note: "The store keeps the message as a dead letter, until you erase it or it expires.",
 	}
 	if r.Provisional {
-		i.Note = "The store keeps a copy of the message until it is handled, in case the broker deletes it."
+		i.Note = copyNote
 	}
 	switch r.Obstacle {
 	case "":

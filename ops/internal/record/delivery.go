@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ack/rules"
@@ -49,7 +50,15 @@ func (i *Item) explainTypeName() {
 	}
 }
 
-const silentNote = "The message has not come for more than an hour: the broker may have given it up."
+const (
+	silentNote  = "The message has not come for more than an hour: the broker may have given it up."
+	overdueNote = "The message has not come for longer than its contract keeps evidence."
+)
+
+// HasStoppedComing reports whether an item is that of an unfinished message which its broker no longer delivers.
+func HasStoppedComing(i Item) bool {
+	return strings.Contains(i.Note, silentNote) || strings.Contains(i.Note, overdueNote)
+}
 
 // isTypeName matches what is stored of an error whose text is not safe, such as *errors.errorString.
 var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
@@ -73,7 +82,7 @@ func messageDeliveryItem(r ack.Record) Item {
 		i.Note = "A worker handles it."
 	}
 	if r.IsOverdue() {
-		i.AddNote("The message has not come for longer than its contract keeps evidence.")
+		i.AddNote(overdueNote)
 	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, Found) {
 		i.AddNote(silentNote)
 	}

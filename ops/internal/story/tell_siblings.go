@@ -98,7 +98,11 @@ func (f *family) excludes(l label) bool {
 	if isJob && l.contains(f.match.ids) {
 		return false
 	}
-	return (isJob && l.name == f.causeKind) || l.contains(f.peerIDs)
+	peerIDs := f.peerIDs
+	if l.contains(f.match.ids) { // "mail-7-2" is of order "7-2", although it also contains the id of order "7"
+		peerIDs = slices.DeleteFunc(slices.Clone(peerIDs), func(id string) bool { return f.match.contains([]string{id}) })
+	}
+	return (isJob && l.name == f.causeKind) || l.contains(peerIDs)
 }
 
 // tellFamilies tells the siblings of the record with which the story begins. For an owner, it tells the causes of its last effects,

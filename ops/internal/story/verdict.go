@@ -13,6 +13,8 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
@@ -175,7 +177,7 @@ func (j judge) examine(i record.Item) finding {
 	case countersign.EffectSubject:
 		v.urgency, predicate = j.judgeEffect(i)
 	case countersign.DeliverySubject:
-		v.urgency, predicate = judgeDelivery(i)
+		v.urgency, predicate = j.judgeDelivery(i)
 		if job, hasJob := j.find(i.Cause); hasJob && v.urgency == callInDoubt {
 			named = job
 		} else if hasJob {
@@ -370,8 +372,11 @@ func (j judge) judgeMessage(i record.Item) (urgency, string) {
 	case record.StateRefused:
 		return hasFailed, "was refused by its handler"
 	case record.StateFailing:
-		if slices.Contains(i.Actions, record.Erase) {
+		if record.HasStoppedComing(i) {
 			return keepsFailing, "has failed, and has stopped coming"
+		}
+		if backlog.IsStuckFailure(deadletter.Failure{Attempts: i.Attempts, FirstAt: i.Since}, j.Now) {
+			return keepsFailing, "is stuck: it has failed " + record.Plural(i.Attempts, "time") + phrase(" since ", i.Since)
 		}
 		return beingRetried, "is retrying" + phrase(" since ", i.Since) + ": it is tried again when the broker delivers it"
 	case record.StateErased:
@@ -398,7 +403,7 @@ func (j judge) judgeEffect(i record.Item) (urgency, string) {
 	return stillWaiting, "waits in the outbox for a relay"
 }
 
-func judgeDelivery(i record.Item) (urgency, string) {
+func (j judge) judgeDelivery(i record.Item) (urgency, string) {
 	_, names, _ := i.Subject.Parse()
 	_, step, isCall := jobstep.ParseCallKey(names[0])
 	switch {
@@ -408,6 +413,8 @@ func judgeDelivery(i record.Item) (urgency, string) {
 		return callInDoubt, "is in doubt: nobody knows whether its call has happened"
 	case isCall:
 		return noSay, ""
+	case record.HasStoppedComing(i):
+		return keepsFailing, "is not finished, and has stopped coming"
 	}
 	switch i.State {
 	case string(ack.Acknowledged), string(ack.AcknowledgmentPending):
@@ -421,6 +428,9 @@ func judgeDelivery(i record.Item) (urgency, string) {
 	case record.StateReplaying:
 		return stillWaiting, "is marked for replay, and waits for its consumer"
 	case record.StateDeadLetter:
+		if record.IsCopy(i, j.Now) { // if it has failed, the record of that decides
+			return stillWaiting, "has arrived, and is not finished yet"
+		}
 		return keepsFailing, "is a dead letter: it has left its broker without being handled"
 	case string(ack.EffectConfirmed):
 		return stillWaiting, "has had its effect, and is finished when the broker delivers it again"
