@@ -42,6 +42,9 @@ var deeds = map[Action]string{
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.
 func (a Act) String() string {
 	deed := cmp.Or(deeds[Action(a.Action)], "changed it ("+a.Action+")")
+	if Action(a.Action) == Replay && record.KindOf(a.Subject) == countersign.PartitionSubject { // only a dead letter is marked first
+		deed = "replayed it"
+	}
 	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, record.FormatTime(a.At))
 	if a.Reason == "" {
 		return text

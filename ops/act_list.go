@@ -9,6 +9,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/search"
 	"github.com/countersign/countersign/store"
@@ -30,7 +32,8 @@ type ActFilter struct {
 	Action   Action // as the log has it, also one of your own. [Abort] is there as [Cancel], and chooses the same
 
 	// Record is a subject, or an id of yours as for [Find]. An id finds only records that are still stored. The acts of a job include
-	// those on its calls, and the acts of an owner those on its outbox messages. The id in a job's subject can be shortened.
+	// those on its calls, those of an owner those on its outbox messages, and those of a message those on its dead letters. The id in a
+	// job's subject can be shortened.
 	Record string
 
 	Since time.Time // only acts of this time or later
@@ -97,7 +100,8 @@ type actSearch struct {
 
 func (s *actSearch) findSubjects(ctx context.Context) error {
 	subject := countersign.Subject(s.filter.Record)
-	s.subjects = map[countersign.Subject]bool{subject: true} // an application can record any text as a subject
+	s.subjects = map[countersign.Subject]bool{}
+	s.addSubject(subject) // an application can record any text as a subject
 	if countersign.CheckIdentity("record", s.filter.Record) != nil {
 		return nil
 	}
@@ -106,9 +110,23 @@ func (s *actSearch) findSubjects(ctx context.Context) error {
 	}
 	items, err := search.Find(ctx, storeOf(s.db), s.filter.Record)
 	for _, i := range items {
-		s.subjects[i.Subject] = true
+		s.addSubject(i.Subject)
 	}
 	return err
+}
+
+// addSubject also adds the delivery of a message, because the acts on its dead letters have that subject.
+func (s *actSearch) addSubject(subject countersign.Subject) {
+	s.subjects[subject] = true
+	if kind, names, err := subject.Parse(); err == nil && kind == countersign.MessageSubject {
+		s.subjects[record.DeliverySubject(deadletter.Message{Handler: names[0], ID: names[1]}.Key())] = true
+	}
+}
+
+// isSentWithID reports whether a subject is that of a message of relay.Send with an ID.
+func isSentWithID(subject countersign.Subject, id string) bool {
+	kind, names, err := subject.Parse()
+	return err == nil && kind == countersign.EffectSubject && reserved.IsOwner(names[0]) && names[1] == id
 }
 
 // fillPage reads until the page is full, the log ends, or it has looked at enough acts.
@@ -172,7 +190,7 @@ func (s *actSearch) fits(a audit.Act) bool {
 }
 
 func (s *actSearch) isAboutRecord(a audit.Act) bool {
-	if s.subjects[a.Subject] || s.subjects[ownerOfEffect(a.Subject)] {
+	if s.subjects[a.Subject] || s.subjects[ownerOfEffect(a.Subject)] || isSentWithID(a.Subject, s.filter.Record) {
 		return true
 	}
 	job, _ := jobOfAct(newAct(a))

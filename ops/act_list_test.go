@@ -14,7 +14,10 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -149,4 +152,25 @@ func TestWrongFilterOfActsIsRefused(t *testing.T) {
 		assert.ErrorIs(t, err, countersign.ErrMalformed, field)
 		assert.ErrorContains(t, err, field)
 	}
+}
+
+func TestActsAreFoundByTheIDOfAnOutboxMessageAndByTheMessageOfALetter(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "ann", ID: "mail-1"}))
+	_, err := ops.Do(t.Context(), db, ops.Decision{Action: ops.Skip, Subject: failFirstMessage(t, db, true), Operator: "ann", Reason: "by hand"})
+	require.NoError(t, err)
+	origin := deadletter.Origin{Key: "orders:order-1", MessageID: "order-1", Delivery: "d", Handler: "orders"}
+	_, err = port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+	require.NoError(t, err)
+	_, err = ops.Do(t.Context(), db, ops.Decision{Action: ops.Replay, Subject: "delivery/orders:order-1", Operator: "ann", Reason: "fixed"})
+	require.NoError(t, err)
+
+	assert.Equal(t, []string{"by hand"}, reasonsOfActs(t, db, ops.ActFilter{Record: "mail-1"}))
+	assert.Equal(t, []string{"fixed"}, reasonsOfActs(t, db, ops.ActFilter{Record: "message/orders/order-1"}))
+	assert.Empty(t, reasonsOfActs(t, db, ops.ActFilter{Record: "message/returns/order-1"}))
+}
+
+func TestReplayOfAnObserverIsNoMark(t *testing.T) {
+	assert.Contains(t, ops.Act{Action: "replay", Subject: "partition/shop/eu/log/mailer/order-1"}.String(), "replayed it")
+	assert.Contains(t, ops.Act{Action: "replay", Subject: "delivery/orders:order-1"}.String(), "marked it for replay")
 }

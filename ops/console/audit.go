@@ -145,13 +145,16 @@ func recordOfAct(act ops.Act) record {
 
 // otherActs are the words for the acts that have no button of their own among the verbs.
 var otherActs = map[string]string{
-	string(ops.Erase): "Erased", string(ops.Close): "Closed", "configure": "Limits changed", "replay": "Replayed", "resolve": "Resolved",
+	string(ops.Erase): "Erased", string(ops.Close): "Closed", "configure": "Limits changed", string(ops.Keep): "Kept", "resolve": "Resolved",
 }
 
 // actLabel names what an operator has done with a kind of records. Applications can record actions of their own.
 func actLabel(kind, action string) string {
 	if kind == countersign.EffectSubject && action == string(ops.Run) {
 		return sendNow.Label // a relay sends it, so "Sent" could be untrue
+	}
+	if kind == countersign.PartitionSubject && action == string(ops.Replay) {
+		return "Replayed" // only a dead letter is marked first
 	}
 	v, _ := verbFor(kind, ops.Action(action))
 	return cmp.Or(v.Done, otherActs[action], sentence(action))
