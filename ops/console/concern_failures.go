@@ -94,6 +94,8 @@ func (d *diagnosis) checkHeld() error {
 	return err
 }
 
+const attemptsGoOn = "Attempts go on by themselves, with growing delays."
+
 // checkFailing tells of the records that fail, and are tried again by themselves.
 func (d *diagnosis) checkFailing() error {
 	g := d.group
@@ -121,10 +123,23 @@ func (d *diagnosis) checkFailing() error {
 		f.Advice = "The broker delivers a message again until its handler succeeds, or its attempts are used up."
 	default:
 		f.Headline = g.count(g.Failing, "partition is failing", "partitions are failing")
-		f.Advice = "Attempts go on by themselves, with growing delays. The later events of a partition wait until then."
+		f.Advice = d.nextAttempts(attemptsGoOn) + " The later events of a partition wait until then."
 	}
 	d.add(f)
 	return nil
+}
+
+// nextAttempts returns the promise that failing work is tried again, unless nobody is known to keep it.
+func (d *diagnosis) nextAttempts(promise string) string {
+	lacksRunner := func(p ops.Place) bool { return p.Failing > 0 && p.Running == 0 && p.NoListedProcess }
+	if !slices.ContainsFunc(d.group.urgent, lacksRunner) {
+		return promise
+	}
+	where := ""
+	if d.group.Tenants > 1 {
+		where = " in at least one tenant"
+	}
+	return "The next attempt needs " + d.group.words.runner + ", but no such process is listed" + where + "."
 }
 
 func (d *diagnosis) describeFailingJobs(f *finding) {
@@ -141,9 +156,9 @@ func (d *diagnosis) describeFailingJobs(f *finding) {
 	case slices.ContainsFunc(g.late, isFailing): // checkLateness has the cause
 		f.Advice += "The next attempts must also wait for their turn: see below."
 	case f.remedy == "":
-		f.Advice += "Attempts go on by themselves, with growing delays."
+		f.Advice += d.nextAttempts(attemptsGoOn)
 	default:
-		f.Advice += "Attempts go on by themselves, with growing delays. Once the cause is repaired, you can end the delay."
+		f.Advice += d.nextAttempts(attemptsGoOn) + " Once the cause is repaired, you can end the delay."
 	}
 }
 
@@ -160,7 +175,7 @@ func (d *diagnosis) describeFailingOutbox(f *finding, retrying ops.Filter) {
 		f.Advice = "The next attempt was due " + formatRelative(g.RetryAt, d.now) + ". "
 		d.adviseOnRunner(f, g.Place)
 	default:
-		f.Advice = "The relay keeps trying."
+		f.Advice = d.nextAttempts("The relay keeps trying.")
 	}
 	// Only the first message of each key fails. A button with their number would hide those that follow them.
 	if len(f.Failures.Groups) == 1 {

@@ -12,10 +12,13 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -151,6 +154,15 @@ var panickingRunners = map[string]func(*testing.T, *memory.Store) func(context.C
 		require.NoError(t, err)
 		return observer.Run
 	},
+	"projection": func(t *testing.T, db *memory.Store) func(context.Context) error {
+		state := durable.Append(durable.Payload{SchemaVersion: 1, CodecVersion: 1})
+		for _, what := range padded {
+			_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: what, Create: true, Inbox: durable.Inbox{ID: "m"}, State: state})
+			require.NoError(t, err)
+		}
+		facts := func(owner string, _ durable.Record) (*proof.Fact, error) { pad(owner); return &proof.Fact{}, nil }
+		return projection.New(db, "label", facts, projection.Options{Logger: silent}).Run
+	},
 }
 
 func TestCardOfAPanicNamesTheUsersFunction(t *testing.T) {
@@ -173,6 +185,8 @@ func TestCardOfAPanicNamesTheUsersFunction(t *testing.T) {
 			assert.Contains(t, text, "strings.Repeat, called by console_test.padPrice")
 			assert.Contains(t, text, "strings.Repeat, called by console_test.padName")
 			assert.NotContains(t, text, "goroutine", "the stack is folded")
+			assert.NotRegexp(t, "Attempts go on|keeps trying", text, "the runner has stopped")
+			assert.NotContains(t, text, "label owners", "a projection has no tenant")
 			assert.NotContains(t, overview.as("blind").get("").html, "padPrice")
 		})
 	}

@@ -46,7 +46,7 @@ func (r *request) groups(words placeKind, o ops.Overview, urgent map[ops.Place]b
 		groups[len(groups)-1].add(p, o.Now, r.maxAge, urgent[p])
 	}
 	for _, g := range groups {
-		if g.Tenants == 1 && g.Scope != countersign.DefaultScope() {
+		if g.Tenants == 1 && g.Scope != countersign.DefaultScope() && g.Kind != ops.ProjectionPlace { // a projection reads all tenants
 			g.Tenant = g.Scope.Namespace
 		}
 		if g.Tenants > 1 {
@@ -290,6 +290,9 @@ func (g *group) filter() ops.Filter {
 	}
 	if g.Kind == ops.RelayPlace {
 		f.Name = cmp.Or(g.Name, inspect.NoKind)
+	}
+	if g.Kind == ops.ProjectionPlace {
+		f.Name = backlog.ProjectionPrefix + g.Name
 	}
 	if g.Kind == ops.ObserverPlace && g.Tenants == 1 {
 		f.Tenant = g.Scope.Namespace
