@@ -35,3 +35,9 @@ func TestErrorOfACallInDoubtIsShownOnlyWithPayloads(t *testing.T) {
 		assert.NotContains(t, p.html, incident.Secret, p.url)
 	}
 }
+
+func TestPageOfAJobKindDoesNotCallAJobInDoubtFine(t *testing.T) {
+	page := newClient(t, incident.New(t, "").DB, "ann").get("?page=overview&kind=trigger&name=checkout").text()
+	assert.Contains(t, page, "1 job has a call in doubt")
+	assert.NotContains(t, page, "Work moves")
+}

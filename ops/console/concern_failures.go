@@ -139,7 +139,7 @@ func (d *diagnosis) nextAttempts(promise string) string {
 	if d.group.Tenants > 1 {
 		where = " in at least one tenant"
 	}
-	return "The next attempt needs " + d.group.words.runner + ", but no such process is listed" + where + "."
+	return "The next attempt needs " + d.group.words.runner + ", but no listed process handles it" + where + "."
 }
 
 func (d *diagnosis) describeFailingJobs(f *finding) {

@@ -74,6 +74,11 @@ func showOverview(r *request) (response, error) {
 	for _, p := range overview.NeedsAttention(r.maxAge) {
 		urgent[p] = true
 	}
+	for _, p := range overview.Places {
+		if data.IsPart && p.Waits.InDoubt > 0 { // the card of their calls is not on this page
+			urgent[p] = true
+		}
+	}
 	data.Total = &group{Tone: good}
 	data.Total.Kind = kind
 	data.Total.Name = name
