@@ -77,7 +77,7 @@ func TestEveryNumberSaysThatCountingHasStopped(t *testing.T) {
 		wordsOf(get("page=overview")):           `1,000\+ messages are failing .* Backlog 1,000\+ Running 0 Failing 1,000\+ Stuck 0 .* 1000\+ messages are failing 1,000\+ 0 0`,
 		wordsOf(get("page=list&kind=delivery")): `Waiting 1,000\+ Running 0 Failing 1,000\+`,
 		run("status"):                           `(?s)deliveries +1000\+ .*in all: backlog 1000\+, running 0, failing 1000\+, stuck 0`,
-		run("counts"):                  `failing +1000\+`,
+		run("counts"):                           `failing +1000\+`,
 		string(healthBodyOf(t, db)):             `"total":{"backlog":1000,"running":0,"failing":1000,"stuck":0,"at_least":true}`,
 	} {
 		assert.Regexp(t, want, text)
