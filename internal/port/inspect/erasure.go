@@ -34,8 +34,10 @@ type ErasureReader interface {
 type Scanned struct {
 	Jobs   []occurrence.ReadOccurrence
 	Sent   []SentMessage         // also all those of the owners that were found
-	Copies []countersign.Subject // the messages and deliveries that are named after a publication of those
+	Copies []countersign.Subject // the messages and deliveries that are named after one of those jobs or publications
 	Others []countersign.Subject
+
+	SendingTenants map[string]bool // the tenants of all outbox messages, also of those that were not found
 }
 
 // A SentMessage is an outbox message without its payload.

@@ -34,14 +34,18 @@ func (p *planner) hasWholeMatch() bool {
 
 func (p *planner) checkTenant(ctx context.Context) error {
 	tenant := p.query.Tenant
-	if tenant == "" || slices.ContainsFunc(p.found, func(n *node) bool { return n.tenant == tenant }) {
+	if tenant == "" || p.isSendingTenant || slices.ContainsFunc(p.found, func(n *node) bool { return n.tenant == tenant }) {
 		return nil
 	}
 	scopes, err := p.Scopes(ctx)
 	if err != nil || slices.ContainsFunc(scopes, func(s countersign.Scope) bool { return s.Namespace == tenant }) {
 		return err
 	}
-	return &countersign.MalformedError{Field: "tenant", Reason: "has no jobs or schedules in this store: check its name"}
+	reason := "has no jobs or schedules in this store: check its name, or scan if it has only outbox messages"
+	if p.query.Scan {
+		reason = "has no jobs, schedules or outbox messages in this store: check its name"
+	}
+	return &countersign.MalformedError{Field: "tenant", Reason: reason}
 }
 
 // refuseSubject refuses an id that no record has, and that is the subject of one, or the shortened subject of a job.

@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
 )
 
@@ -34,8 +36,10 @@ func (p *planner) judge(ctx context.Context, n, above *node) (verdict, error) {
 		return p.judgeBelow(n, above), nil
 	case !p.hasID(n):
 		return verdict{spared, "The id is only a part of its name."}, nil
-	case n.tenant != "":
+	case p.isOfOtherTenant(n):
 		return verdict{spared, whyOtherTenant}, nil
+	case n.hasCommonID:
+		return verdict{listed, "It has the id, but only in its name within an owner that has another id."}, nil
 	}
 	return p.judgeWithoutTenant(ctx, n)
 }
@@ -50,7 +54,17 @@ func (p *planner) isOfOtherTenant(n *node) bool {
 
 // isOwn reports whether a record is the person's by itself, so that each search takes it.
 func (p *planner) isOwn(n *node) bool {
-	return p.hasID(n) && (p.query.Tenant == "" || n.tenant == p.query.Tenant)
+	return p.hasID(n) && !n.hasCommonID && (p.query.Tenant == "" || n.tenant == p.query.Tenant)
+}
+
+// hasCommonID reports whether a subject is the effect of an owner that lacks the id. The effect's own id is unique only within that
+// owner, and is often a word or a number that all owners use.
+func (p *planner) hasCommonID(subject countersign.Subject) bool {
+	if !strings.HasPrefix(string(subject), countersign.EffectSubject+"/") {
+		return false
+	}
+	_, names, err := subject.Parse()
+	return err == nil && !reserved.IsOwner(names[0]) && !p.isID(matchOf(names[:1], p.query.ID))
 }
 
 // judgeBelow decides about a record that only a link makes the person's.
@@ -82,7 +96,7 @@ func namesTenant(namespace string) bool {
 }
 
 // judgeWithoutTenant decides about a record that has the id and no tenant, when the erasure is limited to one. A request or a delivery
-// belongs to the tenant of the records that name it as their cause. An owner can have served any tenants in its life.
+// belongs to the tenant of the records that name it as their cause.
 func (p *planner) judgeWithoutTenant(ctx context.Context, n *node) (verdict, error) {
 	if err := p.expand(ctx, n); err != nil {
 		return verdict{}, err
@@ -99,6 +113,8 @@ func (p *planner) judgeWithoutTenant(ctx context.Context, n *node) (verdict, err
 		return verdict{taken, fmt.Sprintf("It has the id, and has caused %s of this tenant.", own.subject)}, nil
 	case own == nil && other != nil:
 		return verdict{spared, fmt.Sprintf("It has caused %s of another tenant, and nothing of this one.", other.subject)}, nil
+	case own != nil && p.isFoundAfterErasure(n): // without this one, a search would take n for the other tenant's
+		own.witnessOf = n
 	}
 	n.lacksTenant = true
 	return verdict{listed, "It has the id, but nothing says that it belongs to this tenant alone."}, nil
@@ -106,7 +122,7 @@ func (p *planner) judgeWithoutTenant(ctx context.Context, n *node) (verdict, err
 
 // findWitnesses returns a record of the query's tenant that n has caused, and one of another tenant. Each can be nil.
 func (p *planner) findWitnesses(n *node) (own, other *node) {
-	if n.kind == countersign.OwnerSubject {
+	if !n.servesOneTenant() {
 		return nil, nil
 	}
 	for _, below := range p.below[n.subject] {
@@ -120,6 +136,13 @@ func (p *planner) findWitnesses(n *node) (own, other *node) {
 	return own, other
 }
 
+// servesOneTenant reports whether all that a record has caused is the work of one request, or of one observer. An owner can have served
+// any tenants in its life, and a cause that the application has named is the same text for namesakes.
+func (n *node) servesOneTenant() bool {
+	kind, _, err := n.subject.Parse()
+	return err == nil && (kind == countersign.MessageSubject || kind == countersign.DeliverySubject || kind == countersign.PartitionSubject)
+}
+
 // postponeWitnesses moves each witness behind the record whose tenant it shows. Its erasure deletes its cause, and after a crash a
 // search could then only list that record. The record keeps its id, so the witness is still found.
 func (p *planner) postponeWitnesses() {
@@ -130,6 +153,36 @@ func (p *planner) postponeWitnesses() {
 		p.removeFromOrder(n)
 		p.order = slices.Insert(p.order, slices.Index(p.order, n.witnessOf)+1, n)
 	}
+}
+
+// holdBackWitness keeps a witness while a later search needs it to take or to list a record.
+func (n *node) holdBackWitness() {
+	if n.witnessOf.lacksTenant {
+		if undecided := n.witnessOf.findListed(map[*node]bool{}); undecided != nil {
+			n.holdBack("It stays until you have decided about %s, because it shows that this one may belong to the tenant.", undecided)
+		}
+		return
+	}
+	if stays := n.witnessOf.findStayingWithoutTenant(map[*node]bool{}); stays != nil {
+		n.holdBack("It stays until %s is erased, because it shows that this one belongs to the tenant.", stays)
+	}
+}
+
+// findListed returns the record or one below it that waits for a decision, or nil.
+func (n *node) findListed(visited map[*node]bool) *node {
+	if n.isListed {
+		return n
+	}
+	if visited[n] {
+		return nil
+	}
+	visited[n] = true
+	for _, below := range n.children {
+		if undecided := below.findListed(visited); undecided != nil {
+			return undecided
+		}
+	}
+	return nil
 }
 
 // findStayingWithoutTenant returns the record or one below it that has no tenant and must stay, or nil.

@@ -2,12 +2,10 @@ package erasure
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"sort"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -68,11 +66,7 @@ func (p *planner) listUnlinked(ctx context.Context) error {
 	return nil
 }
 
-// mentionsID reports whether a text has the id as a whole word, also in the spelling of JSON.
-func (p *planner) mentionsID(text string) bool {
-	quoted, _ := json.Marshal(p.query.ID) // a text can always be encoded
-	return inspect.HasPart(text, p.query.ID) || strings.Contains(text, string(quoted))
-}
+func (p *planner) mentionsID(text string) bool { return mentions(text, p.query.ID) }
 
 func (p *planner) isWalked(subject countersign.Subject) bool {
 	n := p.nodes[subject]
@@ -84,6 +78,7 @@ func (p *planner) suspectLetters(ctx context.Context) (suspects []suspect, err e
 	if err != nil || letters == nil {
 		return nil, err
 	}
+	hasOthers := map[countersign.Subject]bool{} // deliveries with a letter that lacks the id
 	for page := (deadletter.Page{Limit: pageSize}); ; {
 		heads, next, err := letters.ListLetters(ctx, page)
 		if err != nil {
@@ -94,14 +89,23 @@ func (p *planner) suspectLetters(ctx context.Context) (suspects []suspect, err e
 			if err != nil {
 				return nil, err
 			}
-			if why != "" {
-				suspects = append(suspects, suspect{node: p.addSubject(record.DeliverySubject(head.Key)), why: why})
+			delivery := record.DeliverySubject(head.Key)
+			if why == "" {
+				hasOthers[delivery] = true
+				continue
 			}
+			suspects = append(suspects, suspect{node: p.addSubject(delivery), why: why})
 		}
 		if page.After = next; next == "" {
-			return suspects, nil
+			break
 		}
 	}
+	for at, s := range suspects {
+		if hasOthers[s.subject] {
+			suspects[at].why += " But it has another dead letter without the id, which can be somebody else's, and would be erased too."
+		}
+	}
+	return suspects, nil
 }
 
 // whySuspect says why a dead letter is to be listed, or returns "".

@@ -40,6 +40,8 @@ type planner struct {
 	isCut     bool
 	isPartial bool
 
+	isSendingTenant bool // a scan has seen an outbox message of the query's tenant
+
 	hidesTenants bool // a wrapper of the store does
 	isUnscanned  bool // an erasure had to do without its scan
 
@@ -68,6 +70,8 @@ type node struct {
 	isCause bool // it is only known as the cause of another record, and is not read
 	isFresh bool // this job has run while it was erased
 
+	hasCommonID bool // see [planner.hasCommonID]
+
 	// Reading the record sets these.
 	isRead      bool
 	isExpanded  bool        // the records below it were searched
@@ -94,7 +98,7 @@ type node struct {
 	isIncluded       bool    // it belongs to the record above it
 	erasedWith       *node   // the job whose erasure includes this one
 	leadsTo          *node   // a record below it that stays, and that only it leads to
-	witnessOf        *node   // the record that belongs to the tenant because it has caused this one
+	witnessOf        *node   // the record that has worked for the tenant, because it has caused this one
 }
 
 func (n *node) needsErasure() bool { return n.isTaken && n.hasData }
@@ -120,7 +124,7 @@ func (n *node) includes(below *node) bool {
 	case n.kind == countersign.ScheduleSubject:
 		return below.job != nil && below.job.Schedule != ""
 	case n.kind == countersign.OwnerSubject:
-		return below.kind == countersign.EffectSubject
+		return below.kind == countersign.EffectSubject && record.OwnerSubject(below.sent.Owner) == n.subject // else it was only caused
 	case n.kind == countersign.DeliverySubject:
 		return below.kind == countersign.MessageSubject
 	case n.job == nil:
@@ -331,7 +335,8 @@ func (p *planner) holdBackOne(n *node) {
 			continue
 		}
 		isIncluded := stays == below && n.includes(below)
-		isOnlyLink := !p.isOwn(below) // else a search starts from there
+		isLinkDeleted := stays != below && n.includes(below) && !p.isFoundAfterErasure(below) // as a message is with its key
+		isOnlyLink := isLinkDeleted || !p.isOwn(below)                                        // else a search starts from there
 		if isOnlyLink {
 			n.leadsTo = stays
 		}
@@ -345,11 +350,8 @@ func (p *planner) holdBackOne(n *node) {
 			n.holdBack("It stays until %s is erased, because only it leads there.", stays)
 		}
 	}
-	if n.witnessOf == nil || n.obstacle != "" {
-		return
-	}
-	if stays := n.witnessOf.findStayingWithoutTenant(map[*node]bool{}); stays != nil {
-		n.holdBack("It stays until %s is erased, because it shows that this one belongs to the tenant.", stays)
+	if n.witnessOf != nil && n.obstacle == "" {
+		n.holdBackWitness()
 	}
 }
 

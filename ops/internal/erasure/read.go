@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
@@ -154,8 +155,10 @@ func (p *planner) readDeliveryNode(ctx context.Context, n *node, key string) err
 	return err
 }
 
-func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) (err error) {
-	n.item, _, err = p.ReadOwner(ctx, owner)
+func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) error {
+	item, stored, err := p.ReadOwner(ctx, owner)
+	n.item = item
+	n.version = strconv.FormatUint(stored.Position, 10)
 	n.hasData = n.item.State != record.StateErased
 	lister, canList := p.DB.(retention.Erasures)
 	if err != nil || n.hasData || !canList {
@@ -167,7 +170,7 @@ func (p *planner) readOwnerNode(ctx context.Context, n *node, owner string) (err
 }
 
 // setSent takes the place of a read, because the search has all that the walk needs of an outbox message.
-func (n *node) setSent(m inspect.SentMessage) {
+func (n *node) setSent(m inspect.SentMessage, now time.Time) {
 	n.sent = m
 	n.tenant = m.Origin.Tenant
 	n.version = strconv.FormatInt(m.CommittedAt.UnixMicro(), 10)
@@ -176,6 +179,8 @@ func (n *node) setSent(m inspect.SentMessage) {
 	switch {
 	case m.IsParked:
 		n.obstacle = obstacleParked
+	case m.IsPending && m.NotBefore.After(now):
+		n.obstacle = obstacleTimer
 	case m.IsPending:
 		n.obstacle = obstaclePending
 	}

@@ -36,7 +36,7 @@ func (p *planner) add(subject countersign.Subject, names []string) *node {
 	if n := p.nodes[subject]; n != nil {
 		return n
 	}
-	n := &node{subject: subject, names: names, match: matchOf(names, p.query.ID)}
+	n := &node{subject: subject, names: names, match: matchOf(names, p.query.ID), hasCommonID: p.hasCommonID(subject)}
 	n.kind, _, _ = strings.Cut(string(subject), "/")
 	p.nodes[subject] = n
 	p.found = append(p.found, n)
@@ -103,7 +103,7 @@ func (p *planner) addSent(m inspect.SentMessage) *node {
 		n.sent.Publication = cmp.Or(n.sent.Publication, m.Publication)
 		return n
 	}
-	n.setSent(m)
+	n.setSent(m, p.Now)
 	p.link(n, record.OwnerSubject(m.Owner))
 	p.linkToCause(n, m.Origin.Cause)
 	return n
@@ -241,6 +241,7 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 	if err != nil {
 		return err
 	}
+	p.isSendingTenant = found.SendingTenants[p.query.Tenant] && !p.hidesTenants
 	slices.Reverse(found.Jobs) // see roots
 	if err := p.addJobs(ctx, found.Jobs); err != nil {
 		return err

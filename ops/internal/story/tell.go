@@ -90,7 +90,11 @@ func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives
 	}
 	t.add(Entry{At: a.At, Subject: s, Stage: stageCommit, What: "answered", Payload: a.Answer})
 	t.unknown("Jobs are only found if they were recorded in the last minute before their message was answered.")
-	t.factsOf(i.Subject).httpStatus = httpStatusOf(*a)
+	status, body := httpResponseOf(*a)
+	t.factsOf(i.Subject).httpStatus = status
+	if t.payloads && len(body) > 0 { // the answer has it in base64
+		t.add(Entry{At: a.At, Subject: s, Stage: stageCommit, What: "response body", Payload: body})
+	}
 	key, _ := inspect.CutCaller(id)
 	return relatives{cause: i.Cause, from: a.At.Add(-record.RecordedWithin), until: a.At, id: key}, nil
 }

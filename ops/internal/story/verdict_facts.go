@@ -75,14 +75,15 @@ func (c *collector) noteErasure(ctx context.Context, o occurrence.Occurrence) er
 	return err
 }
 
-// httpStatusOf returns the status of a response that package idempotency has stored, and 0 for any other answer.
-func httpStatusOf(a once.Answered) int {
+// httpResponseOf returns a response that package idempotency has stored. For any other answer, the status is 0.
+func httpResponseOf(a once.Answered) (status int, body []byte) {
 	var response struct {
 		Run    string `json:"run"`
 		Status int    `json:"status"`
+		Body   []byte `json:"body"`
 	}
 	if !inspect.IsRoute(a.Handler) || json.Unmarshal(a.Answer, &response) != nil || response.Run == "" {
-		return 0
+		return 0, nil
 	}
-	return response.Status
+	return response.Status, response.Body
 }

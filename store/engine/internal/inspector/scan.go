@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -40,6 +41,7 @@ type nameScan struct {
 	isSent       map[schema.EffectKey]bool // the messages in sent
 	sent         []inspect.SentMessage
 	publications map[string]bool // the ids of those
+	tenants      map[string]bool // of all outbox messages
 }
 
 func (s *nameScan) add(subject countersign.Subject) {
@@ -54,13 +56,16 @@ func (s *nameScan) hasID(name string) bool {
 }
 
 // isRelated reports whether a name has the id as a part, or the id of a job or of a publication that was found.
-func (s *nameScan) isRelated(name string) bool {
+func (s *nameScan) isRelated(name string) bool { return s.hasID(name) || s.isNamedAfterFound(name) }
+
+// isNamedAfterFound reports whether a name has the id of a job or of a publication that was found.
+func (s *nameScan) isNamedAfterFound(name string) bool {
 	for part := range strings.FieldsFuncSeq(name, inspect.IsSeparator) {
 		if len(part) == idDigits && s.isFound[countersign.NewSubject(countersign.JobSubject, part)] {
 			return true
 		}
 	}
-	return s.hasID(name) || s.hasPublication(name)
+	return s.hasPublication(name)
 }
 
 func (s *nameScan) hasPublication(name string) bool {
@@ -110,7 +115,7 @@ func (in *inspector) ScanNames(ctx context.Context, scopes []countersign.Scope, 
 	if err != nil {
 		return inspect.Scanned{}, err
 	}
-	found := inspect.Scanned{Sent: s.sent}
+	found := inspect.Scanned{Sent: s.sent, SendingTenants: s.tenants}
 	for _, subject := range s.found {
 		if place, isJob := s.places[subject]; isJob {
 			found.Jobs = append(found.Jobs, place)
@@ -132,6 +137,7 @@ func (in *inspector) scan(ctx context.Context, scopes []countersign.Scope, id st
 	s := &nameScan{
 		db: in.db, id: id, isFound: map[countersign.Subject]bool{}, places: map[countersign.Subject]occurrence.ReadOccurrence{},
 		knownIDs: map[string]bool{}, ownerKeys: map[int64]bool{}, isSent: map[schema.EffectKey]bool{}, publications: map[string]bool{},
+		tenants: map[string]bool{},
 	}
 	s.storeID, s.err = txn.ReadProperty(ctx, in.db, schema.PropertyByName, txn.IDProperty)
 	for _, subject := range known {
@@ -160,14 +166,21 @@ func (in *inspector) scan(ctx context.Context, scopes []countersign.Scope, id st
 	return s, s.err
 }
 
-// copies adds what consumers have stored under the ids of the publications, and returns it.
+// copies adds what handlers have stored under the ids of the jobs and publications, and returns it. A call is a part of its job.
 func (s *nameScan) copies(ctx context.Context) []countersign.Subject {
 	before := len(s.found)
-	if len(s.publications) > 0 {
-		s.messages(ctx, s.hasPublication)
-		s.deliveries(ctx, s.hasPublication)
+	if len(s.publications)+len(s.places) > 0 {
+		s.messages(ctx, s.isNamedAfterFound)
+		s.deliveries(ctx, s.isNamedAfterFound)
 	}
-	return s.found[before:]
+	copies := slices.DeleteFunc(s.found[before:], isCall)
+	s.found = s.found[:before+len(copies)]
+	return copies
+}
+
+func isCall(subject countersign.Subject) bool {
+	kind, names, err := subject.Parse()
+	return err == nil && kind == countersign.DeliverySubject && strings.HasPrefix(names[0], jobstep.CallPrefix)
 }
 
 func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scope) {

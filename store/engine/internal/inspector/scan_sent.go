@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -60,8 +61,10 @@ func (s *nameScan) outbox(ctx context.Context) {
 	if s.err != nil {
 		return
 	}
+	isNumber := strings.Trim(s.id, "0123456789") == "" // many owners number their effects
 	s.err = table.EachPage(ctx, s.db, scannedEffectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
 		rows := slices.DeleteFunc(page.Rows(), func(r schema.EffectRow) bool {
+			s.tenants[r.Origin.Tenant] = true
 			isWanted := s.ownerKeys[r.Owner] || s.isCaused(r.Origin.Cause) || s.isRelated(r.ID) || s.knownIDs[r.ID]
 			return !isWanted || s.isSent[schema.EffectKey{Owner: r.Owner, ID: r.ID}]
 		})
@@ -69,7 +72,7 @@ func (s *nameScan) outbox(ctx context.Context) {
 		for _, row := range rows {
 			owner, exists := owners[row.Owner]
 			isKnown := s.isFound[countersign.NewSubject(countersign.EffectSubject, owner, row.ID)]
-			isNamed := reserved.IsOwner(owner) && s.isRelated(row.ID) // the id of another owner's effect is mostly a word that all use
+			isNamed := s.isNamedAfterFound(row.ID) || s.hasID(row.ID) && (reserved.IsOwner(owner) || !isNumber)
 			if exists && (isKnown || isNamed || s.ownerKeys[row.Owner] || s.isCaused(row.Origin.Cause)) {
 				s.addSent(owner, row)
 			}
