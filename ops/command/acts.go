@@ -15,7 +15,19 @@ import (
 // actsOptions are the flags that only the command acts has.
 type actsOptions struct {
 	actOperator, actAction, actRecord string
-	hasSince                          bool
+	actsSince                         optionalMoment
+}
+
+// An optionalMoment tells a flag that was left out from one that is 0.
+type optionalMoment struct {
+	moment
+	isSet bool
+}
+
+// Set implements [flag.Value].
+func (m *optionalMoment) Set(text string) error {
+	m.isSet = true
+	return m.moment.Set(text)
 }
 
 func choosingActs(o *options, f *flag.FlagSet) {
@@ -23,10 +35,7 @@ func choosingActs(o *options, f *flag.FlagSet) {
 	f.Func("operator", "only acts of the operator with this `name`", setUnlessEmpty(&o.actOperator))
 	f.Func("action", "only acts with this `action`, as the column ACTION has it: retry, run, cancel, undo, pause, erase, …", setUnlessEmpty(&o.actAction))
 	f.Func("record", "only acts on the record with this subject, or with this `id` of yours", setUnlessEmpty(&o.actRecord))
-	f.Func("since", "from this `time` on, as in 12h, 1w or 2026-03-01; 0 is for ever. The default is 1d, and 0 with another filter", func(text string) error {
-		o.hasSince = true
-		return o.since.Set(text)
-	})
+	f.Var(&o.actsSince, "since", "from this `time` on, as in 12h, 1w or 2026-03-01; 0 is for ever. The default is 1d, and 0 with another filter")
 	f.Var(&o.until, "until", "only acts before this `time`")
 	f.BoolVar(&o.newest, "newest", false, "the last act comes first")
 }
@@ -43,8 +52,8 @@ func setUnlessEmpty(field *string) func(string) error {
 }
 
 func (c *call) actFilter() ops.ActFilter {
-	f := ops.ActFilter{Operator: c.actOperator, Action: ops.Action(c.actAction), Record: c.actRecord, Since: c.since.time(), Until: c.until.time()}
-	if f == (ops.ActFilter{}) && !c.hasSince {
+	f := ops.ActFilter{Operator: c.actOperator, Action: ops.Action(c.actAction), Record: c.actRecord, Since: c.actsSince.time(), Until: c.until.time()}
+	if f == (ops.ActFilter{}) && !c.actsSince.isSet {
 		f.Since = time.Now().Add(-time.Duration(day))
 	}
 	f.Newest = c.newest
