@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
 
@@ -80,9 +81,13 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
 	}
 	c.consumer.options.HoldsAll = true
-	c.consumer.options.SideTask = c.replayMarked(s)
 	leave := report(ctx, db, port.ConsumerDuty, handler, s)
 	defer leave()
+	if decoder, ok := s.(ReplaySource); ok { // any other source leaves the marks to a consumer that can replay them
+		c.consumer.options.SideTask = c.replayMarked(decoder)
+		leave := runner.Report(ctx, db, port.Duty{Kind: port.ReplayDuty, Names: []string{handler}}, "")
+		defer leave()
+	}
 	var sweeping sync.WaitGroup
 	defer sweeping.Wait()
 	running, stop := context.WithCancel(ctx)
@@ -183,13 +188,20 @@ func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelive
 		_, err := d.Ack(ctx)
 		return err
 	})
-	if refusal := tried.err; refusal != nil {
-		if redact.IsSafe(tried.returned) {
-			refusal = tried.returned
-		}
-		c.logFailure(ctx, d.message, outcome, tried, Contract{}.redact(refusal))
-	}
+	c.logRefusal(ctx, d.message, outcome, tried)
 	c.logBrokerError(ctx, d.message, outcome, told)
+}
+
+// logRefusal logs the answer of a message if it is a refusal.
+func (c *onceConsumer[Answer, T]) logRefusal(ctx context.Context, m Message, outcome string, tried onceTry) {
+	refusal := tried.err
+	if refusal == nil {
+		return
+	}
+	if redact.IsSafe(tried.returned) {
+		refusal = tried.returned
+	}
+	c.logFailure(ctx, m, outcome, tried, Contract{}.redact(refusal))
 }
 
 // logFailure logs what can be said of a try's error. If that is only a type, it also says how to get more.

@@ -11,11 +11,8 @@ import (
 	"github.com/countersign/countersign/once"
 )
 
-// replayMarked returns the task that handles the dead letters which an operator has marked, or nil if the source leaves none.
-func (c *onceConsumer[Answer, T]) replayMarked(s Source) receiver.SideTask {
-	if _, isJobs := s.(*jobs); isJobs { // a job is quarantined instead
-		return nil
-	}
+// replayMarked returns the task that handles the dead letters which an operator has marked.
+func (c *onceConsumer[Answer, T]) replayMarked(s ReplaySource) receiver.SideTask {
 	return func(receiving, handling context.Context, try func(handle func())) {
 		replayer := letters.Replayer{Store: c.letters, Handler: c.name, Logger: c.options.Logger, BeginsLate: c.isBehindWrapper(receiving)}
 		replayer.Handle = func(ctx context.Context, h deadletter.Head, content deadletter.Content) (result deadletter.Result, err error) {
@@ -38,7 +35,7 @@ func (c *onceConsumer[Answer, T]) isBehindWrapper(ctx context.Context) bool {
 }
 
 // replay makes one try with a dead letter. An error says that a stop or an outage has prevented a result.
-func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s Source, h deadletter.Head, content deadletter.Content) (deadletter.Result, error) {
+func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s ReplaySource, h deadletter.Head, content deadletter.Content) (deadletter.Result, error) {
 	m, problem := decodeLetter(ctx, s, h, content)
 	if err := ctx.Err(); err != nil {
 		return deadletter.Result{}, err
@@ -54,6 +51,7 @@ func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s Source, h deadle
 	why, reason := refusalOf(tried.err)
 	switch {
 	case once.AckSafe(tried.err):
+		c.logRefusal(ctx, m, "replayed", tried)
 		return deadletter.Result{HandledAs: d.handledAs}, nil
 	case why != "":
 		c.logger(m).ErrorContext(ctx, refusedReplayLine, "reason", reason)

@@ -12,8 +12,8 @@ import (
 )
 
 // A ReplaySource is a [Source] whose dead letters in the store can be replayed. An operator marks a letter with the action Replay of
-// package ops. [Once] then has the source decode it, and handles the message without the broker. With any other source, the replay
-// is refused, and the letter's reason says so.
+// package ops. [Once] then has the source decode it, and handles the message without the broker. A consumer with any other source
+// takes no marks, and the status says so if no other one does.
 type ReplaySource interface {
 	Source
 
@@ -59,14 +59,10 @@ func envelopeOfLetter(c deadletter.Content) Envelope {
 }
 
 // decodeLetter returns the message of a letter as its handler got it at first, or else why there is none.
-func decodeLetter(ctx context.Context, s Source, h deadletter.Head, c deadletter.Content) (m Message, problem string) {
-	decoder, ok := s.(ReplaySource)
-	if !ok {
-		return m, "its source can't decode dead letters: update the broker's module, or implement ack.ReplaySource in your source and its wrappers"
-	}
+func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c deadletter.Content) (m Message, problem string) {
 	var decoded Message
 	err := runner.CallAside(ctx, DefaultTimeout, func(context.Context) (err error) {
-		decoded, err = decoder.DecodeLetter(envelopeOfLetter(c))
+		decoded, err = s.DecodeLetter(envelopeOfLetter(c))
 		return err
 	})
 	if err != nil {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -410,7 +411,6 @@ func TestOperatorLearnsThatASourceCannotDecode(t *testing.T) {
 	inReplayShop(t, func(s *replayShop) {
 		s.giveUp("k")
 		for want, source := range map[string]ack.Source{
-			"implement ack.ReplaySource": make(handFedSource),
 			"decode it: no magic number": funcDecoder{decode: func() (ack.Message, error) { return ack.Message{}, ack.Safe(errors.New("no magic number")) }},
 			"failed to decode it":        funcDecoder{decode: func() (ack.Message, error) { panic("private") }},
 			"another payload":            funcDecoder{decode: func() (ack.Message, error) { return ack.Message{}, nil }},
@@ -503,6 +503,10 @@ func TestObstacleThatComesAfterTheMarkIsShown(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		s.prune(retention.Policy{Answers: time.Hour})
 		answer("overtaken")
+		marked := s.list(ops.Filter{State: "replaying"})
+		require.Len(s, marked, 2)
+		assert.Contains(s, marked[0].Note, "That will refuse it, because")
+		assert.Contains(s, marked[0].Actions, ops.Withdraw)
 		s.start(idleSource(), succeeds)
 		assert.Empty(s, s.takeRuns())
 		assert.Contains(s, s.item("overtaken").Error, "the replay was refused, because its key belongs to another message")
@@ -664,5 +668,78 @@ func TestLetterOfAGateIsNotReplayedAndCanBeHandledLater(t *testing.T) {
 		run(s.T, s.db, contract, newBroker(other), charge)
 		s.assertRefused(ops.Replay, "k", "gate")
 		assert.Equal(s, "1 delivery was refused; 1 dead letter is kept", s.status())
+	})
+}
+
+func TestSourceThatCannotDecodeLeavesTheMarksToOthers(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		s.giveUp("k")
+		s.start(make(handFedSource), succeeds)
+		s.mark("k")
+		time.Sleep(2 * deadletter.MarkPoll)
+		assert.Contains(s, s.status(), "nobody takes 1 mark, because no source of orders can decode dead letters")
+		s.start(idleSource(), succeeds)
+		assert.Len(s, s.takeRuns(), 1)
+		s.assertNoProblem()
+	})
+}
+
+func TestErasureWaitsForARunningReplay(t *testing.T) {
+	for name, attemptLimit := range map[string]int{"dead letter": 1, "provisional letter": 0} {
+		t.Run(name, func(t *testing.T) {
+			inReplayShop(t, func(s *replayShop) {
+				erase := func() ops.ErasureOutcome {
+					plan, err := ops.PlanErasure(s.Context(), s.db, ops.ErasureQuery{ID: "customer-7", Scan: true})
+					require.NoError(s, err)
+					outcome, err := ops.EraseAll(s.Context(), s.db, ops.Decision{Action: ops.Erase, Operator: "ann", Reason: "asked"}, plan, nil)
+					require.NoError(s, err)
+					return outcome
+				}
+				s.options.AttemptLimit = attemptLimit
+				s.giveUp("customer-7")
+				time.Sleep(2 * deadletter.LongestSilence)
+				s.mark("customer-7")
+				s.startOn(&switchedStore{Store: s.db, delay: time.Minute}, idleSource(), succeeds)
+
+				s.assertRefused(ops.Erase, "customer-7", "running")
+				outcome := erase()
+				assert.False(s, outcome.IsComplete)
+				assert.True(s, slices.ContainsFunc(outcome.Remains.Records, func(r ops.ErasureRecord) bool { return strings.Contains(r.Obstacle, "is replaying") }))
+				assert.Equal(s, "replaying", s.item("customer-7").State)
+
+				time.Sleep(2 * time.Minute)
+				assert.True(s, erase().IsComplete)
+				answer, err := s.db.ReadAnswer(s.Context(), "orders", "customer-7")
+				require.NoError(s, err)
+				assert.Empty(s, answer.Answer)
+			})
+		})
+	}
+}
+
+func TestFailedReplayOfAMessageThatCameTwiceShowsItsError(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		again := s.giveUp("k")[0]
+		again.ID = "later delivery"
+		s.deliver(hasBug, again)
+		s.start(idleSource(), func(context.Context) error { return ack.Safe(errors.New("another bug")) })
+		s.mark("k")
+		assert.Contains(s, s.item("k").Error, "another bug")
+	})
+}
+
+func TestReplayThatItsHandlerRefusesIsLoggedAndTold(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		s.giveUp("k")
+		var log bytes.Buffer
+		s.options.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		s.mark("k")
+		s.start(idleSource(), func(context.Context) error { return once.Refuse(ack.Safe(errors.New("no stock"))) })()
+		assert.Contains(s, log.String(), "no stock")
+		story, err := ops.Show(s.Context(), s.db, subjectOfLetter("k"), ops.ShowOptions{})
+		require.NoError(s, err)
+		require.Len(s, story.Items, 2)
+		assert.Contains(s, story.Items[1].Error, "no stock")
+		s.assertNoProblem()
 	})
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
-// ReplayError says why [Replay] has marked no dead letter of a delivery, or why [Withdraw] has taken no mark back. Nothing was done.
-// It matches [countersign.ErrRefused].
+// ReplayError says why [Replay] has marked no dead letter of a delivery, why [Withdraw] has taken no mark back, or why [Erase] must
+// wait for a replay. Nothing was done. It matches [countersign.ErrRefused].
 //
 // Some obstacles show only when the consumer takes the letter, such as a source that can't decode it. The mark then ends, and the
 // Error of the delivery's [Item] says why.
@@ -28,7 +28,7 @@ type ReplayError struct {
 	//   - "handled": its message was handled already.
 	//   - "marked": it is marked already.
 	//   - "not_marked", for Withdraw: it has no mark.
-	//   - "running", for Withdraw: a consumer has taken the mark.
+	//   - "running", for Withdraw and Erase: a consumer has taken the mark.
 	Why string
 }
 

@@ -38,6 +38,7 @@ const (
 	ObserverDuty DutyKind = "observer"
 	GateDuty     DutyKind = "gate"
 	ConsumerDuty DutyKind = "consumer"
+	ReplayDuty   DutyKind = "replay" // a consumer whose source can decode dead letters has both
 )
 
 // A Duty is the work that a runner takes.

@@ -30,7 +30,9 @@ func TestDeadLettersAreReplayedOneOrAll(t *testing.T) {
 	assert.Contains(t, s.run(0, "replay -operator ann -reason fixed delivery/orders:1"), "is now replaying")
 	assert.Contains(t, s.run(1, "replay -reason fixed delivery/orders:1"), "marked for replay already")
 	assert.Contains(t, s.run(0, "withdraw -reason early delivery/orders:1"), "is now dead_letter")
-	assert.Regexp(t, `(?s)ann +replay .* fixed.*withdraw .* early`, s.run(0, "acts"))
+	acts := s.run(0, "acts") // they have the same time, and so any order
+	assert.Regexp(t, `ann +replay .* fixed`, acts)
+	assert.Regexp(t, `withdraw .* early`, acts)
 
 	preview := s.run(0, "replay -reason fixed -name orders -dry-run")
 	assert.Contains(t, preview, "would replay 2 of 3 records")
@@ -46,4 +48,14 @@ func TestStatusSaysWhatNeedsAttentionAlthoughNothingIsStuck(t *testing.T) {
 	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:1", Delivery: "d", Malformed: "a bug", Refusal: ack.Exhausted})
 	require.NoError(t, err)
 	assert.Contains(t, s.run(0, "status"), "1 needs attention")
+}
+
+func TestNameOfAHandlerCanHaveAColon(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	for _, handler := range []string{"shop:orders", "shop:returns"} {
+		origin := deadletter.Origin{Key: handler + ":1", MessageID: "1", Handler: handler, Delivery: "d"}
+		_, err := port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+		require.NoError(t, err)
+	}
+	assert.Contains(t, s.run(0, "replay -reason fixed -name shop:orders -dry-run"), "would replay 1 of 1 record")
 }

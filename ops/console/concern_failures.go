@@ -287,12 +287,24 @@ func (d *diagnosis) addCalls(f *finding) error {
 	if len(items) > 0 && items[0].State == string(ack.EffectIndeterminate) {
 		f.Advice = "Nobody knows whether such a call has happened, so it is not made again. Ask the other system, and then say what you have found."
 	}
-	canReplay := slices.ContainsFunc(items, func(item ops.Item) bool { return slices.Contains(item.Actions, ops.Replay) })
-	if canReplay && d.group.Failed > 1 && d.operator.MayAct {
-		f.Buttons = append(f.Buttons, button{Label: verbs[ops.Replay].BulkLabel, URL: bulkLink(d.filterFor("dead_letter"), ops.Replay), IsPrimary: true})
+	if err := d.offerReplay(f); err != nil {
+		return err
 	}
 	if d.group.Stuck+d.group.Failed > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
 		f.Buttons = append(f.Buttons, button{Label: "See all", URL: filterLink("list", filter)})
 	}
 	return nil
+}
+
+// offerReplay adds the button that replays several dead letters. The samples can all be others, such as conflicts.
+func (d *diagnosis) offerReplay(f *finding) error {
+	if d.group.DeadLetters < 2 || !d.operator.MayAct {
+		return nil
+	}
+	filter := d.filterFor("dead_letter")
+	page, err := d.firstPage(filter)
+	if slices.ContainsFunc(page.Items, func(item ops.Item) bool { return slices.Contains(item.Actions, ops.Replay) }) {
+		f.Buttons = append(f.Buttons, button{Label: verbs[ops.Replay].BulkLabel, URL: bulkLink(filter, ops.Replay), IsPrimary: true})
+	}
+	return err
 }

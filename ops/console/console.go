@@ -21,7 +21,7 @@ type Operator struct {
 	// Name is what the audit log records. It is required: see [countersign.CheckIdentity].
 	Name string
 
-	// MayAct lets the operator retry, run, cancel, undo, skip, pause, resume and resolve, and give a step its outcome.
+	// MayAct lets the operator retry, run, cancel, undo, skip, pause, resume, replay and resolve, and give a step its outcome.
 	MayAct bool
 
 	// MaySeePayloads shows payloads, answers, responses and the results and signals of steps. It also shows the errors of your handlers,

@@ -3,8 +3,10 @@ package console_test
 import (
 	"net/http"
 	"net/url"
+	"strconv"
 	"testing"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store/memory"
@@ -53,4 +55,17 @@ func TestReplayNeedsTheRightToAct(t *testing.T) {
 	assert.Contains(t, preview.submit("reason", "fixed").text(), "It is marked for replay")
 	assert.Equal(t, http.StatusConflict, preview.submit("reason", "a double click").status)
 	assert.Contains(t, ann.get(link("withdraw")).submit("reason", "too early").text(), "Fix the cause, and then replay it")
+}
+
+func TestOverviewOffersReplayBehindConflicts(t *testing.T) {
+	db := memory.New()
+	for n, why := range []ack.Refusal{ack.Conflict, ack.Conflict, ack.Conflict, ack.Exhausted} {
+		id := strconv.Itoa(n)
+		origin := deadletter.Origin{Key: "orders:" + id, MessageID: id, Delivery: "d", Handler: "orders"}
+		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: origin.Key, Delivery: "d", Malformed: "no", Refusal: why})
+		require.NoError(t, err)
+		_, err = port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+		require.NoError(t, err)
+	}
+	assert.Contains(t, newClient(t, db, "ann").get("").click("Replay all").text(), "Replay: 1 record")
 }

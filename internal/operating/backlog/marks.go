@@ -15,10 +15,21 @@ import (
 // A markTally counts the dead letters that are marked for replay. They are in no number of their own, because each still counts as
 // refused or failing.
 type markTally struct {
-	all      int
-	untaken  int
-	handlers []string      // of those that nobody takes
-	longest  time.Duration // that one has waited
+	all     int
+	longest time.Duration // that one has waited
+
+	withoutConsumer, withoutDecoder untakenMarks
+}
+
+// untakenMarks are the marks that nobody takes for one reason.
+type untakenMarks struct {
+	count    int
+	handlers []string
+}
+
+func (u *untakenMarks) add(handler string, count int) {
+	u.count += count
+	u.handlers = append(u.handlers, handler)
 }
 
 // readMarks counts the first marks, and finds those that nobody takes.
@@ -36,31 +47,35 @@ func (r *reader) readMarks(ctx context.Context, letters deadletter.Store, gates 
 	for _, m := range marks {
 		byHandler[m.Handler] = append(byHandler[m.Handler], m)
 	}
+	handlers := slices.Sorted(maps.Keys(byHandler))
 	var wanted []port.Work
-	for _, handler := range slices.Sorted(maps.Keys(byHandler)) {
-		wanted = append(wanted, port.Work{Kind: port.ConsumerDuty, Name: handler})
+	for _, handler := range handlers {
+		wanted = append(wanted, port.Work{Kind: port.ConsumerDuty, Name: handler}, port.Work{Kind: port.ReplayDuty, Name: handler})
 	}
 	isUnhandled, err := r.findUnhandled(ctx, wanted) // a consumer of 1d212f7b is not listed, and takes no marks either
 	if err != nil {
 		return err
 	}
-	for _, work := range wanted {
-		for _, t := range gates.of(work.Name + ":") {
-			t.marks.add(byHandler[work.Name], isUnhandled[work], r.report.Now)
+	for _, handler := range handlers {
+		marks := byHandler[handler]
+		for _, t := range gates.of(handler + ":") {
+			t.marks.add(marks, r.report.Now)
+			switch {
+			case isUnhandled[port.Work{Kind: port.ConsumerDuty, Name: handler}]:
+				t.marks.withoutConsumer.add(handler, len(marks))
+			case isUnhandled[port.Work{Kind: port.ReplayDuty, Name: handler}]:
+				t.marks.withoutDecoder.add(handler, len(marks))
+			}
 		}
 	}
 	return nil
 }
 
 // add counts the marks of one handler.
-func (t *markTally) add(marks []deadletter.Mark, isUntaken bool, now time.Time) {
+func (t *markTally) add(marks []deadletter.Mark, now time.Time) {
 	t.all += len(marks)
 	for _, m := range marks {
 		t.longest = max(t.longest, now.Sub(m.At))
-	}
-	if isUntaken {
-		t.untaken += len(marks)
-		t.handlers = append(t.handlers, marks[0].Handler)
 	}
 }
 
@@ -71,7 +86,11 @@ func (t markTally) addNotes(p *Place) {
 	if t.longest > time.Minute { // also a running consumer can be unable to take it
 		p.addNote("the oldest mark has waited for %s", Counted(int(t.longest/time.Minute), "minute", "minutes"))
 	}
-	if t.untaken > 0 {
-		p.addNote("nobody takes %s, because no listed process handles %s", p.counted(t.untaken, "mark", "marks"), strings.Join(t.handlers, " or "))
+	if u := t.withoutConsumer; u.count > 0 {
+		p.addNote("nobody takes %s, because no listed process handles %s", p.counted(u.count, "mark", "marks"), strings.Join(u.handlers, " or "))
+	}
+	if u := t.withoutDecoder; u.count > 0 {
+		p.addNote("nobody takes %s, because no source of %s can decode dead letters: update the broker's module, or implement ack.ReplaySource",
+			p.counted(u.count, "mark", "marks"), strings.Join(u.handlers, " or "))
 	}
 }

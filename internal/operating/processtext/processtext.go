@@ -22,7 +22,7 @@ const Unknown = "unknown"
 
 var dutyLabels = map[string]string{
 	ops.TriggerPlace: "jobs", ops.RelayPlace: "outbox", ops.ProjectionPlace: "projections", ops.ObserverPlace: "observers",
-	ops.GatePlace: "gates", string(port.ConsumerDuty): "consumers",
+	ops.GatePlace: "gates", string(port.ConsumerDuty): "consumers", string(port.ReplayDuty): "replays",
 }
 
 // Duty describes a duty with at most so many of its names, as in "jobs of acme: invoice, flow:checkout".

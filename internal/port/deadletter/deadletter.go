@@ -36,7 +36,7 @@ type Store interface {
 	SweepLetters(ctx context.Context, p Page) (left int, next string, err error)
 
 	// EraseDelivery deletes the letters and the refused deliveries with a key, and the reason in its evidence. It reports whether
-	// the key has any record.
+	// the key has any record. It can fail with [ErrReplaying].
 	EraseDelivery(ctx context.Context, key string, by Operator) (found bool, err error)
 
 	// CountFailure adds a failed attempt, and returns how many the message has had. If it has an answer, that is 0.
@@ -46,7 +46,8 @@ type Store interface {
 	// another message with that id.
 	ForgetFailure(ctx context.Context, m Message, payload Sum) error
 
-	// DeleteFailure erases the count of a message and all its provisional letters, and reports whether there were any.
+	// DeleteFailure erases the count of a message and all its provisional letters, and reports whether there were any. It can fail
+	// with [ErrReplaying].
 	DeleteFailure(ctx context.Context, m Message, by Operator) (found bool, err error)
 
 	// SweepFailures looks at a page of counts, and deletes those of messages that have an answer. It returns how many it has left.
@@ -62,6 +63,9 @@ type Store interface {
 
 // ErrDamaged is the cause of an error about the content of a letter.
 var ErrDamaged = errors.New("its parts are not what was stored")
+
+// ErrReplaying refuses the erasure of a letter that a consumer has in its hands. Its handler would store the data again.
+var ErrReplaying = errors.New(Running.Cause())
 
 // PayloadVersion is the version of the fingerprint in a refusal of ack.Once. Its sum is the [Sum] of the message.
 const PayloadVersion = 1

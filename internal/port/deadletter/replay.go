@@ -2,6 +2,7 @@ package deadletter
 
 import (
 	"context"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -80,6 +81,9 @@ func (m Mark) IsFree(now time.Time) bool {
 	return !m.Until.After(now) || m.Until.After(now.Add(2*MarkLease))
 }
 
+// IsHeld reports whether a consumer has taken the mark, and still has its lease.
+func (m Mark) IsHeld(now time.Time) bool { return m.Taker != "" && !m.IsFree(now) }
+
 // A Review is a letter with what has become of its message.
 type Review struct {
 	Head
@@ -88,8 +92,16 @@ type Review struct {
 	Mark      Mark      // zero unless it is marked
 }
 
+// IsMarked reports whether the letter waits for a consumer. An obstacle that has come since does not end its mark.
+func (r Review) IsMarked() bool { return !r.Mark.At.IsZero() && r.HandledAt.IsZero() }
+
 // Reviews are the letters of one key.
 type Reviews []Review
+
+// IsReplaying reports whether a handler may be running for one of the letters.
+func (all Reviews) IsReplaying(now time.Time) bool {
+	return slices.ContainsFunc(all, func(r Review) bool { return r.IsMarked() && r.Mark.IsHeld(now) })
+}
 
 // versionPrefix is no hexadecimal digit, so it tells a version from the marks of other records.
 const versionPrefix = "L"
@@ -99,7 +111,7 @@ const versionPrefix = "L"
 func (all Reviews) Version() string {
 	texts := []string{"countersign/letters-seen/v1"}
 	for _, r := range all {
-		texts = append(texts, r.ID, string(r.Obstacle))
+		texts = append(texts, r.ID, string(r.Obstacle), strconv.FormatBool(r.IsMarked()))
 		if !r.Provisional {
 			texts = append(texts, strconv.FormatInt(r.KeptAt.UnixMicro(), 10), r.Reason)
 		}

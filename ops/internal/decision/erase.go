@@ -173,7 +173,10 @@ func (d Decision) dryRun() port.Flag { return port.FlagIf(d.DryRun) }
 
 // requireFound returns the error of an erasure that has failed, or has found no record.
 func requireFound(v *record.View, d Decision, found bool, err error) error {
-	if err == nil && !found {
+	switch {
+	case errors.Is(err, deadletter.ErrReplaying):
+		return v.ReplayError(d.Subject, string(deadletter.Running))
+	case err == nil && !found:
 		return v.UnknownError(d.Subject)
 	}
 	return err

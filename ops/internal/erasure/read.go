@@ -141,6 +141,9 @@ func (p *planner) readDeliveryNode(ctx context.Context, n *node, key string) err
 	}
 	r := d.Record
 	n.hasData = len(d.Letters)+len(d.Refused) > 0 || isUnerased(r.Reason)
+	if d.Letters.IsReplaying(p.Now) {
+		n.obstacle = obstacleReplaying
+	}
 	if r.Key == "" {
 		return err
 	}

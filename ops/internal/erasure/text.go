@@ -15,6 +15,7 @@ const (
 	obstacleRunning    = "It is running, and its handler can still store data. Wait until the attempt has ended, or cancel it."
 	obstacleStopping   = "It was cancelled, but its handler may still run and store data. Wait until that has returned, or its lease has ended."
 	obstacleInDoubt    = "Nobody knows whether this call has happened, and you may need the data to find out. Resolve it first."
+	obstacleReplaying  = "A consumer is replaying its dead letter, and its handler may store data. Wait until the replay has ended."
 	obstaclePending    = "This outbox message is not published yet. Wait until a relay has sent it. If it has failed, you can send it now."
 	obstacleTimer      = "This outbox message is a timer that is not due yet. Wait until a relay has sent it, or let its owner cancel it."
 	obstacleParked     = "This outbox message is parked. Retry it or skip it first."

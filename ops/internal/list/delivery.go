@@ -3,6 +3,7 @@ package list
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/operating/backlog"
@@ -51,7 +52,7 @@ func startOfGate(f Filter, after string) string {
 
 // endOfGate returns the next cursor of such a list, which ends with the gate of the filter.
 func endOfGate(f Filter, next string) string {
-	if f.Name != "" && record.GateOf(next) != f.Name {
+	if f.Name != "" && !strings.HasPrefix(next, f.Name+":") {
 		return ""
 	}
 	return next

@@ -81,7 +81,12 @@ func (f Filter) HasError(i record.Item) bool {
 // has reports whether the filter lets an item pass, whatever its state and its error.
 func (f Filter) has(i record.Item) bool {
 	kind, _, _ := strings.Cut(string(i.Subject), "/") // Parse is too slow for each record of a search
-	return f.HasName(kind, i.Name, i.Tenant) && f.hasTime(i.Since)
+	name := i.Name
+	// The name of a handler can have a colon, but that of its delivery ends at the first one.
+	if strings.Contains(f.Name, ":") && strings.HasPrefix(string(i.Subject), string(record.DeliverySubject(f.Name+":"))) {
+		name = f.Name
+	}
+	return f.HasName(kind, name, i.Tenant) && f.hasTime(i.Since)
 }
 
 // mayPassOver reports whether a read for the filter can find nothing, although more records follow.

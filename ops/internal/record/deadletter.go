@@ -108,10 +108,11 @@ func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) 
 
 func isHandled(d ack.RefusedDelivery) bool { return !d.HandledAt.IsZero() }
 
-// refusalsItem returns the item of a key that has refusals. One whose message is not handled speaks for all.
+// refusalsItem returns the item of a key that has refusals. The latest one whose message is not handled speaks for all, because
+// it has the error of a replay.
 func refusalsItem(refused []ack.RefusedDelivery) Item {
-	if at := slices.IndexFunc(refused, func(d ack.RefusedDelivery) bool { return !isHandled(d) }); at >= 0 {
-		return RefusedItem(refused[at])
+	if open := slices.DeleteFunc(slices.Clone(refused), isHandled); len(open) > 0 {
+		return RefusedItem(slices.MaxFunc(open, func(a, b ack.RefusedDelivery) int { return a.LastAt.Compare(b.LastAt) }))
 	}
 	i := RefusedItem(refused[0])
 	i.State = StateHandled
@@ -138,24 +139,27 @@ func letterItem(all deadletter.Reviews) Item {
 	if r.Provisional {
 		i.Note = copyNote
 	}
-	switch r.Obstacle {
-	case "":
+	switch {
+	case r.Obstacle == "":
 		i.Actions = []Action{Replay}
 		i.AddNote("Fix the cause, and then replay it.")
-	case deadletter.Marked:
+	case r.IsMarked():
 		i.State = StateReplaying
 		i.Since = r.Mark.At
 		i.Note = fmt.Sprintf("It is marked for replay, and waits for a consumer of %s.", r.Mark.Handler)
+		if r.Obstacle != deadletter.Marked {
+			i.AddNote("That will refuse it, because " + r.Obstacle.Cause() + ".")
+		}
 		if slices.ContainsFunc(all, func(other deadletter.Review) bool { return other.Obstacle == "" }) {
 			i.Actions = []Action{Replay}
 		}
 		i.Actions = append(i.Actions, Withdraw)
-	case deadletter.Handled:
+	case r.Obstacle == deadletter.Handled:
 		i.State = StateHandled
 		i.Since = r.HandledAt
 		i.Error = ""
 		i.Note = "Its dead letter is no longer needed, and retention deletes it."
-	case deadletter.StillDelivered: // the note says so
+	case r.Obstacle == deadletter.StillDelivered: // the note says so
 	default:
 		i.AddNote("It can't be replayed, because " + r.Obstacle.Cause() + ".")
 	}
@@ -164,12 +168,12 @@ func letterItem(all deadletter.Reviews) Item {
 }
 
 func rankOf(r deadletter.Review) int {
-	switch r.Obstacle {
-	case deadletter.Marked:
+	switch {
+	case r.IsMarked():
 		return 0
-	case "":
+	case r.Obstacle == "":
 		return 1
-	case deadletter.Handled:
+	case r.Obstacle == deadletter.Handled:
 		return 3
 	}
 	return 2

@@ -137,6 +137,9 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	t.addAttempt(r, stageEffect)
 	t.addEvidence(r)
 	related := relatives{cause: d.Item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: record.JobOf(key)}
+	if r.Key == "" {
+		related.others = handledMessages(d.Letters)
+	}
 	if r.AcknowledgedAt.After(related.until) { // the local transaction comes after the evidence
 		related.until = r.AcknowledgedAt
 	}

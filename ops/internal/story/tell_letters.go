@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
 )
@@ -52,7 +53,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 // addMark adds nothing for the zero mark, which has no time.
 func (t *teller) addMark(m deadletter.Mark) {
 	marked := Entry{At: m.At, Subject: record.DeliverySubject(m.Key), Stage: stageAcknowledgment, What: "marked for replay", By: m.Operator}
-	if m.Taker != "" && !m.IsFree(t.Now) {
+	if m.IsHeld(t.Now) {
 		marked.Detail = "a consumer has taken it"
 	}
 	t.add(marked)
@@ -63,6 +64,16 @@ func (t *teller) addHandled(i record.Item) {
 	if i.State == record.StateHandled {
 		t.add(Entry{At: i.Since, Subject: i.Subject, Stage: stageAcknowledgment, What: "handled"})
 	}
+}
+
+// handledMessages returns the messages of the letters that ack.Once has handled. Their answers say how that has ended.
+func handledMessages(letters deadletter.Reviews) (messages []countersign.Subject) {
+	for _, r := range letters {
+		if !r.HandledAt.IsZero() {
+			messages = append(messages, countersign.NewSubject(countersign.MessageSubject, r.Consumer(), r.MessageID))
+		}
+	}
+	return messages
 }
 
 // formatHeaders returns a line for each header, and for what else the broker knew about the message.

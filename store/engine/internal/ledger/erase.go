@@ -58,6 +58,9 @@ func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, 
 	if err := tx.Read(ctx, &evidence.Read, &heads.Read); err != nil {
 		return deliveryErasure{}, err
 	}
+	if err := checkNotReplaying(ctx, tx, heads.Rows()); err != nil {
+		return deliveryErasure{}, err
+	}
 	cleared, err := withoutReasons(evidence.Rows())
 	if err != nil {
 		return deliveryErasure{}, err

@@ -84,6 +84,13 @@ func (l letters) DeleteFailure(ctx context.Context, m deadletter.Message, by dea
 		return false, err
 	}
 	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) (err error) {
+		provisional, err := lockProvisionalOf(ctx, tx, m)
+		if err != nil {
+			return err
+		}
+		if err := checkNotReplaying(ctx, tx, provisional); err != nil {
+			return err
+		}
 		found, err = DeleteFailuresOf(ctx, tx, m)
 		if err != nil || !found {
 			return err

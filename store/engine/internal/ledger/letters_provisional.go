@@ -120,6 +120,23 @@ func (l letters) DeleteProvisional(ctx context.Context, key string, payload dead
 	})
 }
 
+// lockProvisionalOf locks and returns the provisional letters of a message of ack.Once.
+func lockProvisionalOf(ctx context.Context, tx driver.Tx, m deadletter.Message) ([]deadletter.Head, error) {
+	found := table.Find(lettersOfMessage, deadletter.Head{Origin: deadletter.Origin{MessageID: m.ID}})
+	if err := tx.Read(ctx, &found.Read); err != nil {
+		return nil, err
+	}
+	heads := slices.DeleteFunc(found.Rows(), func(h deadletter.Head) bool { return !h.Provisional || h.Message() != m })
+	if len(heads) == 0 {
+		return nil, nil
+	}
+	held := table.Find(lockLetter, heads...)
+	if err := tx.Read(ctx, &held.Read); err != nil {
+		return nil, err
+	}
+	return held.Rows(), nil
+}
+
 // deleteProvisionalOf deletes those provisional letters of messages of ack.Once that are wanted, and returns how many.
 func deleteProvisionalOf(ctx context.Context, tx driver.Tx, messages []deadletter.Message, isWanted func(deadletter.Head) bool) (int, error) {
 	found := table.Find(lettersOfMessage)

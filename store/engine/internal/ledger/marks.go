@@ -70,6 +70,23 @@ func deleteMarks(ctx context.Context, tx driver.Tx, heads []deadletter.Head) err
 	return tx.Write(ctx, gone.Write)
 }
 
+// checkNotReplaying returns [deadletter.ErrReplaying] if a consumer has taken one of some locked letters.
+func checkNotReplaying(ctx context.Context, tx driver.Tx, heads []deadletter.Head) error {
+	marks, err := readMarks(ctx, tx, schema.PropertyByName, heads)
+	if err != nil || len(marks) == 0 {
+		return err
+	}
+	now, err := tx.Now(ctx)
+	if err != nil {
+		return err
+	}
+	all, err := reviewLetters(ctx, tx, schema.PropertyByName, heads, now)
+	if err == nil && all.IsReplaying(now) {
+		return deadletter.ErrReplaying
+	}
+	return err
+}
+
 // readMarkRows reads a page of the properties whose names have a prefix. next is empty after the last page.
 func readMarkRows(ctx context.Context, db driver.Reader, prefix string, p deadletter.Page) (rows []schema.PropertyRow, next string, err error) {
 	page := table.Find(propertyNamesAfter, schema.PropertyRow{Name: cmp.Or(p.After, prefix)})
@@ -145,7 +162,7 @@ func (l letters) ListMarks(ctx context.Context, p deadletter.Page) ([]deadletter
 	all, err := reviewLetters(ctx, l.db, schema.PropertyByName, heads, time.Time{}) // the time matters only without a mark
 	var marks []deadletter.Mark
 	for _, r := range all {
-		if r.HandledAt.IsZero() && !r.Mark.At.IsZero() {
+		if r.IsMarked() {
 			marks = append(marks, r.Mark)
 		}
 	}

@@ -45,7 +45,7 @@ func (l letters) UnmarkLetters(ctx context.Context, d deadletter.Decision) (dead
 		switch {
 		case r.Mark.At.IsZero():
 			return deadletter.NotMarked, nil
-		case r.Mark.Taker != "" && !r.Mark.IsFree(now):
+		case r.Mark.IsHeld(now):
 			return deadletter.Running, nil
 		}
 		return "", unmark(ctx, tx, r.Head, r.Mark)
