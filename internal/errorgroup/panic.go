@@ -49,10 +49,9 @@ func withFunction(message, function string) string { return message + " (in " + 
 
 // splitPanic returns the parts of an error. Any other than that of a panic has only a message.
 func splitPanic(text string) (message, function, stack string) {
-	message = text
-	if at := strings.Index(text, stackStart); at >= 0 {
-		message = text[:at]
-		stack = text[at+1:]
+	message, _, hasStack := strings.Cut(text, stackStart)
+	if hasStack {
+		stack = text[len(message)+1:]
 	}
 	if at := strings.LastIndex(text, inMarker); at >= 0 {
 		function = functionNames.FindString(text[at+len(inMarker):])

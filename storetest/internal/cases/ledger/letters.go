@@ -146,7 +146,7 @@ func readLettersBack(l letterTest) {
 		}
 		want[n].Body = nil
 		if !reflect.DeepEqual(want[n], c) {
-			l.Errorf("letter %d: want %q, got %q", n, want[n], c)
+			l.Errorf("letter %d: want %+v, got %+v", n, want[n], c)
 		}
 	}
 	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("a"), letterSubject("a\nb"))
