@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229045627-2e9039022e00
+	github.com/countersign/countersign v0.0.0-20261229075300-882ba568973f
 	go.etcd.io/bbolt v1.4.3
 )
 
