@@ -59,6 +59,10 @@ func compareLedger(p *Pair) {
 
 	p.refuse("RecordEvidence", request(reserve))
 	p.admitOthers()
+	damaged := admit
+	damaged.Delivery = sample.LongName("damaged delivery")
+	damaged.Malformed = "it was cut"
+	p.write("AdmitDelivery", damaged)
 	p.write("AdmitDelivery", admit)
 	p.writeTwice("AdmitDelivery", withOtherContent(admit))
 	advance(request(reserve, ack.Step{Event: ack.Renew}, attempt, step(ack.Denied)))
@@ -83,6 +87,7 @@ func compareLedger(p *Pair) {
 	found.Reason = sample.LongText("seen", ack.MaxReasonBytes)
 	advance(found)
 	advance(request(step(ack.LocalCommitted), ack.Step{Event: ack.Acknowledging}, step(ack.AcknowledgmentConfirmed)))
+	p.read("ListRefusedDeliveries", ack.ListRefusedDeliveries{Key: admit.Key}) // its message is handled now
 	p.refuse("RecordEvidence", request(reserve))
 	p.read("ListActs", audit.ListActs{})
 	p.prune()
