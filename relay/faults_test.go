@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -204,11 +205,15 @@ func TestAttemptsAreForgotten(t *testing.T) {
 
 // A steppedClock goes back a little once, as when the time is corrected.
 type steppedClock struct {
-	due  time.Time
+	due time.Time
+
+	mu   sync.Mutex
 	back time.Duration
 }
 
 func (c *steppedClock) Now() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	now := time.Now().Add(-c.back)
 	if c.back == 0 && !now.Before(c.due) {
 		c.back = 5 * time.Millisecond // from the next call on
@@ -219,7 +224,7 @@ func (c *steppedClock) Now() time.Time {
 // The clock goes back a little between the search for due effects and the claim.
 func TestTimerAndACorrectedClock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		due := time.Now().Add(time.Minute)
+		due := time.Now().Add(90 * time.Second) // no report of the process reads the clock then
 		db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: &steppedClock{due: due}})
 		commit(t, db, "a", 0, durable.Intent{ID: "timer", NotBefore: due})
 		var published receiver
