@@ -65,9 +65,12 @@ race: test-tools ## run the tests of concurrent code under the race detector
 test-all: test-tools ## run the five stages above; a test that has the race detector runs only with it
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) $(MODULES)
 
-.PHONY: compile
+# With these two, .ci/run compiles while it downloads.
+.PHONY: compile install-servers
 compile:
 	@$(GO) list -export ./... >/dev/null
+install-servers:
+	@$(SERVERS) -tmpfs -- true
 
 # With empty caches, go run would compile in silence. It reports any error that this step hides.
 .PHONY: test-tools

@@ -67,8 +67,11 @@ func sendOnce(ctx context.Context, db store.Backend, o occurrence.Claimed) error
 func TestWorkingProcess(t *testing.T) {
 	db, at := processes.Open(t)
 	o := occurrence.WorkerOptions{Lease: time.Second}
-	if at.Kind == "mongo" {
+	switch at.Kind {
+	case "mongo":
 		o.Lease, o.Concurrency = 10*time.Second, 8
+	case "sqlite": // on a busy machine, shorter leases end while the processes wait for the only writer
+		o.Lease = 5 * time.Second
 	}
 	// A short lease lets others take over soon after a kill. If the machine is too slow to get anything
 	// done within it, the process lives on, and tries a longer one.

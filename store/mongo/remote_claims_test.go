@@ -16,6 +16,7 @@ func TestClaimsForRemoteWorkers(t *testing.T) {
 
 // In this layout, the row of a worker is in another partition than its jobs.
 func TestClaimsForRemoteWorkersInTheShardedLayout(t *testing.T) {
+	backendtest.SkipRareMode(t)
 	t.Parallel()
 	server := serverDatabases(t)
 	d := databasesOn(t, server.uri)

@@ -33,6 +33,7 @@ var withoutRace = map[string]string{
 	// These make one request after another on many rows. Smaller tests of the same code have the detector.
 	"cmd/countersign": "^Test(EraseByIDSaysWhatRemainsUntilNoTableHasTheData|WhatIsFoundAndErasedIsGone)$",
 	"flow":            "^Test(FlowAtItsLimit|TimeoutFiresIfTheLimit|FlowHasALimitOfEntries)",
+	"ops/command":     "^TestListOfARareError",
 	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
 	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|CostOf|SnapshotBehind)",
 
@@ -69,7 +70,7 @@ var withoutRace = map[string]string{
 
 	// These repeat, at length, code that other tests run with the detector.
 	"examples/bbolt":                                 allTests,
-	"internal/testing/suites/differential":           "^Test(StoresHoldTheSame|MongoErasesManyRecords|BadExportsAreCheap)$",
+	"internal/testing/suites/differential":           "^Test(StoresHoldTheSame$|MongoErasesManyRecords|BadExportsAreCheap|ErasureTakesAllOf|NumbersAgree|ReasonsAgree)",
 	"internal/testing/suites/simulation":             "^Test(Simulation|SeedIsReproduced|PlantedFaultsAreFound|MissingGuardsAreFound)$",
 	"internal/testing/suites/simulation/flows":       "^Test(Simulation|SeedIsReproduced|MissingRulesAreFound)$",
 	"internal/testing/suites/sqlitedrivers/beside":   allTests,
@@ -81,7 +82,7 @@ var withoutRace = map[string]string{
 	"store/postgres":                                 longBackendTests,
 	"store/sqlite":                                   longBackendTests,
 	"storetest":                                      allTests,
-	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder)",
+	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder|FixturesAreRead|SummaryIsPrinted)",
 }
 
 // longest are the folders whose tests take longest, in that order. They start first, so that no
