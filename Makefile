@@ -224,9 +224,9 @@ servers: ## start the servers and print their variables, so that you can run go 
 
 .PHONY: fuzz
 fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
-	@$(GO) list -f '{{if .TestGoFiles}}{{.Dir}}{{else if .XTestGoFiles}}{{.Dir}}{{end}}' ./... | while read -r dir; do \
+	@git grep -l '^func Fuzz' -- '*_test.go' | sed 's,/[^/]*$$,,' | sort -u | while read -r dir; do \
 		for target in $$(grep -hoE '^func Fuzz[A-Za-z0-9_]*' "$$dir"/*_test.go | sed 's/func //'); do \
-			echo "$$target in $${dir#$(CURDIR)/}"; \
+			echo "$$target in $$dir"; \
 			(cd "$$dir" && $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x .) || exit 1; \
 		done; \
 	done
