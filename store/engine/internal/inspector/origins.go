@@ -96,7 +96,7 @@ func (in *inspector) FindSent(ctx context.Context, req inspect.FindSent) (sent i
 	}
 	sortSent(rows, isApplied)
 	rows = rows[:min(len(rows), req.Limit)]
-	owners, err := in.ownersOf(ctx, rows)
+	owners, err := ownersOf(ctx, in.db, rows)
 	for _, row := range rows {
 		if owner := owners[row.Owner]; owner != "" { // else it was deleted meanwhile
 			e := inspect.SentEffect{Owner: owner, ID: row.ID, Kind: row.Kind, Tenant: row.Origin.Tenant}

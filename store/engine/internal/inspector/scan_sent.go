@@ -12,7 +12,6 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/receipt"
 	relayrules "github.com/countersign/countersign/relay/rules"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -35,27 +34,6 @@ func sentMessageOf(owner string, r schema.EffectRow) inspect.SentMessage {
 	}
 }
 
-// readOwnerIDs returns the ids of the owners of some effects, by their keys. It leaves out the owners that were deleted meanwhile.
-func readOwnerIDs(ctx context.Context, db driver.Reader, effects []schema.EffectRow) (map[int64]string, error) {
-	if len(effects) == 0 {
-		return nil, nil
-	}
-	owners := table.Find(ownerNames)
-	for at, row := range effects {
-		if at == 0 || effects[at-1].Owner != row.Owner {
-			owners.Add(schema.OwnerRow{Key: row.Owner})
-		}
-	}
-	if err := db.Read(ctx, &owners.Read); err != nil {
-		return nil, err
-	}
-	ids := map[int64]string{}
-	for owner := range owners.Each {
-		ids[owner.Key] = owner.ID
-	}
-	return ids, nil
-}
-
 // outbox finds the messages of the owners that were found, and single ones under keys that other people can share.
 func (s *nameScan) outbox(ctx context.Context) {
 	if s.err != nil {
@@ -68,12 +46,12 @@ func (s *nameScan) outbox(ctx context.Context) {
 			isWanted := s.ownerKeys[r.Owner] || s.isCaused(r.Origin.Cause) || s.isRelated(r.ID) || s.knownIDs[r.ID]
 			return !isWanted || s.isSent[schema.EffectKey{Owner: r.Owner, ID: r.ID}]
 		})
-		owners, err := readOwnerIDs(ctx, s.db, rows)
+		owners, err := ownersOf(ctx, s.db, rows)
 		for _, row := range rows {
-			owner, exists := owners[row.Owner]
+			owner := owners[row.Owner]
 			isKnown := s.isFound[countersign.NewSubject(countersign.EffectSubject, owner, row.ID)]
 			isNamed := s.isNamedAfterFound(row.ID) || s.hasID(row.ID) && (reserved.IsOwner(owner) || !isNumber)
-			if exists && (isKnown || isNamed || s.ownerKeys[row.Owner] || s.isCaused(row.Origin.Cause)) {
+			if owner != "" && (isKnown || isNamed || s.ownerKeys[row.Owner] || s.isCaused(row.Origin.Cause)) {
 				s.addSent(owner, row)
 			}
 		}
@@ -110,14 +88,14 @@ func (in *inspector) ScanUnlinked(ctx context.Context, scopes []countersign.Scop
 			hasLostLink := isJob && (!isStored || phase > schema.Pruned)
 			return r.Origin.Cause != "" && !hasLostLink
 		})
-		owners, err := readOwnerIDs(ctx, in.db, rows)
+		owners, err := ownersOf(ctx, in.db, rows)
 		if err != nil {
 			return err
 		}
 		return in.readPayloads(ctx, rows, func(r schema.EffectRow) {
 			job, _ := sendingJob(r.Origin.Cause)
 			_, hasSender := phases[job]
-			if owner, exists := owners[r.Owner]; exists {
+			if owner := owners[r.Owner]; owner != "" {
 				visit(inspect.UnlinkedMessage{SentMessage: sentMessageOf(owner, r), Payload: r.Payload.Bytes, HasSender: hasSender})
 			}
 		})

@@ -106,7 +106,7 @@ func (in *inspector) FindEffectByToken(ctx context.Context, req inspect.FindToke
 		if req.Kind != inspect.PublicationID {
 			rows = slices.DeleteFunc(slices.Clone(rows), func(row schema.EffectRow) bool { return row.ID != req.Token })
 		}
-		owners, err := in.ownersOf(ctx, rows)
+		owners, err := ownersOf(ctx, in.db, rows)
 		for _, row := range rows {
 			owner := owners[row.Owner]
 			if owner != "" && (row.ID == req.Token || relayrules.PublicationID(storeID, owner, row.ID) == req.Token) {
@@ -117,8 +117,8 @@ func (in *inspector) FindEffectByToken(ctx context.Context, req inspect.FindToke
 	})
 }
 
-// ownersOf returns the ids of the owners of some effects, by their keys.
-func (in *inspector) ownersOf(ctx context.Context, effects []schema.EffectRow) (map[int64]string, error) {
+// ownersOf returns the ids of the owners of some effects, by their keys. That of a deleted owner is empty.
+func ownersOf(ctx context.Context, db driver.Reader, effects []schema.EffectRow) (map[int64]string, error) {
 	if len(effects) == 0 {
 		return nil, nil
 	}
@@ -130,7 +130,7 @@ func (in *inspector) ownersOf(ctx context.Context, effects []schema.EffectRow) (
 			read.Add(schema.OwnerRow{Key: e.Owner})
 		}
 	}
-	if err := in.db.Read(ctx, &read.Read); err != nil {
+	if err := db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
 	for row := range read.Each {
