@@ -32,6 +32,9 @@ type JobOptions struct {
 	Timeout     time.Duration // of an attempt; 0 is that of the worker
 	RateLimit   RateLimit
 
+	// Limits are shared with other kinds and queues. They hold besides Concurrency and RateLimit, and for the compensations too.
+	Limits []*Limit
+
 	// Backoff returns how long to wait after an attempt has failed. The first attempt is 1, and so is one that has stored the
 	// result of a step. Nil waits for FirstRetry, and twice as long each time, up to LongestRetry.
 	Backoff func(attempt int) time.Duration
@@ -71,6 +74,9 @@ func (j *Job[Payload]) check() error {
 	}
 	if err := jsonvalue.CheckExported[Payload](); err != nil {
 		return &countersign.MalformedError{Field: "payload", Reason: "can't be stored as JSON: " + err.Error()}
+	}
+	if _, err := definitionsOf(j.options.Limits); err != nil {
+		return err
 	}
 	return j.options.definition().check(j.trigger)
 }
@@ -113,6 +119,10 @@ type RecordOptions struct {
 	Delay time.Duration // until it is due, by the store's clock
 	At    time.Time     // when it is due; an alternative to Delay
 
+	// LimitKey is the job's key in a limit per key, such as the host that it calls: see [LimitOptions]. Within a kind, a queue and a
+	// priority, keys take turns.
+	LimitKey string
+
 	Priority int               // as in [Record]
 	OrderKey string            // as in [Record]
 	Scope    countersign.Scope // its queue; the default is [countersign.DefaultScope]
@@ -147,6 +157,7 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	record := Record{
 		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
 		Priority: o.Priority, OrderKey: o.OrderKey, UniqueKey: o.UniqueKey, Replace: o.Replace, MaxDelay: o.MaxDelay,
+		LimitKey: o.LimitKey,
 	}
 	client := Client{queue: tx, scope: queueOf(o.Scope)}
 	if o.ID == "" {

@@ -85,6 +85,7 @@ type Occurrence struct {
 	Trace string              // see [countersign.Telemetry]
 
 	UniqueKey string    `json:",omitzero"` // as it was recorded; empty if it was pruned
+	LimitKey  string    `json:",omitzero"` // likewise
 	GivenUpAt time.Time `json:",omitzero"` // when the job that compensates for it was recorded: see [Job.OnGiveUp]
 
 	// UncountedAttempts is how many attempts came before the latest one that has stored the result of a step. They count neither
@@ -177,6 +178,7 @@ type Claimed struct {
 	UncountedAttempts int `json:",omitzero"` // as in [Occurrence], when the job was claimed
 
 	OrderKey string `json:",omitzero"` // as in [Record]
+	LimitKey string `json:",omitzero"` // likewise
 
 	// GlobalID is the idempotency key to send to another system, such as a broker or a payment
 	// provider: 64 hexadecimal digits. It is the same in each attempt, and in a restored or imported

@@ -38,6 +38,9 @@ type Record struct {
 	Replace bool `json:",omitzero"`
 	// MaxDelay limits how long replacements postpone the work: see [RecordOptions]. It requires Replace. 0 is no limit.
 	MaxDelay time.Duration `json:",omitzero"`
+
+	// LimitKey is its key in a limit per key: see [RecordOptions].
+	LimitKey string `json:",omitzero"`
 }
 
 // Check returns the first error in the record: a [*countersign.MalformedError], a
@@ -78,6 +81,9 @@ func (r Record) check() error {
 		return err
 	}
 	if err := countersign.CheckIdentity("unique key", cmp.Or(r.UniqueKey, "-")); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("limit key", cmp.Or(r.LimitKey, "-")); err != nil {
 		return err
 	}
 	switch {
@@ -153,6 +159,17 @@ type ClaimOccurrences struct {
 	// Definitions has the settings that the worker's code gives to some triggers, in each queue of the scope.
 	Definitions map[string]Definition `json:",omitzero"`
 
+	// Limits has the named limits that the worker's code gives to some triggers, in the whole event store. An empty list says that a
+	// trigger has none. The store keeps them, and they bind all claims, also those that bring none.
+	//
+	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its limits for a minute,
+	// those of the others hold again.
+	Limits map[string][]LimitDefinition `json:",omitzero"`
+
+	// WithinQueue is set by a server for a caller that lacks the scope of the whole event store. Limits then changes nothing, and the
+	// store refuses the claim if a trigger lacks one of them. It has no effect on comparisons. Leave it as it is.
+	WithinQueue port.Flag `json:"-"`
+
 	// Remote is set by a server for its remote caller. The store then leases only as many jobs as fit into a response.
 	// It has no effect on comparisons. Leave it as it is.
 	Remote port.Flag `json:"-"`
@@ -175,6 +192,9 @@ func (r ClaimOccurrences) Check() error {
 		if err := d.check(name); err != nil {
 			return err
 		}
+	}
+	if err := checkLimitsOfClaim(r.Limits); err != nil {
+		return err
 	}
 	switch {
 	case r.Max < 0:
@@ -274,12 +294,26 @@ type ReleaseOccurrence struct {
 	Delay time.Duration
 	// Until is an alternative to Delay, as a time of the store. Such a release never counts.
 	Until time.Time `json:",omitzero"`
+
+	// Throttles names a limit that pauses for Delay, but at most for [MaxThrottle]: see [Limit.Throttled]. A name that no worker has
+	// defined pauses nothing.
+	Throttles string `json:",omitzero"`
+
+	// WithinQueue is set by a server for a caller that lacks the scope of the whole event store. The store then refuses to pause a
+	// limit that is not per key. It has no effect on comparisons. Leave it as it is.
+	WithinQueue port.Flag `json:"-"`
 }
 
 // Check returns the first error in the request.
 func (r ReleaseOccurrence) Check() error {
 	if err := countersign.CheckTime("until", r.Until); err != nil {
 		return err
+	}
+	if err := countersign.CheckIdentity("limit's name", cmp.Or(r.Throttles, "-")); err != nil {
+		return err
+	}
+	if r.Throttles != "" && r.Delay == 0 {
+		return &countersign.MalformedError{Field: "request", Reason: "is to throttle a limit, and has no delay"}
 	}
 	if r.Delay != 0 && !r.Until.IsZero() {
 		return &countersign.MalformedError{Field: "request", Reason: "has both a delay and a time"}

@@ -49,6 +49,9 @@ type Schedule struct {
 	// SkipIfUnfinished records no tick while the job of an earlier one waits or runs. A quarantined job does not count.
 	// The jobs get an order key, so they never overlap.
 	SkipIfUnfinished bool `json:",omitzero"`
+
+	// LimitKey is that of its jobs: see [RecordOptions].
+	LimitKey string `json:",omitzero"`
 }
 
 // Check returns the first error in the schedule.
@@ -58,6 +61,9 @@ func (s Schedule) Check() error {
 		return err
 	}
 	if _, err := cron.Parse(s.Cron, s.TimeZone); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("limit key", cmp.Or(s.LimitKey, "-")); err != nil {
 		return err
 	}
 	switch s.Missed {
@@ -104,7 +110,7 @@ func (s Schedule) Ticks(through, now time.Time) (due []time.Time, next time.Time
 // Tick returns the record of a tick.
 func (s Schedule) Tick(at time.Time) Record {
 	name := "schedule/" + s.ID
-	r := Record{Trigger: s.Trigger, IdempotencyID: name + "/" + at.UTC().Format(time.RFC3339), Kind: Scheduled, Payload: s.Payload}
+	r := Record{Trigger: s.Trigger, IdempotencyID: name + "/" + at.UTC().Format(time.RFC3339), Kind: Scheduled, Payload: s.Payload, LimitKey: s.LimitKey}
 	if len(r.Payload) == 0 {
 		r.Payload = []byte("null")
 	}

@@ -106,7 +106,11 @@ func (t *task) failAttempt(ctx context.Context, reason string, isHopeless bool) 
 
 // postpone lets the job wait. After [MaxPostponements] that counts as a failed attempt, so it can quarantine the job too.
 func (t *task) postpone(ctx context.Context, delay time.Duration, cause error) error {
-	result, err := t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: delay})
+	req := ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: delay}
+	if early, ok := errors.AsType[*notYet](cause); ok {
+		req.Throttles = early.throttles
+	}
+	result, err := t.queue.ReleaseOccurrence(ctx, req)
 	if err == nil && result.State == Quarantined {
 		t.logQuarantine(fmt.Sprint("it was postponed too often: ", cause))
 	}

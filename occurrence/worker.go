@@ -56,6 +56,7 @@ type WorkerOptions struct {
 //
 //   - nil if the work is done,
 //   - [NotYet] if it is too early: the attempt doesn't count,
+//   - [Limit.Throttled] if other jobs should wait too,
 //   - [Never] if trying again can't help: the occurrence is quarantined at once. The same holds for
 //     [github.com/countersign/countersign/once.Refuse], and for the refusal that a once.Do in the handler returns,
 //   - any other error if the attempt has failed. A panic has failed, too.
@@ -132,8 +133,9 @@ func handle[Payload any](w *Worker, trigger string, payloads payloadReader[Paylo
 }
 
 type notYet struct {
-	delay time.Duration
-	err   error
+	delay     time.Duration
+	err       error
+	throttles string // the name of a limit, or empty
 }
 
 func (e *notYet) Error() string { return fmt.Sprintf("not before %v: %v", e.delay, e.err) }
@@ -145,7 +147,7 @@ func (e *notYet) Is(target error) bool { return target == countersign.ErrRetryab
 // NotYet returns an error with which a handler postpones the occurrence. The attempt does not count.
 // reason is only logged.
 func NotYet(delay time.Duration, reason error) error {
-	return &notYet{max(delay, time.Millisecond), reason}
+	return &notYet{delay: max(delay, time.Millisecond), err: reason}
 }
 
 // Never returns an error with which a handler quarantines the occurrence at once, because a retry can't succeed.
@@ -225,6 +227,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 		id = w.o.ID + "/" + id[:8]
 	}
 	r.claim = ClaimOccurrences{Scope: w.scope, Worker: id, Lease: r.o.Lease, Triggers: slices.Sorted(maps.Keys(r.handlers)), Wait: claimWait, Definitions: definitions}
+	r.claim.Limits = w.limits()
 	r.o.Logger = r.o.Logger.With("worker", id)
 	return r, r.claim.Check()
 }

@@ -1,9 +1,26 @@
 package port
 
 import (
+	"fmt"
 	"sync/atomic"
 	"time"
+
+	"github.com/countersign/countersign"
 )
+
+// A LimitScopeError refuses a request with the flag WithinQueue that would change a named limit for other queues too. A server turns it
+// into its own error for a missing right.
+type LimitScopeError struct {
+	Verb  string // "define" or "pause"
+	Limit string
+}
+
+func (e *LimitScopeError) Error() string {
+	return fmt.Sprintf("to %s the limit %q, the caller needs the scope of the whole event store", e.Verb, e.Limit)
+}
+
+// Is reports whether target is the error's kind.
+func (e *LimitScopeError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // A LimitsChange makes the limits of a ConfigureTrigger request hold, whatever the program sets afterwards.
 type LimitsChange struct {

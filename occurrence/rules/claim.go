@@ -27,15 +27,42 @@ type Lane struct {
 	// too, and takes them in both lanes. A pause there holds for both.
 	Compensated *Lane
 
+	// Limits has the room of the named limits that count all candidates. KeyLimits has that of the limits per key, by the LimitKey
+	// of the candidates. Lanes share these.
+	Limits    []*Allowance
+	KeyLimits map[string][]*Allowance
+
 	// Queue is the same for all lanes of a queue. Turn orders the queues: the one with the least goes first. A queue has the greatest
 	// Turn of its lanes.
 	Queue int64
 	Turn  uint64
 }
 
+// An Allowance is the room of a named limit, or of one of its keys.
+type Allowance struct {
+	Jobs int // how many can begin now, by its concurrency, its rate and its pause
+}
+
+func isUsedUp(a *Allowance) bool { return a.Jobs <= 0 }
+
 // HasRoom reports whether anything of the lane can be claimed.
 func (l *Lane) HasRoom() bool {
-	return !l.isPaused() && !l.isFull()
+	return !l.isPaused() && !l.isFull() && !slices.ContainsFunc(l.Limits, isUsedUp)
+}
+
+// HasRoomFor is [Lane.HasRoom] for the candidates with a limit key.
+func (l *Lane) HasRoomFor(limitKey string) bool {
+	return l.HasRoom() && !slices.ContainsFunc(l.KeyLimits[limitKey], isUsedUp)
+}
+
+// takeNamed uses up the room for a candidate in the named limits. A compensation counts once, so this leaves the other lane alone.
+func (l *Lane) takeNamed(c Candidate) {
+	for _, a := range l.Limits {
+		a.Jobs--
+	}
+	for _, a := range l.KeyLimits[c.LimitKey] {
+		a.Jobs--
+	}
 }
 
 func (l *Lane) isPaused() bool {
@@ -74,14 +101,20 @@ type Candidate struct {
 
 	// IsCompensation lets it go before the other candidates of its priority. The job that it stands for had its turn already.
 	IsCompensation bool
+
+	LimitKey string
+	// Rank orders it in place of Number, unless it is 0. Keys take turns by exchanging the numbers of their candidates.
+	Rank uint64
 }
 
 // Compare orders candidates as they are claimed.
 func (c Candidate) Compare(other Candidate) int {
-	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.rank(), other.rank()), cmp.Compare(c.Number, other.Number))
+	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.class(), other.class()), cmp.Compare(c.position(), other.position()))
 }
 
-func (c Candidate) rank() int {
+func (c Candidate) position() uint64 { return cmp.Or(c.Rank, c.Number) }
+
+func (c Candidate) class() int {
 	if c.IsCompensation {
 		return 0
 	}
@@ -104,7 +137,7 @@ func WithDefaults(s occurrence.Settings) occurrence.Settings {
 
 // DecideClaim picks at most so many occurrences, by priority. Within a priority the queues take turns, with one
 // occurrence each, and the occurrences of a queue go in the order in which they were recorded. It passes over what its
-// trigger or order key does not allow now. If it quarantines one with an order key, it stops, because the next one with
+// trigger, its named limits or its order key do not allow now. If it quarantines one with an order key, it stops, because the next one with
 // that key must be looked up: carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
 func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 	queues := candidatesByQueue(lanes, after)
@@ -126,6 +159,7 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 					picks = append(picks, c)
 				case c.Lane.allows(c.Candidate):
 					c.Lane.take(c.Candidate)
+					c.Lane.takeNamed(c.Candidate)
 					picks = append(picks, c)
 					most--
 					isServed = true
@@ -140,7 +174,7 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 // allows reports whether a candidate can be claimed now.
 func (l *Lane) allows(c Candidate) bool {
 	waitsForKey := c.OrderKey != "" && (l.isKeyLive(c.OrderKey) || l.FirstOf[c.OrderKey] != c.Number)
-	return l.HasRoom() && !waitsForKey && (l.Admit == nil || l.Admit(c))
+	return l.HasRoomFor(c.LimitKey) && !waitsForKey && (l.Admit == nil || l.Admit(c))
 }
 
 // candidatesByQueue returns the sorted candidates of each queue that has any, in the order of the queues' turns.
@@ -181,6 +215,16 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i.WaitsFor = ""
 	i.WaitReason = ""
 	i.Failed = false
+	i.HasPlaces = false
+	i.IsVoided = false
+	return i
+}
+
+// Void takes a lease away that has ended, because another job gets its place in a named limit. It can't be renewed or settled any more.
+// Otherwise the item stays as it is, so the next claim takes it over like any other whose worker is gone.
+func Void(i Item) Item {
+	i.Epoch++
+	i.IsVoided = true
 	return i
 }
 
@@ -203,8 +247,12 @@ func withLostLease(i Item) Item {
 	if i.State != occurrence.InProgress {
 		return i
 	}
+	claimedIn := i.Epoch
+	if i.IsVoided {
+		claimedIn--
+	}
 	earlier := i.Failures.LastLoss()
-	isInARow := earlier.LostEpoch > 0 && earlier.LostEpoch == i.Epoch-1
+	isInARow := earlier.LostEpoch > 0 && earlier.LostEpoch == claimedIn-1
 	if isInARow && i.countedAttempts() > 1 {
 		i.FailingSince = cmp.Or(i.FailingSince, earlier.At)
 	}

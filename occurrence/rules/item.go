@@ -33,6 +33,10 @@ type Item struct {
 	// HasGeneratedID says that the library has made the idempotency id up, so that nobody records it again. It is stored with the id,
 	// and is set only in an item that is about to be inserted.
 	HasGeneratedID bool
+
+	// HasPlaces says that its latest claim has counted against named limits, so others can wait for the end of that attempt. IsVoided
+	// says that its lease was taken away by [Void]. Both are stored only while the item is in progress.
+	HasPlaces, IsVoided bool
 }
 
 // Public returns the item as users see it.

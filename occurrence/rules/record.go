@@ -79,6 +79,7 @@ func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Pr
 		Priority: p.Priority, OrderKey: p.OrderKey, RecordedAt: now,
 	}}
 	i.UniqueKey = p.UniqueKey
+	i.LimitKey = p.LimitKey
 	i.HasGeneratedID = p.HasGeneratedID
 	i.wait(now)
 	if p.Delay > 0 {

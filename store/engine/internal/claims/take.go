@@ -140,6 +140,6 @@ func claimedOf(i queuerules.Item) occurrence.Claimed {
 		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
 		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
 		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
-		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey,
+		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey, LimitKey: i.LimitKey,
 	}
 }

@@ -52,6 +52,9 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 			continue
 		}
 		row := schema.NewOccurrenceRow(f.queue, f.job, b.now)
+		if f.job.HasPlaces && row.Phase != schema.Leased { // other processes can wait for them
+			tx.Notify(jobqueue.Notice(f.scope.EventStore))
+		}
 		if f.isJustCompleted {
 			completed.Add(row)
 		} else {

@@ -41,6 +41,7 @@ func GiveUp(ctx context.Context, tx driver.Tx, failed []FailedJob, now time.Time
 		f.GivenUpAt = now
 		marked.Add(schema.OccurrenceRow{Queue: f.Queue, Item: f.Item})
 		record := occurrence.Record{Trigger: occurrence.GiveUpTrigger(f.Trigger), IdempotencyID: f.IdempotencyID, Payload: []byte("{}"), Priority: f.Priority, OrderKey: f.OrderKey}
+		record.LimitKey = f.LimitKey
 		jobs[i] = NewJob{Record: record, Queue: f.Queue, Scope: f.Scope, Cause: countersign.NewSubject(countersign.JobSubject, f.ID)}
 	}
 	if _, err := Add(ctx, tx, jobs, now); err != nil {

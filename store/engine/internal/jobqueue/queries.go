@@ -23,7 +23,7 @@ var (
 // The queries and updates of jobs.
 var (
 	NumberByID         = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
-	LockOccurrence     = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at"))
+	LockOccurrence     = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at limit_key"))
 	LockUniqueKey      = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "", table.Locked)
 	LastOccurrence     = table.NewQuery(schema.OccurrenceTable, "queue_key", "", table.Reversed, table.Show("queue_key number"))
 	MoveOccurrence     = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
@@ -32,7 +32,7 @@ var (
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	DueIndex        = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number trigger_id phase at attempt priority order_key"))
 	FirstOfOrder    = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "", table.Show("queue_key number trigger_id order_key phase at"))
-	LockEntryIfFree = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.SkipLocked, table.Show("queue_key number trigger_id phase at priority order_key event_store wake_at"))
+	LockEntryIfFree = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.SkipLocked, table.Show("queue_key number trigger_id phase at priority order_key event_store wake_at limit_key"))
 	MoveEntry       = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key event_store wake_at")
 )
 

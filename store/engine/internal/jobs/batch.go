@@ -135,8 +135,8 @@ type openQueue struct {
 	uniqueKeys    map[uniqueKey]*openKey
 	replacedFlows []queuerules.Item // by the request that is being decided
 
-	// hasRoomForOthers says that a remote worker has ended a lease. An embedded worker fills that room itself, but the claim of a
-	// remote one can wait in any process.
+	// hasRoomForOthers says that a lease has ended whose room its worker may not fill itself. The claim of a remote worker can wait
+	// in any process, and so can one for another kind with the same named limit.
 	hasRoomForOthers bool
 }
 

@@ -17,7 +17,7 @@ import (
 
 var (
 	lockEnded       = table.With(lockNumber, table.Show("queue_key number trigger_id phase at order_key idempotency_id epoch ended_at acts unique_key given_up_at"))
-	pruneOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key payload last_error ended_at acts event_store wake_at unique_key")
+	pruneOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key payload last_error ended_at acts event_store wake_at limit_key unique_key")
 )
 
 // mostStepsDeleted limits a transaction that prunes jobs.

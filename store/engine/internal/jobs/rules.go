@@ -39,6 +39,7 @@ func erasedJob(row schema.OccurrenceRow, req occurrence.EraseOccurrence, now tim
 	row.LastError = ""
 	row.OrderKey = ""
 	row.UniqueKey = ""
+	row.LimitKey = ""
 	row.Cause = ""
 	row.Trace = ""
 	row.SetWake(req.Scope.EventStore)

@@ -150,6 +150,7 @@ func (b *queueBatch) settle(r *queueRequest, now time.Time) {
 		b.noteFlowChange(r.op, i.Item)
 		i.Item = d.Item
 		i.dirty = true
-		queue.hasRoomForOthers = queue.hasRoomForOthers || (r.isRemote && r.op != "renew")
+		freesPlaces := i.HasPlaces && i.State != occurrence.InProgress
+		queue.hasRoomForOthers = queue.hasRoomForOthers || (r.isRemote && r.op != "renew") || freesPlaces
 	}
 }

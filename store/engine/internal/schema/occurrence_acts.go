@@ -23,6 +23,9 @@ type OccurrenceActs struct {
 	ClaimedAt       int64 `json:",omitzero"`
 	EarlierAttempts int   `json:",omitzero"` // see [occurrence.Occurrence]
 
+	HasPlaces bool `json:",omitzero"` // see [queuerules.Item]
+	IsVoided  bool `json:",omitzero"`
+
 	Uncounted int       `json:",omitzero"` // see [occurrence.Occurrence].UncountedAttempts
 	HeldSince time.Time `json:",omitzero"` // an older release leaves it behind too
 	WaitsFor  string    `json:",omitzero"`

@@ -40,7 +40,7 @@ type (
 
 // The phases of an occurrence. at is what its occurrences are ordered by.
 const (
-	Ready       Phase = 1  // at is the negative priority, but see [OccurrenceRow.IsBlocked]
+	Ready       Phase = 1  // at is the negative priority, but see key_slots.go
 	Delayed     Phase = 2  // at is the time when it is due
 	Leased      Phase = 3  // at is the time when the lease ends
 	Completed   Phase = 4  // at is the time when it ended, also for the next ones
@@ -87,6 +87,7 @@ var (
 			table.Optional("wake_at", &r.Wake.At),
 			table.Optional("unique_key", &r.UniqueKey).Max(idBytes),
 			table.Optional("given_up_at", &r.GivenUpAt),
+			table.Optional("limit_key", &r.LimitKey).Max(idBytes),
 		}
 	},
 		table.Index{Name: "occurrences_agenda", Columns: "queue_key trigger_id phase at number"},
@@ -120,7 +121,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 		r.At = i.DueAt.UnixMicro()
 		if !i.DueAt.After(now) {
 			r.Phase = Ready
-			r.At = -int64(i.Priority)
+			r.At = r.readyAt()
 		}
 	case occurrence.InProgress:
 		r.Phase = Leased
@@ -144,6 +145,10 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	done.EarlierAttempts = i.EarlierAttempts
 	if r.Phase == Leased && !i.ClaimedAt.IsZero() {
 		done.ClaimedAt = i.ClaimedAt.UnixMicro()
+	}
+	if r.Phase == Leased {
+		done.HasPlaces = i.HasPlaces
+		done.IsVoided = i.IsVoided
 	}
 	if r.Phase.KeepsFailures() {
 		done.FailingSince = i.FailingSince
@@ -184,6 +189,10 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		if r.Phase == Leased && known.ClaimedAt != 0 {
 			i.ClaimedAt = time.UnixMicro(known.ClaimedAt).UTC()
 		}
+		if r.Phase == Leased {
+			i.HasPlaces = known.HasPlaces
+			i.IsVoided = known.IsVoided
+		}
 		if r.Phase.KeepsFailures() {
 			i.FailingSince = known.FailingSince
 			i.Failures = known.Failures
@@ -220,12 +229,12 @@ const BlockedOffset = 1 << 40
 // It comes after all other ready jobs in the due index.
 func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
 
-// SetReady makes a waiting job ready, and says whether it is blocked.
+// SetReady makes a waiting job ready, and says whether it is blocked. It needs the columns priority and limit_key.
 func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 	r.Phase = Ready
-	r.At = -int64(r.Priority)
+	r.At = r.readyAt()
 	if isBlocked {
-		r.At += BlockedOffset
+		r.At = BlockedOffset - int64(r.Priority)
 	}
 	r.SetWake(eventStore)
 }

@@ -33,6 +33,8 @@ type (
 		// Turn says when a claim has last served the queue through this trigger while others waited, like the number of a job.
 		// It is only a hint: older releases leave it as it is.
 		Turn uint64
+		// KeyTurns has the [KeyTurns], which are only a hint too.
+		KeyTurns []byte
 	}
 )
 
@@ -63,6 +65,7 @@ var (
 			table.Optional("rate_at", &r.RateAt),
 			table.Optional("defined", &r.Defined),
 			table.Optional("last_turn", &r.Turn),
+			table.Optional("key_turns", &r.KeyTurns),
 		}
 	})
 

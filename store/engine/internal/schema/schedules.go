@@ -41,6 +41,7 @@ var ScheduleTable = table.New("schedules", func(r *ScheduleRow) []table.Column {
 		table.Optional("event_store", &r.Wake.EventStore).Max(idBytes),
 		table.Optional("wake_at", &r.Wake.At),
 		table.Optional("skip_if_unfinished", &r.SkipIfUnfinished),
+		table.Optional("limit_key", &r.LimitKey).Max(idBytes),
 	}
 },
 	table.Index{Name: "schedules_wake", Columns: "event_store wake_at queue_key schedule_id"})

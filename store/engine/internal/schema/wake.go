@@ -99,7 +99,7 @@ func StoppingWake(eventStore string, until int64) Wake { return Wake{eventStore,
 func (r *OccurrenceRow) SetWake(eventStore string) {
 	switch {
 	case r.Phase == Ready && !r.IsBlocked():
-		r.Wake = ReadyWake(eventStore, int(-r.At))
+		r.Wake = ReadyWake(eventStore, r.ReadyPriority())
 	case r.Phase == Delayed || r.Phase == Leased:
 		r.Wake = Wake{eventStore, max(r.At, WakeNow)}
 	case r.IsStopping():

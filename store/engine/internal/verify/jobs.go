@@ -249,7 +249,7 @@ func checkState(o *schema.OccurrenceRow) (rule, detail string) {
 func isInPlace(o *schema.OccurrenceRow) bool {
 	switch o.Phase {
 	case schema.Ready:
-		return o.At == -int64(o.Priority) || o.At == schema.BlockedOffset-int64(o.Priority)
+		return o.ReadyPriority() == o.Priority
 	case schema.Delayed:
 		return o.At == o.DueAt.UnixMicro()
 	case schema.Leased:
