@@ -28,6 +28,7 @@
 //   - [occurrence.Schedules]: SetSchedule, RemoveSchedule, ListSchedules, TickSchedules
 //   - [occurrence.Eraser]: EraseOccurrence
 //   - [occurrence.Waker]: WakeOccurrence
+//   - [occurrence.LimitConfigurer]: ConfigureLimitKey
 //   - [durable.Store]: CreateOwner, LoadOwner, CommitOwner, AdvanceFence, RecordReceipt,
 //     ReadHistory, ReadPending
 //   - [durable.StateStore]: ReadStateCheckpoint, SaveStateCheckpoint

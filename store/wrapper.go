@@ -92,6 +92,15 @@ func (w Wrapper) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurren
 	return db.WakeOccurrence(ctx, req)
 }
 
+// ConfigureLimitKey implements [occurrence.LimitConfigurer].
+func (w Wrapper) ConfigureLimitKey(ctx context.Context, req occurrence.ConfigureLimitKey) error {
+	db, err := require[occurrence.LimitConfigurer](w.Backend, "ConfigureLimitKey")
+	if err != nil {
+		return err
+	}
+	return db.ConfigureLimitKey(ctx, req)
+}
+
 // EraseOccurrence implements [occurrence.Eraser].
 func (w Wrapper) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
 	db, err := require[occurrence.Eraser](w.Backend, "EraseOccurrence")

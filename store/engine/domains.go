@@ -39,7 +39,8 @@ type Projections = projections.Projections
 // Events implements [eventlog.Store], [eventlog.Indexer], [eventlog.Observers] and [receipt.Store].
 type Events = events.Events
 
-// Queues implements [trigger.Store], [occurrence.Queue], [occurrence.Operations], [occurrence.Schedules], [occurrence.Waker] and [occurrence.Eraser].
+// Queues implements [trigger.Store], [occurrence.Queue], [occurrence.Operations], [occurrence.Schedules], [occurrence.Waker],
+// [occurrence.Eraser] and [occurrence.LimitConfigurer].
 type Queues = jobs.Queues
 
 // Ledger implements [ack.Ledger] and [ack.Operations].
@@ -88,4 +89,6 @@ var (
 	_ retention.Erasures    = (*Retention)(nil)
 	_ retention.Store       = (*Retention)(nil)
 	_ trigger.Store         = (*Queues)(nil)
+
+	_ occurrence.LimitConfigurer = (*Queues)(nil)
 )

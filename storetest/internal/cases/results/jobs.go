@@ -60,6 +60,9 @@ func compareJobs(p *Pair) {
 		p.writeTwice("WakeOccurrence", occurrence.WakeOccurrence{Scope: scope, ID: jobs[10].ID, Operator: scriptOperator, Reason: scriptReason})
 		p.refuse("WakeOccurrence", occurrence.WakeOccurrence{Scope: scope, ID: jobs[6].ID})
 	}
+	if p.has("ConfigureLimitKey") {
+		p.writeTwice("ConfigureLimitKey", occurrence.ConfigureLimitKey{EventStore: scope.EventStore, Limit: sample.LongName("limit"), Key: sample.LongName("key"), Concurrency: 3})
+	}
 	for _, lost := range []occurrence.Lease{jobs[3].Lease, {ID: occurrence.ID(scope, "no", "job"), Epoch: 1}} {
 		p.refuse("RenewLease", occurrence.RenewLease{Scope: scope, Lease: lost})
 		p.refuse("CompleteOccurrence", occurrence.CompleteOccurrence{Scope: scope, Lease: lost})
