@@ -19,8 +19,8 @@ import (
 //     worker that does not pause stores each at once.
 //   - Only a plain completion waits. Any other outcome is stored at once, and so is that of a flow, of a job with an order key, and of
 //     one that the store calls fragile.
-//   - There is no pause while more jobs can be claimed. A pause ends as soon as a job has freed a place in a kind that was full or an
-//     order key that was needed, a rate limit lets a job begin, the store says that others wait for a job, or the worker stops.
+//   - There is no pause while more jobs can be claimed. A pause ends as soon as a job has freed a place in a kind or a named limit that was
+//     full or an order key that was needed, a rate limit lets a job begin, the store says that others wait for a job, or the worker stops.
 //   - Without a [jobhost.Report] the worker can't know these things, and does not pause.
 
 // A gathering is the state of a worker's round. It is safe for concurrent use.
@@ -72,10 +72,10 @@ func (g *gathering) end() {
 }
 
 // join returns the pause for whose end a completion must wait, or nil.
-func (g *gathering) join(kind jobhost.Limit) *pause {
+func (g *gathering) join(t *task) *pause {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.pause == nil || !g.pause.gathers || g.pause.full[kind] {
+	if g.pause == nil || !g.pause.gathers || g.pause.full[t.kindLimit()] || (t.hasNamedLimits() && g.pause.full[jobhost.NamedLimits]) {
 		return nil
 	}
 	g.pause.unstored++
@@ -93,6 +93,9 @@ func (g *gathering) noteStored(t *task, joined *pause) {
 		}
 	}
 	g.noteFreed(t.kindLimit())
+	if t.hasNamedLimits() {
+		g.noteFreed(jobhost.NamedLimits)
+	}
 	if t.OrderKey != "" {
 		g.noteFreed(jobhost.Limit{Scope: t.Scope, OrderKey: t.OrderKey})
 	}
@@ -116,7 +119,7 @@ func (g *gathering) noteFreed(limit jobhost.Limit) {
 func (t *task) settleInRound(out outcome) error {
 	var joined *pause
 	if t.canWait(out) {
-		joined = t.gathering.join(t.kindLimit())
+		joined = t.gathering.join(t)
 	}
 	defer t.gathering.noteStored(t, joined)
 	if joined != nil {
@@ -126,6 +129,8 @@ func (t *task) settleInRound(out outcome) error {
 }
 
 func (t *task) kindLimit() jobhost.Limit { return jobhost.Limit{Scope: t.Scope, Trigger: t.Trigger} }
+
+func (t *task) hasNamedLimits() bool { return len(t.options[t.Trigger].Limits) > 0 }
 
 func (t *task) canWait(out outcome) bool {
 	isCompletion := out.err == nil && t.jobState.get() == jobLeased && t.steps.Halted().Err == nil
@@ -149,7 +154,7 @@ func (r *run) planPause(tasks []*task, report *jobhost.Report, took time.Duratio
 
 func hasFullKind(tasks []*task, report *jobhost.Report) bool {
 	for _, t := range tasks {
-		if report.Full[t.kindLimit()] {
+		if report.Full[t.kindLimit()] || (t.hasNamedLimits() && report.Full[jobhost.NamedLimits]) {
 			return true
 		}
 	}

@@ -2,7 +2,6 @@ package occurrence
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -114,7 +113,7 @@ func checkLimitsOfKind(limits []LimitDefinition) error {
 
 // checkLimitsOfClaim checks the limits of each trigger, and that a name has the same options in all.
 func checkLimitsOfClaim(byTrigger map[string][]LimitDefinition) error {
-	var all []LimitDefinition
+	byName := map[string]LimitDefinition{}
 	for name, limits := range byTrigger {
 		if err := countersign.CheckIdentity("trigger", name); err != nil {
 			return err
@@ -123,12 +122,10 @@ func checkLimitsOfClaim(byTrigger map[string][]LimitDefinition) error {
 			return err
 		}
 		for _, d := range limits {
-			i := slices.IndexFunc(all, func(other LimitDefinition) bool { return other.Name == d.Name })
-			if i < 0 {
-				all = append(all, d)
-			} else if all[i] != d {
+			if other, ok := byName[d.Name]; ok && other != d {
 				return &countersign.MalformedError{Field: fmt.Sprintf("limit %q", d.Name), Reason: "is defined twice, with different options: let the kinds share one variable"}
 			}
+			byName[d.Name] = d
 		}
 	}
 	return nil

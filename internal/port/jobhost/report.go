@@ -14,6 +14,9 @@ type Limit struct {
 	OrderKey string
 }
 
+// NamedLimits stands for all named limits and their keys. Any job that has one can free a place there.
+var NamedLimits = Limit{}
+
 // A Report is what a claim that has leased jobs knows besides them. It tells a busy worker whom a pause would hold up.
 type Report struct {
 	// Leases is how many jobs the claim has leased. If the worker gets another number, a wrapper has added or kept some.
@@ -24,7 +27,7 @@ type Report struct {
 	HasMore bool
 	// UntilToken is how long it takes until a rate limit lets a due job begin, or 0 if none waits for one.
 	UntilToken time.Duration
-	// Full has the triggers that were found without room, and the order keys for which due jobs wait.
+	// Full has the triggers that were found without room, the order keys for which due jobs wait, and NamedLimits if one of them is full.
 	Full map[Limit]bool
 	// Fragile has the leased jobs for which a crash costs more than another run: they are in their last attempt, run apart from
 	// others, or compensate for a job.

@@ -38,6 +38,7 @@ var floors = [][]string{
 	{"store/engine/internal/schema"},
 	{"store/engine/internal/txn"},
 	{"store/engine/internal/acts", "store/engine/internal/jobqueue"},
+	{"store/engine/internal/limits"},
 	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/erasure", "store/engine/internal/presence"},
 	{"store/engine/internal/flows"},
 	{"store/engine/internal/inspector"},

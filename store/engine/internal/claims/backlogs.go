@@ -2,6 +2,7 @@ package claims
 
 import (
 	"context"
+	"math"
 	"slices"
 	"time"
 
@@ -56,6 +57,10 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	if err != nil {
 		return nil, err
 	}
+	named, err := b.readNamedWaits(ctx, view, triggers, now)
+	if err != nil {
+		return nil, err
+	}
 	var all []jobhost.Backlog
 	for _, t := range triggers {
 		due := counts[t.Key()]
@@ -67,13 +72,87 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 		if row := compensated[jobqueue.CompensatedKey(t.Key())]; row.RateLimit.Count > 0 {
 			limiting = row
 		}
-		if limiting.RateLimit.Count > 0 && limiting.OwnSettings().Paused.At.IsZero() && t.OwnSettings().Paused.At.IsZero() {
+		namedWait, hasNamedTime := named[t.Key()]
+		if (limiting.RateLimit.Count > 0 || hasNamedTime) && limiting.OwnSettings().Paused.At.IsZero() && t.OwnSettings().Paused.At.IsZero() {
 			_, backlog.Wait = limiting.Bucket().Tokens(now)
+			backlog.Wait = max(backlog.Wait, namedWait)
 			backlog.NextAt = now.Add(backlog.Wait).UTC()
 		}
 		all = append(all, backlog)
 	}
 	return all, nil
+}
+
+// readNamedWaits returns how long it takes until the rates and pauses of named limits let the next job of each trigger begin. It leaves
+// out the triggers that have neither.
+func (b backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]time.Duration, error) {
+	seen := b.claimer.cache.limits.Of(b.request.Scope.EventStore)
+	triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return !seen.Has(t.Trigger) })
+	if len(triggers) == 0 {
+		return nil, nil
+	}
+	s := newSearch(b.claimer, b.request, b.claimer.stateOf(b.request.Scope), nil)
+	var names []string
+	for _, t := range triggers {
+		names = append(names, t.Trigger)
+	}
+	if _, err := s.readRooms(ctx, names, now); err != nil {
+		return nil, err
+	}
+	scans, err := s.scanForOneKey(ctx, view, triggers, now)
+	if err != nil {
+		return nil, err
+	}
+	waits := map[schema.QueueTriggerKey]time.Duration{}
+	for _, k := range scans {
+		var waitsOfKeys []time.Duration
+		for _, u := range k.full {
+			if wait := u.Wait(now); wait > 0 {
+				waitsOfKeys = append(waitsOfKeys, wait)
+			}
+		}
+		hasRoom := len(k.open) > 0 || k.hasOpenPlain
+		switch {
+		case len(waitsOfKeys) > 0 && !hasRoom:
+			waits[k.trigger.Key()] = slices.Min(waitsOfKeys)
+		case hasRoom: // perhaps only since the last claim
+			waits[k.trigger.Key()] = 0
+		}
+	}
+	for _, t := range triggers {
+		for _, key := range keysWithoutKey(s.book, t.Trigger) {
+			if u := s.book.Use(key); u.Wait(now) > 0 || u.Options.RateLimit.Count > 0 {
+				waits[t.Key()] = max(waits[t.Key()], u.Wait(now))
+			}
+		}
+	}
+	return waits, nil
+}
+
+// scanForOneKey scans the triggers that have a limit per key, each until a key has room.
+func (s *search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (scans []*keyScan, _ error) {
+	heads := table.Find(firstInPhase)
+	heads.Limit = 1
+	rows := map[schema.QueueTriggerKey]schema.QueueTriggerRow{}
+	for _, t := range triggers {
+		if hasLimitPerKey(s.book, t.Trigger) {
+			heads.Add(lowerBounds(nil).lookUp(t, schema.Ready))
+			rows[t.Key()] = t
+		}
+	}
+	if err := s.claimer.handle.DB.Read(ctx, &heads.Read); err != nil {
+		return nil, err
+	}
+	for head := range heads.Each {
+		if head.IsBlocked() {
+			continue
+		}
+		t := &dueTrigger{QueueTriggerRow: rows[head.QueueTrigger()], scope: view.Scopes[head.Queue], firstReady: head}
+		k := newKeyScan(t, s.state.rotationOf(t.Key()), 1)
+		k.mayPass = math.MaxInt
+		scans = append(scans, k)
+	}
+	return scans, scanKeys(ctx, s.claimer.handle.DB, s.book, scans, now)
 }
 
 // readCompensated returns the triggers whose rate limits also hold for some of these, because they are their compensations.
@@ -105,7 +184,7 @@ func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large 
 	}
 	var keys []schema.QueueTriggerKey
 	filter := newTriggerFilter(b.request, large.OnlyQueue(b.request.Scope))
-	scan := newWakeScan(b.claimer.handle.DB, filter, &state.largeScopeOf(b.request.Triggers).stops, firstReady, now)
+	scan := newWakeScan(b.claimer.handle.DB, filter, &state.largeScopeOf(b.request.Triggers, nil).stops, firstReady, now)
 	for scan.hasMoreTimers || scan.hasMoreReady() {
 		var jobs []schema.OccurrenceRow
 		if scan.hasMoreTimers {

@@ -21,6 +21,8 @@ type batch struct {
 	outside  []rankedTrigger // those that come next
 	// leftOut is the highest priority of the queues that were left out because they can be on other servers, or math.MinInt.
 	leftOut int
+	// fullKinds are those of the search.
+	fullKinds []string
 }
 
 // rankTriggers returns the first triggers of the list, for each batch: twice as many as it needs.
@@ -41,7 +43,7 @@ func (s *search) rankTriggers() [][]rankedTrigger {
 // newBatch takes the first of some triggers, which were probed. In a small scope, it also takes all with due jobs that are ordered by
 // time, because nothing tells their highest priority.
 func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
-	b := batch{leftOut: math.MinInt}
+	b := batch{leftOut: math.MinInt, fullKinds: s.fullKinds}
 	if s.claimer.handle.Partition != nil {
 		b.leftOut = ranked[0].rival
 	}
@@ -84,7 +86,9 @@ func (c *claim) keepInBatch(picks []queuerules.Pick) []queuerules.Pick {
 		return picks
 	}
 	c.needsMoreTriggers = true
-	if len(c.claimed) > 0 { // an earlier round has written leases, so the claim ends with fewer than it could have
+	// If an earlier round has written leases, the claim ends with fewer than it could have. So it does if it has used up a named limit,
+	// because the triggers outside may all wait for that one, or if its own have more keys.
+	if len(c.claimed) > 0 || c.hasUsedUpLimit() || slices.ContainsFunc(c.triggers, (*claimTrigger).hasMoreKeys) {
 		return picks[:first]
 	}
 	return slices.DeleteFunc(picks[:first], func(p queuerules.Pick) bool { return !p.Quarantine })

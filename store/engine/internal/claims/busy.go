@@ -60,6 +60,9 @@ func runClaim(ctx context.Context, b *busyJobs, db driver.Driver, begin func() *
 		if err := c.execute(ctx, tx); err != nil {
 			return err
 		}
+		if err := c.storeLimits(ctx, tx); err != nil {
+			return err
+		}
 		return c.storeIsolation(ctx, tx)
 	}
 	hasRun := false

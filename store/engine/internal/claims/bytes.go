@@ -61,7 +61,7 @@ func (c *claim) reserveBytes(t *claimTrigger, job *schema.OccurrenceRow) bool {
 		return true
 	}
 	names := driver.BytesOf(t.scope.EventStore, t.scope.Namespace, c.request.Worker,
-		job.Trigger, job.IdempotencyID, job.OrderKey, string(job.Cause), job.Trace)
+		job.Trigger, job.IdempotencyID, job.OrderKey, job.LimitKey, string(job.Cause), job.Trace)
 	size := len(job.Payload) + copiesOfName*names + jobAllowance
 	if len(c.claimed) > 0 && c.bytes+size > c.remote.maxBytes {
 		c.isFull = true

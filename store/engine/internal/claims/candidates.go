@@ -19,8 +19,9 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	}
 	locked := table.Find(lock)
 	compensated := c.findCompensated()
-	reads := []*driver.Read{&locked.Read, &compensated.Read} // the locks come first, so the windows show the last holder's leases
-	windows := map[int]*table.Read[schema.OccurrenceRow]{}   // by size, because a read has one limit
+	limited := c.findLimitedTriggers()
+	reads := []*driver.Read{&locked.Read, &compensated.Read, &limited.Read} // the locks come first, so the windows show the last holder's leases
+	windows := map[int]*table.Read[schema.OccurrenceRow]{}                  // by size, because a read has one limit
 	for _, t := range c.triggers {
 		locked.Add(t.QueueTriggerRow)
 		for _, phase := range t.phases {
@@ -30,8 +31,12 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 				windows[size].Limit = size
 				reads = append(reads, &windows[size].Read)
 			}
-			windows[size].Add(t.bounds.lookUp(t.QueueTriggerRow, phase))
+			windows[size].Add(t.startOfWindow(phase))
 		}
+	}
+	slotWindows := c.findSlotWindows()
+	for _, read := range slotWindows {
+		reads = append(reads, &read.Read)
 	}
 	isolation := c.findIsolation()
 	if isolation != nil {
@@ -71,10 +76,34 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for _, read := range windows {
 		c.addCandidates(read)
 	}
+	for _, read := range slotWindows {
+		c.addSlotCandidates(read)
+	}
+	if c.book.NoteTriggers(limited) {
+		c.mustSearchAgain = true
+	}
+	if err := c.lockLimits(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.readAllowances(ctx, tx); err != nil {
+		return err
+	}
+	for _, t := range c.triggers {
+		t.rankByKey()
+	}
 	if err := c.readLimits(ctx, tx); err != nil {
 		return err
 	}
 	return c.readIsolation(ctx, tx, isolation)
+}
+
+// startOfWindow returns the look-up for the window of a phase. That of the ready jobs leaves out the slots.
+func (t *claimTrigger) startOfWindow(phase schema.Phase) schema.OccurrenceRow {
+	row := t.bounds.lookUp(t.QueueTriggerRow, phase)
+	if phase == schema.Ready {
+		row.At = max(row.At, int64(schema.LastSlot))
+	}
+	return row
 }
 
 // resetTrigger gives a trigger its locked row, and an empty lane with that row's limits.
@@ -86,6 +115,8 @@ func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
 	t.firstWaiting = map[string]uint64{}
 	t.entries = map[uint64]schema.DueIndexEntry{}
 	t.truncated = map[schema.Phase]queuerules.Candidate{}
+	t.deepSlots = nil
+	t.keyTurns = schema.DecodeKeyTurns(row.KeyTurns)
 	tokens, untilToken := row.Bucket().Tokens(c.now)
 	t.lane = queuerules.Lane{
 		Queue:    row.Queue,
@@ -114,16 +145,23 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 		if t == nil || !row.IsDue(c.now) {
 			continue
 		}
-		candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, Attempt: row.CountedAttempts()}
-		candidate.IsCompensation = t.compensated != nil
+		candidate := t.addCandidate(row)
 		key := windowKey{t, row.Phase}
 		found[key]++
 		if found[key] == read.Limit {
 			t.truncated[row.Phase] = candidate
 		}
-		if !t.skipped[row.Number] {
-			t.lane.Candidates = append(t.lane.Candidates, candidate)
-			t.entries[row.Number] = row.Entry()
-		}
 	}
+}
+
+// addCandidate adds a due job to the lane, unless the claim has skipped it.
+func (t *claimTrigger) addCandidate(row schema.OccurrenceRow) queuerules.Candidate {
+	candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, LimitKey: row.LimitKey}
+	candidate.Attempt = row.CountedAttempts()
+	candidate.IsCompensation = t.compensated != nil
+	if !t.skipped[row.Number] {
+		t.lane.Candidates = append(t.lane.Candidates, candidate)
+		t.entries[row.Number] = row.Entry()
+	}
+	return candidate
 }

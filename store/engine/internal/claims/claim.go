@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -88,12 +89,15 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	cl.panics.Raise()
 	cl.handle.AdvanceBackfill(ctx)
 	req.Max = max(req.Max, 1)
+	if err := cl.defineLimits(ctx, req); err != nil {
+		return nil, err
+	}
 	marks := port.MarksOf(ctx)
 	if req.Remote.IsSet() && marks.RemoteBytes == 0 { // a wrapper has replaced the context
 		marks.RemoteBytes = port.RemoteClaimBytes
 		marks.NoIsolation = true // nothing says any more that the name stands for one process
 	}
-	var who claimant
+	who := claimant{rounds: &keyRounds{}}
 	if marks.RemoteBytes > 0 {
 		who.remote = cl.newRemoteWorker(req, marks.RemoteBytes)
 		who.remote.isIsolated = !marks.NoIsolation
@@ -121,10 +125,23 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	})
 }
 
-// A claimant is the worker that a claim is for. At most one field is set.
+// A claimant is the worker that a call is for. At most one of link and remote is set.
 type claimant struct {
 	link   *jobhost.Link // to a worker of this process
 	remote *remoteWorker
+	rounds *keyRounds
+}
+
+func (cl *Claimer) defineLimits(ctx context.Context, req occurrence.ClaimOccurrences) error {
+	return cl.cache.definitions.Apply(ctx, cl.handle, &cl.cache.limits, req)
+}
+
+// sweepKeys deletes unused keys of named limits, if a step is due.
+func (cl *Claimer) sweepKeys(ctx context.Context, eventStore string, now time.Time) error {
+	if cl.handle.Joined || cl.cache.limits.Of(eventStore).IsEmpty() {
+		return nil
+	}
+	return cl.cache.unusedKeys.Step(ctx, cl.handle.DB, eventStore, now)
 }
 
 // turnOf returns the name of the lock that lets the claims of a process poll a scope one after another.
@@ -153,6 +170,13 @@ var errTriggerLocked = errors.New("engine: the trigger is locked")
 // errTriggerLocked if it is worth trying again soon.
 func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, who claimant) (claimed []occurrence.Claimed, next time.Duration, err error) {
 	state := cl.stateOf(req.Scope)
+	began := time.Now()
+	who.rounds.beginStep()
+	if req.Wait > 0 { // the call can last for long
+		if err := cl.defineLimits(ctx, req); err != nil {
+			return nil, 0, err
+		}
+	}
 	if _, err := cl.sweepGiveUps(ctx, req, state, false); err != nil {
 		return nil, 0, err
 	}
@@ -178,8 +202,15 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 		if sweepErr != nil {
 			return nil, 0, sweepErr
 		}
-		if !hasCompensations && !hasMoreQueues && !hasRepairs {
-			return nil, next, err
+		if limits.DefinesAny(req) {
+			next = min(next, limits.ConfirmEvery)
+		}
+		switch hasMoreKeys := who.rounds.advance(); {
+		case hasCompensations, hasMoreQueues, hasRepairs:
+		case !hasMoreKeys:
+			return nil, who.rounds.finish(next), err
+		case req.Wait > 0:
+			return nil, who.rounds.pause(began, next), err
 		}
 	}
 }
@@ -190,7 +221,7 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 	if claimed, err := cl.claimPending(ctx, req, who, state); len(claimed) > 0 || err != nil {
 		return claimed, time.Hour, err
 	}
-	search := newSearch(cl, req, state)
+	search := newSearch(cl, req, state, who.rounds)
 	defer search.restoreStalled()
 	var locked error
 	for {
@@ -213,7 +244,7 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 			search.obstacles.add(c)
 			who.link.SetReport(c.report(search.obstacles, len(batches) > 1 || locked != nil))
 			return c.claimed, search.next, nil
-		case c.hasGivenUp: // the compensation is due, in a trigger that the search may have passed
+		case c.hasGivenUp, c.mustSearchAgain: // a compensation or another job is due, where the search may have passed
 			search.restart()
 			continue
 		case c.isContended:

@@ -29,7 +29,7 @@ type dueList struct {
 type listedTrigger struct {
 	key     schema.QueueTriggerKey
 	head    queuerules.Candidate // no due job comes before it; it has no order key and no attempts
-	isTimed bool                 // a delayed job or an ended lease is due
+	isTimed bool                 // a delayed job or an ended lease is due, or a job in a slot: these are not in the order of claims
 }
 
 func compareTriggers(a, b listedTrigger) int {

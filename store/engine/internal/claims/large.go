@@ -38,14 +38,22 @@ type largeScope struct {
 	resumeAt atomic.Pointer[position] // where the last search has stopped in the ready entries; nil before the first
 }
 
-func (s *scopeState) largeScopeOf(triggers []string) (large *largeScope) {
-	s.updateHints(triggers, func(h *claimHints) {
+// largeScopeOf returns a list for each set of kinds that named limits leave without room. So these keep their places in the others.
+func (s *scopeState) largeScopeOf(triggers, fullKinds []string) (large *largeScope) {
+	s.updateHints(listName(triggers, fullKinds), func(h *claimHints) {
 		if h.large == nil {
 			h.large = &largeScope{}
 		}
 		large = h.large
 	})
 	return large
+}
+
+func listName(triggers, fullKinds []string) []string {
+	if len(fullKinds) == 0 {
+		return triggers
+	}
+	return slices.Concat(triggers, []string{""}, fullKinds)
 }
 
 // A largeSearch is the part of a search that only a large scope needs.
@@ -58,8 +66,12 @@ type largeSearch struct {
 }
 
 // beginLarge has steps 1 and 2. The view has the key of a single queue.
-func (s *search) beginLarge(ctx context.Context, view jobqueue.View, now time.Time) error {
-	known := s.state.largeScopeOf(s.request.Triggers)
+func (s *search) beginLarge(ctx context.Context, view jobqueue.View, now time.Time) (err error) {
+	s.fullKinds, err = s.findFullKinds(ctx, now)
+	if err != nil {
+		return err
+	}
+	known := s.state.largeScopeOf(s.request.Triggers, s.fullKinds)
 	s.list = &known.list
 	s.large = &largeSearch{known: known, knownAbove: occurrence.MaxPriority}
 	s.timers = map[schema.QueueTriggerKey]listedTrigger{}
@@ -72,6 +84,7 @@ func (s *search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 		from = &firstReady
 	}
 	filter := newTriggerFilter(s.request, view.OnlyQueue(s.request.Scope))
+	filter.fullKinds = s.fullKinds
 	s.large.scan = newWakeScan(s.claimer.handle.DB, filter, &known.stops, *from, now)
 	for i := 0; i < timerRepairs && s.large.scan.hasMoreTimers; i++ {
 		if err := s.scanTimers(ctx); err != nil {
@@ -162,6 +175,9 @@ func (s *search) probeListed(ctx context.Context, triggers []listedTrigger) erro
 		return err
 	}
 	s.noteProbe(view, p, now)
+	if err := s.applyLimits(ctx, view.Triggers, now); err != nil {
+		return err
+	}
 	for _, key := range keys {
 		if s.probed[key] == nil {
 			s.probed[key] = nil
@@ -233,11 +249,8 @@ func (s *search) readTurns(ctx context.Context) error {
 
 // noteClaim passes on what a committed claim has learnt: the turns that it has used, and the jobs that come next in its triggers.
 func noteClaim(s *scopeState, c *claim) {
-	var large *largeScope
-	s.updateHints(c.request.Triggers, func(h *claimHints) {
-		h.times.claimed += len(c.claimed)
-		large = h.large
-	})
+	s.updateHints(c.request.Triggers, func(h *claimHints) { h.times.claimed += len(c.claimed) })
+	large := s.hintsOf(listName(c.request.Triggers, c.fullKinds)).large
 	if large == nil {
 		return
 	}
@@ -257,7 +270,8 @@ func (t *claimTrigger) firstLeft() (first listedTrigger, ok bool) {
 		if !isLeft {
 			continue
 		}
-		first.isTimed = first.isTimed || entry.Phase != schema.Ready
+		first.isTimed = first.isTimed || entry.Phase != schema.Ready || entry.IsInSlot()
+		c.Rank = 0
 		if !ok || c.Compare(first.head) < 0 {
 			first.head = queuerules.Candidate{Number: c.Number, Priority: c.Priority, IsCompensation: c.IsCompensation}
 			ok = true

@@ -14,7 +14,9 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // maxRepicks is how often a claim picks again because others have locked its picks.
@@ -28,9 +30,15 @@ type claim struct {
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger
-	// outside and leftOut are those of the batch.
-	outside []rankedTrigger
-	leftOut int
+	// outside, leftOut and fullKinds are those of the batch.
+	outside   []rankedTrigger
+	leftOut   int
+	fullKinds []string
+	// book has the named limits of the triggers, and allowances the room of their keys in the current round.
+	book       *limits.Book
+	allowances map[limits.Key]*queuerules.Allowance
+	// mustSearchAgain says that another search would look elsewhere: the claim has moved jobs into slots, or met unexpected limits.
+	mustSearchAgain bool
 	// needsMoreTriggers says that a trigger outside the batch comes before some of its jobs, so the claim has left them.
 	needsMoreTriggers bool
 	// lastTurn is the greatest turn that the claim knows or has given.
@@ -65,8 +73,13 @@ type claimTrigger struct {
 	// the leases, including those of compensations and of cancelled jobs that may still run.
 	dueTrigger
 
-	// window is how many jobs a round reads in each phase. It only grows.
-	window int
+	// window is how many jobs a round reads in each phase. It only grows, from firstWindow on.
+	window, firstWindow int
+	// slots get windows too, and servedSlots have got a lease.
+	slots       []schema.Slot
+	servedSlots map[schema.Slot]bool
+	// wasRefused says that the worker or another's lock has kept the claim from a job.
+	wasRefused bool
 	// skipped has the numbers of the jobs that another transaction has locked or changed. They are no candidates.
 	skipped map[uint64]bool
 	// compensated is the trigger whose jobs this one compensates for, and compensating is the reverse. Either is nil if the claim
@@ -81,6 +94,11 @@ type claimTrigger struct {
 	entries map[uint64]schema.DueIndexEntry
 	// truncated has the last job of each phase whose window is full of due jobs. Only these phases can have more.
 	truncated map[schema.Phase]queuerules.Candidate
+	// deepSlots has the last job of each slot whose window is full.
+	deepSlots []queuerules.Candidate
+	// hasKeys says that a candidate has a limit key. keyTurns are those before the round's picks.
+	hasKeys  bool
+	keyTurns schema.KeyTurns
 	// firstWaiting has, for each order key of the candidates, the least number among its ready and delayed jobs.
 	firstWaiting map[string]uint64
 	// storedLeases and storedTurn are Leases and Turn as the database has them.
@@ -98,7 +116,11 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		return nil, err
 	}
 	for {
-		c, err := runClaim(ctx, &cl.stateOf(req.Scope).busy, cl.handle.DB, func() *claim { return newClaim(req, who, b) })
+		begin, err := cl.prepareClaim(ctx, req, who, b)
+		if err != nil {
+			return nil, err
+		}
+		c, err := runClaim(ctx, &cl.stateOf(req.Scope).busy, cl.handle.DB, begin)
 		if errors.Is(err, errIsolationChanged) {
 			continue
 		}
@@ -107,6 +129,10 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		}
 		if c.hasGivenUp {
 			cl.handle.Changed(jobqueue.Notice(req.Scope.EventStore))
+		}
+		noteKeys(c)
+		if !c.book.IsEmpty() {
+			cl.cache.unusedKeys.NoteTaken(len(c.claimed))
 		}
 		c.logQuarantines(port.MarksOf(ctx).Logger)
 		for i := range c.claimed {
@@ -119,8 +145,30 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 	}
 }
 
+// prepareClaim returns the function that makes each attempt of a claim.
+//
+// If the database has partitions, it reads which limits the triggers have, so that a claim without any stays on one server. A claim
+// that is under way at the moment when its kind gets its first limit can then miss that.
+func (cl *Claimer) prepareClaim(ctx context.Context, req occurrence.ClaimOccurrences, who claimant, b batch) (begin func() *claim, _ error) {
+	var read *table.Read[schema.LimitedTriggerRow]
+	begin = func() *claim {
+		c := newClaim(req, who, b)
+		c.book = cl.cache.limits.NewBook(req.Scope.EventStore)
+		if read != nil {
+			c.findLimitedTriggers()
+			c.mustSearchAgain = c.book.NoteTriggers(read)
+		}
+		return c
+	}
+	if cl.handle.Partition == nil {
+		return begin, nil
+	}
+	read = begin().findLimitedTriggers()
+	return begin, cl.handle.DB.Read(ctx, &read.Read)
+}
+
 func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
-	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, retryAfter: time.Hour}
+	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, retryAfter: time.Hour}
 	window := shareOfWindow(req.Max, len(b.triggers))
 	for _, due := range b.triggers {
 		c.triggers = append(c.triggers, newClaimTrigger(due, window))
@@ -131,7 +179,7 @@ func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
 }
 
 func newClaimTrigger(due dueTrigger, window int) *claimTrigger {
-	return &claimTrigger{dueTrigger: due, window: window, skipped: map[uint64]bool{}}
+	return &claimTrigger{dueTrigger: due, window: window, firstWindow: window, slots: openSlots(due.scan), skipped: map[uint64]bool{}}
 }
 
 // trigger returns nil if the claim does not have the trigger.
@@ -180,7 +228,7 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 		}
 
 		// Take. If each pick has become a lease, or there was none, the claim is done.
-		picks = c.keepInBatch(picks)
+		picks = c.keepInBatch(c.keepAboveUnseenKeys(picks))
 		before := len(c.claimed)
 		hasSkipped, err := c.takeInParts(ctx, tx, picks)
 		if err != nil || len(c.claimed)-before == len(picks) || c.needsMoreTriggers || c.isFull {
@@ -197,11 +245,16 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 			if err := c.skipLocked(ctx, tx); err != nil {
 				return err
 			}
-		case last.Quarantine && last.OrderKey != "" && !c.hasSeveralQueues(): // the rule has stopped here: the key has a new first job
+		case last.Quarantine && last.OrderKey != "" && !c.hasSeveralQueues() && !c.hasRanks(): // the rule has stopped here: the key has a new first job
 			after = &last.Candidate
 		}
 	}
 	return nil
+}
+
+// hasRanks reports whether the order of the candidates can change from round to round.
+func (c *claim) hasRanks() bool {
+	return slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.hasKeys })
 }
 
 // pick asks the rule for as many jobs as the request still lacks.

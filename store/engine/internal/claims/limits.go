@@ -148,6 +148,7 @@ func (c *claim) admit(t *claimTrigger, candidate queuerules.Candidate) bool {
 		admitted = c.link.Admit(jobhost.Job{Scope: t.scope, Number: candidate.Number}, t.riskOf(candidate), c.request.Lease)
 	}
 	if !admitted {
+		t.wasRefused = true
 		c.retryAfter = min(c.retryAfter, jobhost.AskAgain)
 	}
 	return admitted

@@ -64,6 +64,9 @@ func (w *waiter) askLookout(ctx context.Context, all *waitingGroups) (allClear *
 		return nil, err
 	}
 	// These sweeps depend on the claim's definitions, so the lookout can't run them.
+	if err := cl.defineLimits(ctx, w.request); err != nil {
+		return nil, err
+	}
 	hasCompensations, err := cl.sweepGiveUps(ctx, w.request, cl.stateOf(w.request.Scope), false)
 	if err != nil || hasCompensations {
 		return nil, err
@@ -108,7 +111,7 @@ func (cl *Claimer) lookOut(ctx context.Context, whole countersign.Scope, most in
 			r.lull.stopListening()
 		}
 	}()
-	s := newSearch(cl, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, cl.stateOf(whole))
+	s := newSearch(cl, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, cl.stateOf(whole), nil)
 	s.shortcut = shortcut{} // it would miss triggers
 	s.batchSize = most
 	s.ignoresLimits = true

@@ -12,6 +12,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -63,6 +64,9 @@ func Peek(ctx context.Context, db driver.Reader, scope countersign.Scope, now ti
 	if err != nil {
 		return nil, err
 	}
+	if err := p.doubtLimited(ctx, db); err != nil {
+		return nil, err
+	}
 	slices.SortFunc(p.found, func(a, b peeked) int { return cmp.Or(cmp.Compare(a.rank(), b.rank()), a.Compare(b.Candidate)) })
 	keys := make([]jobqueue.JobKey, len(p.found))
 	for i, job := range p.found {
@@ -77,6 +81,25 @@ type peek struct {
 	rows    map[schema.QueueTriggerKey]schema.QueueTriggerRow
 	now     time.Time
 	found   []peeked
+}
+
+// doubtLimited takes the jobs with named limits for guesses, so that they come after those that are sure to have room.
+func (p *peek) doubtLimited(ctx context.Context, db driver.Reader) error {
+	if len(p.found) < 2 {
+		return nil
+	}
+	triggers := make([]string, len(p.found))
+	for i, job := range p.found {
+		triggers[i] = job.trigger.Trigger
+	}
+	book := limits.NewBook(p.request.Scope.EventStore)
+	if err := book.ReadLimits(ctx, db, triggers); err != nil {
+		return err
+	}
+	for i, job := range p.found {
+		p.found[i].isGuess = job.isGuess || len(book.LimitsOf(job.trigger.Trigger)) > 0
+	}
+	return nil
 }
 
 // findDue returns the triggers that have due jobs, and are not paused.

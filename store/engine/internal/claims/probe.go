@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at"))
+var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key"))
 
 // A dueTrigger is a trigger in a queue that had something to claim when it was probed.
 type dueTrigger struct {
@@ -24,7 +24,22 @@ type dueTrigger struct {
 	phases []schema.Phase    // a claim reads candidates only from these
 	bounds lowerBounds       // where it begins to read in each phase; nil unless the probe took a shortcut
 
+	// These are for named limits and keys.
+	firstReady    schema.OccurrenceRow   // zero if there is none that is due
+	firstTimed    []schema.OccurrenceRow // the due one of each other phase
+	mayQuarantine bool                   // so a claim is worth while without room
+	scan          *keyScan               // nil unless it has jobs in slots, or a limit per key
+
 	standing // of its queue; zero until the trigger is in a batch
+}
+
+// setHeads takes the first job of each phase that has a due one, in the order of the phases.
+func (t *dueTrigger) setHeads(heads []schema.OccurrenceRow) {
+	t.firstTimed = heads
+	if len(heads) > 0 && heads[0].Phase == schema.Ready {
+		t.firstReady = heads[0]
+		t.firstTimed = heads[1:]
+	}
 }
 
 func wantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
@@ -87,6 +102,7 @@ func (s *search) newProbe(view jobqueue.View, sc shortcut) probe {
 func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 	entries := map[schema.QueueTriggerKey]listedTrigger{}
 	phases := map[schema.QueueTriggerKey][]schema.Phase{}
+	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	live := map[schema.QueueTriggerKey]int{}
 	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
 	for row := range p.heads.Each {
@@ -94,6 +110,7 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 		switch {
 		case row.IsDue(now):
 			phases[key] = append(phases[key], row.Phase)
+			heads[key] = append(heads[key], row)
 			attempts[key] = max(attempts[key], row.CountedAttempts())
 			keepFirst(entries, s.entryOf(row))
 		case !row.IsBlocked():
@@ -123,10 +140,12 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 		}
 		lane := queuerules.Lane{Settings: settingsOf(t), Live: live[key], Tokens: tokens}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
-		mayBeExhausted := attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased) || t.Leases == jobqueue.CountAgain
-		mayQuarantine := mayBeExhausted && lane.Settings.Paused.At.IsZero()
+		mayBeExhausted := attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased)
+		mayQuarantine := (mayBeExhausted || t.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
 		if s.ignoresLimits || lane.HasRoom() || mayQuarantine || lacksDefinition(t, s.request) { // a new definition can raise the limits
-			s.probed[key] = &dueTrigger{QueueTriggerRow: t, scope: view.Scopes[t.Queue], phases: phases[key], bounds: p.shortcut.bounds[key]}
+			due := &dueTrigger{QueueTriggerRow: t, scope: view.Scopes[t.Queue], phases: phases[key], bounds: p.shortcut.bounds[key], mayQuarantine: mayBeExhausted}
+			due.setHeads(heads[key])
+			s.probed[key] = due
 			s.list.set(entries[key])
 		} else {
 			s.obstacles.noteFull(jobhost.Limit{Scope: view.Scopes[t.Queue], Trigger: t.Trigger}, untilToken)
@@ -140,7 +159,7 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 func (s *search) entryOf(job schema.OccurrenceRow) listedTrigger {
 	key := job.QueueTrigger()
 	head := queuerules.Candidate{Number: job.Number, Priority: job.Priority, IsCompensation: compensates(s.request, key)}
-	return listedTrigger{key: key, head: head, isTimed: job.Phase != schema.Ready}
+	return listedTrigger{key: key, head: head, isTimed: job.Phase != schema.Ready || job.IsInSlot()}
 }
 
 // keepFirst merges an entry into that of the same trigger.

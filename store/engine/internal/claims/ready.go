@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -79,22 +80,28 @@ func (k *knownStops) pass(from, to position) (wasKnown bool) {
 type triggerFilter struct {
 	request occurrence.ClaimOccurrences // its Triggers are sorted
 	queue   int64                       // the only one that is wanted, or 0 for all
+
+	fullKinds []string // are not wanted
 }
 
 func newTriggerFilter(req occurrence.ClaimOccurrences, queue int64) triggerFilter {
 	if !slices.IsSorted(req.Triggers) {
 		req.Triggers = slices.Sorted(slices.Values(req.Triggers))
 	}
-	return triggerFilter{req, queue}
+	return triggerFilter{request: req, queue: queue}
 }
 
 func (f triggerFilter) wants(key schema.QueueTriggerKey) bool {
-	return (f.queue == 0 || f.queue == key.Queue) && wantsTrigger(f.request, key.Trigger)
+	return (f.queue == 0 || f.queue == key.Queue) && f.wantsTrigger(key.Trigger)
+}
+
+func (f triggerFilter) wantsTrigger(trigger string) bool {
+	return wantsTrigger(f.request, trigger) && !slices.Contains(f.fullKinds, limits.KindOf(trigger))
 }
 
 // skip returns the farthest position before which no wanted entry follows those at p.
 func (f triggerFilter) skip(p position) position {
-	if wantsTrigger(f.request, p.trigger) && (f.queue == 0 || p.queue < f.queue) {
+	if f.wantsTrigger(p.trigger) && (f.queue == 0 || p.queue < f.queue) {
 		p.queue = max(p.queue, f.queue-1)
 		return p
 	}

@@ -1,6 +1,7 @@
 package claims
 
 import (
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/isolation"
@@ -25,6 +26,11 @@ func (o *obstacles) noteFull(limit jobhost.Limit, untilToken time.Duration) {
 
 // add notes the triggers that a claim has left without room, and the order keys of the due jobs that it has left.
 func (o *obstacles) add(c *claim) {
+	for k := range c.allowances {
+		if u := c.book.Use(k); u.Room(c.now) == 0 {
+			o.noteFull(jobhost.NamedLimits, u.Wait(c.now))
+		}
+	}
 	for _, t := range c.triggers {
 		for _, job := range t.lane.Candidates {
 			if _, isLeft := t.entries[job.Number]; isLeft && job.OrderKey != "" {
@@ -50,11 +56,15 @@ func (c *claim) report(found obstacles, hasMore bool) *jobhost.Report {
 	return &jobhost.Report{
 		Leases:     len(c.claimed),
 		Now:        c.now,
-		HasMore:    hasMore || len(c.claimed) >= c.request.Max || len(c.outside) > 0 || c.isContended,
+		HasMore:    hasMore || len(c.claimed) >= c.request.Max || len(c.outside) > 0 || c.isContended || c.hasUnseenKeys(),
 		UntilToken: found.untilToken,
 		Full:       found.full,
 		Fragile:    c.fragile,
 	}
+}
+
+func (c *claim) hasUnseenKeys() bool {
+	return c.mustSearchAgain || slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.hasMoreKeys() && t.lane.HasRoom() })
 }
 
 // noteIfFragile follows the lease of a job: see [jobhost.Report].

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -25,6 +26,11 @@ type search struct {
 	list *dueList
 	// large is nil in a small scope.
 	large *largeSearch
+	// fullKinds are those that a large search leaves out, because a named limit has no room for them.
+	fullKinds []string
+	// book is nil until a trigger has needed it.
+	book   *limits.Book
+	rounds *keyRounds
 	// shortcut is open if the probes take one. If they find nothing, the search begins again without it.
 	shortcut shortcut
 
@@ -45,8 +51,8 @@ type search struct {
 	next time.Duration
 }
 
-func newSearch(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState) *search {
-	s := &search{claimer: cl, request: req, state: state, batchSize: max(req.Max, leastBatch), next: time.Hour}
+func newSearch(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState, rounds *keyRounds) *search {
+	s := &search{claimer: cl, request: req, state: state, rounds: rounds, batchSize: max(req.Max, leastBatch), next: time.Hour}
 	if sc := state.hintsOf(req.Triggers).shortcut; time.Now().Before(sc.until) {
 		s.shortcut = sc
 	}
@@ -58,6 +64,7 @@ func (s *search) restart() {
 	s.restoreStalled()
 	s.list = nil
 	s.large = nil
+	s.book = nil
 	s.shortcut = shortcut{}
 }
 
@@ -118,13 +125,16 @@ func (s *search) begin(ctx context.Context) error {
 	if err := s.claimer.sweepTimes(ctx, s.state, now); err != nil {
 		return err
 	}
+	if err := s.claimer.sweepKeys(ctx, s.request.Scope.EventStore, now); err != nil {
+		return err
+	}
 	if view.IsLarge() {
 		return s.beginLarge(ctx, view, now)
 	}
 	s.list = &dueList{}
 	s.noteProbe(view, p, now)
-	if s.shortcut.isOpen() {
-		return nil
+	if err := s.applyLimits(ctx, view.Triggers, now); err != nil || s.shortcut.isOpen() {
+		return err
 	}
 	return s.tryShortcut(ctx, view, p, took, now)
 }

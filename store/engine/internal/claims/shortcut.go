@@ -60,7 +60,9 @@ func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) lowerBounds {
 		schema.Leased:  {at: recently.UnixMicro()},
 	}
 	for _, row := range heads {
-		if row.IsDue(now) && (row.Phase == schema.Ready || row.At <= recently.UnixMicro()) {
+		if row.IsInSlot() { // a new key can have any slot
+			delete(b, schema.Ready)
+		} else if row.IsDue(now) && (row.Phase == schema.Ready || row.At <= recently.UnixMicro()) {
 			b[row.Phase] = duePosition{row.At, row.Number - 1}
 		}
 	}

@@ -7,6 +7,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -23,14 +25,21 @@ type scopeState struct {
 	mu sync.Mutex // guards the other fields, and is never held during a read
 
 	// hints are kept by the triggers that claims ask for: see hintsKey.
-	hints map[string]claimHints
+	hints     map[string]claimHints
+	rotations map[schema.QueueTriggerKey]*keyRotation
 }
 
 // maxHints bounds the memory of programs whose claims keep changing.
 const maxHints = 100
 
 // A Cache has the state of each scope, for all handles of a process on one database. The zero value is empty.
-type Cache struct{ scopes jobqueue.PerScope[scopeState] }
+type Cache struct {
+	scopes jobqueue.PerScope[scopeState]
+
+	limits      limits.Hints
+	definitions limits.Definitions
+	unusedKeys  limits.Sweep
+}
 
 func (cl *Claimer) stateOf(scope countersign.Scope) *scopeState {
 	return cl.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, view: cl.views.Of(scope)} })

@@ -63,15 +63,20 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 				failed = append(failed, jobqueue.FailedJob{Queue: t.Queue, Item: exhausted})
 			}
 			quarantined = append(quarantined, row)
-			t.phases = jobqueue.Unfinished // its successor becomes ready
+			c.book.Release(jobqueue.KeyOf(row))
+			c.mustSearchAgain = c.mustSearchAgain || t.hasKeys // its slot can have others, and its successor can be in any
+			t.phases = jobqueue.Unfinished                     // its successor becomes ready
 		default:
 			leased := queuerules.Claim(row.ToItem(t.scope), c.request, c.now)
+			c.book.Release(jobqueue.KeyOf(row))
+			leased.HasPlaces = c.book.Take(t.Queue, leased, c.now)
 			moved.Add(schema.NewOccurrenceRow(t.Queue, leased, c.now))
 			c.claimed = append(c.claimed, claimedOf(leased))
 			if c.isIsolated() {
 				c.noteLease(schema.JobLease{Queue: t.Queue, Number: p.Number, Epoch: leased.Epoch}, t.riskOf(p.Candidate))
 			}
 			c.noteIfFragile(t, p.Candidate)
+			t.useKeyTurn(p.Candidate)
 			delete(t.entries, p.Number)
 			c.useTurn(t, p.Priority)
 			newLeases[t]++
@@ -104,7 +109,7 @@ func (c *claim) chargeTriggers(newLeases map[*claimTrigger]int) (counts, rates d
 		case t.RateLimit.Count > 0:
 			t.RateAt = t.Bucket().Take(newLeases[t], c.now)
 			limited.Add(t.QueueTriggerRow)
-		case t.Leases != t.storedLeases, t.Turn != t.storedTurn: // each write leaves a version of the row that later claims may have to pass
+		case t.Leases != t.storedLeases, t.Turn != t.storedTurn, t.hasKeys: // each write leaves a version of the row that later claims may have to pass
 			unlimited.Add(t.QueueTriggerRow)
 		}
 	}

@@ -58,7 +58,7 @@ type waitingGroups struct {
 // A groupKey has all of a request that decides whether a poll finds anything.
 type groupKey struct {
 	scope  countersign.Scope
-	wanted string // the triggers and the definitions, in JSON
+	wanted string // the triggers, the definitions and the limits, in JSON
 	worker string // only in step 5
 }
 
@@ -67,6 +67,9 @@ func groupKeyOf(req occurrence.ClaimOccurrences) groupKey {
 	wanted := occurrence.ClaimOccurrences{Triggers: triggers}
 	if len(req.Definitions) > 0 {
 		wanted.Definitions = req.Definitions
+	}
+	if len(req.Limits) > 0 {
+		wanted.Limits = req.Limits
 	}
 	encoded, _ := json.Marshal(wanted) // names and numbers can always be encoded
 	return groupKey{scope: req.Scope, wanted: string(encoded)}
@@ -176,6 +179,7 @@ type waiter struct {
 	isOver    chan struct{} // is closed at the deadline
 	hasPolled bool
 	pauses    lockPauses
+	rounds    keyRounds
 }
 
 // errOtherGroup tells a claim to change its group, as in step 5.
@@ -295,7 +299,7 @@ func (w *waiter) poll(ctx context.Context, g *claimGroup) ([]occurrence.Claimed,
 	w.hasPolled = true
 	w.remote.wasRefused = false
 	beganAt := w.claimer.waiting.clock.Add(1)
-	claimed, next, err := w.claimer.poll(ctx, w.request, claimant{remote: w.remote})
+	claimed, next, err := w.claimer.poll(ctx, w.request, claimant{remote: w.remote, rounds: &w.rounds})
 	holdsForAll := g.key.worker != "" || !w.remote.wasRefused
 	if len(claimed) == 0 && err == nil && holdsForAll {
 		g.emptyAt.Store(beganAt)

@@ -62,6 +62,7 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 	reach := c.reachOf(picks)
 	truncated := 0
 	for _, t := range c.triggers {
+		t.noteDeepSlots(picks)
 		truncated += min(len(t.truncated), 1)
 	}
 	for _, t := range c.triggers {
@@ -117,11 +118,21 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return err
 	}
+	slots := map[*claimTrigger][]schema.Slot{}
 	for row := range locked.Each {
-		if row.Phase == schema.Delayed && row.At <= c.now.UnixMicro() {
-			row.SetReady(c.request.Scope.EventStore, false)
-			moved.Add(row)
+		if row.Phase != schema.Delayed || row.At > c.now.UnixMicro() {
+			continue
 		}
+		row.SetReady(c.request.Scope.EventStore, false)
+		moved.Add(row)
+		t := c.trigger(row.QueueTrigger())
+		if row.IsInSlot() {
+			slots[t] = append(slots[t], slotOf(row))
+		}
+		c.mustSearchAgain = c.mustSearchAgain || row.IsInSlot() || len(t.lane.KeyLimits) > 0
+	}
+	for t, moved := range slots {
+		t.addSlotsOf(moved, c.request.Max)
 	}
 	return tx.Write(ctx, moved.Write)
 }

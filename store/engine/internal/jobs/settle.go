@@ -57,6 +57,12 @@ func (q *Queues) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOc
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
+	if req.Throttles != "" {
+		req.Delay = min(req.Delay, occurrence.MaxThrottle)
+		if err := q.throttle(ctx, req); err != nil {
+			return occurrence.Settled{}, err
+		}
+	}
 	setback := port.MarksOf(ctx).Setback
 	return q.settle(ctx, "release", req.Scope, req.Lease, func(i queuerules.Item, s occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		return decideRelease(i, req, setback, s.AttemptLimit, now)

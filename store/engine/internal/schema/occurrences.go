@@ -262,6 +262,9 @@ func (r *OccurrenceRow) Entry() DueIndexEntry {
 	return DueIndexEntry{r.Phase, r.At, r.CountedAttempts()}
 }
 
+// IsInSlot is [OccurrenceRow.IsInSlot].
+func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && Slot(e.at) < LastSlot }
+
 // QueueTrigger returns the key of the row's trigger.
 func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }
 

@@ -1,0 +1,198 @@
+package claims
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// A scan passes over a bounded number of full keys, so that they can't slow down a claim that has other work. Mostly it sees all keys, or
+// enough with room. Otherwise two things ensure that no job is overlooked:
+//
+//   - The next scan of the process goes on where this one has ended. It also looks at the keys that were served last, so those keep
+//     their pace meanwhile.
+//   - A claim that finds nothing searches again, until it has gone round all keys from the beginning. One that can wait pauses between
+//     these steps. So only an empty claim costs more with each full key that has jobs.
+
+// A keyRotation is what a process remembers of the keys of a trigger. It is safe for concurrent use.
+type keyRotation struct {
+	mu     sync.Mutex
+	stops  []schema.Slot          // that had a backlog, ascending
+	resume []slotRange            // what is left of a round, or nil
+	served []schema.OccurrenceRow // a job of each slot that the last claim has served during that round
+}
+
+// maxRotations bounds the triggers whose rotations a scope remembers.
+const maxRotations = 10_000
+
+func (s *scopeState) rotationOf(key schema.QueueTriggerKey) *keyRotation {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.rotations[key] == nil {
+		if len(s.rotations) >= maxRotations {
+			clear(s.rotations)
+		}
+		txn.Put(&s.rotations, key, &keyRotation{})
+	}
+	return s.rotations[key]
+}
+
+// stopsIn returns the first n stops in a range, apart from its end.
+func (r *keyRotation) stopsIn(within slotRange, n int) []schema.Slot {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	first, _ := slices.BinarySearch(r.stops, within.after+1)
+	end, _ := slices.BinarySearch(r.stops, within.last)
+	return slices.Clone(r.stops[first:max(first, min(end, first+n))])
+}
+
+// pass notes that no slot between two has jobs, and whether the second one has a backlog.
+func (r *keyRotation) pass(from, to schema.Slot, hasBacklog bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	first, _ := slices.BinarySearch(r.stops, from+1)
+	end, isKnown := slices.BinarySearch(r.stops, to)
+	if hasBacklog && !isKnown {
+		r.stops = slices.Replace(r.stops, first, end, to)
+	} else {
+		r.stops = slices.Delete(r.stops, first, end)
+	}
+}
+
+func (r *keyRotation) resumeAt(rest []slotRange) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.resume = slices.Clone(rest)
+}
+
+// noteEnd follows a scan. If it has enough keys, the claim decides how it goes on.
+func (k *keyScan) noteEnd() {
+	if !k.isEnough {
+		k.rotation.resumeAt(k.rest)
+	}
+}
+
+// noteKeys follows a committed claim.
+func noteKeys(c *claim) {
+	for _, t := range c.triggers {
+		k := t.scan
+		if k == nil {
+			continue
+		}
+		served := slices.DeleteFunc(slices.Clone(k.open), func(job schema.OccurrenceRow) bool { return !t.servedSlots[slotOf(job)] })
+		hadChance := t.lane.HasRoom() && !t.wasRefused && len(c.claimed) < c.request.Max && !c.needsMoreTriggers && !c.isFull
+		switch {
+		case len(served) > 0:
+			k.rotation.mu.Lock()
+			k.rotation.served = served
+			k.rotation.mu.Unlock()
+			if k.isEnough { // the trigger's row says where to go on
+				k.rotation.resumeAt(nil)
+			}
+		case hadChance:
+			k.isFruitless = true
+			k.rotation.resumeAt(k.rest)
+		}
+	}
+}
+
+// How long a claim that can wait pauses between the steps of a round.
+const (
+	pausePerStep      = 3 // times as long as the step
+	shortestStepPause = time.Millisecond
+)
+
+// keyRounds say how far one call has come in the keys of each trigger, while it finds nothing. The zero value is ready for use.
+type keyRounds struct {
+	rounds map[schema.QueueTriggerKey]*keyRound
+
+	nextAt     time.Time // the earliest time at which an earlier step has expected room, or zero
+	resumeAt   time.Time // the end of the pause after the last step
+	wasNoticed bool      // a notice has ended such a pause, and its job can be among the keys that were passed
+}
+
+type keyRound struct {
+	rest    []slotRange // nil is from the beginning
+	isWhole bool        // it has begun at the beginning
+	isDone  bool
+	scan    *keyScan // of the current step, or nil
+}
+
+// newScan returns the scan of a trigger for the current step.
+func (all *keyRounds) newScan(state *scopeState, t *dueTrigger, want int) *keyScan {
+	k := newKeyScan(t, state.rotationOf(t.Key()), want)
+	k.rotation.mu.Lock()
+	defer k.rotation.mu.Unlock()
+	round := all.rounds[t.Key()]
+	if round == nil {
+		round = &keyRound{rest: k.rotation.resume, isWhole: len(k.rotation.resume) == 0}
+		txn.Put(&all.rounds, t.Key(), round)
+	}
+	round.scan = k
+	if len(round.rest) > 0 {
+		k.rest = slices.Clone(round.rest)
+	}
+	if len(k.rotation.resume) > 0 {
+		k.extra = k.rotation.served
+	}
+	return k
+}
+
+// newKeyScan returns a scan from the beginning.
+func newKeyScan(t *dueTrigger, rotation *keyRotation, want int) *keyScan {
+	k := &keyScan{trigger: t, rotation: rotation, want: want, mayPass: maxFullKeys, jobsPerKey: 1}
+	k.rest = rangesOf(schema.DecodeKeyTurns(t.KeyTurns))
+	if !t.firstReady.IsInSlot() {
+		k.firstPlain = t.firstReady
+	}
+	return k
+}
+
+// advance follows a search that has found nothing. It reports whether keys are left to look at.
+func (all *keyRounds) advance() (hasMore bool) {
+	for _, round := range all.rounds {
+		k := round.scan
+		round.scan = nil
+		if k == nil || !k.isFruitless || round.isDone { // something else holds the trigger back
+			continue
+		}
+		round.rest = k.rest
+		if len(round.rest) == 0 {
+			round.isDone = round.isWhole
+			round.isWhole = true
+		}
+		hasMore = hasMore || !round.isDone
+	}
+	return hasMore
+}
+
+// beginStep is called by each poll.
+func (all *keyRounds) beginStep() {
+	all.wasNoticed = all.wasNoticed || time.Now().Before(all.resumeAt)
+}
+
+// pause returns how long a claim waits before the next step. This one has begun at began, and expects room after next.
+func (all *keyRounds) pause(began time.Time, next time.Duration) time.Duration {
+	now := time.Now()
+	if all.nextAt.IsZero() || now.Add(next).Before(all.nextAt) {
+		all.nextAt = now.Add(next)
+	}
+	pause := min(max(pausePerStep*now.Sub(began), shortestStepPause), txn.IdlePause/2)
+	all.resumeAt = now.Add(pause)
+	return pause
+}
+
+// finish follows the last step, and returns how long the claim can wait until it begins again.
+func (all *keyRounds) finish(next time.Duration) time.Duration {
+	if !all.nextAt.IsZero() {
+		next = min(next, max(time.Until(all.nextAt), 0))
+	}
+	if all.wasNoticed {
+		next = 0
+	}
+	*all = keyRounds{}
+	return next
+}

@@ -1,0 +1,230 @@
+package claims
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+// Within a claim's transaction, each slot that the scan has found open gets a small window of its own. The keys of a trigger then take
+// turns in the order of their slots, and the claim stores in the trigger's row how far they have come.
+
+var jobsInSlot = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "", table.Show(candidateColumns))
+
+// leastDepth is the smallest window of a slot. It shows whether the slot has more than one job.
+const leastDepth = 2
+
+func openSlots(k *keyScan) (slots []schema.Slot) {
+	if k == nil {
+		return nil
+	}
+	for _, job := range k.open {
+		slots = append(slots, slotOf(job))
+	}
+	return slots
+}
+
+// hasMoreKeys reports whether the scan has left keys for later claims.
+func (t *claimTrigger) hasMoreKeys() bool { return t.scan != nil && t.scan.isEnough }
+
+// depth returns the window of each slot.
+func (t *claimTrigger) depth(most int) int {
+	share := t.window / len(t.slots)
+	switch {
+	case t.window > t.firstWindow:
+		return max(share, 2*leastDepth)
+	case t.hasMoreKeys():
+		return leastDepth
+	case t.scan != nil && t.scan.mostRoom > 0:
+		most = min(most, t.scan.mostRoom)
+	}
+	return max(min(share, most), leastDepth)
+}
+
+// findSlotWindows returns the reads for the windows of all slots.
+func (c *claim) findSlotWindows() (bySize map[int]*table.Read[schema.OccurrenceRow]) {
+	for _, t := range c.triggers {
+		if len(t.slots) == 0 {
+			continue
+		}
+		size := t.depth(c.request.Max)
+		if bySize[size] == nil {
+			txn.Put(&bySize, size, table.Find(jobsInSlot))
+			bySize[size].Limit = size
+		}
+		lookUp := t.In(schema.Ready)
+		for _, slot := range t.slots {
+			lookUp.At = int64(slot)
+			bySize[size].Add(lookUp)
+		}
+	}
+	return bySize
+}
+
+// addSlotCandidates is [claim.addCandidates] for the windows of slots.
+func (c *claim) addSlotCandidates(read *table.Read[schema.OccurrenceRow]) {
+	var last schema.OccurrenceRow
+	inSlot := 0
+	for row := range read.Each {
+		if row.At != last.At || row.QueueTrigger() != last.QueueTrigger() {
+			inSlot = 0
+		}
+		last = row
+		inSlot++
+		t := c.trigger(row.QueueTrigger())
+		if t == nil {
+			continue
+		}
+		candidate := t.addCandidate(row)
+		if inSlot == read.Limit {
+			t.deepSlots = append(t.deepSlots, candidate)
+		}
+	}
+}
+
+func (t *claimTrigger) slotOf(c queuerules.Candidate) schema.Slot {
+	return schema.SlotOf(t.Queue, c.Priority, c.LimitKey)
+}
+
+// rankByKey lets the keys of a trigger take turns within each priority. Jobs without a key have one turn together, and those with an
+// ended lease go first. The candidates exchange their numbers as ranks, so the trigger keeps its standing among the others.
+func (t *claimTrigger) rankByKey() {
+	candidates := t.lane.Candidates
+	t.hasKeys = slices.ContainsFunc(candidates, func(c queuerules.Candidate) bool { return c.LimitKey != "" })
+	if !t.hasKeys {
+		return
+	}
+	type turn struct {
+		queuerules.Candidate
+		round    int
+		distance int64
+	}
+	slices.SortFunc(candidates, queuerules.Candidate.Compare)
+	turns := make([]turn, len(candidates))
+	rounds := map[schema.Slot]int{}
+	for i, c := range candidates {
+		turns[i].Candidate = c
+		if t.entries[c.Number].Phase != schema.Leased {
+			slot := t.slotOf(c)
+			rounds[slot]++
+			turns[i].round = rounds[slot]
+			turns[i].distance = t.keyTurns.Distance(slot)
+		}
+	}
+	slices.SortStableFunc(turns, func(a, b turn) int {
+		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(a.round, b.round), cmp.Compare(a.distance, b.distance))
+	})
+	ranks := make(map[uint64]uint64, len(turns))
+	for i, next := range turns {
+		next.Rank = candidates[i].Number
+		ranks[next.Number] = next.Rank
+		candidates[i] = next.Candidate
+	}
+	for i := range t.deepSlots {
+		t.deepSlots[i].Rank = ranks[t.deepSlots[i].Number]
+	}
+	for phase, last := range t.truncated {
+		last.Rank = ranks[last.Number]
+		t.truncated[phase] = last
+	}
+}
+
+// useKeyTurn follows the lease of a job. Its key goes to the back, unless that would skip keys that the scan has not reached.
+func (t *claimTrigger) useKeyTurn(job queuerules.Candidate) {
+	if !t.hasKeys || t.entries[job.Number].Phase == schema.Leased {
+		return
+	}
+	slot := t.slotOf(job)
+	txn.Put(&t.servedSlots, slot, true)
+	if t.hasMoreKeys() {
+		reached := slotOf(t.scan.open[len(t.scan.open)-1])
+		if reached.First() == slot.First() && t.keyTurns.Distance(slot) > t.keyTurns.Distance(reached) && !t.scan.hasOpen(slot) {
+			return
+		}
+	}
+	t.KeyTurns = schema.DecodeKeyTurns(t.KeyTurns).With(slot).Encode()
+}
+
+// noteDeepSlots corrects which windows of a trigger can hide a job that the claim could take. Those of a full key can't, however long
+// its backlog is. Nor does a key get a second window while others wait for their turn.
+func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) {
+	for _, phase := range []schema.Phase{schema.Ready, schema.Delayed} {
+		if last, ok := t.truncated[phase]; ok && t.lane.HasRoom() && !t.lane.HasRoomFor(last.LimitKey) {
+			delete(t.truncated, phase)
+		}
+	}
+	for _, last := range t.deepSlots {
+		if !t.lane.HasRoomFor(last.LimitKey) {
+			continue
+		}
+		isOfSlot := func(p queuerules.Pick) bool { return p.Lane == &t.lane && p.LimitKey == last.LimitKey }
+		if t.hasMoreKeys() && (last.OrderKey == "" || slices.ContainsFunc(picks, isOfSlot)) {
+			continue
+		}
+		if other, ok := t.truncated[schema.Ready]; !ok || last.Compare(other) < 0 {
+			t.truncated[schema.Ready] = last
+		}
+	}
+}
+
+// keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim.
+func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
+	for _, t := range c.triggers {
+		if !t.hasMoreKeys() || !slices.ContainsFunc(picks, func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine }) {
+			continue
+		}
+		reached := t.scan.open[len(t.scan.open)-1].Priority
+		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < reached })
+		if i > 0 && t.lane.HasRoom() {
+			picks = picks[:i]
+		}
+	}
+	return picks
+}
+
+// addSlotsOf gives a trigger windows for the first slots of the jobs that the claim has moved there.
+func (t *claimTrigger) addSlotsOf(moved []schema.Slot, most int) {
+	slices.SortFunc(moved, func(a, b schema.Slot) int {
+		return cmp.Or(cmp.Compare(a.First(), b.First()), cmp.Compare(t.keyTurns.Distance(a), t.keyTurns.Distance(b)))
+	})
+	moved = slices.DeleteFunc(slices.Compact(moved), func(slot schema.Slot) bool { return slices.Contains(t.slots, slot) })
+	t.slots = append(t.slots, moved[:min(len(moved), max(most, leastKeys))]...)
+}
+
+// moveLeftovers moves the due jobs that the claim has left to where a scan finds or skips them: into their slots, or among the ready
+// ones if they wait for the key of their queue. They were delayed, or an older release has written them.
+func (c *claim) moveLeftovers(ctx context.Context, tx driver.Tx) error {
+	locked := table.Find(jobqueue.LockEntryIfFree)
+	for _, t := range c.triggers {
+		for _, job := range t.lane.Candidates {
+			entry, isLeft := t.entries[job.Number]
+			isOutOfSlot := job.LimitKey != "" && entry.Phase != schema.Leased && !entry.IsInSlot()
+			waitsForKey := entry.Phase == schema.Delayed && t.lane.HasRoom() && !t.lane.HasRoomFor(job.LimitKey)
+			if isLeft && (isOutOfSlot || waitsForKey) {
+				locked.Add(schema.OccurrenceRowAt(t.Queue, job.Number))
+			}
+		}
+	}
+	if locked.LookUps.Len() == 0 {
+		return nil
+	}
+	if err := tx.Read(ctx, &locked.Read); err != nil {
+		return err
+	}
+	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveEntry)
+	for row := range locked.Each {
+		if row.Phase != schema.Leased && row.IsDue(c.now) {
+			row.SetReady(c.request.Scope.EventStore, false)
+			moved.Add(row)
+			c.mustSearchAgain = true
+		}
+	}
+	return tx.Write(ctx, moved.Write)
+}

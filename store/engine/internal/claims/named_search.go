@@ -1,0 +1,152 @@
+package claims
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// A search reads named limits without locks, so that a worker needs no transaction to learn that they are full. It does so only for the
+// triggers that had limits when the process last saw them, and for those that have jobs with keys.
+
+func (s *search) limitBook() *limits.Book {
+	if s.book == nil {
+		s.book = s.claimer.cache.limits.NewBook(s.request.Scope.EventStore)
+	}
+	return s.book
+}
+
+// readRooms returns how many jobs of some kinds the limits without keys let begin, up to what the request asks for.
+func (s *search) readRooms(ctx context.Context, triggers []string, now time.Time) (rooms map[string]int, _ error) {
+	book := s.limitBook()
+	if err := book.ReadLimits(ctx, s.claimer.handle.DB, triggers); err != nil {
+		return nil, err
+	}
+	demand := map[limits.Key]int{}
+	for _, trigger := range triggers {
+		for _, k := range keysWithoutKey(book, trigger) {
+			demand[k] = 1
+		}
+	}
+	if err := book.ReadKeys(ctx, s.claimer.handle.DB, demand, now); err != nil {
+		return nil, err
+	}
+	rooms = map[string]int{}
+	for _, trigger := range triggers {
+		rooms[trigger] = s.request.Max
+		for _, k := range keysWithoutKey(book, trigger) {
+			u := book.Use(k)
+			if u.Room(now) == 0 {
+				rooms[trigger] = 0
+				s.noteNoRoom(u, now)
+			}
+			if u.Options.Concurrency > 0 { // its places are only an upper bound
+				rooms[trigger] = min(rooms[trigger], u.Options.Concurrency)
+			}
+		}
+	}
+	return rooms, nil
+}
+
+// keysWithoutKey returns where the jobs of a trigger count in the limits that are not per key.
+func keysWithoutKey(book *limits.Book, trigger string) (keys []limits.Key) {
+	for _, limit := range book.LimitsOf(trigger) {
+		if !limit.PerKey {
+			keys = append(keys, limits.Key{Limit: limit.Name})
+		}
+	}
+	return keys
+}
+
+func (s *search) noteNoRoom(u *limits.Use, now time.Time) {
+	s.next = min(s.next, u.UntilRoom(now))
+	s.obstacles.noteFull(jobhost.NamedLimits, u.Wait(now))
+}
+
+// findFullKinds returns the kinds that can't begin in any queue, in ascending order. A large scope leaves them out as a whole.
+func (s *search) findFullKinds(ctx context.Context, now time.Time) ([]string, error) {
+	kinds := s.claimer.cache.limits.Of(s.request.Scope.EventStore).KindsWithoutKeys()
+	kinds = slices.DeleteFunc(kinds, func(kind string) bool {
+		return !wantsTrigger(s.request, kind) && !wantsTrigger(s.request, occurrence.GiveUpTrigger(kind))
+	})
+	if len(kinds) == 0 || s.ignoresLimits {
+		return nil, nil
+	}
+	rooms, err := s.readRooms(ctx, kinds, now)
+	return slices.DeleteFunc(kinds, func(kind string) bool { return rooms[kind] > 0 }), err
+}
+
+// applyLimits follows [search.noteProbe]. It sets aside the triggers that named limits leave no room, and finds the keys of the others.
+func (s *search) applyLimits(ctx context.Context, triggers []schema.QueueTriggerRow, now time.Time) error {
+	seen := s.claimer.cache.limits.Of(s.request.Scope.EventStore)
+	var limited []*dueTrigger
+	var names []string
+	for _, row := range triggers {
+		if t := s.probed[row.Key()]; t != nil && (t.firstReady.IsInSlot() || seen.Has(t.Trigger)) {
+			limited = append(limited, t)
+			names = append(names, t.Trigger)
+		}
+	}
+	if len(limited) == 0 || s.ignoresLimits {
+		return nil
+	}
+	rooms, err := s.readRooms(ctx, names, now)
+	if err != nil {
+		return err
+	}
+	share := max(2*s.request.Max/len(limited), leastKeys)
+	var scans []*keyScan
+	for _, t := range limited {
+		switch room := rooms[t.Trigger]; {
+		case room == 0 && !t.mayQuarantine:
+			s.setAside(t.Key())
+		case room > 0 && (t.firstReady.IsInSlot() || hasLimitPerKey(s.book, t.Trigger)):
+			t.scan = s.rounds.newScan(s.state, t, max(min(room, share), leastKeys))
+			scans = append(scans, t.scan)
+		}
+	}
+	if err := scanKeys(ctx, s.claimer.handle.DB, s.book, scans, now); err != nil {
+		return err
+	}
+	for _, scan := range scans {
+		s.noteScan(scan, now)
+	}
+	return nil
+}
+
+func hasLimitPerKey(book *limits.Book, trigger string) bool {
+	return slices.ContainsFunc(book.LimitsOf(trigger), func(limit schema.LimitRow) bool { return limit.PerKey })
+}
+
+// noteScan corrects the trigger and its entry in the list by the keys that have room.
+func (s *search) noteScan(scan *keyScan, now time.Time) {
+	t := scan.trigger
+	scan.noteEnd()
+	for _, u := range scan.full {
+		s.noteNoRoom(u, now)
+	}
+	if !scan.hasOpenPlain && !slices.Contains(t.phases, schema.Delayed) {
+		t.phases = slices.DeleteFunc(slices.Clone(t.phases), func(p schema.Phase) bool { return p == schema.Ready })
+	}
+	firsts := slices.Concat(scan.open, t.firstTimed)
+	if scan.hasOpenPlain {
+		firsts = append(firsts, scan.firstPlain)
+	}
+	if len(firsts) == 0 {
+		s.setAside(t.Key())
+		return
+	}
+	entries := map[schema.QueueTriggerKey]listedTrigger{}
+	for _, job := range firsts {
+		keepFirst(entries, s.entryOf(job))
+	}
+	if timer, ok := s.timers[t.Key()]; ok && len(t.firstTimed) > 0 {
+		keepFirst(entries, timer)
+	}
+	s.list.set(entries[t.Key()])
+}

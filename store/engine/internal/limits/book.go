@@ -1,0 +1,198 @@
+package limits
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A Book has what one search or one transaction has read of the limits of an event store. It reads each row once. It is not safe for
+// concurrent use.
+//
+// A reader calls ReadLimits and ReadKeys, and then asks each [Use] for its room. A claim uses FindTriggers, NoteTriggers and Lock in
+// place of ReadLimits, and goes on with Take and Write: see take.go.
+type Book struct {
+	eventStore string
+	hints      *Hints // can be nil
+
+	names  map[string][]string // of the limits of each kind that was read
+	limits map[string]schema.LimitRow
+	uses   map[Key]*Use
+
+	isLocked bool                                     // the transaction has locked all rows in limits
+	voidable map[jobqueue.JobKey]schema.OccurrenceRow // and these jobs, whose leases have ended
+}
+
+// NewBook returns an empty book.
+func NewBook(eventStore string) *Book {
+	return &Book{eventStore: eventStore, names: map[string][]string{}, limits: map[string]schema.LimitRow{}, uses: map[Key]*Use{}}
+}
+
+// FindTriggers returns the read that tells which limits some triggers have. Pass it to NoteTriggers.
+func (b *Book) FindTriggers(triggers []string) *table.Read[schema.LimitedTriggerRow] {
+	read := table.Find(TriggerByName)
+	for _, trigger := range triggers {
+		kind := KindOf(trigger)
+		if _, isAsked := b.names[kind]; !isAsked {
+			b.names[kind] = nil
+			read.Add(schema.LimitedTriggerRow{EventStore: b.eventStore, Trigger: kind})
+		}
+	}
+	return read
+}
+
+// NoteTriggers follows that read. It reports whether the process has expected other limits.
+func (b *Book) NoteTriggers(read *table.Read[schema.LimitedTriggerRow]) (isNews bool) {
+	for row := range read.Each {
+		b.names[row.Trigger] = row.Limits
+	}
+	return b.hints.noteKinds(b.eventStore, b.names)
+}
+
+// ReadLimits reads the limits of some triggers. With the right hints, that takes one round trip.
+func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []string) error {
+	kinds := b.FindTriggers(triggers)
+	if kinds.LookUps.Len() == 0 {
+		return nil
+	}
+	var expected []string
+	for _, trigger := range triggers {
+		expected = append(expected, b.hints.Of(b.eventStore).names[KindOf(trigger)]...)
+	}
+	if err := b.readLimits(ctx, db, LimitByName, expected, nil, &kinds.Read); err != nil {
+		return err
+	}
+	b.NoteTriggers(kinds)
+	return b.readLimits(ctx, db, LimitByName, b.allNames(), nil)
+}
+
+// Lock locks the limits of the triggers that were noted. With ifFree, it leaves those out that another transaction has locked: see
+// HasAllOf. In the same round trip it reads the keys that jobs are likely to need, which keysOf returns for a trigger.
+func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(kind string) []string) error {
+	var likely []Key
+	for kind, names := range b.names {
+		for _, name := range names {
+			if !b.hints.Of(b.eventStore).isPerKey[name] {
+				continue
+			}
+			for _, key := range keysOf(kind) {
+				likely = append(likely, Key{name, key})
+			}
+		}
+	}
+	lock := LockLimit
+	if ifFree {
+		lock = lockLimitIfFree
+	}
+	b.isLocked = true
+	return b.readLimits(ctx, tx, lock, b.allNames(), likely)
+}
+
+func (b *Book) allNames() []string { return slices.Concat(slices.Collect(maps.Values(b.names))...) }
+
+// readLimits reads those of the limits that the book lacks. It also reads their empty keys, and some others.
+func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[schema.LimitRow], names []string, keys []Key, more ...*driver.Read) error {
+	limits := table.Find(q)
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if _, isRead := b.limits[name]; isRead {
+			continue
+		}
+		limits.Add(limitNamed(b.eventStore, name))
+		if !b.hints.Of(b.eventStore).isPerKey[name] {
+			keys = append(keys, Key{Limit: name})
+		}
+	}
+	if limits.LookUps.Len() == 0 && len(more) == 0 {
+		return nil
+	}
+	keys, found := b.findKeys(keys)
+	if err := db.Read(ctx, append([]*driver.Read{&limits.Read, &found.Read}, more...)...); err != nil {
+		return err
+	}
+	for row := range limits.Each {
+		b.limits[row.Name] = row
+	}
+	b.hints.noteLimits(b.eventStore, b.limits)
+	b.noteKeys(keys, found)
+	return nil
+}
+
+// findKeys returns those of the keys that the book lacks, and their read.
+func (b *Book) findKeys(keys []Key) ([]Key, *table.Read[schema.LimitKeyRow]) {
+	keys = slices.DeleteFunc(keys, func(k Key) bool { return b.uses[k] != nil })
+	slices.SortFunc(keys, Key.compare)
+	keys = slices.Compact(keys)
+	read := table.Find(KeyByName)
+	for _, k := range keys {
+		read.Add(k.row(b.eventStore))
+	}
+	return keys, read
+}
+
+func (b *Book) noteKeys(asked []Key, found *table.Read[schema.LimitKeyRow]) {
+	for row := range found.Each {
+		if limit, ok := b.limits[row.Limit]; ok {
+			b.uses[keyOfRow(row)] = newUse(limit, row, true)
+		}
+	}
+	for _, k := range asked {
+		if limit, ok := b.limits[k.Limit]; ok && b.uses[k] == nil {
+			b.uses[k] = newUse(limit, k.row(b.eventStore), false)
+		}
+	}
+}
+
+// IsEmpty reports whether none of the triggers has a limit.
+func (b *Book) IsEmpty() bool {
+	for _, names := range b.names {
+		if len(names) > 0 {
+			return false
+		}
+	}
+	return true
+}
+
+// HasAllOf reports whether the book has each limit of a trigger.
+func (b *Book) HasAllOf(trigger string) bool {
+	return len(b.LimitsOf(trigger)) == len(b.names[KindOf(trigger)])
+}
+
+// LimitsOf returns the limits of a trigger, in the order of their names.
+func (b *Book) LimitsOf(trigger string) (limits []schema.LimitRow) {
+	for _, name := range b.names[KindOf(trigger)] {
+		if limit, ok := b.limits[name]; ok {
+			limits = append(limits, limit)
+		}
+	}
+	return limits
+}
+
+// ReadKeys reads some keys of the book's limits. demand says how many jobs can ask for each. A key's room is then exact if it is less
+// than that.
+func (b *Book) ReadKeys(ctx context.Context, db driver.Reader, demand map[Key]int, now time.Time) error {
+	if missing, found := b.findKeys(slices.Collect(maps.Keys(demand))); len(missing) > 0 {
+		if err := db.Read(ctx, &found.Read); err != nil {
+			return err
+		}
+		b.noteKeys(missing, found)
+	}
+	var unsure []*Use
+	for _, k := range slices.SortedFunc(maps.Keys(demand), Key.compare) {
+		if u := b.uses[k]; u.needsCheck(demand[k], now) {
+			unsure = append(unsure, u)
+		}
+	}
+	if err := checkPlaces(ctx, db, unsure, now); err != nil || !b.isLocked {
+		return err
+	}
+	return b.lockEnded(ctx, db, unsure, demand, now)
+}
+
+// Use returns a key that was read.
+func (b *Book) Use(k Key) *Use { return b.uses[k] }
