@@ -76,7 +76,7 @@ func TestCostOfClaimsIgnoresWhatWaitsForLimits(t *testing.T) {
 			return work(s, onePerKey, 8, 8)
 		},
 		"full keys beside another kind": func(s *jobShop, n int) func() {
-			s.record(tenant(0), keyedJobs(n, 2))
+			s.record(tenant(0), keyedJobs(n+600, 2)) // the last step of a round is cheaper
 			s.useUpAll(hourlyPerKey)
 			s.record(tenant(0), jobs(20, occurrence.Record{Trigger: "b"}))
 			return work(s, hourlyPerKey, 1, 1)
