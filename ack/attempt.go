@@ -34,6 +34,7 @@ func (t *task) attempt() bool {
 		t.abandon()
 		return false
 	}
+	noteJobThrottle(t.delivery, err)
 	return t.answer(e, withJobRefusal(t.delivery, err))
 }
 

@@ -19,7 +19,8 @@ type CallStore interface {
 // result is stored together with its evidence, and a later attempt gets that result. db is the worker's store. key and the rules are
 // those of [occurrence.Step]. Send key along, so that lookUp can find the call. An error of do means:
 //
-//   - [NotDone], [NotReached]: the call has certainly had no effect. Call returns the error, and the next attempt calls again.
+//   - [NotDone], [NotReached], [occurrence.Limit.Throttled]: the call has certainly had no effect. Call returns the error, and the next
+//     attempt calls again.
 //   - [Never]: the other system has refused it for good. Call returns the error, and in later attempts one with its [Safe] text.
 //   - Any other error, a panic or a crash: the answer is lost, and the call is in doubt. The error's text is stored with the job.
 //

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
@@ -23,6 +24,9 @@ import (
 //
 // A job is also quarantined if its handler returns [github.com/countersign/countersign/once.Refuse], unless you have wrapped the
 // [Delivery]. The zero scope is [countersign.DefaultScope].
+//
+// The source defines no [occurrence.Limit], but those that a worker has stored bind it. [occurrence.Limit.Throttled] pauses one of those,
+// unless you have wrapped the [Delivery]. A gate takes that error for [NotDone], and counts the attempt. Other consumers count none.
 //
 // If an operator cancels a running job, its handler's context ends with an [*occurrence.LeaseLostError], unless you have wrapped
 // the [Delivery]. Evidence of an external effect that the handler still returns is stored. An open transaction is rolled back.
@@ -91,8 +95,9 @@ type job struct {
 	running  *runningJobs
 	recovery *runner.Recovery
 	log      *slog.Logger
-	failure  string      // see [noteJobFailure]
-	isOutage atomic.Bool // see [noteJobOutage]
+	failure  string                           // see [noteJobFailure]
+	isOutage atomic.Bool                      // see [noteJobOutage]
+	throttle atomic.Pointer[jobstep.Throttle] // see [noteJobThrottle]
 	occurrence.Claimed
 }
 
@@ -122,7 +127,12 @@ func (j *job) Nack(ctx context.Context, reason string, delay time.Duration) erro
 		delay = max(delay, runner.OutageDelay(j.ID, j.Epoch, j.Attempt))
 	}
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.Setback = setback })
-	result, err := j.queue.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay})
+	req := occurrence.ReleaseOccurrence{Scope: j.Scope, Lease: j.Lease, Delay: delay}
+	if throttle := j.throttle.Load(); throttle != nil {
+		req.Throttles = throttle.Limit
+		req.Delay = throttle.Delay
+	}
+	result, err := j.queue.ReleaseOccurrence(ctx, req)
 	j.recovery.Forget(j.ID, j.Epoch, err)
 	j.logQuarantine(result)
 	if lost, ok := errors.AsType[*occurrence.LeaseLostError](err); ok && lost.State == occurrence.Cancelled {

@@ -16,6 +16,7 @@ const (
 	reasonInDoubt     = "nobody knows whether the effect has happened"
 	reasonReserved    = "another worker has the message"
 	reasonUnpublished = "the effect is not published yet"
+	reasonThrottled   = "the other side has asked to slow down"
 )
 
 // noteJobFailure keeps the redacted error of a handler, if the delivery is a job. The reason of its Nack says only that it has failed.
@@ -37,7 +38,7 @@ func (j *job) setbackOf(reason string, delay time.Duration) jobwait.Setback {
 	switch reason {
 	case reasonInDoubt:
 		return jobwait.Setback{Wait: jobwait.InDoubt}
-	case "", reasonUnpublished, reasonReserved, receiver.ReasonStop:
+	case "", reasonUnpublished, reasonReserved, reasonThrottled, receiver.ReasonStop:
 		return jobwait.Setback{}
 	}
 	if delay == 0 && j.failure == "" { // it was not tried

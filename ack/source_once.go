@@ -119,7 +119,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	tried := c.tryTwice(ctx, d)
 	failure := tried.err
 	handlerFailed := tried.handlerFailed || tried.hasLostTransaction()
-	if c.quarantineRefusedJob(ctx, d, failure) {
+	if c.quarantineRefusedJob(ctx, d, failure) || c.postponeThrottledJob(ctx, d, tried) {
 		return
 	}
 	if once.AckSafe(failure) {

@@ -1,6 +1,7 @@
 package flow
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -30,6 +31,9 @@ func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...Chi
 	}
 	defer f.leave()
 	text, problem := encodeInput(input)
+	if problem == nil { // also in a replay, because the undo needs the key
+		s.limitKey, problem = jobstep.LimitKey(s.limitKey, d.keyOf, input)
+	}
 	if s.isStored() {
 		s.noteInput(text)
 	} else if err := s.startNewChild(text, problem); err != nil {
@@ -50,9 +54,15 @@ func UndoChild[Out, Any any](undo *Flow[Out, Any]) ChildOption[Out] {
 		if u.isStored() {
 			return f.awaitChildren([]string{u.Name}, "the child that is "+u.String())
 		}
-		if _, err := decodeStored[Out](text); err != nil {
+		result, err := decodeStored[Out](text)
+		if err != nil {
 			return f.suspend(misfit(fmt.Sprintf("step %.80q", u.undoes), flowstore.Outcome{}, err))
 		}
+		ownKey, err := jobstep.LimitKey("", undo.keyOf, result)
+		if err != nil {
+			return f.holdForCode("%s can't be made: %v", u, err)
+		}
+		u.limitKey = cmp.Or(ownKey, u.limitKey) // or else that of the child which it undoes
 		u.Of = undo.name
 		if err := u.startChild(text); err != nil {
 			return err
@@ -103,7 +113,7 @@ func (s *step) startNewChild(input []byte, problem error) error {
 func (s *step) startChild(input []byte) error {
 	f := s.run
 	trigger := jobstep.FlowTrigger(s.Of)
-	record := occurrence.Record{Trigger: trigger, IdempotencyID: s.child().ID, Payload: input, OrderKey: s.orderKey}
+	record := occurrence.Record{Trigger: trigger, IdempotencyID: s.child().ID, Payload: input, OrderKey: s.orderKey, LimitKey: s.limitKey}
 	if err := record.Check(); err != nil {
 		return f.holdForCode("%s can't be made: %v", s, err)
 	}
@@ -111,7 +121,8 @@ func (s *step) startChild(input []byte) error {
 		return err
 	}
 	stored := s.Step
-	updated, err := f.update(flowstore.Update{Step: &stored, IsForward: !s.isUndo(), Start: &flowstore.Start{Input: input, OrderKey: s.orderKey}})
+	start := &flowstore.Start{Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey}
+	updated, err := f.update(flowstore.Update{Step: &stored, IsForward: !s.isUndo(), Start: start})
 	if err != nil {
 		return err
 	}

@@ -27,8 +27,7 @@
 //   - [Sleep], [Signal.Await], [Child.Wait] and [WaitAll] wait without taking a worker.
 //   - [Flow.StartChild] starts another flow. Steps run one after another, so that is how to work in parallel.
 //
-// Each step has a name of at most 256 bytes, which is used once in a flow. Results and signals are stored as JSON of at most 64 KiB.
-// A flow has at most 10,000 steps, signals and children together.
+// Each step's name is used once in a flow. Results and signals are stored as JSON. docs/reference/limits.md has the bounds.
 //
 // # Errors
 //

@@ -161,10 +161,13 @@ func (f *Run) undoOne(undo pendingUndo) error {
 	of := undo.of
 	inherited := undo.settings
 	u := &step{
-		Step:     flowstore.Step{Name: flowstore.UndoName(of.Name), Kind: of.Kind},
-		settings: settings{attempts: inherited.attempts, backoff: inherited.backoff, timeout: inherited.timeout, lookUpLag: inherited.lookUpLag, database: inherited.database},
-		run:      f,
-		undoes:   of.Name,
+		Step: flowstore.Step{Name: flowstore.UndoName(of.Name), Kind: of.Kind},
+		settings: settings{
+			attempts: inherited.attempts, backoff: inherited.backoff, timeout: inherited.timeout, lookUpLag: inherited.lookUpLag,
+			limitKey: inherited.limitKey, database: inherited.database,
+		},
+		run:    f,
+		undoes: of.Name,
 	}
 	stored := f.lastUndo(of.Name)
 	switch {

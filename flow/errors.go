@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,8 +25,7 @@ var (
 )
 
 // NewError declares a final error. Its name is also its text. It is stored, so it must not change. You can wrap the error to add
-// details. Of a stored error only the text and the declared errors in it are kept, so [errors.Is] gives the same answer in every run
-// and every process.
+// details. Of a stored error only the text and the declared errors in it are kept, so [errors.Is] always gives the same answer.
 func NewError(name string) error {
 	if strings.HasPrefix(name, flowstore.ReservedPrefix) {
 		return declare("user:"+name, name)
@@ -69,12 +67,6 @@ func distrust(err error, isCutOff bool) error {
 		return err
 	}
 	return fmt.Errorf("the attempt was cut off, so its error is not final: %s", textOf(err))
-}
-
-// isTimeout reports whether err says that somebody has stopped waiting for an answer.
-func isTimeout(err error) bool {
-	var timeout interface{ Timeout() bool }
-	return errors.Is(err, context.Canceled) || (errors.As(err, &timeout) && timeout.Timeout())
 }
 
 // failureOf returns what is stored of a final error.

@@ -17,18 +17,20 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// A Flow is a kind of flow, with the types of its input and its result. Make one with [Define]. It is safe for concurrent use, and
-// with any number of stores.
+// A Flow is a kind of flow, with the types of its input and its result. Make one with [Define], for a variable of your
+// package. It is safe for concurrent use.
 type Flow[In, Out any] struct {
 	name    string
 	options Options
+	keyOf   func(In) string // of [Flow.WithLimitKey], or nil
 }
 
 // Options are the settings of a [Flow]. The zero value is useful.
 type Options struct {
-	// Concurrency and RateLimit limit the runs of these flows, as in [occurrence.JobOptions]. A flow that waits takes no place.
+	// These limit the runs of the flows, as in [occurrence.JobOptions]. A flow that waits takes no place.
 	Concurrency int
 	RateLimit   occurrence.RateLimit
+	Limits      []*occurrence.Limit
 
 	// These are the defaults of the steps: see [Attempts], [Backoff] and [Timeout].
 	Attempts int
@@ -36,8 +38,8 @@ type Options struct {
 	Timeout  time.Duration
 }
 
-// Define returns a kind of flow. Its name is stored, so it must not change. A job with the same name is unrelated. Define stores
-// nothing, so you can call it for a variable of your package. If anything is malformed, Start and the worker's Run return the error.
+// Define returns a kind of flow. Its name is stored, so it must not change. A job with the same name is unrelated. If
+// anything is malformed, Start and the worker's Run return the error.
 func Define[In, Out any](name string, o Options) *Flow[In, Out] {
 	return &Flow[In, Out]{name: name, options: o}
 }
@@ -71,7 +73,7 @@ func (d *Flow[In, Out]) check() error {
 // job returns the kind of job that carries the flow. Its payload stays JSON, because a run compares it with the input's type.
 func (d *Flow[In, Out]) job() *occurrence.Job[json.RawMessage] {
 	// A run has no time limit of its own. Each step has one, and so has the handler between two steps.
-	o := occurrence.JobOptions{Concurrency: d.options.Concurrency, RateLimit: d.options.RateLimit, Timeout: longestTimeout}
+	o := occurrence.JobOptions{Concurrency: d.options.Concurrency, RateLimit: d.options.RateLimit, Limits: d.options.Limits, Timeout: longestTimeout}
 	return occurrence.Define[json.RawMessage](d.Trigger(), o)
 }
 
@@ -91,6 +93,10 @@ func (d *Flow[In, Out]) Start(ctx context.Context, db occurrence.Recorder, input
 	}
 	if _, _, isChild := jobstep.ParseChildID(options.ID); isChild {
 		return Ref[Out]{}, &countersign.MalformedError{Field: "flow's id", Reason: "is that of a child"}
+	}
+	options.LimitKey, err = jobstep.LimitKey(options.LimitKey, d.keyOf, input)
+	if err != nil {
+		return Ref[Out]{}, err
 	}
 	if options.ID == "" && ctx != nil {
 		options.ID = rand.Text()

@@ -58,6 +58,8 @@ func classify(result []byte, err error) returned {
 		return returned{result: result}
 	case IsFinal(err):
 		return returned{failure: failureOf(err)}
+	case jobstep.ThrottleOf(err) != nil: // each replay would return it again
+		return returned{fault: fmt.Sprintf("its handler has returned Throttled, which only the function of a step can do: %v", err)}
 	}
 	const text = "its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %v"
 	return returned{fault: fmt.Sprintf(text, err)}

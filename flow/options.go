@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// An Option changes a step. It fits each kind of step, whose own type of options lets the compiler check an undo.
+// An Option changes a step. It fits each kind of step.
 type Option = func(*settings)
 
 // A TxOption is an [Option] or an [UndoTx].
@@ -43,8 +43,8 @@ var (
 // Attempts says how often a step is tried before the flow is held. The default is 10. Its undo has as many.
 func Attempts(n int) Option { return func(s *settings) { s.attempts = n } }
 
-// Backoff says how long to wait after an attempt has failed. The first attempt is 1. The default is a second, and twice as long each
-// time, up to ten minutes.
+// Backoff says how long to wait after an attempt has failed. The first attempt is 1. The default doubles from a second to ten
+// minutes.
 func Backoff(delay func(attempt int) time.Duration) Option {
 	return func(s *settings) { s.backoff = delay }
 }
@@ -59,6 +59,9 @@ func LookUpLag(d time.Duration) Option { return func(s *settings) { s.lookUpLag 
 // OrderKey is for a child. Flows of one kind with the same key run one after another, each until it has ended.
 func OrderKey(key string) Option { return func(s *settings) { s.orderKey = key } }
 
+// LimitKey is for a child. The default is that of [Flow.WithLimitKey], or else the parent's key.
+func LimitKey(key string) Option { return func(s *settings) { s.limitKey = key } }
+
 // longestTimeout stands for no limit. Other durations can be added to it.
 const longestTimeout = runner.LongestCall / 2
 
@@ -69,6 +72,7 @@ type settings struct {
 	timeout   time.Duration
 	lookUpLag time.Duration
 	orderKey  string
+	limitKey  string // of a child; if it is empty, the store gives the child that of its parent
 
 	isIrreversible, isOptional, isRepeatable bool
 
@@ -122,6 +126,8 @@ func (s settings) check(kind flowstore.Kind) error {
 		return errors.New("starts a child, which can't be optional: act on the child's error")
 	case s.orderKey != "" && kind != flowstore.KindChild:
 		return errors.New("has an order key, which only a child can have")
+	case s.limitKey != "" && kind != flowstore.KindChild:
+		return errors.New("has a limit key, which only a child can have: the other steps run under the key of their flow")
 	}
 	return nil
 }

@@ -99,6 +99,11 @@ func (f *Run) settle() error {
 		update.Closings = f.changedClosings()
 	}
 	live.attempt.Host().SettleWith(func(ctx context.Context) error {
+		if v.throttle != nil {
+			if err := live.pause(ctx, v.throttle); err != nil {
+				return err
+			}
+		}
 		if v.doubt != nil {
 			return v.doubt(ctx)
 		}

@@ -108,6 +108,8 @@ type verdict struct {
 
 	doubt func(ctx context.Context) error // releases a flow whose call is in doubt, in place of Release
 
+	throttle *jobstep.Throttle // pauses a limit before the flow is released
+
 	// givesWay says that the flow may be undone instead, if the rest of the history allows it.
 	givesWay bool
 

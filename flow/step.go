@@ -239,7 +239,8 @@ func (s *step) fail(err error) error {
 		return s.finish(flowstore.Outcome{Failure: failureOf(err)})
 	case isPostponed:
 		s.LastError = textOf(err)
-		return s.suspend(verdict{Release: flowstore.Release{Delay: max(delay, occurrence.FirstRetry), For: "the next attempt of " + s.String()}})
+		postponed := verdict{Release: flowstore.Release{Delay: max(delay, occurrence.FirstRetry), For: "the next attempt of " + s.String()}}
+		return s.suspend(f.withThrottle(postponed, err))
 	case host.IsStarved(err) && s.Kind != flowstore.KindTx: // the function of a Tx has its transaction, and can wait for that itself
 		return f.suspend(interrupted(err))
 	}

@@ -19,7 +19,7 @@ import (
 //
 //   - A result: the call has happened. A zero struct, string or pointer is in doubt until lookUp finds it, if there is a lookUp.
 //   - A final error: it had no effect, and never will.
-//   - An error from [NotDone]: it had no effect, and is made again later.
+//   - An error from [NotDone] or [occurrence.Limit.Throttled]: it had no effect, and is made again later.
 //   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
 //
 // A call in doubt is not made again. The flow waits, and asks lookUp at once and then at growing intervals. If that finds the call, its
@@ -119,7 +119,7 @@ func sendAside[T any](s *step, do func(context.Context, string) (T, error), hasL
 		function := s.function(key)
 		result, err := callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
 			result, err := intercept(s.run, function, func() (T, error) { return do(ctx, key) })
-			return result, distrust(err, ctx.Err() != nil || isTimeout(err))
+			return result, distrust(err, ctx.Err() != nil || jobstep.IsTimeout(err))
 		})
 		if errors.Is(err, runner.ErrStuck) {
 			return result, s.keepDoubt("its function has ignored its timeout, and may still make it")
@@ -239,7 +239,8 @@ func (s *step) noteHalt(halt jobstep.Halt) error {
 	case halt.Reason == jobstep.InDoubt && s.Mistake != "":
 		return f.suspend(hold("%s. That attempt may have had its effect: %s", s.Mistake, textOf(halt.Err)))
 	case halt.Reason == jobstep.InDoubt:
-		return f.suspend(verdict{doubt: halt.Wait, Release: flowstore.Release{Error: textOf(halt.Err)}})
+		inDoubt := verdict{doubt: halt.Wait, Release: flowstore.Release{Error: textOf(halt.Err)}}
+		return f.suspend(f.withThrottle(inDoubt, halt.Err)) // as by its look-up
 	case halt.Reason == jobstep.Stopping:
 		return f.suspend(verdict{})
 	case isMistake:

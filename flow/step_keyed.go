@@ -54,7 +54,7 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	isRisky := s.HasUndo || s.IsIrreversible
 	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (T, error) {
 		result, err := intercept(f, function, func() (T, error) { return do(ctx, key) })
-		isCutOff := (ctx.Err() != nil && !isRepeatable) || (isRisky && isTimeout(err))
+		isCutOff := (ctx.Err() != nil && !isRepeatable) || (isRisky && jobstep.IsTimeout(err))
 		return result, distrust(err, isCutOff)
 	})
 	if err != nil {

@@ -9,6 +9,7 @@
 //     package app has a worker already.
 //   - [Job.Schedule] records a job on a cron schedule.
 //   - [Job.Ref] finds a job by your own id, so that you can read or cancel it.
+//   - [NewLimit] declares a concurrency or a rate that several kinds and queues share, or that holds for each key.
 //
 // For example:
 //
@@ -22,13 +23,14 @@
 //	})
 //	err = worker.Run(ctx) // until ctx ends
 //
-// The guides are docs/guides/jobs.md and docs/guides/schedules.md.
+// The guides are docs/guides/jobs.md, docs/guides/schedules.md and docs/guides/customers.md.
 //
 // # When a handler fails
 //
 // A job whose handler returns an error is retried later. After too many failed attempts it is quarantined, which means that it
 // waits until an operator retries or cancels it. Return [Never] to quarantine a job at once, or [NotYet] to postpone it without
-// using up an attempt. [Job.OnGiveUp] sets a handler for jobs that get no further attempt.
+// using up an attempt. [Limit.Throttled] also pauses the other jobs of a limit. [Job.OnGiveUp] sets a handler for jobs that get no
+// further attempt.
 //
 // # Guarantees
 //

@@ -21,21 +21,21 @@ import (
 type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, or are quarantined
-	Postponed []Occurrence // by [NotYet], [Sleep], a call in doubt, or a busy or unavailable store, until DueAt; the attempt doesn't count
+	Postponed []Occurrence // by [NotYet], [Limit.Throttled], [Sleep], a call in doubt, or a busy or unavailable store, until DueAt; the attempt doesn't count
 
 	// Left has the jobs that are due and could not begin, ordered by queue and trigger. It is nil if there are none.
 	Left []Backlog `json:",omitzero"`
 }
 
 // A Backlog is the due jobs of one trigger in one queue that [Worker.RunDue] has left. They wait for a rate limit, for the end of
-// a pause, for jobs that other workers run, or for an earlier job with their order key.
+// a pause, for a [Limit], for jobs that other workers run, or for an earlier job with their order key.
 type Backlog struct {
 	Scope   countersign.Scope
 	Trigger string
 	Jobs    int // a count of [MaxCount] means "MaxCount or more"
 
-	// NextAt is when the rate limit lets the next job begin, by the store's clock. It is zero if the trigger is paused or has no
-	// rate limit: then no time is known.
+	// NextAt is when the rate limits and the pauses of [Limit.Throttled] let the next job begin, by the store's clock. It is zero if
+	// the trigger is paused, or if neither holds it back: then no time is known.
 	NextAt time.Time
 }
 
@@ -44,7 +44,7 @@ type Backlog struct {
 // handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
 // for example by cron.
 //
-// A rate limit can hold due jobs back. RunDue reports them in [Handled].Left, and waits for them if you set
+// A rate limit or a throttled [Limit] can hold due jobs back. RunDue reports them in [Handled].Left, and waits for them if you set
 // [WorkerOptions].RateLimitWait.
 //
 // If ctx ends, the context of the running handler ends too, and its attempt does not count. After an error of

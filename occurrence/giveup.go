@@ -20,8 +20,8 @@ func GiveUpTrigger(trigger string) string { return trigger + ":give-up" }
 // the first, and in failed its last error and the results of its steps. Like every handler, h runs at
 // least once, can have steps of its own, and has [DefaultAttemptLimit] attempts.
 //
-// The second job takes the place of the first. It runs before the next job of the order key, and it shares the Concurrency and the
-// RateLimit of these jobs, and their pause.
+// The second job takes the place of the first. It runs before the next job of the order key, and it shares the Concurrency, the
+// RateLimit and the Limits of these jobs, and their pause. It has the same limit key.
 //
 // The first job stays quarantined. Its steps may have been undone, so a retry is refused with a
 // [*GivenUpError]. Cancel it once it needs no more attention. A job that is cancelled before it is

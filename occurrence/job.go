@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/trigger"
@@ -18,6 +19,7 @@ import (
 type Job[Payload any] struct {
 	trigger string
 	options JobOptions
+	keyOf   func(Payload) string // of [Job.WithLimitKey], or nil
 }
 
 // JobOptions are the settings of a [Job]. The zero value is useful.
@@ -32,7 +34,8 @@ type JobOptions struct {
 	Timeout     time.Duration // of an attempt; 0 is that of the worker
 	RateLimit   RateLimit
 
-	// Limits are shared with other kinds and queues. They hold besides Concurrency and RateLimit, and for the compensations too.
+	// Limits are shared with other kinds and queues. They hold besides Concurrency, even its default, and RateLimit. The compensations
+	// of these jobs count too.
 	Limits []*Limit
 
 	// Backoff returns how long to wait after an attempt has failed. The first attempt is 1, and so is one that has stored the
@@ -51,6 +54,21 @@ type JobOptions struct {
 // [Worker.Run] return the error.
 func Define[Payload any](name string, o JobOptions) *Job[Payload] {
 	return &Job[Payload]{trigger: name, options: o}
+}
+
+// WithLimitKey returns the same kind of job, whose limit keys derive from the payload. So no caller can forget the key:
+//
+//	var Webhook = occurrence.Define[Event]("webhook", options).WithLimitKey(func(e Event) string { return e.Host })
+//
+// [Job.Record] and [Job.Schedule] call keyOf, unless their options have a LimitKey. If it returns "", the job has no key. If it panics
+// or returns a malformed key, nothing is stored, and the error is a [*countersign.MalformedError] or a [*countersign.LimitError].
+func (j *Job[Payload]) WithLimitKey(keyOf func(Payload) string) *Job[Payload] {
+	if j == nil {
+		return nil
+	}
+	keyed := *j
+	keyed.keyOf = keyOf
+	return &keyed
 }
 
 // Trigger returns the name that was given to [Define].
@@ -120,7 +138,7 @@ type RecordOptions struct {
 	At    time.Time     // when it is due; an alternative to Delay
 
 	// LimitKey is the job's key in a limit per key, such as the host that it calls: see [LimitOptions]. Within a kind, a queue and a
-	// priority, keys take turns.
+	// priority, keys take turns. The default is that of [Job.WithLimitKey].
 	LimitKey string
 
 	Priority int               // as in [Record]
@@ -154,10 +172,14 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	if err != nil {
 		return Recorded{}, err
 	}
+	limitKey, err := jobstep.LimitKey(o.LimitKey, j.keyOf, p)
+	if err != nil {
+		return Recorded{}, err
+	}
 	record := Record{
 		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
 		Priority: o.Priority, OrderKey: o.OrderKey, UniqueKey: o.UniqueKey, Replace: o.Replace, MaxDelay: o.MaxDelay,
-		LimitKey: o.LimitKey,
+		LimitKey: limitKey,
 	}
 	client := Client{queue: tx, scope: queueOf(o.Scope)}
 	if o.ID == "" {

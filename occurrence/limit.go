@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 )
 
 // Bounds of named limits.
@@ -59,8 +60,13 @@ func (l *Limit) Name() string {
 // [NotYet], and reason is only logged.
 //
 // The delay is at least [FirstRetry] and at most [MaxThrottle]. It never shortens a pause that has begun earlier.
+//
+// You can wrap the error, and return it from a flow's step. From the function of a flow.Call, it says that the request was turned away
+// and had no effect, unless reason is a timeout. If the job's kind does not list the limit, only the job waits: the worker logs an
+// error, and stores it as the job's LastError.
 func (l *Limit) Throttled(delay time.Duration, reason error) error {
-	return &notYet{delay: min(max(delay, FirstRetry), MaxThrottle), err: reason, throttles: l.Name()}
+	throttle := &jobstep.Throttle{Limit: l.Name(), Delay: min(max(delay, FirstRetry), MaxThrottle), Reason: reason}
+	return NotYet(throttle.Delay, throttle.AsRefusal())
 }
 
 func (d LimitDefinition) check() error {

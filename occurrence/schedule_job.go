@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/trigger"
 )
@@ -22,6 +23,8 @@ type ScheduleOptions struct {
 	TimeZone         string // as in [Schedule]
 	Missed           Missed // as in [Schedule]
 	SkipIfUnfinished bool   // as in [Schedule]
+
+	LimitKey string // of its jobs, as in [RecordOptions]
 }
 
 // A Scheduler is a backend, or a transaction of one.
@@ -45,6 +48,10 @@ func (j *Job[Payload]) Schedule(ctx context.Context, db Scheduler, cron string, 
 	}
 	req.Schedule.Cron = cron
 	req.Schedule.Payload, err = encodePayload(&p) // its methods may have a pointer receiver
+	if err != nil {
+		return err
+	}
+	req.Schedule.LimitKey, err = jobstep.LimitKey(req.Schedule.LimitKey, j.keyOf, p)
 	if err != nil {
 		return err
 	}
@@ -84,7 +91,7 @@ func (j *Job[Payload]) scheduleRequest(ctx context.Context, db Scheduler, option
 	case len(options) == 1 && options[0] != nil:
 		o = *options[0]
 	}
-	s := Schedule{ID: cmp.Or(o.ID, j.trigger), Trigger: j.trigger, TimeZone: o.TimeZone, Missed: o.Missed, SkipIfUnfinished: o.SkipIfUnfinished}
+	s := Schedule{ID: cmp.Or(o.ID, j.trigger), Trigger: j.trigger, TimeZone: o.TimeZone, Missed: o.Missed, SkipIfUnfinished: o.SkipIfUnfinished, LimitKey: o.LimitKey}
 	return SetSchedule{Scope: queueOf(o.Scope), Schedule: s}, nil
 }
 

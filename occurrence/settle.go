@@ -62,6 +62,7 @@ func (t *task) settle(out outcome) error {
 // the handler's error, which may ignore or hide it.
 func (t *task) report(ctx context.Context, out outcome) error {
 	early, isEarly := errors.AsType[*notYet](out.err)
+	throttle := jobstep.ThrottleOf(out.err)
 	isHopeless := jobstep.IsHopeless(out.err)
 	halt := t.steps.Halted()
 	reason, err := t.reasonToHold(ctx, out)
@@ -80,6 +81,8 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		err = t.failAttempt(ctx, text, false)
 	case out.err == nil:
 		_, err = t.queue.CompleteOccurrence(ctx, CompleteOccurrence{Scope: t.Scope, Lease: t.Lease})
+	case throttle != nil:
+		err = t.throttle(ctx, throttle)
 	case isEarly:
 		err = t.postpone(ctx, early.delay, out.err)
 	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
@@ -106,10 +109,11 @@ func (t *task) failAttempt(ctx context.Context, reason string, isHopeless bool) 
 
 // postpone lets the job wait. After [MaxPostponements] that counts as a failed attempt, so it can quarantine the job too.
 func (t *task) postpone(ctx context.Context, delay time.Duration, cause error) error {
-	req := ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: delay}
-	if early, ok := errors.AsType[*notYet](cause); ok {
-		req.Throttles = early.throttles
-	}
+	return t.release(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: delay}, cause)
+}
+
+// release sends the request of a postponement.
+func (t *task) release(ctx context.Context, req ReleaseOccurrence, cause error) error {
 	result, err := t.queue.ReleaseOccurrence(ctx, req)
 	if err == nil && result.State == Quarantined {
 		t.logQuarantine(fmt.Sprint("it was postponed too often: ", cause))

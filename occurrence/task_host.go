@@ -37,6 +37,8 @@ func (flowHost) Postponement(err error) (delay time.Duration, isPostponed bool) 
 	return early.delay, true
 }
 
+func (h flowHost) CheckThrottle(t *jobstep.Throttle) error { return h.t.checkThrottle(t) }
+
 func (h flowHost) IsStarved(err error) bool { return h.t.starvation.Explains(err) }
 
 func (h flowHost) SettleWith(settle func(ctx context.Context) error) { h.t.flowEnd.Store(&settle) }

@@ -133,9 +133,8 @@ func handle[Payload any](w *Worker, trigger string, payloads payloadReader[Paylo
 }
 
 type notYet struct {
-	delay     time.Duration
-	err       error
-	throttles string // the name of a limit, or empty
+	delay time.Duration
+	err   error
 }
 
 func (e *notYet) Error() string { return fmt.Sprintf("not before %v: %v", e.delay, e.err) }

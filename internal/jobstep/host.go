@@ -28,6 +28,9 @@ type Host interface {
 	// Postponement returns the delay in an error of occurrence.NotYet.
 	Postponement(err error) (delay time.Duration, isPostponed bool)
 
+	// CheckThrottle logs and returns why the flow can't pause a limit, or returns nil.
+	CheckThrottle(t *Throttle) error
+
 	// IsStarved reports whether an error is explained by a wait in vain for the store.
 	IsStarved(err error) bool
 

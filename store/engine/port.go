@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/port/savepoint"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/backfill"
@@ -92,6 +93,11 @@ type operations struct {
 }
 
 func (o *operations) Flows() flowstore.Store { return jobs.Flows(o.queues) }
+
+// PauseLimit implements [flowstore.Port].
+func (o *operations) PauseLimit(ctx context.Context, req occurrence.ReleaseOccurrence) error {
+	return jobs.PauseLimit(ctx, o.queues, req)
+}
 
 func (o *operations) Letters() deadletter.Store { return ledger.Letters(o.ledger) }
 

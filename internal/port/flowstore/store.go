@@ -54,6 +54,9 @@ type Store interface {
 type Port interface {
 	port.Port
 	Flows() Store
+
+	// PauseLimit is the first half of a release that throttles a limit: it writes the pause, and leaves the lease as it is.
+	PauseLimit(ctx context.Context, req occurrence.ReleaseOccurrence) error
 }
 
 // Reach returns the port of the store or the transaction that the calls of db come to.
@@ -153,6 +156,7 @@ const (
 type Start struct {
 	Input    []byte
 	OrderKey string
+	LimitKey string // empty is that of the parent
 }
 
 // A Release ends a run. At most one of End, IsHeld, Delay, IsSleep, Signal and Children is set, but Signal can go with IsHeld.

@@ -16,7 +16,7 @@ import (
 // Release 1c69713 hides jobs from claims in two ways: it writes no entries of the wake index, and it does not unblock the next job of
 // an order key. Entries that are too early need no backfill, because the search that finds one corrects it.
 
-const jobColumns = "queue_key number trigger_id phase at priority order_key ended_at event_store wake_at " + waitColumns
+const jobColumns = "queue_key number trigger_id phase at priority order_key ended_at event_store wake_at limit_key " + waitColumns
 
 var (
 	dueIndexAfter = table.NewQuery(schema.OccurrenceTable, "", "queue_key trigger_id phase at number", table.Show(jobColumns))

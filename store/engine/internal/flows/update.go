@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -245,7 +246,7 @@ func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
 		Trace:  u.trace,
 		Record: occurrence.Record{
 			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input,
-			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey,
+			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey, LimitKey: cmp.Or(u.Start.LimitKey, parent.job.LimitKey),
 		},
 	}
 }

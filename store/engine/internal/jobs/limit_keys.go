@@ -11,14 +11,14 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	lockLimit = table.NewQuery(schema.LimitTable, "event_store name", "", table.Locked)
 	// The key is locked too, because its limit may have no row yet.
-	lockLimitKey  = table.NewQuery(schema.LimitKeyTable, "event_store name limit_key", "", table.Locked)
+	lockLimitKey  = table.With(limits.KeyByName, table.Locked)
 	setConfigured = table.Setting(&schema.LimitKeyTable.Table, "rate_at configured")
 )
 
@@ -30,7 +30,7 @@ func (q *Queues) ConfigureLimitKey(ctx context.Context, req occurrence.Configure
 	req.EventStore = cmp.Or(req.EventStore, countersign.DefaultScope().EventStore)
 	notice := jobqueue.Notice(req.EventStore)
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
-		limit := table.Find(lockLimit, schema.LimitRow{EventStore: req.EventStore, LimitDefinition: occurrence.LimitDefinition{Name: req.Limit}})
+		limit := table.Find(limits.LockLimit, schema.LimitRow{EventStore: req.EventStore, LimitDefinition: occurrence.LimitDefinition{Name: req.Limit}})
 		if err := tx.Read(ctx, &limit.Read); err != nil {
 			return err
 		}

@@ -15,6 +15,15 @@ import (
 
 var throttledJob = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase at idempotency_id epoch worker limit_key"))
 
+// PauseLimit is the first half of a release that throttles a limit. A flow makes the second half itself.
+func PauseLimit(ctx context.Context, q *Queues, req occurrence.ReleaseOccurrence) error {
+	if err := q.check(ctx, req.Check()); err != nil {
+		return err
+	}
+	req.Scope = queueOf(req.Scope)
+	return q.throttle(ctx, req)
+}
+
 // throttle pauses the limit that a release names. It comes before the release, so that no other job takes the place in between. If the
 // lease does not hold, it pauses nothing, and the release says why.
 func (q *Queues) throttle(ctx context.Context, req occurrence.ReleaseOccurrence) error {

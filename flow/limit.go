@@ -1,0 +1,40 @@
+package flow
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// WithLimitKey returns the same kind of flow, with limit keys that derive from the input: see [occurrence.Job.WithLimitKey].
+func (d *Flow[In, Out]) WithLimitKey(keyOf func(In) string) *Flow[In, Out] {
+	if d == nil {
+		return nil
+	}
+	keyed := *d
+	keyed.keyOf = keyOf
+	return &keyed
+}
+
+// withThrottle returns a verdict that first pauses the limit of an error, if that is from [occurrence.Limit.Throttled].
+func (f *Run) withThrottle(v verdict, err error) verdict {
+	throttle := jobstep.ThrottleOf(err)
+	if throttle == nil {
+		return v
+	}
+	v.Delay = throttle.Delay
+	if mistake := f.live.attempt.Host().CheckThrottle(throttle); mistake != nil {
+		v.Error = textOf(mistake)
+		return v
+	}
+	v.throttle = throttle
+	return v
+}
+
+// pause pauses a limit while the flow still has its place, so that no other job gets that place first. If the lease has ended, it
+// pauses nothing, and the release that follows says why.
+func (live *liveRun) pause(ctx context.Context, throttle *jobstep.Throttle) error {
+	req := occurrence.ReleaseOccurrence{Scope: live.job.Scope, Lease: live.job.Lease, Throttles: throttle.Limit, Delay: throttle.Delay}
+	return live.store.PauseLimit(ctx, req)
+}
