@@ -26,8 +26,8 @@ const (
 // RunFlows runs the worker's jobs, and moves the clock from one due time to the next, until each flow has ended or waits for a signal.
 // So sleeps and retries pass at once. It stops before any timeout of an Await, so a signal that you send next is in time.
 //
-// It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, or has a call
-// that stays in doubt. To look at such a flow, use [Work].
+// It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, has a call that
+// stays in doubt, or is in another queue, of which no worker has ever claimed a job. To look at such a flow, use [Work].
 func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Occurrence) {
 	d.t.Helper()
 	m := newMover(d.t, d, w)
@@ -40,6 +40,7 @@ func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Oc
 		}
 		d.Set(next)
 	}
+	m.checkOtherQueues()
 	return m.unfinished()
 }
 
@@ -56,6 +57,7 @@ func (d *Database[S]) RunFlowsFor(w *occurrence.Worker, length time.Duration) (u
 		tick := ticks.next(storeOf(d.t, w), d.Now())
 		d.Set(earliest(m.due.flow, m.due.timeout, m.due.job, tick, end))
 	}
+	m.checkOtherQueues()
 	return m.unfinished()
 }
 
@@ -75,6 +77,7 @@ func (d *Database[S]) FinishFlows(w *occurrence.Worker) {
 		}
 		d.Set(next)
 	}
+	m.checkOtherQueues()
 }
 
 // tickStops has the ticks of each schedule that the clock was asked to stop at.
@@ -122,13 +125,14 @@ type mover struct {
 	progress map[string]progress // by the ids of the flows that have run in this call
 
 	// These are as of the last round.
-	flows []storedJob // the unfinished ones
-	due   dueTimes
+	flows    []storedJob // the unfinished ones
+	due      dueTimes
+	isKilled bool
 }
 
 // dueTimes are the next times at which something happens by itself. Each is zero if there is none.
 type dueTimes struct {
-	flow    time.Time // a flow begins, or goes on after a sleep, a back-off, a lease or a rate limit
+	flow    time.Time // a flow begins, or goes on after a sleep, a back-off, a lease, a rate limit or a pause
 	timeout time.Time // of an Await
 	job     time.Time // another job is due
 }
@@ -150,6 +154,7 @@ func (m *mover) work() (isAlive bool) {
 	m.flows = nil
 	m.due = dueTimes{}
 	handled, isKilled := work(m.t, m.worker)
+	m.isKilled = isKilled
 	if isKilled {
 		return false
 	}
@@ -159,7 +164,7 @@ func (m *mover) work() (isAlive bool) {
 		}
 	}
 	for _, backlog := range handled.Left {
-		m.noteDue(backlog.Trigger, backlog.NextAt)
+		m.noteDue(m.due.of(backlog.Trigger), backlog.NextAt)
 	}
 	store := storeOf(m.t, m.worker)
 	for _, job := range store.list(store.scope, occurrence.Waiting, occurrence.InProgress) {
@@ -168,6 +173,9 @@ func (m *mover) work() (isAlive bool) {
 			m.flows = append(m.flows, job)
 		}
 		m.noteJob(job)
+		if job.State == occurrence.InProgress && slices.ContainsFunc(handled.Left, isOfFlows) { // it can have their place in a named limit
+			m.noteDue(&m.due.flow, job.LeaseUntil)
+		}
 	}
 	return true
 }
@@ -203,26 +211,32 @@ func (m *mover) noteJob(job storedJob) {
 	wait := job.wait()
 	switch {
 	case job.State == occurrence.InProgress:
-		m.noteDue(job.Trigger, job.LeaseUntil)
+		m.noteDue(m.due.of(job.Trigger), job.LeaseUntil)
 	case wait.Missing > 0: // its children wake it
 	case wait.Signal != "":
 		if timeout := job.timeout(); timeout.After(m.clock.Now()) {
 			m.due.timeout = earliest(m.due.timeout, timeout)
 		}
 	default:
-		m.noteDue(job.Trigger, job.DueAt)
+		m.noteDue(m.due.of(job.Trigger), job.DueAt)
 	}
 }
 
-func (m *mover) noteDue(trigger string, at time.Time) {
-	switch {
-	case !at.After(m.clock.Now()): // something else than the time holds it back
-	case jobstep.IsFlow(trigger):
-		m.due.flow = earliest(m.due.flow, at)
-	default:
-		m.due.job = earliest(m.due.job, at)
+func (m *mover) noteDue(next *time.Time, at time.Time) {
+	if at.After(m.clock.Now()) { // otherwise something else than the time holds it back
+		*next = earliest(*next, at)
 	}
 }
+
+// of returns the time that the jobs of a trigger count for.
+func (d *dueTimes) of(trigger string) *time.Time {
+	if jobstep.IsFlow(trigger) {
+		return &d.flow
+	}
+	return &d.job
+}
+
+func isOfFlows(b occurrence.Backlog) bool { return jobstep.IsFlow(b.Trigger) }
 
 // checkFlow fails the test if an unfinished flow needs a person. One that did so before this call gets another run first, because the
 // test may have deployed other code.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -52,34 +53,76 @@ type Job[P any] struct {
 // Jobs returns the jobs that were recorded for a trigger, in this order, whatever has become of them. If there are
 // not exactly so many, the test fails. They are in the queue [countersign.DefaultScope], unless you name another one.
 // For flows, pass the flow's Trigger. The payload is then its input.
+//
+// If you name no queue and expect no job, the test also fails if another queue has one, or if a flow has this name. To expect none in
+// the default queue alone, name it.
 func Jobs[P any](t testing.TB, db occurrence.Operations, trigger string, want int, queue ...countersign.Scope) []Job[P] {
 	t.Helper()
-	if len(queue) == 0 {
+	hasNamedQueue := len(queue) > 0
+	if !hasNamedQueue {
 		queue = []countersign.Scope{countersign.DefaultScope()}
 	}
 	var all found[Job[P]]
 	for _, scope := range queue {
-		for req := (occurrence.ListOccurrences{Scope: scope}); ; {
-			page, err := db.ListOccurrences(t.Context(), req)
-			if err != nil {
-				t.Fatalf("countersigntest: list the jobs: %v", err)
-			}
-			for _, o := range page.Occurrences {
-				name := fmt.Sprintf("%s %q (%s)", o.Trigger, o.IdempotencyID, o.State)
-				if flow, isFlow := jobstep.FlowName(o.Trigger); isFlow {
-					name = fmt.Sprintf("flow %s %q (%s), whose Trigger is %q", flow, o.IdempotencyID, stateOfFlow(o), o.Trigger)
-				}
-				all.names = append(all.names, name)
-				if o.Trigger == trigger {
-					all.records = append(all.records, Job[P]{o, decode[P](t, name, o.Payload)})
-				}
-			}
-			if req.After = page.Next; req.After == "" {
-				break
+		for _, o := range listJobs(t, db, scope) {
+			name := describeJob(o)
+			all.names = append(all.names, name)
+			if o.Trigger == trigger {
+				all.records = append(all.records, Job[P]{o, decode[P](t, name, o.Payload)})
 			}
 		}
 	}
+	isShort := len(all.records) < want
+	expectsNone := want == 0 && len(all.records) == 0 && !hasNamedQueue
+	if isShort || expectsNone {
+		missed := findMissedJobs(t, db, trigger, queue)
+		if expectsNone && len(missed) > 0 {
+			t.Fatalf("countersigntest: want no jobs of trigger %q, but there are these; to look at only one queue, name it after the count:%s", trigger, indent(missed))
+		}
+		all.names = append(missed, all.names...)
+	}
 	return all.exactly(t, want, "jobs of trigger %q", trigger)
+}
+
+// findMissedJobs names the jobs that a test may have meant: those of the trigger in queues that it has not searched, and the flows that
+// have the trigger as their name.
+func findMissedJobs(t testing.TB, db occurrence.Operations, trigger string, searched []countersign.Scope) (names []string) {
+	t.Helper()
+	queues, err := db.ListQueues(t.Context())
+	if err != nil {
+		t.Fatalf("countersigntest: list the queues: %v", err)
+	}
+	for _, queue := range queues {
+		for _, o := range listJobs(t, db, queue) {
+			isElsewhere := o.Trigger == trigger && !slices.Contains(searched, queue)
+			if isElsewhere || o.Trigger == jobstep.FlowTrigger(trigger) {
+				names = append(names, describeJob(o)+", in "+describeQueue(queue))
+			}
+		}
+	}
+	return names
+}
+
+func listJobs(t testing.TB, db occurrence.Operations, queue countersign.Scope) (all []occurrence.Occurrence) {
+	t.Helper()
+	for req := (occurrence.ListOccurrences{Scope: queue}); ; {
+		page, err := db.ListOccurrences(t.Context(), req)
+		if err != nil {
+			t.Fatalf("countersigntest: list the jobs: %v", err)
+		}
+		all = append(all, page.Occurrences...)
+		req.After = page.Next
+		if req.After == "" {
+			return all
+		}
+	}
+}
+
+func describeJob(o occurrence.Occurrence) string {
+	if flow, isFlow := jobstep.FlowName(o.Trigger); isFlow {
+		return fmt.Sprintf("flow %s %q (%s), whose Trigger is %q", flow, o.IdempotencyID, stateOfFlow(o), o.Trigger)
+	}
+	return fmt.Sprintf("%s %q (%s)", o.Trigger, o.IdempotencyID, o.State)
 }
 
 // stateOfFlow says more than the state of a flow's job, which is completed also if the flow has failed.
