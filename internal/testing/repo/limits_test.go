@@ -129,6 +129,7 @@ var limits = map[string]any{
 	"occurrence.MaxPostponements":     occurrence.MaxPostponements,
 	"occurrence.MaxPriority":          occurrence.MaxPriority,
 	"occurrence.MaxRecords":           occurrence.MaxRecords,
+	"occurrence.MaxThrottle":          occurrence.MaxThrottle,
 	"occurrence.OnTime":               occurrence.OnTime,
 	"once.MaxAnswerBytes":             once.MaxAnswerBytes,
 	"postgres.DefaultBusyTimeout":     postgres.DefaultBusyTimeout,
