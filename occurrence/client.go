@@ -3,8 +3,10 @@ package occurrence
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/trigger"
 )
@@ -55,6 +57,11 @@ func (c *Client) RecordAll(ctx context.Context, records ...Record) ([]Recorded, 
 	}
 	if ctx == nil {
 		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
+	}
+	if slices.ContainsFunc(records, func(r Record) bool { return r.LimitKey != "" }) {
+		if err := port.CheckCarriesLimits(c.queue); err != nil {
+			return nil, err
+		}
 	}
 	return repeat.WhileUnknown(ctx, repeats, func() ([]Recorded, error) {
 		return c.queue.RecordOccurrences(ctx, RecordOccurrences{Scope: c.scope, Records: records})

@@ -115,6 +115,12 @@ func (t *task) postpone(ctx context.Context, delay time.Duration, cause error) e
 // release sends the request of a postponement.
 func (t *task) release(ctx context.Context, req ReleaseOccurrence, cause error) error {
 	result, err := t.queue.ReleaseOccurrence(ctx, req)
+	_, isLost := errors.AsType[*LeaseLostError](err)
+	if req.Throttles != "" && errors.Is(err, countersign.ErrRefused) && !isLost { // by a server: the job must not stay claimed for that
+		t.log().Warn("worker: a limit could not be paused, so only this job waits", "error", err)
+		req.Throttles = ""
+		result, err = t.queue.ReleaseOccurrence(ctx, req)
+	}
 	if err == nil && result.State == Quarantined {
 		t.logQuarantine(fmt.Sprint("it was postponed too often: ", cause))
 	}

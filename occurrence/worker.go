@@ -227,6 +227,15 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	}
 	r.claim = ClaimOccurrences{Scope: w.scope, Worker: id, Lease: r.o.Lease, Triggers: slices.Sorted(maps.Keys(r.handlers)), Wait: claimWait, Definitions: definitions}
 	r.claim.Limits = w.limits()
+	for _, limits := range r.claim.Limits {
+		if len(limits) > 0 {
+			err = port.CheckCarriesLimits(w.queue)
+			break
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
 	r.o.Logger = r.o.Logger.With("worker", id)
 	return r, r.claim.Check()
 }

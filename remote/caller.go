@@ -39,7 +39,7 @@ const (
 	// Work permits claiming, settling and reading jobs, and effects that have a receipt, with their events.
 	Work Right = "work"
 	// Define lets a claim set the attempts, concurrency and rate of job kinds, for all workers. Go workers with typed jobs need it
-	// besides Work.
+	// besides Work. With the scope of the whole event store, it also permits defining named limits and the values of their keys.
 	Define Right = "define"
 	// Append permits appending events, and recording and reading receipts.
 	Append Right = "append"
@@ -57,5 +57,5 @@ type UnauthenticatedError = wire.UnauthenticatedError
 // DeniedError says that the caller lacks a right or a scope. It matches [countersign.ErrRefused].
 //
 // Its field Caller is the caller's name, and Scope is that of the request. Right is the one that is missing, or is empty if the scope
-// is missing.
+// is missing. If Limit is set, the request would have defined or paused that named limit, and Scope is the whole event store.
 type DeniedError = wire.DeniedError

@@ -55,10 +55,11 @@ type Client struct {
 }
 
 var (
-	_ occurrence.Recorder = (*Client)(nil)
-	_ trigger.Store       = (*Client)(nil)
-	_ receipt.Store       = (*Client)(nil)
-	_ eventlog.Reader     = (*Client)(nil)
+	_ occurrence.Recorder        = (*Client)(nil)
+	_ occurrence.LimitConfigurer = (*Client)(nil)
+	_ trigger.Store              = (*Client)(nil)
+	_ receipt.Store              = (*Client)(nil)
+	_ eventlog.Reader            = (*Client)(nil)
 )
 
 // NewClient returns a client of the server at a URL, such as "https://jobs.example.com" or "http://localhost:8080/prefix". It makes
@@ -96,6 +97,7 @@ type Capabilities struct {
 	Attendance     bool // it ends the leases of a worker that has disconnected
 	Events         bool // registering, appending and reading events
 	EffectReceipts bool
+	Limits         bool // named limits, with the keys of jobs
 }
 
 // Capabilities asks the server what it offers. It needs no right, so you can use it to check the URL and the token.
@@ -110,6 +112,7 @@ func (c *Client) Capabilities(ctx context.Context) (Capabilities, error) {
 		Attendance:     slices.Contains(offered, client.Attendance),
 		Events:         slices.Contains(offered, client.Events),
 		EffectReceipts: slices.Contains(offered, client.EffectReceipts),
+		Limits:         slices.Contains(offered, client.Limits),
 	}, err
 }
 

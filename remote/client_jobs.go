@@ -54,7 +54,7 @@ func (c *Client) record(ctx context.Context, req occurrence.RecordOccurrences, m
 	for _, r := range m.Records {
 		r.IdIsRandom = facade.HasGeneratedID(ctx, r.Trigger, r.IdempotencyId)
 	}
-	return client.Call[*pb.RecordOccurrencesRequest, *pb.RecordOccurrencesResponse, []occurrence.Recorded]{
+	results, err := client.Call[*pb.RecordOccurrencesRequest, *pb.RecordOccurrencesResponse, []occurrence.Recorded]{
 		Request: req,
 		Message: m,
 		Trace:   m.Trace,
@@ -63,10 +63,17 @@ func (c *Client) record(ctx context.Context, req occurrence.RecordOccurrences, m
 			return wire.DecodeRecorded(reply, refused)
 		},
 	}.Do(ctx, c.conn)
+	if slices.ContainsFunc(m.Records, func(r *pb.Record) bool { return r.LimitKey != "" }) {
+		err = client.ExplainLackOfLimits(err)
+	}
+	return results, err
 }
 
 // ClaimOccurrences implements [occurrence.Queue]. A long Wait takes several requests, so that no proxy cuts it off. When ctx ends,
 // the claim waits another 200 ms for a response that is under way, and can still return jobs. Flows can't be claimed.
+//
+// If the caller lacks the scope of the whole event store, Limits changes nothing. The error is then a [*DeniedError] if a trigger
+// lacks one of them in the store.
 func (c *Client) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
 	m, err := wire.EncodeClaimOccurrences(req)
 	if err := c.check(ctx, err); err != nil {
@@ -97,7 +104,8 @@ func (c *Client) FailOccurrence(ctx context.Context, req occurrence.FailOccurren
 	return call(ctx, c, req, wire.EncodeFailOccurrence, client.Store.FailOccurrence, wire.DecodeSettled)
 }
 
-// ReleaseOccurrence implements [occurrence.Queue].
+// ReleaseOccurrence implements [occurrence.Queue]. To throttle a limit that is not per key, the caller needs the scope of the whole
+// event store. Otherwise the error is a [*DeniedError], and the job stays claimed.
 func (c *Client) ReleaseOccurrence(ctx context.Context, req occurrence.ReleaseOccurrence) (occurrence.Settled, error) {
 	m, err := wire.EncodeReleaseOccurrence(req)
 	if err := c.check(ctx, err); err != nil {
@@ -139,4 +147,17 @@ func (c *Client) RetryQuarantined(ctx context.Context, req occurrence.RetryQuara
 // name. That also holds for [occurrence.Ref.Cancel], which therefore needs the right to operate, and is in the audit log.
 func (c *Client) CancelOccurrence(ctx context.Context, req occurrence.CancelOccurrence) (occurrence.Settled, error) {
 	return call(ctx, c, req, wire.EncodeCancelOccurrence, client.Store.CancelOccurrence, wire.DecodeSettled)
+}
+
+// ConfigureLimitKey implements [occurrence.LimitConfigurer], so you can pass the client to [occurrence.Limit.Configure]. The caller
+// needs the right [Define], and the scope of the whole event store.
+func (c *Client) ConfigureLimitKey(ctx context.Context, req occurrence.ConfigureLimitKey) error {
+	if err := c.check(ctx, req.Check()); err != nil {
+		return err
+	}
+	if err := c.conn.Require(ctx, client.LimitConfiguration); err != nil {
+		return err
+	}
+	_, err := call(ctx, c, req, wire.EncodeConfigureLimitKey, client.Store.ConfigureLimitKey, wire.DecodeConfiguredKey)
+	return err
 }

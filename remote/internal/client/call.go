@@ -18,12 +18,14 @@ import (
 
 // The capabilities that a server can advertise.
 const (
-	Occurrences    = "occurrences"
-	Operations     = "operations"
-	Attendance     = "attendance"
-	Recovery       = "recovery"
-	Events         = "events"
-	EffectReceipts = "effect-receipts"
+	Occurrences        = "occurrences"
+	Operations         = "operations"
+	Attendance         = "attendance"
+	Recovery           = "recovery"
+	Events             = "events"
+	EffectReceipts     = "effect-receipts"
+	Limits             = "limits"
+	LimitConfiguration = "limit-configuration"
 )
 
 // A Call is one request that does not wait.

@@ -49,6 +49,9 @@ func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb
 	_, isOfWorker := facade.RunOf(ctx)
 	m.NoIsolation = !isOfWorker                    // as on a backend
 	m.ReportBacklogs = isOfWorker && req.Wait == 0 // for RunDue
+	if err := c.fitLimits(ctx, m, isOfWorker); err != nil {
+		return nil, err
+	}
 	began := time.Now()
 	for {
 		permit, err := attendant.permitClaim(ctx)
@@ -58,6 +61,12 @@ func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb
 		wait := max(min(req.Wait-time.Since(began), untilDeadline(ctx), longestPoll), 0)
 		sent := time.Now()
 		claimed, err := c.poll(ctx, permit.reachable, req, m, wait)
+		if len(m.Limits) > 0 && wire.IsUnknownField(err) { // another server has advertised them, as during a deployment
+			if err := dropLimits(m); err != nil {
+				return nil, err
+			}
+			continue
+		}
 		if len(claimed) > 0 {
 			permit.guardJobs()
 		}

@@ -42,7 +42,10 @@ func (c *Conn) Release(ctx context.Context, req occurrence.ReleaseOccurrence, m 
 	settled, err := call.Do(ctx, c)
 	if m.Outage && mayBeUnknownField(err) {
 		m.Outage = false
-		return call.Do(ctx, c)
+		settled, err = call.Do(ctx, c)
+	}
+	if m.Throttles != "" {
+		err = ExplainLackOfLimits(err)
 	}
 	return settled, err
 }

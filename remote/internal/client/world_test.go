@@ -22,6 +22,8 @@ import (
 const (
 	token   = "a-secret-token-of-the-tests"
 	address = "http://jobs.test"
+
+	tenantToken = "a-token-of-the-default-queue"
 )
 
 var (
@@ -95,7 +97,9 @@ func (w *world) serve(db remote.Store) *server {
 		Scopes: []countersign.Scope{{EventStore: "default"}},
 		Rights: []remote.Right{remote.Record, remote.Work, remote.Define, remote.Append, remote.Read, remote.Register, remote.Operate},
 	}
-	prefix, handler, err := remote.NewHandler(db, remote.Options{Authenticate: remote.Tokens(map[string]remote.Caller{token: caller}), Logger: quiet})
+	tenant := remote.Caller{Name: "tenant", Scopes: []countersign.Scope{countersign.DefaultScope()}, Rights: caller.Rights}
+	callers := map[string]remote.Caller{token: caller, tenantToken: tenant}
+	prefix, handler, err := remote.NewHandler(db, remote.Options{Authenticate: remote.Tokens(callers), Logger: quiet})
 	require.NoError(w.t, err)
 	mux := http.NewServeMux()
 	mux.Handle(prefix, handler)

@@ -57,6 +57,7 @@ func samples(s countersign.Scope) map[string]proto.Message {
 		"ObserveOccurrences":         &pb.ObserveOccurrencesRequest{Scope: scope},
 		"RetryQuarantinedOccurrence": &pb.RetryQuarantinedOccurrenceRequest{Scope: scope, Id: id},
 		"CancelOccurrence":           &pb.CancelOccurrenceRequest{Scope: scope, Id: id},
+		"ConfigureLimitKey":          &pb.ConfigureLimitKeyRequest{EventStore: s.EventStore, Limit: "endpoint", Key: "a", Concurrency: 2},
 		"RegisterEventTypes":         &pb.RegisterEventTypesRequest{EventStore: s.EventStore, Types: []*pb.EventType{{Id: "sent", Schema: "true"}}},
 		"AppendEvents":               &pb.AppendEventsRequest{Namespace: ns, Events: []*pb.Event{{Type: "sent", Source: "a", Content: "{}"}}},
 		"ReadEvents":                 &pb.ReadEventsRequest{Namespace: ns},
@@ -183,7 +184,7 @@ func TestEachCallNeedsCredentials(t *testing.T) {
 func TestTenantCannotReachTheWholeEventStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := serveNothing(t).tenant(overJSON, home)
-		for _, name := range []string{"Attend", "ClaimOccurrences", "RegisterTriggers", "ReadTriggers", "RegisterEventTypes"} {
+		for _, name := range []string{"Attend", "ClaimOccurrences", "RegisterTriggers", "ReadTriggers", "RegisterEventTypes", "ConfigureLimitKey"} {
 			requireError(t, "refused denied", c.try(name, samples(whole)[name]))
 		}
 		for _, name := range callNames()[1:] { // nor by leaving out the name of the namespace
@@ -198,6 +199,7 @@ func TestSomeRequestsNeedOtherRightsThanTheirCalls(t *testing.T) {
 		return &pb.RegisterTriggersRequest{KeepExisting: keep, Triggers: []*pb.Trigger{{Id: "a", Schema: "true"}, added}}
 	}
 	defining := &pb.ClaimOccurrencesRequest{Worker: "w", Definitions: map[string]*pb.Definition{"mail": {Concurrency: 9}}}
+	unbinding := &pb.ClaimOccurrencesRequest{Worker: "w", Limits: map[string]*pb.LimitList{"mail": {}}}
 	cases := []struct {
 		name     string
 		req      proto.Message
@@ -218,6 +220,8 @@ func TestSomeRequestsNeedOtherRightsThanTheirCalls(t *testing.T) {
 		{"ClaimOccurrences", defining, home, anyOf(Work, Define), false},
 		{"ClaimOccurrences", defining, home, anyOf(Work, Operate, Register), true},
 		{"ClaimOccurrences", defining, home, anyOf(Define), true},
+		{"ClaimOccurrences", unbinding, whole, anyOf(Work, Define), false},
+		{"ClaimOccurrences", unbinding, whole, anyOf(Work, Operate, Register), true},
 		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Work), false},
 		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Append), false},
 		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Read, Record), true},
@@ -388,6 +392,7 @@ func TestCallerCanOnlyStartFlows(t *testing.T) {
 		}{
 			{"ClaimOccurrences", &pb.ClaimOccurrencesRequest{Worker: "w", Triggers: []string{"mail", name}}},
 			{"ClaimOccurrences", &pb.ClaimOccurrencesRequest{Worker: "w", Definitions: map[string]*pb.Definition{name: {}}}},
+			{"ClaimOccurrences", &pb.ClaimOccurrencesRequest{Worker: "w", Limits: map[string]*pb.LimitList{name: {}}}},
 			{"RenewOccurrenceLease", &pb.RenewOccurrenceLeaseRequest{Lease: forged}},
 			{"CompleteOccurrence", &pb.CompleteOccurrenceRequest{Lease: forged}},
 			{"FailOccurrence", &pb.FailOccurrenceRequest{Lease: forged}},

@@ -39,6 +39,7 @@ type backend struct {
 	operations operationsStore
 	events     eventStore
 	receipts   receipt.Store
+	limits     occurrence.LimitConfigurer
 	transactor store.Transactor
 	schedules  occurrence.Schedules
 	workers    facade.Workers
@@ -51,6 +52,7 @@ func backendOf(db Store) backend {
 	b.operations, _ = db.(operationsStore)
 	b.events, _ = db.(eventStore)
 	b.receipts, _ = db.(receipt.Store)
+	b.limits, _ = db.(occurrence.LimitConfigurer)
 	if store.CapabilitiesOf(db).Transactions {
 		b.transactor, _ = db.(store.Transactor)
 	}
@@ -63,12 +65,14 @@ func backendOf(db Store) backend {
 type capability string
 
 const (
-	occurrences    capability = "occurrences"
-	operations     capability = "operations"
-	attendance     capability = "attendance"
-	recovery       capability = "recovery"
-	events         capability = "events"
-	effectReceipts capability = "effect-receipts"
+	occurrences        capability = "occurrences"
+	operations         capability = "operations"
+	attendance         capability = "attendance"
+	recovery           capability = "recovery"
+	events             capability = "events"
+	effectReceipts     capability = "effect-receipts"
+	namedLimits        capability = "limits"
+	limitConfiguration capability = "limit-configuration"
 )
 
 func (b backend) has(c capability) bool {
@@ -81,6 +85,8 @@ func (b backend) has(c capability) bool {
 		return b.events != nil
 	case effectReceipts:
 		return b.receipts != nil
+	case limitConfiguration:
+		return b.limits != nil
 	default:
 		return true
 	}
@@ -97,7 +103,7 @@ func (b backend) require(c capability) error {
 func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*pb.ReadCapabilitiesResponse, error) {
 	caller := c.caller()
 	res := &pb.ReadCapabilitiesResponse{Caller: caller.Name}
-	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts} {
+	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts, namedLimits, limitConfiguration} {
 		// A worker that is offered Attend waits for its first message, which would never leave a buffer.
 		isUsable := offered != attendance || c.response.canFlush()
 		if isUsable && c.db.has(offered) {

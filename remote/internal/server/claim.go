@@ -29,6 +29,7 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 	if err := c.admitClaim(req); err != nil {
 		return err
 	}
+	req = c.caller().confineClaim(req)
 	c.noteClaim(req)
 	if m.GetNoIsolation() {
 		ctx = facade.WithoutIsolation(ctx)
@@ -39,7 +40,7 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 	}
 	jobs, err := c.lease(ctx, req)
 	if err != nil {
-		return err
+		return c.caller().explainLimitScope(req.Scope, err)
 	}
 	if len(jobs) == 0 && findBacklogs != nil {
 		left, err := findBacklogs(ctx)
@@ -62,12 +63,13 @@ func (c *call) admitClaim(req occurrence.ClaimOccurrences) error {
 	if err := c.admit(req.Scope, req); err != nil {
 		return err
 	}
-	if len(req.Definitions) > 0 {
+	if len(req.Definitions) > 0 || len(req.Limits) > 0 {
 		if err := c.caller().permit(req.Scope, Define); err != nil {
 			return err
 		}
 	}
 	named := slices.AppendSeq(slices.Clone(req.Triggers), maps.Keys(req.Definitions))
+	named = slices.AppendSeq(named, maps.Keys(req.Limits))
 	if slices.ContainsFunc(named, facade.IsFlow) {
 		return &countersign.MalformedError{Field: "trigger", Reason: "is that of a flow: run flows in a worker that has the database"}
 	}

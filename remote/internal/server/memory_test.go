@@ -73,7 +73,7 @@ func recordOf(id, size int) string {
 func TestCallerWithoutTheRightIsDeniedUnread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := serveNothing(t)
-		s.grant(Caller{Name: "nobody", Scopes: []countersign.Scope{whole}, Rights: []Right{Define}})
+		s.grant(Caller{Name: "nobody", Scopes: []countersign.Scope{whole}})
 		for _, name := range callNames()[1:] {
 			w := s.handle("nobody", name, unreadBody{t}, "Content-Type", "application/grpc-web")
 			assert.Equal(t, "denied", w.Header().Get("Countersign-Type"), name)

@@ -28,7 +28,7 @@ var methods = map[string]method{
 	"RecordOccurrences": {occurrences, ordinary, anyOf(Record), unary((*call).recordOccurrences)},
 
 	"Attend":               {attendance, attends, anyOf(Work), sending((*call).attend)},
-	"ClaimOccurrences":     {occurrences, claims, anyOf(Work), sending((*call).claim)}, // and Define, for definitions
+	"ClaimOccurrences":     {occurrences, claims, anyOf(Work), sending((*call).claim)}, // and Define, for definitions and limits
 	"ListLeases":           {recovery, claims, anyOf(Work), unary((*call).listLeases)},
 	"RenewOccurrenceLease": {occurrences, settles, anyOf(Work), unary((*call).renew)},
 	"CompleteOccurrence":   {occurrences, settles, anyOf(Work), unary((*call).complete)},
@@ -40,6 +40,8 @@ var methods = map[string]method{
 	"ObserveOccurrences":         {operations, observes, anyOf(Read, Work, Operate), sending((*call).observe)},
 	"RetryQuarantinedOccurrence": {operations, ordinary, anyOf(Operate), unary((*call).retry)},
 	"CancelOccurrence":           {operations, ordinary, anyOf(Operate), unary((*call).cancelOccurrence)},
+
+	"ConfigureLimitKey": {limitConfiguration, ordinary, anyOf(Define), unary((*call).configureLimitKey)},
 
 	"RegisterEventTypes": {events, ordinary, anyOf(Register), unary((*call).registerEventTypes)},
 	"AppendEvents":       {events, ordinary, anyOf(Append, Work), unary((*call).appendEvents)}, // only Append, without a receipt

@@ -121,7 +121,8 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 	type narrow struct{ Store }
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
-		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts"}
+		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration"}
+		ofBackend := all[:len(all)-1]
 		for i, c := range []struct {
 			db              Store
 			want            []string
@@ -129,10 +130,10 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 		}{
 			{db, all, true},
 			{store.Wrap(db), all, true},
-			{embedding{db}, all, false},
+			{embedding{db}, ofBackend, false},
 			{store.Wrap(embedding{db}), all, false},
-			{narrow{db}, []string{"occurrences", "attendance", "recovery"}, false},
-			{narrow{struct{ Store }{}}, []string{"occurrences"}, false},
+			{narrow{db}, []string{"occurrences", "attendance", "recovery", "limits"}, false},
+			{narrow{struct{ Store }{}}, []string{"occurrences", "limits"}, false},
 		} {
 			admin := serve(t, c.db).admin(overJSON)
 			offered, err := admin.ReadCapabilities(t.Context(), &pb.ReadCapabilitiesRequest{})
@@ -147,6 +148,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 			"Attend": "attendance", "ListLeases": "recovery", "ObserveOccurrences": "operations", "RetryQuarantinedOccurrence": "operations", "CancelOccurrence": "operations",
 			"RegisterEventTypes": "events", "AppendEvents": "events", "ReadEvents": "events",
 			"RecordEffectReceipt": "effect-receipts", "GetEffectReceipt": "effect-receipts", "ListReceipts": "effect-receipts",
+			"ConfigureLimitKey": "limit-configuration",
 		} {
 			assert.Equal(t, capability, requireError(t, "refused unsupported", admin.try(name, samples(home)[name])).GetUnsupported().GetCapability())
 		}

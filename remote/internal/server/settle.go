@@ -99,8 +99,8 @@ func (c *call) release(ctx context.Context, m *pb.ReleaseOccurrenceRequest) (*pb
 	ctx = facade.WithSetback(ctx, m.GetFailure(), m.GetInDoubt())
 	ctx = facade.WithOutage(ctx, m.GetOutage())
 	req.Lease = facade.RemoteLease(req.Lease)
-	settled, err := c.db.ReleaseOccurrence(facade.WithoutFlows(ctx), req)
-	return encodeSettled(req.Scope, settled, err)
+	settled, err := c.db.ReleaseOccurrence(facade.WithoutFlows(ctx), c.caller().confineRelease(req))
+	return encodeSettled(req.Scope, settled, c.caller().explainLimitScope(req.Scope, err))
 }
 
 func encodeSettled(scope countersign.Scope, settled occurrence.Settled, err error) (*pb.Settled, error) {

@@ -19,6 +19,7 @@ func EncodeClaimOccurrences(r occurrence.ClaimOccurrences) (*pb.ClaimOccurrences
 		Triggers:    r.Triggers,
 		Wait:        EncodeDuration(r.Wait),
 		Definitions: convertValues(r.Definitions, encodeDefinition),
+		Limits:      convertValues(r.Limits, encodeLimitList),
 	}, nil
 }
 
@@ -33,6 +34,7 @@ func DecodeClaimOccurrences(m *pb.ClaimOccurrencesRequest) (occurrence.ClaimOccu
 		Triggers:    m.GetTriggers(),
 		Wait:        d.duration("wait", m.GetWait()),
 		Definitions: convertValues(m.GetDefinitions(), d.definition),
+		Limits:      convertValues(m.GetLimits(), d.limitList),
 	}
 	return r, d.err
 }
@@ -50,24 +52,20 @@ func convertValues[From, To any](values map[string]From, convert func(From) To) 
 }
 
 func encodeDefinition(def occurrence.Definition) *pb.Definition {
-	m := &pb.Definition{Attempts: narrow(def.AttemptLimit), Concurrency: narrow(def.LiveLeases), GivesUp: def.GivesUp}
-	if rate := def.RateLimit; rate != (occurrence.RateLimit{}) {
-		m.RateLimit = &pb.RateLimit{Count: narrow(rate.Count), Period: EncodeDuration(rate.Period), Burst: narrow(rate.Burst)}
+	return &pb.Definition{
+		Attempts:    narrow(def.AttemptLimit),
+		Concurrency: narrow(def.LiveLeases),
+		RateLimit:   encodeRateLimit(def.RateLimit),
+		GivesUp:     def.GivesUp,
 	}
-	return m
 }
 
 func (d *decoder) definition(m *pb.Definition) occurrence.Definition {
-	rate := m.GetRateLimit()
 	return occurrence.Definition{
 		AttemptLimit: int(m.GetAttempts()),
 		LiveLeases:   int(m.GetConcurrency()),
-		RateLimit: occurrence.RateLimit{
-			Count:  int(rate.GetCount()),
-			Period: d.duration("rate limit's period", rate.GetPeriod()),
-			Burst:  int(rate.GetBurst()),
-		},
-		GivesUp: m.GetGivesUp(),
+		RateLimit:    d.rateLimit(m.GetRateLimit()),
+		GivesUp:      m.GetGivesUp(),
 	}
 }
 
@@ -93,6 +91,7 @@ func encodeClaimedJob(c occurrence.Claimed) *pb.Claimed {
 		NotBefore:         EncodeTime(c.NotBefore),
 		LeaseUntil:        EncodeTime(c.LeaseUntil),
 		OrderKey:          c.OrderKey,
+		LimitKey:          c.LimitKey,
 		GlobalId:          c.GlobalID,
 		Cause:             string(c.Cause),
 		Trace:             c.Trace,
@@ -122,6 +121,7 @@ func (d *decoder) claimedJob(m *pb.Claimed) occurrence.Claimed {
 		NotBefore:         d.time("not before", m.GetNotBefore()),
 		LeaseUntil:        d.time("lease until", m.GetLeaseUntil()),
 		OrderKey:          m.GetOrderKey(),
+		LimitKey:          m.GetLimitKey(),
 		GlobalID:          m.GetGlobalId(),
 		Cause:             countersign.Subject(m.GetCause()),
 		Trace:             m.GetTrace(),

@@ -26,11 +26,18 @@ type DeniedError struct {
 	Caller string            // as the server has authenticated it
 	Right  string            // that is missing; empty if the scope is
 	Scope  countersign.Scope // of the request; can be zero if a right is missing, because the server then does not read the request
+
+	// Limit is the named limit that the request would have defined or paused for other queues too. Scope is then the whole event store.
+	Limit string
 }
 
 func (e *DeniedError) Error() string {
 	if e.Right != "" {
 		return fmt.Sprintf("remote: caller %.80q lacks the right %.80q; add it to the caller's rights at the server", e.Caller, e.Right)
+	}
+	if e.Limit != "" {
+		const text = "remote: caller %.80q needs the scope of %s to define or pause the limit %.80q; leave that to a worker with this scope, or add it at the server"
+		return fmt.Sprintf(text, e.Caller, scopeInWords(e.Scope), e.Limit)
 	}
 	return fmt.Sprintf("remote: caller %.80q may not use %s; name one of its scopes, or add this one at the server", e.Caller, scopeInWords(e.Scope))
 }

@@ -201,6 +201,8 @@ func unknownOutcome(req any, cause error) error {
 		return ofQueue("retry quarantined")
 	case occurrence.CancelOccurrence:
 		return ofQueue("cancel")
+	case occurrence.ConfigureLimitKey:
+		return ofQueue("configure")
 	case eventlog.RegisterEventTypes:
 		return &eventlog.UnknownOutcomeError{Op: eventlog.OpRegisterEventTypes, Err: cause}
 	case eventlog.AppendEvents: // From is 0: the client does not know where the sequence ended

@@ -27,7 +27,7 @@ func encodeDetails(err error, scope countersign.Scope) (description, bool) {
 		m.Details = &pb.Error_Unauthenticated{Unauthenticated: &pb.Error_NoDetails{}}
 	case *DeniedError:
 		d.code = connect.CodePermissionDenied
-		m.Details = &pb.Error_Denied_{Denied: &pb.Error_Denied{Caller: e.Caller, Right: e.Right, Scope: EncodeScope(e.Scope)}}
+		m.Details = &pb.Error_Denied_{Denied: &pb.Error_Denied{Caller: e.Caller, Right: e.Right, Scope: EncodeScope(e.Scope), Limit: e.Limit}}
 	case *store.UnsupportedError:
 		d.code = connect.CodeUnimplemented
 		m.Details = &pb.Error_Unsupported_{Unsupported: &pb.Error_Unsupported{Capability: e.Capability}}
@@ -141,7 +141,7 @@ func decodeDetails(m *pb.Error) error {
 		return &UnauthenticatedError{}
 	case *pb.Error_Denied_:
 		e := details.Denied
-		denied := &DeniedError{Caller: e.GetCaller(), Right: e.GetRight()}
+		denied := &DeniedError{Caller: e.GetCaller(), Right: e.GetRight(), Limit: e.GetLimit()}
 		if e.GetScope() != nil {
 			denied.Scope = DecodeScope(e.GetScope())
 		}

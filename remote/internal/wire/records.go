@@ -41,6 +41,7 @@ func encodeRecord(r occurrence.Record) *pb.Record {
 		UniqueKey:     r.UniqueKey,
 		Replace:       r.Replace,
 		MaxDelay:      EncodeDuration(r.MaxDelay),
+		LimitKey:      r.LimitKey,
 	}
 }
 
@@ -64,6 +65,7 @@ func (d *decoder) record(m *pb.Record) occurrence.Record {
 		UniqueKey:     m.GetUniqueKey(),
 		Replace:       m.GetReplace(),
 		MaxDelay:      d.duration("max delay", m.GetMaxDelay()),
+		LimitKey:      m.GetLimitKey(),
 	}
 }
 
@@ -82,6 +84,7 @@ func BatchOf(m *pb.RecordOccurrenceRequest) *pb.RecordOccurrencesRequest {
 		Replace:       m.GetReplace(),
 		MaxDelay:      m.GetMaxDelay(),
 		IdIsRandom:    m.GetIdIsRandom(),
+		LimitKey:      m.GetLimitKey(),
 	}
 	return &pb.RecordOccurrencesRequest{Scope: m.GetScope(), Records: []*pb.Record{record}, Cause: m.GetCause()}
 }

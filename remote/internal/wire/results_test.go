@@ -129,6 +129,7 @@ func TestAResultCanAlwaysBeSent(t *testing.T) {
 func TestABadResponseIsNeitherASuccessNorARefusal(t *testing.T) {
 	for name, err := range map[string]error{
 		"settled":  errorOf(wire.DecodeSettled(&pb.Settled{})),
+		"key":      errorOf(wire.DecodeConfiguredKey(&pb.ConfigureLimitKeyResponse{})),
 		"appended": errorOf(wire.DecodeAppended(&pb.AppendEventsResponse{})),
 		"receipt":  errorOf(wire.DecodeAppendedWithReceipt(&pb.AppendEventsResponse{Sequence: "log"})),
 		"recorded": errorOf(wire.DecodeRecorded(&pb.RecordOccurrencesResponse{Results: []*pb.Recorded{{}}}, make([]error, 1))),

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 
@@ -51,6 +52,15 @@ func checkListLength(field protoreflect.FieldDescriptor, length int) error {
 func unknownField(message protoreflect.MessageDescriptor, field string) error {
 	return &countersign.MalformedError{
 		Field:  fmt.Sprintf("field %s of %s", field, message.Name()),
-		Reason: "is unknown to this server: correct it, leave it out, or upgrade the server",
+		Reason: reasonUnknownField,
 	}
+}
+
+// reasonUnknownField must stay as it is, because clients recognise it.
+const reasonUnknownField = "is unknown to this server: correct it, leave it out, or upgrade the server"
+
+// IsUnknownField reports whether a server has refused a request because it is too old for one of its fields.
+func IsUnknownField(err error) bool {
+	malformed, ok := errors.AsType[*countersign.MalformedError](err)
+	return ok && malformed.Reason == reasonUnknownField
 }

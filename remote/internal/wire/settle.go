@@ -71,14 +71,25 @@ func EncodeReleaseOccurrence(r occurrence.ReleaseOccurrence) (*pb.ReleaseOccurre
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	return &pb.ReleaseOccurrenceRequest{Lease: EncodeLease(r.Scope, r.Lease), Delay: EncodeDuration(r.Delay), Until: EncodeTime(r.Until)}, nil
+	return &pb.ReleaseOccurrenceRequest{
+		Lease:     EncodeLease(r.Scope, r.Lease),
+		Delay:     EncodeDuration(r.Delay),
+		Until:     EncodeTime(r.Until),
+		Throttles: r.Throttles,
+	}, nil
 }
 
 // DecodeReleaseOccurrence decodes the request.
 func DecodeReleaseOccurrence(m *pb.ReleaseOccurrenceRequest) (occurrence.ReleaseOccurrence, error) {
 	var d decoder
 	scope, lease := d.lease(m.GetLease())
-	r := occurrence.ReleaseOccurrence{Scope: scope, Lease: lease, Delay: d.duration("delay", m.GetDelay()), Until: d.time("until", m.GetUntil())}
+	r := occurrence.ReleaseOccurrence{
+		Scope:     scope,
+		Lease:     lease,
+		Delay:     d.duration("delay", m.GetDelay()),
+		Until:     d.time("until", m.GetUntil()),
+		Throttles: m.GetThrottles(),
+	}
 	return r, d.err
 }
 

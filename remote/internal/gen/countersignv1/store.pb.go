@@ -219,6 +219,8 @@ type ReadCapabilitiesResponse struct {
 	// - "recovery": ListLeases, and the fields process and outage.
 	// - "events": the calls for events.
 	// - "effect-receipts": the calls for receipts, and the field effect_receipt. Send none without it.
+	// - "limits": named limits, with the fields limit_key, limits and throttles.
+	// - "limit-configuration": ConfigureLimitKey.
 	Capabilities []string `protobuf:"bytes,1,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	// The caller's name, as the server has authenticated it.
 	Caller string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
@@ -655,7 +657,10 @@ type Record struct {
 	// Limits how long replacements can postpone the work.
 	MaxDelay *durationpb.Duration `protobuf:"bytes,11,opt,name=max_delay,json=maxDelay,proto3" json:"max_delay,omitempty"`
 	// The id is random and was made for this call, so retention may delete the job completely.
-	IdIsRandom    bool `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
+	IdIsRandom bool `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
+	// Its key in a named limit per key, such as the host that it calls. The default is the name of its
+	// queue's namespace. Within a trigger, a queue and a priority, keys take turns.
+	LimitKey      string `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -774,7 +779,14 @@ func (x *Record) GetIdIsRandom() bool {
 	return false
 }
 
-// The fields 1 to 12 are those of Record.
+func (x *Record) GetLimitKey() string {
+	if x != nil {
+		return x.LimitKey
+	}
+	return ""
+}
+
+// The fields 1 to 13 are those of Record.
 type RecordOccurrenceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Trigger       string                 `protobuf:"bytes,1,opt,name=trigger,proto3" json:"trigger,omitempty"`
@@ -790,6 +802,7 @@ type RecordOccurrenceRequest struct {
 	Replace    bool                   `protobuf:"varint,10,opt,name=replace,proto3" json:"replace,omitempty"`
 	MaxDelay   *durationpb.Duration   `protobuf:"bytes,11,opt,name=max_delay,json=maxDelay,proto3" json:"max_delay,omitempty"`
 	IdIsRandom bool                   `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
+	LimitKey   string                 `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
 	Scope      *Scope                 `protobuf:"bytes,100,opt,name=scope,proto3" json:"scope,omitempty"`
 	// As in RecordOccurrencesRequest.
 	Cause         string `protobuf:"bytes,101,opt,name=cause,proto3" json:"cause,omitempty"`
@@ -909,6 +922,13 @@ func (x *RecordOccurrenceRequest) GetIdIsRandom() bool {
 		return x.IdIsRandom
 	}
 	return false
+}
+
+func (x *RecordOccurrenceRequest) GetLimitKey() string {
+	if x != nil {
+		return x.LimitKey
+	}
+	return ""
 }
 
 func (x *RecordOccurrenceRequest) GetScope() *Scope {
@@ -1380,8 +1400,16 @@ type ClaimOccurrencesRequest struct {
 	NoIsolation bool `protobuf:"varint,8,opt,name=no_isolation,json=noIsolation,proto3" json:"no_isolation,omitempty"`
 	// Asks for the response's backlogs. It is ignored in a claim that has a wait.
 	ReportBacklogs bool `protobuf:"varint,9,opt,name=report_backlogs,json=reportBacklogs,proto3" json:"report_backlogs,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The named limits that the worker's code gives to triggers, in the whole event store. Send the same
+	// ones in each claim. An empty list removes the limits of a trigger, and a missing entry leaves them.
+	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its
+	// limits for a minute, those of the others hold again.
+	//
+	// A caller that lacks a scope of the event store changes nothing with this field. Its claim is bound by
+	// the stored limits, with their stored values, and is denied if a trigger lacks one that it lists.
+	Limits        map[string]*LimitList `protobuf:"bytes,10,rep,name=limits,proto3" json:"limits,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClaimOccurrencesRequest) Reset() {
@@ -1475,6 +1503,13 @@ func (x *ClaimOccurrencesRequest) GetReportBacklogs() bool {
 		return x.ReportBacklogs
 	}
 	return false
+}
+
+func (x *ClaimOccurrencesRequest) GetLimits() map[string]*LimitList {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
 }
 
 type ListLeasesRequest struct {
@@ -1708,6 +1743,126 @@ func (x *Definition) GetGivesUp() bool {
 	return false
 }
 
+// A LimitList has the named limits of one trigger.
+type LimitList struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// At most 16, of which at most one is per key.
+	Items         []*LimitDefinition `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitList) Reset() {
+	*x = LimitList{}
+	mi := &file_countersign_v1_store_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitList) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitList) ProtoMessage() {}
+
+func (x *LimitList) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitList.ProtoReflect.Descriptor instead.
+func (*LimitList) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *LimitList) GetItems() []*LimitDefinition {
+	if x != nil {
+		return x.Items
+	}
+	return nil
+}
+
+// A LimitDefinition is a named limit. It counts the jobs of all triggers that list it, in all queues of an
+// event store and over all workers. A job is claimed only if all its limits have room, and keeps its
+// places until it is settled or its lease has ended. A limit needs a concurrency, a rate limit or both.
+type LimitDefinition struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Identifies it in the event store. Within a claim, a name must always have the same values.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// How many jobs can run at the same time, up to 10,000. 0 is any number.
+	Concurrency int32      `protobuf:"varint,2,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	RateLimit   *RateLimit `protobuf:"bytes,3,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
+	// Counts the jobs of each limit_key apart. All queues share the keys.
+	PerKey        bool `protobuf:"varint,4,opt,name=per_key,json=perKey,proto3" json:"per_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LimitDefinition) Reset() {
+	*x = LimitDefinition{}
+	mi := &file_countersign_v1_store_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LimitDefinition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LimitDefinition) ProtoMessage() {}
+
+func (x *LimitDefinition) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LimitDefinition.ProtoReflect.Descriptor instead.
+func (*LimitDefinition) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *LimitDefinition) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LimitDefinition) GetConcurrency() int32 {
+	if x != nil {
+		return x.Concurrency
+	}
+	return 0
+}
+
+func (x *LimitDefinition) GetRateLimit() *RateLimit {
+	if x != nil {
+		return x.RateLimit
+	}
+	return nil
+}
+
+func (x *LimitDefinition) GetPerKey() bool {
+	if x != nil {
+		return x.PerKey
+	}
+	return false
+}
+
 // A RateLimit lets count jobs begin in each period.
 type RateLimit struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -1721,7 +1876,7 @@ type RateLimit struct {
 
 func (x *RateLimit) Reset() {
 	*x = RateLimit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[24]
+	mi := &file_countersign_v1_store_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +1888,7 @@ func (x *RateLimit) String() string {
 func (*RateLimit) ProtoMessage() {}
 
 func (x *RateLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[24]
+	mi := &file_countersign_v1_store_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +1901,7 @@ func (x *RateLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RateLimit.ProtoReflect.Descriptor instead.
 func (*RateLimit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{24}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *RateLimit) GetCount() int32 {
@@ -1785,7 +1940,7 @@ type ClaimOccurrencesResponse struct {
 
 func (x *ClaimOccurrencesResponse) Reset() {
 	*x = ClaimOccurrencesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[25]
+	mi := &file_countersign_v1_store_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1797,7 +1952,7 @@ func (x *ClaimOccurrencesResponse) String() string {
 func (*ClaimOccurrencesResponse) ProtoMessage() {}
 
 func (x *ClaimOccurrencesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[25]
+	mi := &file_countersign_v1_store_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1810,7 +1965,7 @@ func (x *ClaimOccurrencesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimOccurrencesResponse.ProtoReflect.Descriptor instead.
 func (*ClaimOccurrencesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{25}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ClaimOccurrencesResponse) GetJobs() []*Claimed {
@@ -1853,7 +2008,7 @@ type Backlog struct {
 
 func (x *Backlog) Reset() {
 	*x = Backlog{}
-	mi := &file_countersign_v1_store_proto_msgTypes[26]
+	mi := &file_countersign_v1_store_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1865,7 +2020,7 @@ func (x *Backlog) String() string {
 func (*Backlog) ProtoMessage() {}
 
 func (x *Backlog) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[26]
+	mi := &file_countersign_v1_store_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1878,7 +2033,7 @@ func (x *Backlog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Backlog.ProtoReflect.Descriptor instead.
 func (*Backlog) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{26}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Backlog) GetScope() *Scope {
@@ -1947,15 +2102,17 @@ type Claimed struct {
 	// The trace of the call that has recorded the job, as it is stored.
 	Trace string `protobuf:"bytes,18,opt,name=trace,proto3" json:"trace,omitempty"`
 	// The same as headers of W3C Trace Context, if it has that format.
-	Traceparent   string `protobuf:"bytes,19,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
-	Tracestate    string `protobuf:"bytes,20,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	Traceparent string `protobuf:"bytes,19,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
+	Tracestate  string `protobuf:"bytes,20,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
+	// As it was recorded.
+	LimitKey      string `protobuf:"bytes,21,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Claimed) Reset() {
 	*x = Claimed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[27]
+	mi := &file_countersign_v1_store_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1967,7 +2124,7 @@ func (x *Claimed) String() string {
 func (*Claimed) ProtoMessage() {}
 
 func (x *Claimed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[27]
+	mi := &file_countersign_v1_store_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1980,7 +2137,7 @@ func (x *Claimed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claimed.ProtoReflect.Descriptor instead.
 func (*Claimed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{27}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Claimed) GetLease() string {
@@ -2123,6 +2280,13 @@ func (x *Claimed) GetTracestate() string {
 	return ""
 }
 
+func (x *Claimed) GetLimitKey() string {
+	if x != nil {
+		return x.LimitKey
+	}
+	return ""
+}
+
 type RenewOccurrenceLeaseRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The token of the claim.
@@ -2135,7 +2299,7 @@ type RenewOccurrenceLeaseRequest struct {
 
 func (x *RenewOccurrenceLeaseRequest) Reset() {
 	*x = RenewOccurrenceLeaseRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[28]
+	mi := &file_countersign_v1_store_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2311,7 @@ func (x *RenewOccurrenceLeaseRequest) String() string {
 func (*RenewOccurrenceLeaseRequest) ProtoMessage() {}
 
 func (x *RenewOccurrenceLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[28]
+	mi := &file_countersign_v1_store_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2324,7 @@ func (x *RenewOccurrenceLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewOccurrenceLeaseRequest.ProtoReflect.Descriptor instead.
 func (*RenewOccurrenceLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{28}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *RenewOccurrenceLeaseRequest) GetLease() string {
@@ -2187,7 +2351,7 @@ type CompleteOccurrenceRequest struct {
 
 func (x *CompleteOccurrenceRequest) Reset() {
 	*x = CompleteOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[29]
+	mi := &file_countersign_v1_store_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2199,7 +2363,7 @@ func (x *CompleteOccurrenceRequest) String() string {
 func (*CompleteOccurrenceRequest) ProtoMessage() {}
 
 func (x *CompleteOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[29]
+	mi := &file_countersign_v1_store_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2212,7 +2376,7 @@ func (x *CompleteOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*CompleteOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{29}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *CompleteOccurrenceRequest) GetLease() string {
@@ -2232,7 +2396,7 @@ type CompleteOccurrencesRequest struct {
 
 func (x *CompleteOccurrencesRequest) Reset() {
 	*x = CompleteOccurrencesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[30]
+	mi := &file_countersign_v1_store_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2244,7 +2408,7 @@ func (x *CompleteOccurrencesRequest) String() string {
 func (*CompleteOccurrencesRequest) ProtoMessage() {}
 
 func (x *CompleteOccurrencesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[30]
+	mi := &file_countersign_v1_store_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2257,7 +2421,7 @@ func (x *CompleteOccurrencesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteOccurrencesRequest.ProtoReflect.Descriptor instead.
 func (*CompleteOccurrencesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{30}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *CompleteOccurrencesRequest) GetLeases() []string {
@@ -2277,7 +2441,7 @@ type CompleteOccurrencesResponse struct {
 
 func (x *CompleteOccurrencesResponse) Reset() {
 	*x = CompleteOccurrencesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[31]
+	mi := &file_countersign_v1_store_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2289,7 +2453,7 @@ func (x *CompleteOccurrencesResponse) String() string {
 func (*CompleteOccurrencesResponse) ProtoMessage() {}
 
 func (x *CompleteOccurrencesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[31]
+	mi := &file_countersign_v1_store_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2302,7 +2466,7 @@ func (x *CompleteOccurrencesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CompleteOccurrencesResponse.ProtoReflect.Descriptor instead.
 func (*CompleteOccurrencesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{31}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CompleteOccurrencesResponse) GetResults() []*Completion {
@@ -2324,7 +2488,7 @@ type Completion struct {
 
 func (x *Completion) Reset() {
 	*x = Completion{}
-	mi := &file_countersign_v1_store_proto_msgTypes[32]
+	mi := &file_countersign_v1_store_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2500,7 @@ func (x *Completion) String() string {
 func (*Completion) ProtoMessage() {}
 
 func (x *Completion) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[32]
+	mi := &file_countersign_v1_store_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2513,7 @@ func (x *Completion) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Completion.ProtoReflect.Descriptor instead.
 func (*Completion) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{32}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Completion) GetSettled() *Settled {
@@ -2384,7 +2548,7 @@ type FailOccurrenceRequest struct {
 
 func (x *FailOccurrenceRequest) Reset() {
 	*x = FailOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[33]
+	mi := &file_countersign_v1_store_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2396,7 +2560,7 @@ func (x *FailOccurrenceRequest) String() string {
 func (*FailOccurrenceRequest) ProtoMessage() {}
 
 func (x *FailOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[33]
+	mi := &file_countersign_v1_store_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2409,7 +2573,7 @@ func (x *FailOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*FailOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{33}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FailOccurrenceRequest) GetLease() string {
@@ -2461,14 +2625,19 @@ type ReleaseOccurrenceRequest struct {
 	// Nobody knows whether the job has had its effect. Operators see it as in doubt, whatever failure says.
 	InDoubt bool `protobuf:"varint,5,opt,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
 	// The job's function could not begin, because a store was unavailable. Then the delay never counts.
-	Outage        bool `protobuf:"varint,6,opt,name=outage,proto3" json:"outage,omitempty"`
+	Outage bool `protobuf:"varint,6,opt,name=outage,proto3" json:"outage,omitempty"`
+	// The name of a limit, after an answer such as 429. It requires a delay, during which no job of that
+	// limit is claimed, but at most for an hour. In a limit per key, that holds only for this job's key. It
+	// never shortens a pause, and a name that is not stored pauses nothing. If the call is denied, the job
+	// is still yours: release it without this field.
+	Throttles     string `protobuf:"bytes,7,opt,name=throttles,proto3" json:"throttles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseOccurrenceRequest) Reset() {
 	*x = ReleaseOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[34]
+	mi := &file_countersign_v1_store_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2649,7 @@ func (x *ReleaseOccurrenceRequest) String() string {
 func (*ReleaseOccurrenceRequest) ProtoMessage() {}
 
 func (x *ReleaseOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[34]
+	mi := &file_countersign_v1_store_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2662,7 @@ func (x *ReleaseOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{34}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *ReleaseOccurrenceRequest) GetLease() string {
@@ -2538,6 +2707,13 @@ func (x *ReleaseOccurrenceRequest) GetOutage() bool {
 	return false
 }
 
+func (x *ReleaseOccurrenceRequest) GetThrottles() string {
+	if x != nil {
+		return x.Throttles
+	}
+	return ""
+}
+
 // Settled is what has become of a job.
 type Settled struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2555,7 +2731,7 @@ type Settled struct {
 
 func (x *Settled) Reset() {
 	*x = Settled{}
-	mi := &file_countersign_v1_store_proto_msgTypes[35]
+	mi := &file_countersign_v1_store_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2567,7 +2743,7 @@ func (x *Settled) String() string {
 func (*Settled) ProtoMessage() {}
 
 func (x *Settled) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[35]
+	mi := &file_countersign_v1_store_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2580,7 +2756,7 @@ func (x *Settled) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Settled.ProtoReflect.Descriptor instead.
 func (*Settled) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{35}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Settled) GetState() string {
@@ -2624,7 +2800,7 @@ type GetOccurrenceRequest struct {
 
 func (x *GetOccurrenceRequest) Reset() {
 	*x = GetOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[36]
+	mi := &file_countersign_v1_store_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2636,7 +2812,7 @@ func (x *GetOccurrenceRequest) String() string {
 func (*GetOccurrenceRequest) ProtoMessage() {}
 
 func (x *GetOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[36]
+	mi := &file_countersign_v1_store_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2649,7 +2825,7 @@ func (x *GetOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*GetOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{36}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetOccurrenceRequest) GetScope() *Scope {
@@ -2735,13 +2911,15 @@ type Occurrence struct {
 	ClaimedAt *timestamppb.Timestamp `protobuf:"bytes,33,opt,name=claimed_at,json=claimedAt,proto3" json:"claimed_at,omitempty"`
 	// How often it was tried before the last retry by an operator. If it is 0 although retried_by is set, the number is not known.
 	EarlierAttempts int32 `protobuf:"varint,34,opt,name=earlier_attempts,json=earlierAttempts,proto3" json:"earlier_attempts,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// As it was recorded. Is empty if the job was pruned.
+	LimitKey      string `protobuf:"bytes,35,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Occurrence) Reset() {
 	*x = Occurrence{}
-	mi := &file_countersign_v1_store_proto_msgTypes[37]
+	mi := &file_countersign_v1_store_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2753,7 +2931,7 @@ func (x *Occurrence) String() string {
 func (*Occurrence) ProtoMessage() {}
 
 func (x *Occurrence) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[37]
+	mi := &file_countersign_v1_store_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2766,7 +2944,7 @@ func (x *Occurrence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Occurrence.ProtoReflect.Descriptor instead.
 func (*Occurrence) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{37}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Occurrence) GetScope() *Scope {
@@ -3007,6 +3185,13 @@ func (x *Occurrence) GetEarlierAttempts() int32 {
 	return 0
 }
 
+func (x *Occurrence) GetLimitKey() string {
+	if x != nil {
+		return x.LimitKey
+	}
+	return ""
+}
+
 // An Act is what an operator has done.
 type Act struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3019,7 +3204,7 @@ type Act struct {
 
 func (x *Act) Reset() {
 	*x = Act{}
-	mi := &file_countersign_v1_store_proto_msgTypes[38]
+	mi := &file_countersign_v1_store_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3031,7 +3216,7 @@ func (x *Act) String() string {
 func (*Act) ProtoMessage() {}
 
 func (x *Act) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[38]
+	mi := &file_countersign_v1_store_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3044,7 +3229,7 @@ func (x *Act) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Act.ProtoReflect.Descriptor instead.
 func (*Act) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{38}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Act) GetOperator() string {
@@ -3081,7 +3266,7 @@ type ObserveOccurrencesRequest struct {
 
 func (x *ObserveOccurrencesRequest) Reset() {
 	*x = ObserveOccurrencesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[39]
+	mi := &file_countersign_v1_store_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3093,7 +3278,7 @@ func (x *ObserveOccurrencesRequest) String() string {
 func (*ObserveOccurrencesRequest) ProtoMessage() {}
 
 func (x *ObserveOccurrencesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[39]
+	mi := &file_countersign_v1_store_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3106,7 +3291,7 @@ func (x *ObserveOccurrencesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ObserveOccurrencesRequest.ProtoReflect.Descriptor instead.
 func (*ObserveOccurrencesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{39}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *ObserveOccurrencesRequest) GetScope() *Scope {
@@ -3142,7 +3327,7 @@ type Snapshot struct {
 
 func (x *Snapshot) Reset() {
 	*x = Snapshot{}
-	mi := &file_countersign_v1_store_proto_msgTypes[40]
+	mi := &file_countersign_v1_store_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3154,7 +3339,7 @@ func (x *Snapshot) String() string {
 func (*Snapshot) ProtoMessage() {}
 
 func (x *Snapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[40]
+	mi := &file_countersign_v1_store_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3167,7 +3352,7 @@ func (x *Snapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Snapshot.ProtoReflect.Descriptor instead.
 func (*Snapshot) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{40}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Snapshot) GetNow() *timestamppb.Timestamp {
@@ -3196,7 +3381,7 @@ type RetryQuarantinedOccurrenceRequest struct {
 
 func (x *RetryQuarantinedOccurrenceRequest) Reset() {
 	*x = RetryQuarantinedOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[41]
+	mi := &file_countersign_v1_store_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3208,7 +3393,7 @@ func (x *RetryQuarantinedOccurrenceRequest) String() string {
 func (*RetryQuarantinedOccurrenceRequest) ProtoMessage() {}
 
 func (x *RetryQuarantinedOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[41]
+	mi := &file_countersign_v1_store_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3221,7 +3406,7 @@ func (x *RetryQuarantinedOccurrenceRequest) ProtoReflect() protoreflect.Message 
 
 // Deprecated: Use RetryQuarantinedOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*RetryQuarantinedOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{41}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RetryQuarantinedOccurrenceRequest) GetScope() *Scope {
@@ -3257,7 +3442,7 @@ type CancelOccurrenceRequest struct {
 
 func (x *CancelOccurrenceRequest) Reset() {
 	*x = CancelOccurrenceRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[42]
+	mi := &file_countersign_v1_store_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3269,7 +3454,7 @@ func (x *CancelOccurrenceRequest) String() string {
 func (*CancelOccurrenceRequest) ProtoMessage() {}
 
 func (x *CancelOccurrenceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[42]
+	mi := &file_countersign_v1_store_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3282,7 +3467,7 @@ func (x *CancelOccurrenceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelOccurrenceRequest.ProtoReflect.Descriptor instead.
 func (*CancelOccurrenceRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{42}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CancelOccurrenceRequest) GetScope() *Scope {
@@ -3306,6 +3491,132 @@ func (x *CancelOccurrenceRequest) GetReason() string {
 	return ""
 }
 
+// A value that is left out is that of the limit. So a request with neither takes back what the key has had.
+type ConfigureLimitKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty is "default".
+	EventStore string `protobuf:"bytes,1,opt,name=event_store,json=eventStore,proto3" json:"event_store,omitempty"`
+	// The limit's name.
+	Limit string `protobuf:"bytes,2,opt,name=limit,proto3" json:"limit,omitempty"`
+	// A limit_key, or the name of a namespace for its jobs that have none.
+	Key string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// These two are as in LimitDefinition.
+	Concurrency   int32      `protobuf:"varint,4,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	RateLimit     *RateLimit `protobuf:"bytes,5,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureLimitKeyRequest) Reset() {
+	*x = ConfigureLimitKeyRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureLimitKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureLimitKeyRequest) ProtoMessage() {}
+
+func (x *ConfigureLimitKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureLimitKeyRequest.ProtoReflect.Descriptor instead.
+func (*ConfigureLimitKeyRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *ConfigureLimitKeyRequest) GetEventStore() string {
+	if x != nil {
+		return x.EventStore
+	}
+	return ""
+}
+
+func (x *ConfigureLimitKeyRequest) GetLimit() string {
+	if x != nil {
+		return x.Limit
+	}
+	return ""
+}
+
+func (x *ConfigureLimitKeyRequest) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *ConfigureLimitKeyRequest) GetConcurrency() int32 {
+	if x != nil {
+		return x.Concurrency
+	}
+	return 0
+}
+
+func (x *ConfigureLimitKeyRequest) GetRateLimit() *RateLimit {
+	if x != nil {
+		return x.RateLimit
+	}
+	return nil
+}
+
+type ConfigureLimitKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That of the request. Without it, the response is not from a server.
+	Key           string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfigureLimitKeyResponse) Reset() {
+	*x = ConfigureLimitKeyResponse{}
+	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfigureLimitKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfigureLimitKeyResponse) ProtoMessage() {}
+
+func (x *ConfigureLimitKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfigureLimitKeyResponse.ProtoReflect.Descriptor instead.
+func (*ConfigureLimitKeyResponse) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *ConfigureLimitKeyResponse) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
 // An EventType is a kind of event. The schema of a registered generation can't change.
 type EventType struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3320,7 +3631,7 @@ type EventType struct {
 
 func (x *EventType) Reset() {
 	*x = EventType{}
-	mi := &file_countersign_v1_store_proto_msgTypes[43]
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3332,7 +3643,7 @@ func (x *EventType) String() string {
 func (*EventType) ProtoMessage() {}
 
 func (x *EventType) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[43]
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3345,7 +3656,7 @@ func (x *EventType) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventType.ProtoReflect.Descriptor instead.
 func (*EventType) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{43}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *EventType) GetId() string {
@@ -3381,7 +3692,7 @@ type RegisterEventTypesRequest struct {
 
 func (x *RegisterEventTypesRequest) Reset() {
 	*x = RegisterEventTypesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[44]
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3393,7 +3704,7 @@ func (x *RegisterEventTypesRequest) String() string {
 func (*RegisterEventTypesRequest) ProtoMessage() {}
 
 func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[44]
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3406,7 +3717,7 @@ func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesRequest.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{44}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *RegisterEventTypesRequest) GetEventStore() string {
@@ -3435,7 +3746,7 @@ type RegisterEventTypesResponse struct {
 
 func (x *RegisterEventTypesResponse) Reset() {
 	*x = RegisterEventTypesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3447,7 +3758,7 @@ func (x *RegisterEventTypesResponse) String() string {
 func (*RegisterEventTypesResponse) ProtoMessage() {}
 
 func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3460,7 +3771,7 @@ func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesResponse.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{45}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RegisterEventTypesResponse) GetRevision() uint64 {
@@ -3506,7 +3817,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3518,7 +3829,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3531,7 +3842,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{46}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Event) GetType() string {
@@ -3636,7 +3947,7 @@ type Tag struct {
 
 func (x *Tag) Reset() {
 	*x = Tag{}
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +3959,7 @@ func (x *Tag) String() string {
 func (*Tag) ProtoMessage() {}
 
 func (x *Tag) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +3972,7 @@ func (x *Tag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tag.ProtoReflect.Descriptor instead.
 func (*Tag) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Tag) GetName() string {
@@ -3705,7 +4016,7 @@ type ConcurrencyScope struct {
 
 func (x *ConcurrencyScope) Reset() {
 	*x = ConcurrencyScope{}
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3717,7 +4028,7 @@ func (x *ConcurrencyScope) String() string {
 func (*ConcurrencyScope) ProtoMessage() {}
 
 func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3730,7 +4041,7 @@ func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcurrencyScope.ProtoReflect.Descriptor instead.
 func (*ConcurrencyScope) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ConcurrencyScope) GetLabel() string {
@@ -3844,7 +4155,7 @@ type AppendEventsRequest struct {
 
 func (x *AppendEventsRequest) Reset() {
 	*x = AppendEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3856,7 +4167,7 @@ func (x *AppendEventsRequest) String() string {
 func (*AppendEventsRequest) ProtoMessage() {}
 
 func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3869,7 +4180,7 @@ func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsRequest.ProtoReflect.Descriptor instead.
 func (*AppendEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *AppendEventsRequest) GetNamespace() *Namespace {
@@ -3933,7 +4244,7 @@ type EffectReceipt struct {
 
 func (x *EffectReceipt) Reset() {
 	*x = EffectReceipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3945,7 +4256,7 @@ func (x *EffectReceipt) String() string {
 func (*EffectReceipt) ProtoMessage() {}
 
 func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3958,7 +4269,7 @@ func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectReceipt.ProtoReflect.Descriptor instead.
 func (*EffectReceipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *EffectReceipt) GetOccurrence() string {
@@ -4016,7 +4327,7 @@ type AppendEventsResponse struct {
 
 func (x *AppendEventsResponse) Reset() {
 	*x = AppendEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4028,7 +4339,7 @@ func (x *AppendEventsResponse) String() string {
 func (*AppendEventsResponse) ProtoMessage() {}
 
 func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4041,7 +4352,7 @@ func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsResponse.ProtoReflect.Descriptor instead.
 func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *AppendEventsResponse) GetSequence() string {
@@ -4111,7 +4422,7 @@ type Filter struct {
 
 func (x *Filter) Reset() {
 	*x = Filter{}
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4123,7 +4434,7 @@ func (x *Filter) String() string {
 func (*Filter) ProtoMessage() {}
 
 func (x *Filter) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4136,7 +4447,7 @@ func (x *Filter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filter.ProtoReflect.Descriptor instead.
 func (*Filter) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Filter) GetSource() string {
@@ -4208,7 +4519,7 @@ type ReadEventsRequest struct {
 
 func (x *ReadEventsRequest) Reset() {
 	*x = ReadEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4220,7 +4531,7 @@ func (x *ReadEventsRequest) String() string {
 func (*ReadEventsRequest) ProtoMessage() {}
 
 func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4233,7 +4544,7 @@ func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsRequest.ProtoReflect.Descriptor instead.
 func (*ReadEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReadEventsRequest) GetNamespace() *Namespace {
@@ -4302,7 +4613,7 @@ type ReadEventsResponse struct {
 
 func (x *ReadEventsResponse) Reset() {
 	*x = ReadEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4314,7 +4625,7 @@ func (x *ReadEventsResponse) String() string {
 func (*ReadEventsResponse) ProtoMessage() {}
 
 func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4327,7 +4638,7 @@ func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsResponse.ProtoReflect.Descriptor instead.
 func (*ReadEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReadEventsResponse) GetEvents() []*RecordedEvent {
@@ -4378,7 +4689,7 @@ type RecordedEvent struct {
 
 func (x *RecordedEvent) Reset() {
 	*x = RecordedEvent{}
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4390,7 +4701,7 @@ func (x *RecordedEvent) String() string {
 func (*RecordedEvent) ProtoMessage() {}
 
 func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4403,7 +4714,7 @@ func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedEvent.ProtoReflect.Descriptor instead.
 func (*RecordedEvent) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *RecordedEvent) GetNumber() uint64 {
@@ -4441,7 +4752,7 @@ type RecordEffectReceiptRequest struct {
 
 func (x *RecordEffectReceiptRequest) Reset() {
 	*x = RecordEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4453,7 +4764,7 @@ func (x *RecordEffectReceiptRequest) String() string {
 func (*RecordEffectReceiptRequest) ProtoMessage() {}
 
 func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4466,7 +4777,7 @@ func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*RecordEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RecordEffectReceiptRequest) GetNamespace() *Namespace {
@@ -4511,7 +4822,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4523,7 +4834,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4536,7 +4847,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *Step) GetWorker() string {
@@ -4571,7 +4882,7 @@ type GetEffectReceiptRequest struct {
 
 func (x *GetEffectReceiptRequest) Reset() {
 	*x = GetEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +4894,7 @@ func (x *GetEffectReceiptRequest) String() string {
 func (*GetEffectReceiptRequest) ProtoMessage() {}
 
 func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +4907,7 @@ func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetEffectReceiptRequest) GetNamespace() *Namespace {
@@ -4631,7 +4942,7 @@ type ReceiptResult struct {
 
 func (x *ReceiptResult) Reset() {
 	*x = ReceiptResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4643,7 +4954,7 @@ func (x *ReceiptResult) String() string {
 func (*ReceiptResult) ProtoMessage() {}
 
 func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4656,7 +4967,7 @@ func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptResult.ProtoReflect.Descriptor instead.
 func (*ReceiptResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ReceiptResult) GetReceipt() *Receipt {
@@ -4683,7 +4994,7 @@ type ListReceiptsRequest struct {
 
 func (x *ListReceiptsRequest) Reset() {
 	*x = ListReceiptsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4695,7 +5006,7 @@ func (x *ListReceiptsRequest) String() string {
 func (*ListReceiptsRequest) ProtoMessage() {}
 
 func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4708,7 +5019,7 @@ func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListReceiptsRequest) GetNamespace() *Namespace {
@@ -4734,7 +5045,7 @@ type ListReceiptsResponse struct {
 
 func (x *ListReceiptsResponse) Reset() {
 	*x = ListReceiptsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4746,7 +5057,7 @@ func (x *ListReceiptsResponse) String() string {
 func (*ListReceiptsResponse) ProtoMessage() {}
 
 func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4759,7 +5070,7 @@ func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ListReceiptsResponse) GetReceipts() []*Receipt {
@@ -4795,7 +5106,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4807,7 +5118,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4820,7 +5131,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *Receipt) GetNamespace() *Namespace {
@@ -4962,7 +5273,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4974,7 +5285,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4987,7 +5298,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *Error) GetKind() string {
@@ -5446,7 +5757,7 @@ type Error_NoDetails struct {
 
 func (x *Error_NoDetails) Reset() {
 	*x = Error_NoDetails{}
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5458,7 +5769,7 @@ func (x *Error_NoDetails) String() string {
 func (*Error_NoDetails) ProtoMessage() {}
 
 func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5471,7 +5782,7 @@ func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_NoDetails.ProtoReflect.Descriptor instead.
 func (*Error_NoDetails) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 0}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 0}
 }
 
 type Error_Denied struct {
@@ -5479,15 +5790,17 @@ type Error_Denied struct {
 	Caller string                 `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
 	// The right that is missing, or empty if it is the scope.
 	Right string `protobuf:"bytes,2,opt,name=right,proto3" json:"right,omitempty"`
-	// That of the request.
-	Scope         *Scope `protobuf:"bytes,3,opt,name=scope,proto3" json:"scope,omitempty"`
+	// That of the request, or the whole event store if limit is set.
+	Scope *Scope `protobuf:"bytes,3,opt,name=scope,proto3" json:"scope,omitempty"`
+	// The named limit that the request would have defined or paused for other queues too.
+	Limit         string `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Error_Denied) Reset() {
 	*x = Error_Denied{}
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5499,7 +5812,7 @@ func (x *Error_Denied) String() string {
 func (*Error_Denied) ProtoMessage() {}
 
 func (x *Error_Denied) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5512,7 +5825,7 @@ func (x *Error_Denied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Denied.ProtoReflect.Descriptor instead.
 func (*Error_Denied) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 1}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 1}
 }
 
 func (x *Error_Denied) GetCaller() string {
@@ -5536,6 +5849,13 @@ func (x *Error_Denied) GetScope() *Scope {
 	return nil
 }
 
+func (x *Error_Denied) GetLimit() string {
+	if x != nil {
+		return x.Limit
+	}
+	return ""
+}
+
 type Error_Unsupported struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Capability    string                 `protobuf:"bytes,1,opt,name=capability,proto3" json:"capability,omitempty"`
@@ -5545,7 +5865,7 @@ type Error_Unsupported struct {
 
 func (x *Error_Unsupported) Reset() {
 	*x = Error_Unsupported{}
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5557,7 +5877,7 @@ func (x *Error_Unsupported) String() string {
 func (*Error_Unsupported) ProtoMessage() {}
 
 func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5570,7 +5890,7 @@ func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unsupported.ProtoReflect.Descriptor instead.
 func (*Error_Unsupported) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 2}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 2}
 }
 
 func (x *Error_Unsupported) GetCapability() string {
@@ -5592,7 +5912,7 @@ type Error_Malformed struct {
 
 func (x *Error_Malformed) Reset() {
 	*x = Error_Malformed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5604,7 +5924,7 @@ func (x *Error_Malformed) String() string {
 func (*Error_Malformed) ProtoMessage() {}
 
 func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5617,7 +5937,7 @@ func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Malformed.ProtoReflect.Descriptor instead.
 func (*Error_Malformed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 3}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 3}
 }
 
 func (x *Error_Malformed) GetField() string {
@@ -5647,7 +5967,7 @@ type Error_Limit struct {
 
 func (x *Error_Limit) Reset() {
 	*x = Error_Limit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5659,7 +5979,7 @@ func (x *Error_Limit) String() string {
 func (*Error_Limit) ProtoMessage() {}
 
 func (x *Error_Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5672,7 +5992,7 @@ func (x *Error_Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Limit.ProtoReflect.Descriptor instead.
 func (*Error_Limit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 4}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 4}
 }
 
 func (x *Error_Limit) GetField() string {
@@ -5712,7 +6032,7 @@ type Error_Busy struct {
 
 func (x *Error_Busy) Reset() {
 	*x = Error_Busy{}
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5724,7 +6044,7 @@ func (x *Error_Busy) String() string {
 func (*Error_Busy) ProtoMessage() {}
 
 func (x *Error_Busy) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5737,7 +6057,7 @@ func (x *Error_Busy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Busy.ProtoReflect.Descriptor instead.
 func (*Error_Busy) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 5}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 5}
 }
 
 func (x *Error_Busy) GetWaited() *durationpb.Duration {
@@ -5756,7 +6076,7 @@ type Error_Unavailable struct {
 
 func (x *Error_Unavailable) Reset() {
 	*x = Error_Unavailable{}
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5768,7 +6088,7 @@ func (x *Error_Unavailable) String() string {
 func (*Error_Unavailable) ProtoMessage() {}
 
 func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5781,7 +6101,7 @@ func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unavailable.ProtoReflect.Descriptor instead.
 func (*Error_Unavailable) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 6}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 6}
 }
 
 func (x *Error_Unavailable) GetReason() string {
@@ -5803,7 +6123,7 @@ type Error_BadSchema struct {
 
 func (x *Error_BadSchema) Reset() {
 	*x = Error_BadSchema{}
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5815,7 +6135,7 @@ func (x *Error_BadSchema) String() string {
 func (*Error_BadSchema) ProtoMessage() {}
 
 func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5828,7 +6148,7 @@ func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_BadSchema.ProtoReflect.Descriptor instead.
 func (*Error_BadSchema) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 7}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 7}
 }
 
 func (x *Error_BadSchema) GetId() string {
@@ -5863,7 +6183,7 @@ type Error_Compliance struct {
 
 func (x *Error_Compliance) Reset() {
 	*x = Error_Compliance{}
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5875,7 +6195,7 @@ func (x *Error_Compliance) String() string {
 func (*Error_Compliance) ProtoMessage() {}
 
 func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5888,7 +6208,7 @@ func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Compliance.ProtoReflect.Descriptor instead.
 func (*Error_Compliance) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 8}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 8}
 }
 
 func (x *Error_Compliance) GetTrigger() string {
@@ -5915,7 +6235,7 @@ type Error_UnknownTrigger struct {
 
 func (x *Error_UnknownTrigger) Reset() {
 	*x = Error_UnknownTrigger{}
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5927,7 +6247,7 @@ func (x *Error_UnknownTrigger) String() string {
 func (*Error_UnknownTrigger) ProtoMessage() {}
 
 func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5940,7 +6260,7 @@ func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_UnknownTrigger.ProtoReflect.Descriptor instead.
 func (*Error_UnknownTrigger) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 9}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 9}
 }
 
 func (x *Error_UnknownTrigger) GetEventStore() string {
@@ -5967,7 +6287,7 @@ type Error_IdConflict struct {
 
 func (x *Error_IdConflict) Reset() {
 	*x = Error_IdConflict{}
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5979,7 +6299,7 @@ func (x *Error_IdConflict) String() string {
 func (*Error_IdConflict) ProtoMessage() {}
 
 func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5992,7 +6312,7 @@ func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_IdConflict.ProtoReflect.Descriptor instead.
 func (*Error_IdConflict) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 10}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 10}
 }
 
 func (x *Error_IdConflict) GetTrigger() string {
@@ -6020,7 +6340,7 @@ type Error_PayloadInvalid struct {
 
 func (x *Error_PayloadInvalid) Reset() {
 	*x = Error_PayloadInvalid{}
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6032,7 +6352,7 @@ func (x *Error_PayloadInvalid) String() string {
 func (*Error_PayloadInvalid) ProtoMessage() {}
 
 func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6045,7 +6365,7 @@ func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadInvalid.ProtoReflect.Descriptor instead.
 func (*Error_PayloadInvalid) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 11}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 11}
 }
 
 func (x *Error_PayloadInvalid) GetTrigger() string {
@@ -6082,7 +6402,7 @@ type Error_PayloadViolation struct {
 
 func (x *Error_PayloadViolation) Reset() {
 	*x = Error_PayloadViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6094,7 +6414,7 @@ func (x *Error_PayloadViolation) String() string {
 func (*Error_PayloadViolation) ProtoMessage() {}
 
 func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6107,7 +6427,7 @@ func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadViolation.ProtoReflect.Descriptor instead.
 func (*Error_PayloadViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 12}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 12}
 }
 
 func (x *Error_PayloadViolation) GetPointer() string {
@@ -6141,7 +6461,7 @@ type Error_OccurrenceState struct {
 
 func (x *Error_OccurrenceState) Reset() {
 	*x = Error_OccurrenceState{}
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6153,7 +6473,7 @@ func (x *Error_OccurrenceState) String() string {
 func (*Error_OccurrenceState) ProtoMessage() {}
 
 func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6166,7 +6486,7 @@ func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_OccurrenceState.ProtoReflect.Descriptor instead.
 func (*Error_OccurrenceState) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 13}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 13}
 }
 
 func (x *Error_OccurrenceState) GetId() string {
@@ -6196,7 +6516,7 @@ type Error_LeaseLost struct {
 
 func (x *Error_LeaseLost) Reset() {
 	*x = Error_LeaseLost{}
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6208,7 +6528,7 @@ func (x *Error_LeaseLost) String() string {
 func (*Error_LeaseLost) ProtoMessage() {}
 
 func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6221,7 +6541,7 @@ func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_LeaseLost.ProtoReflect.Descriptor instead.
 func (*Error_LeaseLost) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 14}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 14}
 }
 
 func (x *Error_LeaseLost) GetLease() string {
@@ -6258,7 +6578,7 @@ type Error_GivenUp struct {
 
 func (x *Error_GivenUp) Reset() {
 	*x = Error_GivenUp{}
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6270,7 +6590,7 @@ func (x *Error_GivenUp) String() string {
 func (*Error_GivenUp) ProtoMessage() {}
 
 func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6283,7 +6603,7 @@ func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_GivenUp.ProtoReflect.Descriptor instead.
 func (*Error_GivenUp) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 15}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 15}
 }
 
 func (x *Error_GivenUp) GetId() string {
@@ -6316,7 +6636,7 @@ type Error_Violations struct {
 
 func (x *Error_Violations) Reset() {
 	*x = Error_Violations{}
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6328,7 +6648,7 @@ func (x *Error_Violations) String() string {
 func (*Error_Violations) ProtoMessage() {}
 
 func (x *Error_Violations) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6341,7 +6661,7 @@ func (x *Error_Violations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Violations.ProtoReflect.Descriptor instead.
 func (*Error_Violations) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 16}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 16}
 }
 
 func (x *Error_Violations) GetViolations() []*Error_EventViolation {
@@ -6374,7 +6694,7 @@ type Error_EventViolation struct {
 
 func (x *Error_EventViolation) Reset() {
 	*x = Error_EventViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6386,7 +6706,7 @@ func (x *Error_EventViolation) String() string {
 func (*Error_EventViolation) ProtoMessage() {}
 
 func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6399,7 +6719,7 @@ func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_EventViolation.ProtoReflect.Descriptor instead.
 func (*Error_EventViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 17}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 17}
 }
 
 func (x *Error_EventViolation) GetEvent() int32 {
@@ -6481,7 +6801,7 @@ type Error_ScopesViolated struct {
 
 func (x *Error_ScopesViolated) Reset() {
 	*x = Error_ScopesViolated{}
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6493,7 +6813,7 @@ func (x *Error_ScopesViolated) String() string {
 func (*Error_ScopesViolated) ProtoMessage() {}
 
 func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6506,7 +6826,7 @@ func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopesViolated.ProtoReflect.Descriptor instead.
 func (*Error_ScopesViolated) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 18}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 18}
 }
 
 func (x *Error_ScopesViolated) GetViolations() []*Error_ScopeViolation {
@@ -6529,7 +6849,7 @@ type Error_ScopeViolation struct {
 
 func (x *Error_ScopeViolation) Reset() {
 	*x = Error_ScopeViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6541,7 +6861,7 @@ func (x *Error_ScopeViolation) String() string {
 func (*Error_ScopeViolation) ProtoMessage() {}
 
 func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6554,7 +6874,7 @@ func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopeViolation.ProtoReflect.Descriptor instead.
 func (*Error_ScopeViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 19}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 19}
 }
 
 func (x *Error_ScopeViolation) GetScope() *ConcurrencyScope {
@@ -6592,7 +6912,7 @@ type Error_SequenceMismatch struct {
 
 func (x *Error_SequenceMismatch) Reset() {
 	*x = Error_SequenceMismatch{}
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6604,7 +6924,7 @@ func (x *Error_SequenceMismatch) String() string {
 func (*Error_SequenceMismatch) ProtoMessage() {}
 
 func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6617,7 +6937,7 @@ func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_SequenceMismatch.ProtoReflect.Descriptor instead.
 func (*Error_SequenceMismatch) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 20}
 }
 
 func (x *Error_SequenceMismatch) GetNamespace() *Namespace {
@@ -6659,7 +6979,7 @@ type Error_ReceiptKey struct {
 
 func (x *Error_ReceiptKey) Reset() {
 	*x = Error_ReceiptKey{}
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6671,7 +6991,7 @@ func (x *Error_ReceiptKey) String() string {
 func (*Error_ReceiptKey) ProtoMessage() {}
 
 func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6684,7 +7004,7 @@ func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ReceiptKey.ProtoReflect.Descriptor instead.
 func (*Error_ReceiptKey) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63, 21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 21}
 }
 
 func (x *Error_ReceiptKey) GetNamespace() *Namespace {
@@ -6749,7 +7069,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x0fTriggerRevision\x121\n" +
 	"\atrigger\x18\x01 \x01(\v2\x17.countersign.v1.TriggerR\atrigger\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\rR\brevision\x12?\n" +
-	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\xaf\x03\n" +
+	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\xcc\x03\n" +
 	"\x06Record\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -6766,7 +7086,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	" \x01(\bR\areplace\x126\n" +
 	"\tmax_delay\x18\v \x01(\v2\x19.google.protobuf.DurationR\bmaxDelay\x12 \n" +
 	"\fid_is_random\x18\f \x01(\bR\n" +
-	"idIsRandom\"\x83\x04\n" +
+	"idIsRandom\x12\x1b\n" +
+	"\tlimit_key\x18\r \x01(\tR\blimitKey\"\xa0\x04\n" +
 	"\x17RecordOccurrenceRequest\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -6783,7 +7104,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	" \x01(\bR\areplace\x126\n" +
 	"\tmax_delay\x18\v \x01(\v2\x19.google.protobuf.DurationR\bmaxDelay\x12 \n" +
 	"\fid_is_random\x18\f \x01(\bR\n" +
-	"idIsRandom\x12+\n" +
+	"idIsRandom\x12\x1b\n" +
+	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12+\n" +
 	"\x05scope\x18d \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x14\n" +
 	"\x05cause\x18e \x01(\tR\x05cause\"U\n" +
 	"\x18RecordOccurrenceResponse\x12\x0e\n" +
@@ -6812,7 +7134,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x13CancelledOccurrence\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06number\x18\x03 \x01(\x04R\x06number\"\xf0\x03\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\"\x93\x05\n" +
 	"\x17ClaimOccurrencesRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\x12\x10\n" +
@@ -6822,10 +7144,15 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x04wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12Z\n" +
 	"\vdefinitions\x18\a \x03(\v28.countersign.v1.ClaimOccurrencesRequest.DefinitionsEntryR\vdefinitions\x12!\n" +
 	"\fno_isolation\x18\b \x01(\bR\vnoIsolation\x12'\n" +
-	"\x0freport_backlogs\x18\t \x01(\bR\x0ereportBacklogs\x1aZ\n" +
+	"\x0freport_backlogs\x18\t \x01(\bR\x0ereportBacklogs\x12K\n" +
+	"\x06limits\x18\n" +
+	" \x03(\v23.countersign.v1.ClaimOccurrencesRequest.LimitsEntryR\x06limits\x1aZ\n" +
 	"\x10DefinitionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
-	"\x05value\x18\x02 \x01(\v2\x1a.countersign.v1.DefinitionR\x05value:\x028\x01\"X\n" +
+	"\x05value\x18\x02 \x01(\v2\x1a.countersign.v1.DefinitionR\x05value:\x028\x01\x1aT\n" +
+	"\vLimitsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.countersign.v1.LimitListR\x05value:\x028\x01\"X\n" +
 	"\x11ListLeasesRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\"@\n" +
@@ -6841,7 +7168,15 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\vconcurrency\x18\x02 \x01(\x05R\vconcurrency\x128\n" +
 	"\n" +
 	"rate_limit\x18\x03 \x01(\v2\x19.countersign.v1.RateLimitR\trateLimit\x12\x19\n" +
-	"\bgives_up\x18\x04 \x01(\bR\agivesUp\"j\n" +
+	"\bgives_up\x18\x04 \x01(\bR\agivesUp\"B\n" +
+	"\tLimitList\x125\n" +
+	"\x05items\x18\x01 \x03(\v2\x1f.countersign.v1.LimitDefinitionR\x05items\"\x9a\x01\n" +
+	"\x0fLimitDefinition\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
+	"\vconcurrency\x18\x02 \x01(\x05R\vconcurrency\x128\n" +
+	"\n" +
+	"rate_limit\x18\x03 \x01(\v2\x19.countersign.v1.RateLimitR\trateLimit\x12\x17\n" +
+	"\aper_key\x18\x04 \x01(\bR\x06perKey\"j\n" +
 	"\tRateLimit\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x05R\x05count\x121\n" +
 	"\x06period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06period\x12\x14\n" +
@@ -6855,7 +7190,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\atrigger\x18\x02 \x01(\tR\atrigger\x12\x12\n" +
 	"\x04jobs\x18\x03 \x01(\x05R\x04jobs\x123\n" +
 	"\anext_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06nextAt\x12-\n" +
-	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xa3\x05\n" +
+	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xc0\x05\n" +
 	"\aClaimed\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12+\n" +
 	"\x05scope\x18\x02 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -6882,7 +7217,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\vtraceparent\x18\x13 \x01(\tR\vtraceparent\x12\x1e\n" +
 	"\n" +
 	"tracestate\x18\x14 \x01(\tR\n" +
-	"tracestate\"f\n" +
+	"tracestate\x12\x1b\n" +
+	"\tlimit_key\x18\x15 \x01(\tR\blimitKey\"f\n" +
 	"\x1bRenewOccurrenceLeaseRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x121\n" +
 	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\"1\n" +
@@ -6901,14 +7237,15 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x14\n" +
 	"\x05never\x18\x03 \x01(\bR\x05never\x12/\n" +
 	"\x05delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x12\n" +
-	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xe0\x01\n" +
+	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xfe\x01\n" +
 	"\x18ReleaseOccurrenceRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12/\n" +
 	"\x05delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x120\n" +
 	"\x05until\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\x05until\x12\x18\n" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x19\n" +
 	"\bin_doubt\x18\x05 \x01(\bR\ainDoubt\x12\x16\n" +
-	"\x06outage\x18\x06 \x01(\bR\x06outage\"\xa9\x01\n" +
+	"\x06outage\x18\x06 \x01(\bR\x06outage\x12\x1c\n" +
+	"\tthrottles\x18\a \x01(\tR\tthrottles\"\xa9\x01\n" +
 	"\aSettled\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12;\n" +
@@ -6919,7 +7256,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x18\n" +
 	"\atrigger\x18\x03 \x01(\tR\atrigger\x12%\n" +
-	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xb8\n" +
+	"\x0eidempotency_id\x18\x04 \x01(\tR\ridempotencyId\"\xd5\n" +
 	"\n" +
 	"\n" +
 	"Occurrence\x12+\n" +
@@ -6966,7 +7303,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"waitReason\x129\n" +
 	"\n" +
 	"claimed_at\x18! \x01(\v2\x1a.google.protobuf.TimestampR\tclaimedAt\x12)\n" +
-	"\x10earlier_attempts\x18\" \x01(\x05R\x0fearlierAttempts\"e\n" +
+	"\x10earlier_attempts\x18\" \x01(\x05R\x0fearlierAttempts\x12\x1b\n" +
+	"\tlimit_key\x18# \x01(\tR\blimitKey\"e\n" +
 	"\x03Act\x12\x1a\n" +
 	"\boperator\x18\x01 \x01(\tR\boperator\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12*\n" +
@@ -6985,7 +7323,17 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x17CancelOccurrenceRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"S\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xbf\x01\n" +
+	"\x18ConfigureLimitKeyRequest\x12\x1f\n" +
+	"\vevent_store\x18\x01 \x01(\tR\n" +
+	"eventStore\x12\x14\n" +
+	"\x05limit\x18\x02 \x01(\tR\x05limit\x12\x10\n" +
+	"\x03key\x18\x03 \x01(\tR\x03key\x12 \n" +
+	"\vconcurrency\x18\x04 \x01(\x05R\vconcurrency\x128\n" +
+	"\n" +
+	"rate_limit\x18\x05 \x01(\v2\x19.countersign.v1.RateLimitR\trateLimit\"-\n" +
+	"\x19ConfigureLimitKeyResponse\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\"S\n" +
 	"\tEventType\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -7127,7 +7475,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"recordedAt\x12\x1a\n" +
 	"\bresponse\x18\v \x01(\tR\bresponse\x12\x16\n" +
-	"\x06erased\x18\f \x01(\bR\x06erased\"\x98\x1f\n" +
+	"\x06erased\x18\f \x01(\bR\x06erased\"\xae\x1f\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x18\n" +
@@ -7165,11 +7513,12 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05ahead\x18. \x01(\v2&.countersign.v1.Error.SequenceMismatchH\x00R\x05ahead\x12K\n" +
 	"\x0funknown_receipt\x18/ \x01(\v2 .countersign.v1.Error.ReceiptKeyH\x00R\x0eunknownReceipt\x12@\n" +
 	"\tunsettled\x180 \x01(\v2 .countersign.v1.Error.ReceiptKeyH\x00R\tunsettled\x1a\v\n" +
-	"\tNoDetails\x1ac\n" +
+	"\tNoDetails\x1ay\n" +
 	"\x06Denied\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x14\n" +
 	"\x05right\x18\x02 \x01(\tR\x05right\x12+\n" +
-	"\x05scope\x18\x03 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x1a-\n" +
+	"\x05scope\x18\x03 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x14\n" +
+	"\x05limit\x18\x04 \x01(\tR\x05limit\x1a-\n" +
 	"\vUnsupported\x12\x1e\n" +
 	"\n" +
 	"capability\x18\x01 \x01(\tR\n" +
@@ -7268,7 +7617,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"occurrence\x18\x02 \x01(\tR\n" +
 	"occurrence\x12\x16\n" +
 	"\x06effect\x18\x03 \x01(\tR\x06effectB\t\n" +
-	"\adetails2\x80\x11\n" +
+	"\adetails2\xea\x11\n" +
 	"\x05Store\x12e\n" +
 	"\x10ReadCapabilities\x12'.countersign.v1.ReadCapabilitiesRequest\x1a(.countersign.v1.ReadCapabilitiesResponse\x12e\n" +
 	"\x10RegisterTriggers\x12'.countersign.v1.RegisterTriggersRequest\x1a(.countersign.v1.RegisterTriggersResponse\x12Y\n" +
@@ -7287,7 +7636,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\rGetOccurrence\x12$.countersign.v1.GetOccurrenceRequest\x1a\x1a.countersign.v1.Occurrence\x12[\n" +
 	"\x12ObserveOccurrences\x12).countersign.v1.ObserveOccurrencesRequest\x1a\x18.countersign.v1.Snapshot0\x01\x12h\n" +
 	"\x1aRetryQuarantinedOccurrence\x121.countersign.v1.RetryQuarantinedOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12T\n" +
-	"\x10CancelOccurrence\x12'.countersign.v1.CancelOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12k\n" +
+	"\x10CancelOccurrence\x12'.countersign.v1.CancelOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12h\n" +
+	"\x11ConfigureLimitKey\x12(.countersign.v1.ConfigureLimitKeyRequest\x1a).countersign.v1.ConfigureLimitKeyResponse\x12k\n" +
 	"\x12RegisterEventTypes\x12).countersign.v1.RegisterEventTypesRequest\x1a*.countersign.v1.RegisterEventTypesResponse\x12Y\n" +
 	"\fAppendEvents\x12#.countersign.v1.AppendEventsRequest\x1a$.countersign.v1.AppendEventsResponse\x12S\n" +
 	"\n" +
@@ -7308,7 +7658,7 @@ func file_countersign_v1_store_proto_rawDescGZIP() []byte {
 	return file_countersign_v1_store_proto_rawDescData
 }
 
-var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_countersign_v1_store_proto_goTypes = []any{
 	(*Scope)(nil),                             // 0: countersign.v1.Scope
 	(*Namespace)(nil),                         // 1: countersign.v1.Namespace
@@ -7334,252 +7684,264 @@ var file_countersign_v1_store_proto_goTypes = []any{
 	(*ListLeasesResponse)(nil),                // 21: countersign.v1.ListLeasesResponse
 	(*Leased)(nil),                            // 22: countersign.v1.Leased
 	(*Definition)(nil),                        // 23: countersign.v1.Definition
-	(*RateLimit)(nil),                         // 24: countersign.v1.RateLimit
-	(*ClaimOccurrencesResponse)(nil),          // 25: countersign.v1.ClaimOccurrencesResponse
-	(*Backlog)(nil),                           // 26: countersign.v1.Backlog
-	(*Claimed)(nil),                           // 27: countersign.v1.Claimed
-	(*RenewOccurrenceLeaseRequest)(nil),       // 28: countersign.v1.RenewOccurrenceLeaseRequest
-	(*CompleteOccurrenceRequest)(nil),         // 29: countersign.v1.CompleteOccurrenceRequest
-	(*CompleteOccurrencesRequest)(nil),        // 30: countersign.v1.CompleteOccurrencesRequest
-	(*CompleteOccurrencesResponse)(nil),       // 31: countersign.v1.CompleteOccurrencesResponse
-	(*Completion)(nil),                        // 32: countersign.v1.Completion
-	(*FailOccurrenceRequest)(nil),             // 33: countersign.v1.FailOccurrenceRequest
-	(*ReleaseOccurrenceRequest)(nil),          // 34: countersign.v1.ReleaseOccurrenceRequest
-	(*Settled)(nil),                           // 35: countersign.v1.Settled
-	(*GetOccurrenceRequest)(nil),              // 36: countersign.v1.GetOccurrenceRequest
-	(*Occurrence)(nil),                        // 37: countersign.v1.Occurrence
-	(*Act)(nil),                               // 38: countersign.v1.Act
-	(*ObserveOccurrencesRequest)(nil),         // 39: countersign.v1.ObserveOccurrencesRequest
-	(*Snapshot)(nil),                          // 40: countersign.v1.Snapshot
-	(*RetryQuarantinedOccurrenceRequest)(nil), // 41: countersign.v1.RetryQuarantinedOccurrenceRequest
-	(*CancelOccurrenceRequest)(nil),           // 42: countersign.v1.CancelOccurrenceRequest
-	(*EventType)(nil),                         // 43: countersign.v1.EventType
-	(*RegisterEventTypesRequest)(nil),         // 44: countersign.v1.RegisterEventTypesRequest
-	(*RegisterEventTypesResponse)(nil),        // 45: countersign.v1.RegisterEventTypesResponse
-	(*Event)(nil),                             // 46: countersign.v1.Event
-	(*Tag)(nil),                               // 47: countersign.v1.Tag
-	(*ConcurrencyScope)(nil),                  // 48: countersign.v1.ConcurrencyScope
-	(*AppendEventsRequest)(nil),               // 49: countersign.v1.AppendEventsRequest
-	(*EffectReceipt)(nil),                     // 50: countersign.v1.EffectReceipt
-	(*AppendEventsResponse)(nil),              // 51: countersign.v1.AppendEventsResponse
-	(*Filter)(nil),                            // 52: countersign.v1.Filter
-	(*ReadEventsRequest)(nil),                 // 53: countersign.v1.ReadEventsRequest
-	(*ReadEventsResponse)(nil),                // 54: countersign.v1.ReadEventsResponse
-	(*RecordedEvent)(nil),                     // 55: countersign.v1.RecordedEvent
-	(*RecordEffectReceiptRequest)(nil),        // 56: countersign.v1.RecordEffectReceiptRequest
-	(*Step)(nil),                              // 57: countersign.v1.Step
-	(*GetEffectReceiptRequest)(nil),           // 58: countersign.v1.GetEffectReceiptRequest
-	(*ReceiptResult)(nil),                     // 59: countersign.v1.ReceiptResult
-	(*ListReceiptsRequest)(nil),               // 60: countersign.v1.ListReceiptsRequest
-	(*ListReceiptsResponse)(nil),              // 61: countersign.v1.ListReceiptsResponse
-	(*Receipt)(nil),                           // 62: countersign.v1.Receipt
-	(*Error)(nil),                             // 63: countersign.v1.Error
-	nil,                                       // 64: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	(*Error_NoDetails)(nil),                   // 65: countersign.v1.Error.NoDetails
-	(*Error_Denied)(nil),                      // 66: countersign.v1.Error.Denied
-	(*Error_Unsupported)(nil),                 // 67: countersign.v1.Error.Unsupported
-	(*Error_Malformed)(nil),                   // 68: countersign.v1.Error.Malformed
-	(*Error_Limit)(nil),                       // 69: countersign.v1.Error.Limit
-	(*Error_Busy)(nil),                        // 70: countersign.v1.Error.Busy
-	(*Error_Unavailable)(nil),                 // 71: countersign.v1.Error.Unavailable
-	(*Error_BadSchema)(nil),                   // 72: countersign.v1.Error.BadSchema
-	(*Error_Compliance)(nil),                  // 73: countersign.v1.Error.Compliance
-	(*Error_UnknownTrigger)(nil),              // 74: countersign.v1.Error.UnknownTrigger
-	(*Error_IdConflict)(nil),                  // 75: countersign.v1.Error.IdConflict
-	(*Error_PayloadInvalid)(nil),              // 76: countersign.v1.Error.PayloadInvalid
-	(*Error_PayloadViolation)(nil),            // 77: countersign.v1.Error.PayloadViolation
-	(*Error_OccurrenceState)(nil),             // 78: countersign.v1.Error.OccurrenceState
-	(*Error_LeaseLost)(nil),                   // 79: countersign.v1.Error.LeaseLost
-	(*Error_GivenUp)(nil),                     // 80: countersign.v1.Error.GivenUp
-	(*Error_Violations)(nil),                  // 81: countersign.v1.Error.Violations
-	(*Error_EventViolation)(nil),              // 82: countersign.v1.Error.EventViolation
-	(*Error_ScopesViolated)(nil),              // 83: countersign.v1.Error.ScopesViolated
-	(*Error_ScopeViolation)(nil),              // 84: countersign.v1.Error.ScopeViolation
-	(*Error_SequenceMismatch)(nil),            // 85: countersign.v1.Error.SequenceMismatch
-	(*Error_ReceiptKey)(nil),                  // 86: countersign.v1.Error.ReceiptKey
-	(*timestamppb.Timestamp)(nil),             // 87: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),               // 88: google.protobuf.Duration
+	(*LimitList)(nil),                         // 24: countersign.v1.LimitList
+	(*LimitDefinition)(nil),                   // 25: countersign.v1.LimitDefinition
+	(*RateLimit)(nil),                         // 26: countersign.v1.RateLimit
+	(*ClaimOccurrencesResponse)(nil),          // 27: countersign.v1.ClaimOccurrencesResponse
+	(*Backlog)(nil),                           // 28: countersign.v1.Backlog
+	(*Claimed)(nil),                           // 29: countersign.v1.Claimed
+	(*RenewOccurrenceLeaseRequest)(nil),       // 30: countersign.v1.RenewOccurrenceLeaseRequest
+	(*CompleteOccurrenceRequest)(nil),         // 31: countersign.v1.CompleteOccurrenceRequest
+	(*CompleteOccurrencesRequest)(nil),        // 32: countersign.v1.CompleteOccurrencesRequest
+	(*CompleteOccurrencesResponse)(nil),       // 33: countersign.v1.CompleteOccurrencesResponse
+	(*Completion)(nil),                        // 34: countersign.v1.Completion
+	(*FailOccurrenceRequest)(nil),             // 35: countersign.v1.FailOccurrenceRequest
+	(*ReleaseOccurrenceRequest)(nil),          // 36: countersign.v1.ReleaseOccurrenceRequest
+	(*Settled)(nil),                           // 37: countersign.v1.Settled
+	(*GetOccurrenceRequest)(nil),              // 38: countersign.v1.GetOccurrenceRequest
+	(*Occurrence)(nil),                        // 39: countersign.v1.Occurrence
+	(*Act)(nil),                               // 40: countersign.v1.Act
+	(*ObserveOccurrencesRequest)(nil),         // 41: countersign.v1.ObserveOccurrencesRequest
+	(*Snapshot)(nil),                          // 42: countersign.v1.Snapshot
+	(*RetryQuarantinedOccurrenceRequest)(nil), // 43: countersign.v1.RetryQuarantinedOccurrenceRequest
+	(*CancelOccurrenceRequest)(nil),           // 44: countersign.v1.CancelOccurrenceRequest
+	(*ConfigureLimitKeyRequest)(nil),          // 45: countersign.v1.ConfigureLimitKeyRequest
+	(*ConfigureLimitKeyResponse)(nil),         // 46: countersign.v1.ConfigureLimitKeyResponse
+	(*EventType)(nil),                         // 47: countersign.v1.EventType
+	(*RegisterEventTypesRequest)(nil),         // 48: countersign.v1.RegisterEventTypesRequest
+	(*RegisterEventTypesResponse)(nil),        // 49: countersign.v1.RegisterEventTypesResponse
+	(*Event)(nil),                             // 50: countersign.v1.Event
+	(*Tag)(nil),                               // 51: countersign.v1.Tag
+	(*ConcurrencyScope)(nil),                  // 52: countersign.v1.ConcurrencyScope
+	(*AppendEventsRequest)(nil),               // 53: countersign.v1.AppendEventsRequest
+	(*EffectReceipt)(nil),                     // 54: countersign.v1.EffectReceipt
+	(*AppendEventsResponse)(nil),              // 55: countersign.v1.AppendEventsResponse
+	(*Filter)(nil),                            // 56: countersign.v1.Filter
+	(*ReadEventsRequest)(nil),                 // 57: countersign.v1.ReadEventsRequest
+	(*ReadEventsResponse)(nil),                // 58: countersign.v1.ReadEventsResponse
+	(*RecordedEvent)(nil),                     // 59: countersign.v1.RecordedEvent
+	(*RecordEffectReceiptRequest)(nil),        // 60: countersign.v1.RecordEffectReceiptRequest
+	(*Step)(nil),                              // 61: countersign.v1.Step
+	(*GetEffectReceiptRequest)(nil),           // 62: countersign.v1.GetEffectReceiptRequest
+	(*ReceiptResult)(nil),                     // 63: countersign.v1.ReceiptResult
+	(*ListReceiptsRequest)(nil),               // 64: countersign.v1.ListReceiptsRequest
+	(*ListReceiptsResponse)(nil),              // 65: countersign.v1.ListReceiptsResponse
+	(*Receipt)(nil),                           // 66: countersign.v1.Receipt
+	(*Error)(nil),                             // 67: countersign.v1.Error
+	nil,                                       // 68: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	nil,                                       // 69: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	(*Error_NoDetails)(nil),                   // 70: countersign.v1.Error.NoDetails
+	(*Error_Denied)(nil),                      // 71: countersign.v1.Error.Denied
+	(*Error_Unsupported)(nil),                 // 72: countersign.v1.Error.Unsupported
+	(*Error_Malformed)(nil),                   // 73: countersign.v1.Error.Malformed
+	(*Error_Limit)(nil),                       // 74: countersign.v1.Error.Limit
+	(*Error_Busy)(nil),                        // 75: countersign.v1.Error.Busy
+	(*Error_Unavailable)(nil),                 // 76: countersign.v1.Error.Unavailable
+	(*Error_BadSchema)(nil),                   // 77: countersign.v1.Error.BadSchema
+	(*Error_Compliance)(nil),                  // 78: countersign.v1.Error.Compliance
+	(*Error_UnknownTrigger)(nil),              // 79: countersign.v1.Error.UnknownTrigger
+	(*Error_IdConflict)(nil),                  // 80: countersign.v1.Error.IdConflict
+	(*Error_PayloadInvalid)(nil),              // 81: countersign.v1.Error.PayloadInvalid
+	(*Error_PayloadViolation)(nil),            // 82: countersign.v1.Error.PayloadViolation
+	(*Error_OccurrenceState)(nil),             // 83: countersign.v1.Error.OccurrenceState
+	(*Error_LeaseLost)(nil),                   // 84: countersign.v1.Error.LeaseLost
+	(*Error_GivenUp)(nil),                     // 85: countersign.v1.Error.GivenUp
+	(*Error_Violations)(nil),                  // 86: countersign.v1.Error.Violations
+	(*Error_EventViolation)(nil),              // 87: countersign.v1.Error.EventViolation
+	(*Error_ScopesViolated)(nil),              // 88: countersign.v1.Error.ScopesViolated
+	(*Error_ScopeViolation)(nil),              // 89: countersign.v1.Error.ScopeViolation
+	(*Error_SequenceMismatch)(nil),            // 90: countersign.v1.Error.SequenceMismatch
+	(*Error_ReceiptKey)(nil),                  // 91: countersign.v1.Error.ReceiptKey
+	(*timestamppb.Timestamp)(nil),             // 92: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),               // 93: google.protobuf.Duration
 }
 var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 0: countersign.v1.ReadCapabilitiesResponse.scopes:type_name -> countersign.v1.Scope
 	4,   // 1: countersign.v1.RegisterTriggersRequest.triggers:type_name -> countersign.v1.Trigger
 	9,   // 2: countersign.v1.ReadTriggersResponse.revisions:type_name -> countersign.v1.TriggerRevision
 	4,   // 3: countersign.v1.TriggerRevision.trigger:type_name -> countersign.v1.Trigger
-	87,  // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
-	87,  // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
-	88,  // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
-	88,  // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
-	87,  // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
-	88,  // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	88,  // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
+	92,  // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
+	92,  // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
+	93,  // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
+	93,  // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
+	92,  // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
+	93,  // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	93,  // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
 	0,   // 11: countersign.v1.RecordOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 12: countersign.v1.RecordOccurrencesRequest.scope:type_name -> countersign.v1.Scope
 	10,  // 13: countersign.v1.RecordOccurrencesRequest.records:type_name -> countersign.v1.Record
 	15,  // 14: countersign.v1.RecordOccurrencesResponse.results:type_name -> countersign.v1.Recorded
-	63,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
+	67,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
 	0,   // 16: countersign.v1.AttendRequest.scope:type_name -> countersign.v1.Scope
-	87,  // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
+	92,  // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
 	18,  // 18: countersign.v1.AttendResponse.cancelled:type_name -> countersign.v1.CancelledOccurrence
-	88,  // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
+	93,  // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
 	0,   // 20: countersign.v1.CancelledOccurrence.scope:type_name -> countersign.v1.Scope
 	0,   // 21: countersign.v1.ClaimOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	88,  // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
-	88,  // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
-	64,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	0,   // 25: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
-	22,  // 26: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
-	24,  // 27: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
-	88,  // 28: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
-	27,  // 29: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
-	88,  // 30: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
-	26,  // 31: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
-	0,   // 32: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
-	87,  // 33: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
-	88,  // 34: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
-	0,   // 35: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
-	87,  // 36: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
-	87,  // 37: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
-	87,  // 38: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
-	88,  // 39: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
-	32,  // 40: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
-	35,  // 41: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
-	63,  // 42: countersign.v1.Completion.error:type_name -> countersign.v1.Error
-	88,  // 43: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	88,  // 44: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	87,  // 45: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
-	87,  // 46: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
-	87,  // 47: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
-	0,   // 48: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 49: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
-	87,  // 50: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
-	87,  // 51: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
-	87,  // 52: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
-	87,  // 53: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
-	87,  // 54: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
-	87,  // 55: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
-	87,  // 56: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
-	38,  // 57: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
-	38,  // 58: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
-	62,  // 59: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	87,  // 60: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	87,  // 61: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
-	87,  // 62: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
-	0,   // 63: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	88,  // 64: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	87,  // 65: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
-	37,  // 66: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
-	0,   // 67: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 68: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	43,  // 69: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	47,  // 70: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	87,  // 71: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 72: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	46,  // 73: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	48,  // 74: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	50,  // 75: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	62,  // 76: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	63,  // 77: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	47,  // 78: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 79: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	52,  // 80: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	55,  // 81: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	46,  // 82: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 83: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	50,  // 84: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	57,  // 85: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	88,  // 86: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 87: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	62,  // 88: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 89: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	62,  // 90: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 91: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	87,  // 92: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	65,  // 93: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	66,  // 94: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	67,  // 95: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	68,  // 96: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	69,  // 97: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	70,  // 98: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	71,  // 99: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	72,  // 100: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	73,  // 101: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	74,  // 102: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	75,  // 103: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	76,  // 104: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	78,  // 105: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	79,  // 106: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	78,  // 107: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	78,  // 108: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	80,  // 109: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	72,  // 110: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	72,  // 111: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	81,  // 112: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	83,  // 113: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	85,  // 114: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	85,  // 115: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	85,  // 116: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	86,  // 117: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	86,  // 118: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	23,  // 119: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	0,   // 120: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	88,  // 121: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	77,  // 122: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	82,  // 123: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	84,  // 124: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	48,  // 125: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 126: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	1,   // 127: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 128: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 129: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 130: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 131: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 132: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 133: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 134: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	20,  // 135: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
-	28,  // 136: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	29,  // 137: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	30,  // 138: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	33,  // 139: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	34,  // 140: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	36,  // 141: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	39,  // 142: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	41,  // 143: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	42,  // 144: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	44,  // 145: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	49,  // 146: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	53,  // 147: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	56,  // 148: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	58,  // 149: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	60,  // 150: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 151: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 152: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 153: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 154: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 155: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 156: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	25,  // 157: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	21,  // 158: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
-	35,  // 159: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	35,  // 160: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	31,  // 161: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	35,  // 162: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	35,  // 163: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	37,  // 164: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	40,  // 165: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	35,  // 166: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	35,  // 167: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	45,  // 168: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	51,  // 169: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	54,  // 170: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	59,  // 171: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	59,  // 172: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	61,  // 173: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	151, // [151:174] is the sub-list for method output_type
-	128, // [128:151] is the sub-list for method input_type
-	128, // [128:128] is the sub-list for extension type_name
-	128, // [128:128] is the sub-list for extension extendee
-	0,   // [0:128] is the sub-list for field type_name
+	93,  // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
+	93,  // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
+	68,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	69,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	0,   // 26: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
+	22,  // 27: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
+	26,  // 28: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
+	25,  // 29: countersign.v1.LimitList.items:type_name -> countersign.v1.LimitDefinition
+	26,  // 30: countersign.v1.LimitDefinition.rate_limit:type_name -> countersign.v1.RateLimit
+	93,  // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	29,  // 32: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
+	93,  // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
+	28,  // 34: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
+	0,   // 35: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
+	92,  // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
+	93,  // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
+	0,   // 38: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
+	92,  // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
+	92,  // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
+	92,  // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
+	93,  // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
+	34,  // 43: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
+	37,  // 44: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
+	67,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
+	93,  // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	93,  // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	92,  // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
+	92,  // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
+	92,  // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
+	0,   // 51: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 52: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
+	92,  // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
+	92,  // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
+	92,  // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
+	92,  // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
+	92,  // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
+	92,  // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
+	92,  // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
+	40,  // 60: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
+	40,  // 61: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
+	66,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
+	92,  // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	92,  // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
+	92,  // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	0,   // 66: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
+	93,  // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	92,  // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	39,  // 69: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
+	0,   // 70: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 71: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
+	26,  // 72: countersign.v1.ConfigureLimitKeyRequest.rate_limit:type_name -> countersign.v1.RateLimit
+	47,  // 73: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	51,  // 74: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	92,  // 75: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 76: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	50,  // 77: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	52,  // 78: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	54,  // 79: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	66,  // 80: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	67,  // 81: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	51,  // 82: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 83: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	56,  // 84: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	59,  // 85: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	50,  // 86: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 87: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	54,  // 88: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	61,  // 89: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
+	93,  // 90: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
+	1,   // 91: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	66,  // 92: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 93: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	66,  // 94: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 95: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	92,  // 96: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	70,  // 97: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	71,  // 98: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	72,  // 99: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	73,  // 100: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	74,  // 101: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	75,  // 102: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	76,  // 103: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	77,  // 104: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	78,  // 105: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	79,  // 106: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	80,  // 107: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	81,  // 108: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	83,  // 109: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	84,  // 110: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	83,  // 111: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	83,  // 112: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	85,  // 113: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	77,  // 114: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	77,  // 115: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	86,  // 116: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	88,  // 117: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	90,  // 118: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	90,  // 119: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	90,  // 120: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	91,  // 121: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	91,  // 122: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	23,  // 123: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	24,  // 124: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
+	0,   // 125: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	93,  // 126: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	82,  // 127: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	87,  // 128: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	89,  // 129: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	52,  // 130: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 131: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	1,   // 132: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 133: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 134: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 135: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 136: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 137: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 138: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 139: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 140: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	30,  // 141: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	31,  // 142: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	32,  // 143: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	35,  // 144: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	36,  // 145: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	38,  // 146: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	41,  // 147: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	43,  // 148: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	44,  // 149: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	45,  // 150: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
+	48,  // 151: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	53,  // 152: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	57,  // 153: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	60,  // 154: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	62,  // 155: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	64,  // 156: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 157: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 158: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 159: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 160: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 161: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 162: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	27,  // 163: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 164: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	37,  // 165: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	37,  // 166: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	33,  // 167: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	37,  // 168: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	37,  // 169: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	39,  // 170: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	42,  // 171: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	37,  // 172: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	37,  // 173: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	46,  // 174: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
+	49,  // 175: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	55,  // 176: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	58,  // 177: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	63,  // 178: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	63,  // 179: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	65,  // 180: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	157, // [157:181] is the sub-list for method output_type
+	133, // [133:157] is the sub-list for method input_type
+	133, // [133:133] is the sub-list for extension type_name
+	133, // [133:133] is the sub-list for extension extendee
+	0,   // [0:133] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }
@@ -7587,11 +7949,11 @@ func file_countersign_v1_store_proto_init() {
 	if File_countersign_v1_store_proto != nil {
 		return
 	}
-	file_countersign_v1_store_proto_msgTypes[48].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[52].OneofWrappers = []any{
 		(*ConcurrencyScope_Seen)(nil),
 		(*ConcurrencyScope_NoneYet)(nil),
 	}
-	file_countersign_v1_store_proto_msgTypes[63].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[67].OneofWrappers = []any{
 		(*Error_Unauthenticated)(nil),
 		(*Error_Denied_)(nil),
 		(*Error_Unsupported_)(nil),
@@ -7625,7 +7987,7 @@ func file_countersign_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_countersign_v1_store_proto_rawDesc), len(file_countersign_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   87,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

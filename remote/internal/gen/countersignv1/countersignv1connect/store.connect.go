@@ -93,6 +93,8 @@ const (
 	StoreRetryQuarantinedOccurrenceProcedure = "/countersign.v1.Store/RetryQuarantinedOccurrence"
 	// StoreCancelOccurrenceProcedure is the procedure name of the Store's CancelOccurrence RPC.
 	StoreCancelOccurrenceProcedure = "/countersign.v1.Store/CancelOccurrence"
+	// StoreConfigureLimitKeyProcedure is the procedure name of the Store's ConfigureLimitKey RPC.
+	StoreConfigureLimitKeyProcedure = "/countersign.v1.Store/ConfigureLimitKey"
 	// StoreRegisterEventTypesProcedure is the procedure name of the Store's RegisterEventTypes RPC.
 	StoreRegisterEventTypesProcedure = "/countersign.v1.Store/RegisterEventTypes"
 	// StoreAppendEventsProcedure is the procedure name of the Store's AppendEvents RPC.
@@ -227,6 +229,13 @@ var (
 			Procedure:  StoreCancelOccurrenceProcedure,
 		}
 	})
+	storeConfigureLimitKeySpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("ConfigureLimitKey"),
+			Procedure:  StoreConfigureLimitKeyProcedure,
+		}
+	})
 	storeRegisterEventTypesSpec = sync.OnceValue(func() connect.Spec {
 		return connect.Spec{
 			StreamType: connect.StreamTypeUnary,
@@ -311,7 +320,10 @@ type StoreClient interface {
 	// unless the worker finds it with ListLeases and releases it.
 	// While workers claim from a scope or attend it, the server ticks its schedules.
 	//
-	// Right: work. A request with definitions also needs the right define.
+	// The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
+	//
+	// Right: work. A request with definitions or limits also needs the right define. Its limits are stored
+	// only if the caller has all scopes of the event store.
 	ClaimOccurrences(context.Context, *countersignv1.ClaimOccurrencesRequest) (*countersignv1.ClaimOccurrencesResponse, error)
 	// ListLeases returns up to 10,000 jobs that are claimed under a worker's name, also if their leases have
 	// ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
@@ -322,7 +334,8 @@ type StoreClient interface {
 	// Right: work.
 	ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error)
 	// RenewOccurrenceLease extends a lease. A lease that has ended can still be renewed, completed,
-	// failed or released, until another worker claims the job. After that, the error is lease_lost.
+	// failed or released, until another worker claims the job, or another job gets its place in a named
+	// limit. After that, the error is lease_lost.
 	//
 	// Right: work.
 	RenewOccurrenceLease(context.Context, *countersignv1.RenewOccurrenceLeaseRequest) (*countersignv1.Settled, error)
@@ -342,7 +355,7 @@ type StoreClient interface {
 	FailOccurrence(context.Context, *countersignv1.FailOccurrenceRequest) (*countersignv1.Settled, error)
 	// ReleaseOccurrence gives a job back, and the attempt does not count.
 	//
-	// Right: work.
+	// Right: work. To throttle a limit that is not per key, the caller needs all scopes of the event store.
 	ReleaseOccurrence(context.Context, *countersignv1.ReleaseOccurrenceRequest) (*countersignv1.Settled, error)
 	// GetOccurrence returns a job, with those of its receipts that are in the caller's scopes.
 	//
@@ -364,6 +377,12 @@ type StoreClient interface {
 	//
 	// Right: operate.
 	CancelOccurrence(context.Context, *countersignv1.CancelOccurrenceRequest) (*countersignv1.Settled, error)
+	// ConfigureLimitKey gives one key of a named limit other values, as for a customer with a paid plan.
+	// They replace those of an earlier call, and an operator's override of the key comes first. The limit
+	// need not be stored yet. The values have an effect while it is per key. It can be repeated.
+	//
+	// Right: define, and all scopes of the event store.
+	ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error)
 	// RegisterEventTypes registers all event types of the request, or none. It can be repeated.
 	//
 	// Right: register, and all scopes of the event store.
@@ -481,7 +500,10 @@ type StoreHandler interface {
 	// unless the worker finds it with ListLeases and releases it.
 	// While workers claim from a scope or attend it, the server ticks its schedules.
 	//
-	// Right: work. A request with definitions also needs the right define.
+	// The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
+	//
+	// Right: work. A request with definitions or limits also needs the right define. Its limits are stored
+	// only if the caller has all scopes of the event store.
 	ClaimOccurrences(context.Context, *countersignv1.ClaimOccurrencesRequest) (*countersignv1.ClaimOccurrencesResponse, error)
 	// ListLeases returns up to 10,000 jobs that are claimed under a worker's name, also if their leases have
 	// ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
@@ -492,7 +514,8 @@ type StoreHandler interface {
 	// Right: work.
 	ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error)
 	// RenewOccurrenceLease extends a lease. A lease that has ended can still be renewed, completed,
-	// failed or released, until another worker claims the job. After that, the error is lease_lost.
+	// failed or released, until another worker claims the job, or another job gets its place in a named
+	// limit. After that, the error is lease_lost.
 	//
 	// Right: work.
 	RenewOccurrenceLease(context.Context, *countersignv1.RenewOccurrenceLeaseRequest) (*countersignv1.Settled, error)
@@ -512,7 +535,7 @@ type StoreHandler interface {
 	FailOccurrence(context.Context, *countersignv1.FailOccurrenceRequest) (*countersignv1.Settled, error)
 	// ReleaseOccurrence gives a job back, and the attempt does not count.
 	//
-	// Right: work.
+	// Right: work. To throttle a limit that is not per key, the caller needs all scopes of the event store.
 	ReleaseOccurrence(context.Context, *countersignv1.ReleaseOccurrenceRequest) (*countersignv1.Settled, error)
 	// GetOccurrence returns a job, with those of its receipts that are in the caller's scopes.
 	//
@@ -534,6 +557,12 @@ type StoreHandler interface {
 	//
 	// Right: operate.
 	CancelOccurrence(context.Context, *countersignv1.CancelOccurrenceRequest) (*countersignv1.Settled, error)
+	// ConfigureLimitKey gives one key of a named limit other values, as for a customer with a paid plan.
+	// They replace those of an earlier call, and an operator's override of the key comes first. The limit
+	// need not be stored yet. The values have an effect while it is per key. It can be repeated.
+	//
+	// Right: define, and all scopes of the event store.
+	ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error)
 	// RegisterEventTypes registers all event types of the request, or none. It can be repeated.
 	//
 	// Right: register, and all scopes of the event store.
@@ -586,6 +615,7 @@ func RegisterStoreHandler(server *connect.Server, svc StoreHandler) {
 		connect.Method{Spec: storeObserveOccurrencesSpec(), Handler: adapter.observeOccurrences},
 		connect.Method{Spec: storeRetryQuarantinedOccurrenceSpec(), Handler: adapter.retryQuarantinedOccurrence},
 		connect.Method{Spec: storeCancelOccurrenceSpec(), Handler: adapter.cancelOccurrence},
+		connect.Method{Spec: storeConfigureLimitKeySpec(), Handler: adapter.configureLimitKey},
 		connect.Method{Spec: storeRegisterEventTypesSpec(), Handler: adapter.registerEventTypes},
 		connect.Method{Spec: storeAppendEventsSpec(), Handler: adapter.appendEvents},
 		connect.Method{Spec: storeReadEventsSpec(), Handler: adapter.readEvents},
@@ -694,6 +724,10 @@ func (UnimplementedStoreHandler) RetryQuarantinedOccurrence(context.Context, *co
 
 func (UnimplementedStoreHandler) CancelOccurrence(context.Context, *countersignv1.CancelOccurrenceRequest) (*countersignv1.Settled, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.CancelOccurrence is not implemented")
+}
+
+func (UnimplementedStoreHandler) ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.ConfigureLimitKey is not implemented")
 }
 
 func (UnimplementedStoreHandler) RegisterEventTypes(context.Context, *countersignv1.RegisterEventTypesRequest) (*countersignv1.RegisterEventTypesResponse, error) {
@@ -855,6 +889,14 @@ func (c *storeClient) RetryQuarantinedOccurrence(ctx context.Context, req *count
 func (c *storeClient) CancelOccurrence(ctx context.Context, req *countersignv1.CancelOccurrenceRequest) (*countersignv1.Settled, error) {
 	var res countersignv1.Settled
 	if err := c.client.CallUnary(ctx, storeCancelOccurrenceSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) ConfigureLimitKey(ctx context.Context, req *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error) {
+	var res countersignv1.ConfigureLimitKeyResponse
+	if err := c.client.CallUnary(ctx, storeConfigureLimitKeySpec(), req, &res); err != nil {
 		return nil, err
 	}
 	return &res, nil
@@ -1100,6 +1142,18 @@ func (h storeHandler) cancelOccurrence(ctx context.Context, _ connect.Spec, stre
 		return err
 	}
 	res, err := h.svc.CancelOccurrence(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) configureLimitKey(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.ConfigureLimitKeyRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.ConfigureLimitKey(ctx, &req)
 	if err != nil {
 		return err
 	}
