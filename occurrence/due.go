@@ -96,7 +96,7 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 // handleDue handles occurrences until a claim finds none, adds them to all, and returns their number.
 func (r *run) handleDue(ctx context.Context, all *Handled) (attempts int, err error) {
 	for ; ; attempts++ {
-		claimed, _, err := r.claimTasks(ctx)
+		claimed, _, err := r.claimTasks(ctx, r.claim, ordinaryPlace)
 		if len(claimed) == 0 {
 			return attempts, err
 		}

@@ -42,13 +42,14 @@ type run struct {
 
 	pace      pace
 	gathering gathering
+	crowding  crowding
 
 	logsPostponed bool     // the user has given a logger; the default one gets only what needs attention
 	renames       sync.Map // the triggers whose renamed fields were logged
 
-	mu       sync.Mutex
-	tasks    map[*task]bool // that are not finished yet
-	handling int            // how many of them count against the concurrency
+	mu    sync.Mutex
+	tasks map[*task]bool      // that are not finished yet
+	taken [extraPlace + 1]int // how many of them hold a place of each sort
 }
 
 // begin starts the run. Call end when it has stopped.
@@ -68,14 +69,13 @@ func (r *run) begin(ctx context.Context) (end func()) {
 }
 
 // claimTasks sends one claim, and holds the leases that it gets. The report is nil unless the store has made one.
-func (r *run) claimTasks(ctx context.Context) ([]*task, *jobhost.Report, error) {
+func (r *run) claimTasks(ctx context.Context, req ClaimOccurrences, p place) ([]*task, *jobhost.Report, error) {
 	defer r.link.Withdraw(nil)
 	r.gathering.beforeClaim()
 	linked := port.Mark(ctx, func(m *port.Marks) {
 		m.Link = r.link
 		m.Logger = r.o.Logger
 	})
-	req := r.claim
 	req.Wait = r.recovery.BeforeClaim(ctx, req.Wait)
 	claimed, err := r.queue.ClaimOccurrences(linked, req)
 	guards := r.link.TakeGuards()
@@ -85,7 +85,7 @@ func (r *run) claimTasks(ctx context.Context) ([]*task, *jobhost.Report, error) 
 	}
 	tasks := make([]*task, len(claimed))
 	for i, o := range claimed {
-		tasks[i] = r.newTask(o)
+		tasks[i] = r.newTask(o, p)
 		tasks[i].isFragile = report == nil || report.Fragile[tasks[i].job()]
 		for _, guard := range guards {
 			tasks[i].guardWith(guard)
@@ -103,49 +103,67 @@ func (r *run) releaseLost(ctx context.Context, l jobhost.Lease) error {
 
 // claimSome claims as many occurrences as there is room for, and starts their handlers. A busy worker then pauses: see gather.go.
 func (r *run) claimSome(ctx context.Context) (found bool, err error) {
-	if !r.awaitRoom(ctx) {
+	shutOut, ok := r.awaitRoom(ctx)
+	if !ok {
 		return false, nil
+	}
+	if len(shutOut) > 0 {
+		return r.claimExtra(ctx, shutOut)
 	}
 	hurry, leave := r.link.ListenForHurry() // before the claim, which may just miss the job that others wait for
 	defer leave()
 	began := time.Now()
-	claimed, report, err := r.claimTasks(ctx)
+	claimed, report, err := r.claimTasks(ctx, r.claim, ordinaryPlace)
+	r.crowding.afterOrdinaryClaim()
 	pause, length := r.planPause(claimed, report, time.Since(began))
-	for _, t := range claimed {
-		if ctx.Err() != nil { // the answer came after the worker was stopped
-			t.stop(errStopped)
-		}
-		go t.work()
-	}
+	startTasks(ctx, claimed)
 	if pause != nil {
 		r.waitOut(ctx, pause, length, hurry)
 	}
 	return len(claimed) > 0, err
 }
 
-// awaitRoom sets the size of the next claim, as soon as there is room for one. It returns false if ctx ends first.
-func (r *run) awaitRoom(ctx context.Context) bool {
+func startTasks(ctx context.Context, claimed []*task) {
+	for _, t := range claimed {
+		if ctx.Err() != nil { // the answer came after the worker was stopped
+			t.stop(errStopped)
+		}
+		go t.work()
+	}
+}
+
+// awaitRoom sets the size of the next claim, as soon as there is room for one. If there is only an extra place, it returns the kinds
+// that can have it: see places.go. ok is false if ctx ends first.
+func (r *run) awaitRoom(ctx context.Context) (shutOut []string, ok bool) {
 	var gathered <-chan struct{}
-	for few := r.o.Concurrency / 4; ; {
+	for few := r.o.Concurrency / 4; len(shutOut) == 0; {
 		r.mu.Lock()
-		r.claim.Max = min(r.o.Concurrency-r.handling, mostSettled+r.o.Concurrency-len(r.tasks))
+		r.claim.Max = min(r.o.Concurrency-r.taken[ordinaryPlace], mostSettled+r.o.Concurrency-len(r.tasks))
 		r.mu.Unlock()
 		if r.claim.Max > few {
-			return true
+			return nil, true
 		}
 		if r.claim.Max > 0 && gathered == nil {
 			gathered = timer.After(roomWait)
 		}
+		look, stopTimer := r.startLookTimer()
 		select {
 		case <-r.freed:
+			r.crowding.afterTask()
+		case <-look:
+			shutOut = r.findShutOutKinds(ctx)
 		case <-r.recovery.Due():
 			r.recovery.Look(ctx)
 		case <-gathered:
 			few = 0
 		case <-ctx.Done():
-			return false
+		}
+		stopTimer()
+		if ctx.Err() != nil {
+			return nil, false
 		}
 	}
+	return shutOut, true
 }
 
 // signalRoom wakes claimSome, because there may be room for more tasks.

@@ -62,7 +62,8 @@ type task struct {
 	renewals   renewals          // keeps the renewals from disturbing a long transaction of the handler
 	starvation runner.Starvation // notes whether the handler has waited in vain for the store
 
-	isFragile bool // its completion must not wait for others: see gather.go
+	place     place // that it holds in taskRunning: see places.go
+	isFragile bool  // its completion must not wait for others: see gather.go
 
 	hasFlowBegun atomic.Bool
 	flowEnd      atomic.Pointer[func(ctx context.Context) error] // stores how a run of a flow has ended; nil for other jobs
@@ -94,8 +95,8 @@ func (t *task) timeout() time.Duration {
 }
 
 // newTask adds a claimed job to the run, and begins to renew its lease. The caller must call [task.work].
-func (r *run) newTask(o Claimed) *task {
-	t := &task{Claimed: o, run: r, done: make(chan struct{})}
+func (r *run) newTask(o Claimed, p place) *task {
+	t := &task{Claimed: o, run: r, place: p, done: make(chan struct{})}
 	r.recovery.Keep(o.ID, o.Epoch)
 	t.leaveHost = r.link.Start(t.job())
 	t.leaseCtx, t.lease = runner.Hold(r.ctx, o.AskedAt, runner.Terms{
@@ -106,7 +107,7 @@ func (r *run) newTask(o Claimed) *task {
 	t.ctx, t.stop = context.WithCancelCause(t.leaseCtx)
 	r.mu.Lock()
 	r.tasks[t] = true
-	r.handling++
+	r.taken[p]++
 	r.mu.Unlock()
 	select {
 	case r.started <- struct{}{}:
@@ -163,7 +164,7 @@ func (t *task) outcomeOf(err error) outcome {
 // finish stores the outcome, and releases all that the task holds. Only the goroutine that has left taskRunning calls it.
 func (t *task) finish(out outcome) {
 	t.mu.Lock()
-	t.handling--
+	t.taken[t.place]--
 	t.mu.Unlock()
 	t.signalRoom()
 

@@ -46,3 +46,20 @@ func (l *Link) FindBacklogs(ctx context.Context) ([]Backlog, error) {
 	}
 	return b.Find(ctx)
 }
+
+// A JobFinder is [Backlogs] that can also look at some triggers alone.
+type JobFinder interface {
+	// HasJobs reports whether one of the triggers has a due job, and room for it. It leases nothing.
+	HasJobs(ctx context.Context, triggers []string) (bool, error)
+}
+
+// MayHaveJobs is [JobFinder.HasJobs] in the scope of the last claim. It is true if the store can't tell.
+func (l *Link) MayHaveJobs(ctx context.Context, triggers []string) (bool, error) {
+	l.mu.Lock()
+	finder, canTell := l.backlogs.(JobFinder)
+	l.mu.Unlock()
+	if !canTell {
+		return true, nil
+	}
+	return finder.HasJobs(ctx, triggers)
+}

@@ -155,6 +155,17 @@ func (s *search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers
 	return scans, scanKeys(ctx, s.claimer.handle.DB, s.book, scans, now)
 }
 
+// HasJobs implements [jobhost.JobFinder].
+func (b backlogs) HasJobs(ctx context.Context, triggers []string) (bool, error) {
+	req := b.request
+	req.Triggers = triggers
+	req.Max = 1
+	search := newSearch(b.claimer, req, b.claimer.stateOf(req.Scope), &keyRounds{})
+	defer search.restoreStalled()
+	batches, err := search.nextBatches(ctx)
+	return len(batches) > 0, err
+}
+
 // readCompensated returns the triggers whose rate limits also hold for some of these, because they are their compensations.
 func readCompensated(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow) (map[schema.QueueTriggerKey]schema.QueueTriggerRow, error) {
 	read := table.Find(jobqueue.QueueTriggerByID)

@@ -48,8 +48,9 @@ func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurre
 	if triggers == nil {
 		return false, nil
 	}
+	slices.Sort(triggers)
 	var s *giveUpSweep
-	state.updateHints(req.Triggers, func(h *claimHints) {
+	state.updateHints(triggers, func(h *claimHints) { // not req.Triggers: a claim for fewer of them must not begin another sweep
 		if h.giveUps == nil {
 			h.giveUps = &giveUpSweep{} // its first step comes before the first claim, which could take the next job of an order key
 		}
@@ -97,7 +98,6 @@ func (s *giveUpSweep) beginRound(ctx context.Context, db driver.Reader, scope co
 		return err
 	}
 	s.scopes = jobqueue.ScopesByKey(queues)
-	slices.Sort(triggers)
 	for row := range queues.Each {
 		for _, name := range triggers {
 			s.cursors = append(s.cursors, schema.QueueTriggerRow{Queue: row.Key, Trigger: name}.In(schema.Quarantined))

@@ -1,6 +1,9 @@
 package claims
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -26,10 +29,11 @@ type scopeState struct {
 
 	// hints are kept by the triggers that claims ask for: see hintsKey.
 	hints     map[string]claimHints
+	updates   uint64 // of the hints so far
 	rotations map[schema.QueueTriggerKey]*keyRotation
 }
 
-// maxHints bounds the memory of programs whose claims keep changing.
+// maxHints bounds the memory if claims keep changing, as those of a worker do that has only extra places left.
 const maxHints = 100
 
 // A Cache has the state of each scope, for all handles of a process on one database. The zero value is empty.
@@ -52,6 +56,8 @@ type claimHints struct {
 	shortcut shortcut       // it is ignored after its time
 	giveUps  *giveUpSweep   // nil before its first step
 	pending  pendingBatches // only if the database has partitions
+
+	lastUpdate uint64 // by scopeState.updates
 }
 
 func hintsKey(triggers []string) string { return strings.Join(triggers, "\x00") }
@@ -66,10 +72,18 @@ func (s *scopeState) updateHints(triggers []string, change func(*claimHints)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	name := hintsKey(triggers)
-	hints := s.hints[name]
-	change(&hints)
-	if len(s.hints) >= maxHints {
-		clear(s.hints)
+	hints, isKnown := s.hints[name]
+	if !isKnown && len(s.hints) >= maxHints {
+		s.dropOldestHints()
 	}
+	change(&hints)
+	s.updates++
+	hints.lastUpdate = s.updates
 	txn.Put(&s.hints, name, hints)
+}
+
+// dropOldestHints needs s.mu.
+func (s *scopeState) dropOldestHints() {
+	byAge := func(a, b string) int { return cmp.Compare(s.hints[a].lastUpdate, s.hints[b].lastUpdate) }
+	delete(s.hints, slices.MinFunc(slices.Collect(maps.Keys(s.hints)), byAge))
 }

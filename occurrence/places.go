@@ -1,0 +1,160 @@
+package occurrence
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/timer"
+)
+
+// A running handler takes one of the worker's places. The jobs of one kind can take all of them, and hang. So a worker with the default
+// concurrency has a few extra places for its other kinds. A kind is a trigger in all queues: flows and compensations are kinds too.
+//
+// # Steps
+//
+//  1. When all ordinary places have been taken for [crowdedAfter], without one becoming free, the worker is crowded.
+//  2. It then claims one job at a time for the kinds that hold no place, while an extra place is free. It looks again when a task
+//     has ended, and otherwise after pauses that grow up to [longestExtraPause].
+//  3. If it has no extra place to give, and such a kind has a job that could start, it warns instead.
+//  4. The next ordinary claim ends all that. Jobs keep their extra places until they end, and don't count against the ordinary ones.
+//
+// # Invariants
+//
+//   - A kind has at most one extra place. So it takes as many further kinds that hang as there are extra places to stop a worker.
+//   - A claim for an extra place does not wait, so it never has to be cancelled, which could lose its lease. The worker waits between
+//     these claims, where it sees at once that an ordinary place is free.
+//   - That claim differs from the others only in Triggers, Max and Wait. So the store still learns all definitions and limits.
+const (
+	extraPlaces  = 8
+	crowdedAfter = 2 * time.Second
+
+	firstExtraPause   = 125 * time.Millisecond
+	longestExtraPause = time.Second // at most jobhost.AskAgain, for a job that must run alone
+
+	crowdedWarningPause = 10 * time.Minute
+)
+
+// A place is where a task counts while its handler runs.
+type place uint8
+
+const (
+	ordinaryPlace place = iota
+	extraPlace
+)
+
+// A crowding is the state of the steps above. Only the goroutine that claims uses it.
+type crowding struct {
+	extraPlaces int // 0 if the user has chosen the concurrency
+
+	takenAt   time.Time // when a claim has last taken a place
+	isCrowded bool
+	nextLook  time.Time
+	pause     time.Duration // after the next claim that finds nothing
+	warnedAt  time.Time
+}
+
+// afterOrdinaryClaim is step 4. Only such a claim can take the last ordinary place, so step 1 counts from here.
+func (c *crowding) afterOrdinaryClaim() {
+	c.takenAt = time.Now()
+	c.isCrowded = false
+	c.nextLook = c.takenAt.Add(crowdedAfter)
+	c.pause = firstExtraPause
+}
+
+func (c *crowding) afterExtraClaim(hasFound bool) {
+	if hasFound {
+		c.takenAt = time.Now()
+		c.nextLook = c.takenAt
+		c.pause = firstExtraPause
+		return
+	}
+	c.nextLook = time.Now().Add(c.pause)
+	c.pause = min(2*c.pause, longestExtraPause)
+}
+
+// afterTask follows the end of a handler or of a task, either of which can let another job of its kind begin.
+func (c *crowding) afterTask() {
+	if c.isCrowded {
+		c.nextLook = time.Now()
+	}
+}
+
+// startLookTimer returns a channel that gets a value when it is time for [run.findShutOutKinds]. It is nil if no kind can be shut out.
+func (r *run) startLookTimer() (due <-chan struct{}, stop func() bool) {
+	if r.claim.Max > 0 || len(r.claim.Triggers) == 1 {
+		return nil, func() bool { return false }
+	}
+	return timer.Start(time.Until(r.crowding.nextLook))
+}
+
+// findShutOutKinds returns the kinds for which the worker is to claim an extra place now, in the order of their names. It has step 3.
+func (r *run) findShutOutKinds(ctx context.Context) []string {
+	c := &r.crowding
+	c.nextLook = time.Now().Add(crowdedAfter)
+	held, hasExtraPlace := r.countPlaces()
+	if held == nil {
+		return nil
+	}
+	c.isCrowded = true
+	shutOut := slices.DeleteFunc(slices.Clone(r.claim.Triggers), func(kind string) bool { return held[kind] > 0 })
+	if len(shutOut) == 0 || hasExtraPlace {
+		return shutOut
+	}
+	r.warnIfJobsWait(ctx, shutOut, held)
+	return nil
+}
+
+// countPlaces returns how many places each kind holds, or nil unless all ordinary places are taken.
+func (r *run) countPlaces() (held map[string]int, hasExtraPlace bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	isStoreBehind := len(r.tasks) >= mostSettled+r.o.Concurrency
+	if r.taken[ordinaryPlace] < r.o.Concurrency || isStoreBehind {
+		return nil, false
+	}
+	held = map[string]int{}
+	for t := range r.tasks {
+		if t.state.get() == taskRunning {
+			held[t.Trigger]++
+		}
+	}
+	return held, r.taken[extraPlace] < r.crowding.extraPlaces
+}
+
+// claimExtra is the claim of step 2.
+func (r *run) claimExtra(ctx context.Context, kinds []string) (found bool, err error) {
+	req := r.claim
+	req.Triggers = kinds
+	req.Max = 1
+	req.Wait = 0
+	claimed, _, err := r.claimTasks(ctx, req, extraPlace)
+	startTasks(ctx, claimed)
+	found = len(claimed) > 0
+	r.crowding.afterExtraClaim(found)
+	if errors.Is(err, runner.ErrBusy) { // a claim that can wait doesn't report that either
+		return found, nil
+	}
+	return found, err
+}
+
+// warnIfJobsWait names the kind that holds most places. If the store can't tell whether jobs wait, as a remote one, it assumes so.
+func (r *run) warnIfJobsWait(ctx context.Context, shutOut []string, held map[string]int) {
+	c := &r.crowding
+	hasWarned := !c.warnedAt.IsZero() && time.Since(c.warnedAt) < crowdedWarningPause
+	if hasWarned || time.Since(c.takenAt) < crowdedAfter {
+		return
+	}
+	looking, cancel := context.WithTimeout(ctx, crowdedAfter)
+	defer cancel()
+	mayWait, err := r.link.MayHaveJobs(looking, shutOut)
+	if err != nil || !mayWait { // renewals report the errors of the database
+		return
+	}
+	c.warnedAt = time.Now()
+	kind := slices.MaxFunc(r.claim.Triggers, func(a, b string) int { return held[a] - held[b] })
+	r.o.Logger.WarnContext(ctx, "worker: all places are taken, so jobs of other kinds can't start: limit this kind, or raise WorkerOptions.Concurrency",
+		"trigger", kind, "places", held[kind])
+}
