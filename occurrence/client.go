@@ -131,8 +131,11 @@ func registerForAny(ctx context.Context, s trigger.Store, eventStore, triggerID 
 
 // Configure changes the settings of a trigger in one queue, for all processes. You can call it at every start.
 //
-// If the request has no scope, it is for the queue [countersign.DefaultScope]. In that queue, a trigger that is not
-// registered is registered first, with the schema `true`, as by [RecordFollowUp].
+// In a tenant's queue, a value holds until you set it again or send [ConfigureTrigger].Reset, whatever the [JobOptions] say. In the
+// default queue and in an application's queue, it also ends when that value changes in the options.
+//
+// If the request has no scope, it is for the queue [countersign.DefaultScope]. In that queue and in a tenant's, a trigger that is not
+// registered is registered first, with the schema `true`, as by [RecordFollowUp]. To have it refused, call [Operations.ConfigureTrigger].
 func Configure(ctx context.Context, db interface {
 	Operations
 	trigger.Store
@@ -143,7 +146,7 @@ func Configure(ctx context.Context, db interface {
 	req.Scope = queueOf(req.Scope)
 	for {
 		_, err := db.ConfigureTrigger(ctx, req)
-		if _, unknown := errors.AsType[*UnknownTriggerError](err); !unknown || req.Scope != countersign.DefaultScope() {
+		if _, unknown := errors.AsType[*UnknownTriggerError](err); !unknown || req.Scope.Application {
 			return err
 		}
 		if err := registerForAny(ctx, db, req.Scope.EventStore, req.Trigger); err != nil {

@@ -25,7 +25,7 @@ type Job[Payload any] struct {
 // JobOptions are the settings of a [Job]. The zero value is useful.
 //
 // Workers store Concurrency, Attempts and RateLimit when they claim, in each queue. If you change one with
-// [Configure], that holds until its value in the code changes.
+// [Configure] for a tenant, that holds until it is reset. In other queues, it holds until its value in the code changes.
 type JobOptions struct {
 	// Concurrency is how many of these jobs can run at the same time in one queue, over all workers. 0 is
 	// DefaultConcurrency. Each worker has a limit of its own, too: see [WorkerOptions].

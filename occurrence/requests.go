@@ -472,6 +472,10 @@ type ConfigureTrigger struct {
 	RateLimit   RateLimit `json:",omitzero"` // the zero value leaves it as it is
 	NoRateLimit bool      `json:",omitzero"` // removes it
 
+	// Reset forgets the attempt limit, the live leases and the rate limit that were configured, so that they follow the code again.
+	// The values of this request apply afterwards. A pause stays, and so does an operator's override unless there is an Operator.
+	Reset bool `json:",omitzero"`
+
 	Change *port.LimitsChange `json:"-"` // set by ops.ChangeLimits; leave it as it is
 }
 

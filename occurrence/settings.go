@@ -21,7 +21,7 @@ type RateLimit struct {
 //
 // A claim stores each setting that differs from the definition which it finds stored. So a deployment
 // changes what has changed in the code, and the other settings stay as [ConfigureTrigger] has set them.
-// What was configured before a queue's first job stays, too.
+// What was configured before a queue's first job stays, too. In a tenant's queue, all that was configured stays until it is reset.
 type Definition struct {
 	AttemptLimit int       `json:",omitzero"` // 0 is DefaultAttemptLimit
 	LiveLeases   int       `json:",omitzero"` // 0 is DefaultConcurrency

@@ -86,6 +86,9 @@ type ChangedLimits struct {
 // defaults. If there is no override either, it is refused with a [*countersign.MalformedError]. A request that repeats an override
 // writes nothing.
 //
+// A tenant can have limits of its own, from Configure. A reset that ends an override goes back to those, and a reset without an override
+// removes them.
+//
 // On a store that is not built on package engine, and after a worker of an older release has claimed the kind with options, a limit
 // holds only until the program changes that same limit.
 //

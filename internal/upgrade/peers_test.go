@@ -58,6 +58,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		p.handOverFlows("b", p.newer, p.older)
 		p.eraseBesideTheRelease()
 		p.keepOrigins()
+		p.keepLimitsOfATenant()
 		p.findJobsOfTheRelease()
 		p.tickSchedulesOfTheRelease(at)
 		p.listProcessesBesideTheRelease()

@@ -26,4 +26,7 @@ type TriggerSettings struct {
 	// An overridden limit was set by an operator. Program is Stored as it would be without that.
 	IsConcurrencyOverridden, IsRateLimitOverridden bool
 	Program                                        occurrence.Settings
+
+	// These say that a value of Program was configured for a tenant, so that it does not follow the code even if it is the same.
+	IsTenantsConcurrency, IsTenantsRateLimit bool
 }

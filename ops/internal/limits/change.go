@@ -159,44 +159,53 @@ func (c Change) readKind(ctx context.Context, s record.Store) (Kind, error) {
 	return all[0], nil
 }
 
-// reset makes the plan give both limits back to the program.
+// reset makes the plan give both limits back to the program. The end of an incident must not cost a tenant its own limits, so the
+// reset that ends an override keeps them.
 func (p *plan) reset(ctx context.Context, s record.Store) error {
-	if code := p.before.Code; code != nil {
-		p.req.LiveLeases = code.Concurrency
-		p.req.RateLimit = code.RateLimit
-		p.req.NoRateLimit = code.RateLimit == occurrence.RateLimit{}
-		p.after.setLimits(Kind{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
-		return nil
+	code := p.before.Code
+	if p.before.ConcurrencyFrom == FromOverride || p.before.RateLimitFrom == FromOverride {
+		hidden, err := readHiddenSettings(ctx, s, p.req)
+		if err != nil {
+			return err
+		}
+		if code == nil || hidden.IsTenantsConcurrency || hidden.IsTenantsRateLimit {
+			p.after.setLimits(limitsOf(hidden)) // the request needs no values, because the store has kept these
+			return nil
+		}
 	}
-	if p.before.ConcurrencyFrom != FromOverride && p.before.RateLimitFrom != FromOverride {
+	if code == nil {
 		return errUnknownCode
 	}
-	// The request needs no values, because the store has kept those that the overrides hide.
-	hidden, err := readHiddenLimits(ctx, s, p.req)
-	p.after.setLimits(hidden)
-	return err
+	p.req.LiveLeases = code.Concurrency
+	p.req.RateLimit = code.RateLimit
+	p.req.NoRateLimit = code.RateLimit == occurrence.RateLimit{}
+	p.after.setLimits(Kind{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
+	return nil
 }
 
-// readHiddenLimits returns the limits that a job kind would have without its overrides.
-func readHiddenLimits(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (Kind, error) {
+// readHiddenSettings returns the settings that a job kind would have without its overrides.
+func readHiddenSettings(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (inspect.TriggerSettings, error) {
 	v, err := record.NewView(ctx, s)
 	if err != nil {
-		return Kind{}, err
+		return inspect.TriggerSettings{}, err
 	}
 	reader, ok := v.Reader.(inspect.SettingsReader)
 	if !ok {
-		return Kind{}, errUnknownCode
+		return inspect.TriggerSettings{}, errUnknownCode
 	}
 	all, err := reader.ReadSettings(ctx, []countersign.Scope{req.Scope})
 	if err != nil {
-		return Kind{}, err
+		return inspect.TriggerSettings{}, err
 	}
 	for _, settings := range all {
 		if settings.Trigger == req.Trigger {
-			return limitsOf(inspect.TriggerSettings{Stored: settings.Program, Code: settings.Code, IsRateLimitRemoved: settings.IsRateLimitRemoved}), nil
+			settings.Stored = settings.Program
+			settings.IsConcurrencyOverridden = false
+			settings.IsRateLimitOverridden = false
+			return settings, nil
 		}
 	}
-	return Kind{}, errUnknownCode
+	return inspect.TriggerSettings{}, errUnknownCode
 }
 
 func (p *plan) result() Changed {

@@ -140,6 +140,8 @@ func concurrencySource(s inspect.TriggerSettings, k Kind) Source {
 	switch {
 	case s.IsConcurrencyOverridden:
 		return FromOverride
+	case s.IsTenantsConcurrency:
+		return FromConfigure
 	case k.Code != nil && k.Concurrency == k.Code.Concurrency:
 		return FromCode
 	case k.Code == nil && s.Stored.LiveLeases == 0:
@@ -152,6 +154,8 @@ func rateLimitSource(s inspect.TriggerSettings, k Kind) Source {
 	switch {
 	case s.IsRateLimitOverridden:
 		return FromOverride
+	case s.IsTenantsRateLimit:
+		return FromConfigure
 	case k.Code != nil && k.RateLimit == k.Code.RateLimit:
 		return FromCode
 	case k.Code == nil && k.RateLimit == (occurrence.RateLimit{}) && !s.IsRateLimitRemoved:

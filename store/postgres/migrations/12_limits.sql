@@ -71,6 +71,8 @@ COMMENT ON COLUMN {s}.schedules.limit_key IS 'of its jobs';
 
 ALTER TABLE {s}.queue_triggers ADD COLUMN key_turns bytea;
 COMMENT ON COLUMN {s}.queue_triggers.key_turns IS 'which limit keys were served last, so that they take turns';
+ALTER TABLE {s}.queue_triggers ADD COLUMN configured text;
+COMMENT ON COLUMN {s}.queue_triggers.configured IS 'which settings a tenant has configured, in JSON. They outlast changes of the definition';
 
 ALTER TABLE {s}.occurrences ADD COLUMN limit_key text COLLATE "C";
 COMMENT ON COLUMN {s}.occurrences.limit_key IS 'its key in a limit per key. While such a job is ready, the column at has its priority and a hash of the key';

@@ -31,6 +31,12 @@ var scheduleMutants = []mutant{
 	})},
 	{"lets any trigger replace a schedule", "queues/schedule_belongs_to_its_trigger", fails(func(*occurrence.ScheduleConflictError) error { return nil })},
 	{"removes the schedule of another trigger", "queues/schedule_belongs_to_its_trigger", sends(func(_ *broken, r *occurrence.RemoveSchedule) { r.Trigger = "" })},
+	{"a new default replaces the limits of a tenant", "queues/limits_of_a_tenant_hold_until_they_are_reset", sends(func(b *broken, r *claiming) {
+		if d, ok := r.Definitions["a"]; ok {
+			_, _ = b.Backend.ConfigureTrigger(context.Background(), occurrence.ConfigureTrigger{Scope: r.Scope, Trigger: "a", LiveLeases: d.LiveLeases})
+		}
+	})},
+	{"ignores the reset of limits", "queues/limits_of_a_tenant_hold_until_they_are_reset", sends(func(_ *broken, r *occurrence.ConfigureTrigger) { r.Reset = false })},
 	{"a definition replaces configured limits", "queues/configured_limits_hold_until_the_code_changes", sends(func(b *broken, r *claiming) {
 		if d, ok := r.Definitions["a"]; ok {
 			_, _ = b.Backend.ConfigureTrigger(context.Background(), occurrence.ConfigureTrigger{Scope: r.Scope, Trigger: "a", LiveLeases: d.LiveLeases})

@@ -53,6 +53,8 @@ func (w Worker) moveJob(ctx context.Context, verb Verb, id string) (err error) {
 		}
 	case StartFamily, EndFamily, PruneFamilies:
 		err = w.moveFamily(ctx, verb, id)
+	case ConfigureSeller, DeploySeller:
+		err = w.limitSeller(ctx, verb, id)
 	default:
 		err = errors.ErrUnsupported
 	}

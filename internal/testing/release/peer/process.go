@@ -30,6 +30,8 @@ var (
 	familiesSource []byte
 	//go:embed letters.go
 	lettersSource []byte
+	//go:embed tenants.go
+	tenantsSource []byte
 	//go:embed testdata/main.go
 	mainSource []byte
 )
@@ -52,6 +54,7 @@ func Build(t testing.TB) Program {
 	files := map[string][]byte{
 		"work.go": workSource, "flows.go": flowsSource, "attempts.go": attemptsSource, "letters.go": lettersSource, "program/main.go": mainSource,
 		"families.go": familiesSource,
+		"tenants.go":  tenantsSource,
 	}
 	dir := filepath.Join(release.Checkout(t, release.Fourth), "internal", "testing", "peer")
 	require.NoError(t, os.RemoveAll(dir)) // the release's own

@@ -51,7 +51,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for row := range locked.Each {
 		isRedefined := lacksDefinition(row, c.request)
 		if isRedefined {
-			row = withDefinition(row, c.request.Definitions[row.Trigger], c.now)
+			row = withDefinition(row, c.trigger(row.Key()).scope, c.request.Definitions[row.Trigger], c.now)
 		}
 		if isRedefined || row.LacksGuard() { // an operator of an older release can have resumed the trigger
 			row = row.Guarded(c.now)

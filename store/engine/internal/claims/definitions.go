@@ -4,40 +4,37 @@ import (
 	"cmp"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// lacksDefinition reports whether a claim brings another definition of a trigger than its row has.
+// lacksDefinition reports whether a claim brings another definition of a trigger than its row has, or must apply it again.
 func lacksDefinition(row schema.QueueTriggerRow, req occurrence.ClaimOccurrences) bool {
 	d, ok := req.Definitions[row.Trigger]
-	return ok && row.ProgramDefined() != schema.EncodeDefinition(d)
+	return ok && (row.ProgramDefined() != schema.EncodeDefinition(d) || jobqueue.WasRedefinedByOlder(row))
 }
 
 // withDefinition returns the row of a trigger after a claim has applied its definition. What an operator has overridden stays: during
 // a rolling deployment, the old and the new definition are applied by turns.
-func withDefinition(stored schema.QueueTriggerRow, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
-	row := stored.WithoutOverrides()
+func withDefinition(stored schema.QueueTriggerRow, queue countersign.Scope, d occurrence.Definition, now time.Time) schema.QueueTriggerRow {
+	before := stored.WithoutOverrides()
+	row := before
+	row.Defined = schema.EncodeDefinition(d)
 	switch {
-	case jobqueue.HasDefinition(row):
-		row.Settings = redefined(row.Settings, withDefaultLimits(row.Definition()), withDefaultLimits(d))
-	case row.Leases == jobqueue.CountAgain: // as for a new tenant: the queue was configured before it met the code
-		row.Settings = completed(row.Settings, d, row.Defined == jobqueue.RateLimitRemoved)
+	case jobqueue.IsTenant(queue):
+		row = jobqueue.WithTenantSettings(row, jobqueue.TenantSettingsOf(before))
+	case jobqueue.HasDefinition(before):
+		row.Settings = redefined(row.Settings, jobqueue.WithDefaultLimits(before.Definition()), jobqueue.WithDefaultLimits(d))
+	case row.Leases == jobqueue.CountAgain: // the queue was configured before it met the code
+		row.Settings = completed(row.Settings, d, before.Defined == jobqueue.RateLimitRemoved)
 	default: // its jobs have run without a definition, so the options are new in the code
 		row.Settings = redefined(row.Settings, occurrence.Definition{}, d)
 	}
-	row.Defined = schema.EncodeDefinition(d)
 	row = row.WithOverrides(stored.Overrides(), stored.Settings)
 	row.RateAt = row.Bucket().Fit(now)
 	return row
-}
-
-// withDefaultLimits spells out the defaults, because writing one into the code is no change of its value.
-func withDefaultLimits(d occurrence.Definition) occurrence.Definition {
-	d.AttemptLimit = cmp.Or(d.AttemptLimit, occurrence.DefaultAttemptLimit)
-	d.LiveLeases = cmp.Or(d.LiveLeases, occurrence.DefaultConcurrency)
-	return d
 }
 
 // completed returns the settings of a trigger with the values of a definition for those that were not configured.

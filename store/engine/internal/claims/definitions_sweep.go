@@ -83,7 +83,11 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 		return !jobqueue.HasDefinition(row) || !lacksDefinition(row, req)
 	}
 	for outdated := range slices.Chunk(slices.DeleteFunc(triggers.Rows(), isCurrent), definedQueues) {
-		err := jobqueue.Change(ctx, cl.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
+		scopes, err := jobqueue.ScopesOf(ctx, cl.handle.DB, req.Scope, queues)
+		if err != nil {
+			return err
+		}
+		err = jobqueue.Change(ctx, cl.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
 			locked := table.Find(lockTriggerIfFree, outdated...)
 			if err := tx.Read(ctx, &locked.Read); err != nil {
 				return err
@@ -94,7 +98,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 			}
 			defined := table.Put(schema.QueueTriggerTable)
 			for _, row := range slices.DeleteFunc(locked.Rows(), isCurrent) {
-				defined.Add(withDefinition(row, req.Definitions[row.Trigger], eventrules.Microseconds(now)))
+				defined.Add(withDefinition(row, scopes[row.Queue], req.Definitions[row.Trigger], eventrules.Microseconds(now)))
 			}
 			return tx.Write(ctx, defined.Write)
 		})

@@ -35,6 +35,11 @@ func (in *inspector) ReadSettings(ctx context.Context, scopes []countersign.Scop
 			settings.IsConcurrencyOverridden = overrides.LiveLeases
 			settings.IsRateLimitOverridden = overrides.RateLimit
 			settings.Program = row.WithoutOverrides().OwnSettings()
+			if jobqueue.IsTenant(settings.Scope) {
+				own := jobqueue.TenantSettingsOf(row.WithoutOverrides())
+				settings.IsTenantsConcurrency = own.LiveLeases != 0 && own.LiveLeases == settings.Program.LiveLeases
+				settings.IsTenantsRateLimit = own.RateLimit != nil && *own.RateLimit == settings.Program.RateLimit
+			}
 			if jobqueue.HasDefinition(row) {
 				settings.Code = new(row.Definition())
 			}

@@ -1,8 +1,10 @@
 package jobqueue
 
 import (
+	"cmp"
 	"math"
 
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -18,4 +20,27 @@ const RateLimitRemoved = `{"NoRateLimit":true}`
 func HasDefinition(row schema.QueueTriggerRow) bool {
 	defined := row.ProgramDefined()
 	return defined != "" && defined != RateLimitRemoved
+}
+
+// WithDefaultLimits spells out the defaults, because writing one into the code is no change of its value.
+func WithDefaultLimits(d occurrence.Definition) occurrence.Definition {
+	d.AttemptLimit = cmp.Or(d.AttemptLimit, occurrence.DefaultAttemptLimit)
+	d.LiveLeases = cmp.Or(d.LiveLeases, occurrence.DefaultConcurrency)
+	return d
+}
+
+// WithSettingsOfCode returns a row that has no overrides as it would be if no value had ever been configured.
+func WithSettingsOfCode(row schema.QueueTriggerRow) schema.QueueTriggerRow {
+	var code occurrence.Definition
+	if HasDefinition(row) {
+		code = row.Definition()
+		code.LiveLeases = cmp.Or(code.LiveLeases, occurrence.DefaultConcurrency)
+	} else {
+		row.Defined = ""
+	}
+	row.AttemptLimit = code.AttemptLimit
+	row.LiveLeases = code.LiveLeases
+	row.RateLimit = code.RateLimit
+	row.Configured = ""
+	return row
 }

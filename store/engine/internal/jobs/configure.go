@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -95,7 +96,7 @@ func configuredRow(stored schema.QueueTriggerRow, req occurrence.ConfigureTrigge
 	row := stored.WithoutOverrides()
 	overrides := stored.Overrides()
 	setsLeases := req.LiveLeases != 0
-	setsRate := req.NoRateLimit || req.RateLimit != occurrence.RateLimit{}
+	setsRate := setsRateLimit(req)
 	switch {
 	case req.Change != nil && req.Change.IsReset:
 		overrides = schema.Overrides{}
@@ -104,12 +105,41 @@ func configuredRow(stored schema.QueueTriggerRow, req occurrence.ConfigureTrigge
 		overrides.RateLimit = overrides.RateLimit || setsRate
 		return row.WithOverrides(overrides, configured(stored.Settings, req, now))
 	case req.Operator != "": // it is in the audit log, so it must take effect
-		overrides.LiveLeases = overrides.LiveLeases && !setsLeases
-		overrides.RateLimit = overrides.RateLimit && !setsRate
+		overrides.LiveLeases = overrides.LiveLeases && !setsLeases && !req.Reset
+		overrides.RateLimit = overrides.RateLimit && !setsRate && !req.Reset
+	}
+	if req.Reset {
+		row = jobqueue.WithSettingsOfCode(row)
+	}
+	if jobqueue.IsTenant(req.Scope) {
+		row = jobqueue.WithTenantSettings(row, tenantSettingsAfter(jobqueue.TenantSettingsOf(row), req))
 	}
 	row.Settings = configured(row.Settings, req, now)
 	if req.NoRateLimit && !jobqueue.HasDefinition(row) {
 		row.Defined = jobqueue.RateLimitRemoved
 	}
 	return row.WithOverrides(overrides, stored.Settings)
+}
+
+func setsRateLimit(req occurrence.ConfigureTrigger) bool {
+	return req.NoRateLimit || req.RateLimit != occurrence.RateLimit{}
+}
+
+// tenantSettingsAfter returns a tenant's own values after a request. Those in an operator's reset are the code's, so they end the tenant's.
+func tenantSettingsAfter(own jobqueue.TenantSettings, req occurrence.ConfigureTrigger) jobqueue.TenantSettings {
+	if req.Change != nil && req.Change.IsReset {
+		if req.LiveLeases != 0 {
+			own.LiveLeases = 0
+		}
+		if setsRateLimit(req) {
+			own.RateLimit = nil
+		}
+		return own
+	}
+	own.AttemptLimit = cmp.Or(req.AttemptLimit, own.AttemptLimit)
+	own.LiveLeases = cmp.Or(req.LiveLeases, own.LiveLeases)
+	if setsRateLimit(req) {
+		own.RateLimit = &req.RateLimit
+	}
+	return own
 }

@@ -35,6 +35,9 @@ type (
 		Turn uint64
 		// KeyTurns has the [KeyTurns], which are only a hint too.
 		KeyTurns []byte
+
+		// Configured says in JSON which settings are a tenant's own. Package jobqueue reads and writes it.
+		Configured string
 	}
 )
 
@@ -66,6 +69,7 @@ var (
 			table.Optional("defined", &r.Defined),
 			table.Optional("last_turn", &r.Turn),
 			table.Optional("key_turns", &r.KeyTurns),
+			table.Optional("configured", &r.Configured),
 		}
 	})
 

@@ -89,6 +89,8 @@ func (c *queueCheck) settings(t *schema.QueueTriggerRow) {
 		c.wrong(c.key, "trigger_settings", c.describeTrigger(t.Trigger), "its pause lacks the operator or the time")
 	case t.Defined != "" && !json.Valid([]byte(t.Defined)):
 		c.wrong(c.key, "trigger_settings", c.describeTrigger(t.Trigger), "its definition is not JSON")
+	case t.Configured != "" && !json.Valid([]byte(t.Configured)):
+		c.wrong(c.key, "trigger_settings", c.describeTrigger(t.Trigger), "the list of its configured settings is not JSON")
 	}
 }
 

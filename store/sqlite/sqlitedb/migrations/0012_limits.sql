@@ -37,4 +37,5 @@ CREATE TABLE {p}limit_keys (
 
 ALTER TABLE {p}schedules ADD COLUMN limit_key TEXT /* of its jobs */;
 ALTER TABLE {p}queue_triggers ADD COLUMN key_turns BLOB /* which limit keys were served last, so that they take turns */;
+ALTER TABLE {p}queue_triggers ADD COLUMN configured TEXT /* which settings a tenant has configured, in JSON. They outlast changes of the definition */;
 ALTER TABLE {p}occurrences ADD COLUMN limit_key TEXT /* its key in a limit per key. While such a job is ready, the column at has its priority and a hash of the key */;

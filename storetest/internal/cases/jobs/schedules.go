@@ -17,6 +17,7 @@ var ScheduleCases = []suite.Case{
 	{Group: "queues", Name: "changed_schedule_records_its_due_ticks_once", Needs: []suite.Need{suite.NeedQueueOperations, suite.NeedSchedules}, Run: changeDueSchedules},
 	{Group: "queues", Name: "schedule_belongs_to_its_trigger", Needs: []suite.Need{suite.NeedSchedules}, Run: keepOtherTriggersSchedule},
 	{Group: "queues", Name: "configured_limits_hold_until_the_code_changes", Needs: []suite.Need{suite.NeedQueues}, Run: keepConfiguredLimits},
+	{Group: "queues", Name: "limits_of_a_tenant_hold_until_they_are_reset", Needs: []suite.Need{suite.NeedQueues}, Run: keepLimitsOfTenant},
 }
 
 // mustHaveTicks compares the ids of all jobs in the default queue.
