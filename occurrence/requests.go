@@ -170,6 +170,10 @@ type ClaimOccurrences struct {
 	// store refuses the claim if a trigger lacks one of them. It has no effect on comparisons. Leave it as it is.
 	WithinQueue port.Flag `json:"-"`
 
+	// HasBegun is set by a server for a worker that has claimed with these Limits before, perhaps at another server. It has no effect
+	// on comparisons. Leave it as it is.
+	HasBegun port.Flag `json:"-"`
+
 	// Remote is set by a server for its remote caller. The store then leases only as many jobs as fit into a response.
 	// It has no effect on comparisons. Leave it as it is.
 	Remote port.Flag `json:"-"`

@@ -20,3 +20,10 @@ func ReleaseWithinQueue(req occurrence.ReleaseOccurrence) occurrence.ReleaseOccu
 	req.WithinQueue = port.FlagIf(true)
 	return req
 }
+
+// ClaimHasBegun returns the request for a worker that has claimed with its limits before. A store that has not seen the worker then
+// does not take it for the one that has begun last.
+func ClaimHasBegun(req occurrence.ClaimOccurrences) occurrence.ClaimOccurrences {
+	req.HasBegun = port.FlagIf(true)
+	return req
+}

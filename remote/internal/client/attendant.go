@@ -144,6 +144,7 @@ func (c *Conn) attendantOf(ctx context.Context, req occurrence.ClaimOccurrences)
 func (c *Conn) forget(key attendantKey) {
 	c.mu.Lock()
 	delete(c.attendants, key)
+	delete(c.begun, key)
 	isLast := len(c.attendants) == 0
 	c.mu.Unlock()
 	if isLast {

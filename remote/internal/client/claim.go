@@ -46,12 +46,13 @@ func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb
 	if err != nil {
 		return nil, err
 	}
-	_, isOfWorker := facade.RunOf(ctx)
+	run, isOfWorker := facade.RunOf(ctx)
 	m.NoIsolation = !isOfWorker                    // as on a backend
 	m.ReportBacklogs = isOfWorker && req.Wait == 0 // for RunDue
 	if err := c.fitLimits(ctx, m, isOfWorker); err != nil {
 		return nil, err
 	}
+	worker := attendantKey{run, req.Scope, req.Worker}
 	began := time.Now()
 	for {
 		permit, err := attendant.permitClaim(ctx)
@@ -60,12 +61,16 @@ func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb
 		}
 		wait := max(min(req.Wait-time.Since(began), untilDeadline(ctx), longestPoll), 0)
 		sent := time.Now()
+		m.HasBegun = len(m.Limits) > 0 && c.hasBegun(worker)
 		claimed, err := c.poll(ctx, permit.reachable, req, m, wait)
 		if len(m.Limits) > 0 && wire.IsUnknownField(err) { // another server has advertised them, as during a deployment
 			if err := dropLimits(m); err != nil {
 				return nil, err
 			}
 			continue
+		}
+		if err == nil {
+			c.noteBegun(worker)
 		}
 		if len(claimed) > 0 {
 			permit.guardJobs()

@@ -56,7 +56,8 @@ type Conn struct {
 	mu           sync.Mutex
 	capabilities []string // that the server has advertised last
 	attendants   map[attendantKey]*attendant
-	lanes        map[laneKey]*batch // the newest one of each, until it has ended
+	begun        map[attendantKey]bool // the workers of which a claim has succeeded
+	lanes        map[laneKey]*batch    // the newest one of each, until it has ended
 }
 
 // New returns a connection, and makes no call. httpClient can be nil, and is not changed.
@@ -82,6 +83,7 @@ func New(httpClient *http.Client, address string, o Options) (*Conn, error) {
 		timeout:    defaultTimeout,
 		slack:      max(httpClient.Timeout, shortestSlack),
 		attendants: map[attendantKey]*attendant{},
+		begun:      map[attendantKey]bool{},
 		lanes:      map[laneKey]*batch{},
 	}
 	if httpClient.Timeout > 0 {

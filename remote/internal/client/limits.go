@@ -43,6 +43,21 @@ func usesLimits(m *pb.ClaimOccurrencesRequest) bool {
 	return false
 }
 
+// noteBegun follows a claim that has succeeded. Only the runs of workers are remembered, because nothing says when other claims end.
+func (c *Conn) noteBegun(worker attendantKey) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, isRunning := c.attendants[worker]; isRunning {
+		c.begun[worker] = true
+	}
+}
+
+func (c *Conn) hasBegun(worker attendantKey) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.begun[worker]
+}
+
 // ExplainLackOfLimits takes the error of a request that has a field of named limits. An older server calls that request malformed,
 // for which a consumer would reject its message for good.
 func ExplainLackOfLimits(err error) error {

@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/remote"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
 )
 
 var (
@@ -102,6 +103,25 @@ func TestWorkerRemovesALimitOnlyWithTheWholeEventStore(t *testing.T) {
 	})
 }
 
+func TestOldCodeDoesNotLiftALimitAtAnotherServer(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		g := newGate()
+		defer close(g.open)
+		w.work(w.client, plainMail, g.handle)
+		pass(30 * time.Second)
+		w.work(w.db, mail, g.handle)
+
+		next := w.serve(engine.New(engine.DriverOf(w.db.Store), engine.Options{BusyTimeout: time.Minute})) // it shares no memory with the first one
+		w.net.target.Store(next.listener)
+		w.net.reset()
+		pass(3 * time.Second)
+		require.Positive(t, next.count("ClaimOccurrences"))
+		w.recordMails(4)
+		pass(2 * time.Minute)
+		assert.EqualValues(t, 2, g.begun.Load())
+	})
+}
+
 func TestTenantsWorkerEndsIfItsLimitIsNotStored(t *testing.T) {
 	inWorlds(t, func(t *testing.T, w *world) {
 		w.recordMails(1)
@@ -141,14 +161,17 @@ func TestThrottledAndConfigureReachOneKey(t *testing.T) {
 	})
 }
 
-// requireOnlyPostponed lets a worker throttle the provider through q, which is refused.
-func (w *world) requireOnlyPostponed(q occurrence.Queue, refusal string) {
+// requireOnlyPostponed lets a worker throttle the provider through q, which is refused. A typed one lists the limit.
+func (w *world) requireOnlyPostponed(q occurrence.Queue, isTyped bool, refusal string) {
 	w.recordMails(1)
 	var log bytes.Buffer
 	worker := occurrence.NewWorker(q, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
-	plainMail.Handle(worker, func(context.Context, int, occurrence.Claimed) error {
-		return provider.Throttled(time.Hour, errors.New("429"))
-	})
+	throttled := provider.Throttled(time.Hour, errors.New("429"))
+	if isTyped {
+		mail.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return throttled })
+	} else {
+		worker.Handle("mail", func(context.Context, occurrence.Claimed) error { return throttled })
+	}
 	_, err := worker.RunDue(w.t.Context())
 	require.NoError(w.t, err)
 	job := w.read(mail, "0")
@@ -161,7 +184,7 @@ func (w *world) requireOnlyPostponed(q occurrence.Queue, refusal string) {
 func TestRefusedThrottleStillPostponesItsJob(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.define(mail)
-		w.requireOnlyPostponed(w.tenantClient(), "needs the scope")
+		w.requireOnlyPostponed(w.tenantClient(), true, "needs the scope")
 		w.record(mail, "next")
 		w.work(w.db, mail, succeed)
 		assert.Equal(t, occurrence.Completed, w.read(mail, "next").State)
@@ -171,7 +194,7 @@ func TestRefusedThrottleStillPostponesItsJob(t *testing.T) {
 // withOlderServer runs a test against a server that refuses the fields of named limits as 1d212f7b does: first alone, and then behind
 // a balancer whose other server advertises them.
 func withOlderServer(t *testing.T, test func(t *testing.T, w *world, refusals *atomic.Int64, isAdvertised bool)) {
-	newField := regexp.MustCompile(`"(limits|limitKey|throttles)"`)
+	newField := regexp.MustCompile(`"(limits|hasBegun|limitKey|throttles)"`)
 	for _, isAdvertised := range []bool{false, true} {
 		t.Run(fmt.Sprint("advertised=", isAdvertised), func(t *testing.T) {
 			inWorldWith(t, remote.ClientOptions{JSON: true}, func(t *testing.T, w *world) {
@@ -221,7 +244,7 @@ func TestOlderServerIsAClearErrorForLimits(t *testing.T) {
 			assert.ErrorContains(t, err, "upgrade all servers")
 		}
 		assert.Zero(t, w.read(mail, "0").Epoch)
-		w.requireOnlyPostponed(w.client, "upgrade all servers")
+		w.requireOnlyPostponed(w.client, false, "upgrade all servers")
 
 		offered, err := w.client.Capabilities(t.Context())
 		require.NoError(t, err)

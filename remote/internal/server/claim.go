@@ -30,6 +30,9 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 		return err
 	}
 	req = c.caller().confineClaim(req)
+	if m.GetHasBegun() {
+		req = facade.ClaimHasBegun(req)
+	}
 	c.noteClaim(req)
 	if m.GetNoIsolation() {
 		ctx = facade.WithoutIsolation(ctx)

@@ -167,6 +167,19 @@ func TestTenantIsBoundByLimitsAndChangesNone(t *testing.T) {
 	}
 }
 
+func TestTenantDoesNotMakeAnotherWorkerLookNew(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newStore(t)
+		s := serve(t, db)
+		admin := s.admin(overGRPC)
+		admin.claim(claimWith(home, "old", provider(9)))
+		admin.claim(claimWith(home, "new", provider(1)))
+		s.tenant(overGRPC, home).claim(claimWith(home, "old", provider(5)))
+		addKeyedJobs(t, db, home, "", "")
+		assert.Len(t, admin.claim(claimWith(home, "old", provider(9))), 1)
+	})
+}
+
 func TestTenantCanPauseAKeyButNoWholeLimit(t *testing.T) {
 	inBubbles(t, func(t *testing.T, p protocol) {
 		db := newStore(t)
@@ -304,7 +317,7 @@ func TestTickOfTheServerHasTheKeyOfItsSchedule(t *testing.T) {
 	})
 }
 
-// The servers have a handle each. Only a notice can end the wait this early.
+// Only a notice can end the wait this early. Package conformance has two servers that share nothing but the database.
 func TestPlaceThatIsFreedAtOneServerWakesAClaimAtAnother(t *testing.T) {
 	for name, settlement := range map[string]func(lease string) proto.Message{
 		"CompleteOccurrence":  func(lease string) proto.Message { return &pb.CompleteOccurrenceRequest{Lease: lease} },

@@ -112,6 +112,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		"GetOccurrenceRequest.trigger", "GetOccurrenceRequest.idempotency_id", // for other languages
 		"AppendEventsRequest.violations_in_response", // from the protocol
 		"ClaimOccurrencesRequest.report_backlogs",    // from the context
+		"ClaimOccurrencesRequest.has_begun",          // from the context
 		"ClaimOccurrencesRequest.no_isolation",       // from the context
 		"ReleaseOccurrenceRequest.failure",           // from the context
 		"ReleaseOccurrenceRequest.outage",            // from the context

@@ -219,7 +219,7 @@ type ReadCapabilitiesResponse struct {
 	// - "recovery": ListLeases, and the fields process and outage.
 	// - "events": the calls for events.
 	// - "effect-receipts": the calls for receipts, and the field effect_receipt. Send none without it.
-	// - "limits": named limits, with the fields limit_key, limits and throttles.
+	// - "limits": named limits, with the fields limit_key, limits, has_begun and throttles.
 	// - "limit-configuration": ConfigureLimitKey.
 	Capabilities []string `protobuf:"bytes,1,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	// The caller's name, as the server has authenticated it.
@@ -1407,7 +1407,10 @@ type ClaimOccurrencesRequest struct {
 	//
 	// A caller that lacks a scope of the event store changes nothing with this field. Its claim is bound by
 	// the stored limits, with their stored values, and is denied if a trigger lacks one that it lists.
-	Limits        map[string]*LimitList `protobuf:"bytes,10,rep,name=limits,proto3" json:"limits,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Limits map[string]*LimitList `protobuf:"bytes,10,rep,name=limits,proto3" json:"limits,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Set this together with limits, once a claim of the worker has succeeded. Without it, the worker counts
+	// as having just begun at each server that has not seen it, and old code can replace the limits of new.
+	HasBegun      bool `protobuf:"varint,11,opt,name=has_begun,json=hasBegun,proto3" json:"has_begun,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1510,6 +1513,13 @@ func (x *ClaimOccurrencesRequest) GetLimits() map[string]*LimitList {
 		return x.Limits
 	}
 	return nil
+}
+
+func (x *ClaimOccurrencesRequest) GetHasBegun() bool {
+	if x != nil {
+		return x.HasBegun
+	}
+	return false
 }
 
 type ListLeasesRequest struct {
@@ -7134,7 +7144,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x13CancelledOccurrence\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06number\x18\x03 \x01(\x04R\x06number\"\x93\x05\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\"\xb0\x05\n" +
 	"\x17ClaimOccurrencesRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\x12\x10\n" +
@@ -7146,7 +7156,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\fno_isolation\x18\b \x01(\bR\vnoIsolation\x12'\n" +
 	"\x0freport_backlogs\x18\t \x01(\bR\x0ereportBacklogs\x12K\n" +
 	"\x06limits\x18\n" +
-	" \x03(\v23.countersign.v1.ClaimOccurrencesRequest.LimitsEntryR\x06limits\x1aZ\n" +
+	" \x03(\v23.countersign.v1.ClaimOccurrencesRequest.LimitsEntryR\x06limits\x12\x1b\n" +
+	"\thas_begun\x18\v \x01(\bR\bhasBegun\x1aZ\n" +
 	"\x10DefinitionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.countersign.v1.DefinitionR\x05value:\x028\x01\x1aT\n" +

@@ -60,6 +60,8 @@ type groupKey struct {
 	scope  countersign.Scope
 	wanted string // the triggers, the definitions and the limits, in JSON
 	worker string // only in step 5
+
+	isWithinQueue bool // its polls don't confirm the limits
 }
 
 func groupKeyOf(req occurrence.ClaimOccurrences) groupKey {
@@ -72,7 +74,7 @@ func groupKeyOf(req occurrence.ClaimOccurrences) groupKey {
 		wanted.Limits = req.Limits
 	}
 	encoded, _ := json.Marshal(wanted) // names and numbers can always be encoded
-	return groupKey{scope: req.Scope, wanted: string(encoded)}
+	return groupKey{scope: req.Scope, wanted: string(encoded), isWithinQueue: req.WithinQueue.IsSet() && len(req.Limits) > 0}
 }
 
 // A claimGroup is the claims that share their polls.

@@ -36,6 +36,12 @@ const (
 
 // Definitions stores the limits that the claims of a process bring. It is safe for concurrent use, and the zero value is ready for use.
 type Definitions struct {
+	// Claims that may not store limits are kept apart, or they could make another worker look new, by its name or by their number.
+	storing, withinQueue lastLooks
+}
+
+// lastLooks remembers the workers that have claimed recently.
+type lastLooks struct {
 	mu            sync.Mutex
 	recent, older map[workerKey]lastLook
 }
@@ -48,7 +54,7 @@ type lastLook struct {
 	pace   jobqueue.Pace
 }
 
-func (d *Definitions) recall(key workerKey) lastLook {
+func (d *lastLooks) recall(key workerKey) lastLook {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	look, isRecent := d.recent[key]
@@ -59,14 +65,14 @@ func (d *Definitions) recall(key workerKey) lastLook {
 	return look
 }
 
-func (d *Definitions) remember(key workerKey, look lastLook) {
+func (d *lastLooks) remember(key workerKey, look lastLook) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.put(key, look)
 }
 
 // put needs d.mu.
-func (d *Definitions) put(key workerKey, look lastLook) {
+func (d *lastLooks) put(key workerKey, look lastLook) {
 	if len(d.recent) >= maxWorkers {
 		d.older = d.recent
 		d.recent = nil
@@ -91,18 +97,24 @@ func (d *Definitions) Apply(ctx context.Context, h *txn.Handle, hints *Hints, re
 	}
 	eventStore := req.Scope.EventStore
 	key := workerKey{eventStore, req.Worker}
-	last := d.recall(key)
-	isNew := !maps.EqualFunc(last.limits, req.Limits, slices.Equal)
+	looks := &d.storing
+	if req.WithinQueue.IsSet() {
+		looks = &d.withinQueue
+	}
+	last := looks.recall(key)
+	isKnown := maps.EqualFunc(last.limits, req.Limits, slices.Equal)
+	hasBegunElsewhere := last.limits == nil && req.HasBegun.IsSet()
+	isNew := !isKnown && !hasBegunElsewhere
 	if !isNew && !DefinesAny(req) && hints.Of(eventStore).IsEmpty() {
 		return nil
 	}
 	now, err := h.DB.Now(ctx)
-	if err != nil || !isNew && !last.pace.HasWaited(ConfirmEvery, now) {
+	if err != nil || isKnown && !last.pace.HasWaited(ConfirmEvery, now) {
 		return err
 	}
 	began := time.Now()
 	err = (&definer{handle: h, hints: hints, request: req, isNew: isNew}).run(ctx)
-	if _, isBusy := errors.AsType[*store.BusyError](err); isBusy && !isNew { // the claim need not wait for it
+	if _, isBusy := errors.AsType[*store.BusyError](err); isBusy && isKnown { // the claim need not wait for it
 		err = nil
 	}
 	if err == nil && !h.Joined {
@@ -110,7 +122,7 @@ func (d *Definitions) Apply(ctx context.Context, h *txn.Handle, hints *Hints, re
 		for kind := range limits {
 			limits[kind] = slices.Clone(limits[kind])
 		}
-		d.remember(key, lastLook{limits, jobqueue.PaceAfter(began, now)})
+		looks.remember(key, lastLook{limits, jobqueue.PaceAfter(began, now)})
 	}
 	return err
 }
