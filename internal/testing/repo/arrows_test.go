@@ -59,7 +59,7 @@ var floors = [][]string{
 	{"storetest/internal/deep"},
 	{"storetest/internal/model"},
 	{"storetest/internal/session"},
-	{"storetest/internal/drivers", "storetest/internal/crashes", "storetest/internal/cases/answers", "storetest/internal/cases/events", "storetest/internal/cases/fixtures", "storetest/internal/cases/flows", "storetest/internal/cases/ledger", "storetest/internal/cases/maintenance", "storetest/internal/cases/outages", "storetest/internal/cases/outbox", "storetest/internal/cases/random", "storetest/internal/cases/transactions", "storetest/internal/cases/values"},
+	{"storetest/internal/drivers", "storetest/internal/crashes", "storetest/internal/cases/answers", "storetest/internal/cases/events", "storetest/internal/cases/fixtures", "storetest/internal/cases/flows", "storetest/internal/cases/ledger", "storetest/internal/cases/limits", "storetest/internal/cases/maintenance", "storetest/internal/cases/outages", "storetest/internal/cases/outbox", "storetest/internal/cases/random", "storetest/internal/cases/transactions", "storetest/internal/cases/values"},
 	{"storetest/internal/cases/jobs", "storetest/internal/cases/results", "storetest/internal/cases/rows"},
 	{"storetest/internal/catalogue", "storetest/internal/selftest"},
 	{"storetest", "internal/testing/release/peer", "internal/testing/harness/incident", "internal/testing/harness/flowshop", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},

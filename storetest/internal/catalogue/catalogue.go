@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/storetest/internal/cases/flows"
 	"github.com/countersign/countersign/storetest/internal/cases/jobs"
 	"github.com/countersign/countersign/storetest/internal/cases/ledger"
+	"github.com/countersign/countersign/storetest/internal/cases/limits"
 	"github.com/countersign/countersign/storetest/internal/cases/maintenance"
 	"github.com/countersign/countersign/storetest/internal/cases/outages"
 	"github.com/countersign/countersign/storetest/internal/cases/outbox"
@@ -27,7 +28,7 @@ func Cases() []suite.Case {
 		events.Cases, jobs.Cases, outbox.Cases, outbox.MessageCases, jobs.ScheduleCases, maintenance.ClockJumpCases, events.ProjectionCases,
 		ledger.EvidenceCases, ledger.LetterCases, ledger.AcknowledgmentCases,
 		outages.HandleCases, transactions.Cases, transactions.ConcurrencyCases, values.RecoverCases,
-		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.AttemptCases, jobs.CallCases,
+		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.AttemptCases, jobs.CallCases, limits.Cases,
 		flows.Cases, flows.RequestCases, flows.RaceCases, flows.ErasureCases, flows.AttentionCases,
 		maintenance.RetentionCases, maintenance.OperationsCases, maintenance.UnfinishedCases,
 		outages.WireCases, outages.KillCases, rows.OutageCases,

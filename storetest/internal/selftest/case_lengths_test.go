@@ -64,7 +64,7 @@ func TestEngineKeepsToItsLengthsInTheSuite(t *testing.T) {
 		assert.Empty(t, caseNamed(t, "results/"+name).Try(t.Context(), h).Failures, name)
 	}
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		catalogue.RunGroups(t, h, "values", "results", "queues", "relays", "projections", "evidence", "steps", "retention", "operations")
+		catalogue.RunGroups(t, h, "values", "results", "queues", "limits", "relays", "projections", "evidence", "steps", "retention", "operations")
 	}
 	require.NoError(t, m.Err())
 }

@@ -28,6 +28,7 @@ func fullJobs(scope countersign.Scope, labels ...string) occurrence.RecordOccurr
 		req.Records = append(req.Records, occurrence.Record{
 			Trigger: scriptTrigger, IdempotencyID: sample.LongName(l), Payload: oddObject("job "+l, 0), Kind: occurrence.Startup,
 			NotBefore: scriptStart, Priority: i - occurrence.MaxPriority, OrderKey: sample.LongName("key " + l), UniqueKey: sample.LongName("unique " + l),
+			LimitKey: sample.LongName("limit key " + l),
 		})
 	}
 	return req
@@ -167,7 +168,7 @@ func fullSchedule(label string, size int) occurrence.SetSchedule {
 	const longestID = countersign.MaxIdentityBytes - len("schedule//2006-01-02T15:04:05Z")
 	return occurrence.SetSchedule{Scope: scriptQueue, Schedule: occurrence.Schedule{
 		ID: sample.LongText(label, longestID), Trigger: scriptTrigger, Cron: "30  * * * *", TimeZone: "UTC", Payload: oddObject("tick "+label, size), Missed: occurrence.MissedAll,
-		SkipIfUnfinished: label == "c",
+		SkipIfUnfinished: label == "c", LimitKey: sample.LongName("limit key " + label),
 	}}
 }
 

@@ -52,6 +52,7 @@ func sendLongestNames(t suite.T, h suite.Harness) {
 		{has.Events && has.Observers, "observers observer_partitions observer_skips", keepLongObserver},
 		{l.Met.Meets(suite.NeedJobs), "triggers queues queue_triggers occurrences occurrence_ids unique_keys", keepLongJob},
 		{l.Met.Meets(suite.NeedJobs, suite.NeedSchedules), "schedules", keepLongSchedule},
+		{l.Met.Meets(suite.NeedJobs), "limits limited_triggers limit_keys occurrences", keepLongLimit},
 		{has.Events, "store", dropLongNamespace},
 		{has.Evidence, "evidence refused_deliveries", keepLongEvidence},
 		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
@@ -293,6 +294,31 @@ func keepLongSchedule(l lengthTest) {
 	_, err := l.TickSchedules(l.Context(), countersign.Scope{EventStore: scope.EventStore})
 	l.must("TickSchedules", err)
 	l.claimLongJob(s.Tick(l.clock.Now().Truncate(time.Hour)).IdempotencyID)
+}
+
+// keepLongLimit fills a key of a named limit, and finds it full with a claim that brings no limits.
+func keepLongLimit(l lengthTest) {
+	scope := longSequence().Namespace.Scope()
+	kind := sample.LongName("trigger")
+	jobs := sample.WorkOf(scope, kind, "limited", "waiting")
+	for i := range jobs.Records {
+		jobs.Records[i].LimitKey = sample.LongName("limit key")
+	}
+	_, err := l.RecordOccurrences(l.Context(), jobs)
+	l.must("RecordOccurrences", err)
+	limit := occurrence.LimitDefinition{Name: sample.LongName("limit"), LimitOptions: occurrence.LimitOptions{Concurrency: 1, PerKey: true}}
+	claim := occurrence.ClaimOccurrences{
+		Scope: scope, Worker: "w", Max: 2,
+		Definitions: map[string]occurrence.Definition{kind: {}}, Limits: map[string][]occurrence.LimitDefinition{kind: {limit}},
+	}
+	keyOf := func(c occurrence.Claimed) []string { return []string{c.LimitKey} }
+	claimed, err := l.ClaimOccurrences(l.Context(), claim)
+	l.must("ClaimOccurrences", err)
+	l.expectNames("the limit keys of the claimed jobs", namesOf(claimed, keyOf), sample.LongName("limit key"))
+	claim.Limits = nil
+	claimed, err = l.ClaimOccurrences(l.Context(), claim)
+	l.must("ClaimOccurrences", err)
+	l.expectNames("the jobs that were claimed beyond their limit", namesOf(claimed, keyOf))
 }
 
 // dropLongNamespace stores the longest name of a property, if the backend erases so few rows in several transactions.
