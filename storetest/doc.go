@@ -67,6 +67,9 @@
 // space and key order. Every field, order and page must equal that of package store/memory.
 // It also sends filters with cursors, puts bounds at their edges, and reads pages of over 1,000 records.
 //
+// The group "limits" has no model, because a store can choose among the jobs that may start. It keeps its own count of running jobs
+// and of starts, and checks that no claim exceeds a named limit, or returns nothing while a job could start.
+//
 // The group "flows" runs package flow, whose requests have no public methods. It needs a backend that
 // is built on package engine. A wrapper around that, or around its transactions, must pass the context
 // of ReadOccurrence on. The cases of races stop a run between two steps, and try each order in which

@@ -72,7 +72,7 @@ var withoutRace = map[string]string{
 	// These repeat, at length, code that other tests run with the detector.
 	"examples/bbolt":                                 allTests,
 	"internal/testing/suites/differential":           "^Test(StoresHoldTheSame$|MongoErasesManyRecords|BadExportsAreCheap|ErasureTakesAllOf|NumbersAgree|ReasonsAgree)",
-	"internal/testing/suites/simulation":             "^Test(Simulation|SeedIsReproduced|PlantedFaultsAreFound|MissingGuardsAreFound)$",
+	"internal/testing/suites/simulation":             "^Test(Simulation|SeedIsReproduced|PlantedFaultsAreFound|MissingGuardsAreFound|MissingRulesAreFound)$",
 	"internal/testing/suites/simulation/flows":       "^Test(Simulation|SeedIsReproduced|MissingRulesAreFound)$",
 	"internal/testing/suites/sqlitedrivers/beside":   allTests,
 	"internal/testing/suites/sqlitedrivers/glebarez": allTests,

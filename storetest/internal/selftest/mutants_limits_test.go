@@ -1,6 +1,7 @@
 package selftest
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -17,6 +18,7 @@ const (
 	inThrottles   = "limits/throttled_job_pauses_its_key"
 	inVoiding     = "limits/ended_lease_is_voided_when_its_place_is_taken"
 	inKeyTurns    = "limits/priority_goes_before_the_turns_of_queues_and_keys"
+	inKeyValues   = "limits/key_keeps_its_own_values"
 	inDeployments = "limits/deployment_counts_the_running_jobs"
 )
 
@@ -51,6 +53,13 @@ func hidesJobs(prefix string) fault {
 	return returns(func(_ *broken, _ claiming, res *[]occurrence.Claimed, _ *error) {
 		*res = slices.DeleteFunc(*res, func(job occurrence.Claimed) bool { return strings.HasPrefix(job.IdempotencyID, prefix) })
 	})
+}
+
+func (b *broken) ConfigureLimitKey(ctx context.Context, r occurrence.ConfigureLimitKey) error {
+	_, err := through(ctx, b, r, func(ctx context.Context, r occurrence.ConfigureLimitKey) (any, error) {
+		return nil, b.Backend.(occurrence.LimitConfigurer).ConfigureLimitKey(ctx, r)
+	})
+	return err
 }
 
 var limitMutants = []mutant{
@@ -99,6 +108,8 @@ var limitMutants = []mutant{
 	{"does not look at a full queue again", "limits/free_place_is_found_among_many_queues", hidesJobs("keyed")},
 
 	// Definitions.
+	{"forgets the values of keys", inKeyValues + " " + inLimits, losesColumn("limit_keys", "configured")},
+	{"never takes the values of a key back", inKeyValues, sends(func(_ *broken, r *occurrence.ConfigureLimitKey) { r.Concurrency = cmp.Or(r.Concurrency, 4) })},
 	{"a claim without limits removes them", "limits/stored_limits_bind_all_claims " + inLimits, sends(func(_ *broken, r *claiming) {
 		if r.Limits == nil {
 			r.Worker += time.Now().String()

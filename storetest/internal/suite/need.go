@@ -71,6 +71,7 @@ const (
 	NeedSender           Need = "relay.Sender" + OfBackend
 	NeedWaker            Need = "occurrence.Waker" + OfBackend
 	NeedJobEraser        Need = "occurrence.Eraser" + OfBackend
+	NeedLimitKeys        Need = "occurrence.LimitConfigurer" + OfBackend
 	NeedAnswerEraser     Need = "once.Eraser" + OfBackend
 	NeedStates           Need = "durable.StateStore" + OfBackend
 	NeedIndexer          Need = "eventlog.Indexer" + OfBackend
@@ -106,6 +107,7 @@ var interfaceTypes = map[Need]reflect.Type{
 	NeedSchedules:        reflect.TypeFor[occurrence.Schedules](),
 	NeedWaker:            reflect.TypeFor[occurrence.Waker](),
 	NeedJobEraser:        reflect.TypeFor[occurrence.Eraser](),
+	NeedLimitKeys:        reflect.TypeFor[occurrence.LimitConfigurer](),
 	NeedOutbox:           reflect.TypeFor[relay.Store](),
 	NeedRelayOperations:  reflect.TypeFor[relay.Operations](),
 	NeedSender:           reflect.TypeFor[relay.Sender](),

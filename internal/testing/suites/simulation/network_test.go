@@ -218,13 +218,22 @@ func (n *network) attempt(ctx context.Context, body func(context.Context, driver
 			}
 		}
 		if err == nil && t.wroteJobs {
-			n.world.checkJobs()
-			n.world.checkTypedJobs()
+			n.world.checkCommit()
 		}
 		if !errors.Is(err, errGuessFailed) {
 			return err
 		}
 	}
+}
+
+// checkCommit is called after each commit that writes jobs.
+func (w *world) checkCommit() {
+	if w.hasLimits() {
+		w.checkLimits()
+		return
+	}
+	w.checkJobs()
+	w.checkTypedJobs()
 }
 
 // A transaction can guess, as that of a server.
@@ -256,6 +265,9 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		if t.fault == forgetsWorkers && areWorkers(r.Table, r.Found) {
 			r.Found.Values = nil
 		}
+		if t.fault == forgetsPlaces && r.Table.Name == "limit_keys" {
+			r.Found.Values = nil
+		}
 		if t.fault == reordersMessages && r.Table.Name == "outbox" {
 			reverseMessages(r)
 		}
@@ -271,7 +283,7 @@ func (t *transaction) Write(ctx context.Context, writes ...driver.Write) error {
 		panic(err) // the library could repeat a request that has failed, or give it up
 	}
 	for i, w := range writes {
-		if t.fault == overwrites && w.Kind == driver.Insert {
+		if (t.fault == overwrites || t.fault == forgetsPlaces && w.Table.Name == "limit_keys") && w.Kind == driver.Insert {
 			writes[i].Change = &driver.Change{Kind: driver.Put, Table: w.Table}
 		}
 		if t.fault == forgetsTokens && w.Table.Name == "queue_triggers" && w.Kind == driver.Update {

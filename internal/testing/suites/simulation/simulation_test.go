@@ -30,6 +30,8 @@ var (
 	seeds = flag.Uint64("seeds", 400, "how many histories are simulated")
 	after = flag.Uint64("after", 0, "leave out the seeds up to this one, to go on with a long run")
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its steps")
+
+	onlyLimits = flag.Bool("limits", false, "leave out the seeds without named limits")
 )
 
 // A fault is planted in the engine or the database, to see that the simulation finds it.
@@ -58,12 +60,13 @@ const (
 	forgetsTokens      fault = "the tokens of a rate limit are not taken"
 	forgetsStreams     fault = "the new stream of a worker is not written"
 	forgetsWorkers     fault = "the row of a worker is not found"
+	forgetsPlaces      fault = "the keys of named limits are not found"
 )
 
 var faults = []fault{
 	unknownIsRetryable, unknownIsSuccess, repeatsUnknown, believesGuesses, overwrites, forgetsRecords, forgetsReceipts, losesEffects, losesMoves,
 	ignoresFence, ignoresEpoch, usesOwnClock, losesLeaseCount, forgetsJobs, forgetsKeys, forgetsTokens, losesSteps, forgetsCalls, reordersMessages,
-	forgetsStreams, forgetsWorkers,
+	forgetsStreams, forgetsWorkers, forgetsPlaces,
 }
 
 const (
@@ -100,6 +103,9 @@ func TestSimulation(t *testing.T) {
 			t.Run("", func(t *testing.T) {
 				t.Parallel()
 				for n := *after + first + 1; n <= *after+*seeds && !t.Failed(); n += uint64(runtime.GOMAXPROCS(0)) {
+					if *onlyLimits && !isSeedOfLimits(n) {
+						continue
+					}
 					wrong, made := simulate(t, n, none, nil)
 					if steps.Add(made); wrong != "" {
 						t.Errorf("seed %d: %s", n, wrong)
@@ -128,9 +134,9 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	}
 }
 
-// mostSteps is how many steps a history can have. It needs some hundreds, or with a service or jumps of the clock some thousands.
+// mostSteps is how many steps a history can have. It needs some hundreds, or with a service, jumps of the clock or limits some thousands.
 func (w *world) mostSteps() int64 {
-	if w.serves() || w.hasJumps() {
+	if w.serves() || w.hasJumps() || w.hasLimits() {
 		return 20_000
 	}
 	return 5_000
@@ -144,6 +150,7 @@ type world struct {
 	outbox  *outbox
 	remotes []*remoteWorker
 	time    jumpingClock
+	limits  *limitBooks
 
 	seed   uint64
 	fault  fault
@@ -183,6 +190,12 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 		}
 		w.time.offset.Store((int64(seed%3) - 1) * int64(10*time.Minute)) // behind the processes, the same, or ahead
 		w.db = memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: w.clock()})
+		if w.hasLimits() {
+			w.runLimits(t.Context())
+			w.showExport(t.Context())
+			wrong, steps = w.wrong, w.steps.Load()
+			return
+		}
 		r := rand.New(rand.NewPCG(seed, 0))
 		for _, message := range r.Perm(messages) {
 			// Most messages come to the process that has their owner, some to another one, and

@@ -57,8 +57,7 @@ type books struct {
 	starts      map[counter][]time.Time
 	pausedUntil map[counter]time.Time
 
-	// overrides has the concurrency that an operator has given to a key, or without a key to the whole limit.
-	overrides map[counter]int
+	configured map[counter]int // the concurrency that the program has given to a key
 
 	// isTested has the counters in which a job has started since the limits were last changed. The others can be over their
 	// concurrency, because it was greater when their jobs started.
@@ -68,7 +67,7 @@ type books struct {
 func newBooks(limits deployment) *books {
 	return &books{
 		limits: limits, starts: map[counter][]time.Time{}, pausedUntil: map[counter]time.Time{},
-		overrides: map[counter]int{}, isTested: map[counter]bool{},
+		configured: map[counter]int{}, isTested: map[counter]bool{},
 	}
 }
 
@@ -90,7 +89,7 @@ func (b *books) deploy(limits deployment) {
 
 // concurrency returns 0 for any number.
 func (b *books) concurrency(limit occurrence.LimitDefinition, c counter) int {
-	return cmp.Or(b.overrides[c], b.overrides[counter{limit: c.limit}], limit.Concurrency)
+	return cmp.Or(b.configured[c], limit.Concurrency)
 }
 
 // A certainty says how to count the running jobs of a kind that has lost the limit since they started. A store may count them or not.

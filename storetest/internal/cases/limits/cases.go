@@ -31,6 +31,7 @@ var Cases = []suite.Case{
 	{Group: "limits", Name: "stored_limits_bind_all_claims", Needs: needJobs, Run: bindAllClaims},
 	{Group: "limits", Name: "newest_worker_decides", Needs: needJobs, Run: followNewestWorker},
 	{Group: "limits", Name: "deployment_counts_the_running_jobs", Needs: needJobs, Run: deployBesideRunningJobs},
+	{Group: "limits", Name: "key_keeps_its_own_values", Needs: []suite.Need{suite.NeedJobs, suite.NeedLimitKeys}, Run: configureKeys},
 
 	{Group: "limits", Name: "random_histories_agree_with_the_books", Needs: needJobs, Run: runRandomHistories},
 }

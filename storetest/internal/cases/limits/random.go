@@ -19,8 +19,9 @@ const (
 // A history draws the steps of a world.
 type history struct {
 	*world
-	dice       *rand.Rand
-	canOperate bool
+	dice *rand.Rand
+
+	canOperate, canConfigure bool
 }
 
 func runRandomHistories(t suite.T, h suite.Harness) {
@@ -29,6 +30,7 @@ func runRandomHistories(t suite.T, h suite.Harness) {
 		r := &history{dice: suite.NewRand(seed, n)}
 		r.world = newWorld(t, h, r.drawLimits())
 		r.canOperate = r.CanTest(suite.NeedQueueOperations)
+		r.canConfigure = r.CanTest(suite.NeedLimitKeys)
 		r.deploy(r.limits)
 		for range stepsOfRound * min(rounds, roundsOfHistory) {
 			r.step()
@@ -65,6 +67,8 @@ func (r *history) step() {
 		r.pass(pick(r, time.Second, 10*time.Second, 10*time.Second, 70*time.Second, leaseLength))
 	case n < 94:
 		r.deploy(r.drawLimits())
+	case n < 96 && r.canConfigure:
+		r.configure(counter{"endpoint", pick(r, "k", north.Namespace)}, pick(r, 0, 1, 3))
 	case r.canOperate:
 		r.operate()
 	}

@@ -1,15 +1,9 @@
 package flows
 
-// A rule is a promise of package flow, with the place in the source that keeps it.
-type rule struct {
-	name   string // empty for a change that the rule before it needs
-	file   string // from the root of the module
-	anchor string // is in the file exactly once
+import "github.com/countersign/countersign/internal/testing/harness/ruleout"
 
-	// replacement takes the anchor's place. In it, $0 is the anchor, and OUT is true while this rule is taken out. Otherwise the code must
-	// do what it did. Anchors must not overlap, because one build has all replacements.
-	replacement string
-}
+// A rule is a promise of package flow, with the place in the source that keeps it.
+type rule ruleout.Rule
 
 const engineFolder = "store/engine/internal/flows/"
 

@@ -1,0 +1,345 @@
+package simulation
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine"
+)
+
+// hasLimits reports whether the history is one of named limits. It has nothing else.
+func (w *world) hasLimits() bool {
+	return isSeedOfLimits(w.seed) && (w.fault == none || w.fault == forgetsPlaces)
+}
+
+func isSeedOfLimits(seed uint64) bool { return seed%16 == 7 && seed%serviceEvery != 0 }
+
+const (
+	providerLimit = "provider"
+	endpointLimit = "endpoint" // per key
+	meterLimit    = "meter"
+
+	faultyJobs = 20
+	calmJobs   = 12
+
+	// promptly is how long a job that could start may wait, once nothing goes wrong. It is less than a lease and than the pause between
+	// two polls, so a worker must have been told.
+	promptly = 400 * time.Millisecond
+)
+
+var (
+	limitNames   = []string{providerLimit, endpointLimit, meterLimit}
+	limitedStore = countersign.Scope{EventStore: "market"}
+	sellers      = []countersign.Scope{seller("ann"), seller("bob")}
+	limitKeys    = []string{"", "paid", "paid", "ann"}
+)
+
+func seller(name string) countersign.Scope {
+	return countersign.Namespace{EventStore: limitedStore.EventStore, Name: name}.Scope()
+}
+
+// A version is what one deployment of the program says about limits.
+type version struct {
+	limits map[string]occurrence.LimitOptions
+	kinds  map[string][]string
+}
+
+func newVersion(providerPlaces, endpointPlaces int, ofDigests ...string) *version {
+	return &version{
+		limits: map[string]occurrence.LimitOptions{
+			providerLimit: {Concurrency: providerPlaces},
+			endpointLimit: {Concurrency: endpointPlaces, RateLimit: occurrence.RateLimit{Count: 4, Period: time.Second, Burst: 3}, PerKey: true},
+			meterLimit:    {RateLimit: occurrence.RateLimit{Count: 5, Period: time.Second, Burst: 2}},
+		},
+		kinds: map[string][]string{"invoice": {providerLimit, endpointLimit}, "webhook": {endpointLimit, meterLimit}, "digest": ofDigests},
+	}
+}
+
+var versions = []*version{newVersion(3, 2, meterLimit), newVersion(2, 1, meterLimit, providerLimit)}
+
+func (v *version) limit(name string) *occurrence.Limit {
+	return occurrence.NewLimit(name, v.limits[name])
+}
+
+func (v *version) job(kind string) *occurrence.Job[string] {
+	options := occurrence.JobOptions{Attempts: 1000, Backoff: func(int) time.Duration { return 100 * time.Millisecond }}
+	for _, name := range v.kinds[kind] {
+		options.Limits = append(options.Limits, v.limit(name))
+	}
+	return occurrence.Define[string](kind, options)
+}
+
+// roles are the kinds of the workers. Those that share a limit are in different processes.
+var roles = [][]string{{"invoice"}, {"webhook", "digest"}}
+
+// runLimits has two parts. In the first, workers, producers and an operator meet all faults, and the program is deployed. In the second,
+// nothing goes wrong, and no job may wait that could start. The books check each commit of both.
+func (w *world) runLimits(ctx context.Context) {
+	ctx, w.giveUp = context.WithCancel(ctx)
+	defer w.giveUp()
+	current := w.roll("version", len(versions))
+	w.limits = newLimitBooks(versions[current])
+	w.confirm(ctx, versions[current])
+	staff := w.startStaff(ctx, versions[current])
+
+	var others sync.WaitGroup
+	others.Go(func() { w.recordLimited(ctx, "faulty", faultyJobs) })
+	others.Go(func() { w.changeLimits(ctx, 4) })
+	others.Go(func() { w.cancelLimited(ctx, 3) })
+	others.Go(func() { w.renewLate(ctx, 4) })
+	for range 2 {
+		time.Sleep(time.Second + time.Duration(w.roll("deployment", int(2*time.Second))))
+		next := 1 - current
+		w.show("version %d is deployed", next)
+		w.limits.setVersions(versions[current], versions[next])
+		successors := w.startStaff(ctx, versions[next])
+		time.Sleep(time.Second)
+		staff()
+		w.confirm(ctx, versions[next])
+		w.limits.setVersions(versions[next])
+		current, staff = next, successors
+	}
+	others.Wait()
+	w.calm.Store(true)
+	staff()
+
+	w.show("nothing goes wrong any more")
+	staff = w.startStaff(ctx, versions[current])
+	w.awaitLimited(ctx, time.Hour) // workers run the jobs that have lost leases alone, so these can wait
+	others.Go(func() { w.recordLimited(ctx, "calm", calmJobs) })
+	others.Go(func() { w.changeLimits(ctx, 2) })
+	others.Go(func() { w.cancelLimited(ctx, 1) })
+	time.Sleep(promptly)
+	w.awaitLimited(ctx, promptly)
+	others.Wait()
+	w.awaitLimited(ctx, promptly)
+	staff()
+	if violations, err := engine.Verify(context.WithoutCancel(ctx), w.db.Store, nil); err != nil || len(violations) > 0 {
+		w.fail("verify: %+v, %v", violations, err)
+	}
+}
+
+// confirm lets one more worker of a version begin, without faults and without jobs. From then on, the store surely has that version.
+func (w *world) confirm(ctx context.Context, v *version) {
+	claim := occurrence.ClaimOccurrences{Scope: seller("nobody"), Worker: fmt.Sprint("worker of ", time.Now()), Limits: map[string][]occurrence.LimitDefinition{}}
+	for kind, names := range v.kinds {
+		for _, name := range names {
+			claim.Limits[kind] = append(claim.Limits[kind], occurrence.LimitDefinition{Name: name, LimitOptions: v.limits[name]})
+		}
+	}
+	if _, err := w.db.ClaimOccurrences(ctx, claim); err != nil && ctx.Err() == nil {
+		w.fail("%v", err)
+	}
+}
+
+// newProcess returns a process with a name of its own.
+func (w *world) newProcess(role string) *process {
+	link := &network{Driver: engine.DriverOf(w.db.Store), world: w}
+	name := fmt.Sprint(role, " ", w.dice.luck(w.seed, role).Uint32())
+	return &process{Store: engine.New(link, engineOptions), name: name, network: link}
+}
+
+// startStaff starts a process for each role, and another one after each death. stop returns when their last request has arrived.
+func (w *world) startStaff(ctx context.Context, v *version) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	for _, kinds := range roles {
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				w.workLimited(ctx, w.newProcess(kinds[0]), v, kinds)
+			}
+		})
+	}
+	return func() {
+		cancel()
+		wg.Wait()
+		time.Sleep(pause + latency)
+	}
+}
+
+func (w *world) workLimited(ctx context.Context, p *process, v *version, kinds []string) {
+	ctx, die := context.WithCancel(ctx)
+	defer die()
+	worker := occurrence.NewWorker(p, limitedStore, occurrence.WorkerOptions{ID: p.name, Concurrency: faultyJobs, Lease: lease, StopTimeout: time.Millisecond, Logger: silent})
+	handle := func(attempt context.Context, _ string, job occurrence.Claimed) error {
+		return w.handleLimited(attempt, ctx, v, job)
+	}
+	for _, kind := range kinds {
+		definition := v.job(kind)
+		definition.Handle(worker, handle)
+		definition.OnGiveUp(worker, func(attempt context.Context, payload string, job occurrence.Claimed, _ occurrence.Occurrence) error {
+			return handle(attempt, payload, job)
+		})
+	}
+	if err := worker.Run(w.named(ctx, p.name)); errors.Is(err, countersign.ErrMalformed) {
+		w.fail("%v", err)
+		w.giveUp()
+	}
+}
+
+// handleLimited takes a while, and then ends in any way. After a cancellation it needs time to stop, unless its process ends.
+func (w *world) handleLimited(ctx, life context.Context, v *version, job occurrence.Claimed) error {
+	b := w.limits
+	held := occurrence.Lease{ID: job.ID, Epoch: job.Epoch}
+	b.change(func() { b.handlers[held] = true })
+	defer b.change(func() { delete(b.handlers, held) })
+	if err := runner.Sleep(ctx, time.Duration(w.roll(job.IdempotencyID, int(lease/3)))); err != nil {
+		if lost, ok := errors.AsType[*occurrence.LeaseLostError](context.Cause(ctx)); ok && lost.State == occurrence.Cancelled {
+			_ = runner.Sleep(life, lease/4)
+		}
+		return err
+	}
+	switch outcome := w.roll(job.IdempotencyID, 12); {
+	case outcome == 0:
+		return errHandler
+	case outcome == 1 && job.Trigger == kindOf(job.Trigger):
+		return occurrence.Never(errHandler)
+	case outcome == 2 || outcome == 3:
+		limits := v.kinds[kindOf(job.Trigger)]
+		name := limits[w.roll(job.IdempotencyID, len(limits))]
+		delay := time.Second << (2 * w.roll(job.IdempotencyID, 2))
+		b.change(func() {
+			t := throttle{b.counterOf(name, job.IdempotencyID), w.clock().Now().Truncate(time.Microsecond).Add(delay)}
+			b.asked[held] = t
+			if t.until.After(b.askedUntil[t.counter]) {
+				b.askedUntil[t.counter] = t.until
+			}
+		})
+		return v.limit(name).Throttled(delay, errHandler)
+	}
+	return nil
+}
+
+// insist repeats a request, each time in a new process, until it is known to be carried out.
+func (w *world) insist(ctx context.Context, role string, request func(ctx context.Context, p *process) error) {
+	for ctx.Err() == nil {
+		p := w.newProcess(role)
+		err := request(w.named(ctx, p.name), p)
+		if errors.Is(err, countersign.ErrMalformed) {
+			w.fail("%s: %v", role, err)
+			w.giveUp()
+		}
+		if err == nil {
+			return
+		}
+	}
+}
+
+func (w *world) recordLimited(ctx context.Context, prefix string, count int) {
+	kinds := slices.Concat(roles[0], roles[0], roles[1])
+	for n := range count {
+		id := fmt.Sprint(prefix, " ", n)
+		options := occurrence.RecordOptions{
+			ID: id, Scope: sellers[w.roll("seller", len(sellers))], LimitKey: limitKeys[w.roll("key", len(limitKeys))], Priority: w.roll("priority", 4) / 3,
+		}
+		w.limits.change(func() { w.limits.keys[id] = cmp.Or(options.LimitKey, options.Scope.Namespace) })
+		job := versions[0].job(kinds[w.roll("kind", len(kinds))])
+		w.insist(ctx, "producer", func(ctx context.Context, p *process) error {
+			_, err := job.Record(ctx, p, id, &options)
+			return err
+		})
+	}
+}
+
+// changeLimits gives limits and keys other values, and takes them back.
+func (w *world) changeLimits(ctx context.Context, count int) {
+	b := w.limits
+	paid := counter{endpointLimit, "paid"}
+	choices := []setting{{counter{limit: providerLimit}, true}, {counter{limit: endpointLimit}, true}, {paid, true}, {paid, false}}
+	for range count {
+		time.Sleep(time.Duration(w.roll("change", int(lease))))
+		s := choices[w.roll("setting", len(choices))]
+		concurrency := w.roll("concurrency", 4)
+		b.change(func() {
+			if b.settings[s] == nil {
+				b.settings[s] = []int{0}
+			}
+			b.settings[s] = append(b.settings[s], concurrency)
+		})
+		w.insist(ctx, "operator", func(ctx context.Context, p *process) error { return s.set(ctx, p, concurrency) })
+		w.show("%+v is %d", s, concurrency)
+		b.change(func() { b.settings[s] = []int{concurrency} })
+	}
+}
+
+// set takes the setting back if the concurrency is 0.
+func (s setting) set(ctx context.Context, p *process, concurrency int) error {
+	return versions[0].limit(s.limit).Configure(ctx, p, occurrence.ConfigureLimitKey{EventStore: limitedStore.EventStore, Key: s.key, Concurrency: concurrency})
+}
+
+// cancelLimited cancels jobs that are running.
+func (w *world) cancelLimited(ctx context.Context, count int) {
+	for range count {
+		time.Sleep(time.Duration(w.roll("cancellation", int(lease))))
+		running := slices.DeleteFunc(w.limits.unfinished(), func(job occurrence.Occurrence) bool { return job.State != occurrence.InProgress })
+		if len(running) == 0 {
+			continue
+		}
+		job := running[w.roll("cancellation", len(running))]
+		p := w.newProcess("canceller")
+		_, err := p.CancelOccurrence(w.named(ctx, p.name), occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: "operator"})
+		w.show("job %q is cancelled: %v", job.IdempotencyID, err)
+	}
+}
+
+// renewLate is a worker that knows nothing of limits, and stalls. It renews its leases after they have ended, and goes on if it may.
+func (w *world) renewLate(ctx context.Context, rounds int) {
+	const short = lease / 10
+	for range rounds {
+		time.Sleep(time.Duration(w.roll("stalling", int(lease/2))))
+		p := w.newProcess("stalling worker")
+		ctx := w.named(ctx, p.name)
+		claimed, _ := p.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: limitedStore, Worker: p.name, Max: 2, Lease: short, Wait: lease / 2})
+		time.Sleep(short + time.Duration(w.roll("stalling", int(2*short))))
+		for _, job := range claimed {
+			_, _ = p.RenewLease(ctx, occurrence.RenewLease{Scope: job.Scope, Lease: job.Lease, Length: lease / 2})
+		}
+		time.Sleep(short)
+		for _, job := range claimed {
+			_ = job.Complete(ctx, p)
+		}
+	}
+}
+
+// awaitLimited returns when all jobs have ended. A job that could start may wait for so long.
+func (w *world) awaitLimited(ctx context.Context, longest time.Duration) {
+	const interval, patience = 50 * time.Millisecond, 3 * time.Minute
+	waited := map[string]time.Duration{}
+	for began := time.Now(); len(w.limits.unfinished()) > 0 && runner.Sleep(ctx, interval) == nil; {
+		before := waited
+		waited = map[string]time.Duration{}
+		for _, job := range w.limits.startable(w.clock().Now()) {
+			waited[job] = before[job] + interval
+			if waited[job] > longest {
+				w.fail("job %q could start, and has waited for %v", job, waited[job])
+			}
+		}
+		if left := w.limits.unfinished(); len(left) > 0 && time.Since(began) > patience {
+			w.fail("long after the last fault, job %q is %s", left[0].IdempotencyID, describe(left[0]))
+			return
+		}
+	}
+}
+
+// checkLimits is called after each commit that writes jobs.
+func (w *world) checkLimits() {
+	var all []occurrence.Occurrence
+	for _, queue := range sellers {
+		page, err := w.db.ListOccurrences(context.Background(), occurrence.ListOccurrences{Scope: queue})
+		if err != nil {
+			w.fail("%v", err)
+		}
+		all = append(all, page.Occurrences...)
+	}
+	if wrong := w.limits.commit(all, w.clock().Now().Truncate(time.Microsecond)); wrong != "" {
+		w.fail("%s", wrong)
+	}
+}

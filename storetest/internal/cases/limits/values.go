@@ -1,0 +1,70 @@
+package limits
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/suite"
+)
+
+// configure gives a key its own concurrency, or takes that back with 0.
+func (w *world) configure(c counter, concurrency int) {
+	w.Helper()
+	w.note("configure %+v to %d", c, concurrency)
+	req := occurrence.ConfigureLimitKey{EventStore: allQueues.EventStore, Limit: c.limit, Key: c.key, Concurrency: concurrency}
+	w.must("configure a key", w.nextHandle().Backend.(occurrence.LimitConfigurer).ConfigureLimitKey(w.Context(), req))
+	w.configured[c] = concurrency
+	delete(w.isTested, c)
+}
+
+func configureKeys(t suite.T, h suite.Harness) {
+	w := newWorld(t, h, deployment{"a": {perKey(concurrent("endpoint", 1))}})
+	paid := counter{"endpoint", "paid"}
+	w.configure(paid, 3) // before any worker has run
+	w.record(north, "a", "paid", numbered("paid", 9))
+	w.record(north, "a", "free", numbered("free", 3))
+	w.complete(w.expectCount(3 + 1)...)
+
+	// The values outlast a deployment, and the time after which an unused key is forgotten.
+	w.pass(time.Hour)
+	w.deploy(deployment{"a": {perKey(concurrent("endpoint", 2))}})
+	w.expect("paid4 paid5 paid6 free2 free3")
+	w.configure(paid, 4)
+	w.expect("paid7")
+
+	// Jobs that run keep their places.
+	w.configure(paid, 0)
+	w.complete(w.job("paid4"), w.job("paid5"))
+	w.expect("")
+	w.complete(w.job("paid6"))
+	w.expect("paid8")
+	if !w.CanTest(suite.NeedTransactions) {
+		return
+	}
+	for _, end := range []error{model.ErrBody, nil} {
+		err := w.Store.Backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) error {
+			configurer, ok := tx.(occurrence.LimitConfigurer)
+			if !ok { // a backend's transactions need not have its optional interfaces
+				return errors.ErrUnsupported
+			}
+			req := occurrence.ConfigureLimitKey{EventStore: allQueues.EventStore, Limit: paid.limit, Key: paid.key, Concurrency: 3}
+			if err := configurer.ConfigureLimitKey(ctx, req); err != nil {
+				return err
+			}
+			return end
+		})
+		switch {
+		case errors.Is(err, errors.ErrUnsupported):
+			return
+		case !errors.Is(err, end):
+			w.failf("configure a key in a transaction: %v", err)
+		case end == nil:
+			w.configured[paid] = 3
+		}
+		w.drain(w.request(allQueues, plenty))
+	}
+}
