@@ -27,7 +27,7 @@ const (
 	endpointLimit = "endpoint" // per key
 	meterLimit    = "meter"
 
-	faultyJobs = 20
+	faultyJobs = 24
 	calmJobs   = 12
 
 	// promptly is how long a job that could start may wait, once nothing goes wrong. It is less than a lease and than the pause between
@@ -88,7 +88,7 @@ func (w *world) runLimits(ctx context.Context) {
 	current := w.roll("version", len(versions))
 	w.limits = newLimitBooks(versions[current])
 	w.confirm(ctx, versions[current])
-	staff := w.startStaff(ctx, versions[current])
+	workers := w.startStaff(ctx, versions[current])
 
 	var others sync.WaitGroup
 	others.Go(func() { w.recordLimited(ctx, "faulty", faultyJobs) })
@@ -96,23 +96,16 @@ func (w *world) runLimits(ctx context.Context) {
 	others.Go(func() { w.cancelLimited(ctx, 3) })
 	others.Go(func() { w.renewLate(ctx, 4) })
 	for range 2 {
-		time.Sleep(time.Second + time.Duration(w.roll("deployment", int(2*time.Second))))
-		next := 1 - current
-		w.show("version %d is deployed", next)
-		w.limits.setVersions(versions[current], versions[next])
-		successors := w.startStaff(ctx, versions[next])
-		time.Sleep(time.Second)
-		staff()
-		w.confirm(ctx, versions[next])
-		w.limits.setVersions(versions[next])
-		current, staff = next, successors
+		workers = w.deploy(ctx, workers, versions[current], versions[1-current])
+		current = 1 - current
 	}
 	others.Wait()
 	w.calm.Store(true)
-	staff()
+	workers.stop()
+	time.Sleep(pause + latency) // requests that are under way arrive
 
 	w.show("nothing goes wrong any more")
-	staff = w.startStaff(ctx, versions[current])
+	workers = w.startStaff(ctx, versions[current])
 	w.awaitLimited(ctx, time.Hour) // workers run the jobs that have lost leases alone, so these can wait
 	others.Go(func() { w.recordLimited(ctx, "calm", calmJobs) })
 	others.Go(func() { w.changeLimits(ctx, 2) })
@@ -121,10 +114,27 @@ func (w *world) runLimits(ctx context.Context) {
 	w.awaitLimited(ctx, promptly)
 	others.Wait()
 	w.awaitLimited(ctx, promptly)
-	staff()
+	workers.stop()
+	time.Sleep(2 * pause) // groups without their callers go on
 	if violations, err := engine.Verify(context.WithoutCancel(ctx), w.db.Store, nil); err != nil || len(violations) > 0 {
 		w.fail("verify: %+v, %v", violations, err)
 	}
+}
+
+// deploy lets new workers begin beside the old ones, which must obey the new limits until they stop.
+func (w *world) deploy(ctx context.Context, old staff, from, to *version) staff {
+	time.Sleep(time.Duration(w.roll("deployment", int(lease))))
+	old.retire()
+	time.Sleep(pause + latency) // the first claim of an old worker can be under way
+	w.show("%+v is deployed", *to)
+	w.limits.setVersions(from, to)
+	successors := w.startStaff(ctx, to)
+	time.Sleep(time.Duration(w.roll("deployment", int(20*latency))))
+	w.confirm(ctx, to)
+	w.limits.setVersions(to)
+	time.Sleep(lease / 2)
+	old.stop()
+	return successors
 }
 
 // confirm lets one more worker of a version begin, without faults and without jobs. From then on, the store surely has that version.
@@ -147,29 +157,40 @@ func (w *world) newProcess(role string) *process {
 	return &process{Store: engine.New(link, engineOptions), name: name, network: link}
 }
 
-// startStaff starts a process for each role, and another one after each death. stop returns when their last request has arrived.
-func (w *world) startStaff(ctx context.Context, v *version) (stop func()) {
+// A staff is the workers of one deployment.
+type staff struct {
+	retire func() // no worker begins any more. Those that have had a job go on
+	stop   func()
+}
+
+// startStaff starts a process for each role, and another one after each death.
+func (w *world) startStaff(ctx context.Context, v *version) staff {
 	ctx, cancel := context.WithCancel(ctx)
+	hiring, retire := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	for _, kinds := range roles {
 		wg.Go(func() {
-			for ctx.Err() == nil {
-				w.workLimited(ctx, w.newProcess(kinds[0]), v, kinds)
+			for hiring.Err() == nil {
+				w.workLimited(ctx, hiring, v, kinds)
 			}
 		})
 	}
-	return func() {
+	return staff{retire, func() {
 		cancel()
 		wg.Wait()
-		time.Sleep(pause + latency)
-	}
+	}}
 }
 
-func (w *world) workLimited(ctx context.Context, p *process, v *version, kinds []string) {
+// workLimited is the life of a process. It ends with hiring, unless it has had a job, and so has surely stored its limits.
+func (w *world) workLimited(ctx, hiring context.Context, v *version, kinds []string) {
 	ctx, die := context.WithCancel(ctx)
 	defer die()
+	keep := context.AfterFunc(hiring, die)
+	defer keep()
+	p := w.newProcess(kinds[0])
 	worker := occurrence.NewWorker(p, limitedStore, occurrence.WorkerOptions{ID: p.name, Concurrency: faultyJobs, Lease: lease, StopTimeout: time.Millisecond, Logger: silent})
 	handle := func(attempt context.Context, _ string, job occurrence.Claimed) error {
+		keep()
 		return w.handleLimited(attempt, ctx, v, job)
 	}
 	for _, kind := range kinds {
@@ -236,6 +257,9 @@ func (w *world) insist(ctx context.Context, role string, request func(ctx contex
 func (w *world) recordLimited(ctx context.Context, prefix string, count int) {
 	kinds := slices.Concat(roles[0], roles[0], roles[1])
 	for n := range count {
+		if n%12 == 0 && n > 0 { // for the next deployment
+			time.Sleep(pause)
+		}
 		id := fmt.Sprint(prefix, " ", n)
 		options := occurrence.RecordOptions{
 			ID: id, Scope: sellers[w.roll("seller", len(sellers))], LimitKey: limitKeys[w.roll("key", len(limitKeys))], Priority: w.roll("priority", 4) / 3,

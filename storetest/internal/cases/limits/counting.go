@@ -214,5 +214,5 @@ func throttle(t suite.T, h suite.Harness) {
 	w.pass(occurrence.MaxThrottle - time.Microsecond)
 	w.expect("")
 	w.pass(time.Microsecond)
-	w.expect("capped")
+	w.expect("capped long late")
 }

@@ -339,8 +339,11 @@ func (w *world) release(j *job, delay time.Duration, limit occurrence.LimitDefin
 	if !w.settles(j, fmt.Sprintf("throttle %s for %v, and release", cmp.Or(limit.Name, "nothing"), delay), err) {
 		return
 	}
+	if limit != noLimit {
+		delay = min(delay, occurrence.MaxThrottle)
+		w.pause(j.counterIn(limit), w.now().Add(delay))
+	}
 	j.dueAt = w.now().Add(delay)
-	w.pause(j.counterIn(limit), w.now().Add(min(delay, occurrence.MaxThrottle)))
 }
 
 // noLimit lets [world.release] throttle nothing.
