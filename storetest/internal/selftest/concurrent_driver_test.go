@@ -185,8 +185,8 @@ func (s *concurrentStore) Atomically(ctx context.Context, body func(context.Cont
 }
 
 // So a mutant on this driver is killed for its fault, and not for the driver.
-func TestSoundConcurrentDriverPassesTheCasesOfFlows(t *testing.T) {
+func TestSoundConcurrentDriverPassesTheCasesOfFlowsAndLimits(t *testing.T) {
 	h := fault{driver: &driverFault{}}.harness()
 	h.Parallel = true
-	catalogue.RunGroups(t, h, "flows")
+	catalogue.RunGroups(t, h, "flows", "limits")
 }

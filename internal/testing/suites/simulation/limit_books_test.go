@@ -147,6 +147,18 @@ func (b *limitBooks) commit(jobs []occurrence.Occurrence, now time.Time) (wrong 
 	return wrong
 }
 
+// changes describes the jobs that differ from the books.
+func (b *limitBooks) changes(jobs []occurrence.Occurrence) (lines []string) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, job := range jobs {
+		if describe(job) != describe(b.jobs[job.ID]) {
+			lines = append(lines, fmt.Sprintf("%s %q of %s with the key %q is %s", job.Trigger, job.IdempotencyID, job.Scope.Namespace, job.LimitKey, describe(job)))
+		}
+	}
+	return lines
+}
+
 // follow enters the change of one job, and reports whether it has started.
 func (b *limitBooks) follow(job occurrence.Occurrence, now time.Time) (hasStarted bool) {
 	before := b.jobs[job.ID]

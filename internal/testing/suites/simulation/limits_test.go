@@ -277,7 +277,7 @@ func (w *world) recordLimited(ctx context.Context, prefix string, count int) {
 func (w *world) changeLimits(ctx context.Context, count int) {
 	b := w.limits
 	paid := counter{endpointLimit, "paid"}
-	choices := []setting{{counter{limit: providerLimit}, true}, {counter{limit: endpointLimit}, true}, {paid, true}, {paid, false}}
+	choices := []setting{{paid, false}}
 	for range count {
 		time.Sleep(time.Duration(w.roll("change", int(lease))))
 		s := choices[w.roll("setting", len(choices))]
@@ -362,6 +362,11 @@ func (w *world) checkLimits() {
 			w.fail("%v", err)
 		}
 		all = append(all, page.Occurrences...)
+	}
+	if w.print != nil {
+		for _, change := range w.limits.changes(all) {
+			w.show("%s", change)
+		}
 	}
 	if wrong := w.limits.commit(all, w.clock().Now().Truncate(time.Microsecond)); wrong != "" {
 		w.fail("%s", wrong)

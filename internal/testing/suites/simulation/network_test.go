@@ -216,6 +216,7 @@ func (n *network) attempt(ctx context.Context, body func(context.Context, driver
 			for _, change := range t.userWrites {
 				change()
 			}
+			n.world.announce(t.notices)
 		}
 		if err == nil && t.wroteJobs {
 			n.world.checkCommit()
@@ -242,6 +243,7 @@ type transaction struct {
 	guesses   bool
 	fault     fault
 	wroteJobs bool
+	notices   []string
 
 	userWrites []func() // see [userTx.write]
 }

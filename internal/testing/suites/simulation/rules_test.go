@@ -41,7 +41,6 @@ var rules = []rule{
 	{"an old worker obeys the stored limits", limitsFolder + "definitions.go", "isNew := ", "$0OUT || "},
 	{"a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return running.givePlaces(", "if OUT { return nil }; $0"},
 	{"a key has its configured values", engineFolder + "schema/limits.go", "configured := DecodeLimitValues(r.Configured)", `if OUT { r.Configured = "" }; $0`},
-	//OVERRIDES
 
 	// Every job that could start does start.
 	{"a settled job leaves its place", limitsFolder + "use.go", "case until.IsZero():", "$0 if OUT { u.places = append(u.places, p) };"},

@@ -176,6 +176,8 @@ type world struct {
 	received  map[string]int    // publications, by their ids
 	published map[string]uint64 // the position of the last effect of each owner
 
+	listeners []listener
+
 	notes []string // events without a receipt that were acknowledged
 	wrong string
 }
@@ -665,6 +667,9 @@ func (w *world) fail(format string, args ...any) {
 	defer w.mu.Unlock()
 	if w.wrong == "" {
 		w.wrong = fmt.Sprintf(format, args...)
+		if w.print != nil {
+			w.print(time.Now().Format("04:05.000000 ") + "wrong: " + w.wrong)
+		}
 	}
 }
 

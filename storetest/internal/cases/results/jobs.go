@@ -28,7 +28,7 @@ func fullJobs(scope countersign.Scope, labels ...string) occurrence.RecordOccurr
 		req.Records = append(req.Records, occurrence.Record{
 			Trigger: scriptTrigger, IdempotencyID: sample.LongName(l), Payload: oddObject("job "+l, 0), Kind: occurrence.Startup,
 			NotBefore: scriptStart, Priority: i - occurrence.MaxPriority, OrderKey: sample.LongName("key " + l), UniqueKey: sample.LongName("unique " + l),
-			LimitKey: sample.LongName("limit key " + l),
+			LimitKey: sample.LongName("limit key"), // among several, each store has its own order
 		})
 	}
 	return req
