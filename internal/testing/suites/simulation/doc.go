@@ -9,7 +9,7 @@
 //
 // Every sixteenth ends with a schedule, a rate limit, a relay and retention under a clock that jumps forwards and backwards.
 //
-// Another sixteenth is about named limits alone, with throttling, cancellations, late renewals, overrides and deployments. Its books
+// One in 32 is about named limits alone, with throttling, cancellations, late renewals, overrides and deployments. Its books
 // count the running jobs and the starts at each commit. rules_test.go lists the rules without which it must fail.
 //
 // A seed decides what happens, and time is virtual. So a seed that fails can be run again:

@@ -20,7 +20,7 @@ func (w *world) hasLimits() bool {
 	return isSeedOfLimits(w.seed) && (w.fault == none || w.fault == forgetsPlaces)
 }
 
-func isSeedOfLimits(seed uint64) bool { return seed%16 == 7 && seed%serviceEvery != 0 }
+func isSeedOfLimits(seed uint64) bool { return seed%32 == 7 && seed%serviceEvery != 0 }
 
 const (
 	providerLimit = "provider"

@@ -49,14 +49,12 @@ var rules = []rule{
 }
 
 func withoutRules() ruleout.Simulation {
-	s := ruleout.Simulation{ModuleRoot: "../../../..", Flags: []string{"-limits", "-seeds=" + mostSeedsForRule}}
+	s := ruleout.Simulation{ModuleRoot: "../../../..", Flags: []string{"-limits", "-seeds=32000"}}
 	for _, r := range rules {
 		s.Rules = append(s.Rules, ruleout.Rule(r))
 	}
 	return s
 }
-
-const mostSeedsForRule = "2000"
 
 // Whoever moves a rule in the library learns of it at once, and not only in make thorough.
 func TestRulesAreInTheSource(t *testing.T) { withoutRules().CheckSource(t) }

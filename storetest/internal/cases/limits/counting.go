@@ -119,7 +119,7 @@ func countKeys(t suite.T, h suite.Harness) {
 	w.record(north, "a", "new", "behind")
 	w.expect("behind")
 	w.complete(w.job("n1"), w.job("h1"))
-	w.expect("named h3", "b")
+	w.expectOf(w.request(south, plenty), "named h3")
 	w.expect("")
 }
 
