@@ -171,7 +171,7 @@ func TestConformanceThroughTx(t *testing.T) {
 				return callersTx{s}, err
 			}
 		},
-	}), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.RowsInOnceIn, backendtest.EndingsInOnceIn)
+	}), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn, backendtest.EndingsInOnceIn)
 }
 
 // TestConformanceOnCallersClient runs on a client that the store was given, whose own concerns are

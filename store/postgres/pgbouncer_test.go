@@ -74,7 +74,7 @@ func TestConformanceThroughPgBouncer(t *testing.T) {
 		mode = "cache_statement"
 	}
 	h := harness(serverDSN(t), 3, func(dsn string) string { return inMode(pooled(t, dsn), mode) })
-	backendtest.RunMode(t, h, "random", "concurrency", "transactions", "once", "events")
+	backendtest.RunMode(t, h, "random", "concurrency", "transactions", "once", "events", "limits/racing_claims_share_the_places")
 }
 
 func TestPgBouncerKeepsTheGuardOfHandlers(t *testing.T) {

@@ -66,7 +66,7 @@ func TestConformanceThroughTx(t *testing.T) {
 	}, sqlOf)
 	// The store has no hooks on a caller's connection, so after a rollback it can't stop the caller's own statements.
 	h.Endings = nil
-	backendtest.RunMode(t, h, backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.RowsInOnceIn)
+	backendtest.RunMode(t, h, backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn)
 }
 
 // TestConformanceOnCallersHandle runs on a handle that the store was given, with

@@ -25,6 +25,9 @@ const RandomTransactions = "random/transactions_follow_the_contract"
 // FlowRequests is the case that starts, signals and cancels flows inside of transactions.
 const FlowRequests = "flows/requests_commit_with_their_transaction"
 
+// LimitRequests is the case that claims, completes and throttles jobs with named limits inside of transactions.
+const LimitRequests = "limits/places_commit_with_their_transaction"
+
 func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" }
 
 // Limit returns n as a count for package storetest. Under make thorough it returns 0, which means

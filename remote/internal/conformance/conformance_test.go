@@ -44,6 +44,7 @@ var shortForm = []string{
 	"values/contents_come_back_byte_by_byte",
 	"queues/waiting_workers_are_woken",
 	"queues/cancelled_job_is_told_and_does_not_overlap",
+	"limits/throttled_job_pauses_its_key",
 	"steps/a_lost_lease_commits_nothing",
 }
 

@@ -38,7 +38,7 @@ var rules = []rule{
 	{"stored limits bind a claim that brings none", engineFolder + "claims/named.go",
 		"return c.book.FindTriggers(names)", "if OUT && c.request.Limits == nil { names = nil }; $0"},
 	{"a new worker stores its limits", limitsFolder + "definitions.go", "return isNew ||", "return isNew && !OUT ||"},
-	{"an old worker obeys the stored limits", limitsFolder + "definitions.go", "isNew := ", "$0OUT || "},
+	{"an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},
 	{"a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return running.givePlaces(", "if OUT { return nil }; $0"},
 	{"a key has its configured values", engineFolder + "schema/limits.go", "configured := DecodeLimitValues(r.Configured)", `if OUT { r.Configured = "" }; $0`},
 
