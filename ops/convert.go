@@ -86,6 +86,14 @@ func publicOutcome(o erasure.Outcome) ErasureOutcome {
 	return ErasureOutcome{Erased: o.Erased, IsStopped: o.IsStopped, IsComplete: o.IsComplete, Caller: o.Caller, Remains: publicPlan(o.Remains)}
 }
 
+func publicTenantErasure(o erasure.TenantOutcome) TenantErasure {
+	return TenantErasure{
+		Found: TenantRecords(o.Found), IsStopped: o.IsStopped, IsComplete: o.IsComplete, Caller: o.Caller,
+		Remains: convertAll(o.Remains, publicRecord), LeftAlone: convertAll(o.LeftAlone, publicRecord),
+		Warnings: o.Warnings, Unknown: o.Unknown, Kept: o.Kept, Seen: o.Seen,
+	}
+}
+
 func publicPlan(p erasure.Plan) ErasurePlan {
 	return ErasurePlan{
 		ErasureQuery: ErasureQuery(p.Query), Records: convertAll(p.Records, publicRecord), LeftAlone: convertAll(p.LeftAlone, publicRecord),

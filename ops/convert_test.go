@@ -17,6 +17,7 @@ func TestConversionsKeepEveryField(t *testing.T) {
 	assertKeepsFields(t, privateDecision)
 	assertKeepsFields(t, publicStory)
 	assertKeepsFields(t, publicOutcome)
+	assertKeepsFields(t, publicTenantErasure)
 	assertKeepsFields(t, privatePlan)
 	assertKeepsFields(t, publicLimits, ".LastChange.Title", ".LastChange.IsGone") // only NameActs sets these
 }

@@ -96,6 +96,8 @@ type ErasureOutcome struct {
 // A time or a payload is never a reason to erase. A scan only lists the dead letters that have the id in their content, and the outbox
 // messages without a cause that have it in their payload or were sent while one of the records was handled: see [DecideErasure].
 //
+// An id that names a tenant gets a warning, and its erasure is not complete while that tenant has work: see [EraseTenant].
+//
 // White space around the id is removed, with a warning, unless a record has the id with it. A tenant that the store does not know, and
 // the subject of a record in the place of an id, are a [*countersign.MalformedError].
 //
@@ -109,7 +111,8 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 }
 
 // EraseAll erases the records of a plan that have no Obstacle, and then looks again. Of d it needs only the Operator and the Reason, and
-// of the plan's records only the Subject and the Obstacle. Each record gets an entry in the audit log.
+// of the plan's records only the Subject and the Obstacle. Each record gets an entry in the audit log. Named limits forget the id as a key,
+// and the keys of the erased jobs, unless other jobs still use them.
 //
 // A name that has the id only as a part can be somebody else's, as "acme-north" is for "acme". Such records and what they have caused
 // stay, with an Obstacle, unless you confirm the plan: set the Seen of d to that of the plan. Any other Seen is a

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
@@ -45,5 +47,26 @@ func ExampleDecideErasure() {
 	// Output:
 	// complete: false
 	// No stored cause says whose it is, and its payload has the id.
+	// complete: true
+}
+
+func ExampleEraseTenant() {
+	ctx := context.Background()
+	db := memory.New()
+	tenant := countersign.Namespace{EventStore: "shop", Name: "acme"}
+	webhook := occurrence.Define[string]("webhook", occurrence.JobOptions{})
+	if _, err := webhook.Record(ctx, db, "sold", &occurrence.RecordOptions{Scope: tenant.Scope()}); err != nil {
+		log.Fatal(err)
+	}
+
+	// While a handler or a relay still works for the tenant, the erasure is not complete. Then call it again later.
+	erasure, err := ops.EraseTenant(ctx, db, ops.Decision{Operator: "ann", Reason: "the account was deleted"}, tenant, nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("cancelled:", erasure.Found.UnfinishedJobs)
+	fmt.Println("complete:", erasure.IsComplete)
+	// Output:
+	// cancelled: 1
 	// complete: true
 }

@@ -125,6 +125,7 @@ var commands = []command{
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Close), flags: acting,
 	},
 	eraseCommand,
+	eraseTenantCommand,
 	{
 		name: "confirm-keys", about: "Bind the store to a key store. Data whose key is not there then counts as erased.", example: `-keys keys.db -reason "all customers so far were erased" shop.db`,
 		access: Write, run: confirmKeys, flags: func(o *options, f *flag.FlagSet) {

@@ -16,6 +16,7 @@ type eraseOptions struct {
 	eraseID     string
 	wholeID     bool
 	listed      string
+	eventStore  string
 	allowErase  bool
 	allowLimits bool
 }
@@ -186,6 +187,7 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	}
 	c.printErasureRecords("Remains", o.Remains.Records)
 	c.printLimitsOfErasure(o.Remains)
+	c.printSentences("Warnings", o.Remains.Warnings)
 	verdict := "complete: no record that has the id, or to which a stored cause leads, has data any more"
 	undecided, _ := splitLeftAlone(o.Remains)
 	switch {

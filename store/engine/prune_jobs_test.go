@@ -203,7 +203,8 @@ func TestNothingOfFinishedWorkOutlivesRetention(t *testing.T) {
 		shop.Finish()
 
 		w := startWideFlow(t, db, amount, time.Second)
-		job := occurrence.Define[int]("mixed", occurrence.JobOptions{})
+		perOrder := occurrence.NewLimit("per-order", occurrence.LimitOptions{Concurrency: 1, PerKey: true})
+		job := occurrence.Define[int]("mixed", occurrence.JobOptions{Limits: []*occurrence.Limit{perOrder}})
 		job.Handle(w, func(ctx context.Context, n int, claimed occurrence.Claimed) error {
 			_, err := occurrence.Step(ctx, db, claimed, "step", func(context.Context, string) (int, error) { return n, nil })
 			if n%3 == 1 {
@@ -215,7 +216,7 @@ func TestNothingOfFinishedWorkOutlivesRetention(t *testing.T) {
 		for i := range amount {
 			id := fmt.Sprint("order-", i)
 			_, err := once.Do(ctx, db, once.Message{Handler: "h", ID: id, PublishedNow: true}, func(ctx context.Context, tx *memory.Tx) (int, error) {
-				_, named := job.Record(ctx, tx, i, &occurrence.RecordOptions{ID: id, OrderKey: id})
+				_, named := job.Record(ctx, tx, i, &occurrence.RecordOptions{ID: id, OrderKey: id, LimitKey: id})
 				_, debounced := job.Record(ctx, tx, i, &occurrence.RecordOptions{UniqueKey: strconv.Itoa(i / 2), Replace: true})
 				return i, errors.Join(named, debounced, relay.Send(ctx, tx, relay.Message{Kind: "mail", Key: id, Payload: []byte(id)}))
 			})
@@ -238,10 +239,13 @@ func TestNothingOfFinishedWorkOutlivesRetention(t *testing.T) {
 
 		const day = 24 * time.Hour
 		time.Sleep(3 * day)
+		require.Positive(t, countRows(t, db, "limit_keys", ""), "no worker has deleted the last ones")
 		_, err := retention.PruneAll(ctx, db, retention.Policy{Answers: day, Inbox: day, Jobs: day, JobIDs: 2 * day, Effects: day}, nil)
 		require.NoError(t, err)
 		// The audit log stays, and "answers" has the handler's mark.
 		most := map[string]int{"triggers": 8, "queues": 2, "queue_triggers": 8, "schedules": 1, "answers": 1, "acts": 6, "store": amount - 1}
+		most["limits"] = 1
+		most["limited_triggers"] = 1
 		for _, table := range engine.Tables() {
 			assert.LessOrEqual(t, countRows(t, db, table.Name, ""), most[table.Name], table.Name)
 		}

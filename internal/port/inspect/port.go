@@ -15,6 +15,7 @@ import (
 // A Port is a [port.Port] with the operations for operators. Every port of the engine is one.
 type Port interface {
 	port.Port
+	Eraser
 
 	// NewReader returns a reader for one look at the store.
 	NewReader() Reader

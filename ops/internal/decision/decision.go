@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/operating/selection"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -52,8 +53,15 @@ func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
 	if err := checkCancel(ctx, v, d); err != nil {
 		return record.Item{}, err
 	}
+	key, err := limitKeyToErase(ctx, v, d)
+	if err != nil {
+		return record.Item{}, err
+	}
 	var item record.Item
 	err = do(ctx, v, d, func(ctx context.Context, v *record.View) { item = readAfter(ctx, v, d) })
+	if err == nil && key.Key != "" {
+		err = v.Port.EraseLimitKeys(ctx, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{key}, Act: d.erasure(d.Subject)})
+	}
 	if err != nil {
 		return record.Item{}, err
 	}

@@ -41,6 +41,22 @@ func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) e
 	return eraseMessagesOfJob(ctx, v, d, place.ID)
 }
 
+// limitKeyToErase returns the limit key of the job or the schedule that a decision erases, or the zero value.
+func limitKeyToErase(ctx context.Context, v *record.View, d Decision) (key inspect.LimitKey, err error) {
+	if d.Action != record.Erase || d.DryRun || v.Port == nil {
+		return key, nil
+	}
+	switch kind, names, _ := d.Subject.Parse(); kind { // the decision was checked
+	case countersign.JobSubject:
+		job, err := v.ReadJobHead(ctx, names[0])
+		return inspect.LimitKey{EventStore: job.Scope.EventStore, Key: job.LimitKey}, err
+	case countersign.ScheduleSubject:
+		s, err := v.ReadSchedule(ctx, record.ScopeOf(names[0], names[1]), names[2])
+		return inspect.LimitKey{EventStore: names[0], Key: s.LimitKey}, err
+	}
+	return key, nil
+}
+
 // eraseMessagesOfJob erases the answers, the failures and the deliveries that have the id of a job: see once.Do and ack.Jobs.
 func eraseMessagesOfJob(ctx context.Context, v *record.View, d Decision, id string) error {
 	items, err := v.FindMessages(ctx, id)

@@ -11,5 +11,8 @@
 // search.go and read.go build the graph of records, and the [planner] walks it. batches.go, caller.go and parts.go protect the records
 // that serve others too. text.go has the sentences for the operator.
 //
-// It reads through package record, and erases only through package decision. It uses neither stories nor the search.
+// A whole tenant has too many records for that graph, and needs no guesses. So it has a search of its own, which follows the same links,
+// and its jobs and outbox messages are ended in batches: see tenant.go.
+//
+// It reads through package record, and erases through package decision and the port. It uses neither stories nor the search.
 package erasure

@@ -68,13 +68,13 @@ func namesOfJob(job inspect.ErasableJob) []string {
 	parent, step, isChild := jobstep.ParseChildID(job.IdempotencyID)
 	switch {
 	case job.Schedule != "" && inspect.IsNamed(job.Trigger, job.Schedule): // the schedule is named after its job kind
-		return nil
+		return []string{job.LimitKey}
 	case job.Schedule != "":
-		return []string{job.Schedule}
+		return []string{job.Schedule, job.LimitKey}
 	case isChild:
-		return []string{parent, step, job.UniqueKey, job.OrderKey}
+		return []string{parent, step, job.UniqueKey, job.OrderKey, job.LimitKey}
 	}
-	return []string{job.IdempotencyID, job.UniqueKey, job.OrderKey}
+	return []string{job.IdempotencyID, job.UniqueKey, job.OrderKey, job.LimitKey}
 }
 
 // jobsNamedIn returns the jobs whose ids are parts of some names.

@@ -41,6 +41,8 @@ type planner struct {
 	isPartial bool
 
 	isSendingTenant bool // a scan has seen an outbox message of the query's tenant
+	isSendingID     bool // and one of a tenant that the id names
+	hasQueueOfID    bool // the id names a tenant that has a queue
 
 	hidesTenants bool // a wrapper of the store does
 	isUnscanned  bool // an erasure had to do without its scan
@@ -81,6 +83,7 @@ type node struct {
 	from, until time.Time          // when it was handled; until is zero if it never was
 	stepTimes   []time.Time        // when the steps of a job were stored; not known for a completed one that is no flow
 	letters     deadletter.Reviews // of a delivery
+	limitKey    inspect.LimitKey   // of a job or a schedule
 
 	// The walk sets these.
 	standing         standing

@@ -84,8 +84,7 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 	case countersign.PartitionSubject:
 		err = p.readPartitionNode(ctx, n, record.ObserverOf(names), names[4])
 	case countersign.ScheduleSubject:
-		n.item, err = p.Read(ctx, n.subject)
-		n.hasData = !inspect.IsNamed(n.item.Name, names[2]) // else it is named after its job kind, and not after a person
+		err = p.readScheduleNode(ctx, n, record.ScopeOf(names[0], names[1]), names[2])
 	}
 	if record.IsGone(err) {
 		n.hasData = false
@@ -94,8 +93,26 @@ func (p *planner) readNode(ctx context.Context, n *node) error {
 	return err
 }
 
+func (p *planner) readScheduleNode(ctx context.Context, n *node, scope countersign.Scope, id string) error {
+	s, err := p.ReadSchedule(ctx, scope, id)
+	if err != nil {
+		return err
+	}
+	n.item, err = p.Read(ctx, n.subject)
+	n.limitKey = inspect.LimitKey{EventStore: scope.EventStore, Key: s.LimitKey}
+	byKey := matchOf([]string{s.LimitKey}, p.query.ID)
+	isNamedAfterKind := inspect.IsNamed(s.Trigger, id) // and so not after a person
+	n.hasData = !isNamedAfterKind || p.isID(byKey)
+	if isNamedAfterKind && n.hasData {
+		n.match = byKey
+	}
+	n.match = max(n.match, byKey)
+	return err
+}
+
 func (p *planner) readJobNode(n *node) {
 	job := n.job
+	n.limitKey = inspect.LimitKey{EventStore: job.Scope.EventStore, Key: job.LimitKey}
 	n.hasData = !job.IsErased
 	switch {
 	case job.State == occurrence.InProgress && job.LeaseUntil.After(p.Now) && !p.isCalledBy(n):

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/decision"
@@ -100,7 +101,47 @@ func (r *run) keepOthers(plan Plan, isConfirmed bool) {
 	r.holdBack()
 }
 
+// eraseInOrder erases the records and their limit keys. Only a record leads to its key, so most keys go before it. Those of unfinished
+// jobs can't, because the jobs could then exceed their limits.
 func (r *run) eraseInOrder(ctx context.Context, progress func(erased int) bool) error {
+	keys := r.limitKeys()
+	if err := eraseLimitKeys(ctx, r.View, r.decision, keys, r.isDue); err != nil {
+		return err
+	}
+	if err := r.eraseRecords(ctx, progress); err != nil {
+		return err
+	}
+	return eraseLimitKeys(ctx, r.View, r.decision, keys, nil)
+}
+
+// isDue reports whether the run is going to erase a record.
+func (r *run) isDue(subject countersign.Subject) bool {
+	n := r.nodes[subject]
+	return n != nil && n.needsErasure() && n.obstacle == ""
+}
+
+// limitKeys returns those of the records that are due, and the id itself unless it can be a namesake's in another tenant.
+func (r *run) limitKeys() (keys []inspect.LimitKey) {
+	if len(r.start.chosen) == 0 && r.coversID() && !r.hidesTenants {
+		keys = append(keys, inspect.LimitKey{Key: r.query.ID, IsName: true})
+	}
+	for _, n := range r.order {
+		if n.limitKey.Key != "" && r.isDue(n.subject) {
+			keys = append(keys, n.limitKey)
+		}
+	}
+	return keys
+}
+
+// eraseLimitKeys does nothing in a store that is not built on the engine. isErased can be nil: see [inspect.EraseLimitKeys].
+func eraseLimitKeys(ctx context.Context, v *record.View, d decision.Decision, keys []inspect.LimitKey, isErased func(countersign.Subject) bool) error {
+	if v.Port == nil {
+		return nil
+	}
+	return v.Port.EraseLimitKeys(ctx, inspect.EraseLimitKeys{Keys: keys, IsErased: isErased, Act: audit.Act{Operator: d.Operator, Reason: d.Reason}})
+}
+
+func (r *run) eraseRecords(ctx context.Context, progress func(erased int) bool) error {
 	for _, n := range r.order {
 		r.holdBackOne(n) // the store can have refused a record below it
 		if !n.needsErasure() || n.obstacle != "" || n.erasedWith != nil {
@@ -200,6 +241,14 @@ func (r *run) lookAgain(ctx context.Context, preview Plan) error {
 		}
 	}
 	remains.Warnings = nil
+	if p.isTenantID() {
+		remains.Warnings = []string{warningOfTenant}
+		work, err := p.findWorkOfTenant(ctx)
+		if err != nil {
+			return err
+		}
+		remains.Records = append(remains.Records, slices.DeleteFunc(work, func(rec Record) bool { return hasRecord(remains.Records, rec.Subject) })...)
+	}
 	r.outcome.Remains = remains
 	r.outcome.Caller = cmp.Or(r.caller, p.caller)
 	isUndecided := slices.ContainsFunc(p.order, func(n *node) bool { return n.isListed })

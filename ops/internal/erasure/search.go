@@ -146,6 +146,7 @@ func (p *planner) findRoots(ctx context.Context) error {
 		return err
 	}
 	id := p.query.ID
+	p.hasQueueOfID = slices.ContainsFunc(scopes, func(s countersign.Scope) bool { return s.Namespace == id })
 	found, err := p.Reader.FindJobs(ctx, scopes, id, p.Depth)
 	if err != nil {
 		return err
@@ -242,6 +243,7 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 		return err
 	}
 	p.isSendingTenant = found.SendingTenants[p.query.Tenant] && !p.hidesTenants
+	p.isSendingID = found.SendingTenants[p.query.ID] && !p.hidesTenants
 	slices.Reverse(found.Jobs) // see roots
 	if err := p.addJobs(ctx, found.Jobs); err != nil {
 		return err
@@ -251,6 +253,11 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 			continue
 		}
 		n := p.addSubject(subject)
+		if n.kind == countersign.ScheduleSubject { // only its record has its limit key
+			if err := p.readNode(ctx, n); err != nil {
+				return err
+			}
+		}
 		// The scan has matched the id in a dead letter, which the key of its delivery need not have.
 		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall {
 			n.match = max(n.match, partMatch)

@@ -42,6 +42,14 @@ const (
 
 const whyOtherTenant = "It belongs to another tenant."
 
+// The sentences about an id that names a tenant.
+const (
+	warningOfTenant = "The id names a tenant, but an erasure by id takes only the records that have the id. " +
+		"To erase all of the tenant's records, use countersign erase-tenant or ops.EraseTenant."
+	whyOfTenant      = "It is work of the tenant that the id names."
+	obstacleOfTenant = "It is work of the tenant that the id names, and an erasure by id does not take it. Use countersign erase-tenant or ops.EraseTenant."
+)
+
 // The Why of the job that calls [Erase], and of the records that it needs.
 const (
 	whyCaller   = "It is the job that has asked for this erasure. Erase it by its subject once it has ended, or let retention delete it."
@@ -74,7 +82,7 @@ func (p *planner) unknown() []string {
 		"Only dead letters, and outbox messages to which no cause leads, are searched for the id in their content."}
 	if !p.query.Scan {
 		all = append(all, "Without a scan, these are not found: names that have the id only as a part, HTTP requests, finished jobs that have it only as their "+
-			"order key, dead letters and older outbox messages under other keys, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
+			"order key, most jobs and all schedules that have it only as their limit key, dead letters and older outbox messages under other keys, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
 			"So an erasure scans before it begins.")
 	}
 	if p.Port == nil {
@@ -110,6 +118,9 @@ func (p *planner) warnings(toErase []*node) (all []string) {
 		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", record.Plural(p.query.limit(), "record")))
 	case len(toErase) >= manyRecords:
 		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", record.Plural(len(toErase), "record")))
+	}
+	if p.isTenantID() {
+		all = append(all, warningOfTenant)
 	}
 	if parts := p.countParts(); parts > 0 {
 		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", record.Plural(parts, "name")))

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
@@ -28,6 +29,22 @@ func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (e
 	if ns.Name == jobstep.ApplicationNamespace {
 		return eventlog.Dropped{}, &countersign.MalformedError{Field: "namespace", Reason: "has the steps of the application's jobs"}
 	}
+	dropped, err := e.dropRecords(ctx, ns)
+	if err != nil {
+		return eventlog.Dropped{}, err
+	}
+	// The namespace's name is the limit key of its jobs, unless they have one of their own.
+	err = jobs.EraseLimitKeys(ctx, e.db, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{{EventStore: ns.EventStore, Key: ns.Name, IsName: true}}})
+	switch {
+	case err == nil:
+		return dropped, nil
+	case e.settlement != nil: // nothing is committed before the user's transaction is
+		return eventlog.Dropped{}, err
+	}
+	return eventlog.Dropped{}, &eventlog.UnknownOutcomeError{Op: eventlog.OpDropNamespace, Err: err}
+}
+
+func (e *Events) dropRecords(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
 	large, err := e.needsSteps(ctx, ns)
 	if err != nil {
 		return eventlog.Dropped{}, err

@@ -44,7 +44,7 @@ func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOcc
 	for row := range rows.Each {
 		item := row.ToItem(in.scopes[row.Queue])
 		job := inspect.ErasableJob{Occurrence: item.Public(), HeldUntil: item.HeldUntil}
-		job.IsErased = !hasSum[schema.IDOf(item.ID)] && row.UniqueKey == "" // release 1c69713 leaves the unique key
+		job.IsErased = !hasSum[schema.IDOf(item.ID)] && row.UniqueKey == "" && row.LimitKey == "" // older releases leave these keys
 		job.IsPruned = row.Phase > schema.Pruned
 		if until := row.DecodeActs().FamilyUntil; until != 0 {
 			job.FamilyUntil = time.UnixMicro(until)

@@ -27,7 +27,9 @@ const (
 )
 
 var (
-	keysInPhase    = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at order_key idempotency_id unique_key"))
+	keyColumns     = table.Show("queue_key number trigger_id phase at order_key idempotency_id unique_key limit_key")
+	keysInPhase    = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", keyColumns)
+	keysInSlot     = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "", keyColumns)
 	jobsOfOrderKey = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key", "", table.Show("queue_key number"))
 	scheduleByID   = table.NewQuery(schema.ScheduleTable, "queue_key schedule_id", "")
 )
@@ -46,7 +48,8 @@ func startOfPhase(queue int64, trigger string, phase schema.Phase) schema.Occurr
 //
 //   - all with this unique key, as long as the latest one is not pruned, and as far as the depth goes;
 //   - unfinished ones with this order key;
-//   - those with either among the first jobs of each unfinished phase, because pruning the latest job deletes its unique key.
+//   - those with either or with this limit key among the first jobs of each unfinished phase. Pruning the latest job deletes its
+//     unique key, and a limit key leads only to ready jobs.
 func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueTriggerRow, key string, depth inspect.Depth) (places []schema.OccurrenceRow, isPartial bool, err error) {
 	latest := table.Find(numberByKey)
 	ordered := table.Find(jobsOfOrderKey)
@@ -63,7 +66,12 @@ func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueT
 	if err != nil {
 		return nil, false, err
 	}
-	lacksKey := func(r schema.OccurrenceRow) bool { return r.UniqueKey != key && r.OrderKey != key }
+	inSlots, err := in.readyWithLimitKey(ctx, unfinished, key)
+	if err != nil {
+		return nil, false, err
+	}
+	unfinished = append(unfinished, inSlots...)
+	lacksKey := func(r schema.OccurrenceRow) bool { return r.UniqueKey != key && r.OrderKey != key && r.LimitKey != key }
 	places = append(ordered.Rows(), slices.DeleteFunc(unfinished, lacksKey)...)
 	for row := range latest.Each {
 		all, hasMore, err := in.placesWithUniqueKey(ctx, row, depth)
@@ -76,6 +84,36 @@ func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueT
 	}
 	sortLatestFirst(places, key)
 	return places, isPartial, nil
+}
+
+// readyWithLimitKey returns the first ready jobs in the slots of a limit key, which can lie behind any number of other keys. It looks
+// in the triggers that have slots among their first jobs: at the priorities of those, and at the default one.
+func (in *inspector) readyWithLimitKey(ctx context.Context, first []schema.OccurrenceRow, key string) ([]schema.OccurrenceRow, error) {
+	type slot struct {
+		schema.QueueTriggerKey
+		at schema.Slot
+	}
+	isAsked := map[slot]bool{}
+	read := table.Find(keysInSlot)
+	for _, row := range first {
+		if !row.IsInSlot() {
+			continue
+		}
+		for _, priority := range []int{row.ReadyPriority(), 0} {
+			if s := (slot{row.QueueTrigger(), schema.SlotOf(row.Queue, priority, key)}); !isAsked[s] {
+				isAsked[s] = true
+				lookUp := startOfPhase(row.Queue, row.Trigger, schema.Ready)
+				lookUp.At = int64(s.at)
+				read.Add(lookUp)
+			}
+		}
+	}
+	if len(isAsked) == 0 {
+		return nil, nil
+	}
+	read.Limit = min(max(mostKeys/len(isAsked), 1), table.PageRows)
+	err := in.db.Read(ctx, &read.Read)
+	return read.Rows(), err
 }
 
 func (in *inspector) placesWithUniqueKey(ctx context.Context, key schema.UniqueKeyRow, depth inspect.Depth) (places []schema.OccurrenceRow, isPartial bool, err error) {

@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	jobNamesAfter      = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id order_key idempotency_id cause unique_key"))
-	scheduleNamesAfter = table.NewQuery(schema.ScheduleTable, "queue_key", "schedule_id", table.Show("queue_key schedule_id"))
+	jobNamesAfter      = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id order_key idempotency_id cause unique_key limit_key"))
+	scheduleNamesAfter = table.NewQuery(schema.ScheduleTable, "queue_key", "schedule_id", table.Show("queue_key schedule_id limit_key"))
 	answerNamesAfter   = table.NewQuery(schema.AnswerTable, "", "handler message_id", table.Show("handler message_id"))
 	failureNamesAfter  = table.NewQuery(schema.FailureTable, "", "handler message_id", table.Show("handler message_id"))
 	letterNamesAfter   = table.NewQuery(schema.LetterTable, "", "message_key", table.Show("message_key message_id"))
@@ -189,7 +189,7 @@ func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scop
 		if schedule, isTick := scheduleOfTick(id); isTick { // the parts of its time are nobody's id
 			id = schedule
 		}
-		if s.isCaused(r.Cause) || slices.ContainsFunc([]string{id, r.UniqueKey, r.OrderKey}, s.isRelated) {
+		if s.isCaused(r.Cause) || slices.ContainsFunc([]string{id, r.UniqueKey, r.OrderKey, r.LimitKey}, s.isRelated) {
 			place := occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, r.Trigger, r.IdempotencyID)}
 			subject := countersign.NewSubject(countersign.JobSubject, place.ID)
 			s.places[subject] = place
@@ -200,7 +200,7 @@ func (s *nameScan) jobs(ctx context.Context, queue int64, scope countersign.Scop
 
 func (s *nameScan) schedules(ctx context.Context, queue int64, scope countersign.Scope) {
 	scanNames(ctx, s, scheduleNamesAfter, schema.ScheduleRow{Queue: queue},
-		func(r schema.ScheduleRow) bool { return s.hasID(r.ID) },
+		func(r schema.ScheduleRow) bool { return s.hasID(r.ID) || s.hasID(r.LimitKey) },
 		func(r schema.ScheduleRow) countersign.Subject {
 			return countersign.NewSubject(countersign.ScheduleSubject, scope.EventStore, scope.Namespace, r.ID)
 		})

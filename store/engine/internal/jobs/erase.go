@@ -55,8 +55,10 @@ type storedJob struct {
 	row schema.OccurrenceRow
 }
 
-// isErased reports whether an erasure has written the rows. Release 1c69713 leaves the unique key.
-func (j storedJob) isErased() bool { return j.id.Sum == [32]byte{} && j.row.UniqueKey == "" }
+// isErased reports whether an erasure has written the rows. Release 1c69713 leaves the unique key, and 1d212f7b the limit key.
+func (j storedJob) isErased() bool {
+	return j.id.Sum == [32]byte{} && j.row.UniqueKey == "" && j.row.LimitKey == ""
+}
 
 // erasedID returns the row of the id without the hash, from which a short payload could be guessed.
 func (j storedJob) erasedID() schema.IDRow {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -109,7 +110,9 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 			}
 			moved.Add(schema.NewOccurrenceRow(e.queue, decision.Item, now))
 			ended = append(ended, job.row)
-			aborted = append(aborted, flows.Change{Job: item, Kind: flows.Erased})
+			if jobstep.IsFlow(item.Trigger) {
+				aborted = append(aborted, flows.Change{Job: item, Kind: flows.Erased})
+			}
 		}
 		if len(ended) == 0 {
 			return false, nil
@@ -119,8 +122,8 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 		if err := tx.Write(ctx, moved.Write); err != nil {
 			return false, err
 		}
-		if err := jobqueue.UnblockSuccessors(ctx, tx, eventStore, ended); err != nil {
-			return false, err
+		if err := jobqueue.UnblockSuccessors(ctx, tx, eventStore, ended); err != nil || len(aborted) == 0 {
+			return true, err
 		}
 		_, err := flows.Follow(ctx, tx, e.queues.rows, aborted)
 		return true, err

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -91,6 +92,29 @@ func SaveHandoffOutcomes(ctx context.Context, db driver.Driver, owner string) er
 			return &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: owner, Err: err}
 		})
 		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SaveOutcomesOf is [SaveHandoffOutcomes] for the owners of some effects. It reads the ledger again only for those that it waits for.
+func SaveOutcomesOf(ctx context.Context, db driver.Driver, effects []inspect.EffectRef) error {
+	owners := make(map[string]string, len(effects)) // by handoff
+	for _, e := range effects {
+		owners[ack.EffectID(e.Owner, e.ID)] = e.Owner
+	}
+	isAwaited := map[string]bool{}
+	err := EachAwaiting(ctx, db, func(r ack.Record) {
+		if owner, isWanted := owners[r.Handoff]; isWanted && r.HandoffOutcome == "" {
+			isAwaited[owner] = true
+		}
+	})
+	if err != nil {
+		return err
+	}
+	for owner := range isAwaited {
+		if err := SaveHandoffOutcomes(ctx, db, owner); err != nil {
 			return err
 		}
 	}

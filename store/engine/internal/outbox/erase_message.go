@@ -46,24 +46,50 @@ func EraseMessage(ctx context.Context, db driver.Driver, owner, id string, act a
 		if err != nil {
 			return err
 		}
-		cleared := table.Put(schema.RelayLeaseTable)
-		for lease := range leases.Each {
-			if lease.EffectID == id && lease.LastError != "" { // it stays until the key's next message is claimed
-				lease.LastError = ""
-				cleared.Add(lease)
-			}
+		var lease schema.RelayLeaseRow
+		for row := range leases.Each {
+			lease = row
 		}
-		marks := table.Delete(schema.MarkTable)
-		if !message.NotBefore.IsZero() { // that of a cancelled timer stays until its time
-			marks.Add(schema.MarkRow{Kind: message.Kind, At: message.NotBefore.UnixMicro(), Owner: message.Owner, Effect: id})
-		}
-		return tx.Write(ctx,
-			cleared.Write,
-			marks.Write,
-			table.Delete(schema.OutboxTable, message).Write,
-			table.Delete(schema.ReceiptTable, schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}}).Write,
-			table.Delete(schema.ParkedTable, schema.ParkedRow{Owner: message.Owner, Effect: id}).Write,
-			acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))
-	}, func(err error) error { return &audit.UnknownOutcomeError{Err: err} })
+		deletion := newMessageDeletion()
+		deletion.add(message, lease)
+		return tx.Write(ctx, append(deletion.writes(), acts.Record(now, act.Operator, act.Reason, act.Action, act.Subject))...)
+	}, unknownErasure)
 	return found, err
+}
+
+// A messageDeletion has the writes that delete messages which have receipts.
+type messageDeletion struct {
+	cleared  *table.Write[schema.RelayLeaseRow]
+	marks    *table.Write[schema.MarkRow]
+	effects  *table.Write[schema.EffectRow]
+	receipts *table.Write[schema.ReceiptRow]
+	parked   *table.Write[schema.ParkedRow]
+}
+
+func newMessageDeletion() messageDeletion {
+	return messageDeletion{
+		cleared:  table.Put(schema.RelayLeaseTable),
+		marks:    table.Delete(schema.MarkTable),
+		effects:  table.Delete(schema.OutboxTable),
+		receipts: table.Delete(schema.ReceiptTable),
+		parked:   table.Delete(schema.ParkedTable),
+	}
+}
+
+// add adds a message. lease is that of its owner, or the zero value.
+func (d messageDeletion) add(message schema.EffectRow, lease schema.RelayLeaseRow) {
+	if lease.EffectID == message.ID && lease.LastError != "" { // it stays until the key's next message is claimed
+		lease.LastError = ""
+		d.cleared.Add(lease)
+	}
+	if !message.NotBefore.IsZero() { // that of a cancelled timer stays until its time
+		d.marks.Add(schema.MarkRow{Kind: message.Kind, At: message.NotBefore.UnixMicro(), Owner: message.Owner, Effect: message.ID})
+	}
+	d.effects.Add(message)
+	d.receipts.Add(schema.ReceiptRow{Owner: message.Owner, Receipt: durable.Receipt{ID: message.ReceiptID}})
+	d.parked.Add(schema.ParkedRow{Owner: message.Owner, Effect: message.ID})
+}
+
+func (d messageDeletion) writes() []driver.Write {
+	return []driver.Write{d.cleared.Write, d.marks.Write, d.effects.Write, d.receipts.Write, d.parked.Write}
 }

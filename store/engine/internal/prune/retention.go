@@ -68,6 +68,7 @@ var parts = []part{
 	(*pruning).workers,
 	(*pruning).handledLetters, (*pruning).strayMarks,
 	(*pruning).leftChildren, (*pruning).jobIDs,
+	(*pruning).limitKeys,
 }
 
 // nothing keeps the number of a part that is gone. Processes of 1d212f7b share the cursors, and still have those parts.

@@ -1,0 +1,118 @@
+package command
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops"
+)
+
+var eraseTenantCommand = command{
+	name: "erase-tenant", args: "NAMESPACE", example: `-reason "the account was deleted" -dry-run acme`,
+	about:  "End all work of a tenant, erase what it has caused, and drop its namespace. The exit code is 1 if something remains.",
+	access: Write, min: 1, most: 1, run: eraseTenant, flags: func(o *options, f *flag.FlagSet) {
+		acting(o, f)
+		singleFlag(f, &o.seen, "seen", "the `mark` that -dry-run has printed for this tenant; required")
+		singleFlag(f, &o.eventStore, "event-store", "the `name` of the tenant's event store; required if it could be one of several")
+	},
+}
+
+func eraseTenant(ctx context.Context, c *call) (isIncomplete bool, err error) {
+	if !c.dryRun && (strings.TrimSpace(c.reason) == "" || c.reason == placeholderReason) {
+		return false, c.misused("-reason must say why")
+	}
+	tenant, err := c.tenantToErase(ctx)
+	if err != nil {
+		return false, err
+	}
+	d := ops.Decision{Operator: c.operator, Reason: c.reason, Seen: c.seen, DryRun: c.dryRun || c.seen == ""}
+	progress := c.progress()
+	hasBegun := false
+	outcome, err := ops.EraseTenant(ctx, c.db, d, tenant, func(done int) bool {
+		hasBegun = true
+		progress.print("%s stopped or erased", count(done, "record"))
+		return true
+	})
+	if err != nil && hasBegun {
+		return false, fmt.Errorf("the erasure has stopped; run it again, and it finds the rest: %w", err)
+	}
+	if err != nil {
+		return false, err
+	}
+	err = c.printTenantErasure(tenant, outcome, d.DryRun)
+	if d.DryRun && !c.dryRun {
+		c.complain(&refusedErasureError{"the erasure of a tenant can't be taken back: read the preview, and add -seen " + outcome.Seen})
+	}
+	return !c.dryRun && !outcome.IsComplete, err
+}
+
+// tenantToErase finds the event store of the named tenant. One that has only outbox messages, or was dropped, is in none.
+func (c *call) tenantToErase(ctx context.Context) (countersign.Namespace, error) {
+	tenant := countersign.Namespace{EventStore: c.eventStore, Name: c.args[0]}
+	if tenant.EventStore != "" {
+		return tenant, nil
+	}
+	scopes, err := c.db.ListQueues(ctx)
+	if err != nil {
+		return tenant, err
+	}
+	var all, having []string
+	for _, scope := range scopes {
+		all = append(all, scope.EventStore)
+		if scope.Namespace == tenant.Name {
+			having = append(having, scope.EventStore)
+		}
+	}
+	if len(having) == 0 {
+		having = all
+	}
+	slices.Sort(having)
+	switch having = slices.Compact(having); len(having) {
+	case 0:
+		return tenant, c.misused("the store has no queue that says where the tenant is: name its event store with -event-store")
+	case 1:
+		tenant.EventStore = having[0]
+		return tenant, nil
+	}
+	return tenant, c.misused("name the tenant's event store with -event-store: " + clean(strings.Join(having, ", ")))
+}
+
+func (c *call) printTenantErasure(tenant countersign.Namespace, o ops.TenantErasure, isPreview bool) error {
+	if c.json {
+		return c.printJSON(struct {
+			DryRun     bool   `json:"dry_run,omitzero"`
+			EventStore string `json:"event_store"`
+			Tenant     string `json:"tenant"`
+			ops.TenantErasure
+		}{isPreview, tenant.EventStore, tenant.Name, o})
+	}
+	c.printSentences(clean(fmt.Sprintf("Found for the tenant %s in the event store %s, besides its events", tenant.Name, tenant.EventStore)), []string{
+		count(o.Found.Schedules, "schedule"),
+		fmt.Sprintf("%s, %d unfinished", count(o.Found.Jobs, "job"), o.Found.UnfinishedJobs),
+		fmt.Sprintf("%s, %d not published", count(o.Found.OutboxMessages, "outbox message"), o.Found.UnsentMessages),
+		count(o.Found.Messages, "received message"),
+	})
+	c.printErasureRecords("The erasure has to wait for", o.Remains)
+	c.printErasureRecords("Left alone", o.LeftAlone)
+	c.printSentences("Records without a tenant", o.Unknown)
+	c.printSentences("Kept by design", o.Kept)
+	for at, warning := range o.Warnings {
+		o.Warnings[at] = clean(warning)
+	}
+	c.printSentences("Warnings", o.Warnings)
+	verdict := "complete: the namespace is dropped, and nothing that was recorded for the tenant runs or is sent any more"
+	switch {
+	case isPreview:
+		verdict = "nothing was changed\nto erase the tenant, run this command without -dry-run, and with: -seen " + o.Seen
+	case len(o.Remains) > 0:
+		verdict = "NOT complete: the tenant's work is stopped. Do what the list says, and run this command again"
+	case !o.IsComplete:
+		verdict = "NOT complete: the tenant keeps getting new work. Stop what records it, and run this command again"
+	}
+	_, err := fmt.Fprintln(c.out, verdict)
+	return err
+}

@@ -1,0 +1,76 @@
+package ops
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/erasure"
+	"github.com/countersign/countersign/store"
+)
+
+// A TenantErasure says what [EraseTenant] has done, or would do.
+type TenantErasure struct {
+	Found TenantRecords `json:"found"` // when the call began
+
+	// IsComplete says that the namespace is dropped, and that nothing which a stored tenant or cause leads to has data or can still run.
+	// It is false after a dry run.
+	IsComplete bool `json:"complete"`
+	IsStopped  bool `json:"stopped,omitzero"` // progress has returned false, so there is more to do
+
+	// Remains are the first 100 records that the erasure waits for. Each has an Obstacle. It can be empty although the erasure is not
+	// complete, if the tenant keeps getting new work.
+	Remains []ErasureRecord `json:"remains"`
+
+	// LeftAlone are the first 100 records that the search has met, and that may be somebody else's. Their Why says why.
+	LeftAlone []ErasureRecord `json:"left_alone,omitempty"`
+
+	// Caller is the job whose handler has called EraseTenant, if the tenant has caused it: see [ErasureOutcome].Caller.
+	Caller countersign.Subject `json:"caller,omitzero"`
+
+	Warnings []string `json:"warnings,omitempty"` // what a person should know before the erasure, in sentences
+	Unknown  []string `json:"unknown"`            // which kinds of records have no tenant, in sentences
+	Kept     []string `json:"kept"`               // what every erasure of a tenant keeps, in sentences
+
+	// Seen confirms a dry run. It stands for the tenant and not for its records, which change as long as it has work.
+	Seen string `json:"seen"`
+}
+
+// TenantRecords counts the records of a tenant, apart from its events.
+type TenantRecords struct {
+	Schedules      int `json:"schedules"`
+	Jobs           int `json:"jobs"`            // with flows, in the tenant's queue and in others
+	UnfinishedJobs int `json:"unfinished_jobs"` // of those
+	OutboxMessages int `json:"outbox_messages"`
+	UnsentMessages int `json:"unsent_messages"` // of those
+	Messages       int `json:"messages"`        // answered messages, requests and deliveries that have data
+}
+
+// EraseTenant erases a namespace, and all that its stored tenants and causes lead to. Call it until the result IsComplete: from then on,
+// nothing that was recorded for the tenant before is run or sent. It can't be taken back. It has three phases:
+//
+//  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
+//     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant.
+//  2. When no handler or relay holds a lease for any of these, and no call is in doubt, it erases the records outside of the namespace:
+//     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.
+//  3. It drops the namespace, with its jobs, events and observers.
+//
+// The records of other tenants stay, even if this one has caused them. Nothing is found by a name or a payload, and
+// [TenantErasure].Unknown says which records that misses. Stop recording work for the tenant first: new work is not refused.
+//
+// Of d it needs the Operator and the Reason, which the audit log gets. With DryRun it needs neither, and changes nothing. If you set
+// Seen, it must be that of a dry run for the same tenant.
+//
+// It reads the names and causes of all jobs and outbox messages several times, and writes in small transactions. After an error or a
+// crash, call it again. progress is called after each batch with the number of records that it has stopped or erased, and can be nil.
+// If it returns false, EraseTenant stops.
+//
+// A job of another queue can call it with its handler's context. For a job in the tenant's own queue, and for a transaction as db, the
+// error is a [*countersign.MalformedError]. A store that is not built on package engine, or whose wrapper hides queues, gets a
+// [*store.UnsupportedError]. A tenant without records is no error, but has a warning.
+func EraseTenant(ctx context.Context, db store.Backend, d Decision, tenant countersign.Namespace, progress func(done int) bool) (TenantErasure, error) {
+	if err := check(ctx, db); err != nil {
+		return TenantErasure{}, err
+	}
+	outcome, err := erasure.EraseTenant(ctx, storeOf(db), privateDecision(d), tenant, progress)
+	return publicTenantErasure(outcome), err
+}

@@ -1,0 +1,517 @@
+package erasure
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+// A tenantSearch finds the records of a tenant. It keeps their names and no graph, and reads tables in these steps:
+//
+//  1. It takes all jobs in the tenant's queue.
+//  2. It takes the outbox messages that name the tenant, and the jobs and messages without a tenant to which a taken record leads. One
+//     can lead to a record that was read before it, so this is repeated until nothing is added.
+//  3. It reads the queues of the other tenants. They show which requests have worked for others too, and whose an outbox message is
+//     if two event stores have the tenant's name. If that adds anything, step 2 is repeated.
+//  4. It takes the messages and deliveries that are named after a taken record, and the requests that have worked for the tenant alone.
+type tenantSearch struct {
+	*record.View
+	reader inspect.TenantReader
+	tenant countersign.Namespace
+
+	isKnown   bool     // it has a queue or events
+	namesakes []string // the other event stores that have its name
+
+	links    map[countersign.Subject]bool // what leads to further records: taken jobs, outbox messages, publications and requests
+	isJudged map[countersign.Subject]bool // the jobs and outbox messages outside of the queue about which it has decided
+	isShared map[countersign.Subject]bool // taken jobs that can have worked for others too, and so lead nowhere
+	isClean  map[countersign.Subject]bool // see [tenantMemory]
+
+	requests map[countersign.Subject]bool // that have caused work of the tenant; false if also that of another one
+	unclear  []inspect.SentMessage        // they name the tenant, but so do those of its namesakes
+
+	hasReadNeighbours bool // so nothing would show that a further request has worked for them
+
+	callers           map[countersign.Subject]bool // the calling job and its family: see caller.go
+	callingJob        countersign.Subject
+	caller            countersign.Subject // that job, if the search has met its family
+	isCalledFromQueue bool
+
+	schedules  []string
+	own        []inspect.JobRef
+	unfinished map[countersign.Scope][]inspect.JobRef
+	pending    []inspect.EffectRef
+	caused     []causedRecord // each after the one that leads to it
+	received   []countersign.Subject
+	limitKeys  map[inspect.LimitKey]bool
+
+	blocked, leftAlone notes
+	isRefused          bool // the run has added to blocked
+}
+
+// A tenantMemory is what the searches of one erasure share.
+type tenantMemory struct {
+	isClean      map[countersign.Subject]bool // erased messages, which need not be read again
+	droppedLinks map[countersign.Subject]bool // those before the drop: a handler that has outlived its lease can have used one since
+}
+
+func newTenantMemory() tenantMemory { return tenantMemory{isClean: map[countersign.Subject]bool{}} }
+
+// A causedRecord is an outbox message, or a job in another queue.
+type causedRecord struct {
+	effect inspect.EffectRef
+	job    occurrence.ReadOccurrence
+}
+
+func (c causedRecord) isEffect() bool { return c.effect.ID != "" }
+
+func effectSubject(e inspect.EffectRef) countersign.Subject {
+	return countersign.NewSubject(countersign.EffectSubject, e.Owner, e.ID)
+}
+
+// searchTenant needs a view of the engine. It adds to memory.
+func searchTenant(ctx context.Context, v *record.View, tenant countersign.Namespace, memory tenantMemory) (*tenantSearch, error) {
+	reader, canScan := v.Reader.(inspect.TenantReader)
+	if !canScan {
+		return nil, record.Unsupported(v.DB, "the erasure of a tenant")
+	}
+	s := &tenantSearch{
+		View: v, reader: reader, tenant: tenant,
+		links: map[countersign.Subject]bool{}, isJudged: map[countersign.Subject]bool{}, isShared: map[countersign.Subject]bool{},
+		isClean: memory.isClean, requests: map[countersign.Subject]bool{}, callers: map[countersign.Subject]bool{},
+		unfinished: map[countersign.Scope][]inspect.JobRef{}, limitKeys: map[inspect.LimitKey]bool{},
+	}
+	maps.Copy(s.links, memory.droppedLinks)
+	for _, step := range []func(context.Context) error{s.findCaller, s.readNamespace, s.follow, s.readNeighbours, s.skipErased, s.findReceived, s.checkObservers} {
+		if err := step(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return s, nil
+}
+
+func (s *tenantSearch) hasWork() bool { return len(s.schedules)+len(s.unfinished)+len(s.pending) > 0 }
+
+// isTaken reports whether the erasure takes a job or a schedule.
+func (s *tenantSearch) isTaken(subject countersign.Subject) bool {
+	return !s.callers[subject] && (s.links[subject] || s.isShared[subject] || s.isInNamespace(subject))
+}
+
+// isInNamespace reports whether a subject is a partition, a schedule or a job kind of the tenant.
+func (s *tenantSearch) isInNamespace(subject countersign.Subject) bool {
+	ns, hasNamespace := namespaceOf(subject)
+	return hasNamespace && ns == s.tenant
+}
+
+func namespaceOf(subject countersign.Subject) (ns countersign.Namespace, hasNamespace bool) {
+	kind, names, err := subject.Parse()
+	if err != nil || kind != countersign.PartitionSubject && kind != countersign.ScheduleSubject && kind != countersign.TriggerSubject {
+		return ns, false
+	}
+	return countersign.Namespace{EventStore: names[0], Name: names[1]}, true
+}
+
+// leadsTo reports whether a taken record is a cause, or has its id in that cause or in one of some names.
+func (s *tenantSearch) leadsTo(cause countersign.Subject, names ...string) bool {
+	if cause != "" && (s.links[cause] || s.isInNamespace(cause)) {
+		return true
+	}
+	return slices.ContainsFunc(namedIn(append(names, namesOfSubject(cause)...)), func(key countersign.Subject) bool { return s.links[key] })
+}
+
+// wholeOf returns the flow whose child a job is, or the job that it compensates for, or "".
+func wholeOf(scope countersign.Scope, trigger, idempotencyID string) countersign.Subject {
+	if compensated, isCompensation := strings.CutSuffix(trigger, occurrence.GiveUpTrigger("")); isCompensation {
+		return record.JobSubject(occurrence.ID(scope, compensated, idempotencyID))
+	}
+	if parent, _, isChild := jobstep.ParseChildID(idempotencyID); isChild && jobstep.IsFlow(trigger) {
+		return record.JobSubject(parent)
+	}
+	return ""
+}
+
+// findCaller notes the running job that has asked for the search, and those whose erasure would include it.
+func (s *tenantSearch) findCaller(ctx context.Context) error {
+	for _, subject := range callersOf(ctx) {
+		for next := subject; next != ""; {
+			job, err := s.ReadJobHead(ctx, strings.TrimPrefix(string(next), countersign.JobSubject+"/"))
+			if record.IsGone(err) || err == nil && next == subject && job.State != occurrence.InProgress {
+				break
+			}
+			if err != nil {
+				return err
+			}
+			s.callers[next] = true
+			s.callingJob = subject
+			s.isCalledFromQueue = s.isCalledFromQueue || job.Scope == s.tenant.Scope()
+			next = wholeOf(job.Scope, job.Trigger, job.IdempotencyID)
+		}
+	}
+	return nil
+}
+
+// readNamespace is step 1.
+func (s *tenantSearch) readNamespace(ctx context.Context) error {
+	stores, err := s.reader.ListEventStoresWith(ctx, s.tenant.Name)
+	if err != nil {
+		return err
+	}
+	s.isKnown = slices.Contains(stores, s.tenant.EventStore)
+	s.namesakes = slices.DeleteFunc(stores, func(name string) bool { return name == s.tenant.EventStore })
+	schedules, err := s.DB.ListSchedules(ctx, s.tenant.Scope())
+	if err != nil {
+		return err
+	}
+	for _, schedule := range schedules {
+		s.schedules = append(s.schedules, schedule.ID)
+		s.noteLimitKey(s.tenant.EventStore, schedule.LimitKey)
+	}
+	return s.reader.ScanJobs(ctx, []countersign.Scope{s.tenant.Scope()}, func(job inspect.LinkedJob) {
+		ref := inspect.JobRef{ID: job.ID(), Number: job.Number}
+		s.own = append(s.own, ref)
+		s.noteRequest(job.Cause)
+		s.takeJob(job, ref)
+	})
+}
+
+func (s *tenantSearch) noteLimitKey(eventStore, key string) {
+	if key != "" {
+		s.limitKeys[inspect.LimitKey{EventStore: eventStore, Key: key}] = true
+	}
+}
+
+// noteRequest notes the cause of a record that names the tenant, if it is a message or a delivery. One that is named after a job
+// belongs to that job.
+func (s *tenantSearch) noteRequest(cause countersign.Subject) {
+	kind, _, err := cause.Parse()
+	if err != nil || kind != countersign.MessageSubject && kind != countersign.DeliverySubject {
+		return
+	}
+	if _, isNoted := s.requests[cause]; !isNoted && !s.hasReadNeighbours && len(jobsNamedIn(namesOfSubject(cause))) == 0 {
+		s.requests[cause] = true
+	}
+}
+
+// noteNeighbour notes the cause of another tenant's record.
+func (s *tenantSearch) noteNeighbour(cause countersign.Subject) {
+	if s.requests[cause] {
+		s.requests[cause] = false
+	}
+}
+
+// takeJob takes a job, and reports whether it is to be erased.
+func (s *tenantSearch) takeJob(job inspect.LinkedJob, ref inspect.JobRef) bool {
+	subject := record.JobSubject(ref.ID)
+	whole := wholeOf(job.Scope, job.Trigger, job.IdempotencyID)
+	hasSharedKey := job.Scope != s.tenant.Scope() && job.UniqueKey != "" && job.UniqueKey != s.tenant.Name && !s.leadsTo("", job.UniqueKey)
+	switch {
+	case s.callers[subject] || s.callers[whole]:
+		s.callers[subject] = true
+		s.links[subject] = true
+		s.caller = s.callingJob
+		why := fmt.Sprintf(whyOfCaller, s.caller)
+		if subject == s.caller {
+			why = whyCaller
+		}
+		s.leftAlone.add(note{subject: subject, why: why})
+		return false
+	case hasSharedKey || s.isShared[whole]:
+		s.isShared[subject] = true
+		if !job.HasEnded {
+			s.blocked.add(note{subject: subject, obstacle: obstacleShared})
+		}
+	default:
+		s.links[subject] = true
+		if !job.HasEnded {
+			s.unfinished[job.Scope] = append(s.unfinished[job.Scope], ref)
+		}
+	}
+	if job.LeaseUntil.After(s.Now) {
+		s.blocked.add(note{subject: subject, obstacle: obstacleHandler})
+	}
+	s.noteLimitKey(job.Scope.EventStore, job.LimitKey)
+	return true
+}
+
+// otherQueues returns the queues besides the tenant's that belong to another tenant, or those that belong to none.
+func (s *tenantSearch) otherQueues(ctx context.Context, ofTenants bool) ([]countersign.Scope, error) {
+	scopes, err := s.Scopes(ctx)
+	return slices.DeleteFunc(slices.Clone(scopes), func(scope countersign.Scope) bool {
+		return scope == s.tenant.Scope() || namesTenant(scope.Namespace) != ofTenants
+	}), err
+}
+
+// follow is step 2.
+func (s *tenantSearch) follow(ctx context.Context) error {
+	scopes, err := s.otherQueues(ctx, false)
+	if err != nil {
+		return err
+	}
+	for before := -1; before < len(s.isJudged); {
+		before = len(s.isJudged)
+		s.unclear = nil
+		if err := s.reader.ScanJobs(ctx, scopes, s.judgeJob); err != nil {
+			return err
+		}
+		if err := s.reader.ScanSent(ctx, s.judgeSent); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// judgeJob decides about a job that has no tenant. A child or a compensation belongs to whoever has its whole.
+func (s *tenantSearch) judgeJob(job inspect.LinkedJob) {
+	whole := wholeOf(job.Scope, job.Trigger, job.IdempotencyID)
+	isLinked := s.links[whole] || s.isShared[whole]
+	if whole == "" {
+		isLinked = s.leadsTo(job.Cause, job.IdempotencyID, job.UniqueKey, job.OrderKey)
+	}
+	if !isLinked {
+		if s.isShared[job.Cause] {
+			s.leftAlone.add(note{subject: record.JobSubject(job.ID()), why: fmt.Sprintf(whyOfShared, job.Cause)})
+		}
+		return
+	}
+	ref := inspect.JobRef{ID: job.ID(), Number: job.Number}
+	subject := record.JobSubject(ref.ID)
+	if s.isJudged[subject] {
+		return
+	}
+	s.isJudged[subject] = true
+	if s.takeJob(job, ref) {
+		s.caused = append(s.caused, causedRecord{job: occurrence.ReadOccurrence{Scope: job.Scope, ID: ref.ID}})
+	}
+}
+
+func (s *tenantSearch) judgeSent(m inspect.SentMessage) {
+	subject := m.Subject()
+	if s.isJudged[subject] {
+		return
+	}
+	cause := m.Origin.Cause
+	isLinked := s.leadsTo(cause, nameOfOwner(m.Owner), m.ID)
+	isNamed := m.Origin.Tenant == s.tenant.Name
+	switch {
+	case !isNamed && namesTenant(m.Origin.Tenant):
+		s.noteNeighbour(cause)
+		if isLinked {
+			s.leftAlone.add(note{subject: subject, why: whyOfNeighbour})
+		}
+	case isLinked:
+		s.takeSent(m)
+	case isNamed && len(s.namesakes) == 0:
+		s.noteRequest(cause)
+		s.takeSent(m)
+	case isNamed:
+		s.unclear = append(s.unclear, m)
+	case s.isShared[cause]:
+		s.leftAlone.add(note{subject: subject, why: fmt.Sprintf(whyOfShared, cause)})
+	}
+}
+
+func (s *tenantSearch) takeSent(m inspect.SentMessage) {
+	ref := inspect.EffectRef{Owner: m.Owner, ID: m.ID}
+	s.isJudged[m.Subject()] = true
+	s.links[m.Subject()] = true
+	s.links[publicationKey(m.Publication)] = true
+	s.caused = append(s.caused, causedRecord{effect: ref})
+	if m.IsPending {
+		s.pending = append(s.pending, ref)
+	}
+}
+
+// readNeighbours is step 3.
+func (s *tenantSearch) readNeighbours(ctx context.Context) error {
+	scopes, err := s.otherQueues(ctx, true)
+	if err != nil {
+		return err
+	}
+	err = s.reader.ScanJobs(ctx, scopes, func(job inspect.LinkedJob) {
+		s.noteNeighbour(job.Cause)
+		if s.leadsTo(job.Cause) {
+			s.leftAlone.add(note{subject: record.JobSubject(job.ID()), why: whyOfNeighbour})
+		}
+	})
+	if err != nil {
+		return err
+	}
+	s.hasReadNeighbours = true
+	stores, err := s.findEventStoresOfCauses(ctx)
+	if err != nil {
+		return err
+	}
+	links := len(s.links)
+	for request, isOurs := range s.requests { // other requests can have caused jobs for somebody who is no tenant, such as a buyer
+		if isOurs && matchOf(namesOfSubject(request), s.tenant.Name) == wholeMatch {
+			s.links[request] = true
+		}
+	}
+	for _, m := range s.unclear {
+		if stores[m.Origin.Cause] == s.tenant.EventStore || s.requests[m.Origin.Cause] {
+			s.takeSent(m)
+		}
+	}
+	if len(s.links) > links {
+		if err := s.follow(ctx); err != nil {
+			return err
+		}
+	}
+	for _, m := range s.unclear {
+		switch {
+		case stores[m.Origin.Cause] != "": // it is the namesake's
+		case m.IsPending:
+			s.blocked.add(note{subject: m.Subject(), obstacle: obstacleUnclear})
+		default:
+			s.leftAlone.add(note{subject: m.Subject(), why: whyUnclear})
+		}
+	}
+	return nil
+}
+
+// findEventStoresOfCauses returns in which event store the causes of the unclear messages are, as far as that is stored.
+func (s *tenantSearch) findEventStoresOfCauses(ctx context.Context) (map[countersign.Subject]string, error) {
+	stores := map[countersign.Subject]string{}
+	causesOf := map[countersign.Subject][]countersign.Subject{} // by the job that they are, or are named after
+	for _, m := range s.unclear {
+		cause := m.Origin.Cause
+		if ns, hasNamespace := namespaceOf(cause); hasNamespace && ns.EventStore != reserved.FeedStore {
+			stores[cause] = ns.EventStore
+		}
+		for _, job := range jobsNamedIn(namesOfSubject(cause)) {
+			causesOf[job] = append(causesOf[job], cause)
+		}
+	}
+	if len(causesOf) == 0 {
+		return stores, nil
+	}
+	scopes, err := s.Scopes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return stores, s.reader.ScanJobs(ctx, scopes, func(job inspect.LinkedJob) {
+		for _, cause := range causesOf[record.JobSubject(job.ID())] {
+			stores[cause] = job.Scope.EventStore
+		}
+	})
+}
+
+// skipErased takes the jobs out of caused that have no data left. Their ids can still lead to them.
+func (s *tenantSearch) skipErased(ctx context.Context) error {
+	var places []occurrence.ReadOccurrence
+	for _, c := range s.caused {
+		if !c.isEffect() {
+			places = append(places, c.job)
+		}
+	}
+	hasData := map[string]bool{}
+	for some := range slices.Chunk(places, record.MostOfOneRead) {
+		jobs, err := readErasable(ctx, s.View, some)
+		if err != nil {
+			return err
+		}
+		for id, job := range jobs {
+			hasData[id] = !job.IsErased
+		}
+	}
+	s.caused = slices.DeleteFunc(s.caused, func(c causedRecord) bool { return !c.isEffect() && !hasData[c.job.ID] })
+	return nil
+}
+
+// findReceived is step 4. Calls go with their jobs, so they only matter while their outcome is open.
+func (s *tenantSearch) findReceived(ctx context.Context) error {
+	subjects, err := s.reader.ScanReceived(ctx, func(id string) bool {
+		return slices.ContainsFunc(namedIn([]string{id}), s.isTaken)
+	})
+	if err != nil {
+		return err
+	}
+	for request, isOurs := range s.requests {
+		if isOurs {
+			subjects = append(subjects, request)
+		}
+	}
+	var calls []string
+	for _, subject := range slices.Compact(slices.Sorted(slices.Values(subjects))) {
+		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); isCall {
+			_, names, _ := subject.Parse() // the store has made it
+			_, key, _ := strings.Cut(names[0], ":")
+			calls = append(calls, key)
+		} else if err := s.readReceived(ctx, subject); err != nil {
+			return err
+		}
+	}
+	for some := range slices.Chunk(calls, record.MostOfOneRead) {
+		records, err := s.DB.FindEvidence(ctx, some) // it adds the scope
+		if err != nil {
+			return err
+		}
+		for _, call := range records {
+			if record.IsInDoubt(call) {
+				s.blocked.add(note{subject: record.DeliverySubject(call.Key), obstacle: obstacleInDoubt})
+			}
+		}
+	}
+	return nil
+}
+
+// readReceived takes a message or a delivery if it has data, and before a delivery the messages of its dead letters.
+func (s *tenantSearch) readReceived(ctx context.Context, subject countersign.Subject) error {
+	if s.isClean[subject] || s.isJudged[subject] {
+		return nil
+	}
+	s.isJudged[subject] = true
+	p := &planner{View: s.View, query: Query{ID: s.tenant.Name}, nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
+	n := p.addSubject(subject)
+	if err := p.readNode(ctx, n); err != nil {
+		return err
+	}
+	if err := p.findMessagesOfLetters(ctx, n); err != nil {
+		return err
+	}
+	for _, message := range p.below[subject] {
+		if err := s.readReceived(ctx, message.subject); err != nil {
+			return err
+		}
+	}
+	switch {
+	case n.obstacle != "":
+		s.blocked.add(note{subject: subject, obstacle: n.obstacle})
+	case n.hasData:
+		s.received = append(s.received, subject)
+	case n.item.State == record.StateErased:
+		s.isClean[subject] = true
+	}
+	return nil
+}
+
+// checkObservers looks for observers whose handlers may be running. An idle one holds its lease too, and is no obstacle.
+func (s *tenantSearch) checkObservers(ctx context.Context) error {
+	observers, err := s.DB.ListObservers(ctx)
+	if err != nil {
+		return err
+	}
+	for _, o := range observers {
+		if o.Key.Sequence.Namespace != s.tenant || o.Holder == "" || o.Lag == 0 && o.Retrying == 0 {
+			continue
+		}
+		state, err := s.DB.ReadObserver(ctx, o.Key)
+		if err != nil && !record.IsGone(err) {
+			return err
+		}
+		if state.LeaseUntil.After(s.Now) {
+			subject := countersign.NewSubject("observer", s.tenant.EventStore, s.tenant.Name, o.Key.Sequence.Name, o.Key.Name)
+			s.blocked.add(note{subject: subject, obstacle: obstacleObserver})
+		}
+	}
+	return nil
+}

@@ -1,0 +1,126 @@
+package erasure
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+// The obstacles that only the erasure of a tenant has.
+const (
+	obstacleHandler  = "Its handler may still be running, and can store data. The erasure cancels it. Wait until the handler has returned, or its lease has ended."
+	obstacleLeased   = "A relay holds this outbox message, and may be publishing it. Wait until the relay has finished, or its lease has ended."
+	obstacleObserver = "This observer is handling events of the tenant. Wait until it has caught up, or stop its runner."
+	obstacleUnclear  = "It is not published yet, and names this tenant. But another event store has a tenant of that name, and no stored cause says " +
+		"whose it is. Wait until a relay has sent it. If it is parked, retry or skip it."
+)
+
+// Why the erasure of a tenant leaves a record alone.
+const (
+	whyOfNeighbour = "The tenant has caused it, but it belongs to another tenant."
+	whyOfShared    = "It was caused by %s, which has a unique key, and so can have worked for others too."
+	whyUnclear     = "It names this tenant, but another event store has a tenant of that name, and no stored cause says whose it is. " +
+		"If it is this tenant's, erase it by its subject."
+)
+
+func withoutTenant() []string {
+	return []string{
+		"Messages, HTTP requests, deliveries and dead letters have no tenant. They are only found if they have caused work of this tenant and of no other, " +
+			"or have the id of one of its jobs or outbox messages.",
+		"Jobs and schedules in an application's queue or in the default namespace have no tenant, and neither have outbox messages that name none. " +
+			"Such jobs and messages are only found if a stored cause leads to them from the tenant. Retention deletes some of these links.",
+		"Durable owners and their projections have no tenant. Only their outbox messages are found.",
+		"To erase such records, also erase the ids under which you know the tenant.",
+	}
+}
+
+func keptOfTenant() []string {
+	return []string{
+		"Outside of the namespace, the ids of jobs and messages stay, so that no work is repeated. So does the evidence of deliveries.",
+		"The audit log keeps its entries, and gets one with the tenant's name.",
+		"The key of a named limit stays while other jobs use it.",
+		"Your own tables, other systems, logs and backups are not touched.",
+	}
+}
+
+func (s *tenantSearch) count() TenantRecords {
+	found := TenantRecords{Schedules: len(s.schedules), Jobs: len(s.own), UnsentMessages: len(s.pending), Messages: len(s.received)}
+	for _, jobs := range s.unfinished {
+		found.UnfinishedJobs += len(jobs)
+	}
+	for _, c := range s.caused {
+		if c.isEffect() {
+			found.OutboxMessages++
+		} else {
+			found.Jobs++
+		}
+	}
+	return found
+}
+
+func (s *tenantSearch) warnings() (all []string) {
+	found := s.count()
+	if !s.isKnown && found == (TenantRecords{}) {
+		all = append(all, "The store has no records of this tenant. If you have expected some, check its name and its event store.")
+	}
+	if found.UnfinishedJobs > 0 {
+		all = append(all, fmt.Sprintf("The erasure ends %s for good. Flows undo nothing: what they have charged or reserved stays so.",
+			record.Plural(found.UnfinishedJobs, "unfinished job")))
+	}
+	if found.UnsentMessages > 0 {
+		all = append(all, fmt.Sprintf("The erasure discards %s.", record.Plural(found.UnsentMessages, "unpublished outbox message")))
+	}
+	if found.Schedules > 0 {
+		all = append(all, "Make sure that your program does not set the tenant's schedules again.")
+	}
+	if len(s.namesakes) > 0 {
+		all = append(all, fmt.Sprintf("Other event stores have a tenant of the same name, which stays: %s.", strings.Join(s.namesakes, ", ")))
+	}
+	return all
+}
+
+// A note says why a record is left alone, or can't be erased now.
+type note struct {
+	subject       countersign.Subject
+	why, obstacle string
+	failure       error // the store's refusal, or nil
+}
+
+// notes are the first ones, about different records.
+type notes []note
+
+func (all *notes) add(n note) {
+	if len(*all) < mostLeftAlone && !slices.ContainsFunc(*all, func(other note) bool { return other.subject == n.subject }) {
+		*all = append(*all, n)
+	}
+}
+
+// refuse notes a record that a step could not change. The run ends after that step.
+func (s *tenantSearch) refuse(n note) {
+	s.blocked.add(n)
+	s.isRefused = true
+}
+
+func describeNotes(ctx context.Context, v *record.View, all notes) ([]Record, error) {
+	records := make([]Record, len(all))
+	for at, n := range all {
+		records[at] = Record{Item: record.Item{Subject: n.subject}, Why: n.why, Obstacle: n.obstacle}
+		if _, _, err := n.subject.Parse(); err != nil { // an observer is no record
+			continue
+		}
+		item, err := v.Read(ctx, n.subject)
+		if err == nil {
+			records[at].Item = item
+		} else if !record.IsGone(err) {
+			return nil, err
+		}
+		if n.failure != nil {
+			records[at].Error = n.failure.Error()
+		}
+	}
+	return records, nil
+}

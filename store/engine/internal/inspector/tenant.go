@@ -1,0 +1,134 @@
+package inspector
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
+	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
+)
+
+var _ inspect.TenantReader = (*inspector)(nil)
+
+var (
+	jobLinksAfter = table.With(jobNamesAfter, table.Show("queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"))
+	ownerRowByKey = table.NewQuery(schema.OwnerTable, "owner_key", "")
+)
+
+// ScanJobs implements [inspect.TenantReader].
+func (in *inspector) ScanJobs(ctx context.Context, scopes []countersign.Scope, visit func(inspect.LinkedJob)) error {
+	queues, err := in.keysOf(ctx, scopes)
+	if err != nil {
+		return err
+	}
+	for _, queue := range queues {
+		err := table.EachPage(ctx, in.db, jobLinksAfter, schema.OccurrenceRowAt(queue, 0), func(page *table.Read[schema.OccurrenceRow]) error {
+			for row := range page.Each {
+				visit(linkedJobOf(in.scopes[queue], row))
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func linkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.LinkedJob {
+	job := inspect.LinkedJob{
+		Scope: scope, Number: r.Number, Trigger: r.Trigger, IdempotencyID: r.IdempotencyID,
+		UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey, Cause: r.Cause,
+		HasEnded: !slices.Contains(unfinishedPhases, r.Phase),
+	}
+	if r.Phase == schema.Leased || r.IsStopping() {
+		job.LeaseUntil = time.UnixMicro(r.At)
+	}
+	return job
+}
+
+// ScanSent implements [inspect.TenantReader].
+func (in *inspector) ScanSent(ctx context.Context, visit func(inspect.SentMessage)) error {
+	storeID, err := txn.ReadProperty(ctx, in.db, schema.PropertyByName, txn.IDProperty)
+	if err != nil {
+		return err
+	}
+	return table.EachPage(ctx, in.db, scannedEffectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
+		rows := page.Rows()
+		owners := table.Find(ownerRowByKey)
+		for at, row := range rows {
+			if at == 0 || row.Owner != rows[at-1].Owner {
+				owners.Add(schema.OwnerRow{Key: row.Owner})
+			}
+		}
+		if err := in.db.Read(ctx, &owners.Read); err != nil {
+			return err
+		}
+		ids := map[int64]string{}
+		for owner := range owners.Each {
+			if owner.Closed != schema.OwnerErased {
+				ids[owner.Key] = owner.ID
+			}
+		}
+		for _, row := range rows {
+			if owner := ids[row.Owner]; owner != "" {
+				m := sentMessageOf(owner, row)
+				m.Publication = relayrules.PublicationID(storeID, owner, row.ID)
+				visit(m)
+			}
+		}
+		return nil
+	})
+}
+
+// ScanReceived implements [inspect.TenantReader].
+func (in *inspector) ScanReceived(ctx context.Context, isWanted func(id string) bool) ([]countersign.Subject, error) {
+	s := &nameScan{db: in.db, isFound: map[countersign.Subject]bool{}}
+	s.messages(ctx, isWanted)
+	s.deliveries(ctx, isWanted)
+	return s.found, s.err
+}
+
+// ListEventStoresWith implements [inspect.TenantReader].
+func (in *inspector) ListEventStoresWith(ctx context.Context, namespace string) (stores []string, err error) {
+	if _, err := in.keysOf(ctx, nil); err != nil {
+		return nil, err
+	}
+	for scope := range in.keys {
+		if scope.Namespace == namespace {
+			stores = append(stores, scope.EventStore)
+		}
+	}
+	err = table.Each(ctx, in.db, schema.SequenceTable, func(row schema.SequenceRow) {
+		if ns := row.Namespace; ns.Name == namespace && !slices.Contains(stores, ns.EventStore) {
+			stores = append(stores, ns.EventStore)
+		}
+	})
+	slices.Sort(stores)
+	return stores, err
+}
+
+// ListUnpaused implements [inspect.TenantReader].
+func (in *inspector) ListUnpaused(ctx context.Context, scope countersign.Scope) (triggers []string, err error) {
+	queues, err := in.keysOf(ctx, []countersign.Scope{scope})
+	if err != nil || len(queues) == 0 {
+		return nil, err
+	}
+	read := table.Find(jobqueue.QueueTriggersOf, schema.QueueTriggerRow{Queue: queues[0]})
+	if err := in.db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	for row := range read.Each {
+		if row.OwnSettings().Paused.Operator == "" {
+			triggers = append(triggers, row.Trigger)
+		}
+	}
+	return triggers, nil
+}

@@ -1,0 +1,115 @@
+package jobs
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// The erasure of a tenant stops and deletes jobs in the batches of a [flowErasure]. Its caller names the members, and records the act.
+
+// StopAll is the port's StopJobs.
+func StopAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
+	e := &flowErasure{queues: q, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}, hasWritten: true}
+	return e.inBatches(ctx, refs, e.stop)
+}
+
+// DeleteAll is the port's DeleteJobs.
+func DeleteAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef) error {
+	e := &flowErasure{queues: q, req: occurrence.EraseOccurrence{Scope: scope}, hasWritten: true}
+	return e.inBatches(ctx, refs, e.delete)
+}
+
+func (e *flowErasure) inBatches(ctx context.Context, refs []inspect.JobRef, do func(context.Context, []flows.Member) error) error {
+	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: e.req.Scope})
+	if err := e.queues.db.Read(ctx, &queue.Read); err != nil || queue.Found.Len() == 0 {
+		return err
+	}
+	e.queue = queue.Row(0).Key
+	for batch := range slices.Chunk(refs, flowsErasedAtOnce) {
+		members := make([]flows.Member, len(batch))
+		for i, ref := range batch {
+			members[i] = flows.Member{ID: ref.ID, Number: ref.Number}
+		}
+		if err := do(ctx, members); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// delete deletes those of some members that can't run any more. The last transaction finds no further step, and deletes their jobs.
+// Other receipts stay, because no event may outlive its receipt.
+func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error {
+	for hasMore := true; hasMore; {
+		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
+			jobs = slices.DeleteFunc(jobs, func(job storedJob) bool {
+				return job.row.EndedAt.IsZero() || job.row.IsStopping() && job.row.At > now.UnixMicro()
+			})
+			ids := make([]string, len(jobs))
+			for i, job := range jobs {
+				ids[i] = job.row.ToItem(e.req.Scope).ID
+			}
+			steps, err := queryJobReceipts(ctx, tx, receiptKeysOf, e.req.Scope, ids)
+			if err != nil {
+				return false, err
+			}
+			steps = slices.DeleteFunc(steps, func(r receipt.Receipt) bool { return !jobstep.IsStep(r.Key) })
+			hasMore = len(steps) > e.mostReceipts()
+			steps = steps[:min(len(steps), e.mostReceipts())]
+			if err := deleteCalls(ctx, tx, steps); err != nil {
+				return false, err
+			}
+			if err := tx.Write(ctx, table.Delete(schema.EffectReceiptTable, steps...).Write); err != nil || hasMore {
+				return true, err
+			}
+			return true, e.deleteJobs(ctx, tx, jobs)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []storedJob) error {
+	rows := table.Delete(schema.OccurrenceTable)
+	ids := table.Delete(schema.IDTable)
+	unlisted := table.Delete(schema.EffectReceiptTable)
+	keys := table.Find(jobqueue.LockUniqueKey)
+	isAsked := map[schema.UniqueKeyRow]bool{}
+	isDeleted := map[uint64]bool{}
+	for _, job := range jobs {
+		rows.Add(job.row)
+		ids.Add(job.id)
+		isDeleted[job.row.Number] = true
+		if jobstep.IsFlow(job.row.Trigger) {
+			unlisted.Add(flows.UnreadEntry(job.row.ToItem(e.req.Scope)))
+		}
+		if key := (schema.UniqueKeyRow{Queue: e.queue, Trigger: job.row.Trigger, Key: job.row.UniqueKey}); key.Key != "" && !isAsked[key] {
+			isAsked[key] = true
+			keys.Add(key)
+		}
+	}
+	if err := tx.Read(ctx, &keys.Read); err != nil {
+		return err
+	}
+	freed := table.Delete(schema.UniqueKeyTable)
+	for key := range keys.Each {
+		if isDeleted[key.Number] {
+			freed.Add(key)
+		}
+	}
+	return tx.Write(ctx, freed.Write, ids.Write, rows.Write, unlisted.Write)
+}
