@@ -46,8 +46,8 @@ type WorkerOptions struct {
 	// DefaultStopTimeout.
 	StopTimeout time.Duration
 
-	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit holds back. With 0, it
-	// returns as soon as no job can begin. [Worker.Run] ignores it.
+	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit or a throttled [Limit] holds
+	// back. With 0, it returns as soon as no job can begin. [Worker.Run] ignores it.
 	RateLimitWait time.Duration
 
 	Middleware []func(Handler) Handler // the first one is called first
