@@ -15,6 +15,8 @@ import (
 
 // Release 1c69713 hides jobs from claims in two ways: it writes no entries of the wake index, and it does not unblock the next job of
 // an order key. Entries that are too early need no backfill, because the search that finds one corrects it.
+//
+// An export of release 1d212f7b leaves out the limit keys of jobs, but keeps those jobs in the slots of their keys.
 
 const jobColumns = "queue_key number trigger_id phase at priority order_key ended_at event_store wake_at limit_key " + waitColumns
 
@@ -86,6 +88,8 @@ func repairedJobs(ctx context.Context, r driver.Reader, jobs []schema.Occurrence
 		job, hasNewFacts := withWaitFacts(job, steps[jobqueue.KeyOf(job)], now)
 		switch {
 		case job.IsBlocked() && firsts[jobqueue.OrderKeyOf(job)].Number == job.Number:
+			job.SetReady(scope.EventStore, false)
+		case job.IsInSlot() && job.LimitKey == "":
 			job.SetReady(scope.EventStore, false)
 		case job.LacksWake(scope.EventStore):
 			job.SetWake(scope.EventStore)
