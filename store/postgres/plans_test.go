@@ -21,9 +21,11 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func tables() string {
+func tables() string { return tablesOf(postgres.Migrations()) }
+
+func tablesOf(steps []postgres.Migration) string {
 	var all []string
-	for _, step := range postgres.Migrations() {
+	for _, step := range steps {
 		for _, found := range regexp.MustCompile(`CREATE TABLE (\S+) \(\n`).FindAllStringSubmatch(step.SQL, -1) {
 			all = append(all, found[1])
 		}

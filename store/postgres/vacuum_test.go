@@ -23,7 +23,7 @@ func TestVacuumSettingsDisturbNobody(t *testing.T) {
 	writer, err := connectAdmin(t.Context(), dsn)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, writer.Close(t.Context())) }()
-	require.NoError(t, execAll(t.Context(), writer, []string{"BEGIN", "LOCK TABLE " + tables() + " IN ROW EXCLUSIVE MODE"}))
+	require.NoError(t, execAll(t.Context(), writer, []string{"BEGIN", "LOCK TABLE " + tablesOf(steps[:step]) + " IN ROW EXCLUSIVE MODE"}))
 
 	require.NoError(t, adminExec(dsn, "SET lock_timeout = '10s'", steps[step-1].SQL))
 

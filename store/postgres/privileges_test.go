@@ -1,0 +1,31 @@
+package postgres_test
+
+import (
+	"testing"
+
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// A service's role has got its grants under the newest release, and another role migrates.
+func TestNewTablesNeedNoGrants(t *testing.T) {
+	parallel(t)
+	admin := emptyDatabase(t, serverDSN(t))
+	steps := postgres.Migrations()
+	released := steps[len(steps)-1].OldestLibrary
+	for _, step := range steps[:released] {
+		require.NoError(t, adminExec(admin, step.SQL))
+	}
+	service := asRole(t, admin, hasGrants)
+	for _, step := range steps[released:] {
+		require.NoError(t, adminExec(admin, step.SQL))
+	}
+
+	var lacking []string
+	require.NoError(t, adminQuery(service, &lacking, `
+		SELECT COALESCE(array_agg(privilege || ' ' || name), '{}')
+		FROM unnest(string_to_array($1, ', ')) name, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege
+		WHERE NOT has_table_privilege(name, privilege)`, tables()))
+	assert.Empty(t, lacking)
+}
