@@ -24,6 +24,8 @@ var (
 	workSource []byte
 	//go:embed attempts.go
 	attemptsSource []byte
+	//go:embed backlogs.go
+	backlogsSource []byte
 	//go:embed flows.go
 	flowsSource []byte
 	//go:embed families.go
@@ -53,8 +55,7 @@ func Build(t testing.TB) Program {
 	t.Helper()
 	files := map[string][]byte{
 		"work.go": workSource, "flows.go": flowsSource, "attempts.go": attemptsSource, "letters.go": lettersSource, "program/main.go": mainSource,
-		"families.go": familiesSource,
-		"tenants.go":  tenantsSource,
+		"families.go": familiesSource, "tenants.go": tenantsSource, "backlogs.go": backlogsSource,
 	}
 	dir := filepath.Join(release.Checkout(t, release.Fourth), "internal", "testing", "peer")
 	require.NoError(t, os.RemoveAll(dir)) // the release's own

@@ -67,6 +67,9 @@ type Worker struct {
 
 // Do returns the ids of the records that this call has written or finished, also after an error.
 func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string, err error) {
+	if strings.HasPrefix(string(verb), "backlog-") {
+		return w.doBacklog(ctx, verb, Backlog(ids[0]), ids[1:])
+	}
 	switch verb {
 	case Prepare:
 		return nil, w.prepare(ctx)
@@ -231,8 +234,7 @@ func (w Worker) work(ctx context.Context) (done []string, err error) {
 	}
 }
 
-func (w Worker) verify(ctx context.Context) (found []string, _ error) {
-	var s engine.Store
+func (w Worker) engine() (s engine.Store) {
 	switch db := w.DB.(type) {
 	case *sqlite.Store:
 		s = db.Store
@@ -241,7 +243,11 @@ func (w Worker) verify(ctx context.Context) (found []string, _ error) {
 	case *mongo.Store:
 		s = db.Store
 	}
-	violations, err := engine.Verify(ctx, s, nil)
+	return s
+}
+
+func (w Worker) verify(ctx context.Context) (found []string, _ error) {
+	violations, err := engine.Verify(ctx, w.engine(), nil)
 	for _, v := range violations {
 		found = append(found, fmt.Sprint(v))
 	}
