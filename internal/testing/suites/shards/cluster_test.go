@@ -55,6 +55,7 @@ func TestClusterShards(t *testing.T) {
 			t.Run("records are spread", func(t *testing.T) { c.testSpread(t, s) })
 			t.Run("commits stay on one shard", c.testCommits)
 			t.Run("flows stay on one shard", c.testFlows)
+			t.Run("named limits hold over all shards", c.testLimits)
 			t.Run("documents of users", func(t *testing.T) { c.testUsersDocuments(t, s) })
 			t.Run("queries examine what they return", c.testExamined)
 			if isThorough {
