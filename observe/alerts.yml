@@ -43,7 +43,7 @@ groups:
           summary: "A job {{ $labels.trigger }} in the queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}"
           description: >-
             `countersign status` says why its jobs wait. If the job kind is paused, resume it. If they are retrying, correct the error that it
-            shows. If they are rate_limited, the workers are fine: wait, or raise the rate limit. If they are due and none is running, look
+            shows. If they are rate_limited, the workers are fine: wait, or raise the limit that it names. If they are due and none is running, look
             for a worker that runs and has a handler for them. If they are due and some are running, raise the concurrency.
 
       - alert: CountersignJobsQuarantined

@@ -185,10 +185,11 @@ func lateness(what string, seconds float64, limit time.Duration) (problem string
 
 // The causes of a wait end the problem about a job.
 const (
-	causeUnknown   = "" // a worker may be missing
-	causePause     = ": its job kind is paused"
-	causeFailure   = ": it keeps failing"
-	causeRateLimit = ": its job kind is at its rate limit"
+	causeUnknown    = "" // a worker may be missing
+	causePause      = ": its job kind is paused"
+	causeFailure    = ": it keeps failing"
+	causeRateLimit  = ": its job kind is at its rate limit"
+	causeNamedLimit = ": its job kind waits for a named limit"
 )
 
 func (s Status) sum(now time.Time) *waiting {
@@ -258,10 +259,13 @@ func (w *waiting) addCauses(p backlog.Place, now time.Time) {
 		return
 	}
 	note(causeFailure, p.FailingSince)
-	if p.RateLimited() > 0 {
-		note(causeRateLimit, p.WithoutFailures().Since)
-	} else {
-		note(causeUnknown, p.WithoutFailures().Since)
+	switch since := p.WithoutFailures().Since; {
+	case p.Limited > 0:
+		note(causeNamedLimit, since)
+	case p.RateLimited() > 0:
+		note(causeRateLimit, since)
+	default:
+		note(causeUnknown, since)
 	}
 }
 

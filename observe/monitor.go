@@ -50,6 +50,7 @@ type Monitor struct {
 	// These are nil without a store.
 	status  *reading[Status]
 	storage *reading[ops.Storage]
+	limits  *reading[[]ops.NamedLimit]
 }
 
 // New returns a monitor of a store.
@@ -60,6 +61,7 @@ func New(s Store, o Options) *Monitor {
 	interval := cmp.Or(max(o.Interval, 0), DefaultInterval)
 	return &Monitor{
 		status:  newReading(interval, func() (Status, error) { return readStatus(s) }),
+		limits:  newReading(interval, func() ([]ops.NamedLimit, error) { return readNamedLimits(s) }),
 		storage: newReading(max(storageIntervals*interval, interval), func() (ops.Storage, error) { return readStorage(s) }), // the product can overflow
 	}
 }

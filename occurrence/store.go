@@ -52,7 +52,9 @@ type Queue interface {
 // are those of [Queue].
 type Operations interface {
 	// ListOccurrences returns a page of a queue, or of its occurrences in one state. Waiting occurrences
-	// are in the order of their claims, with delayed ones at the end. Those in progress are ordered by the
+	// are in the order of their claims, with delayed ones at the end. But ready ones with a LimitKey come before all
+	// others: by priority, and then key by key, the keys in no particular order. One of them that waits for its
+	// order key can be among the others instead. Those in progress are ordered by the
 	// end of their leases, as are cancelled ones that their worker has not given back, and all others by EndedAt.
 	ListOccurrences(ctx context.Context, req ListOccurrences) (Page, error)
 

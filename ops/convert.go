@@ -41,7 +41,7 @@ func publicItem(i record.Item) Item {
 	return Item{
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
 		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
-		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait,
+		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: OpenStep(i.OldStep), Unread: i.Unread,
 		Actions: convertAll(i.Actions, func(a record.Action) Action { return Action(a) }),
 	}
@@ -51,7 +51,7 @@ func privateItem(i Item) record.Item {
 	return record.Item{
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
 		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
-		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait,
+		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: record.OpenStep(i.OldStep), Unread: i.Unread,
 		Actions: convertAll(i.Actions, func(a Action) record.Action { return record.Action(a) }),
 	}
@@ -131,4 +131,15 @@ func publicLimits(k limits.Kind) KindLimits {
 		public.LastChange = new(newAct(*k.LastChange))
 	}
 	return public
+}
+
+func publicLimitUse(u limits.Use) LimitUse {
+	return LimitUse{KindLimits: publicLimits(u.Kind), Key: u.Key, Running: u.Running, IsFull: u.IsFull, PausedUntil: u.PausedUntil}
+}
+
+func publicNamedLimit(l limits.Named) NamedLimit {
+	return NamedLimit{
+		LimitUse: publicLimitUse(l.Use), EventStore: l.EventStore, PerKey: l.PerKey, Kinds: l.Kinds, Keys: convertAll(l.Keys, publicLimitUse),
+		ActiveKeys: l.ActiveKeys, FullKeys: l.FullKeys, PausedKeys: l.PausedKeys, AtLeast: l.AtLeast,
+	}
 }

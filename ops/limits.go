@@ -26,7 +26,7 @@ const (
 	FromDefault   LimitSource = "default"    // nobody has set it, and no worker has brought options so far
 )
 
-// KindLimits are the limits of a job kind in one tenant.
+// KindLimits are the limits of a job kind in one tenant. A [LimitUse] has the same fields for a named limit.
 type KindLimits struct {
 	Subject countersign.Subject `json:"subject"`
 	Name    string              `json:"name"` // the trigger
@@ -59,12 +59,13 @@ func ReadLimits(ctx context.Context, db store.Backend, f Filter) ([]KindLimits, 
 
 // A LimitsChange is the request of [ChangeLimits]. What it leaves zero stays as it is.
 type LimitsChange struct {
-	Subject countersign.Subject // a job kind in one tenant, as [ReadLimits] returns it
+	Subject countersign.Subject // a job kind in one tenant, as [ReadLimits] returns it; or a named limit or its key, as [ReadNamedLimits] does
 
-	Concurrency int // from 1 to 1,000,000. To let no job begin, use [Pause]
+	Concurrency int // from 1 to 1,000,000, or to 10,000 in a named limit. To let no job begin, use [Pause]
 	RateLimit   occurrence.RateLimit
 	NoRateLimit bool // remove the rate limit
 	Reset       bool // instead of the fields above: give both limits back to the program
+	Resume      bool // instead of all these: end the pause of a named limit or of a key. The job that was throttled stays postponed
 
 	Operator string // who decides; the caller must have authenticated them
 	Reason   string // required
@@ -94,6 +95,10 @@ type ChangedLimits struct {
 //
 // If the limits are not as they were seen, the error is a [*ChangedError]. Only if db is no [store.Transactor] and not built on package
 // engine, two changes in the same instant can both pass that check.
+//
+// The same goes for a named limit and for one of its keys, in all tenants. The values of a key come before those of its limit, and at
+// each level an override comes before the program's. Reset ends the override of its subject, and no other. If db hides some tenants, you
+// can change only the keys that are the names of the others.
 func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (ChangedLimits, error) {
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err

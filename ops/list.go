@@ -67,7 +67,8 @@ func States(kind string) []string { return list.States(kind) }
 //
 // The jobs of all queues are in one order: waiting ones in that of their claims, after the abandoned ones and before the delayed ones;
 // claimed ones by the end of their leases; all others by the time at which they have ended.
-// In a list by the reason of a wait, the delayed ones come first.
+// In a list by the reason of a wait, the delayed ones come first. Jobs with a limit key take turns, so they are listed key by key,
+// before the other waiting ones.
 //
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
 // State "failed" or "running", the reason of a wait, or a State of another kind than job.

@@ -69,6 +69,12 @@ type Item struct {
 	// "awaiting_children", "in_doubt", "held", "rate_limited" or "behind_order_key". Each is also a State of a [Filter].
 	Wait string `json:"wait,omitzero"`
 
+	// Limit is the named limit, or the key of one, that keeps a waiting job from beginning: see [ReadNamedLimits]. Its Wait is
+	// "rate_limited", unless it is retrying or postponed as well. LimitedUntil is the earliest time at which that limit lets a job
+	// begin. It is zero if that depends on the end of a running job.
+	Limit        countersign.Subject `json:"limit,omitzero"`
+	LimitedUntil time.Time           `json:"limited_until,omitzero"`
+
 	// Flow is the name of the flow, if the job is one. Its State can also be "failed", or "ended" once it is pruned.
 	Flow     string `json:"flow,omitzero"`
 	WaitsFor string `json:"waits_for,omitzero"` // what a flow waits for, in words

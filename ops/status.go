@@ -39,6 +39,9 @@ type Backlog struct {
 	DueSince           time.Time `json:"due_since,omitzero"`
 	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"`
 
+	Limited int    `json:"limited,omitzero"`
+	Limit   string `json:"limit,omitzero"`
+
 	Deadlocked int `json:"deadlocked,omitzero"`
 	OldSteps   int `json:"old_steps,omitzero"`
 	Unread     int `json:"unread,omitzero"`
@@ -98,6 +101,9 @@ func backlogOf(p Place) Backlog {
 
 		DueSince:           p.DueSince,
 		RateLimitedRetries: p.RateLimitedRetries,
+
+		Limited: p.Limited,
+		Limit:   p.Limit,
 
 		Deadlocked: p.Deadlocked,
 		OldSteps:   p.OldSteps,

@@ -75,7 +75,10 @@ type Place struct {
 
 	// These are of a trigger with failing jobs. Its Since can be a first failure, which does not tell whether jobs get their turn.
 	DueSince           time.Time `json:"due_since,omitzero"`            // when the job that has been due longest became due; zero if none is
-	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"` // of Waits.Retrying, those whose delay is over and that wait for the rate limit
+	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"` // of Waits.Retrying, those whose delay is over and that wait for a limit
+
+	Limited int    `json:"limited,omitzero"` // of Waits.RateLimited and RateLimitedRetries, the jobs that wait for a named limit
+	Limit   string `json:"limit,omitzero"`   // the name of the one that most of them wait for: see [ReadNamedLimits]
 
 	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
 	Messages int       `json:"messages,omitzero"` // the outbox messages that are due

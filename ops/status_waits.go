@@ -11,6 +11,6 @@ type WaitCounts = struct {
 	AwaitingChildren int `json:"awaiting_children,omitzero"` // flows that wait for their children
 	InDoubt          int `json:"in_doubt,omitzero"`          // nobody knows whether one of their calls has happened
 	Held             int `json:"held,omitzero"`              // the deployed code can't go on with what they have stored
-	RateLimited      int `json:"rate_limited,omitzero"`      // they could begin, but for the rate limit of their kind
+	RateLimited      int `json:"rate_limited,omitzero"`      // they could begin, but for the rate limit of their kind, or for a named limit
 	BehindOrderKey   int `json:"behind_order_key,omitzero"`  // an earlier job with their order key is unfinished
 }

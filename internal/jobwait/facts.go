@@ -9,7 +9,7 @@ type Facts struct {
 
 	// These are about other rows. They count only if the facts above make the job due, so nobody needs to read them for other jobs.
 	IsBehindOrderKey bool
-	IsRateLimited    bool
+	IsRateLimited    bool // by its kind, or by a named limit
 }
 
 // Wait returns the reason. The first case that applies decides, and the SQL views follow the same order.

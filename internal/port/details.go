@@ -37,8 +37,11 @@ type Detail struct {
 	FailingJob   countersign.Subject // that job
 	FailingError string              // its last error
 
-	// RateLimitedRetries are the retrying jobs of a trigger whose delay is over, and that wait for its rate limit.
+	// RateLimitedRetries are the retrying jobs of a trigger whose delay is over, and that wait for its rate limit or a named limit.
 	RateLimitedRetries int
+
+	// ByLimit has those of the rate-limited jobs and of RateLimitedRetries that wait for a named limit, by its name.
+	ByLimit map[string]int
 
 	// These are of a kind of effects.
 	Pending      int       // the effects that are due and have no receipt, also those behind another one of their owner

@@ -100,6 +100,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")
 	g.storage = newStorageGauges(count, age)
+	g.limits = newLimitGauges(count)
 	if err := errors.Join(failures...); err != nil {
 		return err
 	}
@@ -114,6 +115,7 @@ type gauges struct {
 
 	ofPlaces map[string]placeGauges // by the kind of place
 	storage  storageGauges
+	limits   limitGauges
 
 	mu     sync.Mutex
 	known  map[labels]bool
@@ -225,7 +227,7 @@ func (l labels) option() metric.ObserveOption {
 }
 
 func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
-	ctx, cancel := context.WithTimeout(ctx, time.Second) // for both reads together
+	ctx, cancel := context.WithTimeout(ctx, time.Second) // for all reads together
 	defer cancel()
 	status, err := g.monitor.Status(ctx)
 	if err != nil {
@@ -245,6 +247,9 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 	o.ObserveInt64(g.messagesRefused, sumOf(all, func(p ops.Place) int { return p.Refused }))
 	o.ObserveInt64(g.messagesUnknown, int64(status.Messages[ack.EffectIndeterminate]))
 	o.ObserveInt64(g.messagesGivenUp, int64(status.Messages[ack.TerminalFailure]))
+	if limits, err := g.monitor.NamedLimits(ctx); err == nil {
+		g.limits.observe(o, limits)
+	}
 	if storage, err := g.monitor.Storage(ctx); err == nil { // otherwise only its gauges are missing
 		g.storage.observe(o, storage)
 	}

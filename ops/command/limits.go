@@ -23,12 +23,14 @@ type limitsOptions struct {
 	rateLimit   occurrence.RateLimit
 	noRateLimit bool
 	resetLimits bool
+	endPause    bool
+	limitKey    *string // nil without the flag, because a key can be empty
 }
 
 var limitsCommand = command{
-	name: "limits", args: "[TRIGGER]", about: "Print the concurrency and the rate limit of job kinds, or change those of one kind in one tenant.",
+	name: "limits", args: "[NAME]", about: "Print the limits of job kinds and the named limits, or change one of them.",
 	example: `-concurrency 5 -rate 100/m -reason "the provider is slow" send-invoice`,
-	access:  itself, own: (*call).isSubject, most: 1, run: runLimits, flags: limiting,
+	access:  itself, own: (*call).namesLimits, most: 1, run: runLimits, flags: limiting,
 }
 
 func limiting(o *options, f *flag.FlagSet) {
@@ -37,6 +39,11 @@ func limiting(o *options, f *flag.FlagSet) {
 	f.Func("rate", "let jobs begin at this `rate` at most, as in 10/s, 100/m, 500/15m or 2000/d; none removes the limit", o.setRate)
 	f.IntVar(&o.rateLimit.Burst, "burst", 0, "with -rate: so many jobs can begin at once after a pause; 0 spreads them over the period")
 	f.BoolVar(&o.resetLimits, "reset", false, "end the overrides, and let both limits follow the code again; if a tenant has its own, that takes a second reset")
+	f.BoolVar(&o.endPause, "resume", false, "end the pause of a named limit or its key, which a throttled job has begun")
+	f.Func("key", "only this `key` of a named limit", func(key string) error {
+		o.limitKey = &key
+		return nil
+	})
 	f.StringVar(&o.tenant, "tenant", "", "only in the namespace with this `name`; a change needs it if several have the job kind")
 	f.StringVar(&o.seen, "seen", "", "refuse the change unless the limits still have this `mark`, which -json prints")
 }
@@ -83,7 +90,7 @@ func parsePeriod(text string) (time.Duration, error) {
 
 // runLimits opens the store itself, because printing must work with a login that may only read.
 func runLimits(ctx context.Context, c *call) (_ bool, err error) {
-	isChange := c.limitsOptions != limitsOptions{}
+	isChange := c.limitsOptions != limitsOptions{limitKey: c.limitKey}
 	access := Read
 	if isChange {
 		access = Write
@@ -95,24 +102,37 @@ func runLimits(ctx context.Context, c *call) (_ bool, err error) {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, c.db.Close()) }()
-	kinds, err := c.namedLimits(ctx)
+	kinds, err := c.chooseKindLimits(ctx)
 	if err != nil {
 		return false, err
 	}
-	if isChange {
-		return false, c.changeLimits(ctx, kinds)
+	named, err := c.chooseNamedLimits(ctx)
+	switch {
+	case err != nil:
+		return false, err
+	case len(kinds)+len(named) == 0 && len(c.args) > 0:
+		return false, c.noSuchLimitError()
+	case isChange:
+		return false, c.changeLimits(ctx, append(kinds, c.targetsOf(named)...))
 	}
-	return false, c.printLimits(kinds)
+	if len(kinds) > 0 || len(named) == 0 {
+		if err := c.printLimits(kinds); err != nil {
+			return false, err
+		}
+	}
+	return false, c.printNamedLimits(named, len(kinds) > 0)
 }
 
 func (c *call) checkLimitsFlags(isChange bool) error {
 	switch {
+	case c.limitKey != nil && (len(c.args) == 0 || c.tenant != ""):
+		return c.misused("-key needs the name of a limit, and no -tenant")
 	case !isChange && c.reason != "":
 		return c.misused("nothing is to be changed: add -concurrency, -rate or -reset")
 	case !isChange:
 		return nil
 	case len(c.args) == 0:
-		return c.misused("name the job kind whose limits are to be changed")
+		return c.misused("name the job kind or the limit that is to be changed")
 	case c.rateLimit.Burst != 0 && c.rateLimit.Count == 0:
 		return c.misused("-burst needs a -rate")
 	case strings.TrimSpace(c.reason) == "" || c.reason == placeholderReason:
@@ -121,25 +141,30 @@ func (c *call) checkLimitsFlags(isChange bool) error {
 	return nil
 }
 
-// namedLimits returns the limits of the job kinds that the argument and -tenant name. With an argument, there is at least one.
-func (c *call) namedLimits(ctx context.Context) ([]ops.KindLimits, error) {
+// chooseKindLimits returns the limits of the job kinds that the argument and -tenant name.
+func (c *call) chooseKindLimits(ctx context.Context) ([]ops.KindLimits, error) {
 	f := ops.Filter{Tenant: c.tenant}
 	switch {
 	case len(c.args) == 0:
+	case c.limitKey != nil, isLimitSubject(c.args[0]):
+		return nil, nil
 	case isSubject(c.args[0]):
 		f.Trigger = countersign.Subject(c.args[0])
 	default:
 		f.Name = c.args[0]
 	}
-	kinds, err := ops.ReadLimits(ctx, c.db, f)
-	if err == nil && len(kinds) == 0 && len(c.args) > 0 {
-		where := ""
-		if c.tenant != "" {
-			where = fmt.Sprintf(" in the tenant %q", c.tenant)
-		}
-		return nil, fmt.Errorf("there is no job kind %q%s\nto see all: %s", c.args[0], where, c.line("limits"))
+	return ops.ReadLimits(ctx, c.db, f)
+}
+
+func (c *call) noSuchLimitError() error {
+	missing := fmt.Sprintf("job kind %q, and no such limit", c.args[0])
+	switch {
+	case c.tenant != "":
+		missing = fmt.Sprintf("job kind %q in the tenant %q", c.args[0], c.tenant)
+	case c.limitKey != nil:
+		missing = fmt.Sprintf("limit %q", c.args[0])
 	}
-	return kinds, err
+	return fmt.Errorf("there is no %s\nto see all: %s", missing, c.line("limits"))
 }
 
 func (c *call) printLimits(kinds []ops.KindLimits) error {
@@ -153,16 +178,20 @@ func (c *call) printLimits(kinds []ops.KindLimits) error {
 	}
 	t := c.table("JOB KIND", "TENANT", "CONCURRENCY", "RATE LIMIT", "LAST CHANGE")
 	for _, k := range kinds {
-		var codeConcurrency, codeRate string
-		if k.Code != nil {
-			codeConcurrency = strconv.Itoa(k.Code.Concurrency)
-			codeRate = ratetext.Limit(k.Code.RateLimit)
-		}
-		concurrency := withSource(strconv.Itoa(k.Concurrency), k.ConcurrencyFrom, codeConcurrency)
-		rate := withSource(ratetext.Limit(k.RateLimit), k.RateLimitFrom, codeRate)
+		concurrency, rate := limitCells(k)
 		t.row(inspect.Label(k.Name), k.Tenant, concurrency, rate, describeLimitsAct(k.LastChange))
 	}
 	return t.Flush()
+}
+
+func limitCells(k ops.KindLimits) (concurrency, rate string) {
+	var codeConcurrency, codeRate string
+	if k.Code != nil {
+		codeConcurrency = ratetext.Concurrency(k.Code.Concurrency)
+		codeRate = ratetext.Limit(k.Code.RateLimit)
+	}
+	concurrency = withSource(ratetext.Concurrency(k.Concurrency), k.ConcurrencyFrom, codeConcurrency)
+	return concurrency, withSource(ratetext.Limit(k.RateLimit), k.RateLimitFrom, codeRate)
 }
 
 // withSource is as in "5 (override; the code says 20)". code is empty if it is not known.
@@ -189,11 +218,11 @@ func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {
 		for i, k := range kinds {
 			items[i].Subject = k.Subject
 		}
-		return severalError(fmt.Sprintf("%q names several job kinds, and each has its own limits. Add -tenant, or name one by its subject", c.args[0]), items)
+		return severalError(fmt.Sprintf("%q names several job kinds or limits, and each has its own values. Add -tenant, or name one by its subject", c.args[0]), items)
 	}
 	changed, err := ops.ChangeLimits(ctx, c.db, ops.LimitsChange{
 		Subject: kinds[0].Subject, Concurrency: c.concurrency, RateLimit: c.rateLimit, NoRateLimit: c.noRateLimit, Reset: c.resetLimits,
-		Operator: c.operator, Reason: c.reason, Seen: c.seen, DryRun: c.dryRun,
+		Resume: c.endPause, Operator: c.operator, Reason: c.reason, Seen: c.seen, DryRun: c.dryRun,
 	})
 	if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
 		return c.nameLastChange(ctx, kinds[0].Subject, err)
@@ -208,8 +237,12 @@ func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {
 	if c.dryRun {
 		verb, end = "would have", "; nothing was changed"
 	}
-	text := fmt.Sprintf("%s %s concurrency %d (before: %d) and rate limit %s (before: %s)%s", changed.Subject, verb,
-		changed.Concurrency, changed.Before.Concurrency, ratetext.Limit(changed.RateLimit), ratetext.Limit(changed.Before.RateLimit), end)
+	text := fmt.Sprintf("%s %s concurrency %s (before: %s) and rate limit %s (before: %s)%s", changed.Subject, verb,
+		ratetext.Concurrency(changed.Concurrency), ratetext.Concurrency(changed.Before.Concurrency),
+		ratetext.Limit(changed.RateLimit), ratetext.Limit(changed.Before.RateLimit), end)
+	if c.endPause {
+		text = fmt.Sprintf("%s %s no pause%s", changed.Subject, verb, end)
+	}
 	return c.printResult(clean(text), struct {
 		ops.ChangedLimits
 		DryRun bool `json:"dry_run,omitzero"`
@@ -218,7 +251,7 @@ func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {
 
 // nameLastChange adds to a refusal who has changed the limits last, if that is known.
 func (c *call) nameLastChange(ctx context.Context, subject countersign.Subject, refusal error) error {
-	kinds, err := ops.ReadLimits(ctx, c.db, ops.Filter{Trigger: subject})
+	kinds, err := c.readLimitsOf(ctx, subject)
 	if err != nil || kinds[0].LastChange == nil {
 		return refusal
 	}

@@ -82,6 +82,8 @@ func remarkOn(i ops.Item) string {
 		return strings.TrimSuffix(count(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
 	case i.OldStep.Name != "":
 		return strings.TrimSuffix("a retry can repeat an effect, because a key is older than 24 hours; "+firstLine(i.Error), "; ")
+	case i.Limit != "":
+		return strings.TrimSuffix(i.Wait+": "+waitForLimit(i)+"; "+firstLine(i.Error), "; ")
 	case i.Error == "" && i.WaitsFor != "":
 		return firstLine("waits for " + i.WaitsFor)
 	case i.Wait == "" || i.Wait == i.State:

@@ -22,6 +22,9 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	if err := c.printLimitsInStatus(ctx); err != nil {
+		return false, err
+	}
 	return found, c.printStorage(ctx)
 }
 

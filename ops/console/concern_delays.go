@@ -25,6 +25,7 @@ const (
 	busyRunners
 	fullConcurrency
 	workingRateLimit
+	fullNamedLimit
 	possibleRateLimit // the store does not tell why jobs wait
 	heldOrderKey
 )
@@ -92,6 +93,8 @@ func causeOf(p ops.Place, allLimits map[countersign.Subject]ops.Limits) delayCau
 	limits, hasLimits := allLimits[p.Subject]
 	isFirstOfKeyDue := p.Running == 0 && p.Waiting > p.Waits.BehindOrderKey // it can be retrying, and so is not among Waits.Due
 	switch {
+	case p.Limited > 0:
+		return fullNamedLimit
 	case rateLimited(p) > 0:
 		return workingRateLimit
 	case p.Running == 0 && p.Abandoned > 0:
@@ -161,6 +164,11 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 		f.Headline = d.countJobs(rateLimited(d.group.Place), "waits for the rate limit", "wait for the rate limit")
 		f.Note = ""
 		f.Advice = rateLimitAdvice(p, late.limits.RateLimit, d.now)
+	case fullNamedLimit:
+		f.Headline = d.countJobs(d.group.Limited, "waits for a named limit", "wait for a named limit")
+		f.Note = ""
+		f.Advice = "The limit " + p.Limit + " is used up or paused, so more workers would not help. The oldest job has waited for " + formatDuration(p.Age(d.now)) + "."
+		f.Buttons = append(f.Buttons, limitButton(p))
 	case possibleRateLimit:
 		f.Advice = "Its rate limit of " + ratetext.Limit(late.limits.RateLimit) + " can be the cause. If no job begins at all, a worker is missing."
 	case heldOrderKey:

@@ -31,7 +31,8 @@ type Operator struct {
 	// MayErase lets the operator erase the data of an id for good. MayAct does not include it.
 	MayErase bool
 
-	// MayChangeLimits lets the operator change the concurrency and the rate limit of job kinds. MayAct does not include it.
+	// MayChangeLimits lets the operator change the concurrency and the rate limit of job kinds and of named limits, and end the pause
+	// of a named limit. MayAct does not include it.
 	MayChangeLimits bool
 }
 
@@ -119,17 +120,18 @@ func needsMayAct(o Operator) error {
 }
 
 var routes = map[string]route{
-	"overview":  {get: showOverview},
-	"list":      {get: showList},
-	"search":    {get: showSearch},
-	"story":     {get: showStory},
-	"audit":     {get: showAudit},
-	"processes": {get: showProcesses},
-	"storage":   {get: showStorage},
-	"action":    {get: previewAction, post: doAction, refuse: needsMayAct},
-	"bulk":      {get: previewBulk, post: doBulk, refuse: needsMayAct},
-	"erase":     eraseRoute,
-	"limits":    limitsRoute,
+	"overview":     {get: showOverview},
+	"list":         {get: showList},
+	"search":       {get: showSearch},
+	"story":        {get: showStory},
+	"audit":        {get: showAudit},
+	"processes":    {get: showProcesses},
+	"storage":      {get: showStorage},
+	"action":       {get: previewAction, post: doAction, refuse: needsMayAct},
+	"bulk":         {get: previewBulk, post: doBulk, refuse: needsMayAct},
+	"erase":        eraseRoute,
+	"limits":       limitsRoute,
+	"named-limits": namedLimitsRoute,
 }
 
 // ServeHTTP implements [http.Handler].

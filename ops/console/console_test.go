@@ -94,7 +94,7 @@ func TestEveryLinkLeadsToASafePage(t *testing.T) {
 			require.NotContains(t, p.main(), forbidden, p.url.String())
 		}
 	}
-	assert.Equal(t, map[string]bool{"": true, "overview": true, "processes": true, "storage": true, "list": true, "search": true, "story": true, "action": true, "bulk": true, "audit": true}, kinds)
+	assert.Equal(t, map[string]bool{"": true, "overview": true, "processes": true, "storage": true, "named-limits": true, "list": true, "search": true, "story": true, "action": true, "bulk": true, "audit": true}, kinds)
 	assert.Equal(t, before, exportOf(t, shop), "GET changes nothing")
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/ratetext"
@@ -49,6 +50,10 @@ type kindLimits struct {
 	Concurrency, Rate limit
 	HasCode           bool
 	LastChange        *ops.Act
+
+	// These are of a named limit, or of its key.
+	Named       inspect.LimitAddress
+	PausedUntil time.Time
 }
 
 // A limit is one value in words. Code is empty if the store does not know what the code says.
@@ -72,31 +77,46 @@ func (k kindLimits) FollowsProgram() bool { return k.Concurrency.From != "" && !
 // CanReset reports whether a reset would change anything.
 func (k kindLimits) CanReset() bool {
 	isConfigured := k.Concurrency.IsConfigured() || k.Rate.IsConfigured()
+	if k.Named.Name != "" {
+		return k.HasOverride()
+	}
 	return k.HasOverride() || (k.HasCode && isConfigured)
 }
 
-func kindLimitsOf(k ops.KindLimits) kindLimits {
+func kindLimitsOf(k ops.LimitUse) kindLimits {
 	shown := kindLimits{Label: inspect.Label(k.Name), URL: limitsLink(k.Subject), HasCode: k.Code != nil, LastChange: k.LastChange}
-	shown.Concurrency = limit{Value: formatNumber(k.Concurrency), From: k.ConcurrencyFrom}
+	shown.Concurrency = limit{Value: formatConcurrency(k.Concurrency), From: k.ConcurrencyFrom}
 	shown.Rate = limit{Value: ratetext.Limit(k.RateLimit), From: k.RateLimitFrom}
 	if k.Code != nil {
-		shown.Concurrency.Code = formatNumber(k.Code.Concurrency)
+		shown.Concurrency.Code = formatConcurrency(k.Code.Concurrency)
 		shown.Rate.Code = ratetext.Limit(k.Code.RateLimit)
 	}
 	if k.Tenant != countersign.DefaultScope().Namespace {
 		shown.Tenant = k.Tenant
 	}
+	if address, isNamed := inspect.ParseLimitSubject(k.Subject); isNamed {
+		shown.Label = address.Name
+		shown.Named = address
+		shown.PausedUntil = k.PausedUntil
+	}
 	return shown
+}
+
+func formatConcurrency(n int) string {
+	if n == 0 {
+		return ratetext.Concurrency(n)
+	}
+	return formatNumber(n)
 }
 
 func showLimits(r *request) (response, error) {
 	f := ops.Filter{Trigger: countersign.Subject(r.query.Get("subject")), Name: r.query.Get("name"), Tenant: r.query.Get("tenant")}
-	kinds, err := r.store.limits(r.Context(), f)
+	kinds, err := r.store.limitUses(r.Context(), f)
 	if err != nil {
 		return response{}, err
 	}
 	if len(kinds) == 1 {
-		data := limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: limitsFormFor(kinds[0])}
+		data := limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: limitsFormFor(kinds[0].KindLimits)}
 		data.IsSaved = r.query.Get("done") == kinds[0].Seen // an old link must not confirm a later change
 		return limitsResponse(http.StatusOK, data), nil
 	}
@@ -121,12 +141,12 @@ func changeLimits(r *request) (response, error) {
 	if subject == "" {
 		return response{}, errBadForm
 	}
-	kinds, err := r.store.limits(r.Context(), ops.Filter{Trigger: subject})
+	kinds, err := r.store.limitUses(r.Context(), ops.Filter{Trigger: subject})
 	if err != nil {
 		return response{}, err
 	}
-	form := postedLimitsForm(r, limitsFormFor(kinds[0]))
-	change, objection := form.change(kinds[0])
+	form := postedLimitsForm(r, limitsFormFor(kinds[0].KindLimits))
+	change, objection := form.change(kinds[0].KindLimits)
 	if objection == "" {
 		changed, err := r.store.changeLimits(r.Context(), change)
 		if err == nil {
@@ -147,11 +167,11 @@ func changeLimits(r *request) (response, error) {
 
 // staleLimits answers a form that came too late, with a new one for the limits as they are now.
 func staleLimits(r *request, subject countersign.Subject, sent limitsForm) (response, error) {
-	kinds, err := r.store.limits(r.Context(), ops.Filter{Trigger: subject})
+	kinds, err := r.store.limitUses(r.Context(), ops.Filter{Trigger: subject})
 	if err != nil {
 		return response{}, err
 	}
-	form := limitsFormFor(kinds[0])
+	form := limitsFormFor(kinds[0].KindLimits)
 	form.Reason = sent.Reason
 	form.Objection = "Nothing was changed, because the limits have changed since you looked at them. This is how they are now."
 	if last := kinds[0].LastChange; last != nil {

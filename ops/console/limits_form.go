@@ -19,6 +19,7 @@ type limitsForm struct {
 	Burst       string
 	Periods     []ratetext.Unit // to choose from
 	IsReset     bool
+	IsResume    bool
 	Reason      string
 	Seen        string
 	Objection   string // why it was not accepted
@@ -27,7 +28,7 @@ type limitsForm struct {
 // limitsFormFor returns the form with the limits in effect.
 func limitsFormFor(k ops.KindLimits) limitsForm {
 	form := limitsForm{Period: time.Minute.String(), Periods: ratetext.Units(), Seen: k.Seen}
-	if k.ConcurrencyFrom != ops.FromDefault { // sending the default back would hide the value that the first claim brings
+	if k.ConcurrencyFrom != ops.FromDefault && k.Concurrency != 0 { // sending the default back would hide the value that the first claim brings
 		form.Concurrency = strconv.Itoa(k.Concurrency)
 	}
 	rate := k.RateLimit
@@ -53,6 +54,7 @@ func postedLimitsForm(r *request, form limitsForm) limitsForm {
 		}
 	}
 	form.IsReset = r.PostForm.Has("reset")
+	form.IsResume = r.PostForm.Has("resume")
 	form.Reason = strings.TrimSpace(r.PostForm.Get("reason"))
 	form.Seen = r.PostForm.Get("seen")
 	return form
@@ -60,13 +62,13 @@ func postedLimitsForm(r *request, form limitsForm) limitsForm {
 
 // change returns the request for the values that differ from the limits in effect, or else what is wrong with the form.
 func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection string) {
-	c := ops.LimitsChange{Subject: now.Subject, Reset: f.IsReset, Reason: f.Reason, Seen: f.Seen}
+	c := ops.LimitsChange{Subject: now.Subject, Reset: f.IsReset, Resume: f.IsResume, Reason: f.Reason, Seen: f.Seen}
 	switch {
 	case f.Seen == "":
 		return c, "The form is incomplete. Load this page again."
 	case f.Reason == "":
 		return c, "Give a reason. It is kept in the audit log."
-	case f.IsReset:
+	case f.IsReset, f.IsResume:
 		return c, ""
 	}
 	concurrency, isNumber := parseCount(f.Concurrency, 1)
@@ -92,7 +94,8 @@ func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection st
 	}
 	// A colleague may have set the same values. The store decides whether the form is stale, and the operator learns who was first.
 	c.Concurrency = now.Concurrency
-	c.DryRun = true // it must not become an override
+	c.Reset = c.Concurrency == 0 // a named limit can have none to repeat
+	c.DryRun = true              // it must not become an override
 	return c, ""
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -22,6 +23,7 @@ type listPage struct {
 	Failures     failureGroups
 	Records      []record
 	Bulk         []button // for all that the filter finds
+	Related      []button // to other pages
 	Selection    selectionForm
 	Pager        pager
 }
@@ -40,6 +42,9 @@ func showList(r *request) (response, error) {
 	all.After = ""
 	all.Limit = 0
 	data := &listPage{Title: kind.title, About: kind.about, Form: r.filterForm(kind, f)}
+	if kind.kind == countersign.TriggerSubject {
+		data.Related = []button{{Label: "Named limits", URL: namedLimitLink("")}}
+	}
 	res := response{template: "list", title: kind.title, section: listLink(kind.kind), data: data}
 	if objection, isTyped := objectionToFilter(err); isTyped {
 		data.Form.Objection = objection

@@ -121,6 +121,9 @@ type record struct {
 	Sender          *record // the cause of an outbox message
 	IsOriginUnknown bool
 
+	Limit        *record // the named limit that a job waits for
+	LimitedUntil time.Time
+
 	State      string // see [badgeOf]
 	Since      time.Time
 	Due        time.Time
@@ -175,6 +178,9 @@ type button struct {
 
 // recordOf returns what a subject alone says about a record.
 func recordOf(s countersign.Subject) record {
+	if address, isLimit := inspect.ParseLimitSubject(s); isLimit {
+		return record{Subject: s, Kind: "other", Label: address.Label(), URL: namedLimitLink(s)}
+	}
 	kind, names, err := s.Parse()
 	if err != nil {
 		return record{Subject: s, Kind: "other", Label: string(s)}
@@ -234,6 +240,10 @@ func (r *request) record(item ops.Item) record {
 	rec.Note = item.Note
 	rec.HasOldStep = item.OldStep.Name != ""
 	rec.WaitsFor = item.WaitsFor
+	if item.Limit != "" {
+		rec.Limit = new(recordOf(item.Limit))
+		rec.LimitedUntil = item.LimitedUntil
+	}
 	for _, action := range item.Actions {
 		if v, offered := verbFor(rec.Kind, action); offered && r.operator.MayAct {
 			rec.Buttons = append(rec.Buttons, button{Label: v.Label, URL: actionLink(item.Subject, action), IsPrimary: isRemedy(item, action, v)})

@@ -124,6 +124,10 @@ func (o *operations) EndEffectDelay(ctx context.Context, owner, id string, act a
 	return outbox.EndDelay(ctx, o.relays, owner, id, act)
 }
 
+func (o *operations) ChangeNamedLimit(ctx context.Context, req inspect.ChangeNamedLimit) (found bool, err error) {
+	return jobs.ChangeNamedLimit(ctx, o.queues, req)
+}
+
 func (o *operations) CountBehind(ctx context.Context, effects []inspect.Effect) ([]inspect.Behind, error) {
 	return outbox.CountBehind(ctx, o.db, effects)
 }

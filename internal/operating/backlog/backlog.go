@@ -78,6 +78,9 @@ type Place struct {
 	DueSince           time.Time
 	RateLimitedRetries int
 
+	Limited int
+	Limit   string
+
 	Messages int
 	RetryAt  time.Time
 

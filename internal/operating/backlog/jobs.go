@@ -2,6 +2,8 @@ package backlog
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -75,6 +77,7 @@ func TriggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	if p.Paused {
 		p.addNote("paused by %s: %s", t.Settings.Paused.Operator, t.Settings.Paused.Reason)
 	}
+	p.addNamedLimits(detail.ByLimit)
 	p.describeLimits(t.Settings.RateLimit)
 	isFlow := jobstep.IsFlow(t.Trigger)
 	if p.Held > 0 && !isFlow {
@@ -95,7 +98,7 @@ func HasCutCount(t occurrence.TriggerStatus) bool {
 	return max(t.Counts[occurrence.Waiting], t.Counts[occurrence.InProgress], t.Counts[occurrence.Quarantined]) >= occurrence.MaxCount
 }
 
-// RateLimited returns how many jobs could begin but for the rate limit, whether or not they have failed before.
+// RateLimited returns how many jobs could begin but for the rate limit or a named limit, whether or not they have failed before.
 func (p Place) RateLimited() int { return p.Waits.RateLimited + p.RateLimitedRetries }
 
 // WithoutFailures returns the place with the age of the job that has been due longest, which first failures don't count for.
@@ -107,10 +110,24 @@ func (p Place) WithoutFailures() Place {
 	return p
 }
 
+// addNamedLimits tells of the jobs that wait for named limits. It names no keys, because health shows the note to anybody.
+func (p *Place) addNamedLimits(byLimit map[string]int) {
+	for _, name := range slices.Sorted(maps.Keys(byLimit)) {
+		if byLimit[name] > byLimit[p.Limit] {
+			p.Limit = name
+		}
+		jobs := min(byLimit[name], p.RateLimited()-p.Limited) // that count is cut
+		if jobs > 0 {
+			p.Limited += jobs
+			p.addNote("%s for the limit %q, as planned", p.counted(jobs, "job waits", "jobs wait"), name)
+		}
+	}
+}
+
 // describeLimits tells of the jobs that no further worker would help. They still count as late: the age limit is the user's
 // promise of how long a job may wait, and jobs that arrive faster than a rate limit pile up without end.
 func (p *Place) describeLimits(limit occurrence.RateLimit) {
-	switch limited := p.RateLimited(); {
+	switch limited := p.RateLimited() - p.Limited; {
 	case limited > 0:
 		p.addNote("%s for the rate limit, as planned", p.counted(limited, "job waits", "jobs wait"))
 	case limit != (occurrence.RateLimit{}) && p.Waiting > 0:

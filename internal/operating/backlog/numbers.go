@@ -1,6 +1,7 @@
 package backlog
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -68,6 +69,8 @@ func (p *Place) AddCounts(other Place) {
 	p.Waits = AddWaits(p.Waits, ByWait(other.Waits))
 	p.Failing += other.Failing
 	p.RateLimitedRetries += other.RateLimitedRetries
+	p.Limited += other.Limited
+	p.Limit = cmp.Or(p.Limit, other.Limit)
 	p.Messages += other.Messages
 	p.Deadlocked += other.Deadlocked
 	p.OldSteps += other.OldSteps

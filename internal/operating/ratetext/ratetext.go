@@ -44,3 +44,11 @@ func Limit(limit occurrence.RateLimit) string {
 	}
 	return text
 }
+
+// Concurrency returns the number, or "none" for the 0 of a named limit that has only a rate.
+func Concurrency(n int) string {
+	if n == 0 {
+		return "none"
+	}
+	return fmt.Sprint(n)
+}

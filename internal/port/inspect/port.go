@@ -34,6 +34,9 @@ type Port interface {
 	// changes nothing, and says why.
 	EndEffectDelay(ctx context.Context, owner, id string, act audit.Act) (DelayResult, error)
 
+	// ChangeNamedLimit stores what the request decides under the limit's lock, with its act. Waiting workers learn of it.
+	ChangeNamedLimit(ctx context.Context, req ChangeNamedLimit) (found bool, err error)
+
 	// CountBehind returns what waits behind each of these queued effects, which have different owners. It reads a limited number of rows
 	// for all of them together.
 	CountBehind(ctx context.Context, effects []Effect) ([]Behind, error)

@@ -24,7 +24,8 @@ type JobWait struct {
 	IsPaused     bool      // its trigger is
 	LosesLeases  bool      // it is retrying because its workers die, so its LastError is empty or an old one
 
-	Deadlock Deadlock // zero unless it is a flow in one
+	Limit    LimitWait // zero unless a named limit keeps it from beginning
+	Deadlock Deadlock  // zero unless it is a flow in one
 }
 
 // A Deadlock is flows that wait for each other, because the order keys of parents and children form a cycle.

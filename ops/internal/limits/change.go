@@ -30,6 +30,7 @@ type Change struct {
 	RateLimit   occurrence.RateLimit
 	NoRateLimit bool
 	Reset       bool
+	Resume      bool
 	Operator    string
 	Reason      string
 	Seen        string
@@ -42,8 +43,11 @@ type Changed struct {
 	Before Limits
 }
 
-// Apply changes the limits of one job kind: see ops.ChangeLimits.
+// Apply changes the limits of one job kind, or a named limit: see ops.ChangeLimits.
 func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
+	if address, isNamed := inspect.ParseLimitSubject(c.Subject); isNamed {
+		return c.applyNamed(ctx, s, address)
+	}
 	req, err := c.request()
 	if err != nil {
 		return Changed{}, err
@@ -94,23 +98,14 @@ var errUnknownCode = &countersign.MalformedError{
 // request checks the change, and returns it as the store takes it.
 func (c Change) request() (occurrence.ConfigureTrigger, error) {
 	kind, names, err := c.Subject.Parse()
-	hasValues := c.Concurrency != 0 || c.RateLimit != (occurrence.RateLimit{}) || c.NoRateLimit
 	switch {
 	case err != nil:
 	case kind != countersign.TriggerSubject:
 		err = &countersign.MalformedError{Field: "subject", Reason: "is not that of a job kind"}
-	case c.Concurrency < 0 || c.Concurrency > maxConcurrency:
-		err = &countersign.MalformedError{Field: "concurrency", Reason: "is not between 1 and 1000000"}
-	case c.Reset && hasValues:
-		err = &countersign.MalformedError{Field: "request", Reason: "is to reset the limits and to set them"}
-	case !c.Reset && !hasValues:
-		err = &countersign.MalformedError{Field: "request", Reason: "changes no limit"}
-	case c.Reason == "":
-		err = &countersign.MalformedError{Field: "reason", Reason: "is empty"}
-	case c.Operator == reserved.Application:
-		err = &countersign.MalformedError{Field: "operator", Reason: "is reserved for the application's own code: use your name"}
+	case c.Resume:
+		err = &countersign.MalformedError{Field: "request", Reason: "is to end the pause of a named limit, and names a job kind: use the action resume"}
 	default:
-		err = cmp.Or(countersign.CheckIdentity("operator", c.Operator), countersign.CheckText("reason", c.Reason, maxLimitsReasonBytes))
+		err = c.check(maxConcurrency)
 	}
 	if err != nil {
 		return occurrence.ConfigureTrigger{}, err
@@ -120,6 +115,26 @@ func (c Change) request() (occurrence.ConfigureTrigger, error) {
 		LiveLeases: c.Concurrency, RateLimit: c.RateLimit, NoRateLimit: c.NoRateLimit,
 	}
 	return req, req.Check()
+}
+
+// check checks all but the subject and the rate limit.
+func (c Change) check(mostConcurrency int) error {
+	hasValues := c.Concurrency != 0 || c.RateLimit != (occurrence.RateLimit{}) || c.NoRateLimit
+	switch {
+	case c.Concurrency < 0 || c.Concurrency > mostConcurrency:
+		return &countersign.MalformedError{Field: "concurrency", Reason: fmt.Sprint("is not between 1 and ", mostConcurrency)}
+	case c.Reset && hasValues:
+		return &countersign.MalformedError{Field: "request", Reason: "is to reset the limits and to set them"}
+	case c.Resume && (c.Reset || hasValues):
+		return &countersign.MalformedError{Field: "request", Reason: "is to end a pause and to change the limits"}
+	case !c.Reset && !c.Resume && !hasValues:
+		return &countersign.MalformedError{Field: "request", Reason: "changes no limit"}
+	case c.Reason == "":
+		return &countersign.MalformedError{Field: "reason", Reason: "is empty"}
+	case c.Operator == reserved.Application:
+		return &countersign.MalformedError{Field: "operator", Reason: "is reserved for the application's own code: use your name"}
+	}
+	return cmp.Or(countersign.CheckIdentity("operator", c.Operator), countersign.CheckText("reason", c.Reason, maxLimitsReasonBytes))
 }
 
 // A plan has the limits before and after a change, and the complete request that makes them so.
@@ -277,7 +292,7 @@ func (k *Kind) setLimits(from Kind) {
 func (p *plan) describe(isReset bool) string {
 	var parts []string
 	if isReset || p.req.LiveLeases != 0 {
-		parts = append(parts, fmt.Sprintf("concurrency from %d to %d", p.before.Concurrency, p.after.Concurrency))
+		parts = append(parts, fmt.Sprintf("concurrency from %s to %s", ratetext.Concurrency(p.before.Concurrency), ratetext.Concurrency(p.after.Concurrency)))
 	}
 	if isReset || changesRateLimit(p.req) {
 		parts = append(parts, fmt.Sprintf("rate limit from %s to %s", ratetext.Limit(p.before.RateLimit), ratetext.Limit(p.after.RateLimit)))

@@ -1,4 +1,4 @@
-// Package limits reads and changes the concurrency and the rate limit of job kinds, and says where each value comes from.
+// Package limits reads and changes the concurrency and the rate limit of job kinds and of named limits, and says where each value comes from.
 //
-// It writes only through ConfigureTrigger. It chooses queues as package list does, and reads through package record.
+// It changes kinds through ConfigureTrigger, and named limits through the port. It chooses queues as package list does, and reads through package record.
 package limits

@@ -54,6 +54,8 @@ type Item struct {
 	MoreAttempts bool
 	Due          time.Time
 	Wait         string
+	Limit        countersign.Subject
+	LimitedUntil time.Time
 	Flow         string
 	WaitsFor     string
 	IsDeadlocked bool

@@ -73,6 +73,11 @@ func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
 	i.Due = o.DueAt
 	i.Since = wait.FailingSince
 	i.Note = NoteOfWait(wait.Reason, o)
+	if wait.Limit.Name != "" {
+		i.Limit = wait.Limit.Subject()
+		i.LimitedUntil = wait.Limit.Until
+		i.Note = noteOfLimit(wait.Limit)
+	}
 	if wait.Reason == jobwait.Held {
 		i.State = StateHeld
 		i.Since = o.HeldSince
@@ -89,6 +94,16 @@ func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
 	if _, canWake := v.DB.(occurrence.Waker); canWake && o.DueAt.After(v.Now) && endsByRun(wait.Reason) {
 		i.Actions = []Action{Run, Cancel}
 	}
+}
+
+func noteOfLimit(wait inspect.LimitWait) string {
+	switch {
+	case wait.IsPaused:
+		return fmt.Sprintf("It waits for the %s, which is paused until %s because a job was throttled.", wait.Label(), FormatTime(wait.Until))
+	case !wait.Until.IsZero():
+		return fmt.Sprintf("It waits for its turn under the %s, whose rate lets the next job begin at %s.", wait.Label(), FormatTime(wait.Until))
+	}
+	return fmt.Sprintf("It waits for its turn under the %s.", wait.Label())
 }
 
 // endsByRun reports whether a job that is run early gets any further. One that waits for a signal, for children or for a decision

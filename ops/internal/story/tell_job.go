@@ -171,6 +171,9 @@ func withOrder(o occurrence.Occurrence) string {
 	if o.OrderKey != "" {
 		text += ", after earlier ones with the order key " + o.OrderKey
 	}
+	if o.LimitKey != "" {
+		text += ", with the limit key " + o.LimitKey
+	}
 	return text
 }
 

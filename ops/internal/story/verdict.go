@@ -319,6 +319,9 @@ func (j judge) judgeWait(i record.Item) (urgency, string) {
 
 // judgeReason judges a waiting job by the reason of its wait alone.
 func (j judge) judgeReason(i record.Item) (urgency, string) {
+	if limit, isLimited := inspect.ParseLimitSubject(i.Limit); isLimited && i.Wait != string(jobwait.Retrying) {
+		return stillWaiting, "waits for the " + limit.Label() + phrase(", at least until ", i.LimitedUntil)
+	}
 	switch jobwait.Wait(i.Wait) {
 	case jobwait.Retrying:
 		return beingRetried, "is retrying" + phrase(" since ", i.Since) + j.nextAttempt(i)

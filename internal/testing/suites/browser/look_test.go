@@ -113,6 +113,12 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("storage-unknown", unpruned+"?page=storage")
 	visit("storage", waits+"?page=storage")
 
+	limited := countersigntest.Memory(t).Open()
+	incident.FillLimits(t, limited)
+	limits, _ := serve(t, limited)
+	visit("named-limits", limits+"?page=named-limits")
+	visit("named-limit-key", limits+"?page=limits&subject=limit/default/endpoint/busy")
+
 	db := countersigntest.Memory(t).Open()
 	empty, _ := serve(t, db)
 	visit("empty", empty)

@@ -349,7 +349,7 @@ func (c console) compareJobs(t *testing.T) {
 			want = append(want, map[string]string{
 				"trigger": o.Trigger, "idempotency_id": o.IdempotencyID, "state": string(o.State), "attempt": fmt.Sprint(o.Attempt), "last_error": o.LastError,
 				"recorded_at": shown(o.RecordedAt), "due_at": shown(o.DueAt), "worker": o.Worker, "lease_until": shown(o.LeaseUntil), "ended_at": shown(o.EndedAt),
-				"priority": fmt.Sprint(o.Priority), "order_key": o.OrderKey, "cause": string(o.Cause), "payload": string(o.Payload),
+				"priority": fmt.Sprint(o.Priority), "order_key": o.OrderKey, "limit_key": o.LimitKey, "cause": string(o.Cause), "payload": string(o.Payload),
 				"event_store": scope.EventStore, "namespace": scope.Namespace, "id": o.ID, "subject": "job/" + o.ID,
 				"claimed_at": shown(o.ClaimedAt), "all_attempts": fmt.Sprint(o.Attempt),
 			})

@@ -27,9 +27,12 @@ type recordTables struct {
 // tablesByKind leaves out [inspect.OtherRecords], which has all other tables.
 var tablesByKind = map[inspect.RecordKind]recordTables{
 	inspect.AnswerRecords: {counted: tables(&schema.AnswerTable.Table)},
-	inspect.JobRecords:    {counted: tables(&schema.OccurrenceTable.Table), parts: tables(&schema.UniqueKeyTable.Table)},
-	inspect.JobIDRecords:  {counted: tables(&schema.IDTable.Table)},
-	inspect.StepRecords:   {counted: tables(&schema.EffectReceiptTable.Table)},
+	inspect.JobRecords: {
+		counted: tables(&schema.OccurrenceTable.Table),
+		parts:   tables(&schema.UniqueKeyTable.Table, &schema.LimitTable.Table, &schema.LimitedTriggerTable.Table, &schema.LimitKeyTable.Table),
+	},
+	inspect.JobIDRecords: {counted: tables(&schema.IDTable.Table)},
+	inspect.StepRecords:  {counted: tables(&schema.EffectReceiptTable.Table)},
 	inspect.OutboxRecords: {
 		counted: tables(&schema.OutboxTable.Table),
 		parts:   tables(&schema.ReceiptTable.Table, &schema.MarkTable.Table, &schema.RelayLeaseTable.Table, &schema.ParkedTable.Table),

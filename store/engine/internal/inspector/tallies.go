@@ -83,6 +83,7 @@ type tally struct {
 	schema.QueueTriggerRow
 	jobCounts
 	waitCounts
+	slotCounts
 	hasJobs bool // in any phase, also one that was not counted
 	oldest  waitingJob
 
@@ -169,7 +170,9 @@ func readTallies(ctx context.Context, db driver.Reader, scopes scopesByKey, trig
 	if err := countUnread(ctx, db, scopes, tallies); err != nil {
 		return nil, err
 	}
-	settleReasons(tallies, now)
+	if err := settleReasons(ctx, db, scopes, tallies, now); err != nil {
+		return nil, err
+	}
 	if err := findUsedTriggers(ctx, db, tallies); err != nil {
 		return nil, err
 	}
@@ -207,9 +210,8 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 		Unread:      t.unread,
 		IsUnreadCut: t.unread == mostUnread,
 	}
-	if t.isRateLimited {
-		d.RateLimitedRetries = min(t.dueRetries, d.ByWait[jobwait.Retrying])
-	}
+	d.RateLimitedRetries = min(t.limitedRetries, d.ByWait[jobwait.Retrying])
+	d.ByLimit = t.byLimit
 	if t.failing > 0 {
 		d.Failing = min(t.failing, occurrence.MaxCount)
 		d.FailingSince = t.longestFailing.since
@@ -298,6 +300,7 @@ func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases c
 	for _, t := range tallies {
 		t.jobCounts = jobCounts{counts: map[schema.Phase]int{}}
 		t.waitCounts = newWaitCounts()
+		t.slotCounts = slotCounts{}
 		for _, p := range phases.plain {
 			plain.Add(t.In(p))
 		}
@@ -316,6 +319,9 @@ func countUpTo(ctx context.Context, db driver.Reader, tallies []*tally, phases c
 		t := byKey[row.QueueTrigger()]
 		t.add(&row, now)
 		t.addUnfinished(&row, now)
+		if row.Phase == schema.Ready {
+			t.addReady(&row)
+		}
 	}
 	for _, t := range tallies {
 		for _, n := range t.counts {

@@ -13,8 +13,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+const dueTimeColumns = "queue_key number trigger_id phase at order_key idempotency_id recorded_at due_at acts"
+
 var (
-	dueTimesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at order_key idempotency_id recorded_at due_at acts"))
+	dueTimesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show(dueTimeColumns))
 	headsOfOrder  = table.With(jobqueue.FirstOfOrder, table.Show("queue_key number trigger_id phase at order_key recorded_at not_before due_at acts"))
 )
 
@@ -88,10 +90,11 @@ func readSamples(ctx context.Context, db driver.Reader, tallies []*tally) (map[s
 	samples := map[schema.QueueTriggerKey]*sample{}
 	next := table.Find(dueTimesAfter)
 	for _, t := range tallies {
+		starts := []schema.OccurrenceRow{t.after(schema.Ready, int64(schema.LastSlot)), t.after(schema.Delayed, math.MinInt64), t.after(schema.Leased, math.MinInt64)}
 		for i, due := range []int{t.counts[schema.Ready], t.counts[schema.Delayed] - t.later, t.abandoned} {
 			if due > 0 {
 				samples[t.Key()] = &sample{tally: t}
-				next.Add(t.after([]schema.Phase{schema.Ready, schema.Delayed, schema.Leased}[i], math.MinInt64))
+				next.Add(starts[i])
 			}
 		}
 	}
@@ -121,7 +124,7 @@ func readSamples(ctx context.Context, db driver.Reader, tallies []*tally) (map[s
 			next.Add(s.tally.after(schema.Ready, row.At))
 		}
 	}
-	return samples, nil
+	return samples, sampleSlots(ctx, db, samples, limit)
 }
 
 // after returns the look-up for the jobs in a phase whose place is greater than at.

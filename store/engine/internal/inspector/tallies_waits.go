@@ -37,8 +37,11 @@ type waitCounts struct {
 	failing        int
 	longestFailing failingJob
 
-	dueRetries    int  // the retrying jobs whose delay is over
-	isRateLimited bool // set by settleReasons
+	dueByKey map[string]dueJobs // by limit key. Those among ordered are added by settleReasons
+
+	// These are set by settleReasons: see [port.Detail].
+	limitedRetries int
+	byLimit        map[string]int
 
 	orderedParents []orderedJob // the flows that have an order key, and await children
 	oldFlows       []uint64     // the held or retrying flows that are old enough to have an [inspect.OldStep]
@@ -47,7 +50,14 @@ type waitCounts struct {
 type orderedJob struct {
 	number    uint64
 	orderKey  string
+	limitKey  string
 	isBlocked bool
+}
+
+// dueJobs can begin if the limits let them.
+type dueJobs struct {
+	fresh   int
+	retries int // the retrying ones whose delay is over
 }
 
 type failingJob struct {
@@ -58,7 +68,14 @@ type failingJob struct {
 }
 
 func newWaitCounts() waitCounts {
-	return waitCounts{byWait: map[jobwait.Wait]int{}, orders: orderKeys{}, waitsFor: map[string]int{}}
+	return waitCounts{
+		byWait: map[jobwait.Wait]int{}, orders: orderKeys{}, waitsFor: map[string]int{}, dueByKey: map[string]dueJobs{}, byLimit: map[string]int{},
+	}
+}
+
+func (c *waitCounts) addDue(limitKey string, more dueJobs) {
+	due := c.dueByKey[limitKey]
+	c.dueByKey[limitKey] = dueJobs{fresh: due.fresh + more.fresh, retries: due.retries + more.retries}
 }
 
 // addUnfinished counts a row with the waitColumns.
@@ -79,10 +96,12 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 	case wait == jobwait.Retrying:
 		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
 		if !f.IsLater {
-			c.dueRetries++
+			c.addDue(row.LimitKey, dueJobs{retries: 1})
 		}
 	case wait == jobwait.Due && row.OrderKey != "":
-		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.IsBlocked()})
+		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.LimitKey, row.IsBlocked()})
+	case wait == jobwait.Due:
+		c.addDue(row.LimitKey, dueJobs{fresh: 1})
 	case wait == jobwait.Children && row.OrderKey != "":
 		c.orderedParents = append(c.orderedParents, orderedJob{number: row.Number, orderKey: row.OrderKey})
 	}
@@ -119,27 +138,57 @@ func (c *waitCounts) addFailing(job failingJob) {
 	c.failing++
 }
 
-// settleReasons moves the jobs that wait for their order key or for a rate limit out of "due". tallies has whole queues.
-func settleReasons(tallies []*tally, now time.Time) {
+// settleReasons moves the jobs that wait for their order key or for a limit out of "due". tallies has whole queues.
+func settleReasons(ctx context.Context, db driver.Reader, scopes scopesByKey, tallies []*tally, now time.Time) error {
 	o := newObstacles(now)
+	due := map[limitedJobs]bool{}
 	for _, t := range tallies {
 		o.triggers[t.Key()] = t.QueueTriggerRow
 		o.running[t.Key()] = t.counts[schema.Leased] - t.abandoned
 		o.orders[t.Key()] = t.orders
 	}
 	for _, t := range tallies {
-		t.isRateLimited = o.isRateLimited(t.Key())
-		facts := jobwait.Facts{IsRateLimited: t.isRateLimited}
-		withoutKey := t.byWait[jobwait.Due] - len(t.ordered)
-		t.byWait[jobwait.Due] = 0
-		t.byWait[facts.Wait()] += withoutKey
-		for _, job := range t.ordered {
-			// The mark of a claim can be out of date, so it counts only where the job before can have been missed.
-			facts.IsBehindOrderKey = o.isBehind(t.Key(), job.orderKey, job.number) || (t.isCut && job.isBlocked)
-			t.byWait[facts.Wait()]++
+		t.settleOrder(o)
+		for limitKey := range t.dueByKey {
+			due[limitedJobs{t.Key(), limitKey}] = true
 		}
+	}
+	if err := o.readLimits(ctx, db, scopes, due); err != nil {
+		return err
+	}
+	for _, t := range tallies {
+		t.settleLimits(o)
 		t.ordered = nil // a survey keeps its tallies
 		t.orders = nil
+		t.dueByKey = nil
+	}
+	return nil
+}
+
+func (t *tally) settleOrder(o *obstacles) {
+	for _, job := range t.ordered {
+		// The mark of a claim can be out of date, so it counts only where the job before can have been missed.
+		if o.isBehind(t.Key(), job.orderKey, job.number) || (t.isCut && job.isBlocked) {
+			t.byWait[jobwait.Due]--
+			t.byWait[jobwait.Ordered]++
+		} else {
+			t.addDue(job.limitKey, dueJobs{fresh: 1})
+		}
+	}
+}
+
+func (t *tally) settleLimits(o *obstacles) {
+	isRateLimited := o.isRateLimited(t.Key())
+	for limitKey, due := range t.dueByKey {
+		limit, isLimited := o.limits[limitedJobs{t.Key(), limitKey}]
+		if isLimited {
+			t.byLimit[limit.Name] += due.fresh + due.retries
+		}
+		if isLimited || isRateLimited {
+			t.byWait[jobwait.Due] -= due.fresh
+			t.byWait[jobwait.RateLimited] += due.fresh
+			t.limitedRetries += due.retries
+		}
 	}
 }
 

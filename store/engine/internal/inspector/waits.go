@@ -17,7 +17,7 @@ import (
 // anyway: see tallies_waits.go.
 
 // waitColumns are what [readOwnFacts] needs.
-const waitColumns = "queue_key number trigger_id phase at attempt order_key recorded_at not_before due_at epoch failed acts"
+const waitColumns = "queue_key number trigger_id phase at attempt order_key recorded_at not_before due_at epoch failed acts limit_key"
 
 var (
 	waitAt     = table.With(schema.OccurrenceAt, table.Show(waitColumns))
@@ -118,7 +118,8 @@ func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence
 	return byID, in.addDeadlocks(ctx, jobs, byID, now)
 }
 
-// explain returns why each of some jobs waits. The rows need the waitColumns. It takes two reads at most.
+// explain returns why each of some jobs waits. The rows need the waitColumns. It takes two reads at most, and a few more to find
+// out about named limits.
 func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, now time.Time) ([]inspect.JobWait, error) {
 	keys := make([]schema.QueueTriggerKey, len(rows))
 	facts := make([]ownFacts, len(rows))
@@ -137,11 +138,24 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 	if err := o.readJobsAhead(ctx, in.db, due); err != nil {
 		return nil, err
 	}
+	mayBeLimited := map[limitedJobs]bool{}
+	for i, f := range facts {
+		if wait := f.Wait(); wait == jobwait.Due || wait == jobwait.Retrying || wait == jobwait.Scheduled {
+			mayBeLimited[limitedJobs{keys[i], rows[i].LimitKey}] = true
+		}
+	}
+	if err := o.readLimits(ctx, in.db, in.scopes, mayBeLimited); err != nil {
+		return nil, err
+	}
 	waits := make([]inspect.JobWait, len(rows))
 	for i, f := range facts {
+		limit, isLimited := o.limits[limitedJobs{keys[i], rows[i].LimitKey}]
 		f.IsBehindOrderKey = o.isBehind(keys[i], rows[i].OrderKey, rows[i].Number)
-		f.IsRateLimited = o.isRateLimited(keys[i])
+		f.IsRateLimited = isLimited || o.isRateLimited(keys[i])
 		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}
+		if isLimited && explainsWait(limit, f.Facts, rows[i].DueAt) {
+			waits[i].Limit = limit
+		}
 		if waits[i].Reason == jobwait.Retrying {
 			waits[i].FailingSince = f.failingSince(&rows[i], now)
 			waits[i].LosesLeases = f.acts.Failures.EndsWithLosses()

@@ -101,13 +101,19 @@ func (s *waitSearch) chooseTriggers(ctx context.Context) (err error) {
 		keys[i] = t.Key()
 	}
 	o := newObstacles(s.now)
-	err = o.readTriggers(ctx, s.db, keys)
+	if err := o.readTriggers(ctx, s.db, keys); err != nil {
+		return err
+	}
+	var books limitBooks
+	if s.req.Wait == jobwait.RateLimited {
+		books, err = readLimitBooks(ctx, s.db, s.scopes, keys)
+	}
 	s.triggers = slices.DeleteFunc(s.triggers, func(t schema.QueueTriggerRow) bool {
 		now, lately := o.hadNoAllowance(t.Key())
 		if s.req.Wait == jobwait.Due {
 			return now
 		}
-		return !lately
+		return !lately && len(books.limitsOf(s.scopes[t.Queue], t.Trigger)) == 0
 	})
 	return err
 }

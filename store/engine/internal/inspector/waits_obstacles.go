@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -19,13 +20,14 @@ const (
 	longestRateGrace  = 5 * time.Minute
 )
 
-// obstacles are what can keep jobs from beginning although their time has come: pauses, rate limits and order keys. They follow
+// obstacles are what can keep jobs from beginning although their time has come: pauses, limits and order keys. They follow
 // [queuerules.DecideClaim], in which a compensation shares all three with the jobs that it compensates for.
 type obstacles struct {
 	now      time.Time
 	triggers map[schema.QueueTriggerKey]schema.QueueTriggerRow
 	running  map[schema.QueueTriggerKey]int // the leases that have not ended
 	orders   map[schema.QueueTriggerKey]orderKeys
+	limits   map[limitedJobs]inspect.LimitWait // see [obstacles.readLimits]
 }
 
 func newObstacles(now time.Time) *obstacles {
@@ -34,6 +36,7 @@ func newObstacles(now time.Time) *obstacles {
 		triggers: map[schema.QueueTriggerKey]schema.QueueTriggerRow{},
 		running:  map[schema.QueueTriggerKey]int{},
 		orders:   map[schema.QueueTriggerKey]orderKeys{},
+		limits:   map[limitedJobs]inspect.LimitWait{},
 	}
 }
 

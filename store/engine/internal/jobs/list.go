@@ -68,7 +68,7 @@ func (q *Queues) ListOccurrences(ctx context.Context, req occurrence.ListOccurre
 }
 
 // listPhase returns a page of the jobs in one phase. isCut says that their size has ended it. Blocked jobs have the place and
-// the column at that they would have without the block.
+// the column at that they would have without the block and without a limit key.
 func (q *Queues) listPhase(ctx context.Context, triggers []schema.QueueTriggerRow, phase schema.Phase, after schema.OccurrenceRow, limit int) (rows []schema.OccurrenceRow, isCut bool, err error) {
 	free := table.Find(dueIndexPage)
 	blocked := table.Find(dueIndexPage)

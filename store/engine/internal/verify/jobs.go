@@ -91,6 +91,8 @@ func (c *queueCheck) settings(t *schema.QueueTriggerRow) {
 		c.wrong(c.key, "trigger_settings", c.describeTrigger(t.Trigger), "its definition is not JSON")
 	case t.Configured != "" && !json.Valid([]byte(t.Configured)):
 		c.wrong(c.key, "trigger_settings", c.describeTrigger(t.Trigger), "the list of its configured settings is not JSON")
+	case len(schema.DecodeKeyTurns(t.KeyTurns).Encode()) != len(t.KeyTurns):
+		c.wrong(c.key, "trigger_settings", c.describeTrigger(t.Trigger), "the turns of its limit keys are damaged")
 	}
 }
 
@@ -237,7 +239,7 @@ func checkState(o *schema.OccurrenceRow) (rule, detail string) {
 	case o.Phase == schema.Leased && o.Worker == "":
 		return "occurrence_worker", "it is leased to nobody"
 	case isWaiting == o.DueAt.IsZero() && o.Phase <= schema.Leased, !isInPlace(o):
-		return "occurrence_place", "its place in the queue does not fit its time or its priority"
+		return "occurrence_place", "its place in the queue does not fit its time, its priority or its limit key"
 	case len(o.Acts) > 0 && !json.Valid(o.Acts):
 		return "occurrence_acts", "what operators have done is not JSON"
 	}
@@ -251,7 +253,8 @@ func checkState(o *schema.OccurrenceRow) (rule, detail string) {
 func isInPlace(o *schema.OccurrenceRow) bool {
 	switch o.Phase {
 	case schema.Ready:
-		return o.ReadyPriority() == o.Priority
+		isInOtherSlot := o.IsInSlot() && (o.LimitKey == "" || schema.Slot(o.At) != schema.SlotOf(o.Queue, o.Priority, o.LimitKey))
+		return o.ReadyPriority() == o.Priority && !isInOtherSlot
 	case schema.Delayed:
 		return o.At == o.DueAt.UnixMicro()
 	case schema.Leased:

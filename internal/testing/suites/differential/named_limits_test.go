@@ -1,0 +1,93 @@
+package differential
+
+import (
+	"bytes"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestReasonsAgreeOnNamedLimits(t *testing.T) {
+	t.Parallel()
+	const age = 2 * time.Minute
+	inEachViewedStore(t, age, func(t *testing.T, c console, clock *movedClock) {
+		incident.FillLimits(t, c.db)
+		clock.advance(age)
+		_, why := c.query(t, "SELECT DISTINCT why FROM "+c.tables+"unfinished_work WHERE wait_reason = 'rate_limited'")
+		assert.ElementsMatch(t, [][]string{
+			{"it waits for the limit provider"}, {"it waits for the limit endpoint for the key slow"}, {"it waits for the limit endpoint for the key busy"},
+		}, why)
+		_, keys := c.query(t, "SELECT count(*) FROM "+c.tables+"jobs WHERE limit_key = 'slow'")
+		assert.Equal(t, [][]string{{"5"}}, keys)
+
+		health := httptest.NewRecorder()
+		observe.New(c.db, observe.Options{}).Handler(observe.Limits{Age: time.Minute}).ServeHTTP(health, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+		assert.Contains(t, health.Body.String(), "its job kind waits for a named limit")
+		assert.NotContains(t, health.Body.String(), "slow")
+
+		for _, step := range []struct {
+			change  ops.LimitsChange
+			limited int
+		}{
+			{ops.LimitsChange{Subject: "limit/default/endpoint", Concurrency: 1}, 6},
+			{ops.LimitsChange{Subject: "limit/default/endpoint/slow", Concurrency: 3}, 3},
+			{ops.LimitsChange{Subject: "limit/default/endpoint/busy", Resume: true}, 2},
+			{ops.LimitsChange{Subject: "limit/default/provider", RateLimit: occurrence.RateLimit{Count: 3, Period: 3 * time.Hour, Burst: 3}}, 0},
+			{ops.LimitsChange{Subject: "limit/default/provider", Concurrency: 1}, 2},
+		} {
+			compareJobsInView(t, c)
+			step.change.Operator = "ann"
+			step.change.Reason = "a test"
+			_, err := ops.ChangeLimits(t.Context(), c.db, step.change)
+			require.NoError(t, err)
+			assert.Equal(t, step.limited, reasonsInStatus(t, c.db)[jobwait.RateLimited], "%+v", step.change)
+		}
+		compareJobsInView(t, c)
+	})
+}
+
+func TestNamedLimitsHoldAfterAnImport(t *testing.T) {
+	t.Parallel()
+	source := memory.New()
+	defer source.Close()
+	incident.FillLimits(t, source)
+	_, err := ops.ChangeLimits(t.Context(), source, ops.LimitsChange{Subject: "limit/default/endpoint/slow", Concurrency: 3, Operator: "ann", Reason: "paid"})
+	require.NoError(t, err)
+	want, err := ops.ReadNamedLimits(t.Context(), source, "")
+	require.NoError(t, err)
+	var export bytes.Buffer
+	require.NoError(t, engine.Export(t.Context(), source.Store, &export))
+
+	onEachDatabase(t, func(t *testing.T, target storetest.Backend) {
+		db := backendOf(t, target)
+		require.NoError(t, engine.Import(t.Context(), engineOf(target), bytes.NewReader(export.Bytes())))
+		got, err := ops.ReadNamedLimits(t.Context(), db, "")
+		require.NoError(t, err)
+		assert.Equal(t, want, got)
+
+		var keys []string
+		for _, job := range incident.ClaimLimited(t, db) {
+			keys = append(keys, job.LimitKey)
+		}
+		assert.ElementsMatch(t, []string{"fine", "slow"}, keys)
+		_, err = ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: "limit/default/endpoint/busy", Resume: true, Operator: "ann", Reason: "over"})
+		require.NoError(t, err)
+		assert.Len(t, incident.ClaimLimited(t, db), 1)
+
+		found, err := engine.Verify(t.Context(), engineOf(target), nil)
+		require.NoError(t, err)
+		assert.Empty(t, found)
+	})
+}

@@ -1,0 +1,279 @@
+package limits
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+// shownKeys is how many keys a limit lists. Neither full nor paused ones take more than half if there are enough of the others.
+const shownKeys = 20
+
+// A Use is an ops.LimitUse.
+type Use struct {
+	Kind
+	Key         string
+	Running     int
+	IsFull      bool
+	PausedUntil time.Time
+}
+
+// Named is an ops.NamedLimit.
+type Named struct {
+	Use
+	EventStore string
+	PerKey     bool
+	Kinds      []string
+	Keys       []Use
+
+	ActiveKeys, FullKeys, PausedKeys int
+	AtLeast                          bool
+}
+
+var errNoLimitSubject = &countersign.MalformedError{Field: "subject", Reason: "is not like limit/EVENT-STORE/NAME or limit/EVENT-STORE/NAME/KEY"}
+
+// ReadNamed returns named limits: see ops.ReadNamedLimits.
+func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject) ([]Named, error) {
+	address, isLimit := inspect.ParseLimitSubject(subject)
+	if subject != "" && !isLimit {
+		return nil, errNoLimitSubject
+	}
+	v, err := newNamedView(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	var stored []inspect.NamedLimit
+	if isLimit {
+		stored = make([]inspect.NamedLimit, 1)
+		stored[0], err = v.find(ctx, address)
+	} else {
+		stored, err = v.list(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	all := make([]Named, len(stored))
+	for i, limit := range stored {
+		if all[i], err = v.describe(ctx, limit, address); err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// A namedView is one look at the named limits that an operator may see.
+type namedView struct {
+	*record.View
+	reader inspect.NamedLimitReader // nil if the store can't tell
+
+	tenants map[string][]string                 // the namespaces of the queues that are shown, by event store
+	changes map[countersign.Subject][]audit.Act // nil until they are read
+}
+
+func newNamedView(ctx context.Context, s record.Store) (*namedView, error) {
+	view, err := record.NewView(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	v := &namedView{View: view, tenants: map[string][]string{}}
+	v.reader, _ = view.Reader.(inspect.NamedLimitReader)
+	if v.reader == nil {
+		return v, nil
+	}
+	scopes, err := v.Scopes(ctx)
+	for _, scope := range scopes {
+		v.tenants[scope.EventStore] = append(v.tenants[scope.EventStore], scope.Namespace)
+	}
+	return v, err
+}
+
+// eventStores has the default one even before its first job, so that its limits can be set beforehand.
+func (v *namedView) eventStores(ctx context.Context) ([]string, error) {
+	names := slices.Collect(maps.Keys(v.tenants))
+	if standard := countersign.DefaultScope().EventStore; v.reader != nil && v.tenants[standard] == nil {
+		isConfined, err := v.IsLimited(ctx)
+		if err != nil {
+			return nil, err
+		}
+		if !isConfined {
+			names = append(names, standard)
+		}
+	}
+	slices.Sort(names)
+	return names, nil
+}
+
+func (v *namedView) list(ctx context.Context) (all []inspect.NamedLimit, err error) {
+	eventStores, err := v.eventStores(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, eventStore := range eventStores {
+		some, err := v.reader.ReadNamedLimits(ctx, eventStore)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, some...)
+	}
+	return all, nil
+}
+
+// find returns the limit of an address. A key that the operator may not see is unknown.
+func (v *namedView) find(ctx context.Context, a inspect.LimitAddress) (inspect.NamedLimit, error) {
+	if a.Key != "" {
+		if err := countersign.CheckIdentity("key", a.Key); err != nil {
+			return inspect.NamedLimit{}, err
+		}
+	}
+	all, err := v.list(ctx)
+	if err != nil {
+		return inspect.NamedLimit{}, err
+	}
+	isConfined, err := v.IsLimited(ctx)
+	if err != nil {
+		return inspect.NamedLimit{}, err
+	}
+	i := slices.IndexFunc(all, func(l inspect.NamedLimit) bool { return l.EventStore == a.EventStore && l.Name == a.Name })
+	switch {
+	case i < 0, a.HasKey && isConfined && !slices.Contains(v.tenants[a.EventStore], a.Key):
+		return inspect.NamedLimit{}, v.UnknownError(a.Subject())
+	case a.HasKey && !all[i].Code.PerKey:
+		return inspect.NamedLimit{}, &countersign.MalformedError{Field: "limit", Reason: "is not per key, so it has no keys"}
+	}
+	return all[i], nil
+}
+
+// describe returns a limit with the key of an address, or else with its keys that matter most.
+func (v *namedView) describe(ctx context.Context, limit inspect.NamedLimit, a inspect.LimitAddress) (n Named, err error) {
+	if v.changes == nil {
+		if v.changes, err = recentLimitChanges(ctx, v.View); err != nil {
+			return n, err
+		}
+	}
+	n = Named{EventStore: limit.EventStore, PerKey: limit.Code.PerKey, Kinds: limit.Triggers}
+	keys, isCut, err := v.readKeys(ctx, limit, a)
+	if err != nil {
+		return n, err
+	}
+	if !n.PerKey {
+		n.Use = v.useOf(limit, keys[0], false)
+		return n, nil
+	}
+	n.Use = v.useOf(limit, inspect.LimitKeyUse{}, false)
+	n.AtLeast = isCut
+	for _, key := range keys {
+		n.count(key)
+	}
+	if !a.HasKey {
+		keys = chooseKeys(limit, keys)
+	}
+	for _, key := range keys {
+		n.Keys = append(n.Keys, v.useOf(limit, key, true))
+	}
+	return n, nil
+}
+
+func (v *namedView) readKeys(ctx context.Context, limit inspect.NamedLimit, a inspect.LimitAddress) (keys []inspect.LimitKeyUse, isCut bool, err error) {
+	isConfined, err := v.IsLimited(ctx)
+	switch {
+	case err != nil:
+	case a.HasKey || !limit.Code.PerKey:
+		keys, err = v.reader.ReadLimitKeys(ctx, limit, []string{a.Key})
+	case isConfined:
+		keys, err = v.reader.ReadLimitKeys(ctx, limit, v.tenants[limit.EventStore])
+	default:
+		return v.reader.SampleLimitKeys(ctx, limit)
+	}
+	return keys, false, err
+}
+
+func (v *namedView) useOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) Use {
+	u := Use{Kind: valuesOf(limit, key, isOfKey), Key: key.Key, Running: key.Running, IsFull: key.IsFull, PausedUntil: key.PausedUntil}
+	u.addChanges(v.changes[u.Subject])
+	return u
+}
+
+// valuesOf returns the values that hold for a limit or for its key, and where they come from.
+func valuesOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) Kind {
+	code := Limits{Concurrency: limit.Code.Concurrency, RateLimit: limit.Code.RateLimit}
+	address := inspect.LimitAddress{EventStore: limit.EventStore, Name: limit.Name, HasKey: isOfKey, Key: key.Key}
+	k := Kind{Subject: address.Subject(), Name: limit.Name, Limits: code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode, Code: &code}
+	k.replace(limit.Override, FromOverride)
+	if isOfKey {
+		k.replace(key.Configured, FromConfigure)
+		k.replace(key.Override, FromOverride)
+	}
+	return k
+}
+
+func (k *Kind) replace(values inspect.LimitValues, from Source) {
+	if values.Concurrency != nil {
+		k.Concurrency = *values.Concurrency
+		k.ConcurrencyFrom = from
+	}
+	if values.RateLimit != nil {
+		k.RateLimit = *values.RateLimit
+		k.RateLimitFrom = from
+	}
+}
+
+func (n *Named) count(key inspect.LimitKeyUse) {
+	n.Running += key.Running
+	if isBusy(key) || isPaused(key) {
+		n.ActiveKeys++
+	}
+	if key.IsFull {
+		n.FullKeys++
+	}
+	if isPaused(key) {
+		n.PausedKeys++
+	}
+}
+
+func isBusy(key inspect.LimitKeyUse) bool   { return key.Running > 0 || key.IsFull }
+func isPaused(key inspect.LimitKeyUse) bool { return !key.PausedUntil.IsZero() }
+
+// chooseKeys returns the fullest keys, those with the longest pauses, and those with values of their own.
+func chooseKeys(limit inspect.NamedLimit, keys []inspect.LimitKeyUse) []inspect.LimitKeyUse {
+	var busy, paused, special []inspect.LimitKeyUse
+	fullness := map[string]float64{}
+	for _, key := range keys {
+		switch {
+		case isPaused(key):
+			paused = append(paused, key)
+		case isBusy(key):
+			busy = append(busy, key)
+			fullness[key.Key] = fullnessOf(limit, key)
+		case key.Configured != inspect.LimitValues{} || key.Override != inspect.LimitValues{}:
+			special = append(special, key)
+		}
+	}
+	slices.SortFunc(busy, func(a, b inspect.LimitKeyUse) int {
+		return cmp.Or(cmp.Compare(fullness[b.Key], fullness[a.Key]), cmp.Compare(b.Running, a.Running), cmp.Compare(a.Key, b.Key))
+	})
+	slices.SortFunc(paused, func(a, b inspect.LimitKeyUse) int {
+		return cmp.Or(b.PausedUntil.Compare(a.PausedUntil), cmp.Compare(a.Key, b.Key))
+	})
+	slices.SortFunc(special, func(a, b inspect.LimitKeyUse) int { return cmp.Compare(a.Key, b.Key) })
+	busy = busy[:min(len(busy), shownKeys-min(len(paused), shownKeys/2))]
+	chosen := slices.Concat(busy, paused, special)
+	return chosen[:min(len(chosen), shownKeys)]
+}
+
+// fullnessOf is 1 for a key without room.
+func fullnessOf(limit inspect.NamedLimit, key inspect.LimitKeyUse) float64 {
+	if key.IsFull {
+		return 1
+	}
+	if concurrency := valuesOf(limit, key, true).Concurrency; concurrency > 0 {
+		return float64(key.Running) / float64(concurrency)
+	}
+	return 0
+}

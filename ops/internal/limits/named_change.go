@@ -1,0 +1,149 @@
+package limits
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
+)
+
+const maxNamedConcurrency = 10_000 // as in occurrence.LimitOptions
+
+var (
+	errSharedLimit = &countersign.MalformedError{Field: "limit", Reason: "also holds for tenants that you can't see, so you can't change it"}
+	errPausedKeys  = &countersign.MalformedError{Field: "limit", Reason: "is paused only key by key: name the key"}
+)
+
+// A namedChange is a change of a named limit, or of one of its keys.
+type namedChange struct {
+	Change
+	view    *namedView
+	address inspect.LimitAddress
+
+	plan plan // of the last call of decide
+}
+
+func (c Change) applyNamed(ctx context.Context, s record.Store, address inspect.LimitAddress) (Changed, error) {
+	values := occurrence.ConfigureTrigger{Trigger: address.Name, LiveLeases: c.Concurrency, RateLimit: c.RateLimit, NoRateLimit: c.NoRateLimit}
+	if err := c.check(maxNamedConcurrency); err != nil {
+		return Changed{}, err
+	}
+	if err := values.Check(); err != nil {
+		return Changed{}, err
+	}
+	v, err := newNamedView(ctx, s)
+	if err != nil {
+		return Changed{}, err
+	}
+	change := namedChange{Change: c, view: v, address: address, plan: plan{req: values}}
+	if err := change.try(ctx); err != nil {
+		return Changed{}, err
+	}
+	if c.DryRun {
+		return change.plan.result(), nil
+	}
+	found, err := v.Port.ChangeNamedLimit(ctx, inspect.ChangeNamedLimit{LimitAddress: address, Decide: change.decide})
+	if err == nil && !found {
+		err = v.UnknownError(address.Subject())
+	}
+	if err != nil {
+		return Changed{}, err
+	}
+	changes, err := recentLimitChanges(ctx, v.View)
+	if err != nil {
+		return Changed{}, err
+	}
+	change.plan.after.addChanges(changes[address.Subject()])
+	return change.plan.result(), nil
+}
+
+// try checks that the operator may make the change, and plans it without a lock.
+func (c *namedChange) try(ctx context.Context) error {
+	v := c.view
+	limit, err := v.find(ctx, c.address)
+	if err != nil {
+		return err
+	}
+	isConfined, err := v.IsLimited(ctx)
+	if err != nil {
+		return err
+	}
+	if isConfined && !c.address.HasKey {
+		return errSharedLimit
+	}
+	if v.changes, err = recentLimitChanges(ctx, v.View); err != nil {
+		return err
+	}
+	keys, err := v.reader.ReadLimitKeys(ctx, limit, []string{c.address.Key})
+	if err != nil {
+		return err
+	}
+	_, err = c.decide(limit, keys[0])
+	return err
+}
+
+// decide returns what to store, and sets the plan. The engine calls it under the limit's lock, so nobody comes between the check of
+// Seen and the write.
+func (c *namedChange) decide(limit inspect.NamedLimit, key inspect.LimitKeyUse) (d inspect.LimitDecision, err error) {
+	p := &c.plan
+	p.before = c.view.useOf(limit, key, c.address.HasKey).Kind
+	p.after = p.before
+	if c.Seen != "" && !p.before.isAsSeen(c.Seen) {
+		return d, c.view.ChangedError(p.before.Subject)
+	}
+	if c.Resume {
+		return c.decideResume(limit, key)
+	}
+	override := &limit.Override
+	if c.address.HasKey {
+		override = &key.Override
+	}
+	d.Override = c.overridden(*override)
+	if isSameOverride(d.Override, *override) {
+		return d, nil
+	}
+	*override = d.Override
+	p.after.setLimits(valuesOf(limit, key, c.address.HasKey))
+	d.Act = c.act(ConfigureAction, p.describe(c.Reset))
+	return d, nil
+}
+
+// decideResume writes nothing if the pause has ended meanwhile.
+func (c *namedChange) decideResume(limit inspect.NamedLimit, key inspect.LimitKeyUse) (d inspect.LimitDecision, err error) {
+	if limit.Code.PerKey && !c.address.HasKey {
+		return d, errPausedKeys
+	}
+	if isPaused(key) {
+		d.EndsPause = true
+		d.Act = c.act(string(record.Resume), "it was paused until "+record.FormatTime(key.PausedUntil))
+	}
+	return d, nil
+}
+
+func (c *namedChange) act(action, detail string) audit.Act {
+	return audit.Act{Operator: c.Operator, Action: action, Subject: c.address.Subject(), Reason: fmt.Sprintf("%s (%s)", c.Reason, detail)}
+}
+
+// overridden returns an override after the change.
+func (c *namedChange) overridden(values inspect.LimitValues) inspect.LimitValues {
+	if c.Reset {
+		return inspect.LimitValues{}
+	}
+	if c.Concurrency != 0 {
+		values.Concurrency = &c.Concurrency
+	}
+	if changesRateLimit(c.plan.req) {
+		values.RateLimit = &c.RateLimit
+	}
+	return values
+}
+
+func isSameOverride(a, b inspect.LimitValues) bool {
+	return isSame(a.Concurrency, b.Concurrency) && isSame(a.RateLimit, b.RateLimit)
+}
+
+func isSame[T comparable](a, b *T) bool { return a == b || (a != nil && b != nil && *a == *b) }

@@ -1,0 +1,184 @@
+package inspector
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// No index leads to the full or the paused keys of a limit. So if it has more than sampledKeys, its jobs show the way: a full key has
+// jobs that run, and a paused one has the job that was postponed with it.
+const (
+	sampledKeys    = 2_000
+	sampledRunning = occurrence.MaxCount
+	sampledLater   = 2_000
+)
+
+var (
+	_ inspect.NamedLimitReader = (*inspector)(nil)
+
+	limitKeysAfter = table.With(placesAfter, table.Show("queue_key number trigger_id phase at limit_key"))
+)
+
+// ReadNamedLimits implements [inspect.NamedLimitReader].
+func (in *inspector) ReadNamedLimits(ctx context.Context, eventStore string) ([]inspect.NamedLimit, error) {
+	defined := table.Find(limits.LimitsOf, schema.LimitRow{EventStore: eventStore})
+	bound := table.Find(limits.TriggersOf, schema.LimitedTriggerRow{EventStore: eventStore})
+	if err := in.db.Read(ctx, &defined.Read, &bound.Read); err != nil {
+		return nil, err
+	}
+	triggers := map[string][]string{}
+	for row := range bound.Each {
+		for _, name := range row.Limits {
+			triggers[name] = append(triggers[name], row.Trigger)
+		}
+	}
+	var all []inspect.NamedLimit
+	for row := range defined.Each {
+		limit := NamedLimitOf(row)
+		limit.Triggers = triggers[row.Name]
+		if len(limit.Triggers) > 0 {
+			all = append(all, limit)
+		}
+	}
+	return all, nil
+}
+
+// NamedLimitOf returns a limit without its triggers.
+func NamedLimitOf(row schema.LimitRow) inspect.NamedLimit {
+	return inspect.NamedLimit{EventStore: row.EventStore, Name: row.Name, Code: row.LimitOptions, Override: limitValuesOf(row.Override)}
+}
+
+// LimitKeyOf returns a key without its running jobs.
+func LimitKeyOf(row schema.LimitKeyRow, now time.Time) inspect.LimitKeyUse {
+	key := inspect.LimitKeyUse{Key: row.Key, Configured: limitValuesOf(row.Configured), Override: limitValuesOf(row.Override)}
+	if row.PausedUntil.After(now) {
+		key.PausedUntil = row.PausedUntil
+	}
+	return key
+}
+
+func limitValuesOf(column string) inspect.LimitValues {
+	return inspect.LimitValues(schema.DecodeLimitValues(column))
+}
+
+func limitRowOf(limit inspect.NamedLimit) schema.LimitRow {
+	definition := occurrence.LimitDefinition{Name: limit.Name, LimitOptions: limit.Code}
+	return schema.LimitRow{EventStore: limit.EventStore, LimitDefinition: definition, Override: schema.LimitValues(limit.Override).Encode()}
+}
+
+// ReadLimitKeys implements [inspect.NamedLimitReader].
+func (in *inspector) ReadLimitKeys(ctx context.Context, limit inspect.NamedLimit, keys []string) ([]inspect.LimitKeyUse, error) {
+	now, err := in.Now(ctx)
+	if err != nil {
+		return nil, err
+	}
+	uses, err := readUses(ctx, in.db, limitRowOf(limit), keys, now)
+	stored := map[string]inspect.LimitKeyUse{}
+	for _, use := range uses {
+		stored[use.Row.Key] = usedKeyOf(use, now)
+	}
+	all := make([]inspect.LimitKeyUse, len(keys))
+	for i, key := range keys {
+		all[i] = stored[key]
+		all[i].Key = key
+	}
+	return all, err
+}
+
+// SampleLimitKeys implements [inspect.NamedLimitReader].
+func (in *inspector) SampleLimitKeys(ctx context.Context, limit inspect.NamedLimit) (keys []inspect.LimitKeyUse, isCut bool, err error) {
+	emptyKey := schema.LimitKeyRow{EventStore: limit.EventStore, Limit: limit.Name}
+	empty := table.Find(limits.KeyByName, emptyKey)
+	first := table.Find(limits.KeysAfter, emptyKey)
+	first.Limit = sampledKeys + 1
+	if err := in.db.Read(ctx, &empty.Read, &first.Read); err != nil {
+		return nil, false, err
+	}
+	rows := slices.DeleteFunc(first.Rows(), func(row schema.LimitKeyRow) bool { return row.Limit != limit.Name })
+	isCut = len(rows) > sampledKeys
+	if isCut {
+		busy, err := in.readBusyKeys(ctx, limit, rows[len(rows)-1].Key)
+		if err != nil {
+			return nil, false, err
+		}
+		rows = append(rows, busy...)
+	}
+	now, err := in.Now(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	uses, err := limits.ReadUses(ctx, in.db, limitRowOf(limit), append(rows, empty.Rows()...), now)
+	for _, use := range uses {
+		keys = append(keys, usedKeyOf(use, now))
+	}
+	return keys, isCut, err
+}
+
+// readBusyKeys returns those keys after a given one that have jobs which run or are due next.
+func (in *inspector) readBusyKeys(ctx context.Context, limit inspect.NamedLimit, after string) ([]schema.LimitKeyRow, error) {
+	if _, err := in.keysOf(ctx, nil); err != nil {
+		return nil, err
+	}
+	triggers, err := in.triggersIn(ctx, slices.Collect(maps.Keys(in.keys)))
+	if err != nil {
+		return nil, err
+	}
+	triggers = slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool {
+		return in.scopes[t.Queue].EventStore != limit.EventStore || !slices.Contains(limit.Triggers, limits.KindOf(t.Trigger))
+	})
+	row := limitRowOf(limit)
+	keys := map[string]bool{}
+	for phase, most := range map[schema.Phase]int{schema.Leased: sampledRunning, schema.Delayed: sampledLater} {
+		jobs, err := section{in, triggers, []schema.Phase{phase}}.firstRows(ctx, limitKeysAfter, table.LowestPosition, highestPosition, most)
+		if err != nil {
+			return nil, err
+		}
+		for _, job := range jobs {
+			if key := limits.KeyOf(row, in.scopes[job.Queue], job.LimitKey).Key; key > after {
+				keys[key] = true
+			}
+		}
+	}
+	return readKeyRows(ctx, in.db, row, slices.Collect(maps.Keys(keys)))
+}
+
+func usedKeyOf(use *limits.Use, now time.Time) inspect.LimitKeyUse {
+	key := LimitKeyOf(use.Row, now)
+	key.Running = use.Running()
+	key.PausedUntil = use.PausedUntil(now)
+	_, untilToken := bucketOf(use).Tokens(now)
+	key.IsFull = untilToken > 0 || hasNoPlace(use)
+	return key
+}
+
+// readUses returns the uses of those keys that are stored.
+func readUses(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string, now time.Time) ([]*limits.Use, error) {
+	rows, err := readKeyRows(ctx, db, limit, keys)
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	return limits.ReadUses(ctx, db, limit, rows, now)
+}
+
+func readKeyRows(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string) (rows []schema.LimitKeyRow, err error) {
+	for some := range slices.Chunk(keys, table.PageRows) {
+		read := table.Find(limits.KeyByName)
+		for _, key := range some {
+			read.Add(schema.LimitKeyRow{EventStore: limit.EventStore, Limit: limit.Name, Key: key})
+		}
+		if err := db.Read(ctx, &read.Read); err != nil {
+			return nil, err
+		}
+		rows = append(rows, read.Rows()...)
+	}
+	return rows, nil
+}
