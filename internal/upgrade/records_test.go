@@ -107,6 +107,7 @@ func (f *filling) secondPart() {
 	f.letters()
 	f.flows()
 	f.turns()
+	f.namedLimits()
 }
 
 func (f *filling) commit(c durable.Commit) {
