@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/engine"
 )
 
@@ -277,7 +278,7 @@ func (w *world) recordLimited(ctx context.Context, prefix string, count int) {
 func (w *world) changeLimits(ctx context.Context, count int) {
 	b := w.limits
 	paid := counter{endpointLimit, "paid"}
-	choices := []setting{{paid, false}}
+	choices := []setting{{counter{limit: providerLimit}, true}, {counter{limit: endpointLimit}, true}, {paid, true}, {paid, false}}
 	for range count {
 		time.Sleep(time.Duration(w.roll("change", int(lease))))
 		s := choices[w.roll("setting", len(choices))]
@@ -296,7 +297,17 @@ func (w *world) changeLimits(ctx context.Context, count int) {
 
 // set takes the setting back if the concurrency is 0.
 func (s setting) set(ctx context.Context, p *process, concurrency int) error {
-	return versions[0].limit(s.limit).Configure(ctx, p, occurrence.ConfigureLimitKey{EventStore: limitedStore.EventStore, Key: s.key, Concurrency: concurrency})
+	if !s.isOverride {
+		return p.ConfigureLimitKey(ctx, occurrence.ConfigureLimitKey{EventStore: limitedStore.EventStore, Limit: s.limit, Key: s.key, Concurrency: concurrency})
+	}
+	names := []string{limitedStore.EventStore, s.limit}
+	if s.key != "" {
+		names = append(names, s.key)
+	}
+	_, err := ops.ChangeLimits(ctx, p, ops.LimitsChange{
+		Subject: countersign.NewSubject("limit", names...), Concurrency: concurrency, Reset: concurrency == 0, Operator: "operator", Reason: "simulation",
+	})
+	return err
 }
 
 // cancelLimited cancels jobs that are running.

@@ -41,6 +41,9 @@ var rules = []rule{
 	{"an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},
 	{"a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return running.givePlaces(", "if OUT { return nil }; $0"},
 	{"a key has its configured values", engineFolder + "schema/limits.go", "configured := DecodeLimitValues(r.Configured)", `if OUT { r.Configured = "" }; $0`},
+	{"an override of a limit holds", engineFolder + "schema/limits.go", "return DecodeLimitValues(r.Override).Over(r.LimitOptions)", `if OUT { r.Override = "" }; $0`},
+	{"an override of a key holds", engineFolder + "schema/limits.go", "return DecodeLimitValues(r.Override).Over(configured)", `if OUT { r.Override = "" }; $0`},
+	{"an override survives a deployment", limitsFolder + "definitions.go", "p.limits = append(p.limits, ", `if OUT { row.Override = "" }; $0`},
 
 	// Every job that could start does start.
 	{"a settled job leaves its place", limitsFolder + "use.go", "case until.IsZero():", "$0 if OUT { u.places = append(u.places, p) };"},
