@@ -19,6 +19,7 @@ const (
 	inVoiding     = "limits/ended_lease_is_voided_when_its_place_is_taken"
 	inKeyTurns    = "limits/priority_goes_before_the_turns_of_queues_and_keys"
 	inKeyValues   = "limits/key_keeps_its_own_values"
+	inOverrides   = "limits/overrides_come_first_and_outlast_deployments"
 	inDeployments = "limits/deployment_counts_the_running_jobs"
 )
 
@@ -109,6 +110,8 @@ var limitMutants = []mutant{
 
 	// Definitions.
 	{"forgets the values of keys", inKeyValues + " " + inLimits, losesColumn("limit_keys", "configured")},
+	{"forgets the override of a limit", inOverrides + " " + inLimits, losesColumn("limits", "overridden")},
+	{"forgets the override of a key", inOverrides, losesColumn("limit_keys", "overridden")},
 	{"never takes the values of a key back", inKeyValues, sends(func(_ *broken, r *occurrence.ConfigureLimitKey) { r.Concurrency = cmp.Or(r.Concurrency, 4) })},
 	{"a claim without limits removes them", "limits/stored_limits_bind_all_claims " + inLimits, sends(func(_ *broken, r *claiming) {
 		if r.Limits == nil {

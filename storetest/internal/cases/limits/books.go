@@ -58,6 +58,7 @@ type books struct {
 	pausedUntil map[counter]time.Time
 
 	configured map[counter]int // the concurrency that the program has given to a key
+	overrides  map[counter]int // an operator's. Without a key, it is for the whole limit
 
 	// isTested has the counters in which a job has started since the limits were last changed. The others can be over their
 	// concurrency, because it was greater when their jobs started.
@@ -67,7 +68,7 @@ type books struct {
 func newBooks(limits deployment) *books {
 	return &books{
 		limits: limits, starts: map[counter][]time.Time{}, pausedUntil: map[counter]time.Time{},
-		configured: map[counter]int{}, isTested: map[counter]bool{},
+		configured: map[counter]int{}, overrides: map[counter]int{}, isTested: map[counter]bool{},
 	}
 }
 
@@ -89,7 +90,7 @@ func (b *books) deploy(limits deployment) {
 
 // concurrency returns 0 for any number.
 func (b *books) concurrency(limit occurrence.LimitDefinition, c counter) int {
-	return cmp.Or(b.configured[c], limit.Concurrency)
+	return cmp.Or(b.overrides[c], b.configured[c], b.overrides[counter{limit: c.limit}], limit.Concurrency)
 }
 
 // A certainty says how to count the running jobs of a kind that has lost the limit since they started. A store may count them or not.

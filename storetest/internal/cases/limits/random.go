@@ -63,8 +63,10 @@ func (r *history) step() {
 		r.claimSome()
 	case n < 80:
 		r.useLease()
-	case n < 92:
+	case n < 90:
 		r.pass(pick(r, time.Second, 10*time.Second, 10*time.Second, 70*time.Second, leaseLength))
+	case n < 92 && r.canOverride():
+		r.override(pick(r, counter{limit: "provider"}, counter{limit: "endpoint"}, counter{"endpoint", "k"}), pick(r, 0, 1, 3))
 	case n < 94:
 		r.deploy(r.drawLimits())
 	case n < 96 && r.canConfigure:

@@ -5,8 +5,11 @@ import (
 	"errors"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/storetest/internal/cases/flows"
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
@@ -19,6 +22,53 @@ func (w *world) configure(c counter, concurrency int) {
 	w.must("configure a key", w.nextHandle().Backend.(occurrence.LimitConfigurer).ConfigureLimitKey(w.Context(), req))
 	w.configured[c] = concurrency
 	delete(w.isTested, c)
+}
+
+// canOverride reports whether package ops can reach the engine, which is the only way to an override.
+func (w *world) canOverride() bool {
+	_, isComplete := w.Store.Backend.(store.Backend)
+	return isComplete && flows.HasFlows(w.Context(), w.Store.Backend)
+}
+
+// override is like configure for an operator. Without a key, it changes the whole limit.
+func (w *world) override(c counter, concurrency int) {
+	w.Helper()
+	w.note("override %+v with %d", c, concurrency)
+	names := []string{allQueues.EventStore, c.limit}
+	if c.key != "" {
+		names = append(names, c.key)
+	}
+	change := ops.LimitsChange{Subject: countersign.NewSubject("limit", names...), Concurrency: concurrency, Reset: concurrency == 0, Operator: "ann", Reason: "a flood"}
+	_, err := ops.ChangeLimits(w.Context(), w.nextHandle().Backend.(store.Backend), change)
+	w.must("override a limit", err)
+	w.overrides[c] = concurrency
+	clear(w.isTested)
+}
+
+func overrideLimits(t suite.T, h suite.Harness) {
+	w := newWorld(t, h, deployment{"a": {perKey(concurrent("endpoint", 1))}})
+	if !w.canOverride() {
+		t.Logf("not run; missing: %s", suite.NeedFlows)
+		return
+	}
+	endpoint, paid := counter{limit: "endpoint"}, counter{"endpoint", "paid"}
+	w.record(north, "a", "paid", numbered("paid", 6))
+	w.record(north, "a", "free", numbered("free", 6))
+	w.expect("paid1 free1")
+	w.override(endpoint, 2)
+	w.expect("paid2 free2")
+	w.configure(paid, 3)
+	w.expect("paid3")
+	w.override(paid, 4)
+	w.expect("paid4")
+
+	// A deployment ends no override. When an operator does, what lies beneath it holds again.
+	w.deploy(deployment{"a": {perKey(concurrent("endpoint", 5))}})
+	w.expect("")
+	w.override(paid, 0)
+	w.complete(w.job("paid1"))
+	w.override(endpoint, 0)
+	w.expect("free3 free4 free5")
 }
 
 func configureKeys(t suite.T, h suite.Harness) {
