@@ -32,6 +32,7 @@ func runRandomHistories(t suite.T, h suite.Harness) {
 		r.canOperate = r.CanTest(suite.NeedQueueOperations)
 		r.canConfigure = r.CanTest(suite.NeedLimitKeys)
 		r.deploy(r.limits)
+		r.recordSome() // operators know an event store by its queues
 		for range stepsOfRound * min(rounds, roundsOfHistory) {
 			r.step()
 		}
