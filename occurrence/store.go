@@ -29,7 +29,7 @@ type Queue interface {
 	ClaimOccurrences(ctx context.Context, req ClaimOccurrences) ([]Claimed, error)
 
 	// RenewLease extends a lease. You can also renew a lease that has ended, until another worker claims
-	// the occurrence. After that, the error is a [*LeaseLostError]. The same rule applies to
+	// the occurrence, or another job gets its place in a [Limit]. After that, the error is a [*LeaseLostError]. The same rule applies to
 	// CompleteOccurrence, FailOccurrence and ReleaseOccurrence.
 	RenewLease(ctx context.Context, req RenewLease) (Settled, error)
 

@@ -28,8 +28,10 @@ func (i Item) isOf(l occurrence.Lease) bool {
 }
 
 // holds reports whether the item is claimed under the lease. A lease that has ended still holds, as
-// long as nobody else has claimed the item.
-func (i Item) holds(l occurrence.Lease) bool { return i.State == occurrence.InProgress && i.isOf(l) }
+// long as nobody else has claimed the item, or taken its place in a named limit.
+func (i Item) holds(l occurrence.Lease) bool {
+	return i.State == occurrence.InProgress && !i.IsVoided && i.isOf(l)
+}
 
 func (i Item) lost(l occurrence.Lease) (Decision, error) {
 	return Decision{Item: i}, &occurrence.LeaseLostError{Lease: l, Current: i.Epoch, State: i.State}

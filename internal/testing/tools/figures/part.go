@@ -29,7 +29,7 @@ var onRAMDisk = []string{"-tmpfs"}
 
 // allParts are in the order in which they run.
 var allParts = []part{
-	lifePart, messagesPart, oncePart, jobsPart, remotePart, flowsPart, outboxPart, ownersPart, growthPart, claimsPart, consolePart, schemasPart,
+	lifePart, messagesPart, oncePart, jobsPart, limitsPart, remotePart, flowsPart, outboxPart, ownersPart, growthPart, claimsPart, consolePart, schemasPart,
 	telemetryPart, brokersPart, buildPart, failoverPart, countsPart, heapPart, shardsPart,
 }
 

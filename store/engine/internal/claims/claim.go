@@ -22,26 +22,29 @@ const busyPause = 5 * time.Millisecond
 
 // A Claimer carries out the claims of one handle. Don't copy it after its first use.
 //
-// A claim takes the due jobs with the highest priority, within the limits of their triggers: the concurrency, the rate, and one job
-// at a time for each order key. Within a priority, queues take turns (turns.go). Idle workers keep polling, so the cost of a claim must
-// follow what it takes. It must not grow with the number of queues or triggers, of finished jobs, or of jobs that wait.
+// A claim takes the due jobs with the highest priority, within the limits of their triggers: the concurrency, the rate, the named
+// limits, and one job at a time for each order key. Within a priority, queues take turns (turns.go), and within a trigger its limit keys
+// do (keyturns.go). Idle workers keep polling, so the cost of a claim must follow what it takes. It must not grow with the number of
+// queues, triggers or keys, of finished jobs, or of jobs that wait.
 //
 // # Steps
 //
 //  1. Search, without a transaction (search.go). A probe reads the first job of a trigger in each unfinished phase, and so tells
 //     whether the trigger has a due job and room for it (probe.go). In a small scope, one read probes all triggers. In a large one,
 //     the process keeps a list of due triggers (duelist.go). The search adds what a part of the wake index shows, and probes the
-//     first ones (large.go, wake.go, ready.go). If no trigger is due, the claim goes to step 7.
+//     first ones (large.go, wake.go, ready.go). It leaves out what named limits hold back, and finds the next keys that have room
+//     (named_search.go, keyscan.go). If no trigger is due, the claim goes to step 7.
 //  2. Make a batch of the triggers that come first, about one for each job that is asked for (batches.go).
 //  3. Lock the rows of the batch's triggers, and read a window of candidates from the due index (candidates.go). Then read what
-//     holds them back: live leases, and earlier jobs with their order keys (limits.go, compensations.go).
+//     holds them back: named limits, which it locks too (named.go), live leases, and earlier jobs with their order keys (limits.go,
+//     compensations.go).
 //  4. Let [queuerules.DecideClaim] pick. If a better job can lie beyond a window, go back to step 3 (window.go). If it can be in
 //     a trigger outside the batch, or there is no pick, go back to step 2.
 //  5. Lock the picked jobs, and write their leases (take.go). A job that has used up its attempts is quarantined instead. A job that
 //     is locked or has changed is skipped. Both leave room, so the claim goes back to step 3.
 //  6. Commit, and return the leases.
-//  7. If there are none, run the steps of the sweeps that are due, and search again if these ask for it. Then wait for a notice or
-//     for the next due time, and begin again, until the request's Wait is over.
+//  7. If there are none, run the steps of the sweeps that are due, and search again if these ask for it, or if keys are
+//     left to look at (keyrounds.go). Then wait for a notice or for the next due time, and begin again, until the request's Wait is over.
 //
 // [claim.execute] has steps 3 to 5. Two of the sweeps also run before step 1, because a busy worker never gets to step 7. A claim
 // for a worker in another process differs in steps 4, 5 and 7: see [remoteWorker].
@@ -53,8 +56,8 @@ const busyPause = 5 * time.Millisecond
 //   - Recording and settling don't lock the trigger. So its row can't have the exact number of leases, and has an upper bound. Claims
 //     raise the bound, and count the leases only when it comes near the limit.
 //   - A claim asks the driver to skip a picked job that is locked, because a handler's transaction can hold that lock for long. For the
-//     exception see busy.go. It waits for the lock of a trigger only if the request has no Wait, and takes these locks in the order
-//     of their keys.
+//     exception see busy.go. It waits for the lock of a trigger or a limit only if the request has no Wait, and takes these locks in
+//     the order of their keys.
 //   - A large scope finds a job only by its entry in the wake index, and no claim reads a blocked job. So every write of a job sets
 //     its entry, and whoever ends a job unblocks the next one of its order key.
 //

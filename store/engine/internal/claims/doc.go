@@ -4,5 +4,5 @@
 //   - Two claims from one trigger never run at the same time, so its limits hold over all workers.
 //   - Whatever is read outside the claim's transaction, or kept in a [Cache], only says where to search.
 //   - A worker claims only what it can handle at once, because an idle worker could handle the rest sooner.
-//   - Claims run the sweeps: for compensations, for definitions, and after a wrong clock. No goroutine does.
+//   - Claims run the sweeps: for compensations, for definitions, for unused keys of limits, and after a wrong clock. No goroutine does.
 package claims

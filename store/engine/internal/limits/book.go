@@ -20,6 +20,7 @@ import (
 type Book struct {
 	eventStore string
 	hints      *Hints // can be nil
+	isBrief    bool   // see [driver.Read]
 
 	names  map[string][]string // of the limits of each kind that was read
 	limits map[string]schema.LimitRow
@@ -99,6 +100,7 @@ func (b *Book) allNames() []string { return slices.Concat(slices.Collect(maps.Va
 // readLimits reads those of the limits that the book lacks. It also reads their empty keys, and some others.
 func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[schema.LimitRow], names []string, keys []Key, more ...*driver.Read) error {
 	limits := table.Find(q)
+	limits.Brief = b.isBrief
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		if _, isRead := b.limits[name]; isRead {
 			continue

@@ -2,7 +2,6 @@ package limits
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -11,7 +10,6 @@ import (
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -114,9 +112,6 @@ func (d *Definitions) Apply(ctx context.Context, h *txn.Handle, hints *Hints, re
 	}
 	began := time.Now()
 	err = (&definer{handle: h, hints: hints, request: req, isNew: isNew}).run(ctx)
-	if _, isBusy := errors.AsType[*store.BusyError](err); isBusy && isKnown { // the claim need not wait for it
-		err = nil
-	}
 	if err == nil && !h.Joined {
 		limits := maps.Clone(req.Limits)
 		for kind := range limits {
@@ -191,6 +186,9 @@ func (d *definer) run(ctx context.Context) error {
 		}
 		return running.givePlaces(ctx, tx, d.eventStore(), stored.now)
 	})
+	if isBusy(err) && !expected.changes { // a later claim confirms them
+		return nil
+	}
 	if err != nil || !p.changes {
 		return err
 	}

@@ -2,11 +2,13 @@ package limits
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -18,7 +20,7 @@ import (
 const keptFor = time.Minute
 
 // DeleteUnused looks at n rows of keys behind after, and deletes those that say no more than a missing row. next is where to go on, or
-// zero at the end.
+// zero at the end. It leaves the keys of a limit that stays locked for more than a moment.
 func DeleteUnused(ctx context.Context, db driver.Driver, eventStore string, after Key, n int) (next Key, deleted int, err error) {
 	page := table.Find(KeysAfter, after.row(eventStore))
 	page.Limit = n
@@ -48,10 +50,18 @@ func DeleteUnused(ctx context.Context, db driver.Driver, eventStore string, afte
 		return next, 0, nil
 	}
 	deleted, err = deleteUnchanged(ctx, db, eventStore, idle)
+	if isBusy(err) {
+		return next, 0, nil
+	}
 	if err != nil {
 		return after, 0, err
 	}
 	return next, deleted, nil
+}
+
+func isBusy(err error) bool {
+	_, is := errors.AsType[*store.BusyError](err)
+	return is
 }
 
 func deleteUnchanged(ctx context.Context, db driver.Driver, eventStore string, idle []*Use) (deleted int, err error) {
@@ -65,6 +75,7 @@ func deleteUnchanged(ctx context.Context, db driver.Driver, eventStore string, i
 	}
 	err = jobqueue.Change(ctx, db, "claim", func(ctx context.Context, tx driver.Tx) error {
 		b := NewBook(eventStore)
+		b.isBrief = true
 		if err := b.readLimits(ctx, tx, LockLimit, names, slices.Clone(keys)); err != nil {
 			return err
 		}
