@@ -23,6 +23,8 @@ type keyRotation struct {
 	stops  []schema.Slot          // that had a backlog, ascending
 	resume []slotRange            // what is left of a round, or nil
 	served []schema.OccurrenceRow // a job of each slot that the last claim has served during that round
+
+	keysSeen, jobsPerKey int // by the last scan
 }
 
 // maxRotations bounds the triggers whose rotations a scope remembers.
@@ -70,6 +72,10 @@ func (r *keyRotation) resumeAt(rest []slotRange) {
 
 // noteEnd follows a scan. If it has enough keys, the claim decides how it goes on.
 func (k *keyScan) noteEnd() {
+	k.rotation.mu.Lock()
+	k.rotation.keysSeen = k.keysSeen()
+	k.rotation.jobsPerKey = k.jobsPerKey
+	k.rotation.mu.Unlock()
 	if !k.isEnough {
 		k.rotation.resumeAt(k.rest)
 	}
@@ -132,6 +138,8 @@ func (all *keyRounds) newScan(state *scopeState, t *dueTrigger, want int) *keySc
 		txn.Put(&all.rounds, t.Key(), round)
 	}
 	round.scan = k
+	k.keysBefore = k.rotation.keysSeen
+	k.jobsPerKey = k.rotation.jobsPerKey
 	if len(round.rest) > 0 {
 		k.rest = slices.Clone(round.rest)
 	}

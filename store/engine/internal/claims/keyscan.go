@@ -53,6 +53,7 @@ type keyScan struct {
 	rest       []slotRange // that it has still to pass
 	pages      []slotPage
 	jobsPerKey int                    // as the last page has suggested; 0 after a long backlog
+	keysBefore int                    // that the last scan has seen
 	unchecked  []schema.OccurrenceRow // first jobs of slots
 	extra      []schema.OccurrenceRow // more of these, which are out of turn
 	isChecked  bool                   // step 2 has been done once
@@ -263,21 +264,27 @@ func readSlotPages(ctx context.Context, db driver.Reader, scans []*keyScan, need
 	return true, nil
 }
 
-// nextPageSize returns about as many jobs as the lacking keys have, apart from those behind known stops. It is a multiple of
-// leastSlotPage, so that scans share their reads.
+// nextPageSize returns about as many jobs as the lacking keys have, apart from those behind known stops. What a page reads of a backlog
+// is wasted, so it counts only on as many keys as scans have met. It is a multiple of leastSlotPage, so that scans share their reads.
 func (k *keyScan) nextPageSize(stops int) int {
-	keys := k.lacking() - len(k.unchecked) - stops
-	pages := keys*k.jobsPerKey/leastSlotPage + 1
+	expected := max(k.keysBefore, 2*k.keysSeen())
+	keys := min(k.lacking()-len(k.unchecked), expected) - stops
+	pages := (keys*k.jobsPerKey + leastSlotPage - 1) / leastSlotPage
 	return min(max(pages, 1)*leastSlotPage, mostSlotPage)
 }
 
+func (k *keyScan) keysSeen() int { return len(k.open) + len(k.full) + len(k.unchecked) }
+
 func (k *keyScan) addPage(after schema.Slot, jobs []schema.OccurrenceRow, size int) {
 	rows := len(jobs)
+	ofLastKey := rows - slices.IndexFunc(jobs, func(job schema.OccurrenceRow) bool { return job.At == jobs[rows-1].At })
 	page := newSlotPage(after, jobs, size)
 	k.pages = append(k.pages, page)
-	k.jobsPerKey = 0 // a long backlog is skipped, not read
-	if keys := len(page.firsts); keys > 1 && rows <= keys*leastSlotPage {
-		k.jobsPerKey = (rows + keys - 1) / keys
+	switch keys := len(page.firsts); {
+	case page.endsInBacklog && ofLastKey >= leastSlotPage: // a long backlog is skipped, not read
+		k.jobsPerKey = 0
+	case keys > 1:
+		k.jobsPerKey = min((rows-ofLastKey+keys-2)/(keys-1), leastSlotPage)
 	}
 }
 
