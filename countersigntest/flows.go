@@ -26,8 +26,8 @@ const (
 // RunFlows runs the worker's jobs, and moves the clock from one due time to the next, until each flow has ended or waits for a signal.
 // So sleeps and retries pass at once. It stops before any timeout of an Await, so a signal that you send next is in time.
 //
-// It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, has a call that
-// stays in doubt, or is in another queue, of which no worker has ever claimed a job. To look at such a flow, use [Work].
+// It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, or has a call
+// that stays in doubt. To look at such a flow, use [Work]. All this concerns only the queues that the worker serves.
 func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Occurrence) {
 	d.t.Helper()
 	m := newMover(d.t, d, w)
@@ -40,7 +40,6 @@ func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Oc
 		}
 		d.Set(next)
 	}
-	m.checkOtherQueues()
 	return m.unfinished()
 }
 
@@ -57,12 +56,11 @@ func (d *Database[S]) RunFlowsFor(w *occurrence.Worker, length time.Duration) (u
 		tick := ticks.next(storeOf(d.t, w), d.Now())
 		d.Set(earliest(m.due.flow, m.due.timeout, m.due.job, tick, end))
 	}
-	m.checkOtherQueues()
 	return m.unfinished()
 }
 
 // FinishFlows is like [Database.RunFlows], but lets all timeouts fire, and returns when all flows have ended. Then Wait of a flow
-// returns at once. The test also fails if a flow would wait for ever.
+// returns at once. The test also fails if a flow would wait for ever, or is in another queue, of which no worker has ever claimed a job.
 func (d *Database[S]) FinishFlows(w *occurrence.Worker) {
 	d.t.Helper()
 	m := newMover(d.t, d, w)

@@ -36,29 +36,26 @@ func TestJobsNamesTheQueueThatItHasNotSearched(t *testing.T) {
 
 func TestFlowInAQueueThatNobodyServesFailsTheTest(t *testing.T) {
 	type database = *countersigntest.Database[*memory.Store]
-	for name, run := range map[string]func(test database, w *occurrence.Worker){
-		"RunFlows":    func(test database, w *occurrence.Worker) { test.RunFlows(w) },
-		"RunFlowsFor": func(test database, w *occurrence.Worker) { test.RunFlowsFor(w, day) },
-		"FinishFlows": func(test database, w *occurrence.Worker) { test.FinishFlows(w) },
-	} {
-		scenario := func(isServed bool) string {
-			return failures(t, func(t testing.TB) {
-				test := countersigntest.Memory(t)
-				db := test.Open()
-				_, err := parent.Start(t.Context(), db, "", &occurrence.RecordOptions{ID: "order", Scope: acme})
-				require.NoError(t, err)
-				own, other := quietWorker(db, countersign.DefaultScope()), quietWorker(db, acme)
-				parent.Handle(own, sleeper)
-				parent.Handle(other, sleeper)
-				if isServed {
-					countersigntest.Work(t, other)
-				}
-				run(test, own)
-			})
-		}
-		assert.Contains(t, scenario(false), "serves only the default queue:\n\t"+`flow "parent" with id "order" in `+queueOfAcme, name)
-		assert.Empty(t, scenario(true), name)
+	scenario := func(run func(test database, own, other *occurrence.Worker)) string {
+		return failures(t, func(t testing.TB) {
+			test := countersigntest.Memory(t)
+			db := test.Open()
+			_, err := parent.Start(t.Context(), db, "", &occurrence.RecordOptions{ID: "order", Scope: acme})
+			require.NoError(t, err)
+			own, other := quietWorker(db, countersign.DefaultScope()), quietWorker(db, acme)
+			parent.Handle(own, sleeper)
+			parent.Handle(other, sleeper)
+			run(test, own, other)
+		})
 	}
+	unserved := scenario(func(test database, own, _ *occurrence.Worker) { test.FinishFlows(own) })
+	assert.Contains(t, unserved, "serves only the default queue:\n\t"+`flow "parent" with id "order" in `+queueOfAcme)
+	assert.Empty(t, scenario(func(test database, own, other *occurrence.Worker) {
+		test.RunFlows(own)
+		test.RunFlowsFor(own, day)
+		test.RunFlowsFor(other, 0)
+		test.FinishFlows(own)
+	}), "each queue has a worker")
 }
 
 func TestRunFlowsWaitsForNamedLimits(t *testing.T) {

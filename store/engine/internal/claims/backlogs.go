@@ -135,7 +135,7 @@ func (s *search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers
 	heads.Limit = 1
 	rows := map[schema.QueueTriggerKey]schema.QueueTriggerRow{}
 	for _, t := range triggers {
-		if hasLimitPerKey(s.book, t.Trigger) {
+		if len(limitsPerKey(s.book, t.Trigger)) > 0 {
 			heads.Add(lowerBounds(nil).lookUp(t, schema.Ready))
 			rows[t.Key()] = t
 		}

@@ -46,6 +46,7 @@ func rangesOf(turns schema.KeyTurns) (ranges []slotRange) {
 //  3. It ends with enough open keys, at the end of its ranges, or after maxFullKeys without room. keyrounds.go says how the next goes on.
 type keyScan struct {
 	trigger  *dueTrigger
+	limits   []schema.LimitRow // those of the trigger that are per key
 	rotation *keyRotation
 	want     int // open keys
 	mayPass  int // how many more full keys
@@ -90,6 +91,9 @@ func slotOf(job schema.OccurrenceRow) schema.Slot { return schema.Slot(job.At) }
 // scanKeys carries out some scans. They share each read.
 func scanKeys(ctx context.Context, db driver.Reader, book *limits.Book, scans []*keyScan, now time.Time) error {
 	scans = slices.Clone(scans)
+	for _, k := range scans {
+		k.limits = limitsPerKey(book, k.trigger.Trigger)
+	}
 	for isFirst := true; len(scans) > 0; isFirst = false {
 		for needsPlain := isFirst; ; needsPlain = false {
 			hasRead, err := readSlotPages(ctx, db, scans, needsPlain)
@@ -103,7 +107,7 @@ func scanKeys(ctx context.Context, db driver.Reader, book *limits.Book, scans []
 		demand := map[limits.Key]int{}
 		for _, k := range scans {
 			for _, job := range k.toCheck() {
-				for _, key := range k.keysOf(book, job) {
+				for _, key := range k.keysOf(job) {
 					demand[key] = 1
 				}
 			}
@@ -111,7 +115,7 @@ func scanKeys(ctx context.Context, db driver.Reader, book *limits.Book, scans []
 		if err := book.ReadKeys(ctx, db, demand, now); err != nil {
 			return err
 		}
-		scans = slices.DeleteFunc(scans, func(k *keyScan) bool { return k.check(book, now) })
+		scans = slices.DeleteFunc(scans, func(k *keyScan) bool { return k.check(book.Use, now) })
 	}
 	return nil
 }
@@ -300,20 +304,21 @@ func (k *keyScan) toCheck() []schema.OccurrenceRow {
 	return jobs
 }
 
-func (k *keyScan) keysOf(book *limits.Book, job schema.OccurrenceRow) (keys []limits.Key) {
-	for _, limit := range book.LimitsOf(k.trigger.Trigger) {
-		if limit.PerKey {
-			keys = append(keys, limits.KeyOf(limit, k.trigger.scope, job.LimitKey))
-		}
+func (k *keyScan) keysOf(job schema.OccurrenceRow) (keys []limits.Key) {
+	for _, limit := range k.limits {
+		keys = append(keys, limits.KeyOf(limit, k.trigger.scope, job.LimitKey))
 	}
 	return keys
 }
 
+// A useOf returns a key that was read.
+type useOf func(limits.Key) *limits.Use
+
 // hasRoom reports whether the key of a job has room, and notes it otherwise.
-func (k *keyScan) hasRoom(book *limits.Book, job schema.OccurrenceRow, now time.Time) bool {
+func (k *keyScan) hasRoom(use useOf, job schema.OccurrenceRow, now time.Time) bool {
 	most := math.MaxInt32
-	for _, key := range k.keysOf(book, job) {
-		u := book.Use(key)
+	for _, key := range k.keysOf(job) {
+		u := use(key)
 		if u.Room(now) == 0 {
 			k.full = append(k.full, u)
 			return false
@@ -327,9 +332,9 @@ func (k *keyScan) hasRoom(book *limits.Book, job schema.OccurrenceRow, now time.
 }
 
 // check is steps 2 and 3. It reports whether the scan has ended.
-func (k *keyScan) check(book *limits.Book, now time.Time) (hasEnded bool) {
+func (k *keyScan) check(use useOf, now time.Time) (hasEnded bool) {
 	for _, job := range k.unchecked {
-		if k.hasRoom(book, job, now) {
+		if k.hasRoom(use, job, now) {
 			k.open = append(k.open, job)
 		} else {
 			k.mayPass--
@@ -337,7 +342,7 @@ func (k *keyScan) check(book *limits.Book, now time.Time) (hasEnded bool) {
 	}
 	if !k.isChecked && k.firstPlain.Number != 0 {
 		isOutOfSlot := k.firstPlain.LimitKey != "" // a claim moves it, and so gets to those behind it
-		k.hasOpenPlain = isOutOfSlot || k.hasRoom(book, k.firstPlain, now)
+		k.hasOpenPlain = isOutOfSlot || k.hasRoom(use, k.firstPlain, now)
 	}
 	k.pages = slices.DeleteFunc(k.pages, func(p slotPage) bool {
 		return len(k.rest) > 0 && len(k.pages) > maxFullKeys && p.last <= k.rest[0].after
@@ -349,7 +354,7 @@ func (k *keyScan) check(book *limits.Book, now time.Time) (hasEnded bool) {
 		return false
 	}
 	for _, job := range k.extra {
-		if !k.isEnough && !k.hasOpen(slotOf(job)) && k.hasRoom(book, job, now) {
+		if !k.isEnough && !k.hasOpen(slotOf(job)) && k.hasRoom(use, job, now) {
 			k.open = append(k.open, job)
 		}
 	}

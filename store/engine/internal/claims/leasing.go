@@ -116,7 +116,7 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		return nil, err
 	}
 	for {
-		begin, err := cl.prepareClaim(ctx, req, who, b)
+		begin, err := prepareClaim(ctx, cl, req, who, b)
 		if err != nil {
 			return nil, err
 		}
@@ -149,11 +149,11 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 //
 // If the database has partitions, it reads which limits the triggers have, so that a claim without any stays on one server. A claim
 // that is under way at the moment when its kind gets its first limit can then miss that.
-func (cl *Claimer) prepareClaim(ctx context.Context, req occurrence.ClaimOccurrences, who claimant, b batch) (begin func() *claim, _ error) {
+func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrences, who claimant, b batch) (begin func() *claim, _ error) {
 	var read *table.Read[schema.LimitedTriggerRow]
 	begin = func() *claim {
 		c := newClaim(req, who, b)
-		c.book = cl.cache.limits.NewBook(req.Scope.EventStore)
+		c.book = limits.NewBookWith(&cl.cache.limits, req.Scope.EventStore)
 		if read != nil {
 			c.findLimitedTriggers()
 			c.mustSearchAgain = c.book.NoteTriggers(read)

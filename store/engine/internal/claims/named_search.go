@@ -16,7 +16,7 @@ import (
 
 func (s *search) limitBook() *limits.Book {
 	if s.book == nil {
-		s.book = s.claimer.cache.limits.NewBook(s.request.Scope.EventStore)
+		s.book = limits.NewBookWith(&s.claimer.cache.limits, s.request.Scope.EventStore)
 	}
 	return s.book
 }
@@ -105,7 +105,7 @@ func (s *search) applyLimits(ctx context.Context, triggers []schema.QueueTrigger
 		switch room := rooms[t.Trigger]; {
 		case room == 0 && !t.mayQuarantine:
 			s.setAside(t.Key())
-		case room > 0 && (t.firstReady.IsInSlot() || hasLimitPerKey(s.book, t.Trigger)):
+		case room > 0 && (t.firstReady.IsInSlot() || len(limitsPerKey(s.book, t.Trigger)) > 0):
 			t.scan = s.rounds.newScan(s.state, t, max(min(room, share), leastKeys))
 			scans = append(scans, t.scan)
 		}
@@ -119,8 +119,8 @@ func (s *search) applyLimits(ctx context.Context, triggers []schema.QueueTrigger
 	return nil
 }
 
-func hasLimitPerKey(book *limits.Book, trigger string) bool {
-	return slices.ContainsFunc(book.LimitsOf(trigger), func(limit schema.LimitRow) bool { return limit.PerKey })
+func limitsPerKey(book *limits.Book, trigger string) []schema.LimitRow {
+	return slices.DeleteFunc(book.LimitsOf(trigger), func(limit schema.LimitRow) bool { return !limit.PerKey })
 }
 
 // noteScan corrects the trigger and its entry in the list by the keys that have room.

@@ -23,8 +23,8 @@ type Seen struct {
 	isPerKey map[string]bool
 }
 
-// NewBook returns an empty book that uses the hints, and corrects them.
-func (h *Hints) NewBook(eventStore string) *Book {
+// NewBookWith returns an empty book that uses some hints, and corrects them.
+func NewBookWith(h *Hints, eventStore string) *Book {
 	b := NewBook(eventStore)
 	b.hints = h
 	return b
