@@ -8,7 +8,7 @@ import (
 
 // limitGauges are the gauges of named limits. No series has a key: there can be any number of them, and they can be personal data.
 type limitGauges struct {
-	running, concurrency, keys, atLeast metric.Int64Observable
+	running, concurrency, keys, sampled metric.Int64Observable
 }
 
 func newLimitGauges(count func(name, unit, description string) metric.Int64Observable) limitGauges {
@@ -16,7 +16,7 @@ func newLimitGauges(count func(name, unit, description string) metric.Int64Obser
 		running:     count("countersign.limits.running", "{job}", "The jobs that hold a place in a named limit, with all its keys."),
 		concurrency: count("countersign.limits.concurrency", "{job}", "How many jobs a named limit lets run, or each of its keys that has no value of its own."),
 		keys:        count("countersign.limits.keys", "{key}", "The keys of a named limit that are active, full or paused. A limit that is not per key counts as one key."),
-		atLeast:     count("countersign.limits.at_least", "", "1 if not all keys of a named limit were looked at, otherwise 0."),
+		sampled:     count("countersign.limits.sampled", "", "1 if not all keys of a named limit were looked at, otherwise 0."),
 	}
 }
 
@@ -24,7 +24,7 @@ func (g limitGauges) observe(o metric.Observer, all []ops.NamedLimit) {
 	for _, l := range all[:min(len(all), maxSeries)] {
 		with := labels{"event_store", l.EventStore, "limit", l.Name}.option()
 		o.ObserveInt64(g.running, int64(l.Running), with)
-		o.ObserveInt64(g.atLeast, oneIf(l.AtLeast), with)
+		o.ObserveInt64(g.sampled, oneIf(l.AtLeast), with)
 		if l.Concurrency > 0 {
 			o.ObserveInt64(g.concurrency, int64(l.Concurrency), with)
 		}

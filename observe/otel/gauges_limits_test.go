@@ -27,7 +27,7 @@ func TestGaugesShowNamedLimitsWithoutTheirKeys(t *testing.T) {
 			"countersign.limits.concurrency event_store=default,limit=endpoint: 2",
 			"countersign.limits.keys event_store=default,limit=endpoint,state=paused: 1",
 			"countersign.limits.keys event_store=default,limit=provider,state=full: 1",
-			"countersign.limits.at_least event_store=default,limit=endpoint: 0",
+			"countersign.limits.sampled event_store=default,limit=endpoint: 0",
 		})
 		assert.NotContains(t, strings.Join(all, "\n"), "slow")
 	})
