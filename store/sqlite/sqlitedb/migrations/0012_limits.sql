@@ -138,7 +138,8 @@ FROM (
       FROM bound b
       CROSS JOIN {p}queues q ON q.event_store = b.event_store
       CROSS JOIN {p}occurrences o INDEXED BY {p}occurrences_agenda ON o.queue_key = q.queue_key AND o.trigger_id = b.trigger_id
-        AND o.phase IN (3, 6) AND o.at > (SELECT now FROM clock) -- a job that was cancelled while it ran keeps its place
+        -- a job that was cancelled while it ran keeps its place
+        AND o.phase IN (3, 6) AND o.at > (SELECT now FROM clock)
       GROUP BY 1, 2, 3
     ) u
     CROSS JOIN {p}limits l ON l.event_store = u.event_store AND l.name = u.name
