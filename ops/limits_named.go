@@ -41,7 +41,8 @@ type NamedLimit struct {
 // ReadNamedLimits returns the named limits that job kinds use, sorted by event store and name. A limit is there from the first claim of
 // a worker that has it. [ChangeLimits] overrides one.
 //
-// An empty subject is all limits. "limit/EVENT-STORE/NAME" is one limit, and "limit/EVENT-STORE/NAME/KEY" is the same with only that key
+// An empty subject is all limits of the default event store, and of the others that have a queue.
+// "limit/EVENT-STORE/NAME" is one limit, and "limit/EVENT-STORE/NAME/KEY" is the same with only that key
 // in its Keys and its counts, whether or not the key is in use. [countersign.NewSubject] makes these with the kind "limit". If there is
 // no such limit, the error is an [*UnknownSubjectError].
 //

@@ -182,6 +182,17 @@ func TestChangesOfNamedLimitsAreChecked(t *testing.T) {
 	require.ErrorIs(t, err, countersign.ErrMalformed)
 }
 
+func TestLimitCanBeChangedBeforeTheFirstJobOfItsEventStore(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	_, err := s.db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{
+		Scope: namespaceNamed("eu").Scope(), Worker: "w", Triggers: []string{"mail", "webhook"}, Limits: incident.NamedLimits,
+	})
+	require.NoError(t, err)
+	_, err = s.changeNamed(ops.LimitsChange{Subject: "limit/shop/endpoint", Concurrency: 7})
+	require.NoError(t, err)
+	assert.Equal(t, 7, readNamedLimit(t, s.db, "limit/shop/endpoint").Concurrency)
+}
+
 // An onlyQueue store limits an operator to one tenant.
 type onlyQueue struct {
 	store.Wrapper

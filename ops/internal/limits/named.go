@@ -132,15 +132,21 @@ func (v *namedView) find(ctx context.Context, a inspect.LimitAddress) (inspect.N
 			return inspect.NamedLimit{}, err
 		}
 	}
-	all, err := v.list(ctx)
-	if err != nil {
+	if err := countersign.CheckIdentity("event store", a.EventStore); err != nil {
 		return inspect.NamedLimit{}, err
 	}
 	isConfined, err := v.IsLimited(ctx)
 	if err != nil {
 		return inspect.NamedLimit{}, err
 	}
-	i := slices.IndexFunc(all, func(l inspect.NamedLimit) bool { return l.EventStore == a.EventStore && l.Name == a.Name })
+	if v.reader == nil || (isConfined && v.tenants[a.EventStore] == nil) {
+		return inspect.NamedLimit{}, v.UnknownError(a.Subject())
+	}
+	all, err := v.reader.ReadNamedLimits(ctx, a.EventStore)
+	if err != nil {
+		return inspect.NamedLimit{}, err
+	}
+	i := slices.IndexFunc(all, func(l inspect.NamedLimit) bool { return l.Name == a.Name })
 	switch {
 	case i < 0, a.HasKey && isConfined && !slices.Contains(v.tenants[a.EventStore], a.Key):
 		return inspect.NamedLimit{}, v.UnknownError(a.Subject())
