@@ -21,8 +21,9 @@ type batch struct {
 	outside  []rankedTrigger // those that come next
 	// leftOut is the highest priority of the queues that were left out because they can be on other servers, or math.MinInt.
 	leftOut int
-	// fullKinds are those of the search.
-	fullKinds []string
+	// These are those of the search.
+	fullKinds   []string
+	expectsRoom bool
 }
 
 // rankTriggers returns the first triggers of the list, for each batch: twice as many as it needs.
@@ -43,7 +44,7 @@ func (s *search) rankTriggers() [][]rankedTrigger {
 // newBatch takes the first of some triggers, which were probed. In a small scope, it also takes all with due jobs that are ordered by
 // time, because nothing tells their highest priority.
 func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
-	b := batch{leftOut: math.MinInt, fullKinds: s.fullKinds}
+	b := batch{leftOut: math.MinInt, fullKinds: s.fullKinds, expectsRoom: s.expectsRoom}
 	if s.claimer.handle.Partition != nil {
 		b.leftOut = ranked[0].rival
 	}

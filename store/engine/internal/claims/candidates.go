@@ -38,6 +38,8 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for _, read := range slotWindows {
 		reads = append(reads, &read.Read)
 	}
+	expected := c.findExpectedLimits()
+	reads = append(reads, expected.Reads()...)
 	isolation := c.findIsolation()
 	if isolation != nil {
 		reads = append(reads, &isolation.Read)
@@ -76,9 +78,10 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for _, read := range windows {
 		c.addCandidates(read)
 	}
-	for _, read := range slotWindows {
-		c.addSlotCandidates(read)
+	if err := c.addSlotCandidates(ctx, tx, slotWindows); err != nil {
+		return err
 	}
+	expected.Note()
 	if c.book.NoteTriggers(limited) {
 		c.mustSearchAgain = true
 	}

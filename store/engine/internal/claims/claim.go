@@ -225,6 +225,7 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 		return claimed, time.Hour, err
 	}
 	search := newSearch(cl, req, state, who.rounds)
+	search.mayExpectRoom = true
 	defer search.restoreStalled()
 	var locked error
 	for {
@@ -236,6 +237,9 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 			return nil, search.next, locked
 		}
 		c, err := leaseBatch(ctx, cl, req, who, batches[0])
+		if err == nil {
+			noteRoom(state, c, search.obstacles.full[jobhost.NamedLimits])
+		}
 		switch {
 		case canWaitOut(req, err):
 			return nil, search.next, errTriggerLocked

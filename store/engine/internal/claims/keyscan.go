@@ -12,7 +12,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var slotsAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at", table.Show("queue_key number trigger_id phase at priority limit_key"))
+var slotsAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at", table.Show(candidateColumns))
 
 const (
 	leastKeys   = 4   // with room that a scan looks for. Some may have only jobs that wait for their order keys

@@ -1,6 +1,7 @@
 package claims
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -48,12 +49,20 @@ func (t *claimTrigger) depth(most int) int {
 	return max(min(share, most), leastDepth)
 }
 
-// findSlotWindows returns the reads for the windows of all slots.
+// canUseScan reports whether the first job of each key is all that a round needs. The scan has read those, and a job is taken only if
+// it has not changed since.
+func (t *claimTrigger) canUseScan() bool {
+	hasOrderKey := func(job schema.OccurrenceRow) bool { return job.OrderKey != "" }
+	return !t.hasReadSlots && t.hasMoreKeys() && bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, hasOrderKey)
+}
+
+// findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.
 func (c *claim) findSlotWindows() (bySize map[int]*table.Read[schema.OccurrenceRow]) {
 	for _, t := range c.triggers {
-		if len(t.slots) == 0 {
+		if len(t.slots) == 0 || t.canUseScan() || t.hasSlotWindows {
 			continue
 		}
+		t.hasSlotWindows = true
 		size := t.depth(c.request.Max)
 		if bySize[size] == nil {
 			txn.Put(&bySize, size, table.Find(jobsInSlot))
@@ -68,8 +77,31 @@ func (c *claim) findSlotWindows() (bySize map[int]*table.Read[schema.OccurrenceR
 	return bySize
 }
 
-// addSlotCandidates is [claim.addCandidates] for the windows of slots.
-func (c *claim) addSlotCandidates(read *table.Read[schema.OccurrenceRow]) {
+// addSlotCandidates is [claim.addCandidates] for the slots. windows were read with the locks. If these show that another claim has served
+// a trigger's keys since the scan, its windows are read now.
+func (c *claim) addSlotCandidates(ctx context.Context, tx driver.Reader, windows map[int]*table.Read[schema.OccurrenceRow]) error {
+	for _, read := range c.findSlotWindows() {
+		if err := tx.Read(ctx, &read.Read); err != nil {
+			return err
+		}
+		c.addSlotWindows(read)
+	}
+	for _, read := range windows {
+		c.addSlotWindows(read)
+	}
+	for _, t := range c.triggers {
+		if t.canUseScan() && !t.hasSlotWindows {
+			for _, job := range t.scan.open {
+				t.addCandidate(job)
+			}
+		}
+		t.hasReadSlots = true
+		t.hasSlotWindows = false
+	}
+	return nil
+}
+
+func (c *claim) addSlotWindows(read *table.Read[schema.OccurrenceRow]) {
 	var last schema.OccurrenceRow
 	inSlot := 0
 	for row := range read.Each {
@@ -177,13 +209,19 @@ func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) {
 // keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim.
 func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
 	for _, t := range c.triggers {
-		if !t.hasMoreKeys() || !slices.ContainsFunc(picks, func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine }) {
+		if !t.hasMoreKeys() || !t.lane.HasRoom() {
 			continue
 		}
 		reached := t.scan.open[len(t.scan.open)-1].Priority
 		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < reached })
-		if i > 0 && t.lane.HasRoom() {
+		if i < 0 {
+			continue
+		}
+		// Without a pick of its own, the next claim could be in the same situation. Not so if the scan has ignored the room of the keys.
+		hasPick := slices.ContainsFunc(picks[:i], func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine })
+		if hasPick || c.expectsRoom {
 			picks = picks[:i]
+			t.wasRefused = t.wasRefused || !hasPick
 		}
 	}
 	return picks

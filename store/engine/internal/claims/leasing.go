@@ -30,10 +30,11 @@ type claim struct {
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger
-	// outside, leftOut and fullKinds are those of the batch.
-	outside   []rankedTrigger
-	leftOut   int
-	fullKinds []string
+	// These are those of the batch.
+	outside     []rankedTrigger
+	leftOut     int
+	fullKinds   []string
+	expectsRoom bool
 	// book has the named limits of the triggers, and allowances the room of their keys in the current round.
 	book       *limits.Book
 	allowances map[limits.Key]*queuerules.Allowance
@@ -78,6 +79,9 @@ type claimTrigger struct {
 	// slots get windows too, and servedSlots have got a lease.
 	slots       []schema.Slot
 	servedSlots map[schema.Slot]bool
+	// hasReadSlots says that the first round is over, whose candidates can come from the scan. hasSlotWindows says that the current
+	// one reads the slots.
+	hasReadSlots, hasSlotWindows bool
 	// wasRefused says that the worker or another's lock has kept the claim from a job.
 	wasRefused bool
 	// skipped has the numbers of the jobs that another transaction has locked or changed. They are no candidates.
@@ -168,7 +172,7 @@ func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurren
 }
 
 func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
-	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, retryAfter: time.Hour}
+	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, expectsRoom: b.expectsRoom, retryAfter: time.Hour}
 	window := shareOfWindow(req.Max, len(b.triggers))
 	for _, due := range b.triggers {
 		c.triggers = append(c.triggers, newClaimTrigger(due, window))

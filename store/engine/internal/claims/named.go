@@ -26,6 +26,30 @@ func (c *claim) findLimitedTriggers() *table.Read[schema.LimitedTriggerRow] {
 	return c.book.FindTriggers(names)
 }
 
+// findExpectedLimits returns the reads that lock the limits which the triggers had when the process last saw them. They follow the locks
+// of the triggers in the same round trip. A claim that may find them full first looks at its candidates instead.
+func (c *claim) findExpectedLimits() limits.Pending {
+	if !c.expectsRoom {
+		return limits.Pending{}
+	}
+	return c.book.FindExpected(c.request.Wait > 0, func(kind string) (keys []string) {
+		for _, t := range c.triggers {
+			if limits.KindOf(t.Trigger) != kind {
+				continue
+			}
+			if len(t.phases) > 0 {
+				keys = append(keys, t.scope.Namespace)
+			}
+			if t.scan != nil {
+				for _, job := range t.scan.open {
+					keys = append(keys, job.LimitKey)
+				}
+			}
+		}
+		return keys
+	})
+}
+
 // lockLimits locks the limits of the triggers that have candidates. It takes the candidates from those whose limits it can't lock.
 func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
 	if c.book.IsEmpty() || !slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return len(t.lane.Candidates) > 0 }) {
@@ -104,6 +128,15 @@ func (c *claim) addAllowances(t *claimTrigger, limit schema.LimitRow) {
 			txn.Put(&t.lane.KeyLimits, candidate.LimitKey, append(known, allowance))
 		}
 	}
+}
+
+// isHeldBack reports whether the picks have left a candidate for which a named limit has no room.
+func (t *claimTrigger) isHeldBack() bool {
+	isUsedUp := func(a *queuerules.Allowance) bool { return a.Jobs <= 0 }
+	return slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool {
+		_, isLeft := t.entries[job.Number]
+		return isLeft && (slices.ContainsFunc(t.lane.Limits, isUsedUp) || slices.ContainsFunc(t.lane.KeyLimits[job.LimitKey], isUsedUp))
+	})
 }
 
 // hasUsedUpLimit reports whether the picks have left a named limit or a key without room.

@@ -13,6 +13,19 @@ import (
 
 // A search reads named limits without locks, so that a worker needs no transaction to learn that they are full. It does so only for the
 // triggers that had limits when the process last saw them, and for those that have jobs with keys.
+//
+// It saves even that while claims get jobs, and no limit holds one back. The claim that then meets a full limit ends this shortcut, and
+// the search begins again. Each transaction reads the limits itself, so this decides nothing.
+
+// noteRoom follows a committed claim.
+func noteRoom(state *scopeState, c *claim, hasMetFullLimit bool) {
+	if c.book.IsEmpty() && !hasMetFullLimit {
+		return
+	}
+	hasRoom := len(c.claimed) > 0 && !hasMetFullLimit && !slices.ContainsFunc(c.triggers, (*claimTrigger).isHeldBack)
+	state.limitsHaveRoom.Store(hasRoom)
+	c.mustSearchAgain = c.mustSearchAgain || (c.expectsRoom && !hasRoom)
+}
 
 func (s *search) limitBook() *limits.Book {
 	if s.book == nil {
@@ -74,7 +87,7 @@ func (s *search) findFullKinds(ctx context.Context, now time.Time) ([]string, er
 	kinds = slices.DeleteFunc(kinds, func(kind string) bool {
 		return !wantsTrigger(s.request, kind) && !wantsTrigger(s.request, occurrence.GiveUpTrigger(kind))
 	})
-	if len(kinds) == 0 || s.ignoresLimits {
+	if len(kinds) == 0 || s.ignoresLimits || s.expectsRoom {
 		return nil, nil
 	}
 	rooms, err := s.readRooms(ctx, kinds, now)
@@ -95,22 +108,28 @@ func (s *search) applyLimits(ctx context.Context, triggers []schema.QueueTrigger
 	if len(limited) == 0 || s.ignoresLimits {
 		return nil
 	}
-	rooms, err := s.readRooms(ctx, names, now)
-	if err != nil {
+	rooms := map[string]int{}
+	var err error
+	if s.expectsRoom {
+		for _, name := range names {
+			rooms[name] = s.request.Max
+		}
+	} else if rooms, err = s.readRooms(ctx, names, now); err != nil {
 		return err
 	}
+	book := s.limitBook() // has no limits if they were not read
 	share := max(2*s.request.Max/len(limited), leastKeys)
 	var scans []*keyScan
 	for _, t := range limited {
 		switch room := rooms[t.Trigger]; {
 		case room == 0 && !t.mayQuarantine:
 			s.setAside(t.Key())
-		case room > 0 && (t.firstReady.IsInSlot() || len(limitsPerKey(s.book, t.Trigger)) > 0):
+		case room > 0 && (t.firstReady.IsInSlot() || len(limitsPerKey(book, t.Trigger)) > 0):
 			t.scan = s.rounds.newScan(s.state, t, max(min(room, share), leastKeys))
 			scans = append(scans, t.scan)
 		}
 	}
-	if err := scanKeys(ctx, s.claimer.handle.DB, s.book, scans, now); err != nil {
+	if err := scanKeys(ctx, s.claimer.handle.DB, book, scans, now); err != nil {
 		return err
 	}
 	for _, scan := range scans {

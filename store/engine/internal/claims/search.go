@@ -31,6 +31,8 @@ type search struct {
 	// book is nil until a trigger has needed it.
 	book   *limits.Book
 	rounds *keyRounds
+	// expectsRoom says that the search does not read named limits. mayExpectRoom allows that, until it begins again.
+	expectsRoom, mayExpectRoom bool
 	// shortcut is open if the probes take one. If they find nothing, the search begins again without it.
 	shortcut shortcut
 
@@ -65,6 +67,7 @@ func (s *search) restart() {
 	s.list = nil
 	s.large = nil
 	s.book = nil
+	s.mayExpectRoom = false
 	s.shortcut = shortcut{}
 }
 
@@ -102,6 +105,7 @@ func (s *search) nextBatches(ctx context.Context) (batches []batch, err error) {
 // begin finds out whether the scope is small, and then probes all its triggers.
 func (s *search) begin(ctx context.Context) error {
 	s.probed = map[schema.QueueTriggerKey]*dueTrigger{}
+	s.expectsRoom = s.mayExpectRoom && s.state.limitsHaveRoom.Load()
 	var p probe
 	var began time.Time
 	view, err := s.state.view.ReadSmall(ctx, s.claimer.handle.DB, func(known jobqueue.View) []*driver.Read {

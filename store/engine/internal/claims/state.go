@@ -23,7 +23,8 @@ type scopeState struct {
 	busy  busyJobs    // has its own lock
 	clock clockRepair // has its own locks
 
-	jobBytes atomic.Int64 // see [remoteWorker]
+	jobBytes       atomic.Int64 // see [remoteWorker]
+	limitsHaveRoom atomic.Bool  // see named_search.go
 
 	mu sync.Mutex // guards the other fields, and is never held during a read
 

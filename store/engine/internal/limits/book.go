@@ -76,10 +76,23 @@ func (b *Book) ReadLimits(ctx context.Context, db driver.Reader, triggers []stri
 // Lock locks the limits of the triggers that were noted. With ifFree, it leaves those out that another transaction has locked: see
 // HasAllOf. In the same round trip it reads the keys that jobs are likely to need, which keysOf returns for a trigger.
 func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(kind string) []string) error {
+	return b.findLocks(b.names, ifFree, keysOf).carryOut(ctx, tx)
+}
+
+// FindExpected returns the reads of [Book.Lock] for the limits that the hints give the triggers of FindTriggers.
+func (b *Book) FindExpected(ifFree bool, keysOf func(kind string) []string) Pending {
+	expected := map[string][]string{}
+	for kind := range b.names {
+		expected[kind] = b.hints.Of(b.eventStore).names[kind]
+	}
+	return b.findLocks(expected, ifFree, keysOf)
+}
+
+func (b *Book) findLocks(byKind map[string][]string, ifFree bool, keysOf func(kind string) []string) Pending {
 	var likely []Key
-	for kind, names := range b.names {
+	for kind, names := range byKind {
 		for _, name := range names {
-			if !b.hints.Of(b.eventStore).isPerKey[name] {
+			if _, isLocked := b.limits[name]; isLocked || !b.hints.Of(b.eventStore).isPerKey[name] {
 				continue
 			}
 			for _, key := range keysOf(kind) {
@@ -92,13 +105,21 @@ func (b *Book) Lock(ctx context.Context, tx driver.Tx, ifFree bool, keysOf func(
 		lock = lockLimitIfFree
 	}
 	b.isLocked = true
-	return b.readLimits(ctx, tx, lock, b.allNames(), likely)
+	return b.findLimits(lock, slices.Concat(slices.Collect(maps.Values(byKind))...), likely)
 }
 
 func (b *Book) allNames() []string { return slices.Concat(slices.Collect(maps.Values(b.names))...) }
 
-// readLimits reads those of the limits that the book lacks. It also reads their empty keys, and some others.
-func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[schema.LimitRow], names []string, keys []Key, more ...*driver.Read) error {
+// Pending are the reads of some limits and keys. The zero value has none.
+type Pending struct {
+	book   *Book
+	limits *table.Read[schema.LimitRow]
+	keys   []Key
+	found  *table.Read[schema.LimitKeyRow]
+}
+
+// findLimits returns the reads for those of the limits that the book lacks, for their empty keys, and for some others.
+func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys []Key) Pending {
 	limits := table.Find(q)
 	limits.Brief = b.isBrief
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
@@ -110,19 +131,48 @@ func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[
 			keys = append(keys, Key{Limit: name})
 		}
 	}
-	if limits.LookUps.Len() == 0 && len(more) == 0 {
-		return nil
+	if limits.LookUps.Len() == 0 {
+		return Pending{}
 	}
 	keys, found := b.findKeys(keys)
-	if err := db.Read(ctx, append([]*driver.Read{&limits.Read, &found.Read}, more...)...); err != nil {
-		return err
+	return Pending{b, limits, keys, found}
+}
+
+// Reads returns them in the order in which they must run.
+func (p Pending) Reads() []*driver.Read {
+	if p.book == nil {
+		return nil
 	}
-	for row := range limits.Each {
+	return []*driver.Read{&p.limits.Read, &p.found.Read}
+}
+
+// Note enters what they have found in the book.
+func (p Pending) Note() {
+	b := p.book
+	if b == nil {
+		return
+	}
+	for row := range p.limits.Each {
 		b.limits[row.Name] = row
 	}
 	b.hints.noteLimits(b.eventStore, b.limits)
-	b.noteKeys(keys, found)
+	b.noteKeys(p.keys, p.found)
+}
+
+func (p Pending) carryOut(ctx context.Context, db driver.Reader, more ...*driver.Read) error {
+	reads := append(p.Reads(), more...)
+	if len(reads) == 0 {
+		return nil
+	}
+	if err := db.Read(ctx, reads...); err != nil {
+		return err
+	}
+	p.Note()
 	return nil
+}
+
+func (b *Book) readLimits(ctx context.Context, db driver.Reader, q *table.Query[schema.LimitRow], names []string, keys []Key, more ...*driver.Read) error {
+	return b.findLimits(q, names, keys).carryOut(ctx, db, more...)
 }
 
 // findKeys returns those of the keys that the book lacks, and their read.
