@@ -136,6 +136,25 @@ func TestJobAmongManyFullKeysIsFound(t *testing.T) {
 	}
 }
 
+// After some claims that have met no full key, a search no longer looks for one.
+func TestUnexpectedFullKeyTakesNothingFromAClaim(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		s.record(tenant(0), keyedJobs(50, 10))
+		s.record(tenant(0), jobs(10, occurrence.Record{Trigger: "b", Priority: -1}))
+		running := s.claimUnder(onePerKey, 1, 0)[0]
+		for range 40 {
+			claimed := s.claimUnder(onePerKey, 4, 0)
+			require.Len(t, claimed, 4)
+			for _, job := range claimed {
+				require.Equal(t, "a", job.Trigger)
+				require.NotEqual(t, running.LimitKey, job.LimitKey)
+			}
+			s.complete(claimed)
+		}
+	})
+}
+
 func TestClaimRestsAfterARoundOfFullKeys(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newJobShop(t)

@@ -50,7 +50,7 @@ func (s *limitedShop) claim(most int) []occurrence.Claimed {
 		Limits:      map[string][]occurrence.LimitDefinition{"call": {limit}},
 	})
 	require.NoError(s, err)
-	require.Len(s, claimed, most)
+	require.Equal(s, most, len(claimed))
 	return claimed
 }
 

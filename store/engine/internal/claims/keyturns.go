@@ -206,22 +206,27 @@ func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) {
 	}
 }
 
-// keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim.
+// keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim. If the search has expected room
+// in a key that has none, the scan has ended too early, so it drops them all.
 func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
 	for _, t := range c.triggers {
 		if !t.hasMoreKeys() || !t.lane.HasRoom() {
 			continue
 		}
+		isOwn := func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine }
+		wasFull := func(job schema.OccurrenceRow) bool {
+			return !t.lane.HasRoomFor(job.LimitKey) && !slices.ContainsFunc(picks, func(p queuerules.Pick) bool { return isOwn(p) && p.LimitKey == job.LimitKey })
+		}
+		if c.expectsRoom && slices.ContainsFunc(t.scan.open, wasFull) {
+			for _, other := range c.triggers {
+				other.wasRefused = true
+			}
+			return nil
+		}
 		reached := t.scan.open[len(t.scan.open)-1].Priority
 		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < reached })
-		if i < 0 {
-			continue
-		}
-		// Without a pick of its own, the next claim could be in the same situation. Not so if the scan has ignored the room of the keys.
-		hasPick := slices.ContainsFunc(picks[:i], func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine })
-		if hasPick || c.expectsRoom {
+		if i >= 0 && slices.ContainsFunc(picks[:i], isOwn) { // without a pick of its own, the next claim could be in the same situation
 			picks = picks[:i]
-			t.wasRefused = t.wasRefused || !hasPick
 		}
 	}
 	return picks

@@ -14,8 +14,9 @@ import (
 // A search reads named limits without locks, so that a worker needs no transaction to learn that they are full. It does so only for the
 // triggers that had limits when the process last saw them, and for those that have jobs with keys.
 //
-// It saves even that while claims get jobs, and no limit holds one back. The claim that then meets a full limit ends this shortcut, and
-// the search begins again. Each transaction reads the limits itself, so this decides nothing.
+// It saves even that once some claims in a row have got jobs, and no limit has held one back. The claim that then meets a full limit
+// ends this shortcut, and the search begins again. Each transaction reads the limits itself, so this decides nothing.
+const trustedAfter = 4 // claims
 
 // noteRoom follows a committed claim.
 func noteRoom(state *scopeState, c *claim, hasMetFullLimit bool) {
@@ -23,8 +24,12 @@ func noteRoom(state *scopeState, c *claim, hasMetFullLimit bool) {
 		return
 	}
 	hasRoom := len(c.claimed) > 0 && !hasMetFullLimit && !slices.ContainsFunc(c.triggers, (*claimTrigger).isHeldBack)
-	state.limitsHaveRoom.Store(hasRoom)
-	c.mustSearchAgain = c.mustSearchAgain || (c.expectsRoom && !hasRoom)
+	if hasRoom {
+		state.claimsWithRoom.Add(1)
+		return
+	}
+	state.claimsWithRoom.Store(0)
+	c.mustSearchAgain = c.mustSearchAgain || c.expectsRoom
 }
 
 func (s *search) limitBook() *limits.Book {

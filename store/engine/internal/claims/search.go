@@ -105,7 +105,7 @@ func (s *search) nextBatches(ctx context.Context) (batches []batch, err error) {
 // begin finds out whether the scope is small, and then probes all its triggers.
 func (s *search) begin(ctx context.Context) error {
 	s.probed = map[schema.QueueTriggerKey]*dueTrigger{}
-	s.expectsRoom = s.mayExpectRoom && s.state.limitsHaveRoom.Load()
+	s.expectsRoom = s.mayExpectRoom && s.state.claimsWithRoom.Load() >= trustedAfter
 	var p probe
 	var began time.Time
 	view, err := s.state.view.ReadSmall(ctx, s.claimer.handle.DB, func(known jobqueue.View) []*driver.Read {

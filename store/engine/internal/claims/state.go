@@ -24,7 +24,7 @@ type scopeState struct {
 	clock clockRepair // has its own locks
 
 	jobBytes       atomic.Int64 // see [remoteWorker]
-	limitsHaveRoom atomic.Bool  // see named_search.go
+	claimsWithRoom atomic.Int64 // see named_search.go
 
 	mu sync.Mutex // guards the other fields, and is never held during a read
 
