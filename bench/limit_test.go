@@ -20,22 +20,21 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-const (
-	limitedBacklog = 2_000
-	limitedKeys    = 100
-)
+const limitedKeys = 100
+
+var limitedBacklogs = map[string]int{"sqlite": 2_000, "postgres": 2_000, "mongo": 500}
 
 // BenchmarkLimitedWork compares workers with default options under a named limit that is never full with the same workers without one.
-// In each turn they handle a backlog of 2,000 jobs, which have 100 keys if the limit is per key. Each worker has its own store, as if
-// it had its own process.
+// In each turn they handle a backlog, whose jobs have 100 keys if the limit is per key. Each worker has its own store, as if it had its
+// own process.
 func BenchmarkLimitedWork(b *testing.B) {
 	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
 		for _, workers := range []int{1, 4} {
 			for _, isPerKey := range []bool{false, true} {
 				b.Run(fmt.Sprintf("%s/workers=%d/keys=%t", kind, workers, isPerKey), func(b *testing.B) {
 					limit := occurrence.NewLimit("provider", occurrence.LimitOptions{Concurrency: 1_000, PerKey: isPerKey})
-					limited := workBacklog(b, openStores(b, kind, workers), isPerKey, limit)
-					plain := workBacklog(b, openStores(b, kind, workers), false)
+					limited := workBacklog(b, openStores(b, kind, workers), limitedBacklogs[kind], isPerKey, limit)
+					plain := workBacklog(b, openStores(b, kind, workers), limitedBacklogs[kind], false)
 					limited()
 					plain()
 					compareTurns(b, "jobs/s", "x-unlimited", limited, plain)
@@ -77,12 +76,12 @@ func openStores(b *testing.B, kind string, n int) (stores []ours.Backend) {
 }
 
 // workBacklog returns a turn that records a backlog, and measures how fast a worker on each store handles it.
-func workBacklog(b *testing.B, stores []ours.Backend, hasKeys bool, limits ...*occurrence.Limit) turn {
+func workBacklog(b *testing.B, stores []ours.Backend, jobs int, hasKeys bool, limits ...*occurrence.Limit) turn {
 	kind := occurrence.Define[int]("job", occurrence.JobOptions{Concurrency: 1_000, Limits: limits})
 	must(b, occurrence.Configure(b.Context(), stores[0], occurrence.ConfigureTrigger{Trigger: "job"}))
 	recorded := 0
 	return func() float64 {
-		records := make([]occurrence.Record, scaled(limitedBacklog))
+		records := make([]occurrence.Record, scaled(jobs))
 		for i := range records {
 			recorded++
 			records[i] = occurrence.Record{Trigger: "job", IdempotencyID: fmt.Sprint(recorded), Payload: []byte("1")}
