@@ -279,7 +279,7 @@ func (e *keyErasure) noteJob(job schema.OccurrenceRow) {
 func (e *keyErasure) delete(ctx context.Context, tx driver.Tx, name string, seen []schema.LimitKeyRow) error {
 	limit := schema.LimitRow{EventStore: e.eventStore}
 	limit.Name = name
-	locked := table.Find(limits.LockLimit, limit)
+	locked := limits.LockToChange(e.eventStore, name)
 	current := table.Find(limits.KeyByName, seen...)
 	if err := tx.Read(ctx, &locked.Read, &current.Read); err != nil {
 		return err

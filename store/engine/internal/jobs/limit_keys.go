@@ -30,7 +30,7 @@ func (q *Queues) ConfigureLimitKey(ctx context.Context, req occurrence.Configure
 	req.EventStore = cmp.Or(req.EventStore, countersign.DefaultScope().EventStore)
 	notice := jobqueue.Notice(req.EventStore)
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
-		limit := table.Find(limits.LockLimit, schema.LimitRow{EventStore: req.EventStore, LimitDefinition: occurrence.LimitDefinition{Name: req.Limit}})
+		limit := limits.LockToChange(req.EventStore, req.Limit)
 		if err := tx.Read(ctx, &limit.Read); err != nil {
 			return err
 		}

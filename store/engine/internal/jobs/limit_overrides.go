@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/inspector"
@@ -59,7 +58,7 @@ type lockedLimit struct {
 
 // lockLimitAndKey returns nil if there is no such limit.
 func lockLimitAndKey(ctx context.Context, tx driver.Tx, a inspect.LimitAddress) (*lockedLimit, error) {
-	limit := table.Find(limits.LockLimit, schema.LimitRow{EventStore: a.EventStore, LimitDefinition: occurrence.LimitDefinition{Name: a.Name}})
+	limit := limits.LockToChange(a.EventStore, a.Name)
 	if err := tx.Read(ctx, &limit.Read); err != nil || limit.Found.Len() == 0 {
 		return nil, err
 	}

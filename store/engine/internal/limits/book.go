@@ -20,7 +20,8 @@ import (
 type Book struct {
 	eventStore string
 	hints      *Hints // can be nil
-	isBrief    bool   // see [driver.Read]
+
+	isBrief, isEager bool // its reads of limits: see [driver.Read]
 
 	names  map[string][]string // of the limits of each kind that was read
 	limits map[string]schema.LimitRow
@@ -122,6 +123,7 @@ type Pending struct {
 func (b *Book) findLimits(q *table.Query[schema.LimitRow], names []string, keys []Key) Pending {
 	limits := table.Find(q)
 	limits.Brief = b.isBrief
+	limits.Eager = b.isEager
 	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
 		if _, isRead := b.limits[name]; isRead {
 			continue

@@ -210,6 +210,7 @@ func (d *definer) learn(stored storedLimits) {
 func (d *definer) read(ctx context.Context, db driver.Reader, limitQuery *table.Query[schema.LimitRow]) (stored storedLimits, err error) {
 	kinds := table.Find(TriggersOf, schema.LimitedTriggerRow{EventStore: d.eventStore()})
 	limits := table.Find(limitQuery)
+	limits.Eager = limitQuery == LockLimit // see [LockToChange]
 	for _, limit := range distinct(d.request.Limits) {
 		limits.Add(limitNamed(d.eventStore(), limit.Name))
 	}

@@ -48,6 +48,14 @@ func KindOf(trigger string) string {
 	return jobqueue.CompensatedKey(schema.QueueTriggerKey{Trigger: trigger}).Trigger
 }
 
+// LockToChange returns the read that locks a limit for anything but a claim. It gets its turn among the claims, which can lock the limit
+// all the time.
+func LockToChange(eventStore, name string) *table.Read[schema.LimitRow] {
+	read := table.Find(LockLimit, limitNamed(eventStore, name))
+	read.Eager = true
+	return read
+}
+
 func limitNamed(eventStore, name string) schema.LimitRow {
 	row := schema.LimitRow{EventStore: eventStore}
 	row.Name = name

@@ -17,6 +17,7 @@ import (
 // the limit is not per key or not one of the job's, the error is a [*port.LimitScopeError].
 func Pause(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow, queue countersign.Scope, name string, delay time.Duration, withinQueue bool) error {
 	b := NewBook(queue.EventStore)
+	b.isEager = true
 	kinds := b.FindTriggers([]string{job.Trigger})
 	if err := b.readLimits(ctx, tx, LockLimit, []string{name}, []Key{{name, job.LimitKey}, {name, queue.Namespace}}, &kinds.Read); err != nil {
 		return err
