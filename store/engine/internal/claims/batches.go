@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 )
 
 const (
@@ -23,6 +24,7 @@ type batch struct {
 	leftOut int
 	// These are those of the search.
 	fullKinds   []string
+	seen        limits.Seen
 	expectsRoom bool
 }
 
@@ -44,7 +46,7 @@ func (s *search) rankTriggers() [][]rankedTrigger {
 // newBatch takes the first of some triggers, which were probed. In a small scope, it also takes all with due jobs that are ordered by
 // time, because nothing tells their highest priority.
 func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
-	b := batch{leftOut: math.MinInt, fullKinds: s.fullKinds, expectsRoom: s.expectsRoom}
+	b := batch{leftOut: math.MinInt, fullKinds: s.fullKinds, seen: s.seen, expectsRoom: s.expectsRoom}
 	if s.claimer.handle.Partition != nil {
 		b.leftOut = ranked[0].rival
 	}
@@ -67,7 +69,7 @@ func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
 func (c *claim) outsideLanes() (lanes []*queuerules.Lane) {
 	for _, t := range c.outside {
 		settings := occurrence.Settings{AttemptLimit: 1, LiveLeases: 1}
-		lanes = append(lanes, &queuerules.Lane{Queue: t.key.Queue, Turn: t.turn, Settings: settings, Candidates: []queuerules.Candidate{t.head}})
+		lanes = append(lanes, &queuerules.Lane{Queue: c.queueForRule(t.key), Turn: t.turn, Settings: settings, Candidates: []queuerules.Candidate{t.head}})
 	}
 	return lanes
 }

@@ -88,6 +88,9 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if err := c.lockLimits(ctx, tx); err != nil {
 		return err
 	}
+	if err := c.catchUpWithLocks(ctx, tx); err != nil {
+		return err
+	}
 	if err := c.readAllowances(ctx, tx); err != nil {
 		return err
 	}
@@ -122,7 +125,7 @@ func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
 	t.keyTurns = schema.DecodeKeyTurns(row.KeyTurns)
 	tokens, untilToken := row.Bucket().Tokens(c.now)
 	t.lane = queuerules.Lane{
-		Queue:    row.Queue,
+		Queue:    c.queueForRule(row.Key()),
 		Turn:     max(t.turn, row.Turn),
 		Settings: settingsOf(row),
 		Live:     row.Leases,

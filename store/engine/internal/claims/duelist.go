@@ -20,7 +20,7 @@ import (
 type dueList struct {
 	mu       sync.Mutex
 	queues   []*listedQueue // in the order of compareQueues; each has a trigger
-	byKey    map[int64]*listedQueue
+	byKey    map[line]*listedQueue
 	triggers map[schema.QueueTriggerKey]listedTrigger
 	lastTurn uint64 // the greatest turn that a queue has had in this list
 }
@@ -28,16 +28,20 @@ type dueList struct {
 // A listedTrigger is an entry of a [dueList].
 type listedTrigger struct {
 	key     schema.QueueTriggerKey
+	limits  string               // of its line
 	head    queuerules.Candidate // no due job comes before it; it has no order key and no attempts
 	isTimed bool                 // a delayed job or an ended lease is due, or a job in a slot: these are not in the order of claims
 }
+
+func (t listedTrigger) line() line { return line{t.key.Queue, t.limits} }
 
 func compareTriggers(a, b listedTrigger) int {
 	return cmp.Or(a.head.Compare(b.head), a.key.Compare(b.key))
 }
 
+// A listedQueue is one line of a queue. Most queues have no other.
 type listedQueue struct {
-	key      int64
+	key      line
 	served   uint64          // the greatest [schema.QueueTriggerRow].Turn that is known of its triggers
 	triggers []listedTrigger // in the order of compareTriggers
 }
@@ -48,11 +52,11 @@ func (q *listedQueue) turn() uint64 { return max(q.served, q.triggers[0].head.Nu
 func (q *listedQueue) priority() int { return q.triggers[0].head.Priority }
 
 func compareQueues(a, b *listedQueue) int {
-	return cmp.Or(cmp.Compare(b.priority(), a.priority()), cmp.Compare(a.turn(), b.turn()), cmp.Compare(a.key, b.key))
+	return cmp.Or(cmp.Compare(b.priority(), a.priority()), cmp.Compare(a.turn(), b.turn()), a.key.compare(b.key))
 }
 
 // change calls edit for a queue, which may have no triggers before or afterwards, and keeps the queues sorted. The caller holds mu.
-func (l *dueList) change(key int64, edit func(*listedQueue)) {
+func (l *dueList) change(key line, edit func(*listedQueue)) {
 	q := l.byKey[key]
 	if q == nil {
 		q = &listedQueue{key: key}
@@ -81,7 +85,10 @@ func (l *dueList) unlist(q *listedQueue, key schema.QueueTriggerKey) {
 }
 
 func (l *dueList) setLocked(t listedTrigger) {
-	l.change(t.key.Queue, func(q *listedQueue) {
+	if old, ok := l.triggers[t.key]; ok && old.line() != t.line() {
+		l.change(old.line(), func(q *listedQueue) { l.unlist(q, t.key) })
+	}
+	l.change(t.line(), func(q *listedQueue) {
 		l.unlist(q, t.key)
 		i, _ := slices.BinarySearchFunc(q.triggers, t, compareTriggers)
 		q.triggers = slices.Insert(q.triggers, i, t)
@@ -111,13 +118,13 @@ func (l *dueList) remove(key schema.QueueTriggerKey) (listedTrigger, bool) {
 	defer l.mu.Unlock()
 	old, ok := l.triggers[key]
 	if ok {
-		l.change(key.Queue, func(q *listedQueue) { l.unlist(q, key) })
+		l.change(old.line(), func(q *listedQueue) { l.unlist(q, key) })
 	}
 	return old, ok
 }
 
 // noteServed moves a listed queue back to a turn that one of its triggers has stored.
-func (l *dueList) noteServed(queue int64, turn uint64) {
+func (l *dueList) noteServed(queue line, turn uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.lastTurn = max(l.lastTurn, turn)
@@ -136,9 +143,10 @@ func (l *dueList) queueKeys() (keys []int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, q := range l.queues {
-		keys = append(keys, q.key)
+		keys = append(keys, q.key.queue)
 	}
-	return keys
+	slices.Sort(keys)
+	return slices.Compact(keys)
 }
 
 // A rankedTrigger is an entry of a [dueList] with its queue's position among the others.
@@ -152,13 +160,16 @@ type rankedTrigger struct {
 type standing struct {
 	turn     uint64 // see [listedQueue.turn]
 	lastTurn uint64 // no other queue has a later one
-	rival    int    // the highest priority that another queue has, or math.MinInt
+	rival    int    // the highest priority that another line has, or math.MinInt
+
+	hasOtherQueues bool // not only other lines of the same one
 }
 
 // rank appends the first n triggers of the queue at an index. The caller holds mu.
 func (l *dueList) rank(ranked []rankedTrigger, index, n int) []rankedTrigger {
 	q := l.queues[index]
 	s := standing{turn: q.turn(), lastTurn: l.lastTurn, rival: math.MinInt}
+	s.hasOtherQueues = slices.ContainsFunc(l.queues, func(other *listedQueue) bool { return other.key.queue != q.key.queue })
 	switch {
 	case index > 0:
 		s.rival = l.queues[0].priority()

@@ -1,10 +1,12 @@
 package claims
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
 
+	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -13,7 +15,9 @@ import (
 // enough with room. Otherwise two things ensure that no job is overlooked:
 //
 //   - The next scan of the process goes on where this one has ended. It also looks at the keys that were served last, so those keep
-//     their pace meanwhile.
+//     their pace meanwhile, and at the first job of the trigger if its priority is higher than where the scan goes on.
+//   - These scans also look at the keys with room that the last one had. A claim may have room for only one of them, and the others must
+//     still be there when their turn comes, wherever the round is then.
 //   - A claim that finds nothing searches again, until it has gone round all keys from the beginning. One that can wait pauses between
 //     these steps. So only an empty claim costs more with each full key that has jobs.
 
@@ -23,9 +27,16 @@ type keyRotation struct {
 	stops  []schema.Slot          // that had a backlog, ascending
 	resume []slotRange            // what is left of a round, or nil
 	served []schema.OccurrenceRow // a job of each slot that the last claim has served during that round
+	open   []schema.OccurrenceRow // and of the next slots in turn that had room
 
 	keysSeen, jobsPerKey int // by the last scan
+	leastWanted          int // open keys. It grows while all that scans find wait for their order keys
 }
+
+const (
+	mostWanted  = 512 // bounds leastWanted
+	mostCarried = 64  // bounds open
+)
 
 // maxRotations bounds the triggers whose rotations a scope remembers.
 const maxRotations = 10_000
@@ -70,15 +81,51 @@ func (r *keyRotation) resumeAt(rest []slotRange) {
 	r.resume = slices.Clone(rest)
 }
 
+func (r *keyRotation) wantAtLeast(keys int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.leastWanted = min(max(r.leastWanted, keys), mostWanted)
+}
+
 // noteEnd follows a scan. If it has enough keys, the claim decides how it goes on.
 func (k *keyScan) noteEnd() {
 	k.rotation.mu.Lock()
 	k.rotation.keysSeen = k.keysSeen()
 	k.rotation.jobsPerKey = k.jobsPerKey
+	k.rotation.open = k.toCarry()
 	k.rotation.mu.Unlock()
 	if !k.isEnough {
 		k.rotation.resumeAt(k.rest)
 	}
+}
+
+// toCarry returns the open keys that the next scan must look at too. There are none if it will come to them by itself.
+func (k *keyScan) toCarry() []schema.OccurrenceRow {
+	isCutShort := !k.isEnough && len(k.rest) > 0
+	if !k.isResumed && !isCutShort {
+		return nil
+	}
+	open := slices.SortedFunc(slices.Values(k.open), k.compareTurns)
+	return open[:min(len(open), mostCarried)]
+}
+
+// forgetIdleSlots follows a claim that has read the open slots. Later scans need not carry those that had no job to give.
+func (t *claimTrigger) forgetIdleSlots() {
+	k := t.scan
+	if len(k.extra) == 0 || t.wasRefused {
+		return
+	}
+	hasJobs := maps.Clone(t.servedSlots)
+	for _, job := range t.lane.Candidates {
+		if !t.waitsForOrderKey(job) {
+			txn.Put(&hasJobs, t.slotOf(job), true)
+		}
+	}
+	isIdle := func(job schema.OccurrenceRow) bool { return !hasJobs[slotOf(job)] && k.hasOpen(slotOf(job)) }
+	k.rotation.mu.Lock()
+	defer k.rotation.mu.Unlock()
+	k.rotation.served = slices.DeleteFunc(k.rotation.served, isIdle)
+	k.rotation.open = slices.DeleteFunc(k.rotation.open, isIdle)
 }
 
 // noteKeys follows a committed claim.
@@ -88,21 +135,45 @@ func noteKeys(c *claim) {
 		if k == nil {
 			continue
 		}
+		t.forgetIdleSlots()
 		served := slices.DeleteFunc(slices.Clone(k.open), func(job schema.OccurrenceRow) bool { return !t.servedSlots[slotOf(job)] })
 		hadChance := t.lane.HasRoom() && !t.wasRefused && len(c.claimed) < c.request.Max && !c.needsMoreTriggers && !c.isFull
 		switch {
 		case len(served) > 0:
 			k.rotation.mu.Lock()
 			k.rotation.served = served
+			k.rotation.leastWanted = 0
 			k.rotation.mu.Unlock()
 			if k.isEnough { // the trigger's row says where to go on
 				k.rotation.resumeAt(nil)
 			}
+		case t.slotsWaitForOrderKeys(): // also if other jobs have filled the claim, as they may do each time
+			k.isFruitless = true
+			k.rotation.resumeAt(k.rest)
+			k.rotation.wantAtLeast(2 * len(k.open))
 		case hadChance:
 			k.isFruitless = true
 			k.rotation.resumeAt(k.rest)
 		}
 	}
+}
+
+// slotsWaitForOrderKeys reports whether the claim has left candidates in slots, and all of them wait for another job of their order key.
+func (t *claimTrigger) slotsWaitForOrderKeys() (allWait bool) {
+	for _, job := range t.lane.Candidates {
+		if !t.entries[job.Number].IsInSlot() {
+			continue
+		}
+		if !t.waitsForOrderKey(job) {
+			return false
+		}
+		allWait = true
+	}
+	return allWait
+}
+
+func (t *claimTrigger) waitsForOrderKey(job queuerules.Candidate) bool {
+	return job.OrderKey != "" && (t.lane.LiveKeys[job.OrderKey] || t.lane.FirstOf[job.OrderKey] != job.Number)
 }
 
 // How long a claim that can wait pauses between the steps of a round.
@@ -138,13 +209,18 @@ func (all *keyRounds) newScan(state *scopeState, t *dueTrigger, want int) *keySc
 		txn.Put(&all.rounds, t.Key(), round)
 	}
 	round.scan = k
+	k.want = max(k.want, k.rotation.leastWanted)
 	k.keysBefore = k.rotation.keysSeen
 	k.jobsPerKey = k.rotation.jobsPerKey
-	if len(round.rest) > 0 {
-		k.rest = slices.Clone(round.rest)
+	if len(k.rotation.resume) > 0 || len(k.rotation.open) > 0 {
+		k.extra = slices.Concat(k.rotation.served, k.rotation.open)
 	}
-	if len(k.rotation.resume) > 0 {
-		k.extra = k.rotation.served
+	k.isResumed = len(round.rest) > 0
+	if k.isResumed {
+		k.rest = slices.Clone(round.rest)
+		if t.firstReady.IsInSlot() && slotOf(t.firstReady) < k.rest[0].after.First() {
+			k.extra = append(k.extra, t.firstReady)
+		}
 	}
 	return k
 }
@@ -152,7 +228,8 @@ func (all *keyRounds) newScan(state *scopeState, t *dueTrigger, want int) *keySc
 // newKeyScan returns a scan from the beginning.
 func newKeyScan(t *dueTrigger, rotation *keyRotation, want int) *keyScan {
 	k := &keyScan{trigger: t, rotation: rotation, want: want, mayPass: maxFullKeys, jobsPerKey: 1}
-	k.rest = rangesOf(schema.DecodeKeyTurns(t.KeyTurns))
+	k.turns = schema.DecodeKeyTurns(t.KeyTurns)
+	k.rest = rangesOf(k.turns)
 	if !t.firstReady.IsInSlot() {
 		k.firstPlain = t.firstReady
 	}

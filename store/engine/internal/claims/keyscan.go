@@ -1,6 +1,7 @@
 package claims
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -48,6 +49,7 @@ type keyScan struct {
 	trigger  *dueTrigger
 	limits   []schema.LimitRow // those of the trigger that are per key
 	rotation *keyRotation
+	turns    schema.KeyTurns
 	want     int // open keys
 	mayPass  int // how many more full keys
 
@@ -57,10 +59,11 @@ type keyScan struct {
 	keysBefore int                    // that the last scan has seen
 	unchecked  []schema.OccurrenceRow // first jobs of slots
 	extra      []schema.OccurrenceRow // more of these, which are out of turn
+	isResumed  bool                   // it goes on where another has ended
 	isChecked  bool                   // step 2 has been done once
 
 	// Its results.
-	open         []schema.OccurrenceRow // the first job of each slot whose key has room, in the order of their turns
+	open         []schema.OccurrenceRow // the first job of each slot whose key has room. With isEnough, the last is the last in turn
 	mostRoom     int                    // of these keys
 	full         []*limits.Use
 	firstPlain   schema.OccurrenceRow // the first ready job that is in no slot, or zero
@@ -354,12 +357,18 @@ func (k *keyScan) check(use useOf, now time.Time) (hasEnded bool) {
 		return false
 	}
 	for _, job := range k.extra {
-		if !k.isEnough && !k.hasOpen(slotOf(job)) && k.hasRoom(use, job, now) {
-			k.open = append(k.open, job)
+		canWait := k.isEnough && k.compareTurns(job, k.open[len(k.open)-1]) > 0
+		if !canWait && !k.hasOpen(slotOf(job)) && k.hasRoom(use, job, now) {
+			k.open = slices.Insert(k.open, 0, job)
 		}
 	}
 	k.isFruitless = len(k.open) == 0
 	return true
+}
+
+// compareTurns orders the jobs of slots by priority, and then by the turns of their keys.
+func (k *keyScan) compareTurns(a, b schema.OccurrenceRow) int {
+	return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(k.turns.Distance(slotOf(a)), k.turns.Distance(slotOf(b))))
 }
 
 func (k *keyScan) hasOpen(slot schema.Slot) bool {

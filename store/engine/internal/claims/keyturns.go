@@ -50,10 +50,11 @@ func (t *claimTrigger) depth(most int) int {
 }
 
 // canUseScan reports whether the first job of each key is all that a round needs. The scan has read those, and a job is taken only if
-// it has not changed since.
+// it has not changed since. Its extra jobs only stand for their slots.
 func (t *claimTrigger) canUseScan() bool {
 	hasOrderKey := func(job schema.OccurrenceRow) bool { return job.OrderKey != "" }
-	return !t.hasReadSlots && t.hasMoreKeys() && bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, hasOrderKey)
+	return !t.hasReadSlots && t.hasMoreKeys() && len(t.scan.extra) == 0 &&
+		bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, hasOrderKey)
 }
 
 // findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.

@@ -255,8 +255,9 @@ func noteClaim(s *scopeState, c *claim) {
 		return
 	}
 	for _, t := range c.triggers {
-		large.list.noteServed(t.Queue, t.Turn)
+		large.list.noteServed(lineOf(c.seen, t.Key()), t.Turn)
 		if next, ok := t.firstLeft(); ok {
+			next.limits = c.seen.NamesOf(t.Trigger)
 			large.list.set(next)
 		}
 	}

@@ -34,7 +34,10 @@ type claim struct {
 	outside     []rankedTrigger
 	leftOut     int
 	fullKinds   []string
+	seen        limits.Seen
 	expectsRoom bool
+	// lines is nil unless some queues have to be divided by their named limits.
+	lines []line
 	// book has the named limits of the triggers, and allowances the room of their keys in the current round.
 	book       *limits.Book
 	allowances map[limits.Key]*queuerules.Allowance
@@ -172,13 +175,14 @@ func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurren
 }
 
 func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
-	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, expectsRoom: b.expectsRoom, retryAfter: time.Hour}
+	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, seen: b.seen, expectsRoom: b.expectsRoom, retryAfter: time.Hour}
 	window := shareOfWindow(req.Max, len(b.triggers))
 	for _, due := range b.triggers {
 		c.triggers = append(c.triggers, newClaimTrigger(due, window))
 		c.lastTurn = max(c.lastTurn, due.lastTurn)
 	}
 	c.addCompensated()
+	c.lines = c.findLines()
 	return c
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	eventrules "github.com/countersign/countersign/eventlog/rules"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/limits"
@@ -66,6 +67,17 @@ func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
 		}
 	}
 	return nil
+}
+
+// catchUpWithLocks reads the time again in a claim that may have waited for a limit. A user's transaction can hold that for long. The
+// claims behind it would otherwise use the tokens of the times when they came, and start their jobs all at once.
+func (c *claim) catchUpWithLocks(ctx context.Context, tx driver.Tx) error {
+	if c.book.IsEmpty() || c.request.Wait > 0 {
+		return nil
+	}
+	now, err := tx.Now(ctx)
+	c.now = eventrules.Microseconds(now)
+	return err
 }
 
 func (t *claimTrigger) dropCandidates() {

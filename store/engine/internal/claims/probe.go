@@ -159,7 +159,7 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 func (s *search) entryOf(job schema.OccurrenceRow) listedTrigger {
 	key := job.QueueTrigger()
 	head := queuerules.Candidate{Number: job.Number, Priority: job.Priority, IsCompensation: compensates(s.request, key)}
-	return listedTrigger{key: key, head: head, isTimed: job.Phase != schema.Ready || job.IsInSlot()}
+	return listedTrigger{key: key, limits: s.seen.NamesOf(key.Trigger), head: head, isTimed: job.Phase != schema.Ready || job.IsInSlot()}
 }
 
 // keepFirst merges an entry into that of the same trigger.
@@ -177,7 +177,7 @@ func keepFirst(entries map[schema.QueueTriggerKey]listedTrigger, t listedTrigger
 func (s *search) noteTurns(triggers []schema.QueueTriggerRow) {
 	for _, t := range triggers {
 		if t.Turn > 0 && wantsTrigger(s.request, t.Trigger) {
-			s.list.noteServed(t.Queue, t.Turn)
+			s.list.noteServed(lineOf(s.seen, t.Key()), t.Turn)
 		}
 	}
 }

@@ -28,6 +28,8 @@ type search struct {
 	large *largeSearch
 	// fullKinds are those that a large search leaves out, because a named limit has no room for them.
 	fullKinds []string
+	// seen has the limits of the kinds as the process knew them when the search began. They divide the queues into lines.
+	seen limits.Seen
 	// book is nil until a trigger has needed it.
 	book   *limits.Book
 	rounds *keyRounds
@@ -105,6 +107,7 @@ func (s *search) nextBatches(ctx context.Context) (batches []batch, err error) {
 // begin finds out whether the scope is small, and then probes all its triggers.
 func (s *search) begin(ctx context.Context) error {
 	s.probed = map[schema.QueueTriggerKey]*dueTrigger{}
+	s.seen = s.claimer.cache.limits.Of(s.request.Scope.EventStore)
 	s.expectsRoom = s.mayExpectRoom && s.state.claimsWithRoom.Load() >= trustedAfter
 	var p probe
 	var began time.Time

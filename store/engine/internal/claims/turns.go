@@ -2,8 +2,10 @@ package claims
 
 import (
 	"cmp"
+	"slices"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -16,16 +18,59 @@ import (
 //
 // An index of all ready jobs by queue would cost every job a write, and could not skip the backlog of a full trigger.
 
-// useTurn sends the queue of a trigger to the back, because it has got a job.
+// A line is the triggers of a queue that have the same named limits. It is what has a turn, so without limits that is the queue. With one
+// turn for all its kinds, a queue that keeps getting other jobs would always be the last to ask for a scarce limit, and never get it.
+type line struct {
+	queue  int64
+	limits string // see [limits.Seen.NamesOf]
+}
+
+func lineOf(seen limits.Seen, key schema.QueueTriggerKey) line {
+	return line{key.Queue, seen.NamesOf(key.Trigger)}
+}
+
+func (l line) compare(other line) int {
+	return cmp.Or(cmp.Compare(l.queue, other.queue), cmp.Compare(l.limits, other.limits))
+}
+
+// findLines returns the lines of the claim's triggers and of those outside, ascending. It returns nil if the rule can go by their queues.
+// That includes a lone queue, whose jobs keep the order of their recording.
+func (c *claim) findLines() (lines []line) {
+	if c.seen.IsEmpty() {
+		return nil
+	}
+	for _, t := range c.triggers {
+		lines = append(lines, lineOf(c.seen, t.Key()))
+	}
+	for _, t := range c.outside {
+		lines = append(lines, lineOf(c.seen, t.key))
+	}
+	slices.SortFunc(lines, line.compare)
+	if lines[0].queue == lines[len(lines)-1].queue {
+		return nil
+	}
+	return slices.Compact(lines)
+}
+
+// queueForRule returns the [queuerules.Lane].Queue of a trigger.
+func (c *claim) queueForRule(key schema.QueueTriggerKey) int64 {
+	if c.lines == nil {
+		return key.Queue
+	}
+	i, _ := slices.BinarySearchFunc(c.lines, lineOf(c.seen, key), line.compare)
+	return int64(i)
+}
+
+// useTurn sends the line of a trigger to the back, because it has got a job.
 func (c *claim) useTurn(t *claimTrigger, priority int) {
-	if priority <= t.rival {
+	if priority <= t.rival && t.hasOtherQueues {
 		c.lastTurn = max(c.lastTurn+1, schema.NumberAt(c.now)) // the clock can stand still, or be set back
 		t.Turn = c.lastTurn
 	}
 }
 
 func (c *claim) hasSeveralQueues() bool {
-	return c.triggers[0].Queue != c.triggers[len(c.triggers)-1].Queue
+	return c.lines != nil || c.triggers[0].Queue != c.triggers[len(c.triggers)-1].Queue
 }
 
 // A reach says how far the picks of a round have come in each queue, at the priority of the last pick.
@@ -43,7 +88,7 @@ func (c *claim) reachOf(picks []queuerules.Pick) (r reach) {
 	r = reach{picks[len(picks)-1], map[int64]uint64{}, map[int64]int{}, map[int64]queuerules.Candidate{}}
 	r.turns[r.final.Lane.Queue] = r.final.Lane.Turn
 	for _, t := range c.triggers {
-		r.turns[t.Queue] = max(r.turns[t.Queue], t.lane.Turn)
+		r.turns[t.lane.Queue] = max(r.turns[t.lane.Queue], t.lane.Turn)
 	}
 	for _, p := range picks {
 		if p.Priority == r.final.Priority {

@@ -68,7 +68,7 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 	for _, t := range c.triggers {
 		// Ready jobs are read in the order of picking. So the unread ones can beat the last pick only if the last one read does.
 		last, hasMoreReady := t.truncated[schema.Ready]
-		mayHaveBetter := !hasEnough || (hasMoreReady && reach.goesBeyond(t.Queue, last))
+		mayHaveBetter := !hasEnough || (hasMoreReady && reach.goesBeyond(t.lane.Queue, last))
 		needsMore := len(t.truncated) > 0 && t.lane.HasRoom() && mayHaveBetter
 		isRestOfBacklog := c.blocked > 0 && len(t.truncated) == 0 // it fits into the window, but each claim would read it
 		if !needsMore && !isRestOfBacklog {

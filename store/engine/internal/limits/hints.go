@@ -3,6 +3,7 @@ package limits
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -42,6 +43,14 @@ func (h *Hints) Of(eventStore string) Seen {
 
 // Has reports whether a trigger had limits.
 func (s Seen) Has(trigger string) bool { return len(s.names) > 0 && s.names[KindOf(trigger)] != nil }
+
+// NamesOf returns a text that is the same for the triggers that had the same limits. It is empty for those without any.
+func (s Seen) NamesOf(trigger string) string {
+	if s.IsEmpty() {
+		return ""
+	}
+	return strings.Join(s.names[KindOf(trigger)], "\x00")
+}
 
 // IsEmpty reports whether no trigger had limits.
 func (s Seen) IsEmpty() bool { return len(s.names) == 0 }

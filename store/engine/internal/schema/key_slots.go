@@ -1,6 +1,7 @@
 package schema
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
 	"slices"
@@ -74,10 +75,14 @@ func (r *OccurrenceRow) ReadyPriority() int {
 }
 
 // KeyTurns are the slots that claims have served last in a trigger, one for each recent priority, the newest first. The next claim
-// begins behind them, so keys take turns over all workers.
+// begins behind them, so keys take turns over all workers. Those of the lowest priorities follow: backlogs are there, and any number of
+// higher priorities can come between two of their jobs.
 type KeyTurns []Slot
 
-const maxKeyTurns = 8
+const (
+	recentKeyTurns = 8
+	lowestKeyTurns = 8
+)
 
 // DecodeKeyTurns reads the column key_turns.
 func DecodeKeyTurns(column []byte) (turns KeyTurns) {
@@ -98,7 +103,10 @@ func (turns KeyTurns) Encode() (column []byte) {
 // With returns the turns after a slot was served.
 func (turns KeyTurns) With(served Slot) KeyTurns {
 	others := slices.DeleteFunc(slices.Clone(turns), func(s Slot) bool { return s.First() == served.First() })
-	return append(KeyTurns{served}, others[:min(len(others), maxKeyTurns-1)]...)
+	all := append(KeyTurns{served}, others...)
+	older := all[min(len(all), recentKeyTurns):]
+	slices.SortFunc(older, func(a, b Slot) int { return cmp.Compare(a.Priority(), b.Priority()) })
+	return all[:min(len(all), recentKeyTurns+lowestKeyTurns)]
 }
 
 // Distance orders the slots of a priority by their turns. The one that was served last has the greatest.
