@@ -15,11 +15,13 @@ import (
 //
 // # Steps
 //
-//  1. When all ordinary places have been taken for [crowdedAfter], without one becoming free, the worker is crowded.
+//  1. When all ordinary places have been taken for [crowdedAfter], and half of them by the same jobs, the worker is crowded. A place that
+//     is filled again at once counts as taken: jobs that hang time out one after another, and the next ones of their kind follow.
 //  2. It then claims one job at a time for the kinds that hold no place, while an extra place is free. It looks again when a task
 //     has ended, and otherwise after pauses that grow up to [longestExtraPause].
 //  3. If it has no extra place to give, and such a kind has a job that could start, it warns instead.
-//  4. The next ordinary claim ends all that. Jobs keep their extra places until they end, and don't count against the ordinary ones.
+//  4. An ordinary claim that leaves a place free ends all that. Jobs keep their extra places until they end, and don't count against
+//     the ordinary ones.
 //
 // # Invariants
 //
@@ -28,8 +30,9 @@ import (
 //     these claims, where it sees at once that an ordinary place is free.
 //   - That claim differs from the others only in Triggers, Max and Wait. So the store still learns all definitions and limits.
 const (
-	extraPlaces  = 8
-	crowdedAfter = 2 * time.Second
+	extraPlaces   = 8
+	crowdedAfter  = 2 * time.Second
+	longestRefill = time.Second // a claim that takes longer has waited for a job
 
 	firstExtraPause   = 125 * time.Millisecond
 	longestExtraPause = time.Second // at most jobhost.AskAgain, for a job that must run alone
@@ -49,19 +52,31 @@ const (
 type crowding struct {
 	extraPlaces int // 0 if the user has chosen the concurrency
 
-	takenAt   time.Time // when a claim has last taken a place
-	isCrowded bool
+	isFull    bool      // the last ordinary claim has left no place free
+	fullSince time.Time // since when all of them have
+	takenAt   time.Time // that time, or when an extra place was last taken
+	isCrowded bool      // a look since the last ordinary claim has found that
+	lookedAt  time.Time
 	nextLook  time.Time
 	pause     time.Duration // after the next claim that finds nothing
 	warnedAt  time.Time
 }
 
 // afterOrdinaryClaim is step 4. Only such a claim can take the last ordinary place, so step 1 counts from here.
-func (c *crowding) afterOrdinaryClaim() {
-	c.takenAt = time.Now()
+func (c *crowding) afterOrdinaryClaim(hasFilled bool, began time.Time) {
+	now := time.Now()
+	staysFull := c.isFull && hasFilled && now.Sub(began) < longestRefill
+	if !staysFull {
+		c.fullSince = now
+		c.takenAt = now
+	}
+	c.isFull = hasFilled
 	c.isCrowded = false
-	c.nextLook = c.takenAt.Add(crowdedAfter)
 	c.pause = firstExtraPause
+	c.nextLook = c.fullSince.Add(crowdedAfter)
+	if earliest := c.lookedAt.Add(firstExtraPause); earliest.After(c.nextLook) { // short jobs beside those that hang must not double the claims
+		c.nextLook = earliest
+	}
 }
 
 func (c *crowding) afterExtraClaim(hasFound bool) {
@@ -93,7 +108,8 @@ func (r *run) startLookTimer() (due <-chan struct{}, stop func() bool) {
 // findShutOutKinds returns the kinds for which the worker is to claim an extra place now, in the order of their names. It has step 3.
 func (r *run) findShutOutKinds(ctx context.Context) []string {
 	c := &r.crowding
-	c.nextLook = time.Now().Add(crowdedAfter)
+	c.lookedAt = time.Now()
+	c.nextLook = c.lookedAt.Add(crowdedAfter)
 	held, hasExtraPlace := r.countPlaces()
 	if held == nil {
 		return nil
@@ -107,7 +123,7 @@ func (r *run) findShutOutKinds(ctx context.Context) []string {
 	return nil
 }
 
-// countPlaces returns how many places each kind holds, or nil unless all ordinary places are taken.
+// countPlaces returns how many places each kind holds, or nil unless all ordinary places are taken, and half of them by slow jobs.
 func (r *run) countPlaces() (held map[string]int, hasExtraPlace bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -116,10 +132,18 @@ func (r *run) countPlaces() (held map[string]int, hasExtraPlace bool) {
 		return nil, false
 	}
 	held = map[string]int{}
+	slow := 0
 	for t := range r.tasks {
-		if t.state.get() == taskRunning {
-			held[t.Trigger]++
+		if t.state.get() != taskRunning {
+			continue
 		}
+		held[t.Trigger]++
+		if t.place == ordinaryPlace && time.Since(t.placedAt) >= crowdedAfter {
+			slow++
+		}
+	}
+	if 2*slow < r.o.Concurrency {
+		return nil, false
 	}
 	return held, r.taken[extraPlace] < r.crowding.extraPlaces
 }

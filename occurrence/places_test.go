@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -155,19 +156,54 @@ func TestThereAreEightExtraPlaces(t *testing.T) {
 	})
 }
 
-func TestFreedPlaceGoesToAnyKindAndClosesTheExtraOnes(t *testing.T) {
+func TestFreedPlaceGoesToAnyKindAndClosesTheExtraOnesIfItStaysFree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCrowd(t, 0, "hook", "export", "payout")
 		c.add("hook", 1, 10300*time.Millisecond)
-		c.add("hook", 40, hangs)
+		c.add("hook", 1, 20*time.Second)
+		c.add("hook", 31, hangs)
 		c.add("export", 1, 11*time.Second)
 		c.run(func() {
 			c.expectRunning(10*time.Second, map[string]int{"hook": 32, "export": 1}, "at first")
 			c.after(320*time.Millisecond, func() { assert.Equal(t, 33, c.started["hook"], "the export keeps no ordinary place") })
+			c.expectRunning(15*time.Second, map[string]int{"hook": 31}, "while a place is free")
+			c.add("hook", 1, hangs)
 			c.add("payout", 1, hangs)
-			c.expectRunning(1900*time.Millisecond, map[string]int{"hook": 32, "export": 1}, "while they are closed")
+			c.expectRunning(1900*time.Millisecond, map[string]int{"hook": 32}, "while they are closed")
 			c.expectRunning(time.Second, map[string]int{"hook": 32, "payout": 1}, "two seconds after the last place was taken again")
 		})
+	})
+}
+
+func TestBacklogWhoseJobsTimeOutOneAfterAnotherStopsNoOtherKind(t *testing.T) {
+	for concurrency, want := range map[int]struct{ payouts, warnings int }{0: {payouts: 5}, occurrence.DefaultConcurrency: {warnings: 1}} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCrowd(t, concurrency, "hook", "payout")
+			c.run(func() {
+				for range occurrence.DefaultConcurrency {
+					c.add("hook", 1, 10*time.Second)
+					time.Sleep(310 * time.Millisecond)
+				}
+				c.add("hook", 100, 10*time.Second)
+				c.add("payout", 5, time.Millisecond)
+				c.after(4*time.Second, func() {
+					assert.Equal(t, want.payouts, c.started["payout"])
+					assert.Len(t, c.warnings, want.warnings)
+				})
+			})
+		})
+	}
+}
+
+func TestShortJobsBesideThoseThatHangCauseFewExtraClaims(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t, 0, "hook", "payout")
+		c.add("hook", 31, hangs)
+		c.add("hook", 400, 10*time.Millisecond)
+		c.run(func() { time.Sleep(4 * time.Second) })
+		extra := slices.DeleteFunc(c.claims, func(claim occurrence.ClaimOccurrences) bool { return len(claim.Triggers) > 1 })
+		assert.NotEmpty(t, extra)
+		assert.Less(t, len(extra), 50, "beside some hundred ordinary ones")
 	})
 }
 

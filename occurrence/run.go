@@ -114,7 +114,7 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 	defer leave()
 	began := time.Now()
 	claimed, report, err := r.claimTasks(ctx, r.claim, ordinaryPlace)
-	r.crowding.afterOrdinaryClaim()
+	r.crowding.afterOrdinaryClaim(len(claimed) >= r.claim.Max, began)
 	pause, length := r.planPause(claimed, report, time.Since(began))
 	startTasks(ctx, claimed)
 	if pause != nil {

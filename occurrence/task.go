@@ -62,8 +62,9 @@ type task struct {
 	renewals   renewals          // keeps the renewals from disturbing a long transaction of the handler
 	starvation runner.Starvation // notes whether the handler has waited in vain for the store
 
-	place     place // that it holds in taskRunning: see places.go
-	isFragile bool  // its completion must not wait for others: see gather.go
+	place     place     // that it holds in taskRunning: see places.go
+	placedAt  time.Time // since when
+	isFragile bool      // its completion must not wait for others: see gather.go
 
 	hasFlowBegun atomic.Bool
 	flowEnd      atomic.Pointer[func(ctx context.Context) error] // stores how a run of a flow has ended; nil for other jobs
@@ -96,7 +97,7 @@ func (t *task) timeout() time.Duration {
 
 // newTask adds a claimed job to the run, and begins to renew its lease. The caller must call [task.work].
 func (r *run) newTask(o Claimed, p place) *task {
-	t := &task{Claimed: o, run: r, place: p, done: make(chan struct{})}
+	t := &task{Claimed: o, run: r, place: p, placedAt: time.Now(), done: make(chan struct{})}
 	r.recovery.Keep(o.ID, o.Epoch)
 	t.leaveHost = r.link.Start(t.job())
 	t.leaseCtx, t.lease = runner.Hold(r.ctx, o.AskedAt, runner.Terms{
