@@ -18,6 +18,9 @@ type Eraser interface {
 	// A flow is erased with its history and all its descendants. That takes several transactions, so
 	// repeat the request after an [*UnknownOutcomeError] or a crash.
 	//
+	// The job's limit key is deleted too. What a named limit has stored for that key belongs to all jobs with the key, and stays: take
+	// its values back with [Limit.Configure], or erase the job with package ops.
+	//
 	// The trigger and the idempotency id stay, so that it never runs again: recording it with any
 	// payload is AlreadyRecorded. If there was nothing left to delete, Already is set. If there is no
 	// occurrence with this id, the error is an [*UnknownOccurrenceError].

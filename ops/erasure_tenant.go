@@ -21,7 +21,7 @@ type TenantErasure struct {
 	// complete, if the tenant keeps getting new work.
 	Remains []ErasureRecord `json:"remains"`
 
-	// LeftAlone are the first 100 records that the search has met, and that may be somebody else's. Their Why says why.
+	// LeftAlone are the first 100 records that the search has met, and that may be somebody else's or are calls in doubt. Their Why says why.
 	LeftAlone []ErasureRecord `json:"left_alone,omitempty"`
 
 	// Caller is the job whose handler has called EraseTenant, if the tenant has caused it: see [ErasureOutcome].Caller.
@@ -50,9 +50,12 @@ type TenantRecords struct {
 //
 //  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
 //     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant.
-//  2. When no handler or relay holds a lease for any of these, and no call is in doubt, it erases the records outside of the namespace:
+//  2. When no handler or relay holds a lease for any of these, it erases the records outside of the namespace:
 //     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.
 //  3. It drops the namespace, with its jobs, events and observers.
+//
+// A call in doubt, such as one that the erasure has interrupted, is not looked up any more. Its record stays for an operator, with the
+// idempotency key and without data, and is among LeftAlone. If you need more than that key to resolve it, do so first: a dry run has it too.
 //
 // The records of other tenants stay, even if this one has caused them. Nothing is found by a name or a payload, and
 // [TenantErasure].Unknown says which records that misses. Stop recording work for the tenant first: new work is not refused.

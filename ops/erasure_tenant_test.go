@@ -291,6 +291,53 @@ func TestErasureOfATenantWaitsForHandlersAndRelays(t *testing.T) {
 	d.requireSound()
 }
 
+func TestErasureOfATenantFindsWhatAnErasedJobOfASharedQueueHasCausedMeanwhile(t *testing.T) {
+	d := newTenantDesk(t)
+	ctx := t.Context()
+	caused := countersign.WithCause(ctx, d.record(hookJob, personalData, occurrence.RecordOptions{Scope: acme.Scope()}))
+	shared, err := hookJob.Record(caused, d.db, personalData, &occurrence.RecordOptions{Scope: sharedJobs, ID: "shared"})
+	require.NoError(t, err)
+	hasSent := false
+	outcome, err := ops.EraseTenant(ctx, d.db, byAnn, acme, func(int) bool {
+		job, err := hookJob.Ref("shared").In(sharedJobs).Read(ctx, d.db)
+		require.NoError(t, err)
+		if len(job.Payload) == 0 && !hasSent { // as a handler does that has outlived its lease
+			d.sendFor(countersign.NewSubject(countersign.JobSubject, shared.ID), relay.Message{Kind: "mail", Payload: []byte(personalData)})
+			hasSent = true
+		}
+		return true
+	})
+	require.NoError(t, err)
+	require.True(t, outcome.IsComplete && hasSent)
+	assert.Zero(t, d.copiesOf(personalData))
+}
+
+func TestErasureOfATenantNamesItsCallsInDoubtAndDoesNotWaitForThem(t *testing.T) {
+	d := newTenantDesk(t)
+	transfer := flow.Define[string, string]("transfer", flow.Options{})
+	transfer.Handle(d.shop, func(f *flow.Run, data string) (string, error) {
+		return flow.Call(f, "pay", func(context.Context, string) (string, error) { return "", errors.New(data) },
+			func(context.Context, string) (string, bool, error) { return "", false, nil })
+	})
+	caused := countersign.WithCause(t.Context(), d.record(hookJob, personalData, occurrence.RecordOptions{Scope: acme.Scope()}))
+	for _, queue := range []countersign.Scope{acme.Scope(), sharedJobs} {
+		_, err := transfer.Start(caused, d.db, personalData, &occurrence.RecordOptions{Scope: queue})
+		require.NoError(t, err)
+	}
+	d.runAll()
+
+	outcome := d.eraseTenant(acme)
+	require.True(t, outcome.IsComplete, outcome.Remains)
+	assert.Contains(t, strings.Join(outcome.Warnings, " "), "2 calls in doubt")
+	assert.Zero(t, d.copiesOf(personalData))
+	d.requireSound()
+	require.Len(t, outcome.LeftAlone, 2)
+	for _, call := range outcome.LeftAlone {
+		_, err := ops.Do(t.Context(), d.db, ops.Decision{Action: ops.Absent, Subject: call.Subject, Seen: call.Seen, Operator: "ann", Reason: "the bank has none"})
+		require.NoError(t, err)
+	}
+}
+
 func TestErasureOfATenantWaitsForAnObserverThatHasEventsToHandle(t *testing.T) {
 	d := newTenantDesk(t)
 	key := eventlog.ObserverKey{Sequence: eventlog.Log(acme), Name: "mailer"}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -21,7 +23,11 @@ func TestEraseTenantNeedsItsPreviewAndLeavesNoData(t *testing.T) {
 		s.recordMarked(ctx, occurrence.Record{Trigger: "checkout", IdempotencyID: "1", UniqueKey: marker})
 		claimed := s.claim(tenant("eu"), "checkout")
 		s.plantWorkOf(claimed)
-		_, err := ack.Call(ctx, s.db, claimed, "lost", func(context.Context, string) (string, error) { return "", errors.New(marker) }, nil)
+		var idempotencyKey string
+		_, err := ack.Call(ctx, s.db, claimed, "lost", func(_ context.Context, key string) (string, error) {
+			idempotencyKey = key
+			return "", errors.New(marker)
+		}, nil)
 		require.Error(s, err)
 		job := s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1", LimitKey: marker})
 		caused := countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, job.ID))
@@ -42,13 +48,17 @@ func TestEraseTenantNeedsItsPreviewAndLeavesNoData(t *testing.T) {
 		s.run(exitError, erase+" other")
 		require.Equal(s, marked, s.markedTables())
 
-		assert.Contains(s, s.run(exitFound, erase+" eu"), "Nobody knows whether this call has happened")
-		s.run(0, "verify")
-		require.NoError(s, json.Unmarshal(s.stdout("erase-tenant -dry-run -json eu"), &preview))
-		require.Len(s, preview.Remains, 1)
-		s.run(0, "resolve -absent -reason asked -seen "+preview.Remains[0].Seen+" "+string(preview.Remains[0].Subject))
-		assert.Contains(s, s.run(0, erase+" eu"), "complete: the namespace is dropped")
+		assert.Contains(s, strings.Join(preview.Warnings, " "), "1 call in doubt")
+		require.Len(s, preview.LeftAlone, 1)
+		call := preview.LeftAlone[0]
+		erased := s.run(0, erase+" eu")
+		assert.Contains(s, erased, "complete: the namespace is dropped")
+		assert.Contains(s, erased, string(call.Subject))
 		assert.Empty(s, s.markedTables())
+		s.run(0, "verify")
+		assert.Contains(s, s.run(0, "show "+string(call.Subject)), idempotencyKey)
+		s.run(0, "resolve -absent -reason asked -seen "+call.Seen+" "+string(call.Subject))
+		assert.NotContains(s, s.run(0, "erase -reason asked -id eu"), "The id names a tenant")
 		assert.NotContains(s, s.run(0, "export"), `"table":"limit_keys"`)
 		assert.Contains(s, s.run(0, "acts"), "tenant/shop/eu")
 		s.run(0, "verify")
@@ -56,5 +66,13 @@ func TestEraseTenantNeedsItsPreviewAndLeavesNoData(t *testing.T) {
 		s.record(countersign.Namespace{EventStore: "blog", Name: "other"}.Scope(), occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
 		assert.Contains(s, s.run(exitError, "erase-tenant -dry-run other"), "-event-store: blog, shop")
 		assert.Contains(s, s.run(0, "erase-tenant -dry-run -event-store blog other"), "1 job, 1 unfinished")
+
+		_, err = s.db.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "wiki", Types: []eventlog.EventType{{ID: "edited", Schema: []byte("true")}}})
+		require.NoError(s, err)
+		log := eventlog.Log(countersign.Namespace{EventStore: "wiki", Name: "without-jobs"})
+		_, err = s.db.AppendEvents(ctx, eventlog.AppendEvents{Sequence: log, Events: []eventlog.Event{{Type: "edited", Source: "s", Content: markedJSON}}})
+		require.NoError(s, err)
+		assert.Contains(s, s.run(0, "erase-tenant -dry-run without-jobs"), "in the event store wiki")
+		assert.Contains(s, s.run(0, "erase -dry-run -id without-jobs"), "The id names a tenant")
 	})
 }

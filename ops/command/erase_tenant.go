@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -67,6 +69,11 @@ func (c *call) tenantToErase(ctx context.Context) (countersign.Namespace, error)
 			having = append(having, scope.EventStore)
 		}
 	}
+	withEvents, err := c.eventStoresWith(ctx, tenant.Name)
+	if err != nil {
+		return tenant, err
+	}
+	having = append(having, withEvents...)
 	if len(having) == 0 {
 		having = all
 	}
@@ -79,6 +86,22 @@ func (c *call) tenantToErase(ctx context.Context) (countersign.Namespace, error)
 		return tenant, nil
 	}
 	return tenant, c.misused("name the tenant's event store with -event-store: " + clean(strings.Join(having, ", ")))
+}
+
+// eventStoresWith also finds a namespace that has events and no queue. It returns none for a store that can't erase a tenant.
+func (c *call) eventStoresWith(ctx context.Context, namespace string) ([]string, error) {
+	p, err := inspect.ReachJobs(ctx, c.db)
+	if port.IsHidden(err) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	reader, canScan := p.NewReader().(inspect.TenantReader)
+	if !canScan {
+		return nil, nil
+	}
+	return reader.ListEventStoresWith(ctx, namespace)
 }
 
 func (c *call) printTenantErasure(tenant countersign.Namespace, o ops.TenantErasure, isPreview bool) error {

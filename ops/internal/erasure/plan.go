@@ -40,9 +40,9 @@ type planner struct {
 	isCut     bool
 	isPartial bool
 
-	isSendingTenant bool // a scan has seen an outbox message of the query's tenant
-	isSendingID     bool // and one of a tenant that the id names
-	hasQueueOfID    bool // the id names a tenant that has a queue
+	isSendingTenant  bool // a scan has seen an outbox message of the query's tenant
+	isSendingID      bool // and one of a tenant that the id names
+	hasNamespaceOfID bool // the id names a tenant that has jobs, schedules or events
 
 	hidesTenants bool // a wrapper of the store does
 	isUnscanned  bool // an erasure had to do without its scan

@@ -146,7 +146,10 @@ func (p *planner) findRoots(ctx context.Context) error {
 		return err
 	}
 	id := p.query.ID
-	p.hasQueueOfID = slices.ContainsFunc(scopes, func(s countersign.Scope) bool { return s.Namespace == id })
+	p.hasNamespaceOfID, err = p.findNamespaceOfID(ctx, scopes)
+	if err != nil {
+		return err
+	}
 	found, err := p.Reader.FindJobs(ctx, scopes, id, p.Depth)
 	if err != nil {
 		return err

@@ -301,8 +301,11 @@ func (r *tenantRun) eraseCaused(ctx context.Context) error {
 		if decision.IsRefusal(err) { // a message was sent again under the same id, and the next round stops it
 			return nil
 		}
-		if err != nil || len(rest) == 0 {
+		if err != nil {
 			return err
+		}
+		if len(rest) == 0 {
+			break
 		}
 		job := rest[len(rest)-1].job
 		rest = rest[:len(rest)-1]
@@ -311,6 +314,7 @@ func (r *tenantRun) eraseCaused(ctx context.Context) error {
 			return err
 		}
 	}
+	r.memory.erasedLinks = s.links
 	return nil
 }
 
@@ -343,6 +347,6 @@ func (r *tenantRun) drop(ctx context.Context) error {
 	}
 	_, err = s.DB.DropNamespace(ctx, r.tenant)
 	r.hasDropped = err == nil
-	r.memory.droppedLinks = s.links
+	r.memory.erasedLinks = s.links
 	return err
 }

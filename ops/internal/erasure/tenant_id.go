@@ -19,7 +19,29 @@ const mostWorkListed = 10
 // coversID reports whether the erasure is about everybody who has the id, or about the tenant that it names.
 func (p *planner) coversID() bool { return p.query.Tenant == "" || p.query.Tenant == p.query.ID }
 
-func (p *planner) isTenantID() bool { return p.coversID() && (p.hasQueueOfID || p.isSendingID) }
+func (p *planner) isTenantID() bool { return p.coversID() && (p.hasNamespaceOfID || p.isSendingID) }
+
+// findNamespaceOfID reports whether the id names a namespace with records. An erased tenant can still have its empty queue, and only a
+// scan finds one that has events and no queue.
+func (p *planner) findNamespaceOfID(ctx context.Context, scopes []countersign.Scope) (isFound bool, err error) {
+	var stores []string
+	for _, scope := range scopes {
+		if scope.Namespace == p.query.ID {
+			stores = append(stores, scope.EventStore)
+		}
+	}
+	reader, canScan := p.Reader.(inspect.TenantReader)
+	if !canScan {
+		return len(stores) > 0, nil
+	}
+	if p.query.Scan && !p.hidesTenants {
+		stores, err = reader.ListEventStoresWith(ctx, p.query.ID)
+	}
+	for i := 0; i < len(stores) && !isFound && err == nil; i++ {
+		isFound, err = reader.HasRecords(ctx, countersign.Namespace{EventStore: stores[i], Name: p.query.ID})
+	}
+	return isFound, err
+}
 
 // findWorkOfTenant returns the first schedules, unfinished jobs and pending outbox messages of the tenants that the id names.
 func (p *planner) findWorkOfTenant(ctx context.Context) ([]Record, error) {

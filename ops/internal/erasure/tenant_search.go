@@ -53,6 +53,7 @@ type tenantSearch struct {
 	caused     []causedRecord // each after the one that leads to it
 	received   []countersign.Subject
 	limitKeys  map[inspect.LimitKey]bool
+	doubts     int // calls in doubt
 
 	blocked, leftAlone notes
 	isRefused          bool // the run has added to blocked
@@ -60,8 +61,8 @@ type tenantSearch struct {
 
 // A tenantMemory is what the searches of one erasure share.
 type tenantMemory struct {
-	isClean      map[countersign.Subject]bool // erased messages, which need not be read again
-	droppedLinks map[countersign.Subject]bool // those before the drop: a handler that has outlived its lease can have used one since
+	isClean     map[countersign.Subject]bool // erased messages, which need not be read again
+	erasedLinks map[countersign.Subject]bool // those before step 3 or 4 of the erasure: a record that the search has missed can have one
 }
 
 func newTenantMemory() tenantMemory { return tenantMemory{isClean: map[countersign.Subject]bool{}} }
@@ -90,7 +91,7 @@ func searchTenant(ctx context.Context, v *record.View, tenant countersign.Namesp
 		isClean: memory.isClean, requests: map[countersign.Subject]bool{}, callers: map[countersign.Subject]bool{},
 		unfinished: map[countersign.Scope][]inspect.JobRef{}, limitKeys: map[inspect.LimitKey]bool{},
 	}
-	maps.Copy(s.links, memory.droppedLinks)
+	maps.Copy(s.links, memory.erasedLinks)
 	for _, step := range []func(context.Context) error{s.findCaller, s.readNamespace, s.follow, s.readNeighbours, s.skipErased, s.findReceived, s.checkObservers} {
 		if err := step(ctx); err != nil {
 			return nil, err
@@ -427,7 +428,8 @@ func (s *tenantSearch) skipErased(ctx context.Context) error {
 	return nil
 }
 
-// findReceived is step 4. Calls go with their jobs, so they only matter while their outcome is open.
+// findReceived is step 4. Calls go with their jobs, except those in doubt, whose records stay without data. They are no obstacle: the
+// erasure itself interrupts calls, and ends the jobs that would look them up.
 func (s *tenantSearch) findReceived(ctx context.Context) error {
 	subjects, err := s.reader.ScanReceived(ctx, func(id string) bool {
 		return slices.ContainsFunc(namedIn([]string{id}), s.isTaken)
@@ -450,14 +452,17 @@ func (s *tenantSearch) findReceived(ctx context.Context) error {
 			return err
 		}
 	}
+	isAtRest := !s.hasWork() && len(s.blocked) == 0
 	for some := range slices.Chunk(calls, record.MostOfOneRead) {
 		records, err := s.DB.FindEvidence(ctx, some) // it adds the scope
 		if err != nil {
 			return err
 		}
 		for _, call := range records {
-			if record.IsInDoubt(call) {
-				s.blocked.add(note{subject: record.DeliverySubject(call.Key), obstacle: obstacleInDoubt})
+			hasLostHandler := isAtRest && record.HasOpenCall(call) && call.IsReserved()
+			if record.IsInDoubt(call) || hasLostHandler {
+				s.doubts++
+				s.leftAlone.add(note{subject: record.DeliverySubject(call.Key), why: whyInDoubt})
 			}
 		}
 	}

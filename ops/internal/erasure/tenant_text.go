@@ -23,6 +23,7 @@ const (
 const (
 	whyOfNeighbour = "The tenant has caused it, but it belongs to another tenant."
 	whyOfShared    = "It was caused by %s, which has a unique key, and so can have worked for others too."
+	whyInDoubt     = "Nobody knows whether this call has happened, and its job won't find out. Its record stays without data until you resolve it."
 	whyUnclear     = "It names this tenant, but another event store has a tenant of that name, and no stored cause says whose it is. " +
 		"If it is this tenant's, erase it by its subject."
 )
@@ -41,7 +42,7 @@ func withoutTenant() []string {
 func keptOfTenant() []string {
 	return []string{
 		"Outside of the namespace, the ids of jobs and messages stay, so that no work is repeated. So does the evidence of deliveries.",
-		"The audit log keeps its entries, and gets one with the tenant's name.",
+		"The audit log keeps its entries, and gets one with the tenant's name. That name can also stay in the list of queues.",
 		"The key of a named limit stays while other jobs use it.",
 		"Your own tables, other systems, logs and backups are not touched.",
 	}
@@ -73,6 +74,10 @@ func (s *tenantSearch) warnings() (all []string) {
 	}
 	if found.UnsentMessages > 0 {
 		all = append(all, fmt.Sprintf("The erasure discards %s.", record.Plural(found.UnsentMessages, "unpublished outbox message")))
+	}
+	if s.doubts > 0 {
+		all = append(all, fmt.Sprintf("The tenant has %s in doubt. The erasure leaves only the idempotency key, so resolve first what needs more than that.",
+			record.Plural(s.doubts, "call")))
 	}
 	if found.Schedules > 0 {
 		all = append(all, "Make sure that your program does not set the tenant's schedules again.")

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port/inspect"
 	relayrules "github.com/countersign/countersign/relay/rules"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -20,6 +21,8 @@ var _ inspect.TenantReader = (*inspector)(nil)
 var (
 	jobLinksAfter = table.With(jobNamesAfter, table.Show("queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"))
 	ownerRowByKey = table.NewQuery(schema.OwnerTable, "owner_key", "")
+
+	sequencesOfNamespace = table.NewQuery(schema.SequenceTable, "event_store namespace", "")
 )
 
 // ScanJobs implements [inspect.TenantReader].
@@ -113,6 +116,26 @@ func (in *inspector) ListEventStoresWith(ctx context.Context, namespace string) 
 	})
 	slices.Sort(stores)
 	return stores, err
+}
+
+// HasRecords implements [inspect.TenantReader].
+func (in *inspector) HasRecords(ctx context.Context, ns countersign.Namespace) (bool, error) {
+	queues, err := in.keysOf(ctx, []countersign.Scope{ns.Scope()})
+	if err != nil {
+		return false, err
+	}
+	sequences := table.Find(sequencesOfNamespace, schema.SequenceRow{Sequence: eventlog.Sequence{Namespace: ns}})
+	jobs := table.Find(jobqueue.LastOccurrence)
+	schedules := table.Find(jobqueue.SchedulesOf)
+	for _, queue := range queues {
+		jobs.Add(schema.OccurrenceRowAt(queue, 0))
+		schedules.Add(schema.ScheduleRow{Queue: queue})
+	}
+	sequences.Limit = 1
+	jobs.Limit = 1
+	schedules.Limit = 1
+	err = in.db.Read(ctx, &sequences.Read, &jobs.Read, &schedules.Read)
+	return sequences.Found.Len()+jobs.Found.Len()+schedules.Found.Len() > 0, err
 }
 
 // ListUnpaused implements [inspect.TenantReader].
