@@ -12,6 +12,8 @@
 // One in 32 is about named limits alone, with throttling, cancellations, late renewals, overrides and deployments. Its books
 // count the running jobs and the starts at each commit. rules_test.go lists the rules without which it must fail.
 //
+// Another one in 32 erases a tenant whose jobs, flows and outbox messages keep causing others, beside a neighbour who must lose nothing.
+//
 // A seed decides what happens, and time is virtual. So a seed that fails can be run again:
 //
 //	make simulate SEEDS=100000

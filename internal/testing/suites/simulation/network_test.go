@@ -55,6 +55,7 @@ func draw(r *rand.Rand, reads bool) fate {
 type network struct {
 	driver.Driver // of the database
 	world         *world
+	isSpared      bool // its requests only take time
 
 	mu   sync.Mutex
 	dead bool
@@ -104,7 +105,7 @@ func (n *network) step(ctx context.Context, what, queries string) (fate, error) 
 	}
 	luck := c.luck(n.world.seed, what+queries)
 	f, wait := draw(luck, what == "read"), time.Duration(1+luck.Int64N(int64(latency)))
-	if n.world.calm.Load() {
+	if n.world.calm.Load() || n.isSpared {
 		f = carriedOut
 	}
 	if f == paused {
@@ -153,7 +154,13 @@ func (n *network) Read(ctx context.Context, reads ...*driver.Read) error {
 	if f == requestLost {
 		return &store.UnavailableError{Reason: "the connection was lost", Err: errLost}
 	}
-	return n.Driver.Read(ctx, reads...)
+	err = n.Driver.Read(ctx, reads...)
+	for _, r := range reads {
+		if n.world.fault == overlooksMessages && n.isSpared && r.Table.Name == "outbox" {
+			r.Found.Values = nil
+		}
+	}
+	return err
 }
 
 func (n *network) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
@@ -229,12 +236,13 @@ func (n *network) attempt(ctx context.Context, body func(context.Context, driver
 
 // checkCommit is called after each commit that writes jobs.
 func (w *world) checkCommit() {
-	if w.hasLimits() {
+	switch {
+	case w.hasLimits():
 		w.checkLimits()
-		return
+	case !w.hasTenants():
+		w.checkJobs()
+		w.checkTypedJobs()
 	}
-	w.checkJobs()
-	w.checkTypedJobs()
 }
 
 // A transaction can guess, as that of a server.

@@ -31,7 +31,8 @@ var (
 	after = flag.Uint64("after", 0, "leave out the seeds up to this one, to go on with a long run")
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its steps")
 
-	onlyLimits = flag.Bool("limits", false, "leave out the seeds without named limits")
+	onlyLimits  = flag.Bool("limits", false, "leave out the seeds without named limits")
+	onlyTenants = flag.Bool("tenants", false, "leave out the seeds without the erasure of a tenant")
 )
 
 // A fault is planted in the engine or the database, to see that the simulation finds it.
@@ -61,12 +62,13 @@ const (
 	forgetsStreams     fault = "the new stream of a worker is not written"
 	forgetsWorkers     fault = "the row of a worker is not found"
 	forgetsPlaces      fault = "the keys of named limits are not found"
+	overlooksMessages  fault = "the erasure of a tenant does not find the outbox"
 )
 
 var faults = []fault{
 	unknownIsRetryable, unknownIsSuccess, repeatsUnknown, believesGuesses, overwrites, forgetsRecords, forgetsReceipts, losesEffects, losesMoves,
 	ignoresFence, ignoresEpoch, usesOwnClock, losesLeaseCount, forgetsJobs, forgetsKeys, forgetsTokens, losesSteps, forgetsCalls, reordersMessages,
-	forgetsStreams, forgetsWorkers, forgetsPlaces,
+	forgetsStreams, forgetsWorkers, forgetsPlaces, overlooksMessages,
 }
 
 const (
@@ -103,7 +105,7 @@ func TestSimulation(t *testing.T) {
 			t.Run("", func(t *testing.T) {
 				t.Parallel()
 				for n := *after + first + 1; n <= *after+*seeds && !t.Failed(); n += uint64(runtime.GOMAXPROCS(0)) {
-					if *onlyLimits && !isSeedOfLimits(n) {
+					if *onlyLimits && !isSeedOfLimits(n) || *onlyTenants && !isSeedOfTenants(n) {
 						continue
 					}
 					wrong, made := simulate(t, n, none, nil)
@@ -134,9 +136,9 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	}
 }
 
-// mostSteps is how many steps a history can have. It needs some hundreds, or with a service, jumps of the clock or limits some thousands.
+// mostSteps is how many steps a history can have. It needs some hundreds, or with a service, jumps of the clock, limits or tenants some thousands.
 func (w *world) mostSteps() int64 {
-	if w.serves() || w.hasJumps() || w.hasLimits() {
+	if w.serves() || w.hasJumps() || w.hasLimits() || w.hasTenants() {
 		return 20_000
 	}
 	return 5_000
@@ -192,8 +194,12 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 		}
 		w.time.offset.Store((int64(seed%3) - 1) * int64(10*time.Minute)) // behind the processes, the same, or ahead
 		w.db = memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: w.clock()})
-		if w.hasLimits() {
-			w.runLimits(t.Context())
+		if w.hasLimits() || w.hasTenants() {
+			run := w.runLimits
+			if w.hasTenants() {
+				run = w.runTenants
+			}
+			run(t.Context())
 			w.showExport(t.Context())
 			wrong, steps = w.wrong, w.steps.Load()
 			return
