@@ -74,8 +74,7 @@ func lockLimitAndKey(ctx context.Context, tx driver.Tx, a inspect.LimitAddress) 
 	return locked, nil
 }
 
-// apply returns the writes of a decision. A new rate of a whole limit is not fitted to its other keys, which can be very many: their
-// buckets never take longer to fill than an empty one.
+// apply returns the writes of a decision. A new rate of a whole limit is fitted to its other keys when they are read.
 func (l *lockedLimit) apply(d inspect.LimitDecision, isOfKey bool, now time.Time) (writes []driver.Write) {
 	switch override := schema.LimitValues(d.Override).Encode(); {
 	case d.EndsPause:

@@ -33,7 +33,12 @@ type Use struct {
 
 func newUse(limit schema.LimitRow, row schema.LimitKeyRow, exists bool) *Use {
 	places, _ := DecodePlaces(row.Places) // verify reports damage
-	return &Use{Row: row, Options: row.Options(limit), exists: exists, places: places}
+	u := &Use{Row: row, Options: row.Options(limit), exists: exists, places: places}
+	// A new rate of a whole limit is not written to its keys, which can be very many. At worst, a key's last use has emptied its bucket.
+	if fitted := u.bucket().Fit(row.UsedAt); !fitted.IsZero() && !row.UsedAt.IsZero() {
+		u.Row.RateAt = fitted
+	}
+	return u
 }
 
 // ReadUses returns the uses of some stored keys of a limit, with all their places checked.

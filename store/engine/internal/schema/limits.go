@@ -122,6 +122,9 @@ func (r LimitRow) Options() occurrence.LimitOptions {
 
 // Options returns what holds for the key. Its own values come before the limit's, and at each level an operator's come first.
 func (r LimitKeyRow) Options(limit LimitRow) occurrence.LimitOptions {
+	if !limit.PerKey { // the row can have values from when it was
+		return limit.Options()
+	}
 	configured := DecodeLimitValues(r.Configured).Over(limit.Options())
 	return DecodeLimitValues(r.Override).Over(configured)
 }
