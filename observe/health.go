@@ -259,13 +259,15 @@ func (w *waiting) addCauses(p backlog.Place, now time.Time) {
 		return
 	}
 	note(causeFailure, p.FailingSince)
-	switch since := p.WithoutFailures().Since; {
-	case p.Limited > 0:
-		note(causeNamedLimit, since)
-	case p.RateLimited() > 0:
-		note(causeRateLimit, since)
-	default:
-		note(causeUnknown, since)
+	for _, part := range p.WithoutFailures().SplitByLimit() {
+		switch {
+		case part.Limit != "":
+			note(causeNamedLimit, part.Since)
+		case part.RateLimited() > 0:
+			note(causeRateLimit, part.Since)
+		default:
+			note(causeUnknown, part.Since)
+		}
 	}
 }
 

@@ -2,6 +2,7 @@ package observe
 
 import (
 	"context"
+	"errors"
 
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops"
@@ -26,6 +27,9 @@ func readNamedLimits(s Store) ([]ops.NamedLimit, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
 	defer cancel()
 	all, err := ops.ReadNamedLimits(ctx, db, "")
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, nil
+	}
 	for i := range all {
 		all[i].Keys = nil // they can be personal data, and s can be a wrapper that hides some tenants
 	}

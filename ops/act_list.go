@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/search"
@@ -32,8 +33,8 @@ type ActFilter struct {
 	Action   Action // as the log has it, also one of your own. [Abort] is there as [Cancel], and chooses the same
 
 	// Record is a subject, or an id of yours as for [Find]. An id finds only records that are still stored. The acts of a job include
-	// those on its calls, those of an owner those on its outbox messages, and those of a message those on its dead letters. The id in a
-	// job's subject can be shortened.
+	// those on its calls, those of an owner those on its outbox messages, those of a message those on its dead letters, and those of
+	// a named limit those on its keys. The id in a job's subject can be shortened.
 	Record string
 
 	Since time.Time // only acts of this time or later
@@ -192,6 +193,9 @@ func (s *actSearch) fits(a audit.Act) bool {
 func (s *actSearch) isAboutRecord(a audit.Act) bool {
 	if s.subjects[a.Subject] || s.subjects[ownerOfEffect(a.Subject)] || isSentWithID(a.Subject, s.filter.Record) {
 		return true
+	}
+	if key, _ := inspect.ParseLimitSubject(a.Subject); key.HasKey {
+		return s.subjects[inspect.LimitAddress{EventStore: key.EventStore, Name: key.Name}.Subject()]
 	}
 	job, _ := jobOfAct(newAct(a))
 	if job == "" {

@@ -98,7 +98,7 @@ type ChangedLimits struct {
 //
 // The same goes for a named limit and for one of its keys, in all tenants. The values of a key come before those of its limit, and at
 // each level an override comes before the program's. Reset ends the override of its subject, and no other. If db hides some tenants, you
-// can change only the keys that are the names of the others.
+// can change only the keys that are the names of visible tenants.
 func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (ChangedLimits, error) {
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err

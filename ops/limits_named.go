@@ -44,10 +44,11 @@ type NamedLimit struct {
 // An empty subject is all limits of the default event store, and of the others that have a queue.
 // "limit/EVENT-STORE/NAME" is one limit, and "limit/EVENT-STORE/NAME/KEY" is the same with only that key
 // in its Keys and its counts, whether or not the key is in use. [countersign.NewSubject] makes these with the kind "limit". If there is
-// no such limit, the error is an [*UnknownSubjectError].
+// no such limit, the error is an [*UnknownSubjectError]. If db is not built on package engine, or a wrapper hides that, the error is a
+// [*store.UnsupportedError].
 //
 // The cost does not grow with the number of keys: of more than 2,000, it looks at the first ones, and at those of the jobs that run or
-// are due next. If db hides some tenants, it looks only at the keys that are the names of the others.
+// are due next. If db hides some tenants, it looks only at the keys that are the names of visible tenants.
 func ReadNamedLimits(ctx context.Context, db store.Backend, subject countersign.Subject) ([]NamedLimit, error) {
 	if err := check(ctx, db); err != nil {
 		return nil, err

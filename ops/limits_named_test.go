@@ -288,3 +288,118 @@ func TestPagesHaveEachJobWithALimitKeyOnce(t *testing.T) {
 	assert.ElementsMatch(t, want, got)
 	s.reasons()
 }
+
+// claimWebhooks is a claim of a worker that has other limits than those of the incident.
+func (s *flowShop) claimWebhooks(worker string, options occurrence.LimitOptions) []occurrence.Claimed {
+	claimed, err := s.db.ClaimOccurrences(s.t.Context(), occurrence.ClaimOccurrences{
+		Scope: countersign.DefaultScope(), Worker: worker, Max: 100, Definitions: map[string]occurrence.Definition{"webhook": {LiveLeases: 100}},
+		Limits: map[string][]occurrence.LimitDefinition{"webhook": {{Name: "endpoint", LimitOptions: options}}},
+	})
+	require.NoError(s.t, err)
+	return claimed
+}
+
+func TestRaisedRateCountsFromTheLastStartOfEachKey(t *testing.T) {
+	onePer := func(period time.Duration) occurrence.LimitOptions {
+		return occurrence.LimitOptions{PerKey: true, RateLimit: occurrence.RateLimit{Count: 1, Period: period}}
+	}
+	for _, old := range []time.Duration{time.Minute, time.Hour} {
+		for _, isOverride := range []bool{true, false} {
+			s := newFlowShop(t, byInput)
+			s.add(webhookJob, "first", occurrence.RecordOptions{LimitKey: "a"})
+			s.add(webhookJob, "second", occurrence.RecordOptions{LimitKey: "a"})
+			require.Len(t, s.claimWebhooks("old", onePer(old)), 1)
+			deployed := onePer(10 * time.Second)
+			if isOverride {
+				_, err := s.changeNamed(ops.LimitsChange{Subject: endpointLimit, RateLimit: deployed.RateLimit})
+				require.NoError(t, err)
+				deployed = onePer(old)
+			}
+			s.Advance(9 * time.Second)
+			require.Empty(t, s.claimWebhooks("new", deployed), "%v, override: %v", old, isOverride)
+			s.Advance(time.Second)
+			require.Len(t, s.claimWebhooks("new", deployed), 1, "%v, override: %v", old, isOverride)
+		}
+	}
+}
+
+func TestValuesOfTheEmptyKeyDoNotHoldForAWholeLimit(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	s.claimWebhooks("old", occurrence.LimitOptions{Concurrency: 2, PerKey: true})
+	_, err := s.changeNamed(ops.LimitsChange{Subject: endpointLimit + "/", Concurrency: 9})
+	require.NoError(t, err)
+	for n := range 4 {
+		s.add(webhookJob, fmt.Sprint(n), occurrence.RecordOptions{})
+	}
+	assert.Len(t, s.claimWebhooks("new", occurrence.LimitOptions{Concurrency: 3}), 3)
+}
+
+func TestOtherDueJobsHaveAnAgeOfTheirOwn(t *testing.T) {
+	s := newLimitedShop(t)
+	unlimitedSince := func() time.Time {
+		status, err := ops.Status(t.Context(), s.db)
+		require.NoError(t, err)
+		return status[1].UnlimitedSince
+	}
+	assert.WithinDuration(t, s.Now(), unlimitedSince(), time.Millisecond)
+	running := incident.ClaimLimited(t, s.db)
+	assert.Zero(t, unlimitedSince())
+
+	s.add(webhookJob, "next", occurrence.RecordOptions{LimitKey: "fine"})
+	s.add(webhookJob, "last", occurrence.RecordOptions{LimitKey: "fine"})
+	s.Advance(time.Minute)
+	require.Equal(t, []string{"fine"}, s.claimedKeys())
+	_, err := s.db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Lease: running[0].Lease})
+	require.NoError(t, err)
+	assert.WithinDuration(t, s.Now(), unlimitedSince(), time.Millisecond, "its key was full until now")
+}
+
+func TestActsOfALimitIncludeThoseOfItsKeys(t *testing.T) {
+	s := newLimitedShop(t)
+	for _, subject := range []countersign.Subject{endpointLimit, endpointLimit + "/a", endpointLimit + "/b", providerLimit} {
+		_, err := s.changeNamed(ops.LimitsChange{Subject: subject, Concurrency: 7})
+		require.NoError(t, err)
+	}
+	for subject, want := range map[countersign.Subject]int{endpointLimit: 3, endpointLimit + "/a": 1, providerLimit: 1} {
+		page, err := ops.ListActs(t.Context(), s.db, ops.ActFilter{Record: string(subject)})
+		require.NoError(t, err)
+		assert.Len(t, page.Acts, want, subject)
+	}
+}
+
+func TestStoreThatHidesNamedLimitsSaysSo(t *testing.T) {
+	db := forgetful{newLimitedShop(t).db}
+	_, err := ops.ReadNamedLimits(t.Context(), db, "")
+	require.ErrorAs(t, err, new(*store.UnsupportedError))
+	_, err = ops.ChangeLimits(t.Context(), db, ops.LimitsChange{Subject: endpointLimit, Concurrency: 1, Operator: "ann", Reason: "r"})
+	require.ErrorAs(t, err, new(*store.UnsupportedError))
+}
+
+func TestLimitExplainsTheAgeOfJobsThatItDoesNotCount(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	one := occurrence.LimitOptions{Concurrency: 1}
+	place := func() ops.Backlog {
+		status, err := ops.Status(t.Context(), s.db)
+		require.NoError(t, err)
+		require.Zero(t, status[0].Limited)
+		return status[0]
+	}
+	s.add(webhookJob, "first", occurrence.RecordOptions{})
+	s.add(webhookJob, "second", occurrence.RecordOptions{})
+	s.Advance(time.Hour)
+	_, err := s.db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Lease: s.claimWebhooks("w", one)[0].Lease})
+	require.NoError(t, err)
+	assert.Equal(t, "endpoint", place().Limit, "a worker is about to take the place")
+	assert.WithinDuration(t, s.Now(), place().UnlimitedSince, time.Millisecond)
+	s.Advance(time.Second)
+	assert.Empty(t, place().Limit, "none has")
+
+	require.Len(t, s.claimWebhooks("w", one), 1)
+	_, err = s.changeNamed(ops.LimitsChange{Subject: endpointLimit, RateLimit: occurrence.RateLimit{Count: 1, Period: 24 * time.Hour}})
+	require.NoError(t, err)
+	s.Advance(time.Hour)
+	require.Len(t, s.claimWebhooks("w", one), 1)
+	s.Advance(time.Hour)
+	assert.Equal(t, "endpoint", place().Limit, "the job has lost its worker, and no other one may take it")
+	assert.Zero(t, place().UnlimitedSince)
+}

@@ -39,8 +39,10 @@ type Backlog struct {
 	DueSince           time.Time `json:"due_since,omitzero"`
 	RateLimitedRetries int       `json:"rate_limited_retries,omitzero"`
 
-	Limited int    `json:"limited,omitzero"`
-	Limit   string `json:"limit,omitzero"`
+	Limited        int       `json:"limited,omitzero"`
+	Limit          string    `json:"limit,omitzero"`
+	LimitedSince   time.Time `json:"limited_since,omitzero"`
+	UnlimitedSince time.Time `json:"unlimited_since,omitzero"`
 
 	Deadlocked int `json:"deadlocked,omitzero"`
 	OldSteps   int `json:"old_steps,omitzero"`
@@ -102,8 +104,10 @@ func backlogOf(p Place) Backlog {
 		DueSince:           p.DueSince,
 		RateLimitedRetries: p.RateLimitedRetries,
 
-		Limited: p.Limited,
-		Limit:   p.Limit,
+		Limited:        p.Limited,
+		Limit:          p.Limit,
+		LimitedSince:   p.LimitedSince,
+		UnlimitedSince: p.UnlimitedSince,
 
 		Deadlocked: p.Deadlocked,
 		OldSteps:   p.OldSteps,

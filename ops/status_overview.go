@@ -80,6 +80,11 @@ type Place struct {
 	Limited int    `json:"limited,omitzero"` // of Waits.RateLimited and RateLimitedRetries, the jobs that wait for a named limit
 	Limit   string `json:"limit,omitzero"`   // the name of the one that most of them wait for: see [ReadNamedLimits]
 
+	// Limit is also set if that limit was full a moment ago, or holds back a job that has lost its worker. With a Limit, these
+	// tell its jobs from those whose wait has another cause, such as a missing worker. Each is zero if there is no such job.
+	LimitedSince   time.Time `json:"limited_since,omitzero"`   // when the oldest job that a named limit holds back became due
+	UnlimitedSince time.Time `json:"unlimited_since,omitzero"` // since when one of the other due jobs could have begun
+
 	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
 	Messages int       `json:"messages,omitzero"` // the outbox messages that are due
 	RetryAt  time.Time `json:"retry_at,omitzero"` // the first of the next attempts of Failing

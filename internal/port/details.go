@@ -43,6 +43,12 @@ type Detail struct {
 	// ByLimit has those of the rate-limited jobs and of RateLimitedRetries that wait for a named limit, by its name.
 	ByLimit map[string]int
 
+	// OtherLimit explains the age of jobs that ByLimit lacks: they have lost their worker, or the limit was full a moment ago.
+	OtherLimit string
+
+	// These say since when the oldest due job has waited that a named limit holds back, and the oldest one that none does.
+	LimitedSince, UnlimitedSince time.Time
+
 	// These are of a kind of effects.
 	Pending      int       // the effects that are due and have no receipt, also those behind another one of their owner
 	IsPendingCut bool      // there are more of them than were counted

@@ -112,6 +112,8 @@ func runLimits(ctx context.Context, c *call) (_ bool, err error) {
 		return false, err
 	case len(kinds)+len(named) == 0 && len(c.args) > 0:
 		return false, c.noSuchLimitError()
+	case c.endPause && len(named) > 0: // a job kind with the same name has no such pause
+		return false, c.changeLimits(ctx, c.targetsOf(named))
 	case isChange:
 		return false, c.changeLimits(ctx, append(kinds, c.targetsOf(named)...))
 	}
@@ -128,7 +130,7 @@ func (c *call) checkLimitsFlags(isChange bool) error {
 	case c.limitKey != nil && (len(c.args) == 0 || c.tenant != ""):
 		return c.misused("-key needs the name of a limit, and no -tenant")
 	case !isChange && c.reason != "":
-		return c.misused("nothing is to be changed: add -concurrency, -rate or -reset")
+		return c.misused("nothing is to be changed: add -concurrency, -rate, -reset or -resume")
 	case !isChange:
 		return nil
 	case len(c.args) == 0:

@@ -2,6 +2,7 @@ package command
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -39,12 +40,12 @@ func (c *call) chooseNamedLimits(ctx context.Context) ([]ops.NamedLimit, error) 
 	case c.tenant != "":
 		return nil, nil
 	case len(c.args) == 0:
-		return ops.ReadNamedLimits(ctx, c.db, "")
+		return c.readAllNamedLimits(ctx)
 	}
 	if address, isLimit := inspect.ParseLimitSubject(countersign.Subject(c.args[0])); isLimit {
 		return c.readWithKey(ctx, address)
 	}
-	all, err := ops.ReadNamedLimits(ctx, c.db, "")
+	all, err := c.readAllNamedLimits(ctx)
 	all = slices.DeleteFunc(all, func(l ops.NamedLimit) bool { return l.Name != c.args[0] })
 	if c.limitKey == nil {
 		return all, err
@@ -55,6 +56,15 @@ func (c *call) chooseNamedLimits(ctx context.Context) ([]ops.NamedLimit, error) 
 			return nil, err
 		}
 		all[i] = withKey[0]
+	}
+	return all, err
+}
+
+// readAllNamedLimits returns none if the store can't tell, so that the command still prints the rest.
+func (c *call) readAllNamedLimits(ctx context.Context) ([]ops.NamedLimit, error) {
+	all, err := ops.ReadNamedLimits(ctx, c.db, "")
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil, nil
 	}
 	return all, err
 }
@@ -178,7 +188,7 @@ type limitLine struct {
 
 // printLimitsInStatus prints a line for each named limit, and for its first keys that hold jobs back.
 func (c *call) printLimitsInStatus(ctx context.Context) error {
-	all, err := ops.ReadNamedLimits(ctx, c.db, "")
+	all, err := c.readAllNamedLimits(ctx)
 	if err != nil || len(all) == 0 {
 		return err
 	}

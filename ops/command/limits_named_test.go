@@ -4,8 +4,10 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 func newLimitedServer(t *testing.T) *server {
@@ -31,6 +33,15 @@ func TestLimitsPrintsAndChangesNamedLimits(t *testing.T) {
 	assert.Contains(t, s.run(0, "limits -concurrency 3 -reason slow provider"), "now has concurrency 3 (before: none)")
 	assert.Contains(t, s.run(0, "acts"), "limit/default/endpoint/busy")
 	assert.Contains(t, s.run(2, "limits -key a"), "-key needs the name of a limit")
+}
+
+func TestResumeTakesTheLimitIfAJobKindHasItsName(t *testing.T) {
+	s := newLimitedServer(t)
+	db := memory.Open(s.databases[shopDSN])
+	defer db.Close()
+	_, err := occurrence.Define[int]("provider", occurrence.JobOptions{}).Record(t.Context(), db, 1, nil)
+	require.NoError(t, err)
+	assert.Contains(t, s.run(0, "limits -resume -reason over provider"), "limit/default/provider now has no pause")
 }
 
 func TestStatusAndListNameTheLimits(t *testing.T) {

@@ -93,7 +93,7 @@ func causeOf(p ops.Place, allLimits map[countersign.Subject]ops.Limits) delayCau
 	limits, hasLimits := allLimits[p.Subject]
 	isFirstOfKeyDue := p.Running == 0 && p.Waiting > p.Waits.BehindOrderKey // it can be retrying, and so is not among Waits.Due
 	switch {
-	case p.Limited > 0:
+	case p.Limit != "":
 		return fullNamedLimit
 	case rateLimited(p) > 0:
 		return workingRateLimit
@@ -165,8 +165,10 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 		f.Note = ""
 		f.Advice = rateLimitAdvice(p, late.limits.RateLimit, d.now)
 	case fullNamedLimit:
-		f.Headline = d.countJobs(d.group.Limited, "waits for a named limit", "wait for a named limit")
-		f.Note = ""
+		if p.Limited > 0 {
+			f.Headline = d.countJobs(d.group.Limited, "waits for a named limit", "wait for a named limit")
+			f.Note = ""
+		}
 		f.Advice = "The limit " + p.Limit + " is used up or paused, so more workers would not help. The oldest job has waited for " + formatDuration(p.Age(d.now)) + "."
 		f.Buttons = append(f.Buttons, limitButton(p))
 	case possibleRateLimit:

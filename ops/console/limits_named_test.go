@@ -25,6 +25,7 @@ func TestOperatorSeesAndChangesNamedLimits(t *testing.T) {
 	ann := client{t: t, handler: handler, base: "http://shop.example/"}
 	overview := ann.get("")
 	assert.Contains(t, overview.text(), "The limit endpoint is used up or paused")
+	assert.Contains(t, overview.text(), "So the workers are busy", "the job of the key fine is late too")
 	assert.Contains(t, overview.html, "page=named-limits")
 	assert.Contains(t, ann.get("?page=list&kind=job&state=rate_limited").text(), "for the key")
 	all := ann.get("?page=named-limits")

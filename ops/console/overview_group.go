@@ -98,13 +98,16 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.urgent = append(g.urgent, p)
 	isOnlyStuck := p.Stuck > 0 && p.Waiting == 0 && p.Failing == 0 // then it waits for a decision, not for a runner
 	isOld := p.Age(now) > maxAge && !p.Paused && !isOnlyStuck
-	due := ops.Place(backlog.Place(p).WithoutFailures())
 	isFailingOutbox := p.Kind == ops.RelayPlace && p.Failing > 0 // the time of its next attempt tells whether a relay is missing
-	if isOld && due.Age(now) > maxAge && !isFailingOutbox {
-		g.late = append(g.late, due)
+	isPlanned := isPlannedBacklog(p)
+	for _, part := range backlog.Place(p).WithoutFailures().SplitByLimit() {
+		if due := ops.Place(part); isOld && due.Age(now) > maxAge && !isFailingOutbox {
+			g.late = append(g.late, due)
+			isPlanned = isPlanned && isPlannedBacklog(due)
+		}
 	}
 	t := warning
-	if p.Stuck > 0 || (isOld && !isPlannedBacklog(p)) {
+	if p.Stuck > 0 || (isOld && !isPlanned) {
 		t = bad
 	}
 	if severity(t) > severity(g.Tone) {
@@ -146,7 +149,9 @@ func (g *group) count(n int, one, many string) string {
 }
 
 // isPlannedBacklog reports whether only a working rate limit keeps the jobs of a place waiting.
-func isPlannedBacklog(p ops.Place) bool { return p.Waits.RateLimited > 0 && p.Failing == 0 }
+func isPlannedBacklog(p ops.Place) bool {
+	return (p.Waits.RateLimited > 0 || p.Limit != "") && p.Failing == 0
+}
 
 // isEarlier takes the zero time for "never".
 func isEarlier(a, b time.Time) bool { return !a.IsZero() && (b.IsZero() || a.Before(b)) }

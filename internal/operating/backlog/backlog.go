@@ -78,8 +78,10 @@ type Place struct {
 	DueSince           time.Time
 	RateLimitedRetries int
 
-	Limited int
-	Limit   string
+	Limited        int
+	Limit          string
+	LimitedSince   time.Time
+	UnlimitedSince time.Time
 
 	Messages int
 	RetryAt  time.Time

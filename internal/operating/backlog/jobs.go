@@ -1,6 +1,7 @@
 package backlog
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -78,6 +79,11 @@ func TriggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 		p.addNote("paused by %s: %s", t.Settings.Paused.Operator, t.Settings.Paused.Reason)
 	}
 	p.addNamedLimits(detail.ByLimit)
+	p.Limit = cmp.Or(p.Limit, detail.OtherLimit)
+	if p.Limit != "" {
+		p.LimitedSince = detail.LimitedSince
+		p.UnlimitedSince = detail.UnlimitedSince
+	}
 	p.describeLimits(t.Settings.RateLimit)
 	isFlow := jobstep.IsFlow(t.Trigger)
 	if p.Held > 0 && !isFlow {
@@ -108,6 +114,29 @@ func (p Place) WithoutFailures() Place {
 		p.Oldest = ""
 	}
 	return p
+}
+
+// SplitByLimit returns the parts of a place whose waits have different causes: the jobs that wait for named limits, and the others.
+// So one full key does not hide a missing worker.
+func (p Place) SplitByLimit() []Place {
+	if p.UnlimitedSince.IsZero() {
+		return []Place{p}
+	}
+	others := p
+	fresh := min(p.Limited, p.Waits.RateLimited)
+	others.Waiting -= p.Limited
+	others.Waits.RateLimited -= fresh
+	others.RateLimitedRetries -= p.Limited - fresh
+	others.Limited = 0
+	others.Limit = ""
+	if p.UnlimitedSince.After(p.Since) {
+		others.Since = p.UnlimitedSince
+		others.Oldest = ""
+	} else {
+		p.Since = p.LimitedSince
+		p.Oldest = ""
+	}
+	return []Place{p, others}
 }
 
 // addNamedLimits tells of the jobs that wait for named limits. It names no keys, because health shows the note to anybody.

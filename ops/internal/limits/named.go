@@ -71,7 +71,7 @@ func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject)
 // A namedView is one look at the named limits that an operator may see.
 type namedView struct {
 	*record.View
-	reader inspect.NamedLimitReader // nil if the store can't tell
+	reader inspect.NamedLimitReader
 
 	tenants map[string][]string                 // the namespaces of the queues that are shown, by event store
 	changes map[countersign.Subject][]audit.Act // nil until they are read
@@ -85,7 +85,7 @@ func newNamedView(ctx context.Context, s record.Store) (*namedView, error) {
 	v := &namedView{View: view, tenants: map[string][]string{}}
 	v.reader, _ = view.Reader.(inspect.NamedLimitReader)
 	if v.reader == nil {
-		return v, nil
+		return nil, record.Unsupported(s.DB, "named limits")
 	}
 	scopes, err := v.Scopes(ctx)
 	for _, scope := range scopes {
@@ -97,7 +97,7 @@ func newNamedView(ctx context.Context, s record.Store) (*namedView, error) {
 // eventStores has the default one even before its first job, so that its limits can be set beforehand.
 func (v *namedView) eventStores(ctx context.Context) ([]string, error) {
 	names := slices.Collect(maps.Keys(v.tenants))
-	if standard := countersign.DefaultScope().EventStore; v.reader != nil && v.tenants[standard] == nil {
+	if standard := countersign.DefaultScope().EventStore; v.tenants[standard] == nil {
 		isConfined, err := v.IsLimited(ctx)
 		if err != nil {
 			return nil, err
@@ -139,7 +139,7 @@ func (v *namedView) find(ctx context.Context, a inspect.LimitAddress) (inspect.N
 	if err != nil {
 		return inspect.NamedLimit{}, err
 	}
-	if v.reader == nil || (isConfined && v.tenants[a.EventStore] == nil) {
+	if isConfined && v.tenants[a.EventStore] == nil {
 		return inspect.NamedLimit{}, v.UnknownError(a.Subject())
 	}
 	all, err := v.reader.ReadNamedLimits(ctx, a.EventStore)

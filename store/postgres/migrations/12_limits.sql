@@ -167,8 +167,9 @@ FROM (
     CROSS JOIN (SELECT '' AS ending UNION ALL SELECT ':give-up') suffix
   ),
   -- The keys that let no job begin. A key's own values come before the limit's, and at each level an operator's come first.
+  -- A job names the limit with the latest expected_end. Nobody knows when a place becomes free, so that counts as five seconds.
   closed AS MATERIALIZED (
-    SELECT u.event_store, u.name, u.limit_key
+    SELECT u.event_store, u.name, u.limit_key, (SELECT now FROM clock) + 5000000 AS expected_end
     FROM (
       SELECT b.event_store, b.name, CASE b.per_key WHEN 1 THEN COALESCE(o.limit_key, q.namespace) ELSE '' END AS limit_key, count(*) AS running
       FROM bound b
@@ -179,48 +180,66 @@ FROM (
       GROUP BY 1, 2, 3
     ) u
     JOIN {s}.limits l ON l.event_store = u.event_store AND l.name = u.name
-    LEFT JOIN {s}.limit_keys k ON k.event_store = u.event_store AND k.name = u.name AND k.limit_key = u.limit_key
+    LEFT JOIN {s}.limit_keys k ON k.event_store = u.event_store AND k.name = u.name AND k.limit_key = u.limit_key AND l.per_key = 1
     WHERE u.running >= NULLIF(COALESCE(
       pg_catalog.substring(k.overridden, '"Concurrency":([0-9]+)')::bigint, pg_catalog.substring(k.configured, '"Concurrency":([0-9]+)')::bigint,
       pg_catalog.substring(l.overridden, '"Concurrency":([0-9]+)')::bigint, l.concurrency
     ), 0)
     UNION ALL
-    SELECT s.event_store, s.name, s.limit_key
+    SELECT e.event_store, e.name, e.limit_key, GREATEST(CASE WHEN e.paused_until > e.now THEN e.paused_until ELSE 0 END, COALESCE(e.next_start, 0))
     FROM (
-      SELECT r.*, COALESCE(r.rate_burst, GREATEST(1, LEAST(r.rate_count * 50000000 / NULLIF(r.rate_period, 0), r.rate_count / 20))) AS size
+      -- The next start is as in rules.Bucket. If the rate was raised, it has filled the bucket since the key's last use.
+      SELECT i.*, CASE WHEN i.rate_at IS NOT NULL THEN LEAST(i.rate_at - i.size * i.step, i.used_at) + i.step END AS next_start
       FROM (
-        SELECT v.event_store, v.name, v.limit_key, v.rate_at, v.paused_until, v.now,
-          CASE WHEN v.rate_values IS NULL THEN v.rate_count ELSE pg_catalog.substring(v.rate_values, '"Count":([0-9]+)')::bigint END AS rate_count,
-          CASE WHEN v.rate_values IS NULL THEN v.rate_period ELSE pg_catalog.substring(v.rate_values, '"Period":([0-9]+)')::bigint END AS rate_period,
-          CASE WHEN v.rate_values IS NULL THEN v.rate_burst ELSE pg_catalog.substring(v.rate_values, '"Burst":([0-9]+)')::bigint END AS rate_burst
+        SELECT s.*, (s.rate_period - 1) / NULLIF(1000 * (s.rate_count - CASE WHEN s.rate_burst IS NULL THEN s.size - 1 ELSE 0 END), 0) + 1 AS step
         FROM (
-          SELECT k.event_store, k.name, k.limit_key, k.rate_at, k.paused_until, clock.now, l.rate_count, l.rate_period, l.rate_burst,
-            CASE
-              WHEN k.overridden LIKE '%"RateLimit"%' THEN k.overridden
-              WHEN k.configured LIKE '%"RateLimit"%' THEN k.configured
-              WHEN l.overridden LIKE '%"RateLimit"%' THEN l.overridden
-            END AS rate_values
-          FROM clock
-          CROSS JOIN {s}.limits l
-          JOIN {s}.limit_keys k ON k.event_store = l.event_store AND k.name = l.name
-          WHERE k.paused_until > clock.now OR k.rate_at > clock.now - 5000000
-        ) v
-      ) r
-    ) s
-    -- The next start is as in rules.Bucket. A worker has five seconds to notice it.
-    WHERE s.paused_until > s.now OR s.now - 5000000 < s.rate_at - (s.size - 1) * (
-      (s.rate_period - 1) / NULLIF(1000 * (s.rate_count - CASE WHEN s.rate_burst IS NULL THEN s.size - 1 ELSE 0 END), 0) + 1
+          SELECT r.*, COALESCE(r.rate_burst, GREATEST(1, LEAST(r.rate_count * 50000000 / NULLIF(r.rate_period, 0), r.rate_count / 20))) AS size
+          FROM (
+            SELECT v.event_store, v.name, v.limit_key, v.rate_at, v.used_at, v.paused_until, v.now,
+              CASE WHEN v.rate_values IS NULL THEN v.rate_count ELSE pg_catalog.substring(v.rate_values, '"Count":([0-9]+)')::bigint END AS rate_count,
+              CASE WHEN v.rate_values IS NULL THEN v.rate_period ELSE pg_catalog.substring(v.rate_values, '"Period":([0-9]+)')::bigint END AS rate_period,
+              CASE WHEN v.rate_values IS NULL THEN v.rate_burst ELSE pg_catalog.substring(v.rate_values, '"Burst":([0-9]+)')::bigint END AS rate_burst
+            FROM (
+              SELECT k.event_store, k.name, k.limit_key, k.rate_at, k.used_at, k.paused_until, clock.now, l.rate_count, l.rate_period, l.rate_burst,
+                CASE
+                  WHEN l.per_key = 1 AND k.overridden LIKE '%"RateLimit"%' THEN k.overridden
+                  WHEN l.per_key = 1 AND k.configured LIKE '%"RateLimit"%' THEN k.configured
+                  WHEN l.overridden LIKE '%"RateLimit"%' THEN l.overridden
+                END AS rate_values
+              FROM clock
+              CROSS JOIN {s}.limits l
+              JOIN {s}.limit_keys k ON k.event_store = l.event_store AND k.name = l.name
+              WHERE k.paused_until > clock.now OR k.rate_at > clock.now - 5000000
+            ) v
+          ) r
+        ) s
+      ) i
+    ) e
+    -- A worker has five seconds to notice the next start.
+    WHERE e.paused_until > e.now OR e.next_start > e.now - 5000000
+  ),
+  -- The triggers whose concurrency is used up. A rate that has room again is not to blame for their waits.
+  crowded AS MATERIALIZED (
+    SELECT t.queue_key, t.trigger_id
+    FROM {s}.queue_triggers t
+    WHERE t.trigger_id IN (SELECT trigger_id FROM bound) AND GREATEST(COALESCE(t.live_leases, 1), 1) <= (
+      SELECT count(*) FROM {s}.occurrences running
+      WHERE running.queue_key = t.queue_key AND running.trigger_id = t.trigger_id AND running.phase = 3 AND running.at > (SELECT now FROM clock)
     )
   ),
   -- The keys are in one object, so that a job needs one look-up whatever the planner expects.
   named AS MATERIALIZED (
     SELECT b.event_store, b.trigger_id,
-      min(b.name) FILTER (WHERE b.per_key = 0 AND c.limit_keys -> '' IS NOT NULL) AS closed_limit,
+      (pg_catalog.array_agg(b.name ORDER BY c.whole_end DESC, b.name) FILTER (WHERE b.per_key = 0 AND c.whole_end IS NOT NULL))[1] AS closed_limit,
+      max(c.whole_end) FILTER (WHERE b.per_key = 0) AS closed_end,
       min(b.name) FILTER (WHERE b.per_key = 1) AS keyed_limit,
       (pg_catalog.array_agg(c.limit_keys ORDER BY b.name) FILTER (WHERE b.per_key = 1))[1] AS closed_keys
     FROM bound b
-    JOIN (SELECT event_store, name, pg_catalog.jsonb_object_agg(limit_key, true) AS limit_keys FROM closed GROUP BY 1, 2) c
-      ON c.event_store = b.event_store AND c.name = b.name
+    JOIN (
+      SELECT event_store, name, pg_catalog.jsonb_object_agg(limit_key, expected_end) AS limit_keys, max(expected_end) FILTER (WHERE limit_key = '') AS whole_end
+      FROM (SELECT event_store, name, limit_key, max(expected_end) AS expected_end FROM closed GROUP BY 1, 2, 3) k
+      GROUP BY 1, 2
+    ) c ON c.event_store = b.event_store AND c.name = b.name
     GROUP BY 1, 2
   )
   SELECT r.*,
@@ -255,9 +274,10 @@ FROM (
         o.attempt, o.epoch, o.failed, o.last_error, o.worker,
         CASE
           WHEN t.paused_by IS NOT NULL THEN NULL
-          WHEN n.closed_limit IS NOT NULL THEN n.closed_limit
-          WHEN n.closed_keys -> COALESCE(o.limit_key, q.namespace) IS NOT NULL
+          WHEN (n.closed_keys ->> COALESCE(o.limit_key, q.namespace))::bigint >= COALESCE(n.closed_end, 0)
+            AND ((n.closed_keys ->> COALESCE(o.limit_key, q.namespace))::bigint > t.now OR t.has_room)
             THEN n.keyed_limit || ' for the key ' || COALESCE(o.limit_key, q.namespace)
+          WHEN n.closed_end > t.now OR t.has_room THEN n.closed_limit
         END AS named_limit,
         COALESCE(pg_catalog.substring(pg_catalog.encode(o.acts, 'escape'), '"EarlierAttempts":(-?[0-9]+)')::bigint, 0) AS earlier_attempts,
         CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
@@ -293,6 +313,7 @@ FROM (
         ) AS is_behind
       FROM (
         SELECT t.queue_key, t.trigger_id, t.rate_count, clock.now,
+          (t.queue_key, t.trigger_id) NOT IN (SELECT * FROM crowded) AS has_room,
           -- Only older releases obey the operator countersign.flow.
           NULLIF(t.paused_by, 'countersign.flow') AS paused_by,
           NULLIF(t.paused_by, 'countersign.flow') IS NULL AND (t.queue_key, COALESCE(compensated.trigger_id, t.trigger_id)) IN (

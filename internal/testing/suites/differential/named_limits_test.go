@@ -4,10 +4,13 @@ import (
 	"bytes"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
@@ -35,6 +38,7 @@ func TestReasonsAgreeOnNamedLimits(t *testing.T) {
 		health := httptest.NewRecorder()
 		observe.New(c.db, observe.Options{}).Handler(observe.Limits{Age: time.Minute}).ServeHTTP(health, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
 		assert.Contains(t, health.Body.String(), "its job kind waits for a named limit")
+		assert.Regexp(t, `waits for \d+ seconds, and the limit is 60[;"]`, health.Body.String(), "no limit explains the job of the key fine")
 		assert.NotContains(t, health.Body.String(), "slow")
 
 		for _, step := range []struct {
@@ -55,6 +59,68 @@ func TestReasonsAgreeOnNamedLimits(t *testing.T) {
 			assert.Equal(t, step.limited, reasonsInStatus(t, c.db)[jobwait.RateLimited], "%+v", step.change)
 		}
 		compareJobsInView(t, c)
+	})
+}
+
+// The views have the clock of the database, so each case must hold however late they are read.
+func TestListsAndViewsNameTheSameOfSeveralLimits(t *testing.T) {
+	t.Parallel()
+	perSecond := occurrence.RateLimit{Count: 1, Period: time.Second}
+	perHour := occurrence.RateLimit{Count: 1, Period: time.Hour}
+	type expectation struct {
+		api         occurrence.LimitOptions
+		throttles   string
+		concurrency int               // of the kind
+		want        map[string]string // the limit, by the key of the job
+	}
+	const api, slow = "api", "endpoint for the key slow"
+	cases := map[string]expectation{
+		"slow-rate":  {api: occurrence.LimitOptions{RateLimit: perHour}, concurrency: 9, want: map[string]string{"slow": api, "fine": api}},
+		"both-full":  {api: occurrence.LimitOptions{Concurrency: 1}, concurrency: 9, want: map[string]string{"slow": slow, "fine": api}},
+		"fast-rate":  {api: occurrence.LimitOptions{RateLimit: perSecond}, concurrency: 1, want: map[string]string{"slow": slow, "fine": ""}},
+		"paused-key": {api: occurrence.LimitOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Hour}}, throttles: "endpoint", concurrency: 9, want: map[string]string{"slow": slow, "fine": api}},
+	}
+	const age = 1500 * time.Millisecond
+	inEachViewedStore(t, age, func(t *testing.T, c console, clock *movedClock) {
+		for name, e := range cases {
+			scope := countersign.Application(name)
+			record := func(id, key string) {
+				_, err := occurrence.Define[int](name, occurrence.JobOptions{}).Record(t.Context(), c.db, 1, &occurrence.RecordOptions{Scope: scope, ID: id, LimitKey: key})
+				require.NoError(t, err)
+			}
+			record("first", "slow")
+			claimed, err := c.db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{
+				Scope: scope, Worker: "w", Lease: occurrence.MaxLease, Definitions: map[string]occurrence.Definition{name: {LiveLeases: e.concurrency}},
+				Limits: map[string][]occurrence.LimitDefinition{name: {
+					{Name: api, LimitOptions: e.api}, {Name: "endpoint", LimitOptions: occurrence.LimitOptions{Concurrency: 1, PerKey: true}},
+				}},
+			})
+			require.NoError(t, err)
+			require.Len(t, claimed, 1)
+			if e.throttles != "" {
+				_, err := c.db.ReleaseOccurrence(t.Context(), occurrence.ReleaseOccurrence{Scope: scope, Lease: claimed[0].Lease, Throttles: e.throttles, Delay: time.Hour})
+				require.NoError(t, err)
+			}
+			record("slow", "slow")
+			record("fine", "fine")
+		}
+		clock.advance(age)
+		for name, e := range cases {
+			for key, want := range e.want {
+				subject := countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.Application(name), name, key))
+				story, err := ops.Show(t.Context(), c.db, subject, ops.ShowOptions{})
+				require.NoError(t, err)
+				address, _ := inspect.ParseLimitSubject(story.Items[0].Limit)
+				assert.Equal(t, want, strings.TrimSuffix(address.Name+" for the key "+address.Key, " for the key "), "%s %s", name, key)
+
+				wantWhy := "it waits for the limit " + want
+				if want == "" {
+					wantWhy = "no worker has claimed it"
+				}
+				_, why := c.query(t, "SELECT why FROM "+c.tables+"unfinished_work WHERE name = '"+name+"/"+key+"'")
+				assert.Equal(t, [][]string{{wantWhy}}, why, "%s %s", name, key)
+			}
+		}
 	})
 }
 

@@ -212,6 +212,9 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 	}
 	d.RateLimitedRetries = min(t.limitedRetries, d.ByWait[jobwait.Retrying])
 	d.ByLimit = t.byLimit
+	d.OtherLimit = t.otherLimit
+	d.LimitedSince = t.limitedSince
+	d.UnlimitedSince = t.unlimitedSince
 	if t.failing > 0 {
 		d.Failing = min(t.failing, occurrence.MaxCount)
 		d.FailingSince = t.longestFailing.since

@@ -42,6 +42,9 @@ type waitCounts struct {
 	// These are set by settleReasons: see [port.Detail].
 	limitedRetries int
 	byLimit        map[string]int
+	otherLimit     string
+	limitedSince   time.Time
+	unlimitedSince time.Time
 
 	orderedParents []orderedJob // the flows that have an order key, and await children
 	oldFlows       []uint64     // the held or retrying flows that are old enough to have an [inspect.OldStep]
@@ -51,6 +54,7 @@ type orderedJob struct {
 	number    uint64
 	orderKey  string
 	limitKey  string
+	since     time.Time // see [dueTime]
 	isBlocked bool
 }
 
@@ -58,6 +62,8 @@ type orderedJob struct {
 type dueJobs struct {
 	fresh   int
 	retries int // the retrying ones whose delay is over
+
+	since time.Time // the first [dueTime] of these, and of those that have lost their worker
 }
 
 type failingJob struct {
@@ -75,7 +81,15 @@ func newWaitCounts() waitCounts {
 
 func (c *waitCounts) addDue(limitKey string, more dueJobs) {
 	due := c.dueByKey[limitKey]
-	c.dueByKey[limitKey] = dueJobs{fresh: due.fresh + more.fresh, retries: due.retries + more.retries}
+	c.dueByKey[limitKey] = dueJobs{fresh: due.fresh + more.fresh, retries: due.retries + more.retries, since: firstOf(due.since, more.since)}
+}
+
+// firstOf takes the zero time for "never".
+func firstOf(a, b time.Time) time.Time {
+	if a.IsZero() || b.Before(a) {
+		return b
+	}
+	return a
 }
 
 // addUnfinished counts a row with the waitColumns.
@@ -86,6 +100,9 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 	f := readOwnFacts(row, now)
 	if row.Phase == schema.Leased {
 		c.addRunning(row, f, now)
+		if row.At <= now.UnixMicro() {
+			c.addDue(row.LimitKey, dueJobs{since: dueTime(*row)})
+		}
 		return
 	}
 	wait := f.Wait()
@@ -96,12 +113,12 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 	case wait == jobwait.Retrying:
 		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
 		if !f.IsLater {
-			c.addDue(row.LimitKey, dueJobs{retries: 1})
+			c.addDue(row.LimitKey, dueJobs{retries: 1, since: dueTime(*row)})
 		}
 	case wait == jobwait.Due && row.OrderKey != "":
-		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.LimitKey, row.IsBlocked()})
+		c.ordered = append(c.ordered, orderedJob{row.Number, row.OrderKey, row.LimitKey, dueTime(*row), row.IsBlocked()})
 	case wait == jobwait.Due:
-		c.addDue(row.LimitKey, dueJobs{fresh: 1})
+		c.addDue(row.LimitKey, dueJobs{fresh: 1, since: dueTime(*row)})
 	case wait == jobwait.Children && row.OrderKey != "":
 		c.orderedParents = append(c.orderedParents, orderedJob{number: row.Number, orderKey: row.OrderKey})
 	}
@@ -172,7 +189,7 @@ func (t *tally) settleOrder(o *obstacles) {
 			t.byWait[jobwait.Due]--
 			t.byWait[jobwait.Ordered]++
 		} else {
-			t.addDue(job.limitKey, dueJobs{fresh: 1})
+			t.addDue(job.limitKey, dueJobs{fresh: 1, since: job.since})
 		}
 	}
 }
@@ -180,9 +197,23 @@ func (t *tally) settleOrder(o *obstacles) {
 func (t *tally) settleLimits(o *obstacles) {
 	isRateLimited := o.isRateLimited(t.Key())
 	for limitKey, due := range t.dueByKey {
-		limit, isLimited := o.limits[limitedJobs{t.Key(), limitKey}]
+		jobs := limitedJobs{t.Key(), limitKey}
+		limit, isLimited := o.limitOf(jobs)
 		if isLimited {
+			t.limitedSince = firstOf(t.limitedSince, due.since)
+		}
+		switch lastTurn := o.lastTurns[jobs]; {
+		case isLimited && due.fresh+due.retries == 0:
+			t.otherLimit = max(t.otherLimit, limit.Name)
+		case isLimited:
 			t.byLimit[limit.Name] += due.fresh + due.retries
+		case lastTurn.After(due.since): // a key with a long line has room for a moment after each job
+			t.unlimitedSince = firstOf(t.unlimitedSince, lastTurn)
+			if !isRateLimited && o.hasRoom(t.Key()) {
+				t.otherLimit = max(t.otherLimit, o.justFilled[jobs])
+			}
+		default:
+			t.unlimitedSince = firstOf(t.unlimitedSince, due.since)
 		}
 		if isLimited || isRateLimited {
 			t.byWait[jobwait.Due] -= due.fresh

@@ -135,9 +135,6 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 	if err := o.readTriggers(ctx, in.db, keys); err != nil {
 		return nil, err
 	}
-	if err := o.readJobsAhead(ctx, in.db, due); err != nil {
-		return nil, err
-	}
 	mayBeLimited := map[limitedJobs]bool{}
 	for i, f := range facts {
 		if wait := f.Wait(); wait == jobwait.Due || wait == jobwait.Retrying || wait == jobwait.Scheduled {
@@ -147,9 +144,12 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 	if err := o.readLimits(ctx, in.db, in.scopes, mayBeLimited); err != nil {
 		return nil, err
 	}
+	if err := o.readJobsAhead(ctx, in.db, due); err != nil {
+		return nil, err
+	}
 	waits := make([]inspect.JobWait, len(rows))
 	for i, f := range facts {
-		limit, isLimited := o.limits[limitedJobs{keys[i], rows[i].LimitKey}]
+		limit, isLimited := o.limitOf(limitedJobs{keys[i], rows[i].LimitKey})
 		f.IsBehindOrderKey = o.isBehind(keys[i], rows[i].OrderKey, rows[i].Number)
 		f.IsRateLimited = isLimited || o.isRateLimited(keys[i])
 		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}

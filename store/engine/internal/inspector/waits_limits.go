@@ -20,6 +20,10 @@ const (
 	// that of a kind: with many keys, each of them has been used lately even if it is the workers that are short.
 	limitRateGrace = 5 * time.Second
 
+	// refillGrace is how long after a claim has filled a key that still explains the age of its jobs. With short jobs, a place is free
+	// for much of the time, although the workers take it as fast as they can.
+	refillGrace = time.Second
+
 	// throttleSlack is how much later than the pause of its limit a job can be due that was postponed with that pause.
 	throttleSlack = time.Minute
 )
@@ -28,6 +32,26 @@ const (
 type limitedJobs struct {
 	trigger  schema.QueueTriggerKey
 	limitKey string
+}
+
+// A limitObstacle is a key that keeps jobs waiting.
+type limitObstacle struct {
+	inspect.LimitWait
+
+	// expectedEnd ranks the obstacles of a job. It has passed if only limitRateGrace is left. Nobody knows when a place becomes free, so
+	// that ranks above the next start of a fast rate, and below a pause or a slow rate.
+	expectedEnd time.Time
+}
+
+// outranks reports whether a job should name this obstacle instead of another. Of equal ones, a key says more than a whole limit.
+func (l limitObstacle) outranks(other limitObstacle) bool {
+	switch {
+	case !l.expectedEnd.Equal(other.expectedEnd):
+		return l.expectedEnd.After(other.expectedEnd)
+	case l.HasKey != other.HasKey:
+		return l.HasKey
+	}
+	return l.Name < other.Name
 }
 
 // limitBooks have the limits of some triggers, by event store.
@@ -95,45 +119,63 @@ func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes sco
 			return err
 		}
 		for _, use := range uses {
-			if wait, isLimited := limitWaitOf(l.limit, use, o.now); isLimited {
-				o.addLimitWait(l.jobs[use.Row.Key], wait)
+			obstacle, isLimited := obstacleOf(l.limit, use, o.now)
+			wasFull := wasJustFilled(use, o.now)
+			for _, jobs := range l.jobs[use.Row.Key] {
+				if (l.limit.PerKey || wasFull) && use.Row.UsedAt.After(o.lastTurns[jobs]) {
+					o.lastTurns[jobs] = use.Row.UsedAt
+				}
+				if wasFull {
+					o.justFilled[jobs] = max(o.justFilled[jobs], l.limit.Name)
+				}
+				if other, hasOther := o.limits[jobs]; isLimited && (!hasOther || obstacle.outranks(other)) {
+					o.limits[jobs] = obstacle
+				}
 			}
 		}
 	}
 	return nil
 }
 
-// addLimitWait keeps for each job the limit that is known to hold it longest, or else the first by name.
-func (o *obstacles) addLimitWait(all []limitedJobs, wait inspect.LimitWait) {
-	for _, jobs := range all {
-		other, hasOther := o.limits[jobs]
-		if !hasOther || wait.Until.After(other.Until) || (wait.Until.Equal(other.Until) && wait.Name < other.Name) {
-			o.limits[jobs] = wait
-		}
-	}
+// limitOf returns the named limit that some jobs wait for. A rate that has room again is not to blame if the concurrency of their
+// kind leaves that unused. The view unfinished_work has the same rules.
+func (o *obstacles) limitOf(jobs limitedJobs) (_ inspect.LimitWait, isLimited bool) {
+	obstacle, exists := o.limits[jobs]
+	return obstacle.LimitWait, exists && (obstacle.expectedEnd.After(o.now) || o.hasRoom(jobs.trigger))
 }
 
-// limitWaitOf reports whether a key keeps its jobs waiting. The view unfinished_work has the same rule.
-func limitWaitOf(limit schema.LimitRow, use *limits.Use, now time.Time) (wait inspect.LimitWait, isLimited bool) {
-	wait.LimitAddress = inspect.LimitAddress{EventStore: limit.EventStore, Name: limit.Name}
+// obstacleOf reports whether a key keeps its jobs waiting.
+func obstacleOf(limit schema.LimitRow, use *limits.Use, now time.Time) (l limitObstacle, isLimited bool) {
+	l.LimitAddress = inspect.LimitAddress{EventStore: limit.EventStore, Name: limit.Name}
 	if limit.PerKey {
-		wait.LimitAddress = wait.WithKey(use.Row.Key)
+		l.LimitAddress = l.WithKey(use.Row.Key)
 	}
-	if until := use.PausedUntil(now); until.After(now) {
-		wait.IsPaused = true
-		wait.Until = until
-		return wait, true
-	}
+	ends := []time.Time{use.PausedUntil(now)}
 	if _, untilToken := bucketOf(use).Tokens(now); untilToken > 0 {
-		wait.Until = now.Add(untilToken)
-		return wait, true
+		l.Until = now.Add(untilToken)
+		ends = append(ends, l.Until)
+	} else if _, lately := bucketOf(use).Tokens(now.Add(-limitRateGrace)); lately > 0 {
+		ends = append(ends, now.Add(lately-limitRateGrace))
 	}
-	_, lately := bucketOf(use).Tokens(now.Add(-limitRateGrace))
-	return wait, lately > 0 || hasNoPlace(use)
+	if hasNoPlace(use) {
+		ends = append(ends, now.Add(limitRateGrace))
+	}
+	if until := use.PausedUntil(now); !until.IsZero() {
+		l.IsPaused = true
+		l.Until = until
+	}
+	l.expectedEnd = slices.MaxFunc(ends, time.Time.Compare)
+	return l, !l.expectedEnd.IsZero()
 }
 
 func bucketOf(use *limits.Use) queuerules.Bucket {
 	return queuerules.Bucket{Limit: use.Options.RateLimit, FullAt: use.Row.RateAt}
+}
+
+// wasJustFilled reports whether a claim has taken the last place of a key a moment ago.
+func wasJustFilled(use *limits.Use, now time.Time) bool {
+	listed, _ := limits.DecodePlaces(use.Row.Places)
+	return use.Options.Concurrency > 0 && len(listed) >= use.Options.Concurrency && now.Sub(use.Row.UsedAt) < refillGrace
 }
 
 func hasNoPlace(use *limits.Use) bool {

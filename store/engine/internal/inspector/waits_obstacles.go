@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -27,7 +26,11 @@ type obstacles struct {
 	triggers map[schema.QueueTriggerKey]schema.QueueTriggerRow
 	running  map[schema.QueueTriggerKey]int // the leases that have not ended
 	orders   map[schema.QueueTriggerKey]orderKeys
-	limits   map[limitedJobs]inspect.LimitWait // see [obstacles.readLimits]
+
+	// These are set by [obstacles.readLimits].
+	limits     map[limitedJobs]limitObstacle
+	justFilled map[limitedJobs]string    // the name of a limit: see [wasJustFilled]
+	lastTurns  map[limitedJobs]time.Time // the last use of their key, or of that limit
 }
 
 func newObstacles(now time.Time) *obstacles {
@@ -36,7 +39,10 @@ func newObstacles(now time.Time) *obstacles {
 		triggers: map[schema.QueueTriggerKey]schema.QueueTriggerRow{},
 		running:  map[schema.QueueTriggerKey]int{},
 		orders:   map[schema.QueueTriggerKey]orderKeys{},
-		limits:   map[limitedJobs]inspect.LimitWait{},
+
+		limits:     map[limitedJobs]limitObstacle{},
+		justFilled: map[limitedJobs]string{},
+		lastTurns:  map[limitedJobs]time.Time{},
 	}
 }
 
@@ -113,8 +119,12 @@ func (o *obstacles) hadNoAllowance(trigger schema.QueueTriggerKey) (now, lately 
 func (o *obstacles) isRateLimited(trigger schema.QueueTriggerKey) bool {
 	now, lately := o.hadNoAllowance(trigger)
 	t := o.limiting(trigger)
-	hasRoom := o.running[t.Key()] < queuerules.WithDefaults(t.Settings).LiveLeases // otherwise the concurrency leaves the allowance unused
-	return now || (lately && hasRoom)
+	return now || (lately && o.hasRoom(t.Key())) // otherwise the concurrency leaves the allowance unused
+}
+
+// hasRoom reports whether the concurrency of a trigger lets another job begin.
+func (o *obstacles) hasRoom(trigger schema.QueueTriggerKey) bool {
+	return o.running[trigger] < queuerules.WithDefaults(o.triggers[trigger].Settings).LiveLeases
 }
 
 // readTriggers reads the rows of some triggers and of their partners. The keys can repeat.
@@ -143,7 +153,7 @@ func (o *obstacles) readTriggers(ctx context.Context, db driver.Reader, keys []s
 	return nil
 }
 
-// readJobsAhead reads the other jobs that decide whether some due ones can begin. It follows readTriggers.
+// readJobsAhead reads the other jobs that decide whether some due ones can begin. It follows readTriggers and readLimits.
 func (o *obstacles) readJobsAhead(ctx context.Context, db driver.Reader, due []*schema.OccurrenceRow) error {
 	heads := o.findHeads(due)
 	leases := o.findLeases(due)
@@ -201,6 +211,12 @@ func (o *obstacles) findLeases(jobs []*schema.OccurrenceRow) *table.Read[schema.
 		t := o.limiting(job.QueueTrigger())
 		if now, lately := o.hadNoAllowance(job.QueueTrigger()); lately && !now && !isAsked[t.Key()] {
 			isAsked[t.Key()] = true
+			leases.Add(t.In(schema.Leased))
+		}
+	}
+	for jobs, obstacle := range o.limits {
+		if t, exists := o.triggers[jobs.trigger]; exists && !obstacle.expectedEnd.After(o.now) && !isAsked[jobs.trigger] {
+			isAsked[jobs.trigger] = true
 			leases.Add(t.In(schema.Leased))
 		}
 	}

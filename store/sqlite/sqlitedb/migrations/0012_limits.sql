@@ -131,8 +131,9 @@ FROM (
     CROSS JOIN (SELECT '' AS ending UNION ALL SELECT ':give-up') suffix
   ),
   -- The keys that let no job begin. A key's own values come before the limit's, and at each level an operator's come first.
+  -- A job names the limit with the latest expected_end. Nobody knows when a place becomes free, so that counts as five seconds.
   closed AS MATERIALIZED (
-    SELECT u.event_store, u.name, u.limit_key
+    SELECT u.event_store, u.name, u.limit_key, (SELECT now FROM clock) + 5000000 AS expected_end
     FROM (
       SELECT b.event_store, b.name, CASE b.per_key WHEN 1 THEN COALESCE(o.limit_key, q.namespace) ELSE '' END AS limit_key, count(*) AS running
       FROM bound b
@@ -143,45 +144,73 @@ FROM (
       GROUP BY 1, 2, 3
     ) u
     CROSS JOIN {p}limits l ON l.event_store = u.event_store AND l.name = u.name
-    LEFT JOIN {p}limit_keys k ON k.event_store = u.event_store AND k.name = u.name AND k.limit_key = u.limit_key
+    LEFT JOIN {p}limit_keys k ON k.event_store = u.event_store AND k.name = u.name AND k.limit_key = u.limit_key AND l.per_key = 1
     WHERE u.running >= NULLIF(COALESCE(
       json_extract(k.overridden, '$.Concurrency'), json_extract(k.configured, '$.Concurrency'),
       json_extract(l.overridden, '$.Concurrency'), l.concurrency
     ), 0)
     UNION ALL
-    SELECT s.event_store, s.name, s.limit_key
+    SELECT e.event_store, e.name, e.limit_key, max(CASE WHEN e.paused_until > e.now THEN e.paused_until ELSE 0 END, COALESCE(e.next_start, 0))
     FROM (
-      SELECT r.*, COALESCE(r.rate_burst, max(1, min(r.rate_count * 50000000 / NULLIF(r.rate_period, 0), r.rate_count / 20))) AS size
+      -- The next start is as in rules.Bucket. If the rate was raised, it has filled the bucket since the key's last use.
+      SELECT i.*, min(i.rate_at - i.size * i.step, i.used_at) + i.step AS next_start
       FROM (
-        SELECT v.event_store, v.name, v.limit_key, v.rate_at, v.paused_until, v.now,
-          CASE WHEN v.rate_values IS NULL THEN v.rate_count ELSE json_extract(v.rate_values, '$.RateLimit.Count') END AS rate_count,
-          CASE WHEN v.rate_values IS NULL THEN v.rate_period ELSE json_extract(v.rate_values, '$.RateLimit.Period') END AS rate_period,
-          CASE WHEN v.rate_values IS NULL THEN v.rate_burst ELSE json_extract(v.rate_values, '$.RateLimit.Burst') END AS rate_burst
+        SELECT s.*, (s.rate_period - 1) / NULLIF(1000 * (s.rate_count - CASE WHEN s.rate_burst IS NULL THEN s.size - 1 ELSE 0 END), 0) + 1 AS step
         FROM (
-          SELECT k.event_store, k.name, k.limit_key, k.rate_at, k.paused_until, clock.now, l.rate_count, l.rate_period, l.rate_burst,
-            CASE
-              WHEN k.overridden LIKE '%"RateLimit"%' THEN k.overridden
-              WHEN k.configured LIKE '%"RateLimit"%' THEN k.configured
-              WHEN l.overridden LIKE '%"RateLimit"%' THEN l.overridden
-            END AS rate_values
-          FROM clock
-          CROSS JOIN {p}limits l
-          CROSS JOIN {p}limit_keys k ON k.event_store = l.event_store AND k.name = l.name
-          WHERE k.paused_until > clock.now OR k.rate_at > clock.now - 5000000
-        ) v
-      ) r
-    ) s
-    -- The next start is as in rules.Bucket. A worker has five seconds to notice it.
-    WHERE s.paused_until > s.now OR s.now - 5000000 < s.rate_at - (s.size - 1) * (
-      (s.rate_period - 1) / NULLIF(1000 * (s.rate_count - CASE WHEN s.rate_burst IS NULL THEN s.size - 1 ELSE 0 END), 0) + 1
+          SELECT r.*, COALESCE(r.rate_burst, max(1, min(r.rate_count * 50000000 / NULLIF(r.rate_period, 0), r.rate_count / 20))) AS size
+          FROM (
+            SELECT v.event_store, v.name, v.limit_key, v.rate_at, v.used_at, v.paused_until, v.now,
+              CASE WHEN v.rate_values IS NULL THEN v.rate_count ELSE json_extract(v.rate_values, '$.RateLimit.Count') END AS rate_count,
+              CASE WHEN v.rate_values IS NULL THEN v.rate_period ELSE json_extract(v.rate_values, '$.RateLimit.Period') END AS rate_period,
+              CASE WHEN v.rate_values IS NULL THEN v.rate_burst ELSE json_extract(v.rate_values, '$.RateLimit.Burst') END AS rate_burst
+            FROM (
+              SELECT k.event_store, k.name, k.limit_key, k.rate_at, k.used_at, k.paused_until, clock.now, l.rate_count, l.rate_period, l.rate_burst,
+                CASE
+                  WHEN l.per_key = 1 AND k.overridden LIKE '%"RateLimit"%' THEN k.overridden
+                  WHEN l.per_key = 1 AND k.configured LIKE '%"RateLimit"%' THEN k.configured
+                  WHEN l.overridden LIKE '%"RateLimit"%' THEN l.overridden
+                END AS rate_values
+              FROM clock
+              CROSS JOIN {p}limits l
+              CROSS JOIN {p}limit_keys k ON k.event_store = l.event_store AND k.name = l.name
+              WHERE k.paused_until > clock.now OR k.rate_at > clock.now - 5000000
+            ) v
+          ) r
+        ) s
+      ) i
+    ) e
+    -- A worker has five seconds to notice the next start.
+    WHERE e.paused_until > e.now OR e.next_start > e.now - 5000000
+  ),
+  -- The triggers whose concurrency is used up. A rate that has room again is not to blame for their waits.
+  crowded AS MATERIALIZED (
+    SELECT t.queue_key, t.trigger_id
+    FROM {p}queue_triggers t
+    WHERE t.trigger_id IN (SELECT trigger_id FROM bound) AND max(COALESCE(t.live_leases, 1), 1) <= (
+      SELECT count(*) FROM {p}occurrences running INDEXED BY {p}occurrences_agenda
+      WHERE running.queue_key = t.queue_key AND running.trigger_id = t.trigger_id AND running.phase = 3 AND running.at > (SELECT now FROM clock)
     )
   ),
+  whole AS MATERIALIZED (
+    SELECT b.event_store, b.trigger_id, b.name, c.expected_end,
+      row_number() OVER (PARTITION BY b.event_store, b.trigger_id ORDER BY c.expected_end DESC, b.name) AS place
+    FROM closed c
+    CROSS JOIN bound b ON b.event_store = c.event_store AND b.name = c.name AND b.per_key = 0
+    WHERE c.limit_key = ''
+  ),
   named AS MATERIALIZED (
-    SELECT event_store, trigger_id,
-      min(CASE WHEN per_key = 0 AND (event_store, name, '') IN (SELECT * FROM closed) THEN name END) AS closed_limit,
-      min(CASE WHEN per_key = 1 THEN name END) AS keyed_limit
-    FROM bound
+    SELECT b.event_store, b.trigger_id, min(w.name) AS closed_limit, min(w.expected_end) AS closed_end,
+      min(CASE WHEN b.per_key = 1 THEN b.name END) AS keyed_limit
+    FROM bound b
+    LEFT JOIN whole w ON w.event_store = b.event_store AND w.trigger_id = b.trigger_id AND w.place = 1
     GROUP BY 1, 2
+  ),
+  -- The keys that are expected to hold the jobs of a trigger at least as long as its other limits.
+  keyed AS MATERIALIZED (
+    SELECT n.event_store, n.trigger_id, c.limit_key, c.expected_end > (SELECT now FROM clock) AS is_ahead
+    FROM named n
+    CROSS JOIN closed c ON c.event_store = n.event_store AND c.name = n.keyed_limit
+    WHERE c.expected_end >= COALESCE(n.closed_end, 0)
   )
   SELECT r.*,
     CASE WHEN max(r.due, COALESCE(r.turn, 0), r.first_recorded_at) <= r.now AND r.due IS NOT NULL
@@ -214,9 +243,12 @@ FROM (
         o.attempt, o.epoch, o.failed, o.last_error, o.worker,
         CASE
           WHEN t.paused_by IS NOT NULL THEN NULL
-          WHEN n.closed_limit IS NOT NULL THEN n.closed_limit
-          WHEN n.keyed_limit IS NOT NULL AND (q.event_store, n.keyed_limit, COALESCE(o.limit_key, q.namespace)) IN (SELECT * FROM closed)
+          WHEN n.keyed_limit IS NOT NULL AND (
+            (q.event_store, t.trigger_id, COALESCE(o.limit_key, q.namespace)) IN (SELECT event_store, trigger_id, limit_key FROM keyed WHERE is_ahead)
+            OR (t.has_room AND (q.event_store, t.trigger_id, COALESCE(o.limit_key, q.namespace)) IN (SELECT event_store, trigger_id, limit_key FROM keyed))
+          )
             THEN n.keyed_limit || ' for the key ' || COALESCE(o.limit_key, q.namespace)
+          WHEN n.closed_end > t.now OR t.has_room THEN n.closed_limit
         END AS named_limit,
         COALESCE(json_extract(CAST(o.acts AS TEXT), '$.EarlierAttempts'), 0) AS earlier_attempts,
         CASE o.phase WHEN 3 THEN o.at ELSE o.due_at END AS due,
@@ -255,6 +287,7 @@ FROM (
         ) AS is_behind
       FROM (
         SELECT t.queue_key, t.trigger_id, t.rate_count, clock.now,
+          (t.queue_key, t.trigger_id) NOT IN (SELECT * FROM crowded) AS has_room,
           -- Only older releases obey the operator countersign.flow.
           NULLIF(t.paused_by, 'countersign.flow') AS paused_by,
           NULLIF(t.paused_by, 'countersign.flow') IS NULL AND (t.queue_key, COALESCE(compensated.trigger_id, t.trigger_id)) IN (
