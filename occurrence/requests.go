@@ -163,7 +163,7 @@ type ClaimOccurrences struct {
 	// trigger has none. The store keeps them, and they bind all claims, also those that bring none.
 	//
 	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its limits for a minute,
-	// those of the others hold again.
+	// and the last such worker runs no job, those of the others hold again.
 	Limits map[string][]LimitDefinition `json:",omitzero"`
 
 	// WithinQueue is set by a server for a caller that lacks the scope of the whole event store. Limits then changes nothing, and the

@@ -223,3 +223,30 @@ func TestKeysKeepTheirTurnsBelowManyPriorities(t *testing.T) {
 		assert.Len(t, served, keys)
 	})
 }
+
+// A worker whose places are all taken makes no claims.
+func TestLimitOfAFullWorkerOutlastsAnOldOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		old := occurrence.ClaimOccurrences{Scope: wholeShop, Worker: "old", Max: 10, Triggers: []string{"a"}}
+		old.Definitions = map[string]occurrence.Definition{"a": {}}
+		old.Limits = map[string][]occurrence.LimitDefinition{"a": nil}
+		claimOld := func() []occurrence.Claimed {
+			claimed, err := s.ClaimOccurrences(t.Context(), old)
+			require.NoError(t, err)
+			return claimed
+		}
+		require.Empty(t, claimOld())
+		s.record(tenant(0), jobs(1, occurrence.Record{Trigger: "b"}))
+		filling := s.claimUnder(twoInAllQueues, 1, 0)
+		s.record(tenant(0), jobs(20, occurrence.Record{Trigger: "a"}))
+
+		time.Sleep(5 * time.Minute)
+		claimed := claimOld()
+		assert.Len(t, claimed, 2)
+		s.complete(append(claimed, filling...))
+
+		time.Sleep(time.Minute)
+		assert.Len(t, claimOld(), 10, "the new worker is gone")
+	})
+}

@@ -7,6 +7,7 @@ CREATE TABLE {s}.limits (
   rate_burst   bigint,
   per_key      bigint,
   confirmed_at bigint NOT NULL,
+  confirmed_by text COLLATE "C" NOT NULL,
   overridden   text COLLATE "C",
   PRIMARY KEY (event_store, name)
 ) WITH (fillfactor = 70, vacuum_truncate = off);
@@ -17,6 +18,7 @@ COMMENT ON COLUMN {s}.limits.rate_period IS 'in ns';
 COMMENT ON COLUMN {s}.limits.rate_burst IS 'how many claims can come at once after a pause';
 COMMENT ON COLUMN {s}.limits.per_key IS '1 if each key is counted apart';
 COMMENT ON COLUMN {s}.limits.confirmed_at IS 'when a worker with these values was last seen. Unix time in µs';
+COMMENT ON COLUMN {s}.limits.confirmed_by IS 'that worker';
 COMMENT ON COLUMN {s}.limits.overridden IS 'the values that an operator has set instead, in JSON';
 
 CREATE TABLE {s}.limited_triggers (
@@ -24,11 +26,13 @@ CREATE TABLE {s}.limited_triggers (
   trigger_id   text COLLATE "C" NOT NULL,
   limit_names  bytea NOT NULL,
   confirmed_at bigint NOT NULL,
+  confirmed_by text COLLATE "C" NOT NULL,
   PRIMARY KEY (event_store, trigger_id)
 ) WITH (fillfactor = 70, vacuum_truncate = off);
 COMMENT ON TABLE {s}.limited_triggers IS 'The triggers whose jobs have named limits, in all queues of an event store.';
 COMMENT ON COLUMN {s}.limited_triggers.limit_names IS 'in JSON';
 COMMENT ON COLUMN {s}.limited_triggers.confirmed_at IS 'when a worker with this list was last seen. Unix time in µs';
+COMMENT ON COLUMN {s}.limited_triggers.confirmed_by IS 'that worker';
 
 CREATE TABLE {s}.limit_keys (
   event_store  text COLLATE "C" NOT NULL,

@@ -22,7 +22,8 @@ import (
 //
 //   - A worker stores its limits when it begins. That serves deployments and rollbacks alike.
 //   - It confirms the rows that agree with its code, and otherwise obeys what is stored.
-//   - A row that nobody has confirmed for a while is replaced. So the limits of a canary end soon after it.
+//   - A row that nobody has confirmed for a while is replaced. So the limits of a canary end soon after it. A worker whose places are
+//     all taken makes no claims, so its rows also stay while it runs a job.
 //   - A missing row is added at once. So a limit that was taken out of the code holds until the last worker with it has stopped.
 const (
 	// ConfirmEvery is how often a worker with limits must claim.
@@ -135,6 +136,8 @@ type storedLimits struct {
 	kinds  map[string]schema.LimitedTriggerRow
 	limits map[string]schema.LimitRow
 	now    time.Time
+
+	isRunning map[string]bool // by the names of workers; nil unless a row was about to be replaced for its age
 }
 
 // A plan is what a definer writes.
@@ -142,6 +145,7 @@ type plan struct {
 	kinds   []schema.LimitedTriggerRow // one without limits is deleted
 	limits  []schema.LimitRow
 	changes bool // more than the times of confirmation
+	revives bool // it replaces a row because nobody has confirmed that
 
 	counted []string // the kinds whose running jobs lack places
 	rekeyed []string // the limits that are per key now and were not, or the reverse
@@ -161,6 +165,13 @@ func (d *definer) run(ctx context.Context) error {
 		return checkBound(d.request.Limits, stored)
 	}
 	expected := decide(d.request, stored, d.isNew)
+	if expected.revives {
+		stored.isRunning, err = findWorkersWithJobs(ctx, d.handle.DB, d.eventStore(), stored.now)
+		if err != nil {
+			return err
+		}
+		expected = decide(d.request, stored, d.isNew)
+	}
 	if expected.isEmpty() {
 		return nil
 	}
@@ -173,18 +184,19 @@ func (d *definer) run(ctx context.Context) error {
 		if err := running.lock(ctx, tx, d.eventStore()); err != nil {
 			return err
 		}
-		stored, err := d.read(ctx, tx, LockLimit)
+		locked, err := d.read(ctx, tx, LockLimit)
 		if err != nil {
 			return err
 		}
-		p = decide(d.request, stored, d.isNew)
+		locked.isRunning = stored.isRunning
+		p = decide(d.request, locked, d.isNew)
 		if p.changes {
 			tx.Notify(jobqueue.Notice(d.eventStore()))
 		}
 		if err := tx.Write(ctx, p.writes()...); err != nil {
 			return err
 		}
-		return running.givePlaces(ctx, tx, d.eventStore(), stored.now)
+		return running.givePlaces(ctx, tx, d.eventStore(), locked.now)
 	})
 	if isBusy(err) && !expected.changes { // a later claim confirms them
 		return nil
@@ -266,36 +278,38 @@ func checkBound(byKind map[string][]occurrence.LimitDefinition, stored storedLim
 // decide is the rule at the top of this file.
 func decide(req occurrence.ClaimOccurrences, stored storedLimits, isNew bool) (p plan) {
 	age := func(confirmedAt time.Time) time.Duration { return stored.now.Sub(confirmedAt).Abs() }
-	mustWrite := func(agrees bool, confirmedAt time.Time) bool {
+	mustWrite := func(agrees bool, confirmedAt time.Time, confirmedBy string) bool {
 		if agrees {
 			return age(confirmedAt) >= ConfirmEvery/2
 		}
-		return isNew || age(confirmedAt) >= abandonedAfter
+		isAbandoned := age(confirmedAt) >= abandonedAfter && !stored.isRunning[confirmedBy]
+		p.revives = p.revives || (isAbandoned && !isNew)
+		return isNew || isAbandoned
 	}
 	for _, limit := range distinct(req.Limits) {
 		row, exists := stored.limits[limit.Name]
 		agrees := exists && row.LimitDefinition == limit
-		if exists && !mustWrite(agrees, row.ConfirmedAt) {
+		if exists && !mustWrite(agrees, row.ConfirmedAt, row.ConfirmedBy) {
 			continue
 		}
 		if exists && row.PerKey != limit.PerKey {
 			p.rekeyed = append(p.rekeyed, limit.Name)
 		}
 		p.changes = p.changes || !agrees
-		p.limits = append(p.limits, schema.LimitRow{EventStore: req.Scope.EventStore, LimitDefinition: limit, ConfirmedAt: stored.now, Override: row.Override})
+		p.limits = append(p.limits, schema.LimitRow{EventStore: req.Scope.EventStore, LimitDefinition: limit, ConfirmedAt: stored.now, ConfirmedBy: req.Worker, Override: row.Override})
 	}
 	for _, kind := range slices.Sorted(maps.Keys(req.Limits)) {
 		names := namesOf(req.Limits[kind])
 		row, exists := stored.kinds[kind]
 		agrees := slices.Equal(row.Limits, names)
-		if !exists && agrees || exists && !mustWrite(agrees, row.ConfirmedAt) {
+		if !exists && agrees || exists && !mustWrite(agrees, row.ConfirmedAt, row.ConfirmedBy) {
 			continue
 		}
 		if slices.ContainsFunc(names, func(name string) bool { return !slices.Contains(row.Limits, name) }) {
 			p.counted = append(p.counted, kind)
 		}
 		p.changes = p.changes || !agrees
-		p.kinds = append(p.kinds, schema.LimitedTriggerRow{EventStore: req.Scope.EventStore, Trigger: kind, Limits: names, ConfirmedAt: stored.now})
+		p.kinds = append(p.kinds, schema.LimitedTriggerRow{EventStore: req.Scope.EventStore, Trigger: kind, Limits: names, ConfirmedAt: stored.now, ConfirmedBy: req.Worker})
 	}
 	for kind, row := range stored.kinds {
 		if slices.ContainsFunc(row.Limits, func(name string) bool { return slices.Contains(p.rekeyed, name) }) {

@@ -87,6 +87,30 @@ func readRunning(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 	return jobs, nil
 }
 
+// findWorkersWithJobs returns the names of the workers that hold a live lease in an event store.
+func findWorkersWithJobs(ctx context.Context, db driver.Reader, eventStore string, now time.Time) (map[string]bool, error) {
+	all, err := jobqueue.ReadAll(ctx, db, countersign.Scope{EventStore: eventStore})
+	if err != nil {
+		return nil, err
+	}
+	workers := map[string]bool{}
+	for some := range slices.Chunk(all.Triggers, triggersAtOnce) {
+		leased := table.Find(jobqueue.WorkersInPhase)
+		for _, t := range some {
+			leased.Add(t.In(schema.Leased))
+		}
+		if err := db.Read(ctx, &leased.Read); err != nil {
+			return nil, err
+		}
+		for job := range leased.Each {
+			if job.At > now.UnixMicro() {
+				workers[job.Worker] = true
+			}
+		}
+	}
+	return workers, nil
+}
+
 // lock begins the transaction of a definer. Definers go one after another, because a new limit has no row to lock.
 func (r runningKinds) lock(ctx context.Context, tx driver.Tx, eventStore string) error {
 	if err := tx.Reserve(ctx, "limits\x00"+eventStore); err != nil {

@@ -15,6 +15,7 @@ type (
 		EventStore string
 		occurrence.LimitDefinition
 		ConfirmedAt time.Time // when a worker with these options was last seen
+		ConfirmedBy string    // its name
 		Override    string    // an operator's [LimitValues], or empty
 	}
 
@@ -24,6 +25,7 @@ type (
 		Trigger     string
 		Limits      []string  // ascending
 		ConfirmedAt time.Time // when a worker with this list was last seen
+		ConfirmedBy string    // its name
 	}
 
 	// A LimitKeyRow has the use of one key of a limit. A limit that is not per key has one, with the empty key. A missing row is
@@ -55,6 +57,7 @@ var (
 			table.Optional("rate_burst", &r.RateLimit.Burst),
 			table.Optional("per_key", &r.PerKey),
 			table.Required("confirmed_at", &r.ConfirmedAt),
+			table.Required("confirmed_by", &r.ConfirmedBy).Max(idBytes),
 			table.Optional("overridden", &r.Override),
 		}
 	})
@@ -64,6 +67,7 @@ var (
 			table.Key("trigger_id", &r.Trigger).Max(idBytes),
 			table.Required("limit_names", &r.Limits),
 			table.Required("confirmed_at", &r.ConfirmedAt),
+			table.Required("confirmed_by", &r.ConfirmedBy).Max(idBytes),
 		}
 	})
 	LimitKeyTable = table.New("limit_keys", func(r *LimitKeyRow) []table.Column {

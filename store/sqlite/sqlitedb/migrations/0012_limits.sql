@@ -8,6 +8,7 @@ CREATE TABLE {p}limits (
   rate_burst   INTEGER, -- how many claims can come at once after a pause
   per_key      INTEGER, -- 1 if each key is counted apart
   confirmed_at INTEGER NOT NULL, -- when a worker with these values was last seen. Unix time in µs
+  confirmed_by TEXT NOT NULL, -- that worker
   overridden   TEXT, -- the values that an operator has set instead, in JSON
   PRIMARY KEY (event_store, name)
 ) STRICT, WITHOUT ROWID;
@@ -18,6 +19,7 @@ CREATE TABLE {p}limited_triggers (
   trigger_id   TEXT NOT NULL,
   limit_names  BLOB NOT NULL, -- in JSON
   confirmed_at INTEGER NOT NULL, -- when a worker with this list was last seen. Unix time in µs
+  confirmed_by TEXT NOT NULL, -- that worker
   PRIMARY KEY (event_store, trigger_id)
 ) STRICT, WITHOUT ROWID;
 
