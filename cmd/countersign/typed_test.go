@@ -262,7 +262,7 @@ func TestJSONIsAlwaysJSON(t *testing.T) {
 		line string
 	}{
 		{exitFound, "status"}, {0, "list -limit 1"}, {0, "list schedules"}, {0, "find order"}, {0, "find -prefix order"}, {0, "show " + invoiceJob}, {0, "acts"},
-		{0, "counts"}, {0, "errors"}, {0, "limits"}, {0, "limits -concurrency 2 -reason r send-invoice"}, {0, "erase -dry-run -id order-42"},
+		{0, "counts"}, {0, "errors"}, {0, "limits"}, {0, "limits -concurrency 2 -reason r send-invoice"}, {0, "erase -dry-run -id order-42"}, {0, "erase-tenant -dry-run default"},
 		{0, "repair-retention -reason r"}, {exitError, "repair-retention"}, {0, "verify"}, {0, "export"}, {0, "version"}, {0, "prune -jobs 1w"}, {exitError, "prune -jobs 30ns"}, {exitError, "prune -dry-run -answers 30us"}, {0, "prune -dry-run -answers 2020-01-01"},
 		{0, "migrate -dry-run DIR/a.db"}, {0, "migrate DIR/a.db"}, {0, "migrate DIR/a.db"}, {0, "migrate -dry-run DIR/a.db"},
 		{0, "import -dry-run"}, {0, "import DIR/b.db"}, {exitError, "import DIR/b.db"}, {0, "confirm-keys -reason r -keys sqlite://DIR/a.db"},

@@ -1403,7 +1403,7 @@ type ClaimOccurrencesRequest struct {
 	// The named limits that the worker's code gives to triggers, in the whole event store. Send the same
 	// ones in each claim. An empty list removes the limits of a trigger, and a missing entry leaves them.
 	// If workers differ, the one that has begun to claim last decides. Once nobody has claimed with its
-	// limits for a minute, those of the others hold again.
+	// limits for a minute, and the last such worker runs no job, those of the others hold again.
 	//
 	// A caller that lacks a scope of the event store changes nothing with this field. Its claim is bound by
 	// the stored limits, with their stored values, and is denied if a trigger lacks one that it lists.
