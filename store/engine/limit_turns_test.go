@@ -152,7 +152,7 @@ type slowLocksTx struct {
 }
 
 func (t slowLocksTx) Read(ctx context.Context, reads ...*driver.Read) error {
-	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Query.Table.Name == "limits" && r.LookUps.Len() > 0 }) {
+	if slices.ContainsFunc(reads, func(r *driver.Read) bool { return r.Table.Name == "limits" && r.LookUps.Len() > 0 }) {
 		time.Sleep(t.wait)
 	}
 	return t.Tx.Read(ctx, reads...)
