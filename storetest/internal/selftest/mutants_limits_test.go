@@ -82,7 +82,9 @@ var limitMutants = []mutant{
 
 	// Places.
 	{"forgets places", inVoiding + " " + inLimits, losesColumn("limit_keys", "places")},
-	{"renews a voided lease", inVoiding + " " + inDeployments + " " + inLimits, sends(func(b *broken, r *occurrence.RenewLease) { r.Lease = currentLease(b, r.Scope, r.Lease) })},
+	{"renews a voided lease", inVoiding + " " + inDeployments + " " + inLimits, sends(func(b *broken, r *occurrence.RenewLease) {
+		r.Lease = currentLease(b, r.Scope, r.Lease)
+	}).and(losesColumn("occurrences", "acts"))}, // which says that it was voided
 	{"a cancellation frees the place", "limits/cancelled_job_keeps_its_place_while_it_runs " + inLimits, sends(func(b *broken, r *occurrence.CancelOccurrence) {
 		job, _ := b.Backend.ReadOccurrence(context.Background(), occurrence.ReadOccurrence{Scope: r.Scope, ID: r.ID})
 		_, _ = b.Backend.ReleaseOccurrence(context.Background(), occurrence.ReleaseOccurrence{Scope: r.Scope, Lease: occurrence.Lease{ID: r.ID, Epoch: job.Epoch}})

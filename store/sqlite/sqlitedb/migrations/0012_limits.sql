@@ -83,6 +83,99 @@ JOIN {p}occurrence_ids i ON i.queue_key = o.queue_key AND i.number = o.number;
 
 CREATE VIEW {p}unfinished_work AS
   -- Everything that waits, is in progress, or needs an operator, and why. stopped_at is about when it failed last. waiting_since is when it could first have run, or when a job that keeps failing failed first, and null if it is not due. place is its trigger, kind of effects, gate, observer or schedule. wait_reason is why a job waits, and failing_since is its first failure: both are null for other kinds. The sums of backlog, running, failing and stuck are the numbers of status and the console.
+WITH
+-- These stand here, and not in the subquery that uses them, because SQLite could not rename their tables there.
+clock AS MATERIALIZED (SELECT CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) * 1000 + 999 AS now),
+-- The named limits of each trigger. Compensations share those of the jobs that they give up.
+bound AS MATERIALIZED (
+  SELECT b.event_store, b.trigger_id || suffix.ending AS trigger_id, l.name, COALESCE(l.per_key, 0) AS per_key
+  FROM {p}limited_triggers b
+  CROSS JOIN json_each(CAST(b.limit_names AS TEXT)) n
+  CROSS JOIN {p}limits l ON l.event_store = b.event_store AND l.name = n.value
+  CROSS JOIN (SELECT '' AS ending UNION ALL SELECT ':give-up') suffix
+),
+-- The keys that let no job begin. A key's own values come before the limit's, and at each level an operator's come first.
+-- A job names the limit with the latest expected_end. Nobody knows when a place becomes free, so that counts as five seconds.
+closed AS MATERIALIZED (
+  SELECT u.event_store, u.name, u.limit_key, (SELECT now FROM clock) + 5000000 AS expected_end
+  FROM (
+    SELECT b.event_store, b.name, CASE b.per_key WHEN 1 THEN COALESCE(o.limit_key, q.namespace) ELSE '' END AS limit_key, count(*) AS running
+    FROM bound b
+    CROSS JOIN {p}queues q ON q.event_store = b.event_store
+    CROSS JOIN {p}occurrences o INDEXED BY {p}occurrences_agenda ON o.queue_key = q.queue_key AND o.trigger_id = b.trigger_id
+      -- a job that was cancelled while it ran keeps its place
+      AND o.phase IN (3, 6) AND o.at > (SELECT now FROM clock)
+    GROUP BY 1, 2, 3
+  ) u
+  CROSS JOIN {p}limits l ON l.event_store = u.event_store AND l.name = u.name
+  LEFT JOIN {p}limit_keys k ON k.event_store = u.event_store AND k.name = u.name AND k.limit_key = u.limit_key AND l.per_key = 1
+  WHERE u.running >= NULLIF(COALESCE(
+    json_extract(k.overridden, '$.Concurrency'), json_extract(k.configured, '$.Concurrency'),
+    json_extract(l.overridden, '$.Concurrency'), l.concurrency
+  ), 0)
+  UNION ALL
+  SELECT e.event_store, e.name, e.limit_key, max(CASE WHEN e.paused_until > e.now THEN e.paused_until ELSE 0 END, COALESCE(e.next_start, 0))
+  FROM (
+    -- The next start is as in rules.Bucket. If the rate was raised, it has filled the bucket since the key's last use.
+    SELECT i.*, min(i.rate_at - i.size * i.step, i.used_at) + i.step AS next_start
+    FROM (
+      SELECT s.*, (s.rate_period - 1) / NULLIF(1000 * (s.rate_count - CASE WHEN s.rate_burst IS NULL THEN s.size - 1 ELSE 0 END), 0) + 1 AS step
+      FROM (
+        SELECT r.*, COALESCE(r.rate_burst, max(1, min(r.rate_count * 50000000 / NULLIF(r.rate_period, 0), r.rate_count / 20))) AS size
+        FROM (
+          SELECT v.event_store, v.name, v.limit_key, v.rate_at, v.used_at, v.paused_until, v.now,
+            CASE WHEN v.rate_values IS NULL THEN v.rate_count ELSE json_extract(v.rate_values, '$.RateLimit.Count') END AS rate_count,
+            CASE WHEN v.rate_values IS NULL THEN v.rate_period ELSE json_extract(v.rate_values, '$.RateLimit.Period') END AS rate_period,
+            CASE WHEN v.rate_values IS NULL THEN v.rate_burst ELSE json_extract(v.rate_values, '$.RateLimit.Burst') END AS rate_burst
+          FROM (
+            SELECT k.event_store, k.name, k.limit_key, k.rate_at, k.used_at, k.paused_until, clock.now, l.rate_count, l.rate_period, l.rate_burst,
+              CASE
+                WHEN l.per_key = 1 AND k.overridden LIKE '%"RateLimit"%' THEN k.overridden
+                WHEN l.per_key = 1 AND k.configured LIKE '%"RateLimit"%' THEN k.configured
+                WHEN l.overridden LIKE '%"RateLimit"%' THEN l.overridden
+              END AS rate_values
+            FROM clock
+            CROSS JOIN {p}limits l
+            CROSS JOIN {p}limit_keys k ON k.event_store = l.event_store AND k.name = l.name
+            WHERE k.paused_until > clock.now OR k.rate_at > clock.now - 5000000
+          ) v
+        ) r
+      ) s
+    ) i
+  ) e
+  -- A worker has five seconds to notice the next start.
+  WHERE e.paused_until > e.now OR e.next_start > e.now - 5000000
+),
+-- The triggers whose concurrency is used up. A rate that has room again is not to blame for their waits.
+crowded AS MATERIALIZED (
+  SELECT t.queue_key, t.trigger_id
+  FROM {p}queue_triggers t
+  WHERE t.trigger_id IN (SELECT trigger_id FROM bound) AND max(COALESCE(t.live_leases, 1), 1) <= (
+    SELECT count(*) FROM {p}occurrences running INDEXED BY {p}occurrences_agenda
+    WHERE running.queue_key = t.queue_key AND running.trigger_id = t.trigger_id AND running.phase = 3 AND running.at > (SELECT now FROM clock)
+  )
+),
+whole AS MATERIALIZED (
+  SELECT b.event_store, b.trigger_id, b.name, c.expected_end,
+    row_number() OVER (PARTITION BY b.event_store, b.trigger_id ORDER BY c.expected_end DESC, b.name) AS place
+  FROM closed c
+  CROSS JOIN bound b ON b.event_store = c.event_store AND b.name = c.name AND b.per_key = 0
+  WHERE c.limit_key = ''
+),
+named AS MATERIALIZED (
+  SELECT b.event_store, b.trigger_id, min(w.name) AS closed_limit, min(w.expected_end) AS closed_end,
+    min(CASE WHEN b.per_key = 1 THEN b.name END) AS keyed_limit
+  FROM bound b
+  LEFT JOIN whole w ON w.event_store = b.event_store AND w.trigger_id = b.trigger_id AND w.place = 1
+  GROUP BY 1, 2
+),
+-- The keys that are expected to hold the jobs of a trigger at least as long as its other limits.
+keyed AS MATERIALIZED (
+  SELECT n.event_store, n.trigger_id, c.limit_key, c.expected_end > (SELECT now FROM clock) AS is_ahead
+  FROM named n
+  CROSS JOIN closed c ON c.event_store = n.event_store AND c.name = n.keyed_limit
+  WHERE c.expected_end >= COALESCE(n.closed_end, 0)
+)
 SELECT
   'job' AS kind,
   j.trigger_id || '/' || j.idempotency_id AS name,
@@ -123,97 +216,6 @@ SELECT
   CASE WHEN j.failing_at IS NOT NULL THEN 1 ELSE 0 END AS failing,
   CASE WHEN j.phase = 5 OR j.is_held THEN 1 ELSE 0 END AS stuck
 FROM (
-  WITH clock AS MATERIALIZED (SELECT CAST(round((julianday('now') - 2440587.5) * 86400000) AS INTEGER) * 1000 + 999 AS now),
-  -- The named limits of each trigger. Compensations share those of the jobs that they give up.
-  bound AS MATERIALIZED (
-    SELECT b.event_store, b.trigger_id || suffix.ending AS trigger_id, l.name, COALESCE(l.per_key, 0) AS per_key
-    FROM {p}limited_triggers b
-    CROSS JOIN json_each(CAST(b.limit_names AS TEXT)) n
-    CROSS JOIN {p}limits l ON l.event_store = b.event_store AND l.name = n.value
-    CROSS JOIN (SELECT '' AS ending UNION ALL SELECT ':give-up') suffix
-  ),
-  -- The keys that let no job begin. A key's own values come before the limit's, and at each level an operator's come first.
-  -- A job names the limit with the latest expected_end. Nobody knows when a place becomes free, so that counts as five seconds.
-  closed AS MATERIALIZED (
-    SELECT u.event_store, u.name, u.limit_key, (SELECT now FROM clock) + 5000000 AS expected_end
-    FROM (
-      SELECT b.event_store, b.name, CASE b.per_key WHEN 1 THEN COALESCE(o.limit_key, q.namespace) ELSE '' END AS limit_key, count(*) AS running
-      FROM bound b
-      CROSS JOIN {p}queues q ON q.event_store = b.event_store
-      CROSS JOIN {p}occurrences o INDEXED BY {p}occurrences_agenda ON o.queue_key = q.queue_key AND o.trigger_id = b.trigger_id
-        -- a job that was cancelled while it ran keeps its place
-        AND o.phase IN (3, 6) AND o.at > (SELECT now FROM clock)
-      GROUP BY 1, 2, 3
-    ) u
-    CROSS JOIN {p}limits l ON l.event_store = u.event_store AND l.name = u.name
-    LEFT JOIN {p}limit_keys k ON k.event_store = u.event_store AND k.name = u.name AND k.limit_key = u.limit_key AND l.per_key = 1
-    WHERE u.running >= NULLIF(COALESCE(
-      json_extract(k.overridden, '$.Concurrency'), json_extract(k.configured, '$.Concurrency'),
-      json_extract(l.overridden, '$.Concurrency'), l.concurrency
-    ), 0)
-    UNION ALL
-    SELECT e.event_store, e.name, e.limit_key, max(CASE WHEN e.paused_until > e.now THEN e.paused_until ELSE 0 END, COALESCE(e.next_start, 0))
-    FROM (
-      -- The next start is as in rules.Bucket. If the rate was raised, it has filled the bucket since the key's last use.
-      SELECT i.*, min(i.rate_at - i.size * i.step, i.used_at) + i.step AS next_start
-      FROM (
-        SELECT s.*, (s.rate_period - 1) / NULLIF(1000 * (s.rate_count - CASE WHEN s.rate_burst IS NULL THEN s.size - 1 ELSE 0 END), 0) + 1 AS step
-        FROM (
-          SELECT r.*, COALESCE(r.rate_burst, max(1, min(r.rate_count * 50000000 / NULLIF(r.rate_period, 0), r.rate_count / 20))) AS size
-          FROM (
-            SELECT v.event_store, v.name, v.limit_key, v.rate_at, v.used_at, v.paused_until, v.now,
-              CASE WHEN v.rate_values IS NULL THEN v.rate_count ELSE json_extract(v.rate_values, '$.RateLimit.Count') END AS rate_count,
-              CASE WHEN v.rate_values IS NULL THEN v.rate_period ELSE json_extract(v.rate_values, '$.RateLimit.Period') END AS rate_period,
-              CASE WHEN v.rate_values IS NULL THEN v.rate_burst ELSE json_extract(v.rate_values, '$.RateLimit.Burst') END AS rate_burst
-            FROM (
-              SELECT k.event_store, k.name, k.limit_key, k.rate_at, k.used_at, k.paused_until, clock.now, l.rate_count, l.rate_period, l.rate_burst,
-                CASE
-                  WHEN l.per_key = 1 AND k.overridden LIKE '%"RateLimit"%' THEN k.overridden
-                  WHEN l.per_key = 1 AND k.configured LIKE '%"RateLimit"%' THEN k.configured
-                  WHEN l.overridden LIKE '%"RateLimit"%' THEN l.overridden
-                END AS rate_values
-              FROM clock
-              CROSS JOIN {p}limits l
-              CROSS JOIN {p}limit_keys k ON k.event_store = l.event_store AND k.name = l.name
-              WHERE k.paused_until > clock.now OR k.rate_at > clock.now - 5000000
-            ) v
-          ) r
-        ) s
-      ) i
-    ) e
-    -- A worker has five seconds to notice the next start.
-    WHERE e.paused_until > e.now OR e.next_start > e.now - 5000000
-  ),
-  -- The triggers whose concurrency is used up. A rate that has room again is not to blame for their waits.
-  crowded AS MATERIALIZED (
-    SELECT t.queue_key, t.trigger_id
-    FROM {p}queue_triggers t
-    WHERE t.trigger_id IN (SELECT trigger_id FROM bound) AND max(COALESCE(t.live_leases, 1), 1) <= (
-      SELECT count(*) FROM {p}occurrences running INDEXED BY {p}occurrences_agenda
-      WHERE running.queue_key = t.queue_key AND running.trigger_id = t.trigger_id AND running.phase = 3 AND running.at > (SELECT now FROM clock)
-    )
-  ),
-  whole AS MATERIALIZED (
-    SELECT b.event_store, b.trigger_id, b.name, c.expected_end,
-      row_number() OVER (PARTITION BY b.event_store, b.trigger_id ORDER BY c.expected_end DESC, b.name) AS place
-    FROM closed c
-    CROSS JOIN bound b ON b.event_store = c.event_store AND b.name = c.name AND b.per_key = 0
-    WHERE c.limit_key = ''
-  ),
-  named AS MATERIALIZED (
-    SELECT b.event_store, b.trigger_id, min(w.name) AS closed_limit, min(w.expected_end) AS closed_end,
-      min(CASE WHEN b.per_key = 1 THEN b.name END) AS keyed_limit
-    FROM bound b
-    LEFT JOIN whole w ON w.event_store = b.event_store AND w.trigger_id = b.trigger_id AND w.place = 1
-    GROUP BY 1, 2
-  ),
-  -- The keys that are expected to hold the jobs of a trigger at least as long as its other limits.
-  keyed AS MATERIALIZED (
-    SELECT n.event_store, n.trigger_id, c.limit_key, c.expected_end > (SELECT now FROM clock) AS is_ahead
-    FROM named n
-    CROSS JOIN closed c ON c.event_store = n.event_store AND c.name = n.keyed_limit
-    WHERE c.expected_end >= COALESCE(n.closed_end, 0)
-  )
   SELECT r.*,
     CASE WHEN max(r.due, COALESCE(r.turn, 0), r.first_recorded_at) <= r.now AND r.due IS NOT NULL
       THEN max(r.due, COALESCE(r.turn, 0), r.first_recorded_at)
