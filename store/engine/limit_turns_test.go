@@ -250,3 +250,17 @@ func TestLimitOfAFullWorkerOutlastsAnOldOne(t *testing.T) {
 		assert.Len(t, claimOld(), 10, "the new worker is gone")
 	})
 }
+
+// A scan stops when it has enough keys. If these have several priorities, the first ones can have more to give.
+func TestUrgentBacklogOfAKeyGoesBeforeOtherKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		s.record(tenant(0), keyedJobs(20, 1))
+		s.record(tenant(0), jobs(6, occurrence.Record{Trigger: "a", IdempotencyID: "urgent", LimitKey: "urgent", Priority: 1}))
+		claimed := s.claimUnder(occurrence.LimitOptions{Concurrency: 10, PerKey: true}, 5, 0)
+		require.Len(t, claimed, 5)
+		for _, job := range claimed {
+			assert.Equal(t, "urgent", job.LimitKey)
+		}
+	})
+}

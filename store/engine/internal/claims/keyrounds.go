@@ -149,11 +149,12 @@ func noteKeys(c *claim) {
 			}
 		case t.slotsWaitForOrderKeys(): // also if other jobs have filled the claim, as they may do each time
 			k.isFruitless = true
-			k.rotation.resumeAt(k.rest)
+			if k.want >= mostWanted { // until then, the next scan begins at the highest priority, and gets further
+				k.rotation.resumeAt(k.rest)
+			}
 			k.rotation.wantAtLeast(2 * len(k.open))
 		case hadChance:
 			k.isFruitless = true
-			k.rotation.resumeAt(k.rest)
 		}
 	}
 }

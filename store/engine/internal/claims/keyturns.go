@@ -35,6 +35,9 @@ func openSlots(k *keyScan) (slots []schema.Slot) {
 // hasMoreKeys reports whether the scan has left keys for later claims.
 func (t *claimTrigger) hasMoreKeys() bool { return t.scan != nil && t.scan.isEnough }
 
+// lowestScanned returns the priority of the keys that the scan has left, if it has more. All slots above it were seen.
+func (t *claimTrigger) lowestScanned() int { return t.scan.open[len(t.scan.open)-1].Priority }
+
 // depth returns the window of each slot.
 func (t *claimTrigger) depth(most int) int {
 	share := t.window / len(t.slots)
@@ -52,9 +55,9 @@ func (t *claimTrigger) depth(most int) int {
 // canUseScan reports whether the first job of each key is all that a round needs. The scan has read those, and a job is taken only if
 // it has not changed since. Its extra jobs only stand for their slots.
 func (t *claimTrigger) canUseScan() bool {
-	hasOrderKey := func(job schema.OccurrenceRow) bool { return job.OrderKey != "" }
+	needsWindow := func(job schema.OccurrenceRow) bool { return job.OrderKey != "" || job.Priority > t.lowestScanned() }
 	return !t.hasReadSlots && t.hasMoreKeys() && len(t.scan.extra) == 0 &&
-		bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, hasOrderKey)
+		bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, needsWindow)
 }
 
 // findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.
@@ -186,51 +189,81 @@ func (t *claimTrigger) useKeyTurn(job queuerules.Candidate) {
 }
 
 // noteDeepSlots corrects which windows of a trigger can hide a job that the claim could take. Those of a full key can't, however long
-// its backlog is. Nor does a key get a second window while others wait for their turn.
-func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) {
+// its backlog is. Nor does a key get a second window while others of its priority wait for their turn.
+//
+// It reports whether a window counts although the picks have left no room, because one with a lower priority has taken some.
+func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) (isOutranked bool) {
+	isAbovePicks := func(last queuerules.Candidate) bool {
+		isPicked := func(p queuerules.Pick) bool { return p.Lane == &t.lane && p.Number == last.Number }
+		return len(picks) > 0 && picks[len(picks)-1].Priority < last.Priority && slices.ContainsFunc(picks, isPicked)
+	}
+	isLimited := len(t.lane.Limits) > 0 || len(t.lane.KeyLimits) > 0
 	for _, phase := range []schema.Phase{schema.Ready, schema.Delayed} {
-		if last, ok := t.truncated[phase]; ok && t.lane.HasRoom() && !t.lane.HasRoomFor(last.LimitKey) {
+		switch last, ok := t.truncated[phase]; {
+		case !ok || !isLimited:
+		case isAbovePicks(last):
+			isOutranked = true
+		case t.lane.HasRoom() && !t.lane.HasRoomFor(last.LimitKey):
 			delete(t.truncated, phase)
 		}
 	}
 	for _, last := range t.deepSlots {
-		if !t.lane.HasRoomFor(last.LimitKey) {
+		isOfSlot := func(p queuerules.Pick) bool { return p.Lane == &t.lane && p.LimitKey == last.LimitKey }
+		if t.hasMoreKeys() && last.Priority <= t.lowestScanned() && (last.OrderKey == "" || slices.ContainsFunc(picks, isOfSlot)) {
 			continue
 		}
-		isOfSlot := func(p queuerules.Pick) bool { return p.Lane == &t.lane && p.LimitKey == last.LimitKey }
-		if t.hasMoreKeys() && (last.OrderKey == "" || slices.ContainsFunc(picks, isOfSlot)) {
+		if isAbovePicks(last) || (t.waitsForOrderKey(last) && len(picks) > 0 && picks[len(picks)-1].Priority < last.Priority) {
+			isOutranked = true
+		} else if !t.lane.HasRoomFor(last.LimitKey) {
 			continue
 		}
 		if other, ok := t.truncated[schema.Ready]; !ok || last.Compare(other) < 0 {
 			t.truncated[schema.Ready] = last
 		}
 	}
+	return isOutranked
 }
 
 // keepAboveUnseenKeys drops the picks that a key could beat which a scan has left for the next claim. If the search has expected room
 // in a key that has none, the scan has ended too early, so it drops them all.
 func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
 	for _, t := range c.triggers {
-		if !t.hasMoreKeys() || !t.lane.HasRoom() {
+		if !t.hasMoreKeys() || !t.hadRoom {
 			continue
 		}
-		isOwn := func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine }
 		wasFull := func(job schema.OccurrenceRow) bool {
-			return !t.lane.HasRoomFor(job.LimitKey) && !slices.ContainsFunc(picks, func(p queuerules.Pick) bool { return isOwn(p) && p.LimitKey == job.LimitKey })
+			isOfKey := func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine && p.LimitKey == job.LimitKey }
+			return !t.lane.HasRoomFor(job.LimitKey) && !slices.ContainsFunc(picks, isOfKey)
 		}
-		if c.expectsRoom && slices.ContainsFunc(t.scan.open, wasFull) {
-			for _, other := range c.triggers {
-				other.wasRefused = true
-			}
-			return nil
+		if c.expectsRoom && t.lane.HasRoom() && slices.ContainsFunc(t.scan.open, wasFull) {
+			return c.dropAllPicks()
 		}
-		reached := t.scan.open[len(t.scan.open)-1].Priority
-		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < reached })
-		if i >= 0 && slices.ContainsFunc(picks[:i], isOwn) { // without a pick of its own, the next claim could be in the same situation
+		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < t.lowestScanned() })
+		switch {
+		case i < 0, !t.lane.HasRoom() && !slices.ContainsFunc(picks[i:], t.sharesRoomWith):
+		case i > 0:
 			picks = picks[:i]
+		case t.scan.want < mostWanted: // none of its keys has a job to give, so a wider scan must come first
+			t.scan.rotation.wantAtLeast(2 * t.scan.want)
+			c.mustSearchAgain = true
+			return c.dropAllPicks()
 		}
 	}
 	return picks
+}
+
+// dropAllPicks ends a round before any trigger has had its chance.
+func (c *claim) dropAllPicks() []queuerules.Pick {
+	for _, t := range c.triggers {
+		t.wasRefused = true
+	}
+	return nil
+}
+
+// sharesRoomWith reports whether a pick takes room from all jobs of the trigger.
+func (t *claimTrigger) sharesRoomWith(p queuerules.Pick) bool {
+	isShared := func(a *queuerules.Allowance) bool { return slices.Contains(t.lane.Limits, a) }
+	return p.Lane == &t.lane || slices.ContainsFunc(p.Lane.Limits, isShared)
 }
 
 // addSlotsOf gives a trigger windows for the first slots of the jobs that the claim has moved there.

@@ -103,6 +103,8 @@ type claimTrigger struct {
 	truncated map[schema.Phase]queuerules.Candidate
 	// deepSlots has the last job of each slot whose window is full.
 	deepSlots []queuerules.Candidate
+	// isOutranked is the result of noteDeepSlots.
+	isOutranked bool
 	// hasKeys says that a candidate has a limit key. keyTurns are those before the round's picks.
 	hasKeys  bool
 	keyTurns schema.KeyTurns

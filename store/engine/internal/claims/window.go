@@ -62,14 +62,14 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 	reach := c.reachOf(picks)
 	truncated := 0
 	for _, t := range c.triggers {
-		t.noteDeepSlots(picks)
+		t.isOutranked = t.noteDeepSlots(picks)
 		truncated += min(len(t.truncated), 1)
 	}
 	for _, t := range c.triggers {
 		// Ready jobs are read in the order of picking. So the unread ones can beat the last pick only if the last one read does.
 		last, hasMoreReady := t.truncated[schema.Ready]
 		mayHaveBetter := !hasEnough || (hasMoreReady && reach.goesBeyond(t.lane.Queue, last))
-		needsMore := len(t.truncated) > 0 && t.lane.HasRoom() && mayHaveBetter
+		needsMore := len(t.truncated) > 0 && (t.lane.HasRoom() || t.isOutranked) && mayHaveBetter
 		isRestOfBacklog := c.blocked > 0 && len(t.truncated) == 0 // it fits into the window, but each claim would read it
 		if !needsMore && !isRestOfBacklog {
 			continue
