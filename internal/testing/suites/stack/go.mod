@@ -3,7 +3,7 @@ module github.com/countersign/countersign/internal/testing/suites/stack
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229151038-3d6708bb9277
+	github.com/countersign/countersign v0.0.0-20261229154052-f022a7bc5ab0
 	github.com/stretchr/testify v1.12.1
 )
 
