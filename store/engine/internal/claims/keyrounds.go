@@ -12,7 +12,7 @@ import (
 )
 
 // A scan passes over a bounded number of full keys, so that they can't slow down a claim that has other work. Mostly it sees all keys, or
-// enough with room. Otherwise two things ensure that no job is overlooked:
+// enough with room. Otherwise three things ensure that no job is overlooked:
 //
 //   - The next scan of the process goes on where this one has ended. It also looks at the keys that were served last, so those keep
 //     their pace meanwhile, and at the first job of the trigger if its priority is higher than where the scan goes on.

@@ -142,10 +142,10 @@ type storedLimits struct {
 
 // A plan is what a definer writes.
 type plan struct {
-	kinds   []schema.LimitedTriggerRow // one without limits is deleted
-	limits  []schema.LimitRow
-	changes bool // more than the times of confirmation
-	revives bool // it replaces a row because nobody has confirmed that
+	kinds     []schema.LimitedTriggerRow // one without limits is deleted
+	limits    []schema.LimitRow
+	changes   bool // more than the times of confirmation
+	takesOver bool // it replaces a row that nobody has confirmed for a while
 
 	counted []string // the kinds whose running jobs lack places
 	rekeyed []string // the limits that are per key now and were not, or the reverse
@@ -165,7 +165,7 @@ func (d *definer) run(ctx context.Context) error {
 		return checkBound(d.request.Limits, stored)
 	}
 	expected := decide(d.request, stored, d.isNew)
-	if expected.revives {
+	if expected.takesOver {
 		stored.isRunning, err = findWorkersWithJobs(ctx, d.handle.DB, d.eventStore(), stored.now)
 		if err != nil {
 			return err
@@ -283,7 +283,7 @@ func decide(req occurrence.ClaimOccurrences, stored storedLimits, isNew bool) (p
 			return age(confirmedAt) >= ConfirmEvery/2
 		}
 		isAbandoned := age(confirmedAt) >= abandonedAfter && !stored.isRunning[confirmedBy]
-		p.revives = p.revives || (isAbandoned && !isNew)
+		p.takesOver = p.takesOver || (isAbandoned && !isNew)
 		return isNew || isAbandoned
 	}
 	for _, limit := range distinct(req.Limits) {
