@@ -41,6 +41,8 @@ $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
 # The linter needs more memory than that limit.
 lint linter: export GOGC ?= 300
+# Its findings name the files of the clone that it has seen first. In another clone it could not apply their nolint comments.
+lint: export GOLANGCI_LINT_CACHE := $(CURDIR)/.cache/lint
 
 .DEFAULT_GOAL := help
 
