@@ -85,7 +85,7 @@ func (s flowStore) listQueue(queue countersign.Scope, state occurrence.State) (a
 		s.must("list the jobs", err)
 		for _, job := range page.Occurrences {
 			if jobstep.IsFlow(job.Trigger) && job.Epoch > 0 {
-				job.Receipts, _, err = s.flows.Read(s.t.Context(), job.Scope, job.ID)
+				job.Receipts, _, err = s.flows.Read(s.t.Context(), job.Scope, occurrence.Lease{ID: job.ID, Epoch: job.Epoch})
 				s.must("read the history of a flow", err)
 			}
 			all = append(all, withHistory(s.t, job))

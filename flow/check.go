@@ -55,8 +55,17 @@ func (p *program) check(ctx context.Context, held func(jobstep.HeldFlow)) error 
 	return store.Flows().EachUnfinished(ctx, p.worker.Scope, jobstep.FlowTrigger(p.name), func(stored flowstore.Stored) error {
 		job := stored.Job
 		f := p.newRun(flowstore.Ref{Scope: job.Scope, Name: p.name, ID: job.IdempotencyID})
+		var readErr error
+		f.readClosed = func(signals []string) ([]flowstore.Closed, error) {
+			closed, err := store.Flows().ReadClosed(ctx, f.ref, signals)
+			readErr = err
+			return closed, err
+		}
 		f.load(job.Receipts, stored.Now)
 		f.execute(job.Payload)
+		if readErr != nil {
+			return readErr
+		}
 		if v := f.predictedHold(); v != nil {
 			held(jobstep.HeldFlow{Flow: p.name, ID: job.IdempotencyID, Scope: job.Scope, Reason: v.Error, IsHeldNow: isHeldFor(job, v.Error)})
 		}

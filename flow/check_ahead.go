@@ -41,18 +41,17 @@ func foreseeResult[Out any](s *step) {
 	}
 }
 
-// foreseeSignals compares the signals that are left for later waits with the type of an Await.
-func foreseeSignals[T any](s *step) {
-	f := s.run
-	if f.live != nil || s.Kind != flowstore.KindAwait || f.closing[s.Of] != "" || f.foresight.compared[s.Of] {
+// foreseeSignals compares the signals of a name that are left for later waits with the type of a wait.
+func (f *Run) foreseeSignals(name string, decode func(text []byte) (func(), error)) {
+	if f.live != nil || f.closing[name] != "" || f.foresight.compared[name] {
 		return
 	}
-	f.foresight.compared[s.Of] = true
-	for _, signal := range f.signals {
-		if f.foresight.misfit != nil || signal.Name != s.Of || f.taken[signal.Position] {
+	f.foresight.compared[name] = true
+	for _, signal := range f.inbox[name] {
+		if f.foresight.misfit != nil || f.taken[signal.Position] {
 			continue
 		}
-		if _, err := decodeStored[T](signal.Value); err != nil {
+		if _, err := decode(signal.Value); err != nil {
 			f.foresight.misfit = new(hold("the flow is held once it takes signal %.80q, because that %v", signal.Name, err))
 		}
 	}

@@ -17,13 +17,13 @@ type Child[Out any] struct {
 	step string
 }
 
-// ID returns the child's id, for [Flow.Ref]. It derives from the parent's id and the step's name.
+// ID returns the child's id, for [Flow.Ref]. It derives from the parent's id, its round and the step's name.
 func (c Child[Out]) ID() string { return c.ref.ID }
 
 func (c Child[Out]) address() flowstore.Ref { return c.ref }
 
 // StartChild is the step that starts a flow in the queue of f. It does not wait for it. If f fails or is cancelled, its unfinished
-// children are cancelled first. If it completes, they go on.
+// children are cancelled first. If it completes or continues, they go on.
 func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...ChildOption[Out]) (Child[Out], error) {
 	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindChild, Of: d.nameOrEmpty()}, options, d.check())
 	if err != nil {
@@ -73,7 +73,7 @@ func UndoChild[Out, Any any](undo *Flow[Out, Any]) ChildOption[Out] {
 
 func (s *step) child() flowstore.Ref {
 	parent := s.run.ref
-	return flowstore.Ref{Scope: parent.Scope, Name: s.Of, ID: jobstep.ChildID(parent.Job(), s.Name)}
+	return flowstore.Ref{Scope: parent.Scope, Name: s.Of, ID: jobstep.ChildID(parent.Job(), s.Key())}
 }
 
 // An input can differ between runs without harm, as after a deployment that has added a field. But if children are named by a counter

@@ -30,13 +30,11 @@ func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out
 	}
 	defer f.leave()
 	var missing []string
-	job := f.ref.Job()
 	for _, c := range children {
-		started := f.stored[c.step]
-		if started == nil || c.ref.ID != jobstep.ChildID(job, c.step) {
+		if !f.hasStarted(c.step, c.ref) {
 			return nil, f.holdForCode("%s waits for a child that this flow has not started", s)
 		}
-		if started.Outcome == nil {
+		if f.stored[c.step].Outcome == nil {
 			missing = append(missing, c.step)
 		}
 	}
@@ -54,6 +52,20 @@ func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out
 	}
 	f.match(name)
 	return outcomes, nil
+}
+
+// hasStarted reports whether a step of this round has started a child.
+func (f *Run) hasStarted(step string, child flowstore.Ref) bool {
+	started := f.stored[step]
+	return started != nil && child.ID == jobstep.ChildID(f.job, started.Key())
+}
+
+// keysOf returns the keys of steps of this round.
+func (f *Run) keysOf(names []string) (keys []string) {
+	for _, name := range names {
+		keys = append(keys, flowstore.StepKey(f.round.Number, name))
+	}
+	return keys
 }
 
 // decodeChildren returns the outcomes of the children that have ended, or the verdict for one that does not fit.
@@ -79,6 +91,14 @@ func decodeChildren[Out any](f *Run, children []Child[Out]) ([]Outcome[Out], *ve
 }
 
 func (s *step) waitForChildren(missing []string) error {
+	if err := s.admitBesideChildren(missing); err != nil {
+		return err
+	}
+	return s.suspend(verdict{Release: flowstore.Release{Children: s.run.keysOf(missing), For: "the children in " + s.String()}})
+}
+
+// admitBesideChildren is [step.admit] for a wait for children that have no outcome.
+func (s *step) admitBesideChildren(missing []string) error {
 	f := s.run
 	if lost, found := f.findLost(missing); found && !f.mustUndo() { // before the admission, so that Check finds it
 		s.matchIfStored()
@@ -86,10 +106,7 @@ func (s *step) waitForChildren(missing []string) error {
 			return f.suspend(lost)
 		}
 	}
-	if err := s.admit(); err != nil {
-		return err
-	}
-	return s.suspend(verdict{Release: flowstore.Release{Children: missing, For: "the children in " + s.String()}})
+	return s.admit()
 }
 
 // awaitChildren suspends a flow that is being undone until these children have ended.
@@ -97,7 +114,7 @@ func (f *Run) awaitChildren(missing []string, what string) error {
 	if lost, found := f.findLost(missing); found {
 		return f.suspend(lost)
 	}
-	return f.suspend(verdict{Release: flowstore.Release{Children: missing, For: what}})
+	return f.suspend(verdict{Release: flowstore.Release{Children: f.keysOf(missing), For: what}})
 }
 
 // findLost returns the verdict for a child that will never have an outcome by itself.

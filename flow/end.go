@@ -32,11 +32,14 @@ func undoWith[T any](text []byte, undo func(result T) error) (struct{}, error) {
 	return struct{}{}, undo(result)
 }
 
-// execute calls the handler, and leaves the run with a verdict.
+// execute calls the handler, and leaves the run with a verdict. input is that of the first round.
 func (f *Run) execute(input []byte) {
 	if f.verdict != nil { // the history is damaged
 		f.sawCancel = true // or a cancellation would make it due again at once, for ever
 		return
+	}
+	if f.round.IsLater() {
+		input = f.input
 	}
 	r := f.runHandler(input)
 	suspended := f.suspension()
@@ -49,6 +52,10 @@ func (f *Run) execute(input []byte) {
 		_ = f.holdForCode("%s", r.fault)
 	case f.hasUnasked():
 		_ = f.suspend(f.mismatch("has returned"))
+	case r.continues:
+		f.endRound()
+	case r.failure == nil && f.nextInput != nil:
+		_ = f.holdForCode("its handler has called Continue, and has then returned a result: return what Continue returns")
 	case r.failure == nil:
 		_ = f.suspend(verdict{Release: flowstore.Release{End: &flowstore.End{State: flowstore.Completed, Outcome: flowstore.Outcome{Result: r.result}}}})
 	case f.isIrreversible:
@@ -161,7 +168,7 @@ func (f *Run) undoOne(undo pendingUndo) error {
 	of := undo.of
 	inherited := undo.settings
 	u := &step{
-		Step: flowstore.Step{Name: flowstore.UndoName(of.Name), Kind: of.Kind},
+		Step: flowstore.Step{Name: flowstore.UndoName(of.Name), Round: of.Round, Kind: of.Kind},
 		settings: settings{
 			attempts: inherited.attempts, backoff: inherited.backoff, timeout: inherited.timeout, lookUpLag: inherited.lookUpLag,
 			limitKey: inherited.limitKey, database: inherited.database,

@@ -18,7 +18,7 @@ import (
 var (
 	// ErrCancelled is how a cancelled flow or child ends.
 	ErrCancelled = declare(flowstore.NameCancelled, "flow: the flow was cancelled")
-	// ErrTimeout says that no signal has come in time.
+	// ErrTimeout says that nothing has come in time for a wait.
 	ErrTimeout = declare(flowstore.NameTimeout, "flow: no signal has come in time")
 	// ErrAttemptsUsedUp is the outcome of an [Optional] step whose attempts have all failed.
 	ErrAttemptsUsedUp = declare(flowstore.NameExhausted, "flow: the step has used up its attempts")
@@ -121,7 +121,7 @@ func (e *TooLateError) Error() string {
 func (e *TooLateError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // NoResultError says that a flow has ended, and Wait can't say how: it was pruned or erased, its job was cancelled without undoing,
-// or its result does not fit the type. It matches [countersign.ErrRefused].
+// or its result does not fit the type. [Status.Read] returns it for a status that is gone or does not fit. It matches [countersign.ErrRefused].
 type NoResultError struct{ Flow, ID, Reason string }
 
 func (e *NoResultError) Error() string {

@@ -154,7 +154,7 @@ func onJSON[In, Out any](handler func(f *Run, input In) (Out, error)) func(f *Ru
 		if err != nil {
 			return nil, err
 		}
-		text, err = jobstep.Encode(result)
+		text, err = encodeValue(result)
 		if err != nil {
 			return nil, f.holdForCode("its handler has returned what can't be stored: %v", err)
 		}

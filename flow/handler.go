@@ -21,9 +21,10 @@ const mostIgnored = 100
 
 // A returned is what has become of a handler.
 type returned struct {
-	result  []byte
-	failure *flowstore.Failure
-	fault   string // a clause about a handler that has neither
+	result    []byte
+	failure   *flowstore.Failure
+	continues bool
+	fault     string // a clause about a handler that has none of these
 
 	site        []uintptr // of the panic that has ended it, or nil: see [panicSite]
 	isAbandoned bool
@@ -58,6 +59,8 @@ func classify(result []byte, err error) returned {
 		return returned{result: result}
 	case IsFinal(err):
 		return returned{failure: failureOf(err)}
+	case isContinue(err):
+		return returned{continues: true}
 	case jobstep.ThrottleOf(err) != nil: // each replay would return it again
 		return returned{fault: fmt.Sprintf("its handler has returned Throttled, which only the function of a step can do: %v", err)}
 	}
@@ -156,6 +159,7 @@ func (f *Run) leave() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.running = ""
+	f.status.place = 2 * f.matched
 	f.activeAt = time.Now()
 	if f.idle != nil {
 		close(f.idle)

@@ -44,6 +44,7 @@ func (p *program) run(ctx context.Context, input json.RawMessage, job occurrence
 	}
 	f := p.newRun(ref)
 	f.live = &liveRun{ctx: ctx, job: job, attempt: attempt, store: store}
+	f.readClosed = func(signals []string) ([]flowstore.Closed, error) { return store.Flows().ReadClosed(ctx, ref, signals) }
 	if err := f.readHistory(); err != nil {
 		return occurrence.NotYet(occurrence.FirstRetry, err) // the flow is not to blame, so no attempt counts
 	}
@@ -65,7 +66,7 @@ func (f *Run) readHistory() error {
 	if live.job.Epoch == 1 {
 		return nil
 	}
-	receipts, now, err := live.store.Flows().Read(live.ctx, live.job.Scope, live.job.ID)
+	receipts, now, err := live.store.Flows().Read(live.ctx, live.job.Scope, live.job.Lease)
 	if err != nil {
 		return err
 	}
@@ -94,7 +95,17 @@ func (f *Run) settle() error {
 	v.Signals = f.sawSignals
 	v.Steps = f.count
 	v.Taken = len(f.taken)
-	update := flowstore.Update{Flow: f.ref, Lease: live.job.Lease, IsIrreversible: f.isIrreversible, Step: v.step, Length: v.length, Release: &v.Release}
+	v.Spent = f.round.Spent
+	v.StepBytes = f.tally.stepBytes
+	v.SignalBytes = f.tally.signalBytes
+	if v.End == nil && v.Continue == nil {
+		f.warnOfSize()
+	}
+	v.IsSizeLogged = f.isSizeLogged
+	update := f.withLease(flowstore.Update{Step: v.step, Length: v.length, Release: &v.Release})
+	if !f.hasUnasked() {
+		update.Status = f.status.unstored()
+	}
 	if v.End == nil && !v.IsHeld { // the code matches the history
 		update.Closings = f.changedClosings()
 	}
@@ -111,13 +122,16 @@ func (f *Run) settle() error {
 		if len(updated.Unread) > 0 {
 			flowstore.LogUnread(live.attempt.Host().Logger(), updated.Unread)
 		}
+		if len(updated.Overlooked) > 0 {
+			flowstore.LogOverlooked(live.attempt.Host().Logger(), updated.Overlooked)
+		}
 		return err
 	})
 
 	switch {
 	case v.End != nil && v.End.Failure != nil:
 		return fmt.Errorf("%w: %w", countersign.ErrRefused, &finalError{*v.End.Failure}) // an answer, and no fault for metrics
-	case v.End != nil:
+	case v.End != nil, v.Continue != nil:
 		return nil
 	case v.Error != "" && v.doubt == nil:
 		return fmt.Errorf("flow: %s", v.Error)
@@ -135,5 +149,5 @@ func (f *Run) tellWatcher(end *flowstore.End) {
 	if end != nil {
 		result = end.Result
 	}
-	watcher.AfterRun(jobstep.Function{Scope: f.ref.Scope, Flow: f.ref.Name, ID: f.ref.ID}, end != nil, result)
+	watcher.AfterRun(jobstep.Function{Scope: f.ref.Scope, Flow: f.ref.Name, ID: f.ref.ID, Round: f.round.Number}, end != nil, result)
 }

@@ -2,6 +2,7 @@ package flow
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -22,7 +23,7 @@ type Run struct {
 	//  2. It calls the handler (handler.go). Each step first looks for its outcome in the history (step.go). The first one that
 	//     has none is the frontier. It may only run if all stored steps have been asked for, and if the flow is not to be undone.
 	//  3. A step that gets no outcome suspends the run with a verdict: wait, try again, or hold. Later steps do nothing.
-	//  4. When the handler has returned, the run decides whether the flow ends, and undoes it if it must (end.go).
+	//  4. When the handler has returned, the run decides whether the flow or its round ends, and undoes it if it must (end.go).
 	//  5. The worker stores the verdict, and gives the lease back in the same transaction.
 	//
 	// These invariants keep an effect from happening twice:
@@ -36,23 +37,31 @@ type Run struct {
 
 	*program
 	ref  flowstore.Ref
+	job  string   // the id of its job
 	live *liveRun // nil in a check
+
+	round      flowstore.Round
+	input      []byte // of a later round
+	readClosed func(signals []string) ([]flowstore.Closed, error)
 
 	// The running step owns these fields, and after the handler the run itself. There is never more than one such owner.
 	head     flowstore.Head
-	now      time.Time                  // of the store, before the history was read; zero if it was not
-	stored   map[string]*flowstore.Step // with the undos
-	count    int                        // of the stored steps, without the undos
-	signals  []flowstore.Signal         // those of the history
-	taken    map[int]bool               // the positions of the signals that an Await has taken
-	closing  map[string]string          // by the name of a signal, the step that closes it: see [Signal.AwaitOnly]
-	reclosed map[string]bool            // the signals that the code closes with another step than the history does, or with none
+	now      time.Time                      // of the store, before the history was read; zero if it was not
+	stored   map[string]*flowstore.Step     // of this round, with the undos; by name
+	count    int                            // of the stored steps, without the undos
+	signals  []flowstore.Signal             // those of the history
+	inbox    map[string][]*flowstore.Signal // the same by name: see [Run.nextSignal]
+	taken    map[int]bool                   // the positions of the signals that a wait has taken
+	closing  map[string]string              // by the name of a signal, the step that closes it: see [Signal.AwaitOnly]
+	reclosed map[string]bool                // the signals that the code closes with another step than the history does, or with none
+	tally    tally
 	replay
 
 	recovered map[string]bool           // the steps that were put off by a panic from which the handler has recovered
 	goroutine atomic.Pointer[goroutine] // of the handler
 
 	isIrreversible bool // an irreversible step has succeeded
+	isSizeLogged   bool
 	sawCancel      bool
 	sawSignals     int                     // how many the head had when the history was read
 	ancestors      []occurrence.Occurrence // the flow and those above it; nil until a child has an order key
@@ -68,6 +77,7 @@ type Run struct {
 	ignored    int           // how many steps the handler has begun since the run was suspended
 	skipped    []string      // their names
 	activeAt   time.Time     // when the handler began, or its last step ended
+	status     runStatus
 }
 
 // A replay is what one call of the handler has asked for.
@@ -77,6 +87,8 @@ type replay struct {
 	recent  []string        // the last of them, for the reason of a mismatch
 	removed map[string]bool // the stored steps that the handler has passed over
 	undos   []pendingUndo
+
+	nextInput []byte // that the handler has given to Continue, or nil
 
 	noLongerCloses map[string]bool // the waits that close their signals in the history, and not in the code
 
@@ -124,7 +136,7 @@ func (f *Run) Scope() countersign.Scope { return f.ref.Scope }
 
 func (p *program) newRun(ref flowstore.Ref) *Run {
 	return &Run{
-		program: p, ref: ref, replay: newReplay(),
+		program: p, ref: ref, job: ref.Job(), round: flowstore.FirstRound(), replay: newReplay(),
 		stored: map[string]*flowstore.Step{}, taken: map[int]bool{}, closing: map[string]string{}, reclosed: map[string]bool{},
 		recovered: map[string]bool{},
 	}
@@ -133,12 +145,24 @@ func (p *program) newRun(ref flowstore.Ref) *Run {
 // load takes over a history.
 func (f *Run) load(receipts []receipt.Receipt, now time.Time) {
 	history, err := flowstore.Decode(receipts)
+	if err == nil && history.Round.IsLater() && history.Input == nil {
+		err = errors.New("the input of its round is missing")
+	}
 	if err != nil {
 		_ = f.suspend(hold("the flow is held, because its history can't be read: %v", err))
 		return
 	}
 	f.now = now
+	f.round = history.Round
+	f.input = history.Input
+	f.status.stored = history.Status
+	f.isSizeLogged = history.IsSizeLogged
 	f.signals = history.Signals
+	f.inbox = map[string][]*flowstore.Signal{}
+	for i, signal := range f.signals {
+		f.inbox[signal.Name] = append(f.inbox[signal.Name], &f.signals[i])
+		f.tally.signalBytes += len(signal.Value)
+	}
 	f.noteHead(history.Head)
 	f.sawCancel = history.Cancel != nil
 	f.sawSignals = history.Head.Signals
@@ -154,6 +178,7 @@ func (f *Run) noteHead(head flowstore.Head) {
 
 // noteStep adds a step to the history, as it is stored now.
 func (f *Run) noteStep(step flowstore.Step) {
+	f.tally.replace(f.stored[step.Name], step)
 	f.stored[step.Name] = &step
 	f.count = max(f.count, step.Position)
 	if step.Outcome != nil && step.Outcome.Signal > 0 {
@@ -230,6 +255,7 @@ func (f *Run) update(req flowstore.Update) (flowstore.Updated, error) {
 		return pretended, f.noteUpdate(req, pretended)
 	}
 	req = f.withLease(req)
+	req.Status = f.unstoredStatus()
 	if req.Step != nil {
 		req.Known = f.knowledgeOf(req.Step.Name)
 	}
@@ -259,6 +285,7 @@ func (f *Run) knowledgeOf(name string) flowstore.Knowledge {
 func (f *Run) withLease(req flowstore.Update) flowstore.Update {
 	req.Flow = f.ref
 	req.Lease = f.live.job.Lease
+	req.Round = f.round.Number
 	req.IsIrreversible = f.isIrreversible
 	return req
 }
@@ -270,6 +297,9 @@ func (f *Run) noteUpdate(req flowstore.Update, updated flowstore.Updated) error 
 	}
 	if updated.IsRefused {
 		return f.suspend(verdict{givesWay: true})
+	}
+	if req.Status != nil && !updated.IsKept { // else a Tx was rolled back
+		f.noteStoredStatus(req.Status)
 	}
 	if req.Step == nil {
 		return nil

@@ -4,8 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
-	"maps"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -44,7 +42,7 @@ func (g Signal[T]) check() error {
 
 // Send sends a signal to a flow, which keeps it until it waits for it. db can be a transaction, so a webhook's answer and its signal
 // commit together. The error is an [*UnknownError] if there is no such flow, and a [*TooLateError] if it has ended, is being undone,
-// or has closed the signal with [Signal.AwaitOnly]. At the flow's limit of steps and signals, it is a [*countersign.LimitError].
+// or has closed the signal with [Signal.AwaitOnly]. At the limit of the flow's round, it is a [*countersign.LimitError].
 func (g Signal[T]) Send(ctx context.Context, db occurrence.Queue, to Recipient, value T) error {
 	_, err := g.SendOnce(ctx, db, to, rand.Text(), value)
 	return err
@@ -62,7 +60,7 @@ func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipie
 	if err := countersign.CheckIdentity("signal's id", id); err != nil {
 		return false, err
 	}
-	text, err := jobstep.Encode(value)
+	text, err := encodeValue(value)
 	if err != nil {
 		return false, err
 	}
@@ -84,7 +82,7 @@ func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) 
 
 // AwaitOnly is [Signal.Await] for a signal that the flow takes only once, such as a payment or a decision. It closes the signal: from
 // the moment that the wait has one to take, and from its deadline by the store's clock, senders get a [*TooLateError]. A further wait
-// for a closed signal holds the flow.
+// for a closed signal holds the flow, also in a later round, so in a loop put the item's id into the signal's name.
 func (g Signal[T]) AwaitOnly(f *Run, name string, timeout time.Duration) (T, error) {
 	return g.await(f, name, timeout, true)
 }
@@ -99,134 +97,59 @@ func (g Signal[T]) await(f *Run, name string, timeout time.Duration, closes bool
 	if err := s.noteClosing(closes); err != nil {
 		return none, err
 	}
+	if !s.isStored() {
+		if err := s.checkOpenSinceEarlierRounds([]string{g.name}); err != nil {
+			return none, err
+		}
+	}
+	limit := timeLimit{length: timeout}
 	signal, hasSignal := f.nextSignal(g.name)
 	isLate := hasSignal && s.IsAfterDeadline(signal.At)
 	switch {
 	case s.Outcome != nil:
 	case hasSignal && !isLate:
 		if _, err := decodeStored[T](signal.Value); err != nil {
-			return none, s.holdForSignal(signal, timeout, err)
+			return none, s.holdForSignal(signal, limit, err)
 		}
 	case s.hasReachedLimit():
-		return none, s.holdAtLimit(timeout)
+		return none, s.holdAtLimit(g.name, limit)
 	}
 	return perform[T](s, func() error {
 		switch {
 		case hasSignal && !isLate:
-			return s.finishForward(flowstore.Outcome{Result: signal.Value, Signal: signal.Position})
-		case isLate, !s.Until.IsZero() && !f.now.Before(s.Until):
+			return s.takeSignal(signal, flowstore.Source{})
+		case isLate, s.isTimeUp():
 			return s.finishForward(flowstore.Outcome{Failure: failureOf(fmt.Errorf("%w: signal %.80q in %s", ErrTimeout, g.name, s))})
 		}
-		return s.await(timeout, verdict{Release: flowstore.Release{Signal: s.Of, For: fmt.Sprintf("signal %.80q in %s", s.Of, s)}})
+		return s.wait(limit, verdict{Release: flowstore.Release{Signal: s.Of, For: fmt.Sprintf("signal %.80q in %s", s.Of, s)}})
 	})
 }
 
-// noteClosing decides whether a wait closes its signal, and holds the flow if another one has closed it.
-//
-// A wait that the code has changed into an Await keeps its signal closed until a further one needs it. That change alone can be the
-// old code of a deployment that is under way.
-func (s *step) noteClosing(closes bool) error {
-	f := s.run
-	closer := f.closing[s.Of]
-	if closer != s.Name && f.noLongerCloses[closer] {
-		closer = ""
-		delete(f.closing, s.Of)
-		f.reclosed[s.Of] = true
-	}
-	isFirst := closer == "" || closer == s.Name
-	switch {
-	case isFirst && !closes && !s.IsClosing:
-		return nil
-	case isFirst && !closes:
-		f.noLongerCloses[s.Name] = true
-	case isFirst && s.Outcome != nil && !s.IsClosing: // it was made by an Await
-		f.reclosed[s.Of] = true
-	case isFirst:
-	case s.Outcome != nil:
-		return nil
-	case f.removed[closer] && f.stored[closer].Outcome == nil: // this wait takes the place of that one
-	default:
-		if err := s.admitForward(); err != nil {
-			return err
-		}
-		const text = "%s waits for signal %.80q, which step %.80q has closed: if the signal can come again, use Await instead of AwaitOnly in that step"
-		return f.holdForCode(text, s, s.Of, closer)
-	}
-	s.IsClosing = true
-	f.closing[s.Of] = s.Name
-	return nil
-}
-
-// storeClosings writes which signals the code has closed or opened, once it has matched the whole history. That can't wait for the end
-// of the run: the next step can take long, and a run that ends in doubt or is held writes no closings.
-func (f *Run) storeClosings() error {
-	if len(f.reclosed) == 0 {
-		return nil
-	}
-	if _, err := f.update(flowstore.Update{Closings: f.changedClosings()}); err != nil {
-		return err
-	}
-	clear(f.reclosed)
-	return nil
-}
-
-// changedClosings returns what the run has changed about closed signals, beyond the steps that it writes.
-func (f *Run) changedClosings() (closings []flowstore.Closing) {
-	for _, signal := range slices.Sorted(maps.Keys(f.reclosed)) {
-		closing := flowstore.Closing{Signal: signal}
-		if closer := f.stored[f.closing[signal]]; closer != nil { // a new wait closes the signal when it is written
-			closing.Step = closer.Name
-		}
-		closings = append(closings, closing)
-	}
-	return closings
-}
-
-// hasReachedLimit reports whether the flow has become too large for a further signal while this wait could still have taken one.
-func (s *step) hasReachedLimit() bool {
-	f := s.run
-	if max(f.count, s.Position)+len(f.signals) < flowstore.MaxEntries {
-		return false
-	}
-	return len(f.signals) == 0 || !s.IsAfterDeadline(f.signals[len(f.signals)-1].At)
-}
-
-// holdAtLimit holds a flow whose signal can no longer be sent. A timeout would blame the sender, and could undo what was paid for.
-func (s *step) holdAtLimit(timeout time.Duration) error {
-	if err := s.admitForward(); err != nil {
-		return err
-	}
-	const text = "the flow is held, because it has reached its limit of %d steps, signals and children, so signal %.80q for %s can no longer be sent: " +
-		"give the step its outcome, or cancel the flow"
-	v := hold(text, flowstore.MaxEntries, s.Of, s)
-	v.Signal = s.Of // one can have come since the history was read
-	return s.await(timeout, v)
-}
-
 // holdForSignal holds the flow for a signal that does not fit. The sender can be at fault, so an operator must be able to get past it.
-func (s *step) holdForSignal(signal flowstore.Signal, timeout time.Duration, misfit error) error {
+func (s *step) holdForSignal(signal flowstore.Signal, limit timeLimit, misfit error) error {
 	if err := s.admitForward(); err != nil {
 		return err
 	}
 	s.Misfit = signal.Position
 	const text = "the flow is held, because signal %.80q for %s %v: deploy code that can read it, or give the step its outcome"
-	return s.await(timeout, hold(text, signal.Name, s, misfit))
+	return s.wait(limit, hold(text, signal.Name, s, misfit))
 }
 
-// await suspends the run, and stores the step with its timeout.
-func (s *step) await(timeout time.Duration, v verdict) error {
-	if !s.isStored() { // else its timeout was fixed when it began
-		v.length = timeout
-	}
-	return s.suspend(v)
+// takeSignal stores a signal as the outcome of a wait. winner is for a First.
+func (s *step) takeSignal(signal flowstore.Signal, winner flowstore.Source) error {
+	s.Step = s.withOutcome(flowstore.Outcome{Result: signal.Value, Signal: signal.Position, Winner: winner})
+	return s.storeWith(flowstore.Update{IsForward: true, TakesOverlooked: s.run.round.Overlooks(signal)})
 }
 
-// nextSignal returns the oldest signal with a name that no step has taken.
+// nextSignal returns the oldest signal with a name that no step has taken. It passes each taken one only once in a run.
 func (f *Run) nextSignal(name string) (_ flowstore.Signal, found bool) {
-	for _, signal := range f.signals {
-		if signal.Name == name && !f.taken[signal.Position] {
-			return signal, true
-		}
+	left := f.inbox[name]
+	for len(left) > 0 && f.taken[left[0].Position] {
+		left = left[1:]
+		f.inbox[name] = left
 	}
-	return flowstore.Signal{}, false
+	if len(left) == 0 {
+		return flowstore.Signal{}, false
+	}
+	return *left[0], true
 }

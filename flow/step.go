@@ -63,6 +63,7 @@ func (s *step) prepare(problem error) error {
 	if err := s.check(s.Kind); err != nil {
 		return f.holdForCode("%s %v", s, err)
 	}
+	s.Round = f.round.Number
 	s.Position = f.count + 1
 	if stored := f.stored[s.Name]; stored != nil {
 		if difference := s.compare(*stored); difference != "" {
@@ -132,6 +133,7 @@ func (s *step) admit() error {
 	if s.isUndo() {
 		return nil
 	}
+	s.placeStatusInside()
 	return f.storeClosings()
 }
 
@@ -146,8 +148,8 @@ func (s *step) admitForward() error {
 		return f.suspend(f.mismatch("wants to make " + s.String()))
 	case f.mustUndo() && !f.needsOutcome(s.Step):
 		return f.suspend(verdict{givesWay: true})
-	case !s.isStored() && f.count+f.head.Signals >= flowstore.MaxEntries:
-		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children", s, flowstore.MaxEntries)
+	case !s.isStored():
+		return s.checkRoom()
 	}
 	return nil
 }
@@ -191,8 +193,12 @@ func (s *step) holdForOperator() verdict {
 
 // store writes the step. isForward says that it must not be written if the flow is to be undone.
 func (s *step) store(isForward bool) error {
+	return s.storeWith(flowstore.Update{IsForward: isForward && !s.isUndo()})
+}
+
+func (s *step) storeWith(req flowstore.Update) error {
 	stored := s.Step
-	req := flowstore.Update{Step: &stored, IsForward: isForward && !s.isUndo()}
+	req.Step = &stored
 	if s.IsBegun {
 		req.Length = flowstore.KeyLifetime
 	}
@@ -288,7 +294,11 @@ func callAside[T any](ctx context.Context, s *step, do func(ctx context.Context)
 
 // function describes one of the user's functions of a step.
 func (s *step) function(key string) jobstep.Function {
-	return jobstep.Function{Scope: s.run.ref.Scope, Flow: s.run.ref.Name, ID: s.run.ref.ID, Step: s.Name, Kind: string(s.Kind), Key: key, IsRepeatable: s.isRepeatable}
+	ref := s.run.ref
+	return jobstep.Function{
+		Scope: ref.Scope, Flow: ref.Name, ID: ref.ID,
+		Round: s.Round, Step: s.Name, Kind: string(s.Kind), Key: key, IsRepeatable: s.isRepeatable,
+	}
 }
 
 // intercept calls a user's function, unless a test stands in for it.
@@ -316,7 +326,9 @@ func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (
 func outcomeOf[T any](s *step) (T, error) {
 	var none T
 	f := s.run
-	foreseeSignals[T](s)
+	if f.live == nil && s.Kind == flowstore.KindAwait {
+		f.foreseeSignals(s.Of, decoderInto(new(T)))
+	}
 	if s.Outcome.Failure != nil {
 		f.match(s.Name)
 		return none, &finalError{*s.Outcome.Failure}

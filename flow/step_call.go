@@ -79,10 +79,10 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	ctx, cancel := context.WithTimeout(f.live.ctx, limit)
 	defer cancel()
 	result, outcome := jobcall.Run(ctx, jobcall.Call[T]{
-		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Name,
+		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Key(),
 		Do: sendAside(s, do, lookUp != nil), LookUp: lookUpAside(s, lookUp),
 		// If a call in doubt turns out to have had no effect, the next run decides whether to make it again.
-		Policy: jobcall.Policy{OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
+		Policy: jobcall.Policy{IsOfFlow: true, OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
 	})
 	if outcome.Kind == jobcall.Done {
 		return noteResult(s, result)
@@ -218,7 +218,7 @@ func (f *Run) callStore() ack.CallStore {
 
 // noteResult follows a call whose result package jobcall has stored.
 func noteResult[T any](s *step, result T) error {
-	text, err := jobstep.Encode(result)
+	text, err := encodeValue(result)
 	if err != nil {
 		return s.getStuck(err)
 	}

@@ -48,7 +48,7 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	if err := s.recordBegin(); err != nil {
 		return err
 	}
-	key := jobstep.ProviderKey(f.live.job.GlobalID, s.Name)
+	key := jobstep.ProviderKey(f.live.job.GlobalID, s.Key())
 	function := s.function(key)
 	isRepeatable := s.isRepeatable
 	isRisky := s.HasUndo || s.IsIrreversible
@@ -60,7 +60,7 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	if err != nil {
 		return s.fail(err)
 	}
-	text, err := jobstep.Encode(result)
+	text, err := encodeValue(result)
 	if err != nil {
 		return s.getStuck(err)
 	}

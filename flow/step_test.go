@@ -16,7 +16,6 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
 )
@@ -238,10 +237,10 @@ func TestResultThatCannotBeStoredHoldsTheFlow(t *testing.T) {
 	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
 		return flow.Step(f, "render", func(context.Context, string) (string, error) {
 			calls++
-			return strings.Repeat("x", receipt.MaxResponseBytes), nil
+			return strings.Repeat("x", occurrence.MaxPayloadBytes), nil
 		})
 	}), day, day)
-	w.requireHeld(`step "render" has failed for good`, "65536")
+	w.requireHeld(`step "render" has failed for good`, "1048576")
 	require.Equal(t, 1, calls)
 }
 

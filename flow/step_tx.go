@@ -5,7 +5,6 @@ import (
 	"errors"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
@@ -93,13 +92,14 @@ func attemptTx[T any, X interface {
 			report.failure = err
 			return err
 		}
-		text, err := jobstep.Encode(result)
+		text, err := encodeValue(result)
 		if err != nil {
 			report.unstorable = err
 			return err
 		}
 		done := open.withOutcome(flowstore.Outcome{Result: text})
 		report.request.Step = &done
+		report.request.Status = f.unstoredStatus()
 		report.updated, err = store.Flows().Update(ctx, report.request)
 		if err == nil && (report.updated.IsRefused || report.updated.IsKept) {
 			return errNotStored

@@ -151,6 +151,7 @@ func (f *Run) rewind() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.replay = newReplay()
+	f.status.place = 0
 	f.isReturned = false
 	f.ignored = 0
 	f.skipped = nil

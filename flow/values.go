@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
 // A shape is what the checks of values need to know about a type.
@@ -43,6 +44,11 @@ func decodeStored[T any](text []byte) (value T, err error) {
 		return none, fmt.Errorf("does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", value, rename.Stored, rename.Wanted)
 	}
 	return value, nil
+}
+
+// encodeValue returns a result, a signal or a status as JSON, if it can be stored and read back.
+func encodeValue[T any](value T) ([]byte, error) {
+	return jobstep.EncodeWithin(value, flowstore.MaxValueBytes)
 }
 
 // encodeInput returns the input of a flow as JSON, if its handler will be able to read it.

@@ -23,6 +23,9 @@ type Call[T any] struct {
 
 // A Policy has the decisions that are the caller's.
 type Policy struct {
+	// IsOfFlow says that the call has the limits of a flow's step.
+	IsOfFlow bool
+
 	// OnlyLooksUp never lets an attempt begin. It is for a call in doubt, if its caller must decide again before it is repeated.
 	OnlyLooksUp bool
 	// RepeatsAfterCrash makes a call again at once if its look-up finds nothing, and the job has already lost an attempt for it.
@@ -70,7 +73,11 @@ func Run[T any](ctx context.Context, c Call[T]) (result T, outcome Outcome) {
 	if err := m.attempt.Interrupted(ctx); err != nil {
 		return result, m.end(Interrupted, err)
 	}
-	if err := m.attempt.Enter(ctx, c.Name); err != nil {
+	enter := m.attempt.Enter
+	if c.Policy.IsOfFlow {
+		enter = m.attempt.EnterChecked
+	}
+	if err := enter(ctx, c.Name); err != nil {
 		return result, m.refuse(err)
 	}
 	defer func() { m.attempt.Leave(ctx, c.Name, outcome.Err) }()

@@ -95,6 +95,11 @@ func (a *Attempt) Enter(ctx context.Context, name string) error {
 	if err := countersign.CheckIdentityWithin("step's name", name, MaxNameBytes); err != nil {
 		return err
 	}
+	return a.EnterChecked(ctx, name)
+}
+
+// EnterChecked is [Attempt.Enter] for a name that the caller has checked. That of a flow's step can be longer, because it has its round.
+func (a *Attempt) EnterChecked(ctx context.Context, name string) error {
 	if a.isInside(ctx) {
 		return ErrInside
 	}

@@ -9,6 +9,17 @@ const (
 	FlowStep    Kind = "flow-step"    // a step or an undo
 	FlowSignal  Kind = "flow-signal"  // a signal that was sent to the flow
 	FlowClosing Kind = "flow-closing" // says that a wait closes its signal
+
+	// These sort before the steps, so a run of a later round does not read them.
+	FlowClosed      Kind = "flow-closed"       // a signal that an earlier round has closed
+	FlowClosedOrder Kind = "flow-closed-order" // the same, by its number
+
+	// These sort after the steps. All but the inbox have one receipt for each flow.
+	FlowOvertaken Kind = "overtaken"   // a cancellation that ends the flow in place of its next round
+	FlowRound     Kind = "round"       // the current round, unless that is the first
+	FlowInbox     Kind = "round-inbox" // leads to a signal of that round
+	FlowInput     Kind = "round-input" // the input of that round
+	FlowStatus    Kind = "status"      // what the handler has set last
 )
 
 const (
@@ -18,7 +29,11 @@ const (
 
 // IsOfFlow reports whether receipts of this kind are a part of a flow's history.
 func (k Kind) IsOfFlow() bool {
-	return k == FlowHead || k == FlowStep || k == FlowSignal || k == FlowClosing
+	switch k { //nolint:exhaustive // the others are those of jobs
+	case FlowHead, FlowStep, FlowSignal, FlowClosing, FlowClosed, FlowClosedOrder, FlowOvertaken, FlowRound, FlowInbox, FlowInput, FlowStatus:
+		return true
+	}
+	return false
 }
 
 // FlowTrigger returns the trigger of the flows with a name. No worker of an older release has a handler for it.
@@ -32,7 +47,8 @@ func FlowName(trigger string) (name string, isFlow bool) {
 // IsFlow reports whether the jobs of a trigger are flows.
 func IsFlow(trigger string) bool { return strings.HasPrefix(trigger, flowPrefix) }
 
-// ChildID returns the idempotency id of the flow that a step starts. parent is the id of the parent's job.
+// ChildID returns the idempotency id of the flow that a step starts. parent is the id of the parent's job, and step is the name
+// under which the step is stored.
 func ChildID(parent, step string) string { return childPrefix + parent + "/" + step }
 
 // ParseChildID is the inverse of [ChildID]. Erasure and pruning keep a job's idempotency id, so a child always leads to its parent.

@@ -92,7 +92,8 @@ type Function struct {
 	Scope countersign.Scope // the flow's queue
 
 	Flow, ID string // the flow's name and its id
-	Step     string // as it is stored, so that of an undo has a prefix
+	Round    int    // from 1
+	Step     string // its name in the round; that of an undo has a prefix
 	Kind     string // a flowstore.Kind
 	Key      string // that the function gets; empty in a transaction
 

@@ -11,7 +11,10 @@ import (
 )
 
 // Encode returns a result as JSON, if it can be stored and read back.
-func Encode[T any](result T) ([]byte, error) {
+func Encode[T any](result T) ([]byte, error) { return EncodeWithin(result, receipt.MaxResponseBytes) }
+
+// EncodeWithin is [Encode] with another limit.
+func EncodeWithin[T any](result T, maxBytes int) ([]byte, error) {
 	if err := checkExported[T](); err != nil {
 		return nil, err
 	}
@@ -22,8 +25,8 @@ func Encode[T any](result T) ([]byte, error) {
 	switch {
 	case err != nil:
 		return nil, &countersign.MalformedError{Field: "result", Reason: fmt.Sprintf("can't be stored as JSON and read back: %v", err)}
-	case len(text) > receipt.MaxResponseBytes:
-		return nil, &countersign.LimitError{Field: "result", Unit: "bytes", Limit: receipt.MaxResponseBytes, Actual: int64(len(text))}
+	case len(text) > maxBytes:
+		return nil, &countersign.LimitError{Field: "result", Unit: "bytes", Limit: int64(maxBytes), Actual: int64(len(text))}
 	}
 	return text, nil
 }

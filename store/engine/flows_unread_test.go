@@ -111,7 +111,7 @@ func (b *billing) listed() (ids []string) {
 // entries returns how many entries the list has, also stale ones.
 func (b *billing) entries() (n int) {
 	b.t.Helper()
-	all := table.Find(schema.EffectReceiptsOf, receipt.Receipt{Key: flowstore.UnreadKey(countersign.DefaultScope(), billFlow.Trigger(), 0, "")})
+	all := table.Find(schema.EffectReceiptsOf, receipt.Receipt{Key: flowstore.ListOfUnread.Key(countersign.DefaultScope(), billFlow.Trigger(), 0, "")})
 	require.NoError(b.t, engine.DriverOf(b.db.Store).Read(b.t.Context(), &all.Read))
 	return all.Found.Len()
 }
@@ -220,7 +220,7 @@ func TestDismissalKeepsTheSignals(t *testing.T) {
 	require.NoError(t, dismiss("unread"), "it can be repeated")
 
 	require.Zero(t, b.entries())
-	receipts, _, err := b.flows.Read(t.Context(), countersign.DefaultScope(), billOf("unread").Job())
+	receipts, _, err := b.flows.Read(t.Context(), countersign.DefaultScope(), occurrence.Lease{ID: billOf("unread").Job()})
 	require.NoError(t, err)
 	history, err := flowstore.Decode(receipts)
 	require.NoError(t, err)
@@ -278,7 +278,7 @@ func TestExportKeepsUnreadAndClosedSignals(t *testing.T) {
 
 func TestVerifyFindsDamageOfUnreadAndClosedSignals(t *testing.T) {
 	closing := jobstep.Key(countersign.DefaultScope(), "", jobstep.FlowClosing, flowstore.ClosingKey("item")).Effect
-	entry := flowstore.UnreadKey(countersign.DefaultScope(), billFlow.Trigger(), 0, "").Occurrence
+	entry := flowstore.ListOfUnread.Key(countersign.DefaultScope(), billFlow.Trigger(), 0, "").Occurrence
 	for _, c := range []struct {
 		row              values
 		response, detail string

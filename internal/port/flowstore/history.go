@@ -2,8 +2,8 @@
 // format and the requests.
 //
 // A flow is a job whose history is effect receipts: one [Head], one [Step] for each step and undo, one [Signal] for each signal, and
-// one [Closing] for each signal that a wait closes. A call also has what package ack stores for it. Every change of the history is made
-// under the lock of the job's row.
+// one [Closing] for each signal that a wait closes. A call also has what package ack stores for it. rounds.go adds those of flows that
+// live long. Every change of the history is made under the lock of the job's row.
 //
 // So a flow needs no table and no second queue. Its trigger has a reserved prefix. A child's id names its parent, so an erasure finds
 // it even below a pruned flow, and a pruned flow without an id is deleted with its last child. The list of flows with unread signals
@@ -13,28 +13,24 @@
 package flowstore
 
 import (
-	"cmp"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/receipt"
 )
 
-// MaxEntries is how many steps, signals and children a flow can have together. Undos don't count.
-const MaxEntries = 10_000
-
-// HeadName is the name in the key of a head's receipt.
+// HeadName is the name in the key of a head's receipt, and of each other one that a flow has only once.
 const HeadName = "head"
 
 // A Head has what is not about a single step. A flow has no receipt for it while it is zero.
 type Head struct {
-	Steps   int `json:"steps,omitzero"`   // as of the flow's last wait
-	Signals int `json:"signals,omitzero"` // that were sent, also those that were taken
+	// Steps is as of the flow's last wait. In a later round it is RoundSteps minus [Round].Spent, and is only for release 1d212f7b,
+	// which adds it to Signals for its limit.
+	Steps   int `json:"steps,omitzero"`
+	Signals int `json:"signals,omitzero"` // that were sent in all rounds, also those that were taken
 	Retries int `json:"retries,omitzero"` // by operators: see [Step].Retries
 
 	// Cancel is a cancellation that was accepted. It is removed if an irreversible step succeeds after all.
@@ -48,6 +44,23 @@ type Head struct {
 	End  *End     `json:"end,omitzero"` // is stored together with the end of the job
 
 	Dismissed *Dismissal `json:"dismissed,omitzero"` // of the signals that were unread at the end
+
+	// Release 1d212f7b drops these fields when it writes the head. That only weakens a limit or a warning until the flow's next wait.
+	RoundSteps   int     `json:"round_steps,omitzero"`  // of a later round, as of its last wait
+	StepBytes    int     `json:"step_bytes,omitzero"`   // see [Step.OwnBytes]; as of the last wait
+	SignalBytes  int     `json:"signal_bytes,omitzero"` // of the signals that the round has
+	HasWaited    bool    `json:"waited,omitzero"`       // in this round
+	Warning      Warning `json:"warning,omitzero"`      // with which the flow is listed
+	IsSizeLogged bool    `json:"size_logged,omitzero"`  // a run has warned that this round is large
+}
+
+// Size returns how much a round has stored, as far as the head knows it.
+func (h Head) Size(round Round) Size {
+	steps := h.Steps
+	if round.IsLater() {
+		steps = h.RoundSteps
+	}
+	return Size{Entries: steps + h.Signals - round.Spent, Bytes: h.StepBytes + h.SignalBytes}
 }
 
 // A Cancellation is a request to undo a flow.
@@ -61,11 +74,22 @@ type Waiting struct {
 	Epoch uint64 `json:"epoch"`
 	For   string `json:"for"` // for operators
 
-	Sleep   string `json:"sleep,omitzero"`   // the name of the step
+	Sleep   string `json:"sleep,omitzero"`   // the key of the step
 	Signal  string `json:"signal,omitzero"`  // the name of the signal
 	Missing int    `json:"missing,omitzero"` // how many children have this epoch as their AwaitedIn, and no outcome
 
-	HeldChild string `json:"held_child,omitzero"` // the step of one of them that is held
+	HeldChild string `json:"held_child,omitzero"` // the key of the step of one of them that is held
+
+	// A First has 1 as Missing if it waits for a child or for several signals. Signal is the first of its Signals. Release 1d212f7b
+	// knows only that one, and drops the list when it writes the head.
+	IsFirst bool     `json:"first,omitzero"`
+	Signals []string `json:"signals,omitzero"`
+}
+
+// MayAwait reports whether a signal can end the wait. If the list of a First is lost, each one can.
+func (w Waiting) MayAwait(signal string) bool {
+	isListLost := w.Signal != "" && w.Missing > 0 && !w.IsFirst
+	return w.Signal == signal || slices.Contains(w.Signals, signal) || isListLost
 }
 
 // A State says how a flow has ended.
@@ -89,8 +113,17 @@ type Outcome struct {
 	Result  json.RawMessage `json:"result,omitzero"` // nil for steps that have none, such as sleeps
 	Failure *Failure        `json:"failure,omitzero"`
 
-	Signal   int    `json:"signal,omitzero"`   // the position of the signal that an Await has taken
+	Signal   int    `json:"signal,omitzero"`   // the position of the signal that an Await or a First has taken
 	Operator string `json:"operator,omitzero"` // who has given the outcome by hand
+
+	// Winner is that of a First. If it is a child, the step of that child has the result or the error.
+	Winner Source `json:"winner,omitzero"`
+}
+
+// A Source is a signal or a child that a First waits for. One of its fields is set.
+type Source struct {
+	Signal string `json:"signal,omitzero"`
+	Child  string `json:"child,omitzero"` // the name of the step that has started it
 }
 
 // A Failure is a final error.
@@ -128,15 +161,21 @@ const (
 	KindSince Kind = "Since"
 	KindChild Kind = "StartChild"
 	KindWait  Kind = "Wait"
+	KindFirst Kind = "First"
+
+	KindContinue Kind = "Continue" // only of [ContinuedName]
 )
 
 // A Step is one step or undo. It is open until it has an outcome. After that only an operator can replace it, and only if an
 // operator has given it and the flow could not read it.
 type Step struct {
-	Name     string `json:"-"`
+	Name     string `json:"-"` // in its round: see [Step.Key]
+	Round    int    `json:"-"` // from 1
 	Kind     Kind   `json:"kind"`
-	Position int    `json:"position,omitzero"` // in the history, from 1; 0 for an undo
+	Position int    `json:"position,omitzero"` // in its round, from 1; 0 for an undo
 	Of       string `json:"of,omitzero"`       // the name of the signal, or of the child's flow
+
+	Sources []Source `json:"sources,omitzero"` // of a First, as of its last write
 
 	// These only change from false to true, while the step is open.
 	HasUndo        bool `json:"undo,omitzero"`
@@ -163,10 +202,10 @@ type Step struct {
 	Doubt string `json:"doubt,omitzero"`
 	// Mistake is the reason of the hold after a step has begun inside the last attempt of a Call. That attempt does not count.
 	Mistake string `json:"mistake,omitzero"`
-	// Misfit is the position of a signal that an open Await can't read. An operator's outcome takes its place.
+	// Misfit is the position of a signal that an open Await or First can't read. An operator's outcome takes its place.
 	Misfit int `json:"misfit,omitzero"`
 
-	Until   time.Time `json:"until,omitzero"` // the end of a sleep, or the timeout of an Await; for a Step, see [KeyLifetime]
+	Until   time.Time `json:"until,omitzero"` // the end of a sleep, or the timeout of an Await or a First; for a Step, see [KeyLifetime]
 	Child   *Child    `json:"child,omitzero"`
 	Outcome *Outcome  `json:"outcome,omitzero"` // for a child, a copy of how it has ended
 
@@ -240,105 +279,9 @@ type Signal struct {
 
 	MayBeUnread bool `json:"may_be_unread,omitzero"` // as its sender has declared it
 
-	At time.Time `json:"-"`
+	Key string    `json:"-"` // see [SignalKey]
+	At  time.Time `json:"-"`
 }
 
 // SignalKey returns the name in the key of a signal's receipt. Erasure keeps that key, so it does not show the id.
 func SignalKey(name, id string) string { return digest.Of("countersign/flow-signal/v1", name, id)[:32] }
-
-// A History is all that is stored of a flow.
-type History struct {
-	Head
-	Steps    []Step   // by position, and then the undos in the order in which they were written
-	Signals  []Signal // by position
-	Closings []Closing
-
-	IsErased bool // what is left has no content, and is not in the other fields
-}
-
-// Decode returns the history among the receipts of a flow's job. It fails if one of them is damaged.
-func Decode(receipts []receipt.Receipt) (History, error) {
-	var h History
-	calls := jobstep.ByName(receipts)
-	for _, r := range receipts {
-		kind, name, _ := jobstep.Parse(r.Key.Effect)
-		if !kind.IsOfFlow() {
-			continue
-		}
-		if len(r.Response) == 0 {
-			h.IsErased = true
-			continue
-		}
-		if err := h.add(kind, r, calls[name]); err != nil {
-			return History{}, err
-		}
-	}
-	slices.SortFunc(h.Steps, compareSteps)
-	h.markClosingSteps()
-	slices.SortFunc(h.Signals, func(a, b Signal) int { return cmp.Compare(a.Position, b.Position) })
-	return h, nil
-}
-
-func (h *History) add(kind jobstep.Kind, r receipt.Receipt, call jobstep.Step) (err error) {
-	switch kind { //nolint:exhaustive // only those of flows come here
-	case jobstep.FlowHead:
-		h.Head, err = DecodeHead(r)
-	case jobstep.FlowSignal:
-		var signal Signal
-		signal, err = DecodeSignal(r)
-		h.Signals = append(h.Signals, signal)
-	case jobstep.FlowClosing:
-		var closing Closing
-		closing, err = DecodeClosing(r)
-		h.Closings = append(h.Closings, closing)
-	case jobstep.FlowStep:
-		var step Step
-		step, err = DecodeStep(r)
-		h.Steps = append(h.Steps, step.WithCall(call))
-	}
-	return err
-}
-
-// WithCall adds what package ack has stored for the step. That stores the result of a call together with its evidence, and the
-// step's own receipt needs no further write.
-func (s Step) WithCall(call jobstep.Step) Step {
-	s.Call = call
-	if s.Outcome == nil && call.Result != nil {
-		s.Outcome = &Outcome{Result: call.Result}
-		s.At = call.At
-	}
-	return s
-}
-
-func compareSteps(a, b Step) int {
-	place := func(s Step) int { return cmp.Or(s.Position, MaxEntries+1) }
-	return cmp.Or(cmp.Compare(place(a), place(b)), cmp.Compare(a.Epoch, b.Epoch), a.At.Compare(b.At), strings.Compare(a.Name, b.Name))
-}
-
-// DecodeHead reads a receipt of the kind [jobstep.FlowHead] that is not erased.
-func DecodeHead(r receipt.Receipt) (h Head, err error) {
-	err = decode(r, &h)
-	return h, err
-}
-
-// DecodeStep reads a receipt of the kind [jobstep.FlowStep] that is not erased.
-func DecodeStep(r receipt.Receipt) (Step, error) {
-	_, name, _ := jobstep.Parse(r.Key.Effect)
-	s := Step{Name: name, At: r.RecordedAt, Epoch: r.Epoch}
-	err := decode(r, &s)
-	return s, err
-}
-
-// DecodeSignal reads a receipt of the kind [jobstep.FlowSignal] that is not erased.
-func DecodeSignal(r receipt.Receipt) (Signal, error) {
-	s := Signal{At: r.RecordedAt}
-	err := decode(r, &s)
-	return s, err
-}
-
-func decode[T Head | Step | Signal | Closing | UnreadEntry](r receipt.Receipt, into *T) error {
-	if err := json.Unmarshal(r.Response, into); err != nil {
-		return fmt.Errorf("the entry %.80q in the history of flow %s is damaged: %w", r.Key.Effect, r.Key.Occurrence, err)
-	}
-	return nil
-}

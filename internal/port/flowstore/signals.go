@@ -1,16 +1,12 @@
 package flowstore
 
 import (
-	"fmt"
 	"log/slog"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -20,7 +16,7 @@ import (
 // Without a Step, the signal is open again, because the code has changed that wait into a plain one.
 type Closing struct {
 	Signal string `json:"signal"`
-	Step   string `json:"step"`
+	Step   string `json:"step"` // its key
 }
 
 // ClosingKey returns the name in the key of a closing's receipt. Erasure keeps that key, so it does not show the signal's name.
@@ -41,11 +37,11 @@ func (h *History) markClosingSteps() {
 		isClosing[closing.Step] = true
 	}
 	for i, step := range h.Steps {
-		h.Steps[i].IsClosing = isClosing[step.Name]
+		h.Steps[i].IsClosing = isClosing[step.Key()]
 	}
 }
 
-// IsAfterDeadline reports whether a signal that was sent at this time is too late for an Await.
+// IsAfterDeadline reports whether a signal that was sent at this time is too late for an Await or a First.
 func (s Step) IsAfterDeadline(sent time.Time) bool { return !s.Until.IsZero() && sent.After(s.Until) }
 
 // Untaken returns the signals that no step has taken, in the order of the history.
@@ -70,6 +66,25 @@ func (h History) Unread() []Signal {
 	return slices.DeleteFunc(h.Untaken(), func(s Signal) bool { return s.MayBeUnread })
 }
 
+// Overlooked returns the signals of an unfinished flow that a dismissal deletes: see [Round.Overlooks]. Those that were not declared as
+// ones that may be left unread need attention.
+func (h History) Overlooked() []Signal {
+	return slices.DeleteFunc(h.Untaken(), func(s Signal) bool { return !h.Round.Overlooks(s) })
+}
+
+// AwaitedSignals returns the names of the signals that the step waits for, or has waited for.
+func (s Step) AwaitedSignals() (names []string) {
+	if s.Kind == KindAwait {
+		return []string{s.Of}
+	}
+	for _, source := range s.Sources {
+		if source.Signal != "" {
+			names = append(names, source.Signal)
+		}
+	}
+	return names
+}
+
 // A Dismissal says that an operator has dealt with the unread signals of a flow.
 type Dismissal struct {
 	Operator string    `json:"operator"`
@@ -77,7 +92,7 @@ type Dismissal struct {
 	At       time.Time `json:"at"`
 }
 
-// Unread is a flow that has ended with unread signals.
+// Unread is a flow that has ended with unread signals, or that goes on with overlooked ones.
 type Unread struct {
 	Flow    Ref
 	Signals int
@@ -85,47 +100,28 @@ type Unread struct {
 
 // LogUnread says that a flow has ended with unread signals. log names the flow, and signals has the name of each one.
 func LogUnread(log *slog.Logger, signals []string) {
-	const mostNamed = 8
-	names := slices.Compact(slices.Sorted(slices.Values(signals)))
-	log.Warn("flow: a flow has ended with unread signals", "unread", len(signals), "signals", strings.Join(names[:min(len(names), mostNamed)], ", "))
+	log.Warn("flow: a flow has ended with unread signals", "unread", len(signals), "signals", someNames(signals))
 }
 
-// An UnreadEntry lists a flow that has ended with unread signals, until an operator dismisses them. It is a receipt whose key has a
-// reserved name in the place of a job's id, so the entries of one trigger are one range, in the order of their jobs' numbers.
+// LogOverlooked says that a whole round has not waited for some signals. log names the flow, and signals has the name of each one.
+func LogOverlooked(log *slog.Logger, signals []string) {
+	log.Warn("flow: a flow has unread signals for which a whole round has not waited", "unread", len(signals), "signals", someNames(signals))
+}
+
+func someNames(signals []string) string {
+	const mostNamed = 8
+	names := slices.Compact(slices.Sorted(slices.Values(signals)))
+	return strings.Join(names[:min(len(names), mostNamed)], ", ")
+}
+
+// An UnreadEntry lists a flow with unread signals, until an operator dismisses them or the flow takes them.
 //
 // An entry is only a hint. Release 1d212f7b writes none when it ends a flow, and leaves it when it prunes or erases one.
 type UnreadEntry struct {
 	Signals int `json:"signals"`
 }
 
-const (
-	unreadPrefix = ReservedPrefix + "unread:"
-	unreadEffect = "countersign/unread/"
-)
-
-// UnreadKey returns the key of a flow's [UnreadEntry]. number and job are those of its job.
-func UnreadKey(scope countersign.Scope, trigger string, number uint64, job string) receipt.Key {
-	return receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: unreadPrefix + trigger, Effect: fmt.Sprintf("%s%020d/%s", unreadEffect, number, job)}
-}
-
-// ParseUnreadKey is the inverse of [UnreadKey]. isEntry is false for other keys.
-func ParseUnreadKey(key receipt.Key) (number uint64, job string, isEntry bool) {
-	rest, isReserved := strings.CutPrefix(key.Effect, unreadEffect)
-	if !isReserved || !strings.HasPrefix(key.Occurrence, unreadPrefix) {
-		return 0, "", false
-	}
-	digits, job, _ := strings.Cut(rest, "/")
-	number, err := strconv.ParseUint(digits, 10, 64)
-	return number, job, err == nil
-}
-
-// IsUnreadKey reports whether a key is that of an [UnreadEntry].
-func IsUnreadKey(key receipt.Key) bool {
-	_, _, isEntry := ParseUnreadKey(key)
-	return isEntry
-}
-
-// DecodeUnreadEntry reads a receipt that has such a key.
+// DecodeUnreadEntry reads a receipt of the list [ListOfUnread].
 func DecodeUnreadEntry(r receipt.Receipt) (e UnreadEntry, err error) {
 	err = decode(r, &e)
 	return e, err

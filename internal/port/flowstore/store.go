@@ -2,8 +2,10 @@ package flowstore
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -15,14 +17,24 @@ import (
 
 // A Store keeps flows. It is that of a database or of a transaction. A request that writes can be repeated after an unknown outcome.
 type Store interface {
-	// Read returns the receipts of a flow, and the store's time.
-	Read(ctx context.Context, scope countersign.Scope, job string) ([]receipt.Receipt, time.Time, error)
+	// Read returns the receipts of a flow's current round, and the store's time. There can be some of ended rounds among them.
+	Read(ctx context.Context, scope countersign.Scope, lease occurrence.Lease) ([]receipt.Receipt, time.Time, error)
+
+	// ReadClosed returns those of the signals that ended rounds have closed. The caller must apply [Round.Keeps].
+	ReadClosed(ctx context.Context, flow Ref, signals []string) ([]Closed, error)
+
+	// ReadStatus returns the status of a flow, or nil if its handler has set none.
+	ReadStatus(ctx context.Context, flow Ref) (*Status, error)
 
 	// EachUnfinished calls visit for the flows of a trigger that are unfinished when it begins. scope can be an event store.
 	EachUnfinished(ctx context.Context, scope countersign.Scope, trigger string, visit func(Stored) error) error
 
-	// Update is the only request of the worker that runs a flow. It is refused with the queue's error unless the lease holds.
+	// Update is the request of the worker that runs a flow. It is refused with the queue's error unless the lease holds.
 	Update(ctx context.Context, req Update) (Updated, error)
+
+	// DeletePreviousRound deletes a batch of the round before the current one, under the worker's lease. The first request has no
+	// cursor, and the last one returns none. A worker does this before it ends a later round, so a flow has two rounds at most.
+	DeletePreviousRound(ctx context.Context, flow Ref, lease occurrence.Lease, cursor string) (next string, err error)
 
 	// Send stores a signal. It wakes the flow if that waits for the signal, or has now reached its limit and waits for another one.
 	Send(ctx context.Context, req Send) (isDuplicate bool, err error)
@@ -37,10 +49,11 @@ type Store interface {
 	// GiveOutcome ends an open step or undo for an operator, and wakes the flow.
 	GiveOutcome(ctx context.Context, req GiveOutcome) error
 
-	// Dismiss takes a flow off the list of those with unread signals. Its history keeps them.
+	// Dismiss takes a flow off the list of those with unread signals. If it has ended, its history keeps them. Otherwise
+	// its overlooked signals are deleted.
 	Dismiss(ctx context.Context, req Dismiss) error
 
-	// ListUnread returns the flows that have ended with unread signals, and are not dismissed. scope can be an event store.
+	// ListUnread returns the flows with unread signals that are not dismissed. scope can be an event store.
 	ListUnread(ctx context.Context, scope countersign.Scope) ([]Unread, error)
 
 	// AwaitEnd blocks until a flow has ended.
@@ -106,7 +119,7 @@ func CheckName(name string) error {
 
 // Stored is a flow with its input and its history.
 type Stored struct {
-	Job occurrence.Occurrence // with its receipts
+	Job occurrence.Occurrence // with the receipts of [Store.Read]
 	Now time.Time
 }
 
@@ -114,6 +127,7 @@ type Stored struct {
 type Update struct {
 	Flow  Ref
 	Lease occurrence.Lease
+	Round int // that the run has read
 
 	// IsIrreversible says that the run knows of an irreversible step that has succeeded.
 	IsIrreversible bool
@@ -129,6 +143,11 @@ type Update struct {
 	Known Knowledge
 	// Start is the child of the step.
 	Start *Start
+	// TakesOverlooked says that the step takes a signal which an operator can have dismissed. Then the update is refused.
+	TakesOverlooked bool
+
+	// Status replaces the stored one.
+	Status *Status
 
 	// Closings are those of stored steps, and those that open a signal again. A Step that is closing needs none, and overrules them.
 	Closings []Closing
@@ -159,8 +178,8 @@ type Start struct {
 	LimitKey string // empty is that of the parent
 }
 
-// A Release ends a run. At most one of End, IsHeld, Delay, IsSleep, Signal and Children is set, but Signal can go with IsHeld.
-// With none, the flow is due at once.
+// A Release ends a run. At most one of End, Continue, IsHeld, Delay, IsSleep, IsFirst, Signal and Children is set, but Signal can go
+// with IsHeld, and Signal and Children with IsFirst. With none, the flow is due at once.
 //
 // The flow is also due at once if the run has missed something: a cancellation, a signal, or the end of a child.
 type Release struct {
@@ -169,13 +188,20 @@ type Release struct {
 	Signals   int
 	Steps     int
 	Taken     int // how many signals its steps have taken
+	Spent     int // see [Round]
+
+	StepBytes    int // see [Head]
+	SignalBytes  int
+	IsSizeLogged bool
 
 	End      *End
+	Continue []byte        // the input of the next round
 	IsHeld   bool          // Error is the reason
 	Delay    time.Duration // until the next attempt of a step
 	IsSleep  bool          // until the Until of the update's step
 	Signal   string        // or until the Until of the update's step, if it has one
-	Children []string      // the names of their steps
+	Children []string      // the keys of their steps
+	IsFirst  bool          // until one of the Sources of the update's step has come, or until its Until
 
 	For   string // what the flow waits for, for operators
 	Error string // becomes the job's LastError
@@ -194,16 +220,43 @@ type Updated struct {
 	IsRefused bool
 
 	Unread []string // the names of the signals that the flow has left unread, if the update has ended it
+	// Overlooked has the names of the signals that need attention since the update has ended a round.
+	Overlooked []string
 }
 
-// Send is the request of [Store.Send].
+// Send is the request of [Store.Send]. With an operator, it is listed in the audit log.
 type Send struct {
 	Flow  Ref
 	Name  string
 	ID    string // of the signal
-	Value []byte
+	Value []byte // JSON
 
 	MayBeUnread bool
+
+	Operator, Reason string
+}
+
+// Check returns the first error in the request.
+func (s Send) Check() error {
+	if err := s.Flow.Check(); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentityWithin("signal's name", s.Name, jobstep.MaxNameBytes); err != nil {
+		return err
+	}
+	if err := countersign.CheckIdentity("signal's id", s.ID); err != nil {
+		return err
+	}
+	if len(s.Value) > MaxValueBytes {
+		return &countersign.LimitError{Field: "signal", Unit: "bytes", Limit: MaxValueBytes, Actual: int64(len(s.Value))}
+	}
+	if !json.Valid(slices.Concat([]byte("[["), s.Value, []byte("]]"))) || !json.Valid(s.Value) { // an outcome has it two levels deep
+		return &countersign.MalformedError{Field: "signal", Reason: "is not JSON, or is nested too deeply"}
+	}
+	if s.Operator == "" {
+		return nil
+	}
+	return occurrence.CancelOccurrence{Scope: s.Flow.Scope, ID: s.Flow.Job(), Operator: s.Operator, Reason: s.Reason}.Check()
 }
 
 // Cancel is the request of [Store.Cancel]. With an operator, it is listed in the audit log.
@@ -215,7 +268,7 @@ type Cancel struct {
 // GiveOutcome is the request of [Store.GiveOutcome].
 type GiveOutcome struct {
 	Flow    Ref
-	Step    string  // as it is stored
+	Step    string  // its key, or its name in the current round
 	Outcome Outcome // with its operator
 	Reason  string
 }
@@ -233,7 +286,7 @@ type Problem int
 const (
 	Unknown       Problem = iota // there is no such flow
 	TooLate                      // for a signal, a cancellation or an outcome
-	NoResult                     // the flow has ended, and AwaitEnd can't say how
+	NoResult                     // the flow has ended, and AwaitEnd can't say how, or its status is gone
 	NotOpen                      // the step can't get this outcome
 	NothingUnread                // there is nothing to dismiss
 )

@@ -102,7 +102,7 @@ func giveOutcome(ctx context.Context, v *record.View, d Decision, names []string
 
 // undoOrStep returns the stored name of a step's undo if that has begun, and otherwise that of the step.
 func (f reachedFlow) undoOrStep(ctx context.Context, step string) (string, error) {
-	receipts, _, err := f.store.Read(ctx, f.job.Scope, f.job.ID)
+	receipts, _, err := f.store.Read(ctx, f.job.Scope, occurrence.Lease{ID: f.job.ID, Epoch: f.job.Epoch})
 	if err != nil {
 		return "", err
 	}

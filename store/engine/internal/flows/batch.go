@@ -41,6 +41,8 @@ type batch struct {
 	starts []start
 	acts   []driver.Write
 
+	laterReads []*driver.Read // of operations, in step 4
+
 	// These are about the operation that is being decided.
 	hasWrites bool
 	notices   []string
@@ -61,16 +63,19 @@ type openFlow struct {
 	head     flowstore.Head
 	damage   error // of a receipt that can't be decoded
 
+	round     flowstore.Round             // the first one, unless it was asked for
+	overtaken *flowstore.Cancellation     // known with the whole history
+	closed    map[string]flowstore.Closed // by earlier rounds; by the names of the signals that were asked for
+
 	asked    []receipt.Key // besides the head
 	asksHead bool
-	asksAll  bool
-	receipts map[string]receipt.Receipt // by effect: those that were found, and those that will be written
-	steps    map[string]*flowstore.Step
+	receipts map[string]receipt.Receipt // by effect: those that were found, and new signals
+	steps    map[string]*flowstore.Step // by key
 
-	needsHistory bool               // asksAll is set once that is read
+	needsHistory bool               // that of the current round
 	hasSender    bool               // an operation sends it a signal
-	signals      []flowstore.Signal // all of them if asksAll is set, and otherwise those that the batch adds
-	closings     map[string]string  // the names of the closing steps, by those of their signals
+	signals      []flowstore.Signal // all of the round with its history, and otherwise those that the batch adds
+	closings     map[string]string  // the keys of the closing steps, by the names of their signals
 
 	awaited  []string                        // the steps whose children it is about to wait for
 	children map[uint64]schema.OccurrenceRow // the jobs of those that have no outcome, by number
@@ -81,8 +86,7 @@ type openFlow struct {
 	changedSteps    map[string]bool
 	changedClosings map[string]bool
 	newSignals      []receipt.Receipt
-	newUnread       int  // how many signals it has left unread by ending in this batch
-	isDismissed     bool // in this batch
+	changes         map[receipt.Key]*change // of other receipts
 }
 
 // A start is a child to record.
@@ -148,7 +152,7 @@ func (b *batch) open(scope countersign.Scope, id string, number uint64) *openFlo
 func (b *batch) lock(scope countersign.Scope, id string, number uint64) *openFlow {
 	f := b.byID[id]
 	if f == nil {
-		f = &openFlow{scope: scope, id: id}
+		f = &openFlow{scope: scope, id: id, round: flowstore.FirstRound()}
 		b.byID[id] = f
 		b.flows = append(b.flows, f)
 		b.drops.Add(jobstep.Namespace(scope))
@@ -168,7 +172,22 @@ func (f *openFlow) askFor(kind jobstep.Kind, name string) {
 	f.asked = append(f.asked, f.key(kind, name))
 }
 
+func (f *openFlow) askForRound() { f.askFor(jobstep.FlowRound, flowstore.HeadName) }
+
+// askForHistory needs the flow's round, unless that is known to be the first.
 func (f *openFlow) askForHistory() { f.needsHistory = true }
+
+// openWithHistory asks for a flow's job, and for the whole history of its current round.
+func (b *batch) openWithHistory(scope countersign.Scope, id string, number uint64) *openFlow {
+	f := b.open(scope, id, number)
+	f.askForRound()
+	f.askForHistory()
+	return f
+}
+
+func (f *openFlow) inboxKey(signal flowstore.Signal) receipt.Key {
+	return f.key(jobstep.FlowInbox, flowstore.InboxKey(signal.Position))
+}
 
 func (f *openFlow) key(kind jobstep.Kind, name string) receipt.Key {
 	return jobstep.Key(f.scope, f.id, kind, name)
@@ -201,8 +220,8 @@ func (b *batch) putJob(f *openFlow, job queuerules.Item) {
 
 func (b *batch) putStep(f *openFlow, step *flowstore.Step) {
 	b.hasWrites = true
-	txn.Put(&f.steps, step.Name, step)
-	txn.Put(&f.changedSteps, step.Name, true)
+	txn.Put(&f.steps, step.Key(), step)
+	txn.Put(&f.changedSteps, step.Key(), true)
 }
 
 func (b *batch) notify(notice string) {

@@ -72,12 +72,12 @@ func (b *batch) read(ctx context.Context, tx driver.Tx) error {
 			return err
 		}
 		jobs, locked := b.findJobs(keys, numbers)
-		some, all := b.findReceipts()
+		receipts := b.findReceipts()
 		queues := table.Find(schema.QueueByScope)
 		if checksKeys {
 			queues = keys.find()
 		}
-		if err := tx.Read(ctx, &jobs.Read, &queues.Read, &some.Read, &all.Read, b.drops.Read()); err != nil {
+		if err := tx.Read(ctx, &jobs.Read, &queues.Read, &receipts.Read, b.drops.Read()); err != nil {
 			return err
 		}
 		areKeysRight := jobs.Found.Len() == len(b.flows)
@@ -92,10 +92,8 @@ func (b *batch) read(ctx context.Context, tx driver.Tx) error {
 				f.setJob(row)
 			}
 		}
-		for _, read := range []*table.Read[receipt.Receipt]{some, all} {
-			for r := range read.Each {
-				b.byID[r.Key.Occurrence].addReceipt(r)
-			}
+		for r := range receipts.Each {
+			b.byID[r.Key.Occurrence].addReceipt(r)
 		}
 		return b.readChildren(ctx, tx)
 	}
@@ -147,23 +145,18 @@ func (b *batch) findJobs(keys queueKeys, numbers map[[32]byte]uint64) (*table.Re
 	return jobs, locked
 }
 
-// findReceipts returns the reads for single receipts, and for whole histories.
-func (b *batch) findReceipts() (some, all *table.Read[receipt.Receipt]) {
-	some = table.Find(receiptByKey)
-	all = table.Find(schema.EffectReceiptsOf)
+// findReceipts returns the read for single receipts.
+func (b *batch) findReceipts() *table.Read[receipt.Receipt] {
+	receipts := table.Find(receiptByKey)
 	for _, f := range b.flows {
-		if f.asksAll {
-			all.Add(historyOf(f.scope, f.id))
-			continue
-		}
 		if f.asksHead {
-			some.Add(receipt.Receipt{Key: f.key(jobstep.FlowHead, flowstore.HeadName)})
+			receipts.Add(receipt.Receipt{Key: f.key(jobstep.FlowHead, flowstore.HeadName)})
 		}
 		for _, key := range f.asked {
-			some.Add(receipt.Receipt{Key: key})
+			receipts.Add(receipt.Receipt{Key: key})
 		}
 	}
-	return some, all
+	return receipts
 }
 
 func (f *openFlow) setJob(row schema.OccurrenceRow) {
@@ -187,39 +180,55 @@ func (f *openFlow) addReceipt(r receipt.Receipt) {
 	case kind == jobstep.FlowStep:
 		var step flowstore.Step
 		step, err = flowstore.DecodeStep(r)
-		txn.Put(&f.steps, step.Name, &step)
+		txn.Put(&f.steps, step.Key(), &step)
 	case kind == jobstep.FlowClosing:
 		var closing flowstore.Closing
 		closing, err = flowstore.DecodeClosing(r)
 		txn.Put(&f.closings, closing.Signal, closing.Step)
-	case kind == jobstep.FlowSignal && f.asksAll:
-		signal, _ := flowstore.DecodeSignal(r) // a damaged one counts as unread
-		f.signals = append(f.signals, signal)
+	case kind == jobstep.FlowRound:
+		f.round, err = flowstore.DecodeAs[flowstore.Round](r)
+	case kind == jobstep.FlowClosed:
+		var closed flowstore.Closed
+		closed, err = flowstore.DecodeAs[flowstore.Closed](r)
+		txn.Put(&f.closed, closed.Signal, closed)
+	case kind == jobstep.FlowOvertaken:
+		f.overtaken = new(flowstore.Cancellation)
+		*f.overtaken, err = flowstore.DecodeAs[flowstore.Cancellation](r)
 	}
 	if err != nil {
 		f.damage = &store.UnusableError{Reason: "a flow's history can't be read", Err: err}
 	}
 }
 
-// readHistories reads the whole histories that operations have asked for after the first read.
+// readHistories reads the whole histories that operations have asked for, and their further reads.
 func (b *batch) readHistories(ctx context.Context, tx driver.Tx) error {
-	all := table.Find(schema.EffectReceiptsOf)
+	var reads []*roundRead
 	for _, f := range b.flows {
-		if f.needsHistory && !f.asksAll && f.exists() {
-			f.asksAll = true
-			all.Add(historyOf(f.scope, f.id))
+		if f.needsHistory && f.exists() {
+			reads = append(reads, &roundRead{scope: f.scope, job: f.id, round: f.round.Number})
 		}
 	}
-	if all.LookUps.Len() == 0 {
+	if len(reads) == 0 && len(b.laterReads) == 0 {
 		return nil
 	}
-	if err := tx.Read(ctx, &all.Read); err != nil {
+	if err := readRounds(ctx, tx, reads, b.laterReads...); err != nil {
 		return err
 	}
-	for r := range all.Each {
-		b.byID[r.Key.Occurrence].addReceipt(r)
+	for _, read := range reads {
+		b.byID[read.job].addHistory(read.receipts)
 	}
 	return nil
+}
+
+func (f *openFlow) addHistory(receipts []receipt.Receipt) {
+	for _, r := range receipts {
+		f.addReceipt(r)
+		kind, _, _ := jobstep.Parse(r.Key.Effect)
+		if kind == jobstep.FlowSignal && len(r.Response) > 0 && !flowstore.IsTakenSignal(r) {
+			signal, _ := flowstore.DecodeSignal(r) // a damaged one counts as unread
+			f.signals = append(f.signals, signal)
+		}
+	}
 }
 
 // readChildren reads the jobs of the unfinished children that flows are about to wait for. It does not lock them: a child that ends

@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"maps"
@@ -14,7 +15,37 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
+
+// A change writes or deletes a receipt, whether that exists or not.
+type change struct {
+	receipt.Receipt
+	isDeleted bool
+	err       error // if its content can't be encoded
+}
+
+func putReceipt[T flowstore.Content](b *batch, f *openFlow, key receipt.Key, content *T) {
+	r, err := newReceipt(key, f.job.Epoch, b.now, content)
+	b.change(f, &change{Receipt: r, err: err})
+}
+
+func (b *batch) putText(f *openFlow, key receipt.Key, text []byte) {
+	b.change(f, &change{Receipt: receiptOfText(key, f.job.Epoch, b.now, text)})
+}
+
+func (b *batch) deleteReceipt(f *openFlow, key receipt.Key) {
+	b.change(f, &change{Receipt: receipt.Receipt{Key: key}, isDeleted: true})
+}
+
+func (b *batch) change(f *openFlow, c *change) {
+	b.hasWrites = true
+	txn.Put(&f.changes, c.Key, c)
+}
+
+func compareKeys(x, y receipt.Key) int {
+	return cmp.Or(cmp.Compare(x.Occurrence, y.Occurrence), cmp.Compare(x.Effect, y.Effect))
+}
 
 // write is step 6 of a batch.
 func (b *batch) write(ctx context.Context, tx driver.Tx) error {
@@ -23,7 +54,7 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 	}
 	added := table.Insert(schema.EffectReceiptTable)
 	replaced := table.Put(schema.EffectReceiptTable)
-	dismissed := table.Delete(schema.EffectReceiptTable)
+	var deleted []receipt.Receipt
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 	completed := table.Update(schema.OccurrenceTable, jobqueue.CompleteOccurrence)
 	ended := map[string][]schema.OccurrenceRow{} // those with an order key, by event store
@@ -42,11 +73,15 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 		for _, r := range f.newSignals {
 			added.Add(r)
 		}
-		switch {
-		case f.isDismissed:
-			dismissed.Add(UnreadEntry(f.job))
-		case f.newUnread > 0:
-			replaced.Add(f.newUnreadEntry(b.now))
+		for _, key := range slices.SortedFunc(maps.Keys(f.changes), compareKeys) {
+			switch c := f.changes[key]; {
+			case c.err != nil:
+				return c.err
+			case c.isDeleted:
+				deleted = append(deleted, c.Receipt)
+			default:
+				replaced.Add(c.Receipt)
+			}
 		}
 		if !f.isJobChanged {
 			continue
@@ -64,7 +99,11 @@ func (b *batch) write(ctx context.Context, tx driver.Tx) error {
 			ended[f.scope.EventStore] = append(ended[f.scope.EventStore], row)
 		}
 	}
-	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, dismissed.Write, moved.Write, completed.Write)...); err != nil {
+	if err := jobqueue.DeleteCalls(ctx, tx, deleted); err != nil {
+		return err
+	}
+	gone := table.Delete(schema.EffectReceiptTable, deleted...)
+	if err := tx.Write(ctx, append(b.acts, added.Write, replaced.Write, gone.Write, moved.Write, completed.Write)...); err != nil {
 		return err
 	}
 	for eventStore, rows := range ended {
@@ -116,7 +155,11 @@ func (f *openFlow) changedReceipts(now time.Time) (changed []receipt.Receipt, er
 	return append(changed, head), err
 }
 
-func newReceipt[T flowstore.Head | flowstore.Step | flowstore.Signal | flowstore.Closing | flowstore.UnreadEntry](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
+func newReceipt[T flowstore.Content](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
 	text, err := json.Marshal(content)
-	return receipt.Receipt{Key: key, Outcome: receipt.NoEvents, Epoch: epoch, RecordedAt: at, Response: text}, err
+	return receiptOfText(key, epoch, at, text), err
+}
+
+func receiptOfText(key receipt.Key, epoch uint64, at time.Time, text []byte) receipt.Receipt {
+	return receipt.Receipt{Key: key, Outcome: receipt.NoEvents, Epoch: epoch, RecordedAt: at, Response: text}
 }

@@ -47,7 +47,7 @@ type cancel struct {
 }
 
 func (c *cancel) ask(b *batch) {
-	b.open(c.Flow.Scope, c.job, 0).asksAll = true
+	b.openWithHistory(c.Flow.Scope, c.job, 0)
 	b.openParent(c.Flow.Scope, c.Flow.ID)
 }
 
@@ -75,6 +75,9 @@ func (c *cancel) decide(b *batch) error {
 	}
 	b.cancel(f, c.Cancellation)
 	c.isAccepted = true
+	if f.hasOpenIrreversibleStep() { // release 1d212f7b can store its outcome, and then drops the cancellation from the head
+		b.keepOvertaken(f, c.Cancellation)
+	}
 	if c.Operator != "" {
 		b.acts = append(b.acts, acts.Record(b.now, c.Operator, c.Reason, "undo", countersign.NewSubject(countersign.JobSubject, f.id)))
 	}
@@ -88,6 +91,15 @@ func (f *openFlow) hasIrreversibleCall() bool {
 	calls := f.calls()
 	for name, step := range f.steps {
 		if step.IsIrreversible && step.Outcome == nil && calls[name].State == jobstep.Done {
+			return true
+		}
+	}
+	return false
+}
+
+func (f *openFlow) hasOpenIrreversibleStep() bool {
+	for _, step := range f.steps {
+		if step.IsIrreversible && step.Outcome == nil {
 			return true
 		}
 	}
@@ -131,9 +143,19 @@ func (b *batch) cancel(f *openFlow, c flowstore.Cancellation) {
 // cancelChild cancels a child for its parent, unless it is too late for that. Before the undoing has begun, the parent asks only for
 // its irreversible children. Of those, it cancels the ones that have never run and have an order key: they have had no effect, and
 // may be waiting for a flow that waits for this parent.
+//
+// A child that has made an irreversible step ends with its round. Otherwise it could continue for ever, while its parent waits.
 func (b *batch) cancelChild(parent, child *openFlow) {
 	mayBeBlocked := child.job.Epoch == 0 && child.job.OrderKey != ""
-	if reasonAgainstCancel(child) == "" && child.damage == nil && (parent.head.Undoing != nil || mayBeBlocked) {
-		b.cancel(child, flowstore.Cancellation{Reason: "its parent is being undone"})
+	if child.damage != nil || (parent.head.Undoing == nil && !mayBeBlocked) {
+		return
+	}
+	c := flowstore.Cancellation{Reason: "its parent is being undone"}
+	switch reasonAgainstCancel(child) {
+	case "":
+		b.cancel(child, c)
+	case reasonIrreversible:
+		b.keepOvertaken(child, c)
+		b.touch(child)
 	}
 }

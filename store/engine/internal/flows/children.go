@@ -22,9 +22,17 @@ const (
 
 // waitForChildren lets a flow wait, unless all its children have ended, or one of them is lost.
 func (b *batch) waitForChildren(f *openFlow, r flowstore.Release) {
-	var waiting flowstore.Waiting
-	hasLostChild := false
-	for _, name := range r.Children {
+	waiting, hasLostChild := b.markAwaited(f, r.Children)
+	if waiting.Missing == 0 || hasLostChild {
+		b.wait(f, b.now, "", r)
+		return
+	}
+	b.waitFor(f, b.nextRecheck(f), waiting, r)
+}
+
+// markAwaited marks those of the steps whose children have no outcome, and returns the wait that counts them.
+func (b *batch) markAwaited(f *openFlow, steps []string) (waiting flowstore.Waiting, hasLostChild bool) {
+	for _, name := range steps {
 		step := f.steps[name]
 		if step == nil || step.Child == nil || step.Outcome != nil || step.Child.AwaitedIn == f.job.Epoch {
 			continue
@@ -39,12 +47,12 @@ func (b *batch) waitForChildren(f *openFlow, r flowstore.Release) {
 			waiting.HeldChild = name
 		}
 	}
-	if waiting.Missing == 0 || hasLostChild {
-		b.wait(f, b.now, "", r)
-		return
-	}
+	return waiting, hasLostChild
+}
+
+func (b *batch) nextRecheck(f *openFlow) time.Time {
 	age := b.now.Sub(schema.TimeOfNumber(f.job.Number))
-	b.waitFor(f, b.now.Add(min(max(age, firstRecheck), longestRecheck)), waiting, r)
+	return b.now.Add(min(max(age, firstRecheck), longestRecheck))
 }
 
 // describe says what a flow waits for.
@@ -52,7 +60,8 @@ func describe(w flowstore.Waiting) string {
 	if w.HeldChild == "" {
 		return w.For
 	}
-	return fmt.Sprintf("%s, of which %.80q is held", w.For, w.HeldChild)
+	_, name := flowstore.ParseStepKey(w.HeldChild)
+	return fmt.Sprintf("%s, of which %.80q is held", w.For, name)
 }
 
 // parentOf returns the unfinished parent of a flow and the step that has started it, or nil.
@@ -94,7 +103,7 @@ func (b *batch) tellParentOfEnd(child *openFlow) {
 		return
 	}
 	rest := *w
-	rest.Missing--
+	rest.Missing = max(rest.Missing-1, 0) // a First counts only one of its children
 	b.changeHead(parent).Wait = &rest
 	if rest.Missing <= 0 {
 		b.wake(parent)
@@ -116,15 +125,17 @@ func (b *batch) noteHeldChild(parent *openFlow, step *flowstore.Step, isHeld boo
 	changed := *w
 	switch {
 	case isHeld && w.HeldChild == "":
-		changed.HeldChild = step.Name
-	case !isHeld && w.HeldChild == step.Name:
+		changed.HeldChild = step.Key()
+	case !isHeld && w.HeldChild == step.Key():
 		changed.HeldChild = ""
 	default:
 		return
 	}
 	b.changeHead(parent).Wait = &changed
 	job := parent.job
-	job.WaitReason = string(jobwait.Children)
+	if w.Signal == "" {
+		job.WaitReason = string(jobwait.Children)
+	}
 	job.WaitsFor = describe(changed)
 	b.putJob(parent, job)
 }

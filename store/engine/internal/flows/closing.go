@@ -1,11 +1,15 @@
 package flows
 
 import (
+	"context"
 	"fmt"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -21,6 +25,30 @@ func (f *openFlow) askForClosing(signal string) {
 	f.askFor(jobstep.FlowClosing, flowstore.ClosingKey(signal))
 }
 
+// ReadClosed implements [flowstore.Store].
+func (s *flowStore) ReadClosed(ctx context.Context, flow flowstore.Ref, signals []string) ([]flowstore.Closed, error) {
+	job := flow.Job()
+	found := table.Find(receiptByKey)
+	for _, signal := range signals {
+		found.Add(receipt.Receipt{Key: jobstep.Key(flow.Scope, job, jobstep.FlowClosed, flowstore.ClosingKey(signal))})
+	}
+	if err := s.handle.DB.Read(ctx, &found.Read); err != nil {
+		return nil, err
+	}
+	var all []flowstore.Closed
+	for r := range found.Each {
+		if len(r.Response) == 0 { // it was erased, so the job has ended
+			continue
+		}
+		closed, err := flowstore.DecodeAs[flowstore.Closed](r)
+		if err != nil {
+			return nil, &store.UnusableError{Reason: "a flow's history can't be read", Err: err}
+		}
+		all = append(all, closed)
+	}
+	return all, nil
+}
+
 // close follows each write of a closing wait.
 func (b *batch) close(f *openFlow, c flowstore.Closing) {
 	if f.closings[c.Signal] != c.Step {
@@ -32,6 +60,9 @@ func (b *batch) close(f *openFlow, c flowstore.Closing) {
 
 // reasonWhyClosed says why a signal can't be sent any more, or is empty. It needs the whole history if the signal has a closing.
 func (f *openFlow) reasonWhyClosed(signal string, now time.Time) string {
+	if closed := f.closed[signal]; f.round.Keeps(closed) {
+		return fmt.Sprintf("a wait in round %d has closed it", closed.Round)
+	}
 	step := f.steps[f.closings[signal]]
 	if step == nil {
 		return ""
@@ -65,7 +96,7 @@ func (f *openFlow) nextSignal(name string) (oldest flowstore.Signal, found bool)
 
 // knownHistory returns the steps and the signals that the batch has, in any order.
 func (f *openFlow) knownHistory() flowstore.History {
-	h := flowstore.History{Signals: f.signals}
+	h := flowstore.History{Round: f.round, Signals: f.signals}
 	if len(h.Signals) == 0 {
 		return h
 	}

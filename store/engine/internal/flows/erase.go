@@ -163,9 +163,9 @@ func (g *generation) add(scope countersign.Scope, m Member, job schema.Occurrenc
 		}
 		return
 	}
-	for _, step := range history.Steps {
+	for _, step := range history.AllSteps() {
 		if step.Child != nil {
-			child := flowstore.Ref{Scope: scope, Name: step.Of, ID: jobstep.ChildID(m.ID, step.Name)}
+			child := flowstore.Ref{Scope: scope, Name: step.Of, ID: jobstep.ChildID(m.ID, step.Key())}
 			g.addChild(m.ID, Member{ID: child.Job(), Number: step.Child.Number})
 		}
 	}

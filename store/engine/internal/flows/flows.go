@@ -7,8 +7,9 @@
 //   - A child ends in the transaction that gives its parent a copy of the outcome. A parent that still has no copy of a child whose
 //     job has ended knows that the child was ended without undoing.
 //   - A flow that ends with unread signals is listed in the same transaction: see unread.go.
-//   - The work of a request does not grow with the history. All of it is read only for a user's cancellation, for operators, for a signal
-//     that a wait closes, for the timeout of that wait, and at an end with signals that were not taken.
+//   - The work of a request does not grow with the history. That of the current round is read only for a user's cancellation, for
+//     operators, for a signal that a wait closes, for the timeout of that wait, for an overlooked signal, at the end of a round, and at
+//     an end with signals that were not taken. Nothing grows with the number of rounds: see read_round.go.
 package flows
 
 import (

@@ -46,11 +46,12 @@ func Follow(ctx context.Context, tx driver.Tx, rows *txn.RowCache, changes []Cha
 
 func (c Change) ask(b *batch) {
 	f := b.open(c.Job.Scope, c.Job.ID, c.Job.Number)
+	f.askForRound()
 	switch c.Kind {
 	case Aborted, Erased:
 		b.openParent(f.scope, c.Job.IdempotencyID)
 	case Woken:
-		f.asksAll = true // only the head knows the name of the sleep
+		f.askForHistory() // only the head knows the name of the sleep
 	case Retried:
 	}
 }
@@ -71,6 +72,7 @@ func (c Change) decide(b *batch) error {
 	}
 	switch c.Kind {
 	case Aborted, Erased:
+		b.deleteReceipt(f, WarningEntry(c.Job).Key)
 		b.loseChild(f)
 		b.notify(EndNotice(f.id))
 	case Retried:

@@ -12,7 +12,6 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
-	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -39,8 +38,8 @@ func checkOutcome(req flowstore.GiveOutcome) error {
 	switch {
 	case result != nil && req.Outcome.Failure != nil:
 		return &countersign.MalformedError{Field: "outcome", Reason: "has both a result and an error"}
-	case len(result) > receipt.MaxResponseBytes:
-		return &countersign.LimitError{Field: "result", Unit: "bytes", Limit: receipt.MaxResponseBytes, Actual: int64(len(result))}
+	case len(result) > flowstore.MaxValueBytes:
+		return &countersign.LimitError{Field: "result", Unit: "bytes", Limit: flowstore.MaxValueBytes, Actual: int64(len(result))}
 	case result != nil && jsonvalue.Check(result, jsonvalue.Limits{}) != nil:
 		return &countersign.MalformedError{Field: "result", Reason: "is not JSON"}
 	case req.Outcome.Failure != nil:
@@ -54,7 +53,7 @@ type giveOutcome struct {
 	job string
 }
 
-func (g *giveOutcome) ask(b *batch) { b.open(g.Flow.Scope, g.job, 0).asksAll = true }
+func (g *giveOutcome) ask(b *batch) { b.openWithHistory(g.Flow.Scope, g.job, 0) }
 
 func (g *giveOutcome) decide(b *batch) error {
 	f := b.byID[g.job]
@@ -69,7 +68,11 @@ func (g *giveOutcome) decide(b *batch) error {
 	if err := b.checkUsable(f); err != nil {
 		return err
 	}
-	step := f.steps[g.Step]
+	round, name := flowstore.ParseStepKey(g.Step)
+	if isNamed := name != g.Step; isNamed && round != f.round.Number {
+		return g.notOpen(fmt.Sprintf("is one of round %d, and the flow is in round %d", round, f.round.Number))
+	}
+	step := f.steps[flowstore.StepKey(f.round.Number, name)]
 	if step == nil {
 		return g.notOpen("does not exist")
 	}
@@ -85,6 +88,9 @@ func (g *giveOutcome) decide(b *batch) error {
 	}
 	outcome := g.Outcome
 	outcome.Signal = step.Misfit
+	if step.Kind == flowstore.KindFirst {
+		outcome.Winner.Signal = f.nameOfSignal(step.Misfit)
+	}
 	step.Outcome = &outcome
 	step.At = b.now
 	step.Epoch = f.job.Epoch
@@ -101,13 +107,24 @@ func (g *giveOutcome) decide(b *batch) error {
 	return nil
 }
 
+// nameOfSignal returns the name of the signal at a position, or "".
+func (f *openFlow) nameOfSignal(position int) string {
+	for _, signal := range f.signals {
+		if signal.Position == position {
+			return signal.Name
+		}
+	}
+	return ""
+}
+
 func (g *giveOutcome) notOpen(reason string) error {
-	return &flowstore.RefusedError{Flow: g.Flow, Problem: flowstore.NotOpen, Reason: fmt.Sprintf("its step %.80q %s", g.Step, reason)}
+	_, name := flowstore.ParseStepKey(g.Step)
+	return &flowstore.RefusedError{Flow: g.Flow, Problem: flowstore.NotOpen, Reason: fmt.Sprintf("its step %.80q %s", name, reason)}
 }
 
 // reasonAgainst says why the step can't get the outcome, or is empty.
 func (g *giveOutcome) reasonAgainst(f *openFlow, step flowstore.Step) string {
-	step = step.WithCall(f.calls()[step.Name])
+	step = step.WithCall(f.calls()[step.Key()])
 	isUndo := flowstore.IsUndo(step.Name)
 	isFailedUndo := isUndo && step.Outcome != nil && step.Outcome.Failure != nil // a child
 	hasResult := step.Kind != flowstore.KindSleep && !isUndo
@@ -122,6 +139,8 @@ func (g *giveOutcome) reasonAgainst(f *openFlow, step flowstore.Step) string {
 		return "is a call that has happened, so it needs a result"
 	case step.Kind == flowstore.KindWait:
 		return "only waits for children: give the outcome to the step that has started a child"
+	case step.Kind == flowstore.KindFirst && step.Misfit == 0 && g.Outcome.Failure == nil:
+		return "waits for several sources, so a result would have no winner: send one of its signals, or give it an error"
 	case step.Outcome == nil && step.Child != nil && !step.Child.IsLost:
 		return "has started a child that is not known to have been ended without undoing"
 	case !hasResult && g.Outcome.Failure != nil:

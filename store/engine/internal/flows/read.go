@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -20,18 +21,40 @@ var jobsInPhase = table.With(jobqueue.JobsInPhase, table.Show("queue_key number 
 // flowsAtOnce is how many histories EachUnfinished reads together.
 const flowsAtOnce = 32
 
+// Most flows have few runs and few receipts. For such a flow, one read gets the history and shows that there is no later round.
+const (
+	fewRuns     = 8
+	fewReceipts = 32
+)
+
 // Read implements [flowstore.Store].
-func (s *flowStore) Read(ctx context.Context, scope countersign.Scope, job string) ([]receipt.Receipt, time.Time, error) {
+func (s *flowStore) Read(ctx context.Context, scope countersign.Scope, lease occurrence.Lease) ([]receipt.Receipt, time.Time, error) {
 	// The time comes first. A run that finds a timeout over must have seen each signal that came before it.
 	now, err := s.handle.DB.Now(ctx)
 	if err != nil {
 		return nil, time.Time{}, err
 	}
-	found := table.Find(schema.EffectReceiptsOf, historyOf(scope, job))
-	if err := s.handle.DB.Read(ctx, &found.Read); err != nil {
+	read := &roundRead{scope: scope, job: lease.ID}
+	round := table.Find(receiptByKey, read.lookUp(jobstep.FlowRound, flowstore.HeadName))
+	few := table.Find(schema.EffectReceiptsOf)
+	few.Limit = fewReceipts
+	mayBeShort := lease.Epoch <= fewRuns
+	if mayBeShort {
+		few.Add(historyOf(scope, lease.ID))
+	}
+	if err := s.handle.DB.Read(ctx, &round.Read, &few.Read); err != nil {
 		return nil, time.Time{}, err
 	}
-	return found.Rows(), now, nil
+	if mayBeShort && few.Found.Len() < few.Limit {
+		return few.Rows(), now, nil
+	}
+	for r := range round.Each {
+		read.round = numberOfRound(r)
+	}
+	if err := readRounds(ctx, s.handle.DB, []*roundRead{read}); err != nil {
+		return nil, time.Time{}, err
+	}
+	return read.receipts, now, nil
 }
 
 func historyOf(scope countersign.Scope, job string) receipt.Receipt {
@@ -79,16 +102,13 @@ func (s *flowStore) visitAll(ctx context.Context, scope countersign.Scope, some 
 		return err
 	}
 	jobs := table.Find(schema.OccurrenceAt, some...)
-	receipts := table.Find(schema.EffectReceiptsOf)
-	for _, row := range some {
-		receipts.Add(historyOf(scope, row.ToItem(scope).ID))
+	ids := make([]string, len(some))
+	for i, row := range some {
+		ids[i] = row.ToItem(scope).ID
 	}
-	if err := s.handle.DB.Read(ctx, &jobs.Read, &receipts.Read); err != nil {
+	byJob, err := ReadCurrentRounds(ctx, s.handle.DB, scope, ids, &jobs.Read)
+	if err != nil {
 		return err
-	}
-	byJob := map[string][]receipt.Receipt{}
-	for r := range receipts.Each {
-		byJob[r.Key.Occurrence] = append(byJob[r.Key.Occurrence], r)
 	}
 	for row := range jobs.Each {
 		if !slices.Contains(jobqueue.Unfinished, row.Phase) {

@@ -19,6 +19,7 @@ const longestWait = 100 * 365 * 24 * time.Hour
 func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) {
 	hasMissedCancel := f.head.Cancel != nil && !r.SawCancel
 	hasMissedSignal := r.Signal != "" && f.head.Signals != r.Signals
+	isGoingForward := f.head.Cancel == nil && f.head.Undoing == nil
 	if step != nil && step.Attempts <= 1 { // earlier failures were those of another step
 		f.job.FailingSince = time.Time{}
 	}
@@ -26,15 +27,25 @@ func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) 
 	case r.End != nil && r.End.State != flowstore.Completed:
 		b.end(f, endOf(f, r.End))
 		return
-	case r.End != nil && f.head.Cancel == nil && f.head.Undoing == nil:
+	case r.End != nil && isGoingForward:
 		b.end(f, r.End)
 		return
-	case r.End != nil, hasMissedCancel, hasMissedSignal:
+	case r.Continue != nil && isGoingForward && f.overtaken != nil:
+		b.changeHead(f).Cancel = f.overtaken
+		b.end(f, f.overtaken.End())
+		return
+	case r.Continue != nil && isGoingForward:
+		b.continueFlow(f, r)
+		b.tellOthersOfRelease(f)
+		return
+	case r.End != nil, r.Continue != nil, hasMissedCancel, hasMissedSignal:
 		b.wait(f, b.now, "", r)
 	case r.IsHeld:
 		b.hold(f, r)
 	case r.IsSleep:
-		b.waitFor(f, step.Until, flowstore.Waiting{Sleep: step.Name}, r)
+		b.waitFor(f, step.Until, flowstore.Waiting{Sleep: step.Key()}, r)
+	case r.IsFirst:
+		b.waitForFirst(f, r, step)
 	case r.Signal != "":
 		b.waitFor(f, cmp.Or(step.Until, b.now.Add(longestWait)), flowstore.Waiting{Signal: r.Signal}, r)
 	case len(r.Children) > 0:
@@ -42,15 +53,37 @@ func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) 
 	default:
 		b.wait(f, b.now.Add(min(r.Delay, longestWait)), r.For, r)
 	}
+	b.noteSize(f, r, step)
+	b.tellOthersOfRelease(f)
+}
+
+func (b *batch) tellOthersOfRelease(f *openFlow) {
+	b.tellParentOfHold(f)
+	b.notify(jobqueue.Notice(f.scope.EventStore))
+}
+
+// noteSize tells senders how large the round is. A run that could not read the history has seen nothing, so no size shrinks.
+func (b *batch) noteSize(f *openFlow, r flowstore.Release, step *flowstore.Step) {
 	steps := r.Steps
 	if step != nil { // the run has not counted one that is new
 		steps = max(steps, step.Position)
 	}
-	if steps > f.head.Steps {
-		b.changeHead(f).Steps = steps
+	head := f.head
+	if f.round.IsLater() {
+		head.RoundSteps = max(head.RoundSteps, steps)
+		head.Steps = head.RoundSteps - f.round.Spent
+	} else {
+		head.Steps = max(head.Steps, steps)
 	}
-	b.tellParentOfHold(f)
-	b.notify(jobqueue.Notice(f.scope.EventStore))
+	head.StepBytes = max(head.StepBytes, r.StepBytes)
+	if r.Spent == f.round.Spent { // else the run has counted signals that were dismissed since
+		head.SignalBytes = max(head.SignalBytes, r.SignalBytes)
+	}
+	head.IsSizeLogged = head.IsSizeLogged || r.IsSizeLogged
+	if head != f.head {
+		*b.changeHead(f) = head
+	}
+	b.changeWarning(f, f.warning())
 }
 
 // wait lets a claimed flow wait until a time. Neither an attempt nor a postponement counts.
@@ -81,6 +114,8 @@ func reasonOf(r flowstore.Release) jobwait.Wait {
 		return jobwait.Signal
 	case len(r.Children) > 0:
 		return jobwait.Children
+	case r.IsFirst:
+		return jobwait.Sleeping
 	}
 	return jobwait.Scheduled // after a failure, its FailingSince comes before that
 }
@@ -89,7 +124,9 @@ func reasonOf(r flowstore.Release) jobwait.Wait {
 func (b *batch) waitFor(f *openFlow, until time.Time, what flowstore.Waiting, r flowstore.Release) {
 	what.Epoch = f.job.Epoch
 	what.For = r.For
-	b.changeHead(f).Wait = &what
+	head := b.changeHead(f)
+	head.Wait = &what
+	head.HasWaited = head.HasWaited || until.After(b.now)
 	b.wait(f, until, describe(what), r)
 }
 
@@ -133,6 +170,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	head := b.changeHead(f)
 	head.End = end
 	head.Wait = nil
+	b.changeWarning(f, flowstore.Warning{})
 
 	job := f.job
 	job.State = occurrence.Completed

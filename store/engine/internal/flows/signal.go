@@ -7,12 +7,13 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/store/engine/internal/acts"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // Send implements [flowstore.Store].
 func (s *flowStore) Send(ctx context.Context, req flowstore.Send) (isDuplicate bool, err error) {
-	if err := txn.CheckCall(ctx, false, req.Flow.Check()); err != nil {
+	if err := txn.CheckCall(ctx, false, req.Check()); err != nil {
 		return false, err
 	}
 	op := &send{Send: req, job: req.Flow.Job()}
@@ -33,6 +34,8 @@ func (s *send) ask(b *batch) {
 	f := b.open(s.Flow.Scope, s.job, 0)
 	f.askFor(jobstep.FlowSignal, flowstore.SignalKey(s.Name, s.ID))
 	f.askForClosing(s.Name)
+	f.askFor(jobstep.FlowClosed, flowstore.ClosingKey(s.Name))
+	f.askForRound()
 	f.hasSender = true
 }
 
@@ -50,7 +53,8 @@ func (s *send) decide(b *batch) error {
 		}
 		return unknown(s.Flow)
 	}
-	key := f.key(jobstep.FlowSignal, flowstore.SignalKey(s.Name, s.ID))
+	name := flowstore.SignalKey(s.Name, s.ID)
+	key := f.key(jobstep.FlowSignal, name)
 	_, s.isDuplicate = f.receipts[key.Effect]
 	switch {
 	case s.isDuplicate:
@@ -63,33 +67,53 @@ func (s *send) decide(b *batch) error {
 	if reason := f.reasonWhyClosed(s.Name, b.now); reason != "" {
 		return tooLate(s.Flow, fmt.Sprintf("signal %.80q is closed, because %s", s.Name, reason))
 	}
-	if f.isFull() {
-		return &countersign.LimitError{Field: "steps, signals and children of the flow", Unit: "items", Limit: flowstore.MaxEntries, Actual: flowstore.MaxEntries + 1}
+	if err := checkRoom(f.head.Size(f.round), len(s.Value)); err != nil {
+		return err
 	}
 	if err := b.checkUsable(f); err != nil {
 		return err
 	}
-	signal := flowstore.Signal{Name: s.Name, Position: f.head.Signals + 1, Value: s.Value, MayBeUnread: s.MayBeUnread, At: b.now}
+	signal := flowstore.Signal{Name: s.Name, Position: f.head.Signals + 1, Value: s.Value, MayBeUnread: s.MayBeUnread, Key: name, At: b.now}
 	stored, err := newReceipt(key, f.job.Epoch, b.now, &signal)
 	if err != nil {
 		return err
 	}
-	b.changeHead(f).Signals = signal.Position
+	head := b.changeHead(f)
+	head.Signals = signal.Position
+	head.SignalBytes += len(s.Value)
 	txn.Put(&f.receipts, key.Effect, stored)
 	f.newSignals = append(f.newSignals, stored)
 	f.signals = append(f.signals, signal)
+	if f.round.IsLater() {
+		b.addToInbox(f, signal)
+	}
+	b.changeWarning(f, f.warning())
 	b.touch(f)
+	if s.Operator != "" {
+		b.acts = append(b.acts, acts.Record(b.now, s.Operator, s.Reason, "signal", countersign.NewSubject(countersign.JobSubject, f.id)))
+	}
 	w := f.waiting()
 	if w == nil || w.Signal == "" {
 		return nil
 	}
-	if w.Signal == s.Name || f.isFull() { // the run holds a flow whose signal can no longer be sent
+	if w.MayAwait(s.Name) || f.isFull() { // the run holds a flow whose signal can no longer be sent
 		b.wake(f)
 	}
 	return nil
 }
 
-func (f *openFlow) isFull() bool { return f.head.Steps+f.head.Signals >= flowstore.MaxEntries }
+func (f *openFlow) isFull() bool { return f.head.Size(f.round).IsFull() }
+
+// checkRoom refuses a signal of some bytes for a round that is full.
+func checkRoom(size flowstore.Size, bytes int) error {
+	switch {
+	case size.Entries >= flowstore.MaxEntries:
+		return &countersign.LimitError{Field: "steps, signals and children of the flow", Unit: "items", Limit: flowstore.MaxEntries, Actual: flowstore.MaxEntries + 1}
+	case size.Bytes >= flowstore.MaxRoundBytes:
+		return &countersign.LimitError{Field: "results and signals of the flow", Unit: "bytes", Limit: flowstore.MaxRoundBytes, Actual: int64(size.Bytes + bytes)}
+	}
+	return nil
+}
 
 // touch writes a flow's job as it is. A lock alone would not keep out a user's transaction whose snapshot is older: on Postgres above
 // READ COMMITTED, that could lock the row afterwards, and still read the old head.

@@ -2,7 +2,7 @@ package flows
 
 import (
 	"context"
-	"time"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -15,16 +15,11 @@ import (
 )
 
 // Each transaction that ends a flow with unread signals writes a [flowstore.UnreadEntry], and its request tells a [Reporter]. A dismissal,
-// pruning and erasure delete the entry.
+// pruning and erasure delete the entry. A flow that goes on has an entry while it has overlooked signals.
 
 // UnreadEntry returns a receipt with nothing but the key of a flow's entry.
 func UnreadEntry(job queuerules.Item) receipt.Receipt {
-	return receipt.Receipt{Key: flowstore.UnreadKey(job.Scope, job.Trigger, job.Number, job.ID)}
-}
-
-func (f *openFlow) newUnreadEntry(now time.Time) receipt.Receipt {
-	entry, _ := newReceipt(UnreadEntry(f.job).Key, f.job.Epoch, now, &flowstore.UnreadEntry{Signals: f.newUnread}) // a number can always be encoded
-	return entry
+	return receipt.Receipt{Key: flowstore.ListOfUnread.Key(job.Scope, job.Trigger, job.Number, job.ID)}
 }
 
 // unreadSignals returns the name of each unread signal. It needs the whole history, unless all stored signals were taken.
@@ -38,12 +33,27 @@ func (f *openFlow) unreadSignals() (names []string) {
 // listUnread follows the end of a flow's job.
 func (b *batch) listUnread(f *openFlow) {
 	signals := f.unreadSignals()
-	if len(signals) == 0 {
-		return
+	if len(signals) > 0 {
+		b.unread = append(b.unread, Report{job: f.job, signals: signals})
 	}
-	b.hasWrites = true
-	f.newUnread = len(signals)
-	b.unread = append(b.unread, Report{job: f.job, signals: signals})
+	b.writeUnreadEntry(f, len(signals))
+}
+
+// overlookedSignals returns the overlooked signals that need attention. It needs the whole history.
+func (f *openFlow) overlookedSignals() []flowstore.Signal {
+	return slices.DeleteFunc(f.knownHistory().Overlooked(), func(s flowstore.Signal) bool { return s.MayBeUnread })
+}
+
+// listOverlooked follows a change of the overlooked signals of a flow that goes on.
+func (b *batch) listOverlooked(f *openFlow) { b.writeUnreadEntry(f, len(f.overlookedSignals())) }
+
+func (b *batch) writeUnreadEntry(f *openFlow, signals int) {
+	switch {
+	case signals > 0:
+		putReceipt(b, f, UnreadEntry(f.job).Key, &flowstore.UnreadEntry{Signals: signals})
+	case f.round.IsLater(): // else it has had no entry
+		b.deleteReceipt(f, UnreadEntry(f.job).Key)
+	}
 }
 
 // Dismiss implements [flowstore.Store].
@@ -64,7 +74,7 @@ type dismiss struct {
 	job string
 }
 
-func (d *dismiss) ask(b *batch) { b.open(d.Flow.Scope, d.job, 0).asksAll = true }
+func (d *dismiss) ask(b *batch) { b.openWithHistory(d.Flow.Scope, d.job, 0) }
 
 func (d *dismiss) decide(b *batch) error {
 	f := b.byID[d.job]
@@ -72,7 +82,7 @@ func (d *dismiss) decide(b *batch) error {
 	case !f.exists():
 		return unknown(d.Flow)
 	case f.isUnfinished():
-		return d.nothingUnread("it has not ended, so it can still take its signals")
+		return d.dismissOverlooked(b, f)
 	case f.isPruned || f.isBeingErased():
 		return d.nothingUnread(reasonPruned)
 	case f.head.Dismissed != nil:
@@ -83,9 +93,48 @@ func (d *dismiss) decide(b *batch) error {
 	if err := b.checkUsable(f); err != nil {
 		return err
 	}
-	b.changeHead(f).Dismissed = &flowstore.Dismissal{Operator: d.Operator, Reason: d.Reason, At: b.now}
-	f.isDismissed = true
+	b.changeHead(f).Dismissed = d.record(b, f)
+	return nil
+}
+
+// record takes the flow off the list, and writes the audit log.
+func (d *dismiss) record(b *batch, f *openFlow) *flowstore.Dismissal {
+	b.deleteReceipt(f, UnreadEntry(f.job).Key)
 	b.acts = append(b.acts, acts.Record(b.now, d.Operator, d.Reason, "dismiss", countersign.NewSubject(countersign.JobSubject, f.id)))
+	return &flowstore.Dismissal{Operator: d.Operator, Reason: d.Reason, At: b.now}
+}
+
+// dismissOverlooked deletes the overlooked signals of a flow that goes on. A run that has read one of them can't take it any more:
+// see [flowstore.Update].TakesOverlooked.
+func (d *dismiss) dismissOverlooked(b *batch, f *openFlow) error {
+	overlooked := f.knownHistory().Overlooked()
+	switch {
+	case len(overlooked) == 0 && f.round.Dismissed != nil:
+		return nil
+	case len(overlooked) == 0:
+		return d.nothingUnread("it has not ended, so it can still take its signals")
+	}
+	if err := b.checkUsable(f); err != nil {
+		return err
+	}
+	wasFull := f.isFull()
+	isDismissed := map[int]bool{}
+	for _, signal := range overlooked {
+		isDismissed[signal.Position] = true
+	}
+	b.deleteSignals(f, func(s flowstore.Signal) bool { return isDismissed[s.Position] })
+	f.round.Spent += len(overlooked)
+	f.round.Overlooked = nil
+	f.round.Dismissed = d.record(b, f)
+	putReceipt(b, f, f.key(jobstep.FlowRound, flowstore.HeadName), &f.round)
+	head := b.changeHead(f)
+	head.Steps = head.RoundSteps - f.round.Spent
+	head.SignalBytes = bytesOf(f.signals)
+	b.changeWarning(f, f.warning())
+	b.touch(f)
+	if wasFull && !f.job.HeldSince.IsZero() {
+		b.wake(f)
+	}
 	return nil
 }
 

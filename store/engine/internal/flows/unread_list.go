@@ -29,7 +29,7 @@ type UnreadOf struct {
 	After   uint64
 }
 
-// Unread is a flow that has ended with unread signals.
+// Unread is a flow with unread signals.
 type Unread struct {
 	Scope   countersign.Scope
 	Job     schema.OccurrenceRow // with the columns queue_key, number, trigger_id, phase, idempotency_id and ended_at
@@ -44,10 +44,10 @@ type listing struct {
 
 // after returns the look-up for the next entries.
 func (l *listing) after() receipt.Receipt {
-	return receipt.Receipt{Key: flowstore.UnreadKey(l.Scope, l.Trigger, l.After+1, "")}
+	return receipt.Receipt{Key: flowstore.ListOfUnread.Key(l.Scope, l.Trigger, l.After+1, "")}
 }
 
-// ListUnread returns the flows that have ended with unread signals, and are neither dismissed nor pruned. It returns the first limit of
+// ListUnread returns the flows with unread signals that are neither dismissed nor pruned. It returns the first limit of
 // each trigger, in the order of their numbers. It reads no other flows, and nothing for triggers that are not those of flows.
 func ListUnread(ctx context.Context, db driver.Reader, triggers []UnreadOf, limit int) ([]Unread, error) {
 	var listings []*listing
@@ -85,7 +85,7 @@ func readEntries(ctx context.Context, db driver.Reader, listings []*listing, lim
 	}
 	jobs := table.Find(listedJob)
 	for entry := range entries.Each {
-		number, _, _ := flowstore.ParseUnreadKey(entry.Key)
+		number, _, _ := flowstore.ParseEntryKey(entry.Key)
 		jobs.Add(schema.OccurrenceRowAt(byRange[rangeOf(entry)].Queue, number))
 	}
 	if err := db.Read(ctx, &jobs.Read); err != nil {
@@ -98,7 +98,7 @@ func readEntries(ctx context.Context, db driver.Reader, listings []*listing, lim
 	counts := map[*listing]int{}
 	for entry := range entries.Each {
 		l := byRange[rangeOf(entry)]
-		number, job, isEntry := flowstore.ParseUnreadKey(entry.Key)
+		number, job, isEntry := flowstore.ParseEntryKey(entry.Key)
 		if !isEntry {
 			continue
 		}

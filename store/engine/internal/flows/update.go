@@ -30,6 +30,12 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if req.Release != nil && req.Release.End != nil {
 		r.bytes += len(req.Release.End.Result)
 	}
+	if req.Release != nil {
+		r.bytes += len(req.Release.Continue)
+	}
+	if req.Status != nil {
+		r.bytes += len(req.Status.Value)
+	}
 	if req.Start != nil {
 		r.bytes += len(req.Start.Input)
 		u.trace = telemetry.Trace(ctx, s.handle.Telemetry)
@@ -55,14 +61,17 @@ type update struct {
 func (u *update) ask(b *batch) {
 	f := b.lock(u.Flow.Scope, u.Lease.ID, u.Lease.Number)
 	f.asksHead = f.asksHead || u.needsHead()
+	if u.Round > 1 && (u.Release != nil || u.TakesOverlooked || len(u.closings()) > 0) {
+		f.askForRound()
+	}
 	if u.Step != nil && u.Known == flowstore.MayBeStored {
-		f.askFor(jobstep.FlowStep, u.Step.Name)
+		f.askFor(jobstep.FlowStep, u.Step.Key())
 	}
 	for _, closing := range u.closings() {
 		f.askForClosing(closing.Signal)
 	}
 	for _, step := range u.CancelChildren {
-		f.askFor(jobstep.FlowStep, step.Name)
+		f.askFor(jobstep.FlowStep, step.Key())
 		b.open(f.scope, childOf(f, step).Job(), step.Child.Number)
 	}
 	if u.Release == nil {
@@ -77,10 +86,10 @@ func (u *update) ask(b *batch) {
 
 func (u *update) askAgain(b *batch) {
 	f := b.byID[u.Lease.ID]
-	mayLeaveSignals := u.isEnd() && f.head.Signals > u.Release.Taken
-	mayMissSignal := u.isTimeoutOfClosing() && f.head.Signals > 0
+	mayLeaveSignals := u.isEnd() && f.head.Signals > f.round.Spent+u.Release.Taken
+	mayMissSignal := u.isTimeoutOfClosing() && f.head.Signals > f.round.Spent
 	closesBesideSender := f.hasSender && len(u.closings()) > 0
-	if mayLeaveSignals || mayMissSignal || closesBesideSender {
+	if mayLeaveSignals || mayMissSignal || closesBesideSender || u.isContinue() || u.TakesOverlooked {
 		f.askForHistory()
 	}
 	for _, step := range u.CancelChildren {
@@ -92,12 +101,14 @@ func (u *update) askAgain(b *batch) {
 
 func (u *update) isEnd() bool { return u.Release != nil && u.Release.End != nil }
 
+func (u *update) isContinue() bool { return u.Release != nil && u.Release.Continue != nil }
+
 // closings returns the waits that close their signals with this update.
 func (u *update) closings() []flowstore.Closing {
 	if u.Step == nil || !u.Step.IsClosing {
 		return u.Closings
 	}
-	return append(slices.Clip(u.Closings), flowstore.Closing{Signal: u.Step.Of, Step: u.Step.Name})
+	return append(slices.Clip(u.Closings), flowstore.Closing{Signal: u.Step.Of, Step: u.Step.Key()})
 }
 
 func (u *update) isTimeoutOfClosing() bool {
@@ -115,7 +126,7 @@ func (u *update) needsHead() bool {
 }
 
 func childOf(parent *openFlow, step flowstore.Step) flowstore.Ref {
-	return flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, step.Name)}
+	return flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, step.Key())}
 }
 
 func (u *update) decide(b *batch) error {
@@ -148,8 +159,18 @@ func (u *update) decide(b *batch) error {
 		u.result.IsRefused = true
 		return nil
 	}
+	if u.TakesOverlooked && !u.isStepStored(f) && f.nameOfSignal(u.Step.Outcome.Signal) == "" {
+		u.result.IsRefused = true
+		return nil
+	}
 	if u.Step != nil {
 		u.storeStep(b, f)
+	}
+	if u.TakesOverlooked {
+		b.listOverlooked(f)
+	}
+	if u.Status != nil {
+		putReceipt(b, f, f.key(jobstep.FlowStatus, flowstore.HeadName), u.Status)
 	}
 	for _, closing := range u.closings() {
 		b.close(f, closing)
@@ -161,20 +182,34 @@ func (u *update) decide(b *batch) error {
 		b.cancelChild(f, b.byID[childOf(f, step).Job()])
 	}
 	if u.Release != nil {
+		before := f.round
 		b.release(f, *u.Release, u.stored)
 		u.noteUnread(b, f)
+		u.noteOverlooked(f, before)
 	}
 	return nil
 }
 
 // noteUnread tells the worker of a flow that has ended which signals are unread. The worker logs them, since it has the user's logger.
 func (u *update) noteUnread(b *batch, f *openFlow) {
-	if !u.isEnd() || f.head.End == nil {
+	if mayEnd := u.isEnd() || u.isContinue(); !mayEnd || f.head.End == nil {
 		return
 	}
 	u.result.Unread = f.unreadSignals()
 	if len(u.result.Unread) > 0 {
 		b.unread = []Report{{job: f.job, signals: u.result.Unread, isLogged: true}}
+	}
+}
+
+// noteOverlooked tells the worker that has ended a round which signals need attention from now on.
+func (u *update) noteOverlooked(f *openFlow, before flowstore.Round) {
+	if f.round.Number == before.Number {
+		return
+	}
+	for _, signal := range f.overlookedSignals() {
+		if !before.Overlooks(signal) {
+			u.result.Overlooked = append(u.result.Overlooked, signal.Name)
+		}
 	}
 }
 
@@ -197,13 +232,13 @@ func (u *update) isStepStored(f *openFlow) bool {
 	if u.Step == nil {
 		return false
 	}
-	stored := f.steps[u.Step.Name]
+	stored := f.steps[u.Step.Key()]
 	return stored != nil && (stored.Outcome != nil || stored.Child != nil)
 }
 
 func (u *update) storeStep(b *batch, f *openFlow) {
 	if u.isStepStored(f) {
-		u.stored = f.steps[u.Step.Name]
+		u.stored = f.steps[u.Step.Key()]
 		u.result.IsKept = true
 		return
 	}
@@ -213,6 +248,9 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 	if step.Until.IsZero() && u.Length != 0 {
 		step.Until = b.now.Add(min(max(u.Length, 0), longestWait)).Truncate(time.Microsecond)
 	}
+	if latest := b.now.Add(longestWait); step.Until.After(latest) {
+		step.Until = latest
+	}
 	if u.Start != nil {
 		step.Child = &flowstore.Child{}
 		b.starts = append(b.starts, start{job: u.newChild(f), step: &step})
@@ -220,7 +258,7 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 		b.mustHurry = true
 	}
 	if u.Known == flowstore.StoredOpen {
-		key := f.key(jobstep.FlowStep, step.Name)
+		key := f.key(jobstep.FlowStep, step.Key())
 		txn.Put(&f.receipts, key.Effect, receipt.Receipt{Key: key}) // so that it is replaced
 	}
 	u.stored = &step
@@ -239,11 +277,11 @@ func (u *update) storeStep(b *batch, f *openFlow) {
 func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
 	child := childOf(parent, *u.Step)
 	return jobqueue.NewJob{
-		Parent: parent.id,
-		Queue:  parent.queue,
-		Scope:  parent.scope,
-		Cause:  countersign.NewSubject(countersign.JobSubject, parent.id),
-		Trace:  u.trace,
+		Parent: parent.id, HasGeneratedID: u.Step.Round > 1,
+		Queue: parent.queue,
+		Scope: parent.scope,
+		Cause: countersign.NewSubject(countersign.JobSubject, parent.id),
+		Trace: u.trace,
 		Record: occurrence.Record{
 			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input,
 			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey, LimitKey: cmp.Or(u.Start.LimitKey, parent.job.LimitKey),
@@ -251,12 +289,16 @@ func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
 	}
 }
 
-// passPointOfNoReturn notes that an irreversible step has succeeded. A cancellation that has waited for its outcome has no effect.
+// passPointOfNoReturn notes that an irreversible step has succeeded. A cancellation that has waited for its outcome undoes nothing,
+// and ends the flow only if that would otherwise continue.
 func (b *batch) passPointOfNoReturn(f *openFlow) {
 	if f.head.IsIrreversible || f.head.Undoing != nil {
 		return
 	}
 	head := b.changeHead(f)
+	if head.Cancel != nil {
+		b.keepOvertaken(f, *head.Cancel)
+	}
 	head.IsIrreversible = true
 	head.Cancel = nil
 }

@@ -75,7 +75,7 @@ func (in *inspector) CountUnread(ctx context.Context, jobs []occurrence.Occurren
 	entries := table.Find(receiptAt)
 	byKey := map[receipt.Key]occurrence.Occurrence{}
 	for _, o := range jobs {
-		key := flowstore.UnreadKey(o.Scope, o.Trigger, o.Number, o.ID)
+		key := flowstore.ListOfUnread.Key(o.Scope, o.Trigger, o.Number, o.ID)
 		byKey[key] = o
 		entries.Add(receipt.Receipt{Key: key})
 	}

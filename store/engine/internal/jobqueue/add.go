@@ -22,6 +22,8 @@ type NewJob struct {
 	Trace string
 
 	Parent string // the id of the flow that starts it, or empty. The child's id counts as generated if that one does
+
+	HasGeneratedID bool // nobody can record the id again, whatever the parent's id is
 }
 
 func (j NewJob) id() [32]byte { return schema.IDOf(occurrence.ID(j.Scope, j.Trigger, j.IdempotencyID)) }
@@ -62,7 +64,7 @@ func Add(ctx context.Context, tx driver.Tx, jobs []NewJob, now time.Time) (numbe
 		}
 		job.Cause = j.Cause
 		job.Trace = j.Trace
-		job.HasGeneratedID = known.isGenerated[schema.IDOf(j.Parent)]
+		job.HasGeneratedID = j.HasGeneratedID || known.isGenerated[schema.IDOf(j.Parent)]
 		id := AssignNumber(job, j.Queue, known.last[j.Queue], now)
 		known.last[j.Queue] = job.Number
 		known.numbers[id.ID] = job.Number

@@ -178,7 +178,7 @@ func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id stri
 // eraseReceipts returns the write that empties receipts of locked jobs. They stay, so that
 // a handler that still runs can't repeat an effect. It deletes the records of their calls at once.
 func eraseReceipts(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) (driver.Write, error) {
-	if err := deleteCalls(ctx, tx, receipts); err != nil {
+	if err := jobqueue.DeleteCalls(ctx, tx, receipts); err != nil {
 		return driver.Write{}, err
 	}
 	emptied := table.Put(schema.EffectReceiptTable)

@@ -68,7 +68,7 @@ func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error 
 			steps = slices.DeleteFunc(steps, func(r receipt.Receipt) bool { return !jobstep.IsStep(r.Key) })
 			hasMore = len(steps) > e.mostReceipts()
 			steps = steps[:min(len(steps), e.mostReceipts())]
-			if err := deleteCalls(ctx, tx, steps); err != nil {
+			if err := jobqueue.DeleteCalls(ctx, tx, steps); err != nil {
 				return false, err
 			}
 			if err := tx.Write(ctx, table.Delete(schema.EffectReceiptTable, steps...).Write); err != nil || hasMore {

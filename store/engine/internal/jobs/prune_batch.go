@@ -211,7 +211,7 @@ func (b *pruneBatch) deleteKeysAndSteps(ctx context.Context, jobs []*endedJob) e
 	if err := freeUniqueKeys(ctx, b.tx, withKey); err != nil || len(steps) == 0 {
 		return err
 	}
-	if err := deleteCalls(ctx, b.tx, steps); err != nil {
+	if err := jobqueue.DeleteCalls(ctx, b.tx, steps); err != nil {
 		return err
 	}
 	return b.tx.Write(ctx, table.Delete(schema.EffectReceiptTable, steps...).Write)

@@ -3,10 +3,8 @@ package jobs
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign"
-	ackrules "github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
@@ -22,44 +20,8 @@ const receiptKeyColumns = "event_store namespace occurrence effect"
 var (
 	receiptKeysOf  = table.With(schema.EffectReceiptsOf, table.Show(receiptKeyColumns))
 	lockReceiptKey = table.With(ReceiptByKey, table.Locked, table.Show(receiptKeyColumns))
-	lockCall       = table.NewQuery(schema.EvidenceTable, "message_key", "", table.Locked)
 	namesAndPhase  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id"))
 )
-
-// deleteCalls deletes the records of the calls among the receipts. A call in doubt stays for an operator, without its reason.
-func deleteCalls(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt) error {
-	calls := table.Find(lockCall)
-	for _, r := range receipts {
-		if kind, name, _ := jobstep.Parse(r.Key.Effect); kind == jobstep.Call {
-			calls.Add(schema.EvidenceRow{Key: jobstep.CallKey(r.Key.Occurrence, name)})
-		}
-	}
-	if calls.LookUps.Len() == 0 {
-		return nil
-	}
-	if err := tx.Read(ctx, &calls.Read); err != nil {
-		return err
-	}
-	gone := table.Delete(schema.EvidenceTable)
-	kept := table.Put(schema.EvidenceTable)
-	for row := range calls.Each {
-		record, err := row.Decode(time.Time{})
-		if err != nil {
-			continue // Verify reports it
-		}
-		if !ackrules.IsInDoubt(record) {
-			gone.Add(row)
-			continue
-		}
-		record.Reason = ""
-		row, err = schema.NewEvidenceRow(record)
-		if err != nil {
-			return err
-		}
-		kept.Add(row)
-	}
-	return tx.Write(ctx, gone.Write, kept.Write)
-}
 
 // DeleteOrphanedSteps deletes those of the steps whose jobs were pruned or dropped. An older release leaves them behind, and
 // also the entries in the list of flows with unread signals.
@@ -126,7 +88,7 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 
 // jobOfReceipt returns the id of the job that a step or an entry in the list of flows with unread signals belongs to.
 func jobOfReceipt(key receipt.Key) string {
-	if _, job, isEntry := flowstore.ParseUnreadKey(key); isEntry {
+	if _, job, isEntry := flowstore.ParseEntryKey(key); isEntry {
 		return job
 	}
 	return key.Occurrence

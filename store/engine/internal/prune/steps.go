@@ -25,7 +25,7 @@ func (p *pruning) steps(ctx context.Context) (end bool, err error) {
 	}
 	after := receipt.Key{Namespace: countersign.Namespace{EventStore: p.next.Store, Name: p.next.Namespace}, Occurrence: p.next.Name, Effect: p.next.Second}
 	steps, last, end, err := findOld(ctx, p.db, receiptKeysAfter, receipt.Receipt{Key: after}, func(r receipt.Receipt) bool {
-		return jobstep.IsStep(r.Key) || flowstore.IsUnreadKey(r.Key)
+		return jobstep.IsStep(r.Key) || flowstore.IsEntryKey(r.Key)
 	})
 	p.next.Store = last.Key.Namespace.EventStore
 	p.next.Namespace = last.Key.Namespace.Name

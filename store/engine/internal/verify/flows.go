@@ -39,7 +39,7 @@ func (f pendingFlow) receipt(kind jobstep.Kind, name string) receipt.Receipt {
 // noteFlow has the history of a job checked later, if it is a flow. What pruning has left of a history means nothing.
 func (c *queueCheck) noteFlow(o *schema.OccurrenceRow, id string) {
 	if jobstep.IsFlow(o.Trigger) && o.Phase < schema.Pruned && !c.dropping[jobstep.Namespace(c.scope)] {
-		c.flows = append(c.flows, pendingFlow{key: jobqueue.KeyOf(*o), scope: c.scope, id: id, unread: flowstore.UnreadKey(c.scope, o.Trigger, o.Number, id)})
+		c.flows = append(c.flows, pendingFlow{key: jobqueue.KeyOf(*o), scope: c.scope, id: id, unread: flowstore.ListOfUnread.Key(c.scope, o.Trigger, o.Number, id)})
 	}
 }
 

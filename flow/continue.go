@@ -1,0 +1,81 @@
+package flow
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// errContinues is what a handler returns to end its round.
+var errContinues = errors.New("flow: this round is over; return this error from the handler")
+
+// Continue ends the current round of a flow, and begins the next one with a new input and an empty history. Return what it returns.
+// So a flow can loop for years, as one job with one id:
+//
+//	return Subscription.Continue(f, state)
+//
+// A round ends as a completed flow does: nothing of it is undone later, and its children go on. Unread signals carry over. A
+// cancellation wins over Continue. A round that has neither waited nor taken a signal lasts at least a second.
+func (d *Flow[In, Out]) Continue(f *Run, input In) (Out, error) {
+	var none Out
+	if err := f.enter("Continue"); err != nil {
+		return none, err
+	}
+	defer f.leave()
+	if d.nameOrEmpty() != f.name {
+		return none, f.holdForCode("it continues as flow %.80q: a flow can only continue as itself", d.nameOrEmpty())
+	}
+	text, err := encodeInput(input)
+	if err == nil && len(text) > flowstore.MaxValueBytes {
+		err = &countersign.LimitError{Field: "flow's input", Unit: "bytes", Limit: flowstore.MaxValueBytes, Actual: int64(len(text))}
+	}
+	if err != nil {
+		return none, f.holdForCode("its next round can't begin: %v", err)
+	}
+	f.nextInput = text
+	return none, errContinues
+}
+
+// isContinue reports whether an error is that of Continue, or wraps only that. One that is joined with it has gone unhandled.
+func isContinue(err error) bool {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		inner := joined.Unwrap()
+		return len(inner) == 1 && isContinue(inner[0])
+	}
+	return err == errContinues || (err != nil && isContinue(errors.Unwrap(err))) //nolint:errorlint // this walks the tree
+}
+
+// endRound follows a handler that has returned the error of Continue, and has asked for all stored steps.
+func (f *Run) endRound() {
+	if f.nextInput == nil {
+		_ = f.holdForCode("its handler has returned the error of Continue from another run")
+		return
+	}
+	if err := f.deletePreviousRound(); err != nil {
+		_ = f.suspend(interrupted(fmt.Errorf("the previous round could not be deleted: %w", err)))
+		return
+	}
+	f.reopenSignals()
+	_ = f.suspend(verdict{Release: flowstore.Release{Continue: f.nextInput}})
+}
+
+func (f *Run) deletePreviousRound() error {
+	if f.live == nil || !f.round.IsLater() {
+		return nil
+	}
+	for cursor := ""; ; {
+		var next string
+		err := jobstep.Save(f.live.ctx, func(ctx context.Context) (err error) {
+			next, err = f.live.store.Flows().DeletePreviousRound(ctx, f.ref, f.live.job.Lease, cursor)
+			return err
+		})
+		if err != nil || next == "" {
+			return err
+		}
+		cursor = next
+	}
+}

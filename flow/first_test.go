@@ -1,0 +1,136 @@
+package flow_test
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/flow"
+	"github.com/stretchr/testify/require"
+)
+
+var refunded = flow.NewSignal[int]("refunded")
+
+// race waits for two signals and a child that sleeps for a day, and names the winner.
+func (w *world) race(limit flow.Source, childErr error) handler {
+	w.t.Helper()
+	return func(f *flow.Run, _ string) (string, error) {
+		child, err := part.StartChild(f, "box", "")
+		if err != nil {
+			return "", err
+		}
+		var text string
+		winner, err := flow.First(f, "wait", limit, settled.Into(&text), refunded.Into(nil), child.Into(&text))
+		switch {
+		case winner == settled:
+			return "settled " + text, err
+		case winner == refunded:
+			return "refunded", err
+		case winner == child && childErr != nil && errors.Is(err, childErr):
+			return "failed child", nil
+		case winner == child:
+			return "child " + text, err
+		}
+		return "", err
+	}
+}
+
+func sleepsForADay(err error) handler {
+	return func(f *flow.Run, _ string) (string, error) {
+		if err := flow.Sleep(f, "day", day); err != nil {
+			return "", err
+		}
+		return "packed", err
+	}
+}
+
+func TestFirstTakesWhatCameFirst(t *testing.T) {
+	settle := func(w *world) { require.NoError(t, settled.Send(t.Context(), w.db, checkout.Ref("order"), "yes")) }
+	refund := func(w *world) { require.NoError(t, refunded.Send(t.Context(), w.db, checkout.Ref("order"), 1)) }
+	for name, c := range map[string]struct {
+		events   []func(*world)
+		childErr error
+		want     string
+	}{
+		"a signal":                      {events: []func(*world){settle}, want: "settled yes"},
+		"a signal that is listed later": {events: []func(*world){refund, settle}, want: "refunded"},
+		"a child":                       {want: "child packed"},
+		"a child that has failed":       {childErr: errDeclined, want: "failed child"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			worker := w.deploy(w.race(flow.After(2*day), c.childErr), sleepsForADay(c.childErr))
+			w.start()
+			w.work(worker, 0)
+			for _, event := range c.events {
+				event(w)
+			}
+			if len(c.events) == 0 {
+				w.Advance(day)
+			}
+			w.work(worker, 0)
+			w.requireResult(c.want)
+		})
+	}
+}
+
+func TestFirstIgnoresWhatCameAfterItsDeadline(t *testing.T) {
+	w := newWorld(t)
+	worker := w.deploy(w.race(flow.Until(w.Now().Add(time.Minute)), nil), sleepsForADay(nil))
+	ref := w.start()
+	w.work(worker, 0)
+	w.Advance(2 * time.Minute)
+	require.NoError(t, settled.Send(t.Context(), w.db, ref, "late"))
+	w.work(worker, 0, 0)
+	w.requireFailure(flow.ErrTimeout)
+}
+
+func TestFirstWhoseWinnerIsNoLongerListedDoesNotMatch(t *testing.T) {
+	w := newWorld(t)
+	waitFor := func(sources ...flow.Source) handler {
+		return func(f *flow.Run, _ string) (string, error) {
+			if _, err := flow.First(f, "wait", sources...); err != nil {
+				return "", err
+			}
+			return "done", flow.Sleep(f, "rest", day)
+		}
+	}
+	ref := w.start()
+	require.NoError(t, refunded.Send(t.Context(), w.db, ref, 1))
+	w.work(w.deploy(waitFor(settled.Into(nil), refunded.Into(nil))), 0)
+	w.work(w.deploy(waitFor(settled.Into(nil))), day)
+	w.requireHeld(`was won by "refunded"`)
+	w.work(w.deploy(waitFor(refunded.Into(nil))), time.Hour)
+	w.requireResult("done")
+}
+
+func TestMistakesWithFirstHoldTheFlow(t *testing.T) {
+	for reason, sources := range map[string][]flow.Source{
+		"has no source":   nil,
+		"two time limits": {flow.After(day), flow.Until(time.Time{})},
+		"the zero value":  {{}},
+		"has not started": {flow.Child[string]{}.Into(nil)},
+	} {
+		t.Run(reason, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+				_, err := flow.First(f, "wait", sources...)
+				return "", err
+			}))
+			w.requireHeld(reason)
+		})
+	}
+}
+
+func TestTimeOfSleepUntilIsFixedWhenItBegins(t *testing.T) {
+	w := newWorld(t)
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		return "awake", flow.SleepUntil(f, "nap", w.Now().Add(day))
+	})
+	w.start()
+	w.work(worker, day-time.Second)
+	require.Zero(t, w.job().EndedAt)
+	w.work(worker, time.Second)
+	w.requireResult("awake")
+}

@@ -1,0 +1,96 @@
+package flow
+
+import (
+	"fmt"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// This file is about the limits of a round.
+//
+// A new step is held by the round's steps, with the signals that they have taken. A sender is refused by those, and by the unread
+// signals too. So a backlog of signals pushes back on its senders, and the flow can still work it off. Only in the first round does
+// the number of unread signals also hold a step.
+
+// A tally is the size of the values that a run has seen.
+type tally struct {
+	outcomeBytes int // see [flowstore.Step.Bytes]
+	stepBytes    int // see [flowstore.Step.OwnBytes]
+	signalBytes  int
+}
+
+// replace follows a write of a step. old is nil if it is new.
+func (t *tally) replace(old *flowstore.Step, step flowstore.Step) {
+	if old != nil {
+		t.outcomeBytes -= old.Bytes()
+		t.stepBytes -= old.OwnBytes()
+	}
+	t.outcomeBytes += step.Bytes()
+	t.stepBytes += step.OwnBytes()
+}
+
+// size returns the size of the round as a sender finds it after the run.
+func (f *Run) size() flowstore.Size {
+	return flowstore.Size{
+		Entries: f.count + f.head.Signals - f.round.Spent,
+		Bytes:   f.tally.stepBytes + max(f.tally.signalBytes, f.head.SignalBytes),
+	}
+}
+
+// checkRoom holds the flow if its round has no room for a new step.
+func (s *step) checkRoom() error {
+	f := s.run
+	entries := f.count
+	if !f.round.IsLater() {
+		entries += f.head.Signals
+	}
+	const remedy = "let a long flow begin a new round with Continue"
+	switch {
+	case entries >= flowstore.MaxEntries:
+		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children in a round; %s", s, flowstore.MaxEntries, remedy)
+	case f.tally.outcomeBytes >= flowstore.MaxRoundBytes:
+		return f.holdForCode("%s would be one too many: a flow has at most %d MiB of results and signals in a round; %s", s, flowstore.MaxRoundBytes>>20, remedy)
+	}
+	f.warnOfSize()
+	return nil
+}
+
+// warnOfSize logs once in a round that it is near a limit.
+func (f *Run) warnOfSize() {
+	size := f.size()
+	if f.live == nil || f.isSizeLogged || !size.IsLarge() {
+		return
+	}
+	f.isSizeLogged = true
+	const text = "worker: a flow is near the limit of its history, where it would be held; let it begin a new round with Continue"
+	f.live.attempt.Host().Logger().Warn(text,
+		"entries", size.Entries, "max_entries", flowstore.MaxEntries, "bytes", size.Bytes, "max_bytes", flowstore.MaxRoundBytes)
+}
+
+// hasReachedLimit reports whether the round has become too large for a further signal while this wait could still have taken one.
+func (s *step) hasReachedLimit() bool {
+	f := s.run
+	seen := flowstore.Size{Entries: max(f.count, s.Position) + len(f.signals), Bytes: f.tally.stepBytes + f.tally.signalBytes}
+	if !seen.IsFull() {
+		return false
+	}
+	return len(f.signals) == 0 || !s.IsAfterDeadline(f.signals[len(f.signals)-1].At)
+}
+
+// holdAtLimit holds a flow whose signal can no longer be sent. A timeout would blame the sender, and could undo what was paid for.
+func (s *step) holdAtLimit(signal string, limit timeLimit) error {
+	if err := s.admitForward(); err != nil {
+		return err
+	}
+	reached := fmt.Sprintf("%d steps, signals and children", flowstore.MaxEntries)
+	if s.run.tally.stepBytes+s.run.tally.signalBytes >= flowstore.MaxRoundBytes {
+		reached = fmt.Sprintf("%d MiB of results and signals", flowstore.MaxRoundBytes>>20)
+	}
+	remedy := "give the step its outcome, or cancel the flow"
+	if len(s.run.round.Overlooked) > 0 {
+		remedy = "dismiss its unread signals, " + remedy
+	}
+	v := hold("the flow is held, because it has reached its limit of %s, so signal %.80q for %s can no longer be sent: %s", reached, signal, s, remedy)
+	v.Signal = signal // one can have come since the history was read
+	return s.wait(limit, v)
+}

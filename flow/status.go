@@ -1,0 +1,106 @@
+package flow
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// ErrNoStatus says that a flow has not stored a status yet. It matches [countersign.ErrRefused].
+var ErrNoStatus = fmt.Errorf("flow: the flow has no status yet: %w", countersign.ErrRefused)
+
+// A Status is the type of a flow's status, such as "3 of 7 done". A flow has one such value, which outlasts its rounds and its end.
+type Status[T any] struct{}
+
+// NewStatus returns a type of status, for a variable of your package.
+func NewStatus[T any]() Status[T] { return Status[T]{} }
+
+// Set changes the status. It is no step: the value is stored with the flow's next write, and a replay never moves it back. In a
+// suspended run, Set does nothing.
+func (Status[T]) Set(f *Run, value T) {
+	if f == nil || f.program == nil {
+		return
+	}
+	text, err := encodeValue(value)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case f.verdict != nil || f.isReturned:
+	case err != nil:
+		f.suspendLocked(mistake("its status can't be stored: %v", err))
+	default:
+		f.status.wanted = &flowstore.Status{Value: text, Round: f.round.Number, Place: f.status.place}
+	}
+}
+
+// Read returns the status of a flow, in any process. db can be a transaction. The error is [ErrNoStatus] before the flow has stored one,
+// an [*UnknownError] if there is no such flow, and a [*NoResultError] if it was pruned or its status does not fit the type.
+func (Status[T]) Read(ctx context.Context, db occurrence.Queue, of Recipient) (T, error) {
+	var none T
+	if of == nil {
+		return none, &countersign.MalformedError{Field: "flow", Reason: "is nil"}
+	}
+	ref := of.address()
+	flows, err := reach(ctx, db, ref)
+	if err != nil {
+		return none, err
+	}
+	status, err := flows.Flows().ReadStatus(ctx, ref)
+	if err != nil {
+		return none, publicError(err)
+	}
+	if status == nil {
+		return none, ErrNoStatus
+	}
+	value, err := decodeStored[T](status.Value)
+	if err != nil {
+		return none, &NoResultError{Flow: ref.Name, ID: ref.ID, Reason: fmt.Sprintf("its status %v", err)}
+	}
+	return value, nil
+}
+
+// A runStatus is what a run knows of its flow's status. It is guarded by the run's lock.
+//
+// A replay sets all earlier values again, but writes only once it has asked for all stored steps. By then it has mostly come to the
+// stored value. It has not if that was set in a step's function, or by other code, so each value has the place where it was set.
+type runStatus struct {
+	stored *flowstore.Status
+	wanted *flowstore.Status
+	place  int // where the handler is: see [flowstore.Status]
+}
+
+// unstored returns the status for the run's next write, or nil.
+func (s runStatus) unstored() *flowstore.Status {
+	switch {
+	case s.wanted == nil || s.stored == nil:
+		return s.wanted
+	case s.wanted.IsBefore(*s.stored):
+		return nil
+	case !s.stored.IsBefore(*s.wanted) && bytes.Equal(s.wanted.Value, s.stored.Value):
+		return nil
+	}
+	return s.wanted
+}
+
+func (f *Run) unstoredStatus() *flowstore.Status {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.status.unstored()
+}
+
+func (f *Run) noteStoredStatus(status *flowstore.Status) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.status.stored = status
+}
+
+// placeStatusInside precedes the function of a step.
+func (s *step) placeStatusInside() {
+	s.run.mu.Lock()
+	defer s.run.mu.Unlock()
+	s.run.status.place = 2*s.Position - 1
+}

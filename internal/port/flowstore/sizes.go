@@ -1,0 +1,50 @@
+package flowstore
+
+import "github.com/countersign/countersign/occurrence"
+
+// The limits of a flow.
+const (
+	// MaxEntries is how many steps, signals and children a round can have together. Undos don't count.
+	MaxEntries = 10_000
+	// MaxValueBytes is the limit of a result, a signal and a status.
+	MaxValueBytes = occurrence.MaxPayloadBytes
+	// MaxRoundBytes is the size of outcomes and signals from which a round takes no further step or signal.
+	MaxRoundBytes = 16 << 20
+)
+
+// ManyIdleRounds is the number of idle rounds in a row from which a flow has a [Warning].
+const ManyIdleRounds = 20
+
+// A Size is how much a round has stored, with the signals that it has got from earlier ones.
+type Size struct{ Entries, Bytes int }
+
+// IsFull reports whether the round takes no further signal.
+func (s Size) IsFull() bool { return s.Entries >= MaxEntries || s.Bytes >= MaxRoundBytes }
+
+// IsLarge reports whether the round has reached four fifths of a limit.
+func (s Size) IsLarge() bool { return 5*s.Entries >= 4*MaxEntries || 5*s.Bytes >= 4*MaxRoundBytes }
+
+// Bytes returns what the step adds to the size of its round. Undos add nothing.
+func (s Step) Bytes() int {
+	switch {
+	case s.Outcome == nil || s.Position == 0:
+		return 0
+	case s.Outcome.Failure != nil:
+		return len(s.Outcome.Failure.Text)
+	}
+	return len(s.Outcome.Result)
+}
+
+// OwnBytes is Bytes without the copy of a signal, which counts as a signal.
+func (s Step) OwnBytes() int {
+	if s.Outcome != nil && s.Outcome.Signal > 0 {
+		return 0
+	}
+	return s.Bytes()
+}
+
+// A Warning lists an unfinished flow for the status. It is only a hint: release 1d212f7b leaves it when it ends the flow.
+type Warning struct {
+	IsLarge bool `json:"large,omitzero"` // see [Size.IsLarge]
+	IsIdle  bool `json:"idle,omitzero"`  // see [ManyIdleRounds]
+}

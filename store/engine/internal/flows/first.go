@@ -1,0 +1,31 @@
+package flows
+
+import (
+	"cmp"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// waitForFirst lets a flow wait for the first of its step's sources, unless one of its children has ended since the run has read the
+// history. The caller has ruled out a signal that the run has missed.
+//
+// Release 1d212f7b wakes a flow for one name only, and can end a child without telling the parent. So a flow that waits for more than
+// one signal looks again now and then, as a parent does.
+func (b *batch) waitForFirst(f *openFlow, r flowstore.Release, step *flowstore.Step) {
+	waiting, hasLostChild := b.markAwaited(f, r.Children)
+	if hasLostChild || waiting.Missing < len(r.Children) {
+		b.wait(f, b.now, "", r)
+		return
+	}
+	waiting.IsFirst = true
+	waiting.Signal = r.Signal
+	waiting.Signals = step.AwaitedSignals()
+	until := cmp.Or(step.Until, b.now.Add(longestWait))
+	if len(r.Children) > 0 || len(waiting.Signals) > 1 {
+		waiting.Missing = 1
+		if recheck := b.nextRecheck(f); recheck.Before(until) {
+			until = recheck
+		}
+	}
+	b.waitFor(f, until, waiting, r)
+}

@@ -1,0 +1,153 @@
+package flows
+
+import (
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var receiptsAfter = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence", "effect", table.Confirmed)
+
+// A roundRead gets the receipts of a flow's current round, in a time that does not grow with the number of rounds.
+//
+//  1. A first round is all receipts of the job. A later one is the range that begins with its steps: see package flowstore.
+//  2. For a later round, one more read gets the signals, calls and closings that this range leads to. If release 1d212f7b has sent a
+//     signal, nothing leads to it. Then that read gets all receipts of the job, until the end of the round has mended the inbox.
+//
+// The range has no end, so it also has the current round if the flow has continued since its number was read.
+type roundRead struct {
+	scope countersign.Scope
+	job   string
+	round int
+
+	receipts []receipt.Receipt
+}
+
+func (r *roundRead) lookUp(kind jobstep.Kind, name string) receipt.Receipt {
+	return receipt.Receipt{Key: jobstep.Key(r.scope, r.job, kind, name)}
+}
+
+// ReadCurrentRounds returns the receipts of the current rounds of some flows, by the ids of their jobs. There can be some of ended rounds
+// among them. The reads beside it see the same state as the heads and the steps.
+func ReadCurrentRounds(ctx context.Context, db driver.Reader, scope countersign.Scope, jobs []string, beside ...*driver.Read) (map[string][]receipt.Receipt, error) {
+	rounds := table.Find(receiptByKey)
+	reads := make([]*roundRead, len(jobs))
+	for i, job := range jobs {
+		reads[i] = &roundRead{scope: scope, job: job}
+		rounds.Add(reads[i].lookUp(jobstep.FlowRound, flowstore.HeadName))
+	}
+	if err := db.Read(ctx, &rounds.Read); err != nil {
+		return nil, err
+	}
+	numbers := map[string]int{}
+	for r := range rounds.Each {
+		numbers[r.Key.Occurrence] = numberOfRound(r)
+	}
+	for _, read := range reads {
+		read.round = numbers[read.job]
+	}
+	if err := readRounds(ctx, db, reads, beside...); err != nil {
+		return nil, err
+	}
+	byJob := make(map[string][]receipt.Receipt, len(reads))
+	for _, read := range reads {
+		byJob[read.job] = read.receipts
+	}
+	return byJob, nil
+}
+
+// numberOfRound returns 0 for a receipt that is erased or damaged. Then all receipts are read, and their reader finds that out.
+func numberOfRound(r receipt.Receipt) int {
+	round, _ := flowstore.DecodeAs[flowstore.Round](r)
+	return round.Number
+}
+
+func readRounds(ctx context.Context, db driver.Reader, reads []*roundRead, beside ...*driver.Read) error {
+	byJob := make(map[string]*roundRead, len(reads))
+	whole := table.Find(schema.EffectReceiptsOf)
+	ranges := table.Find(receiptsAfter)
+	for _, read := range reads {
+		byJob[read.job] = read
+		if read.round > 1 {
+			ranges.Add(read.lookUp(jobstep.FlowStep, flowstore.StepKey(read.round, "")))
+		} else {
+			whole.Add(historyOf(read.scope, read.job))
+		}
+	}
+	if err := readInto(ctx, db, byJob, whole, ranges, beside); err != nil || ranges.LookUps.Len() == 0 {
+		return err
+	}
+
+	whole = table.Find(schema.EffectReceiptsOf)
+	linked := table.Find(receiptByKey)
+	for _, read := range reads {
+		if read.round <= 1 {
+			continue
+		}
+		links, isInboxWhole := read.findLinks()
+		if !isInboxWhole {
+			read.receipts = nil
+			whole.Add(historyOf(read.scope, read.job))
+			continue
+		}
+		for _, link := range links {
+			linked.Add(link)
+		}
+	}
+	if whole.LookUps.Len()+linked.LookUps.Len() == 0 {
+		return nil
+	}
+	return readInto(ctx, db, byJob, whole, linked, nil)
+}
+
+func readInto(ctx context.Context, db driver.Reader, byJob map[string]*roundRead, whole, parts *table.Read[receipt.Receipt], beside []*driver.Read) error {
+	if err := db.Read(ctx, append([]*driver.Read{&whole.Read, &parts.Read}, beside...)...); err != nil {
+		return err
+	}
+	for _, found := range []*table.Read[receipt.Receipt]{whole, parts} {
+		for r := range found.Each {
+			read := byJob[r.Key.Occurrence]
+			read.receipts = append(read.receipts, r)
+		}
+	}
+	return nil
+}
+
+// findLinks returns the look-ups for the receipts of the round that are not in its range. It ignores damage, which their reader reports.
+func (r *roundRead) findLinks() (links []receipt.Receipt, isInboxWhole bool) {
+	var head flowstore.Head
+	var round flowstore.Round
+	entries := 0
+	isAwaited := map[string]bool{}
+	for _, stored := range r.receipts {
+		kind, key, _ := jobstep.Parse(stored.Key.Effect)
+		switch kind { //nolint:exhaustive // the others lead nowhere
+		case jobstep.FlowHead:
+			head, _ = flowstore.DecodeHead(stored)
+		case jobstep.FlowRound:
+			round, _ = flowstore.DecodeAs[flowstore.Round](stored)
+		case jobstep.FlowInbox:
+			if entry, err := flowstore.DecodeAs[flowstore.InboxEntry](stored); err == nil {
+				entries++
+				links = append(links, r.lookUp(jobstep.FlowSignal, entry.Key))
+			}
+		case jobstep.FlowStep:
+			step, _ := flowstore.DecodeStep(stored)
+			switch {
+			case step.Round < r.round:
+			case step.Kind == flowstore.KindCall:
+				links = append(links, r.lookUp(jobstep.Call, key))
+			case step.Kind == flowstore.KindAwait && !isAwaited[step.Of]:
+				isAwaited[step.Of] = true
+				links = append(links, r.lookUp(jobstep.FlowClosing, flowstore.ClosingKey(step.Of)))
+			}
+		}
+	}
+	return links, entries == head.Signals-round.Spent
+}
