@@ -91,49 +91,52 @@ func (v *verifier) checkSomeFlows(ctx context.Context, some []pendingFlow) error
 func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.Receipt, entry *receipt.Receipt) {
 	name, _ := jobstep.FlowName(job.Trigger)
 	what := fmt.Sprintf("flow %q with id %q", name, job.IdempotencyID)
-	history, err := flowstore.Decode(receipts)
+	stored, err := decodeFlow(receipts)
 	if err != nil {
 		v.wrong(f.key.Queue, "flow_history", what, "%v", err)
 		return
 	}
-	if rule, detail := checkFlow(job, history); rule != "" {
+	if rule, detail := checkFlow(job, stored); rule != "" {
 		v.wrong(f.key.Queue, rule, what, "%s", detail)
 		return
 	}
-	if detail := checkUnread(job, history, entry); detail != "" {
+	if detail := checkUnread(job, stored.History, entry); detail != "" {
 		v.wrong(f.key.Queue, "flow_signals", what, "%s", detail)
 	}
-	for _, step := range history.Steps {
+	for _, step := range stored.AllSteps() {
 		if step.Child != nil && !hasEnded(job) { // else pruning can have deleted the child
 			v.child(f, what, step)
 		}
 	}
 }
 
-// child verifies that the child of an unfinished flow exists. Erasure keeps its row, and so does pruning unless the id of the parent is generated.
+// child verifies that the child of an unfinished flow exists. Erasure keeps its row, and so does pruning unless the id of the parent
+// is generated, or a later round has started the child.
 func (v *verifier) child(parent pendingFlow, what string, step flowstore.Step) {
-	name := step.Name
+	key := step.Key()
+	isOfFirstRound := step.Round == 1
 	isAwaitable := step.Outcome == nil
 	child := parent
 	child.key.Number = step.Child.Number
-	child.id = flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, name)}.Job()
+	child.id = flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, key)}.Job()
 	refer(v, stateOfFlow, schema.OccurrenceRowAt(child.key.Queue, child.key.Number), func(row *schema.OccurrenceRow) {
+		exists := row != nil && row.ToItem(child.scope).ID == child.id
 		switch {
-		case row == nil || row.ToItem(child.scope).ID != child.id:
+		case !exists && isOfFirstRound:
 			refer(v, jobByID, schema.IDRow{Queue: parent.key.Queue, ID: schema.IDOf(parent.id)}, func(id *schema.IDRow) {
 				if id != nil && !id.IsGenerated {
-					v.wrong(parent.key.Queue, "flow_child", what, "the child of step %q does not exist", name)
+					v.wrong(parent.key.Queue, "flow_child", what, "the child of step %q does not exist", key)
 				}
 			})
-		case isAwaitable && row.Phase >= schema.Completed:
-			v.copyOfOutcome(parent, child, what, name)
+		case exists && isAwaitable && row.Phase >= schema.Completed:
+			v.copyOfOutcome(parent, child, what, key)
 		}
 	})
 }
 
 // copyOfOutcome verifies that a parent has the outcome of a child that has ended by itself. The child may have ended since the parent's
 // history was read, so the step is read again after the child's head.
-func (v *verifier) copyOfOutcome(parent, child pendingFlow, what, name string) {
+func (v *verifier) copyOfOutcome(parent, child pendingFlow, what, key string) {
 	refer(v, receiptByKey, child.receipt(jobstep.FlowHead, flowstore.HeadName), func(stored *receipt.Receipt) {
 		if stored == nil {
 			return
@@ -141,12 +144,12 @@ func (v *verifier) copyOfOutcome(parent, child pendingFlow, what, name string) {
 		if head, err := flowstore.DecodeHead(*stored); err != nil || head.End == nil { // it was erased, or ended without undoing
 			return
 		}
-		refer(v, receiptByKey, parent.receipt(jobstep.FlowStep, name), func(stored *receipt.Receipt) {
+		refer(v, receiptByKey, parent.receipt(jobstep.FlowStep, key), func(stored *receipt.Receipt) {
 			if stored == nil {
 				return
 			}
 			if step, err := flowstore.DecodeStep(*stored); err == nil && step.Outcome == nil {
-				v.wrong(parent.key.Queue, "flow_child", what, "the child of step %q has ended, and the step lacks its outcome", name)
+				v.wrong(parent.key.Queue, "flow_child", what, "the child of step %q has ended, and the step lacks its outcome", step.Name)
 			}
 		})
 	})

@@ -1,6 +1,7 @@
 package verify
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -14,7 +15,7 @@ import (
 
 var stepKinds = []flowstore.Kind{
 	flowstore.KindTx, flowstore.KindStep, flowstore.KindCall, flowstore.KindSleep,
-	flowstore.KindAwait, flowstore.KindSince, flowstore.KindChild, flowstore.KindWait,
+	flowstore.KindAwait, flowstore.KindSince, flowstore.KindChild, flowstore.KindWait, flowstore.KindFirst,
 }
 
 func hasEnded(job queuerules.Item) bool {
@@ -22,7 +23,8 @@ func hasEnded(job queuerules.Item) bool {
 }
 
 // checkFlow returns the first rule that a flow's job and its history break among themselves, or "".
-func checkFlow(job queuerules.Item, h flowstore.History) (rule, detail string) {
+func checkFlow(job queuerules.Item, stored storedFlow) (rule, detail string) {
+	h := stored.History
 	switch {
 	case job.State == occurrence.Quarantined:
 		return "flow_quarantined", "it is quarantined, so it has lost its order key and nobody runs it: retry it"
@@ -31,10 +33,13 @@ func checkFlow(job queuerules.Item, h flowstore.History) (rule, detail string) {
 	case h.IsErased: // an erasure can be under way
 		return "", ""
 	}
-	if detail := checkSteps(h); detail != "" {
+	if detail := cmp.Or(checkRounds(h), checkEarlierSteps(h)); detail != "" {
+		return "flow_rounds", detail
+	}
+	if detail := cmp.Or(checkSteps(h), checkWinners(h)); detail != "" {
 		return "flow_steps", detail
 	}
-	if detail := checkSignals(h); detail != "" {
+	if detail := cmp.Or(checkSignals(h), checkInbox(stored), checkClosed(stored)); detail != "" {
 		return "flow_signals", detail
 	}
 	if detail := checkEnd(job, h.Head); detail != "" {
@@ -51,11 +56,10 @@ func checkSteps(h flowstore.History) string {
 	undoNames := map[string]bool{}
 	for _, step := range h.Steps { // the undos come last
 		isUndo := flowstore.IsUndo(step.Name)
+		if detail := checkKind(step); detail != "" {
+			return detail
+		}
 		switch {
-		case !slices.Contains(stepKinds, step.Kind):
-			return fmt.Sprintf("the kind %q of step %q is unknown", step.Kind, step.Name)
-		case (step.Kind == flowstore.KindChild) != (step.Child != nil):
-			return fmt.Sprintf("the child of step %q does not fit its kind", step.Name)
 		case isUndo && (step.Position != 0 || !undoNames[step.Name]):
 			return fmt.Sprintf("%q is the undo of no step", step.Name)
 		case isUndo && h.Undoing == nil:
@@ -69,19 +73,39 @@ func checkSteps(h flowstore.History) string {
 		count++
 		undoNames[flowstore.UndoName(step.Name)] = true
 	}
-	if count < h.Head.Steps {
+	counted := h.Head.Steps
+	if h.Round.IsLater() {
+		counted = h.RoundSteps
+	}
+	if count < counted {
 		return "its last step is missing, and could be made again"
 	}
 	return ""
 }
 
-func checkSignals(h flowstore.History) string {
-	for i, signal := range h.Signals {
-		if signal.Position != i+1 {
-			return fmt.Sprintf("signal %q has position %d, where %d is expected", signal.Name, signal.Position, i+1)
-		}
+func checkKind(step flowstore.Step) string {
+	switch {
+	case !slices.Contains(stepKinds, step.Kind):
+		return fmt.Sprintf("the kind %q of step %q is unknown", step.Kind, step.Name)
+	case (step.Kind == flowstore.KindChild) != (step.Child != nil):
+		return fmt.Sprintf("the child of step %q does not fit its kind", step.Name)
 	}
-	if len(h.Signals) != h.Head.Signals {
+	return ""
+}
+
+func checkSignals(h flowstore.History) string {
+	names := map[int]string{} // by position
+	last := 0
+	for _, signal := range h.Signals {
+		next := max(last, h.Round.Signals) + 1
+		hasCarriedOver := signal.Position > last && signal.Position <= h.Round.Signals // earlier rounds have left gaps
+		if signal.Position != next && !hasCarriedOver {
+			return fmt.Sprintf("signal %q has position %d, where %d is expected", signal.Name, signal.Position, next)
+		}
+		last = signal.Position
+		names[last] = signal.Name
+	}
+	if len(h.Signals) != h.Head.Signals-h.Round.Spent || max(last, h.Round.Signals) != h.Head.Signals {
 		return "it has not as many signals as it counts"
 	}
 	isTaken := map[int]bool{}
@@ -90,8 +114,11 @@ func checkSignals(h flowstore.History) string {
 			continue
 		}
 		position := step.Outcome.Signal
+		name, exists := names[position]
+		mayBeDismissed := step.Outcome.Operator != "" && h.Round.Dismissed != nil // before release 1d212f7b has given the outcome
 		switch {
-		case position < 0 || position > len(h.Signals) || h.Signals[position-1].Name != step.Of:
+		case !exists && mayBeDismissed:
+		case !exists || !canTake(step, name):
 			return fmt.Sprintf("step %q has taken a signal that does not exist", step.Name)
 		case isTaken[position]:
 			return fmt.Sprintf("step %q has taken the signal of an earlier step", step.Name)
@@ -101,16 +128,48 @@ func checkSignals(h flowstore.History) string {
 	return checkClosings(h)
 }
 
+// canTake reports whether the outcome of a step can be a signal with this name.
+func canTake(step flowstore.Step, signal string) bool {
+	if step.Kind != flowstore.KindFirst {
+		return step.Of == signal
+	}
+	return step.Outcome.Winner.Signal == signal || isGivenWithoutWinner(step)
+}
+
+// isGivenWithoutWinner reports whether an operator has ended a First, and no source counts as its winner. Release 1d212f7b names none.
+func isGivenWithoutWinner(step flowstore.Step) bool {
+	return step.Outcome.Operator != "" && step.Outcome.Winner == flowstore.Source{}
+}
+
+// checkWinners verifies that each First which has a result has got it from a signal or from a child.
+func checkWinners(h flowstore.History) string {
+	hasChildEnded := map[string]bool{}
+	for _, step := range h.Steps { // a child comes before the First that waits for it
+		hasChildEnded[step.Name] = step.Child != nil && step.Outcome != nil
+		if step.Kind != flowstore.KindFirst || step.Outcome == nil || isGivenWithoutWinner(step) {
+			continue
+		}
+		switch winner := step.Outcome.Winner; {
+		case winner == flowstore.Source{} && step.HasSucceeded():
+			return fmt.Sprintf("step %q has neither a winner nor an error", step.Name)
+		case winner.Child != "" && !hasChildEnded[winner.Child], winner.Signal != "" && step.Outcome.Signal == 0:
+			return fmt.Sprintf("the winner of step %q does not exist", step.Name)
+		}
+	}
+	return ""
+}
+
 func checkClosings(h flowstore.History) string {
 	isClosing := map[flowstore.Closing]bool{}
 	for _, step := range h.Steps {
 		if step.IsClosing && step.Kind == flowstore.KindAwait {
-			isClosing[flowstore.Closing{Signal: step.Of, Step: step.Name}] = true
+			isClosing[flowstore.Closing{Signal: step.Of, Step: step.Key()}] = true
 		}
 	}
 	for _, closing := range h.Closings {
 		if closing.Step != "" && !isClosing[closing] {
-			return fmt.Sprintf("signal %q is closed by step %q, which does not wait for it", closing.Signal, closing.Step)
+			_, step := flowstore.ParseStepKey(closing.Step)
+			return fmt.Sprintf("signal %q is closed by step %q, which does not wait for it", closing.Signal, step)
 		}
 	}
 	return ""
@@ -125,14 +184,29 @@ func checkUnread(job queuerules.Item, h flowstore.History, entry *receipt.Receip
 	switch {
 	case err != nil:
 		return err.Error()
-	case !hasEnded(job):
+	case !hasEnded(job) && !h.Round.IsLater():
 		return "it is listed with unread signals, and has not ended"
 	case h.Dismissed != nil:
 		return "it is listed with unread signals, which were dismissed"
-	case listed.Signals != len(h.Unread()):
-		return "it is listed with another number of unread signals than it has"
+	case hasEnded(job) && listed.Signals == len(h.Unread()):
+		return ""
+	case h.End == nil && fitsOverlooked(h, listed.Signals): // release 1d212f7b leaves the entry when it cancels the job
+		return ""
 	}
-	return ""
+	return "it is listed with another number of unread signals than it has"
+}
+
+// fitsOverlooked reports whether a flow can be listed with so many overlooked signals. Release 1d212f7b does not lower that number
+// when an operator's outcome takes one of them.
+func fitsOverlooked(h flowstore.History, listed int) bool {
+	overlooked := len(slices.DeleteFunc(h.Overlooked(), func(s flowstore.Signal) bool { return s.MayBeUnread }))
+	given := 0
+	for _, step := range h.Steps {
+		if step.Outcome != nil && step.Outcome.Operator != "" && step.Outcome.Signal > 0 {
+			given++
+		}
+	}
+	return h.Round.IsLater() && listed >= overlooked && listed <= overlooked+given
 }
 
 // jobStates has the state of a flow's job after each end.
@@ -165,12 +239,20 @@ func checkWait(job queuerules.Item, h flowstore.History) string {
 	if h.Wait == nil || h.Wait.Epoch != job.Epoch || job.State != occurrence.Waiting {
 		return ""
 	}
-	isAwaited := func(step flowstore.Step) bool {
-		wasOpen := step.Outcome == nil || step.Outcome.Operator != ""
-		isOfSignal := step.Kind == flowstore.KindAwait && step.Of == h.Wait.Signal
-		return (isOfSignal && wasOpen) || step.Name == h.Wait.Sleep
+	wasOpen := func(step flowstore.Step) bool { return step.Outcome == nil || step.Outcome.Operator != "" }
+	// Release 1d212f7b drops the mark of a First from the head, and counts each of its children that ends.
+	mayBeFirst := slices.ContainsFunc(h.Steps, func(step flowstore.Step) bool { return step.Kind == flowstore.KindFirst && wasOpen(step) })
+	if mayBeFirst && h.Wait.Sleep == "" && h.Wait.Missing <= 1 {
+		return ""
 	}
-	needsStep := h.Wait.Signal != "" || h.Wait.Sleep != ""
+	isAwaited := func(step flowstore.Step) bool {
+		isOfSignal := step.Kind == flowstore.KindAwait && step.Of == h.Wait.Signal
+		return (isOfSignal && wasOpen(step)) || step.Key() == h.Wait.Sleep
+	}
+	if h.Wait.IsFirst && mayBeFirst {
+		return "it waits for the first of its sources, and counts several"
+	}
+	needsStep := h.Wait.Signal != "" || h.Wait.Sleep != "" || h.Wait.IsFirst
 	if needsStep && !slices.ContainsFunc(h.Steps, isAwaited) {
 		return "it waits, and its step is missing"
 	}
