@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -23,7 +24,7 @@ type JobCall struct {
 	Wait        time.Duration // releases the job: for this long if the call is still in doubt, and otherwise without a delay
 
 	// One of these can become the step's outcome with a RecordEvidence.
-	Result  string // JSON, at most receipt.MaxResponseBytes
+	Result  string // JSON, at most receipt.MaxResponseBytes, or occurrence.MaxPayloadBytes for a flow
 	Refusal string // why the other system has refused the call for good
 
 	// Error is for a RecordEvidence that leaves the call in doubt: what its function has returned, in at most occurrence.MaxErrorBytes.
@@ -54,9 +55,25 @@ func (c JobCall) check(key string) error {
 	if err := countersign.CheckText("form", c.Form, receipt.MaxResponseBytes/2); err != nil {
 		return err
 	}
+	if err := checkCallResult(c.Result); err != nil {
+		return err
+	}
 	return receipt.RecordEffect{
-		Effect:   receipt.Effect{Key: jobstep.Key(c.Scope, job, jobstep.Result, name), Epoch: c.Lease.Epoch},
-		Response: []byte(c.Result),
-		Step:     receipt.Step{Worker: c.Lease.Worker, Number: c.Lease.Number, Sleep: c.Wait},
+		Effect: receipt.Effect{Key: jobstep.Key(c.Scope, job, jobstep.Result, name), Epoch: c.Lease.Epoch},
+		Step:   receipt.Step{Worker: c.Lease.Worker, Number: c.Lease.Number, Sleep: c.Wait},
 	}.Check()
+}
+
+// checkCallResult applies the limit of flows. Only the store knows whether the job is one.
+func checkCallResult(result string) error {
+	switch {
+	case result == "":
+		return nil
+	case len(result) > occurrence.MaxPayloadBytes:
+		return &countersign.LimitError{Field: "response", Unit: "bytes", Limit: occurrence.MaxPayloadBytes, Actual: int64(len(result))}
+	}
+	if err := jsonvalue.Check([]byte(result), jsonvalue.Limits{Depth: receipt.MaxResponseBytes}); err != nil {
+		return &countersign.MalformedError{Field: "response", Reason: "is not JSON: " + err.Error()}
+	}
+	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 )
 
 // Call is the step for a call that must not happen twice, such as a payment. Send key along, so that lookUp can find the call.
@@ -82,10 +83,10 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Key(),
 		Do: sendAside(s, do, lookUp != nil), LookUp: lookUpAside(s, lookUp),
 		// If a call in doubt turns out to have had no effect, the next run decides whether to make it again.
-		Policy: jobcall.Policy{IsOfFlow: true, OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
+		Policy: jobcall.Policy{IsOfFlow: true, ReadSteps: f.readReceipts, OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
 	})
 	if outcome.Kind == jobcall.Done {
-		return noteResult(s, result)
+		return noteResult(s, result, outcome.IsUnstored)
 	}
 	return s.noteNoResult(outcome, wasInDoubt)
 }
@@ -207,6 +208,12 @@ func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, 
 	}
 }
 
+// readReceipts reads those of the current round again.
+func (f *Run) readReceipts(ctx context.Context) ([]receipt.Receipt, error) {
+	receipts, _, err := f.live.store.Flows().Read(ctx, f.ref.Scope, f.live.job.Lease)
+	return receipts, err
+}
+
 // callStore returns the worker's store, or the backend behind it if a wrapper lacks the methods.
 func (f *Run) callStore() ack.CallStore {
 	if db, ok := f.worker.Queue.(ack.CallStore); ok {
@@ -216,14 +223,14 @@ func (f *Run) callStore() ack.CallStore {
 	return db
 }
 
-// noteResult follows a call whose result package jobcall has stored.
-func noteResult[T any](s *step, result T) error {
+// noteResult follows a call that has its result. Package jobcall has stored that, unless isUnstored is set.
+func noteResult[T any](s *step, result T, isUnstored bool) error {
 	text, err := encodeValue(result)
 	if err != nil {
 		return s.getStuck(err)
 	}
 	outcome := flowstore.Outcome{Result: text}
-	if s.IsIrreversible { // so that Cancel says from now on that it is too late
+	if isUnstored || s.IsIrreversible { // the latter so that Cancel says from now on that it is too late
 		return s.finish(outcome)
 	}
 	s.Step = s.withOutcome(outcome)

@@ -25,6 +25,8 @@ type Call[T any] struct {
 type Policy struct {
 	// IsOfFlow says that the call has the limits of a flow's step.
 	IsOfFlow bool
+	// ReadSteps replaces the read of all the job's receipts, unless it is nil.
+	ReadSteps func(ctx context.Context) ([]receipt.Receipt, error)
 
 	// OnlyLooksUp never lets an attempt begin. It is for a call in doubt, if its caller must decide again before it is repeated.
 	OnlyLooksUp bool
@@ -59,6 +61,10 @@ type Outcome struct {
 	Kind Kind
 	Err  error        // nil only with Done
 	Halt jobstep.Halt // of Halted. It can come from another step, and is zero if a job without a worker was not released
+
+	// IsUnstored says that a flow must store the result of Done itself. It is too large for an effect receipt, and an operator's
+	// evidence has already settled the call.
+	IsUnstored bool
 
 	step jobstep.Step // of Done
 }

@@ -172,7 +172,7 @@ func reasonOfCall(err error) string {
 
 // confirm records that the call has happened. It does so also if the result can't be stored.
 func (m *machine[T]) confirm(ctx context.Context, result T) Outcome {
-	text, unstorable := jobstep.Encode(result)
+	text, unstorable := m.encode(result)
 	if err := m.ledger.Settle(ctx, Answer{State: jobstep.Done, Result: text}); err != nil {
 		return m.fail(err)
 	}
@@ -182,6 +182,13 @@ func (m *machine[T]) confirm(ctx context.Context, result T) Outcome {
 	}
 	m.attempt.NoteProgress()
 	return done(jobstep.Step{State: jobstep.Done, Result: text})
+}
+
+func (m *machine[T]) encode(result T) ([]byte, error) {
+	if m.Policy.IsOfFlow {
+		return jobstep.EncodeWithin(result, occurrence.MaxPayloadBytes)
+	}
+	return jobstep.Encode(result)
 }
 
 // readResult returns the outcome of a call that somebody else has settled: an operator, or a worker that has lost its job.
@@ -206,10 +213,13 @@ func (m *machine[T]) readResult(ctx context.Context) Outcome {
 		result, err = jobstep.Decode[T](stored)
 	}
 	if err == nil {
-		stored.Result, err = jobstep.Encode(result)
+		stored.Result, err = m.encode(result)
 	}
 	if err != nil {
 		return m.refuse(err)
+	}
+	if len(stored.Result) > receipt.MaxResponseBytes {
+		return Outcome{Kind: Done, IsUnstored: true, step: stored}
 	}
 	req := receipt.RecordEffect{
 		Effect:   receipt.Effect{Key: jobstep.Key(m.Job.Scope, m.Job.ID, jobstep.Result, m.Name), Epoch: m.Job.Epoch},
@@ -232,6 +242,9 @@ func refusalOfCall(s jobstep.Step) error {
 }
 
 func (m *machine[T]) readSteps(ctx context.Context) ([]receipt.Receipt, error) {
+	if m.Policy.ReadSteps != nil {
+		return m.Policy.ReadSteps(ctx)
+	}
 	return m.Store.ListReceipts(ctx, receipt.ListReceipts{Namespace: jobstep.Namespace(m.Job.Scope), Occurrences: []string{m.Job.ID}})
 }
 

@@ -211,7 +211,7 @@ func (b *batch) readHistories(ctx context.Context, tx driver.Tx) error {
 	if len(reads) == 0 && len(b.laterReads) == 0 {
 		return nil
 	}
-	if err := readRounds(ctx, tx, reads, b.laterReads...); err != nil {
+	if err := unbounded.read(ctx, tx, reads, b.laterReads...); err != nil {
 		return err
 	}
 	for _, read := range reads {

@@ -51,7 +51,7 @@ func (s *flowStore) Read(ctx context.Context, scope countersign.Scope, lease occ
 	for r := range round.Each {
 		read.round = numberOfRound(r)
 	}
-	if err := readRounds(ctx, s.handle.DB, []*roundRead{read}); err != nil {
+	if err := unbounded.read(ctx, s.handle.DB, []*roundRead{read}); err != nil {
 		return nil, time.Time{}, err
 	}
 	return read.receipts, now, nil
@@ -101,24 +101,12 @@ func (s *flowStore) visitAll(ctx context.Context, scope countersign.Scope, some 
 	if err != nil {
 		return err
 	}
-	jobs := table.Find(schema.OccurrenceAt, some...)
-	ids := make([]string, len(some))
-	for i, row := range some {
-		ids[i] = row.ToItem(scope).ID
-	}
-	byJob, err := ReadCurrentRounds(ctx, s.handle.DB, scope, ids, &jobs.Read)
-	if err != nil {
-		return err
-	}
-	for row := range jobs.Each {
+	return EachCurrentRound(ctx, s.handle.DB, scope, some, func(row schema.OccurrenceRow, receipts []receipt.Receipt) error {
 		if !slices.Contains(jobqueue.Unfinished, row.Phase) {
-			continue
+			return nil
 		}
 		job := row.ToItem(scope).Public()
-		job.Receipts = byJob[job.ID]
-		if err := visit(flowstore.Stored{Job: job, Now: now}); err != nil {
-			return err
-		}
-	}
-	return nil
+		job.Receipts = receipts
+		return visit(flowstore.Stored{Job: job, Now: now})
+	})
 }

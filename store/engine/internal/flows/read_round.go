@@ -2,6 +2,7 @@ package flows
 
 import (
 	"context"
+	"errors"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -13,6 +14,26 @@ import (
 )
 
 var receiptsAfter = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence", "effect", table.Confirmed)
+
+// roundQueries are those of a [roundRead].
+type roundQueries struct {
+	whole, ranges, linked *table.Query[receipt.Receipt]
+}
+
+// bytesAtOnce is the size at which a read of several histories ends.
+const bytesAtOnce = 4 << 20
+
+var (
+	unbounded = roundQueries{whole: schema.EffectReceiptsOf, ranges: receiptsAfter, linked: receiptByKey}
+	bounded   = roundQueries{
+		whole:  table.With(schema.EffectReceiptsOf, table.MaxBytes(bytesAtOnce)),
+		ranges: table.With(receiptsAfter, table.MaxBytes(bytesAtOnce)),
+		linked: table.With(receiptByKey, table.MaxBytes(bytesAtOnce)),
+	}
+)
+
+// errTooLarge ends a read with the bounded queries.
+var errTooLarge = errors.New("the histories are too large to be read together")
 
 // A roundRead gets the receipts of a flow's current round, in a time that does not grow with the number of rounds.
 //
@@ -36,6 +57,46 @@ func (r *roundRead) lookUp(kind jobstep.Kind, name string) receipt.Receipt {
 // ReadCurrentRounds returns the receipts of the current rounds of some flows, by the ids of their jobs. There can be some of ended rounds
 // among them. The reads beside it see the same state as the heads and the steps.
 func ReadCurrentRounds(ctx context.Context, db driver.Reader, scope countersign.Scope, jobs []string, beside ...*driver.Read) (map[string][]receipt.Receipt, error) {
+	return unbounded.readCurrent(ctx, db, scope, jobs, beside...)
+}
+
+// EachCurrentRound reads some jobs again together with the receipts of their current rounds, and visits those that still exist. If the
+// histories are large, it has only one of them in memory at a time.
+func EachCurrentRound(ctx context.Context, db driver.Reader, scope countersign.Scope, jobs []schema.OccurrenceRow, visit func(schema.OccurrenceRow, []receipt.Receipt) error) error {
+	queries := bounded
+	if len(jobs) == 1 {
+		queries = unbounded
+	}
+	ids := make([]string, len(jobs))
+	for i, job := range jobs {
+		ids[i] = job.ToItem(scope).ID
+	}
+	rows := table.Find(schema.OccurrenceAt, jobs...)
+	byJob, err := queries.readCurrent(ctx, db, scope, ids, &rows.Read)
+	if errors.Is(err, errTooLarge) {
+		for i := range jobs {
+			if err := EachCurrentRound(ctx, db, scope, jobs[i:i+1], visit); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	for row := range rows.Each {
+		receipts, isAsked := byJob[row.ToItem(scope).ID]
+		if !isAsked { // another job has the number now
+			continue
+		}
+		if err := visit(row, receipts); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (q roundQueries) readCurrent(ctx context.Context, db driver.Reader, scope countersign.Scope, jobs []string, beside ...*driver.Read) (map[string][]receipt.Receipt, error) {
 	rounds := table.Find(receiptByKey)
 	reads := make([]*roundRead, len(jobs))
 	for i, job := range jobs {
@@ -52,7 +113,7 @@ func ReadCurrentRounds(ctx context.Context, db driver.Reader, scope countersign.
 	for _, read := range reads {
 		read.round = numbers[read.job]
 	}
-	if err := readRounds(ctx, db, reads, beside...); err != nil {
+	if err := q.read(ctx, db, reads, beside...); err != nil {
 		return nil, err
 	}
 	byJob := make(map[string][]receipt.Receipt, len(reads))
@@ -68,10 +129,10 @@ func numberOfRound(r receipt.Receipt) int {
 	return round.Number
 }
 
-func readRounds(ctx context.Context, db driver.Reader, reads []*roundRead, beside ...*driver.Read) error {
+func (q roundQueries) read(ctx context.Context, db driver.Reader, reads []*roundRead, beside ...*driver.Read) error {
 	byJob := make(map[string]*roundRead, len(reads))
-	whole := table.Find(schema.EffectReceiptsOf)
-	ranges := table.Find(receiptsAfter)
+	whole := table.Find(q.whole)
+	ranges := table.Find(q.ranges)
 	for _, read := range reads {
 		byJob[read.job] = read
 		if read.round > 1 {
@@ -84,8 +145,8 @@ func readRounds(ctx context.Context, db driver.Reader, reads []*roundRead, besid
 		return err
 	}
 
-	whole = table.Find(schema.EffectReceiptsOf)
-	linked := table.Find(receiptByKey)
+	whole = table.Find(q.whole)
+	linked := table.Find(q.linked)
 	for _, read := range reads {
 		if read.round <= 1 {
 			continue
@@ -109,6 +170,9 @@ func readRounds(ctx context.Context, db driver.Reader, reads []*roundRead, besid
 func readInto(ctx context.Context, db driver.Reader, byJob map[string]*roundRead, whole, parts *table.Read[receipt.Receipt], beside []*driver.Read) error {
 	if err := db.Read(ctx, append([]*driver.Read{&whole.Read, &parts.Read}, beside...)...); err != nil {
 		return err
+	}
+	if whole.Read.Cut() || parts.Read.Cut() {
+		return errTooLarge
 	}
 	for _, found := range []*table.Read[receipt.Receipt]{whole, parts} {
 		for r := range found.Each {

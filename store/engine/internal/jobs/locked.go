@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -94,6 +95,14 @@ func (j Locked) KeepsSteps(id string) bool { return j.item.ID == id && !j.isPrun
 // IsFlow reports whether the job is a flow that has not ended.
 func (j Locked) IsFlow() bool {
 	return jobstep.IsFlow(j.item.Trigger) && j.item.State != occurrence.Completed && j.item.State != occurrence.Cancelled
+}
+
+// MaxResultBytes returns the limit of the results of the job's steps, also after its end.
+func (j Locked) MaxResultBytes() int {
+	if jobstep.IsFlow(j.item.Trigger) {
+		return occurrence.MaxPayloadBytes
+	}
+	return receipt.MaxResponseBytes
 }
 
 // WaitsAfter returns the epoch after which the job waits, and whether it does.

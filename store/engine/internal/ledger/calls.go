@@ -160,6 +160,9 @@ func (b *callBatch) decide(r *ledgerRequest, known *ack.Record, now time.Time) (
 	if record.State == ack.TerminalFailure && c.job.IsFlow() {
 		return *known, false, errFlowCallGivenUp
 	}
+	if size, limit := len(r.advance.Job.Result), c.job.MaxResultBytes(); size > limit {
+		return *known, false, &countersign.LimitError{Field: "response", Unit: "bytes", Limit: int64(limit), Actual: int64(size)}
+	}
 	isFoundByHand := record.Evidence != known.Evidence && r.advance.Job == ack.JobCall{}
 	if isFoundByHand {
 		if err := note.Form.Check(record.Evidence); err != nil {

@@ -1,0 +1,133 @@
+package flow_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/stretchr/testify/require"
+)
+
+// largest has 1 MiB as JSON.
+var largest = strings.Repeat("x", occurrence.MaxPayloadBytes-2)
+
+func returnLargest(context.Context, string) (string, error) { return largest, nil }
+
+func TestCallCanHaveTheLargestResult(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		answer, err := flow.Call(f, "ask", returnLargest, nil)
+		return answer, errors.Join(err, flow.Sleep(f, "rest", day))
+	}), day)
+	w.requireResult(largest)
+}
+
+func TestLargeResultIsKeptAfterAnOperatorHasConfirmedItsCall(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	isReachable := false
+	lookUp := func(context.Context, string) (string, bool, error) {
+		if !isReachable {
+			return "", false, errors.New("down")
+		}
+		return largest, true, nil
+	}
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		answer, err := flow.Call(f, "ask", failWith(errors.New("lost")), lookUp)
+		return answer, errors.Join(err, flow.Sleep(f, "rest", day))
+	})
+	w.work(worker)
+	record, err := w.db.GetEvidence(t.Context(), jobstep.CallKey(w.job().ID, "ask"))
+	require.NoError(t, err)
+	_, err = ack.Resolve(t.Context(), w.db, ack.Resolution{Record: record, Operator: "operator", Reason: "asked", Evidence: "id-1"})
+	require.NoError(t, err)
+	isReachable = true
+	w.work(worker, time.Hour)
+	isReachable = false
+	w.work(worker, day)
+	w.requireResult(largest)
+}
+
+func TestLargeRoundWarnsOnceAndIsThenHeld(t *testing.T) {
+	w := newWorld(t)
+	var log bytes.Buffer
+	worker := occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	made := 0
+	checkout.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		for i := range 17 {
+			if _, err := flow.Step(f, fmt.Sprint("ask-", i), returnLargest); err != nil {
+				return "", err
+			}
+			made = i + 1
+			if made == 14 && flow.Sleep(f, "rest", day) != nil {
+				break
+			}
+		}
+		return "", nil
+	})
+	ref := w.start()
+	w.work(worker)
+	require.Contains(t, log.String(), "Continue")
+	w.work(worker, day)
+
+	require.Equal(t, 16, made)
+	require.Equal(t, 1, strings.Count(log.String(), "near the limit"))
+	w.requireHeld("16 MiB", "Continue")
+	var full *countersign.LimitError
+	require.ErrorAs(t, settled.Send(t.Context(), w.db, ref, "yes"), &full)
+}
+
+func TestBacklogOfSignalsStopsSendersAndNoStep(t *testing.T) {
+	w := newWorld(t)
+	worker := w.deploy(func(f *flow.Run, input string) (string, error) {
+		if roundOf(input) == 1 {
+			return nextRound(f, input)
+		}
+		if _, err := settled.Await(f, "next", 0); err != nil {
+			return "", err
+		}
+		if _, err := flow.Step(f, "book", w.book("book")); err != nil {
+			return "", err
+		}
+		return "done", nil
+	})
+	ref := w.start()
+	for range 16 {
+		require.NoError(t, settled.Send(t.Context(), w.db, ref, largest))
+	}
+	w.work(worker)
+	var full *countersign.LimitError
+	require.ErrorAs(t, settled.Send(t.Context(), w.db, ref, "yes"), &full)
+	w.work(worker, time.Second)
+	w.requireResult("done")
+}
+
+func TestCheckFindsEachOfSeveralLargeFlows(t *testing.T) {
+	w := newWorld(t)
+	askAndRest := func(rest string) handler {
+		return func(f *flow.Run, _ string) (string, error) {
+			_, err := flow.Step(f, "ask", returnLargest)
+			return "", errors.Join(err, flow.Sleep(f, rest, day))
+		}
+	}
+	for range 6 {
+		_, err := checkout.Start(t.Context(), w.db, "", nil)
+		require.NoError(t, err)
+	}
+	w.work(w.deploy(askAndRest("rest")))
+
+	held, err := flow.Check(t.Context(), w.deploy(askAndRest("renamed")))
+	require.NoError(t, err)
+	require.Len(t, held, 6)
+}
