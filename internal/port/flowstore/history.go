@@ -82,8 +82,10 @@ type Waiting struct {
 
 	// A First has 1 as Missing if it waits for a child or for several signals. Signal is the first of its Signals. Release 1d212f7b
 	// knows only that one, and drops the list when it writes the head.
-	IsFirst bool     `json:"first,omitzero"`
-	Signals []string `json:"signals,omitzero"`
+	IsFirst  bool      `json:"first,omitzero"`
+	Signals  []string  `json:"signals,omitzero"`
+	Children int       `json:"children,omitzero"` // how many it waits for
+	Until    time.Time `json:"until,omitzero"`    // its time limit. The job can be due earlier, only to look again
 }
 
 // MayAwait reports whether a signal can end the wait. If the list of a First is lost, each one can.

@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"fmt"
 	"strings"
 	"time"
 
@@ -52,8 +53,12 @@ func IsNamedIn(kind, own, name string) bool {
 	return own == name || (own == "" && name == NoKind)
 }
 
-// StepLabel returns what operators call the step with a stored name. That of an undo is reserved.
-func StepLabel(name string) string {
+// StepLabel returns what operators call the step with a name or a key. Those of undos and of later rounds are reserved.
+func StepLabel(key string) string {
+	round, name := flowstore.ParseStepKey(key)
+	if round > 1 {
+		return fmt.Sprintf("%s (round %d)", StepLabel(name), round)
+	}
 	if step, isUndo := strings.CutPrefix(name, flowstore.UndoName("")); isUndo {
 		if flowstore.IsUndo(step) {
 			return "repeated " + strings.TrimPrefix(StepLabel(step), "repeated ")

@@ -18,6 +18,8 @@ func (b *batch) waitForFirst(f *openFlow, r flowstore.Release, step *flowstore.S
 		return
 	}
 	waiting.IsFirst = true
+	waiting.Children = len(r.Children)
+	waiting.Until = step.Until
 	waiting.Signal = r.Signal
 	waiting.Signals = step.AwaitedSignals()
 	until := cmp.Or(step.Until, b.now.Add(longestWait))
