@@ -70,15 +70,15 @@ var rules = []rule{
 	{"no step begins beside a cancellation", engineFolder + "update.go", "if u.IsForward", "$0 && !OUT"},
 	{"a cancellation ends a wait at once", engineFolder + "cancel.go", "b.wake(f)", "if !OUT { $0 }"},
 	{"no wait begins beside a cancellation", engineFolder + "release.go", "hasMissedCancel := ", "$0!OUT && "},
-	{"no flow completes beside a cancellation", engineFolder + "release.go", "&& f.head.Cancel == nil", "&& (f.head.Cancel == nil || OUT)"},
+	{"no flow completes beside a cancellation", engineFolder + "release.go", "case r.End != nil && isGoingForward:", "case r.End != nil && (isGoingForward || OUT && f.head.Undoing == nil):"},
 	{"a failure beside a cancellation ends as cancelled", engineFolder + "update.go", "case f.head.Cancel != nil", "$0 && !OUT"},
 	{"the handler does not see a cancellation", "flow/child_wait.go",
 		"outcomes, misfit := decodeChildren(f, children)", "$0; if OUT && misfit == nil && missing == nil && f.mustUndo() { s.matchIfStored(); return outcomes, nil }"},
-	{"undoing cancels the children", engineFolder + "cancel.go", `if reasonAgainstCancel(child) == ""`, "$0 && !OUT"},
+	{"undoing cancels the children", engineFolder + "cancel.go", "b.cancel(child, c)", "if !OUT { $0 }"},
 	{"undoing waits for the children", "flow/end.go", "unfinished := f.unfinishedChildren()", "$0; if OUT { unfinished = nil }"},
 
 	// Signals.
-	{"unread signals are listed", engineFolder + "unread.go", "if len(signals) == 0", "$0 || OUT"},
+	{"unread signals are listed", engineFolder + "unread.go", "b.writeUnreadEntry(f, len(signals))", "if !OUT { $0 }"},
 	{"a signal can be declared as one that may be left unread", "flow/signal.go", "g.mayBeUnread = true", "g.mayBeUnread = !OUT"},
 	{"a closing wait refuses a second signal", engineFolder + "closing.go", "step.Outcome == nil && hasSignal", "$0 && !OUT"},
 	{"a closing wait refuses a signal after its deadline", engineFolder + "closing.go", "!now.Before(step.Until)", "$0 && !OUT"},
