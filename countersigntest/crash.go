@@ -8,9 +8,9 @@ import (
 )
 
 // CrashFlows checks that the flows of a scenario survive faults. It runs the scenario twice without a fault, and then once for each of
-// these, in each step, undo and child that it has seen:
+// these, in each step, undo and child of each round that it has seen:
 //
-//   - a crash before the step, and before the end of the flow;
+//   - a crash before the step, before a Continue, and before the end of the flow;
 //   - a crash after the step's function has returned, before its outcome is stored;
 //   - a lost answer of a Step or a Call;
 //   - a crash after a Call was recorded, before it was made.
@@ -57,20 +57,30 @@ type flowFault struct {
 	call int
 }
 
-// A place is a step, or without one the end of a flow. It is the same in all runs.
+// A place is a step, the end of a round, or the end of a flow. It is the same in all runs.
 type place struct {
-	flow string // see [flowNames]
-	step string // as it is stored
+	flow  string // see [flowNames]
+	round int
+	step  string // [flowstore.ContinuedName] for the end of a round, and empty for that of the flow
 }
 
+func (p place) isEnd() bool { return p.step == "" || p.step == flowstore.ContinuedName }
+
+// isAt reports whether a step of the place's flow is the one at the place.
+func (p place) isAt(step flowstore.Step) bool { return step.Round == p.round && step.Name == p.step }
+
 func (p place) String() string {
-	if p.step == "" {
+	switch p.step {
+	case "":
 		return "the end of " + p.flow
+	case flowstore.ContinuedName:
+		return fmt.Sprintf("the end of round %d of %s", p.round, p.flow)
 	}
-	return describeStep(p.step) + " of " + p.flow
+	return describeStep(p.round, p.step) + " of " + p.flow
 }
 
 // A moment says when a fault happens. A crash after a step's outcome is stored needs none: it is the crash before the next step.
+// The same holds after a Continue.
 type moment int
 
 const (

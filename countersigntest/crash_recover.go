@@ -25,7 +25,7 @@ func (r *crashRun) recoverFlow() {
 	store := storeOf(r, r.worker)
 	ref, tracked := r.tracker.hitStep()
 	victim := store.read(ref)
-	step, isStored := victim.step(r.tracker.fault.step)
+	step, isStored := victim.find(r.tracker.fault.isAt)
 	switch {
 	case victim.State == occurrence.InProgress:
 		r.replayLater(victim)
@@ -97,7 +97,7 @@ func (r *crashRun) confirmCall(store flowStore, victim storedJob, step flowstore
 	}
 	store.must("say that a call has happened", err)
 	outcome := flowstore.Outcome{Result: text, Operator: operator}
-	store.must("give a call its result", store.flows.GiveOutcome(r.ctx, flowstore.GiveOutcome{Flow: victim.ref(), Step: step.Name, Outcome: outcome}))
+	store.must("give a call its result", store.flows.GiveOutcome(r.ctx, flowstore.GiveOutcome{Flow: victim.ref(), Step: step.Key(), Outcome: outcome}))
 }
 
 // evidenceFor returns texts of which the ledger accepts one as the evidence of a call. That must have the form of the call's result, and

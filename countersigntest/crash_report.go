@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
 )
 
 // A report is what a run of a scenario has done, in a form that is the same for all runs.
@@ -40,6 +41,7 @@ func (r *crashRun) report(books any) report {
 	histories := map[string][]string{}
 	for _, job := range jobs {
 		if jobstep.IsFlow(job.Trigger) {
+			job.history.Steps = slices.Concat(r.ended[job.ID].steps, job.history.Steps)
 			histories[k.names.of(job.ref())] = describeHistory(job)
 		}
 		if job.ref() == k.victim {
@@ -56,11 +58,37 @@ func (r *crashRun) report(books any) report {
 	return report{histories: histories, books: format.lines(books), roots: k.names.roots, faults: k.faults()}
 }
 
+// endedRounds has the steps of the rounds that a flow has ended. The store keeps only the last of them.
+type endedRounds struct {
+	last  int
+	steps []flowstore.Step
+}
+
+// keepEndedRound gets a job after each run that leaves it waiting. After a Continue, that still has the whole round.
+func (r *crashRun) keepEndedRound(job occurrence.Occurrence) {
+	r.Helper()
+	if !jobstep.IsFlow(job.Trigger) {
+		return
+	}
+	history := withHistory(r, job).history
+	ended := r.ended[job.ID]
+	if history.Round.Number-1 <= ended.last {
+		return
+	}
+	ended.last = history.Round.Number - 1
+	for _, step := range history.Earlier {
+		if step.Round == ended.last && step.Name != flowstore.ContinuedName {
+			ended.steps = append(ended.steps, step)
+		}
+	}
+	r.ended[job.ID] = ended
+}
+
 // checkCallWasMade fails the test if a call has a result although the crash has prevented it. It needs the tracker's lock.
 func (r *crashRun) checkCallWasMade(victim storedJob) {
 	r.Helper()
 	fault := r.tracker.fault
-	step, _ := victim.step(fault.step)
+	step, _ := victim.find(fault.isAt)
 	if fault.moment == beforeCall && step.HasSucceeded() && r.tracker.steps[fault.place].calls < fault.call {
 		r.Fatalf("countersigntest: the call of %s is skipped: it has not happened, and its look-up finds it.\n%s", fault.place, fault.advice())
 	}
@@ -71,7 +99,7 @@ func (r *crashRun) checkCallWasMade(victim storedJob) {
 func describeHistory(flow storedJob) []string {
 	var steps, undos []string
 	for _, step := range flow.history.Steps {
-		line := fmt.Sprintf("%s (%s)", describeStep(step.Name), step.Kind)
+		line := fmt.Sprintf("%s (%s)", describeStep(step.Round, step.Name), step.Kind)
 		if step.Kind != flowstore.KindSleep && step.Kind != flowstore.KindChild { // these don't always get their outcome
 			line += " " + describeOutcome(step.Outcome)
 		}
@@ -82,7 +110,7 @@ func describeHistory(flow storedJob) []string {
 		}
 	}
 	slices.Sort(undos) // their order follows from that of the steps, and is not stored
-	return append(append(steps, undos...), "the flow "+describeEnd(flow))
+	return append(append(steps, undos...), "the flow "+describeEnd(flow)+inRound(flow.history.Round.Number))
 }
 
 func describeEnd(flow storedJob) string {
@@ -176,8 +204,9 @@ func (n *flowNames) of(flow flowstore.Ref) string {
 }
 
 func (n *flowNames) choose(flow flowstore.Ref) string {
-	if parent, step, isChild := jobstep.ParseChildID(flow.ID); isChild {
-		return fmt.Sprintf("flow %q (the child of %s)", flow.Name, place{flow: n.byJob[parent], step: step})
+	if parent, key, isChild := jobstep.ParseChildID(flow.ID); isChild {
+		round, step := flowstore.ParseStepKey(key)
+		return fmt.Sprintf("flow %q (the child of %s)", flow.Name, place{flow: n.byJob[parent], round: round, step: step})
 	}
 	i := slices.Index(n.expected, flow)
 	if i < 0 {

@@ -31,6 +31,8 @@ type crashRun struct {
 	tracker *tracker
 	worker  *occurrence.Worker // that has run last
 
+	ended map[string]endedRounds // by the ids of the flows' jobs
+
 	mu       sync.Mutex
 	clocks   []clock // of the scenario's databases
 	cleanups []func()
@@ -41,7 +43,7 @@ func runScenario(t testing.TB, scenario func(testing.TB) any, tracker *tracker) 
 	t.Helper()
 	hadFailed := t.Failed()
 	ctx, cancel := context.WithCancel(t.Context())
-	r := &crashRun{TB: t, ctx: ctx, tracker: tracker}
+	r := &crashRun{TB: t, ctx: ctx, tracker: tracker, ended: map[string]endedRounds{}}
 	result := func() report {
 		t.Helper()
 		defer func() { // also after Fatal
@@ -108,7 +110,10 @@ func (r *crashRun) work(w *occurrence.Worker) (all occurrence.Handled, err error
 		hooks.Watcher = r.tracker
 	}
 	for {
-		handled, err := w.RunDue(r.ctx)
+		handled, err := r.tracker.guard.runDue(r, w)
+		for _, job := range handled.Postponed {
+			r.keepEndedRound(job)
+		}
 		all.Done = append(all.Done, handled.Done...)
 		all.Failed = append(all.Failed, handled.Failed...)
 		all.Postponed = append(all.Postponed, handled.Postponed...)

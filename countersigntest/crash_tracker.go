@@ -19,6 +19,7 @@ var errAnswerLost = ack.Safe(errors.New("countersigntest: the test has lost the 
 // A tracker follows the steps of one [crashRun], and causes its fault. The worker's goroutines call it, so it must not fail the test.
 type tracker struct {
 	fault flowFault
+	guard roundGuard
 
 	mu     sync.Mutex
 	names  flowNames
@@ -33,7 +34,7 @@ type tracker struct {
 	// isRecovering is true from the fault until the step's function is called again, or the victim is past that step. Meanwhile
 	// the process goes down after each of the victim's runs, so that no other flow overtakes it.
 	isRecovering bool
-	lostResult   []byte // with which the victim was about to complete
+	lostResult   []byte // with which the victim was about to complete or to continue
 }
 
 // A trackedStep is what the tracker knows of a step, whatever the store knows.
@@ -69,7 +70,7 @@ func refOf(f jobstep.Function) flowstore.Ref {
 
 // track returns the place of a function, and what is known about it. It needs k.mu.
 func (k *tracker) track(f jobstep.Function) (place, *trackedStep) {
-	at := place{flow: k.names.of(refOf(f)), step: f.Step}
+	at := place{flow: k.names.of(refOf(f)), round: f.Round, step: f.Step}
 	if k.steps == nil {
 		k.steps = map[place]*trackedStep{}
 	}
@@ -187,6 +188,7 @@ func effectOf(err error) effect {
 
 // AfterRun implements [jobstep.Watcher].
 func (k *tracker) AfterRun(f jobstep.Function, isEnd bool, result []byte) {
+	k.guard.AfterRun(f, isEnd, result)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.isDown {
@@ -204,8 +206,12 @@ func (k *tracker) AfterRun(f jobstep.Function, isEnd bool, result []byte) {
 	switch {
 	case k.hit(f, at, beforeEnd):
 		k.lostResult = result
-	case isVictim && k.fault.moment == beforeEnd && !bytes.Equal(result, k.lostResult):
-		k.failLocked("the result of %s is %.200q before the crash, and %.200q after it.\n%s", at.flow, k.lostResult, result, k.fault.advice())
+	case isVictim && at == k.fault.place && !bytes.Equal(result, k.lostResult):
+		what := "result"
+		if at.step == flowstore.ContinuedName {
+			what = fmt.Sprint("input for round ", at.round+1)
+		}
+		k.failLocked("the %s of %s is %.200q before the crash, and %.200q after it.\n%s", what, at.flow, k.lostResult, result, k.fault.advice())
 	}
 }
 
@@ -262,7 +268,7 @@ func (k *tracker) faults() (all []flowFault) {
 
 func momentsOf(at place, step *trackedStep) []moment {
 	switch {
-	case at.step == "":
+	case at.isEnd():
 		return []moment{beforeEnd}
 	case step.calls == 0:
 		return []moment{beforeStep}

@@ -28,7 +28,7 @@ var (
 
 // FailCommits sets what happens to the next commits, in this order. Only transactions that write count, and
 // those of InTx. A worker commits twice for each job: when it claims the job, and when it stores the outcome. Each
-// step adds one, and a call two. If the test makes too few commits, it fails.
+// step adds one, and a call two. A Continue adds one if it deletes an earlier round. If the test makes too few commits, it fails.
 func (d *Database[S]) FailCommits(faults ...Fault) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

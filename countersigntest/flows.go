@@ -17,6 +17,7 @@ import (
 // These limits make a test fail that would otherwise never end.
 const (
 	mostRuns      = 2_000          // of one flow in one call
+	mostRounds    = 500            // of one flow in one call; RunFlowsFor allows more if they let time pass
 	mostIdleRuns  = 3              // in a row that fail, and store neither an attempt nor an outcome
 	mostIdleStops = 1_000          // of the clock for other jobs, while no flow has a time to wait for
 	mostTickStops = 400            // of the clock for one schedule: a year of a daily one
@@ -24,7 +25,8 @@ const (
 )
 
 // RunFlows runs the worker's jobs, and moves the clock from one due time to the next, until each flow has ended or waits for a signal.
-// So sleeps and retries pass at once. It stops before any timeout of an Await, so a signal that you send next is in time.
+// So sleeps, retries and the pauses between rounds pass at once. It stops before any timeout of an Await or a First, so a signal that
+// you send next is in time.
 //
 // It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, or has a call
 // that stays in doubt. To look at such a flow, use [Work]. All this concerns only the queues that the worker serves.
@@ -44,7 +46,8 @@ func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Oc
 }
 
 // RunFlowsFor is like [Database.RunFlows], but lets exactly so much time pass. Timeouts within that time fire. Use it to stop in the
-// middle of a sleep, to let only one timeout fire, and for flows that never end.
+// middle of a sleep, to let only one timeout fire, and for flows that never end: to test three rounds of a monthly
+// subscription, let three months pass.
 //
 // The clock also stops at the ticks of each schedule, up to 400 of them. The later ones count as missed, as after an outage.
 func (d *Database[S]) RunFlowsFor(w *occurrence.Worker, length time.Duration) (unfinished []occurrence.Occurrence) {
@@ -53,6 +56,7 @@ func (d *Database[S]) RunFlowsFor(w *occurrence.Worker, length time.Duration) (u
 	m := newMover(d.t, d, w)
 	ticks := tickStops{}
 	for m.work() && d.Now().Before(end) {
+		m.checkIdleRounds()
 		tick := ticks.next(storeOf(d.t, w), d.Now())
 		d.Set(earliest(m.due.flow, m.due.timeout, m.due.job, tick, end))
 	}
@@ -114,7 +118,7 @@ type clock interface {
 	Advance(by time.Duration)
 }
 
-// A mover runs the flows of a worker for one call of a [Database], which moves the clock between its rounds.
+// A mover runs the flows of a worker for one call of a [Database], which moves the clock between its passes.
 type mover struct {
 	t      testing.TB
 	clock  clock
@@ -122,7 +126,7 @@ type mover struct {
 
 	progress map[string]progress // by the ids of the flows that have run in this call
 
-	// These are as of the last round.
+	// These are as of the last pass.
 	flows    []storedJob // the unfinished ones
 	due      dueTimes
 	isKilled bool
@@ -131,22 +135,24 @@ type mover struct {
 // dueTimes are the next times at which something happens by itself. Each is zero if there is none.
 type dueTimes struct {
 	flow    time.Time // a flow begins, or goes on after a sleep, a back-off, a lease, a rate limit or a pause
-	timeout time.Time // of an Await
+	timeout time.Time // of an Await or a First
 	job     time.Time // another job is due
 }
 
 // progress tells whether a flow gets anywhere.
 type progress struct {
-	runs     int
+	runs     int // without those that only look again for what the flow waits for
 	idleRuns int // see [mostIdleRuns]
-	writes   int // how many steps, attempts and outcomes it has stored
+	rounds   int // how many it has ended since its first run
+	round    int // the number of its current one
+	writes   int // how many steps, attempts and outcomes it has stored in that
 }
 
 func newMover(t testing.TB, c clock, w *occurrence.Worker) *mover {
 	return &mover{t: t, clock: c, worker: w, progress: map[string]progress{}}
 }
 
-// work makes one round: it runs what is due, and finds out what is due next. It returns false if the test has killed the process.
+// work makes one pass: it runs what is due, and finds out what is due next. It returns false if the test has killed the process.
 func (m *mover) work() (isAlive bool) {
 	m.t.Helper()
 	m.flows = nil
@@ -182,16 +188,24 @@ func (m *mover) work() (isAlive bool) {
 func (m *mover) noteRun(flow storedJob) {
 	m.t.Helper()
 	if step, found := flow.find(isLockedOut); found { // each further attempt would wait for seconds of real time
-		m.t.Fatalf("countersigntest: %s of %s waits for its own transaction, in which it must use only its tx: %s", describeStep(step.Name), flow, step.LastError)
+		m.t.Fatalf("countersigntest: %s of %s waits for its own transaction, in which it must use only its tx: %s", describeStep(step.Round, step.Name), flow, step.LastError)
 	}
 	p := m.progress[flow.ID]
-	p.runs++
+	round := flow.history.Round.Number
+	writes := flow.countWrites()
+	hasAdvanced := round != p.round || writes != p.writes
+	if isRecheck := !hasAdvanced && flow.wait().Missing > 0; !isRecheck {
+		p.runs++
+	}
 	p.idleRuns++
 	_, isInDoubt := flow.callInDoubt()
-	writes := flow.countWrites()
-	if writes != p.writes || flow.LastError == "" || isInDoubt || !flow.EndedAt.IsZero() {
+	if hasAdvanced || flow.LastError == "" || isInDoubt || !flow.EndedAt.IsZero() {
 		p.idleRuns = 0
 	}
+	if p.round > 0 {
+		p.rounds += max(round-p.round, 0)
+	}
+	p.round = max(round, p.round) // the failed runs of a pass come first
 	p.writes = writes
 	m.progress[flow.ID] = p
 	if p.idleRuns >= mostIdleRuns && flow.HeldSince.IsZero() {
@@ -210,8 +224,8 @@ func (m *mover) noteJob(job storedJob) {
 	switch {
 	case job.State == occurrence.InProgress:
 		m.noteDue(m.due.of(job.Trigger), job.LeaseUntil)
-	case wait.Missing > 0: // its children wake it
-	case wait.Signal != "":
+	case wait.Missing > 0 && !wait.IsFirst: // its children wake it
+	case wait.Missing > 0, wait.Signal != "": // its DueAt can be a recheck, at which nothing would happen
 		if timeout := job.timeout(); timeout.After(m.clock.Now()) {
 			m.due.timeout = earliest(m.due.timeout, timeout)
 		}
@@ -257,9 +271,9 @@ func (m *mover) checkFlow(store flowStore, flow storedJob, left []occurrence.Bac
 	}
 	switch call := store.readCall(step); {
 	case call.Terms.Effect == ack.ExternalWithoutLookup:
-		m.t.Fatalf("countersigntest: %s waits for an operator: the call of %s is in doubt, and has no look-up: %s", flow, describeStep(step.Name), call.Reason)
+		m.t.Fatalf("countersigntest: %s waits for an operator: the call of %s is in doubt, and has no look-up: %s", flow, describeStep(step.Round, step.Name), call.Reason)
 	case m.clock.Now().Sub(call.DeliveryEnds) > longestDoubt:
-		m.t.Fatalf("countersigntest: %s waits for an operator: the call of %s is in doubt, and its look-up keeps failing", flow, describeStep(step.Name))
+		m.t.Fatalf("countersigntest: %s waits for an operator: the call of %s is in doubt, and its look-up keeps failing", flow, describeStep(step.Round, step.Name))
 	}
 }
 
@@ -267,8 +281,23 @@ func (m *mover) checkFlow(store flowStore, flow storedJob, left []occurrence.Bac
 func (m *mover) checkRuns() {
 	m.t.Helper()
 	for _, flow := range m.flows {
-		if m.progress[flow.ID].runs > mostRuns {
+		switch p := m.progress[flow.ID]; {
+		case p.rounds >= mostRounds:
+			m.checkIdleRounds()
+			m.t.Fatalf("countersigntest: %s has not ended after %d rounds, and waits for %s: for a flow without an end, use RunFlowsFor", flow, mostRounds, flow.WaitsFor)
+		case p.runs > mostRuns:
 			m.t.Fatalf("countersigntest: %s has not ended after %d runs, and waits for %s: for a flow without an end, use RunFlowsFor", flow, mostRuns, flow.WaitsFor)
+		}
+	}
+}
+
+// checkIdleRounds fails the test if only the pause between rounds moves the clock for a flow. A month would take millions of them.
+func (m *mover) checkIdleRounds() {
+	m.t.Helper()
+	for _, flow := range m.flows {
+		if min(m.progress[flow.ID].rounds, flow.history.Round.Idle) >= mostRounds {
+			m.t.Fatalf("countersigntest: %s has continued %d times in a row without waiting: check that each round sleeps or waits, "+
+				"and that the time which it waits for moves on", flow, mostRounds)
 		}
 	}
 }

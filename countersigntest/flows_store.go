@@ -142,18 +142,15 @@ func (j storedJob) wait() flowstore.Waiting {
 	return flowstore.Waiting{}
 }
 
-// timeout returns when the flow stops waiting for a signal, or zero.
+// timeout returns when the flow stops waiting in an Await or a First, or zero.
 func (j storedJob) timeout() time.Time {
 	for _, step := range slices.Backward(j.history.Steps) {
-		if step.Kind == flowstore.KindAwait && step.Outcome == nil {
+		isWait := step.Kind == flowstore.KindAwait || step.Kind == flowstore.KindFirst
+		if isWait && step.Outcome == nil {
 			return step.Until
 		}
 	}
 	return time.Time{}
-}
-
-func (j storedJob) step(name string) (_ flowstore.Step, found bool) {
-	return j.find(func(s flowstore.Step) bool { return s.Name == name })
 }
 
 func (j storedJob) callInDoubt() (_ flowstore.Step, found bool) {
@@ -168,7 +165,7 @@ func (j storedJob) find(isWanted func(flowstore.Step) bool) (_ flowstore.Step, f
 	return j.history.Steps[i], true
 }
 
-// countWrites returns a number that grows with each step, failed attempt and outcome.
+// countWrites returns a number that grows with each step, failed attempt and outcome of a round.
 func (j storedJob) countWrites() (n int) {
 	for _, step := range j.history.Steps {
 		n += 1 + step.Attempts
@@ -180,8 +177,8 @@ func (j storedJob) countWrites() (n int) {
 }
 
 func describeFlow(flow flowstore.Ref) string {
-	if _, step, isChild := jobstep.ParseChildID(flow.ID); isChild {
-		return fmt.Sprintf("flow %q (the child of %s)", flow.Name, describeStep(step))
+	if _, key, isChild := jobstep.ParseChildID(flow.ID); isChild {
+		return fmt.Sprintf("flow %q (the child of %s)", flow.Name, describeStep(flowstore.ParseStepKey(key)))
 	}
 	if flow.Scope != countersign.DefaultScope() {
 		return fmt.Sprintf("flow %q with id %q in queue %v", flow.Name, flow.ID, flow.Scope)
@@ -189,9 +186,17 @@ func describeFlow(flow flowstore.Ref) string {
 	return fmt.Sprintf("flow %q with id %q", flow.Name, flow.ID)
 }
 
-func describeStep(name string) string {
+func describeStep(round int, name string) string {
 	if undone, isUndo := strings.CutPrefix(name, flowstore.UndoName("")); isUndo {
-		return fmt.Sprintf("the undo of step %q", undone)
+		return fmt.Sprintf("the undo of step %q%s", undone, inRound(round))
 	}
-	return fmt.Sprintf("step %q", name)
+	return fmt.Sprintf("step %q%s", name, inRound(round))
+}
+
+// inRound is empty for the first round, because most flows have no other.
+func inRound(round int) string {
+	if round <= 1 {
+		return ""
+	}
+	return fmt.Sprintf(" in round %d", round)
 }

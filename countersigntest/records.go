@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 )
@@ -22,7 +24,8 @@ import (
 // handled before. Any other error of the database fails the test: to get it, call RunDue yourself.
 //
 // A flow runs until it waits, and a held one does not fail the test. Its handler and its steps have goroutines of
-// their own, so they must not call t.Fatal. To take flows further, use [Database.RunFlows].
+// their own, so they must not call t.Fatal. To take flows further, use [Database.RunFlows]. The test fails if a flow
+// continues more than 500 times in one call.
 func Work(t testing.TB, w *occurrence.Worker) occurrence.Handled {
 	t.Helper()
 	handled, _ := work(t, w)
@@ -35,7 +38,7 @@ func work(t testing.TB, w *occurrence.Worker) (handled occurrence.Handled, isKil
 	if run, isInScenario := t.(*crashRun); isInScenario {
 		handled, err = run.work(w)
 	} else {
-		handled, err = w.RunDue(t.Context())
+		handled, err = guardOf(w).runDue(t, w)
 	}
 	isKilled = errors.Is(err, errKilled)
 	if err != nil && !isKilled {
@@ -52,7 +55,7 @@ type Job[P any] struct {
 
 // Jobs returns the jobs that were recorded for a trigger, in this order, whatever has become of them. If there are
 // not exactly so many, the test fails. They are in the queue [countersign.DefaultScope], unless you name another one.
-// For flows, pass the flow's Trigger. The payload is then its input.
+// For flows, pass the flow's Trigger. The payload is then the input of its first round.
 //
 // If you name no queue and expect no job, the test also fails if another queue has one, or if a flow has this name. To expect none in
 // the default queue alone, name it.
@@ -120,7 +123,11 @@ func listJobs(t testing.TB, db occurrence.Operations, queue countersign.Scope) (
 
 func describeJob(o occurrence.Occurrence) string {
 	if flow, isFlow := jobstep.FlowName(o.Trigger); isFlow {
-		return fmt.Sprintf("flow %s %q (%s), whose Trigger is %q", flow, o.IdempotencyID, stateOfFlow(o), o.Trigger)
+		id := strconv.Quote(o.IdempotencyID)
+		if _, key, isChild := jobstep.ParseChildID(o.IdempotencyID); isChild {
+			id = "of " + describeStep(flowstore.ParseStepKey(key))
+		}
+		return fmt.Sprintf("flow %s %s (%s), whose Trigger is %q", flow, id, stateOfFlow(o), o.Trigger)
 	}
 	return fmt.Sprintf("%s %q (%s)", o.Trigger, o.IdempotencyID, o.State)
 }

@@ -90,7 +90,7 @@ func (f *Run) settle() error {
 		live.attempt.Host().Logger().Warn("worker: an attempt has failed", "error", v.Error)
 	}
 
-	f.tellWatcher(v.End)
+	f.tellWatcher(v.Release)
 	v.SawCancel = f.sawCancel
 	v.Signals = f.sawSignals
 	v.Steps = f.count
@@ -139,15 +139,20 @@ func (f *Run) settle() error {
 	return errSuspended
 }
 
-// tellWatcher tells a test that the run is over. end is nil unless the flow ends with it.
-func (f *Run) tellWatcher(end *flowstore.End) {
+// tellWatcher tells a test that the run is over.
+func (f *Run) tellWatcher(release flowstore.Release) {
 	watcher := f.worker.Watcher
 	if watcher == nil {
 		return
 	}
-	var result []byte
-	if end != nil {
-		result = end.Result
+	flow := jobstep.Function{Scope: f.ref.Scope, Flow: f.ref.Name, ID: f.ref.ID, Round: f.round.Number}
+	switch {
+	case release.End != nil:
+		watcher.AfterRun(flow, true, release.End.Result)
+	case release.Continue != nil:
+		flow.Step = flowstore.ContinuedName
+		watcher.AfterRun(flow, true, release.Continue)
+	default:
+		watcher.AfterRun(flow, false, nil)
 	}
-	watcher.AfterRun(jobstep.Function{Scope: f.ref.Scope, Flow: f.ref.Name, ID: f.ref.ID, Round: f.round.Number}, end != nil, result)
 }

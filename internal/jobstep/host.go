@@ -76,6 +76,7 @@ type Watcher interface {
 	AfterFunction(call Function, result any)
 
 	// AfterRun is called before the worker stores how a run has ended. flow has no step. result is that of a flow that completes.
+	// A Continue is an end too: its step is flowstore.ContinuedName, and its result is the input of the next round.
 	AfterRun(flow Function, isEnd bool, result []byte)
 }
 
