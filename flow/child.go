@@ -154,7 +154,7 @@ func (f *Run) readAncestors() error {
 	}
 	var all []occurrence.Occurrence
 	for id, hasMore := f.live.job.ID, true; hasMore; {
-		job, err := f.queue().ReadOccurrence(f.live.ctx, occurrence.ReadOccurrence{Scope: f.ref.Scope, ID: id})
+		job, err := f.queue().ReadOccurrence(f.live.ctx, jobRead(f.ref.Scope, id))
 		if _, isUnknown := errors.AsType[*occurrence.UnknownOccurrenceError](err); isUnknown {
 			break
 		}

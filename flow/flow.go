@@ -110,9 +110,14 @@ func (d *Flow[In, Out]) Start(ctx context.Context, db occurrence.Recorder, input
 	if recorded.ID == ref.address().Job() {
 		return ref, nil
 	}
-	other, err := db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: ref.scope, ID: recorded.ID}) // that has the unique key
+	other, err := db.ReadOccurrence(ctx, jobRead(ref.scope, recorded.ID)) // that has the unique key
 	ref.id = other.IdempotencyID
 	return ref, err
+}
+
+// jobRead returns the request for the job of a flow, whose cost does not grow with the rounds.
+func jobRead(scope countersign.Scope, id string) occurrence.ReadOccurrence {
+	return occurrence.ReadOccurrence{Scope: scope, ID: id, OnlyCurrentRound: port.FlagIf(true)}
 }
 
 // Handle sets the worker's handler for these flows. The handler must depend only on its input and on the outcomes of its steps. It

@@ -17,7 +17,7 @@ import (
 // several times is there several times. The state is that after the attempt.
 //
 // A flow is in Done if it has completed, and in Postponed while it waits. It is in Failed if it has failed, was cancelled or is
-// held, or if an attempt at one of its steps has failed.
+// held, or if an attempt at one of its steps has failed. It has only the receipts of its current round.
 type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, or are quarantined
@@ -132,7 +132,7 @@ func (h *Handled) addFlow(o Occurrence) {
 func (r *run) handle(ctx context.Context, t *task) (Occurrence, error) {
 	defer context.AfterFunc(ctx, func() { t.stop(errStopped) })()
 	t.work()
-	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: t.Scope, ID: t.ID})
+	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: t.Scope, ID: t.ID, OnlyCurrentRound: port.FlagIf(jobstep.IsFlow(t.Trigger))})
 }
 
 // untilNextJob returns the shortest time until a rate limit allows a job, if there is such a limit. With onlyLater, limits that

@@ -332,6 +332,8 @@ func (r ReleaseOccurrence) Check() error {
 type ReadOccurrence struct {
 	Scope countersign.Scope
 	ID    string
+
+	OnlyCurrentRound port.Flag `json:"-"` // set by workers, which need no receipts of a flow's ended rounds; leave it as it is
 }
 
 // Check returns the first error in the request.

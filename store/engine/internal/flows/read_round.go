@@ -123,6 +123,23 @@ func (q roundQueries) readCurrent(ctx context.Context, db driver.Reader, scope c
 	return byJob, nil
 }
 
+// ReadLaterRound returns the receipts of a flow's current round, or nil if that is its first. The read beside it comes before them.
+func ReadLaterRound(ctx context.Context, db driver.Reader, scope countersign.Scope, job string, beside *driver.Read) ([]receipt.Receipt, error) {
+	read := &roundRead{scope: scope, job: job}
+	round := table.Find(receiptByKey, read.lookUp(jobstep.FlowRound, flowstore.HeadName))
+	if err := db.Read(ctx, &round.Read, beside); err != nil {
+		return nil, err
+	}
+	for r := range round.Each {
+		read.round = numberOfRound(r)
+	}
+	if read.round <= 1 {
+		return nil, nil
+	}
+	err := readRounds(ctx, db, []*roundRead{read})
+	return read.receipts, err
+}
+
 // numberOfRound returns 0 for a receipt that is erased or damaged. Then all receipts are read, and their reader finds that out.
 func numberOfRound(r receipt.Receipt) int {
 	round, _ := flowstore.DecodeAs[flowstore.Round](r)

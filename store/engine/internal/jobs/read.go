@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -38,11 +39,22 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 		for known := range number.Each {
 			read.Add(schema.OccurrenceRowAt(known.Queue, known.Number))
 		}
-		if err := q.db.Read(ctx, &read.Read); err != nil {
+		var laterRound []receipt.Receipt
+		var err error
+		if req.OnlyCurrentRound.IsSet() {
+			laterRound, err = flows.ReadLaterRound(ctx, q.db, req.Scope, req.ID, &read.Read)
+		} else {
+			err = q.db.Read(ctx, &read.Read)
+		}
+		if err != nil {
 			return occurrence.Occurrence{}, err
 		}
 		for row := range read.Each {
 			all := []occurrence.Occurrence{row.ToItem(req.Scope).Public()}
+			if laterRound != nil {
+				all[0].Receipts = laterRound
+				return all[0], nil
+			}
 			if err := q.addReceipts(ctx, req.Scope, all); err != nil {
 				return occurrence.Occurrence{}, err
 			}
