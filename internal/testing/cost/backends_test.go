@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -33,14 +34,16 @@ import (
 
 var allBackends = []string{"memory", "sqlite", "postgres", "mongo"}
 
-// A meteredDB is a driver that counts what the engine reads. Its clock stands still.
+// A meteredDB is a driver that counts what the engine reads and writes. Its clock stands still.
 type meteredDB struct {
 	driver.Driver
 	clock interface {
 		countersign.Clock
 		Advance(time.Duration)
 	}
-	statements, rows, bytes atomic.Int64
+	statements, rows, bytes atomic.Int64 // of reads
+
+	commits, writtenRows, writtenBytes atomic.Int64 // a transaction counts as a commit, also if it writes nothing
 
 	pool *pgxpool.Pool // only on Postgres
 
@@ -135,6 +138,7 @@ func (m *meteredDB) read(ctx context.Context, from driver.Reader, reads []*drive
 }
 
 func (m *meteredDB) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	m.commits.Add(1)
 	return m.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return body(ctx, meteredTx{tx, m}) })
 }
 
@@ -145,6 +149,14 @@ type meteredTx struct {
 
 func (t meteredTx) Read(ctx context.Context, reads ...*driver.Read) error {
 	return t.db.read(ctx, t.Tx, reads)
+}
+
+func (t meteredTx) Write(ctx context.Context, writes ...driver.Write) error {
+	for _, w := range writes {
+		t.db.writtenRows.Add(int64(w.Len()))
+		t.db.writtenBytes.Add(int64(driver.BytesOf(w.Values...)))
+	}
+	return t.Tx.Write(ctx, writes...)
 }
 
 // A readCost is what was read. On MongoDB, statements are the queries that the client has sent. Otherwise they are calls of the driver,
@@ -158,6 +170,26 @@ func (m *meteredDB) costOf(f func()) readCost {
 	f()
 	return readCost{m.statements.Load(), m.rows.Load(), m.bytes.Load()}
 }
+
+// A size is some rows, with the bytes of their texts and values.
+type size struct{ rows, bytes int64 }
+
+// A wholeCost is what was read and written.
+type wholeCost struct {
+	read    readCost
+	written size
+	commits int64
+}
+
+func (m *meteredDB) wholeCostOf(f func()) wholeCost {
+	m.commits.Store(0)
+	m.writtenRows.Store(0)
+	m.writtenBytes.Store(0)
+	read := m.costOf(f)
+	return wholeCost{read, size{m.writtenRows.Load(), m.writtenBytes.Load()}, m.commits.Load()}
+}
+
+func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" }
 
 func onEachBackend(t *testing.T, test func(t *testing.T, db *meteredDB)) {
 	for _, backend := range allBackends {

@@ -2,7 +2,6 @@ package cost_test
 
 import (
 	"fmt"
-	"os"
 	"testing"
 
 	"github.com/countersign/countersign/occurrence"
@@ -14,7 +13,7 @@ import (
 func TestLooksReadNoMoreOfMoreLimitKeys(t *testing.T) {
 	const few = occurrence.MaxCount + 2_500 // enough to fill every sample
 	many := few + few/2
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if isThorough() {
 		many = 100_000
 	}
 	db := openMetered(t, "memory")

@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -117,33 +116,20 @@ func TestRowsReadForEachPrunedAnswer(t *testing.T) {
 	}
 }
 
-// A commitCounter is a driver that counts its transactions.
-type commitCounter struct {
-	*meteredDB
-	commits atomic.Int64
-}
-
-func (c *commitCounter) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
-	c.commits.Add(1)
-	return c.meteredDB.Transact(ctx, body)
-}
-
 func TestProcessesShareTheScheduleOfRetention(t *testing.T) {
 	onEachBackend(t, func(t *testing.T, db *meteredDB) {
-		counter := &commitCounter{meteredDB: db}
-		newProcess := func() engine.Store { return engine.New(counter, engine.Options{BusyTimeout: time.Minute}) }
 		const month = 30 * retentionDay
 		policy := retention.Policy{Answers: month, Inbox: month, Jobs: month, Effects: month, OnlyDue: port.FlagIf(true)}
 		step := func(s engine.Store) (pruned retention.Pruned, commits int64) {
-			counter.commits.Store(0)
+			db.commits.Store(0)
 			pruned, err := s.Prune(t.Context(), policy)
 			require.NoError(t, err)
-			return pruned, counter.commits.Load()
+			return pruned, db.commits.Load()
 		}
 
 		var begun atomic.Int64
 		concurrently(t, 0, 4, func(int) error {
-			pruned, err := newProcess().Prune(t.Context(), policy)
+			pruned, err := db.newProcess().Prune(t.Context(), policy)
 			if pruned.Begins {
 				begun.Add(1)
 			}
@@ -151,7 +137,7 @@ func TestProcessesShareTheScheduleOfRetention(t *testing.T) {
 		})
 		assert.EqualValues(t, 1, begun.Load(), "of processes that start together")
 
-		first, second := newProcess(), newProcess()
+		first, second := db.newProcess(), db.newProcess()
 		idle := db.costOf(func() {
 			pruned, commits := step(second)
 			assert.Equal(t, retention.Pruned{Pass: 1, Ends: true, Wait: time.Hour}, pruned)
