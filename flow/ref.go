@@ -15,7 +15,7 @@ import (
 // repeats is how often a request of unknown outcome is sent again.
 const repeats = 6
 
-// A Ref names one flow. Its methods take the backend in which the flow was started.
+// A Ref names one flow. Its methods take the backend in which the flow was started, or a remote client of it.
 type Ref[Out any] struct {
 	name, id string
 	scope    countersign.Scope
@@ -43,7 +43,7 @@ func (r Ref[Out]) address() flowstore.Ref {
 // failed, or [ErrCancelled]: see [IsFinal]. Among the other errors are [*UnknownError], [*NoResultError] and that of ctx.
 func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	var none Out
-	var flows flowstore.Port
+	var flows reached
 	wait := flowstore.WaitFor(r.address())
 	err := wait.Look(ctx, func() (err error) {
 		flows, err = reach(ctx, db, r.address())
@@ -52,7 +52,7 @@ func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	if err != nil {
 		return none, err
 	}
-	end, err := flows.Flows().AwaitEnd(ctx, r.address())
+	end, err := flows.AwaitEnd(ctx, r.address())
 	if err != nil {
 		return none, publicError(err)
 	}
@@ -65,7 +65,7 @@ func (r Ref[Out]) Result(ctx context.Context, db occurrence.Queue) (result Out, 
 	if err != nil {
 		return result, false, err
 	}
-	end, err := flows.Flows().ReadEnd(ctx, r.address())
+	end, err := flows.ReadEnd(ctx, r.address())
 	if end == nil {
 		err = publicError(err)
 		_, hasEnded = errors.AsType[*NoResultError](err)
@@ -99,25 +99,32 @@ func (r Ref[Out]) Cancel(ctx context.Context, db occurrence.Queue, reason string
 		return err
 	}
 	req := flowstore.Cancel{Flow: r.address(), Cancellation: flowstore.Cancellation{Reason: reason}}
-	_, err = sendUntilKnown(ctx, flows, func() (struct{}, error) { return struct{}{}, flows.Flows().Cancel(ctx, req) })
+	_, err = sendUntilKnown(ctx, flows, func() (struct{}, error) { return struct{}{}, flows.Cancel(ctx, req) })
 	return err
 }
 
-// reach checks the arguments of a request about a flow, and returns the store or the transaction that db leads to.
-func reach(ctx context.Context, db occurrence.Queue, flow flowstore.Ref) (flowstore.Port, error) {
+// reached is the store, the transaction or the server that a db leads to.
+type reached struct {
+	flowstore.Requests
+	isTx bool
+}
+
+// reach checks the arguments of a request about a flow, and finds out where db leads.
+func reach(ctx context.Context, db occurrence.Queue, flow flowstore.Ref) (reached, error) {
 	if ctx == nil || db == nil {
-		return nil, &countersign.MalformedError{Field: "context or database", Reason: "is nil"}
+		return reached{}, &countersign.MalformedError{Field: "context or database", Reason: "is nil"}
 	}
 	if err := flow.Check(); err != nil {
-		return nil, err
+		return reached{}, err
 	}
-	return flowstore.Reach(ctx, db, flow.Scope, flow.Job())
+	requests, isTx, err := flowstore.ReachRequests(ctx, db, flow)
+	return reached{requests, isTx}, err
 }
 
 // sendUntilKnown repeats a request while its outcome is unknown. In a transaction, only its owner can do that.
-func sendUntilKnown[R any](ctx context.Context, flows flowstore.Port, send func() (R, error)) (R, error) {
+func sendUntilKnown[R any](ctx context.Context, flows reached, send func() (R, error)) (R, error) {
 	times := repeats
-	if flows.IsTx() {
+	if flows.isTx {
 		times = 0
 	}
 	result, err := repeat.WhileUnknown(ctx, times, send)

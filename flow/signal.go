@@ -69,7 +69,7 @@ func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipie
 		return false, err
 	}
 	req := flowstore.Send{Flow: to.address(), Name: g.name, ID: id, Value: text, MayBeUnread: g.mayBeUnread}
-	return sendUntilKnown(ctx, flows, func() (bool, error) { return flows.Flows().Send(ctx, req) })
+	return sendUntilKnown(ctx, flows, func() (bool, error) { return flows.Send(ctx, req) })
 }
 
 // Await is the step that takes the oldest of these signals that the flow has not taken yet. If there is none, the flow waits. After the

@@ -49,7 +49,7 @@ func (Status[T]) Read(ctx context.Context, db occurrence.Queue, of Recipient) (T
 	if err != nil {
 		return none, err
 	}
-	status, err := flows.Flows().ReadStatus(ctx, ref)
+	status, err := flows.ReadStatus(ctx, ref)
 	if err != nil {
 		return none, publicError(err)
 	}

@@ -17,14 +17,13 @@ import (
 
 // A Store keeps flows. It is that of a database or of a transaction. A request that writes can be repeated after an unknown outcome.
 type Store interface {
+	Requests
+
 	// Read returns the receipts of a flow's current round, and the store's time. There can be some of ended rounds among them.
 	Read(ctx context.Context, scope countersign.Scope, lease occurrence.Lease) ([]receipt.Receipt, time.Time, error)
 
 	// ReadClosed returns those of the signals that ended rounds have closed. The caller must apply [Round.Keeps].
 	ReadClosed(ctx context.Context, flow Ref, signals []string) ([]Closed, error)
-
-	// ReadStatus returns the status of a flow, or nil if its handler has set none.
-	ReadStatus(ctx context.Context, flow Ref) (*Status, error)
 
 	// EachUnfinished calls visit for the flows of a trigger that are unfinished when it begins. scope can be an event store.
 	EachUnfinished(ctx context.Context, scope countersign.Scope, trigger string, visit func(Stored) error) error
@@ -35,12 +34,6 @@ type Store interface {
 	// DeletePreviousRound deletes a batch of the round before the current one, under the worker's lease. The first request has no
 	// cursor, and the last one returns none. A worker does this before it ends a later round, so a flow has two rounds at most.
 	DeletePreviousRound(ctx context.Context, flow Ref, lease occurrence.Lease, cursor string) (next string, err error)
-
-	// Send stores a signal. It wakes the flow if that waits for the signal, or has now reached its limit and waits for another one.
-	Send(ctx context.Context, req Send) (isDuplicate bool, err error)
-
-	// Cancel asks a flow to undo its steps. One that has never run ends at once.
-	Cancel(ctx context.Context, req Cancel) error
 
 	// BeginIrreversible tells a transaction that it will commit an [Update] after which a flow can't be undone. Its Cancel then says
 	// that it is too late for that flow. It writes nothing.
@@ -55,12 +48,6 @@ type Store interface {
 
 	// ListUnread returns the flows with unread signals that are not dismissed. scope can be an event store.
 	ListUnread(ctx context.Context, scope countersign.Scope) ([]Unread, error)
-
-	// AwaitEnd blocks until a flow has ended.
-	AwaitEnd(ctx context.Context, flow Ref) (End, error)
-
-	// ReadEnd returns how a flow has ended, or nil if it has not.
-	ReadEnd(ctx context.Context, flow Ref) (*End, error)
 }
 
 // A Port is the port of a store or a transaction of the engine.
@@ -265,6 +252,14 @@ type Cancel struct {
 	Cancellation
 }
 
+// Check returns the first error in the request.
+func (c Cancel) Check() error {
+	if err := c.Flow.Check(); err != nil {
+		return err
+	}
+	return countersign.CheckText("reason", c.Reason, occurrence.MaxErrorBytes)
+}
+
 // GiveOutcome is the request of [Store.GiveOutcome].
 type GiveOutcome struct {
 	Flow    Ref
@@ -296,6 +291,8 @@ type RefusedError struct {
 	Flow    Ref
 	Problem Problem
 	Reason  string // a clause about the flow, such as "it has completed"
+
+	IsClosed bool // it is too late only for signals of this name
 }
 
 func (e *RefusedError) Error() string {

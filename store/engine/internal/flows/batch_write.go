@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -156,8 +157,11 @@ func (f *openFlow) changedReceipts(now time.Time) (changed []receipt.Receipt, er
 }
 
 func newReceipt[T flowstore.Content](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
-	text, err := json.Marshal(content)
-	return receiptOfText(key, epoch, at, text), err
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false) // a value that was not encoded in Go could grow to six times its limit
+	err := encoder.Encode(content)
+	return receiptOfText(key, epoch, at, bytes.TrimSuffix(text.Bytes(), []byte("\n"))), err
 }
 
 func receiptOfText(key receipt.Key, epoch uint64, at time.Time, text []byte) receipt.Receipt {

@@ -15,10 +15,7 @@ import (
 
 // Cancel implements [flowstore.Store].
 func (s *flowStore) Cancel(ctx context.Context, req flowstore.Cancel) error {
-	if err := txn.CheckCall(ctx, false, req.Flow.Check()); err != nil {
-		return err
-	}
-	if err := countersign.CheckText("reason", req.Reason, occurrence.MaxErrorBytes); err != nil {
+	if err := txn.CheckCall(ctx, false, req.Check()); err != nil {
 		return err
 	}
 	op := &cancel{Cancel: req, job: req.Flow.Job()}

@@ -1,7 +1,9 @@
 package flows
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
 	"fmt"
 
 	"github.com/countersign/countersign"
@@ -16,6 +18,11 @@ func (s *flowStore) Send(ctx context.Context, req flowstore.Send) (isDuplicate b
 	if err := txn.CheckCall(ctx, false, req.Check()); err != nil {
 		return false, err
 	}
+	var compact bytes.Buffer // the round's size counts the value as it is stored
+	if err := json.Compact(&compact, req.Value); err != nil {
+		return false, err
+	}
+	req.Value = compact.Bytes()
 	op := &send{Send: req, job: req.Flow.Job()}
 	if err := s.execute(ctx, &request{operation: op, scope: req.Flow.Scope, job: op.job, bytes: len(req.Value)}); err != nil {
 		return false, err
@@ -65,7 +72,8 @@ func (s *send) decide(b *batch) error {
 		return tooLate(s.Flow, "it is being undone")
 	}
 	if reason := f.reasonWhyClosed(s.Name, b.now); reason != "" {
-		return tooLate(s.Flow, fmt.Sprintf("signal %.80q is closed, because %s", s.Name, reason))
+		reason = fmt.Sprintf("signal %.80q is closed, because %s", s.Name, reason)
+		return &flowstore.RefusedError{Flow: s.Flow, Problem: flowstore.TooLate, Reason: reason, IsClosed: true}
 	}
 	if err := checkRoom(f.head.Size(f.round), len(s.Value)); err != nil {
 		return err
@@ -105,12 +113,12 @@ func (s *send) decide(b *batch) error {
 func (f *openFlow) isFull() bool { return f.head.Size(f.round).IsFull() }
 
 // checkRoom refuses a signal of some bytes for a round that is full.
-func checkRoom(size flowstore.Size, bytes int) error {
+func checkRoom(size flowstore.Size, added int) error {
 	switch {
 	case size.Entries >= flowstore.MaxEntries:
 		return &countersign.LimitError{Field: "steps, signals and children of the flow", Unit: "items", Limit: flowstore.MaxEntries, Actual: flowstore.MaxEntries + 1}
 	case size.Bytes >= flowstore.MaxRoundBytes:
-		return &countersign.LimitError{Field: "results and signals of the flow", Unit: "bytes", Limit: flowstore.MaxRoundBytes, Actual: int64(size.Bytes + bytes)}
+		return &countersign.LimitError{Field: "results and signals of the flow", Unit: "bytes", Limit: flowstore.MaxRoundBytes, Actual: int64(size.Bytes + added)}
 	}
 	return nil
 }
