@@ -163,7 +163,7 @@ VENV   := $(dir $(BIN))venv
 test-languages: ## run the examples of remote in Python and JavaScript against the server's command
 	@'$(VENV)/bin/python' -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear '$(VENV)'
 	@'$(VENV)/bin/python' -m pip install -q --disable-pip-version-check -r remote/cmd/countersign-server/testdata/requirements.txt
-	@COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -parallel 4 -run '^TestLanguages' ./cmd/countersign-server
+	@COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -parallel 4 -run '^TestLanguages' ./cmd/countersign-server ./examples
 
 .PHONY: console-picture
 console-picture: ## take the README's picture of the console again

@@ -49,6 +49,12 @@ const (
 	Register Right = "register"
 	// Operate permits reading, retrying and cancelling jobs.
 	Operate Right = "operate"
+	// SignalFlows permits sending signals to flows.
+	SignalFlows Right = "signal-flows"
+	// CancelFlows permits cancelling flows, which undoes their steps.
+	CancelFlows Right = "cancel-flows"
+	// ReadFlows permits reading the status and the result of flows, and waiting for their end.
+	ReadFlows Right = "read-flows"
 )
 
 // UnauthenticatedError says that the server has not accepted the caller's credentials. It matches [countersign.ErrRefused].

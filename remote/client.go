@@ -33,8 +33,8 @@ type ClientOptions struct {
 
 // A Client is a store in another process. It is an [occurrence.Queue], a [trigger.Store], a [receipt.Store] and an
 // [eventlog.Reader], so you can pass it to [occurrence.Job.Record], [occurrence.NewWorker], [receipt.GetOrPropose] and
-// [eventlog.Events], and start flows with it. It has no transactions. Handling a flow, and every other request about one, is refused
-// with a [*store.UnsupportedError].
+// [eventlog.Events]. With package flow, it can start, signal and cancel flows, read their status, and wait for their results. It has
+// no transactions. Handling or checking a flow is refused with a [*store.UnsupportedError].
 //
 // Its methods are safe for concurrent use, share no memory with the caller, and have the checks and errors of a backend. In addition:
 //
@@ -98,6 +98,7 @@ type Capabilities struct {
 	Events         bool // registering, appending and reading events
 	EffectReceipts bool
 	Limits         bool // named limits, with the keys of jobs
+	Flows          bool // signalling, cancelling and reading flows
 }
 
 // Capabilities asks the server what it offers. It needs no right, so you can use it to check the URL and the token.
@@ -113,6 +114,7 @@ func (c *Client) Capabilities(ctx context.Context) (Capabilities, error) {
 		Events:         slices.Contains(offered, client.Events),
 		EffectReceipts: slices.Contains(offered, client.EffectReceipts),
 		Limits:         slices.Contains(offered, client.Limits),
+		Flows:          slices.Contains(offered, client.Flows),
 	}, err
 }
 

@@ -27,6 +27,6 @@
 // call, so several can stand behind a load balancer. If a worker's connection breaks and it does not come back, other workers get its
 // jobs after five seconds.
 //
-// Transactions, owners and the running of flows need the database itself. A remote caller can start a flow, and the server ticks the
-// schedules for remote workers.
+// Transactions, owners and the running of flows need the database itself. A remote caller can start, signal and cancel a flow, and read
+// its status and result. The server ticks the schedules for remote workers.
 package remote

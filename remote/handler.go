@@ -37,7 +37,8 @@ type Options struct {
 	Logger *slog.Logger
 
 	// MaxStreams is how many workers can attend under one [Caller].Name, and how many claims can wait. The default is 4,000. It also
-	// limits the observers of a caller, of which there are at most 64. Further ones get a retryable error.
+	// limits a caller's observers, of which there are at most 64, and its waits for flows, of which there are at most 1,000. Further
+	// ones get a retryable error.
 	MaxStreams int
 }
 

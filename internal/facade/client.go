@@ -60,7 +60,7 @@ func HasGeneratedID(ctx context.Context, trigger, id string) bool {
 }
 
 // IsForFlow reports whether a call of ReadOccurrence only looks for the store behind a wrapper, on behalf of a request about a flow.
-// If it is, the call must return an error, which becomes that of the request.
+// If it is, the call must return an error, which becomes that of the request: see also [OfferFlows].
 func IsForFlow(ctx context.Context) bool { return port.Offer(ctx, port.ReadOccurrence, nil) }
 
 // NoteBusy says that a request has waited in vain for the store. If its handler then fails, no attempt counts.

@@ -1,4 +1,4 @@
-// Package examples_test runs the Go code of docs/guides/remote.md. The tests of the command run the examples in other languages.
+// Package examples_test runs the Go code of the pages on remote, and python/scorer.py. The tests of the command run the other examples.
 package examples_test
 
 import (

@@ -20,13 +20,13 @@ type access struct {
 
 func (a *access) authenticate(r *http.Request) (remote.Caller, error) { return (*a.current.Load())(r) }
 
-// useToken gives one token all rights in the default event store.
+// useToken gives one token its rights in the default event store.
 func (a *access) useToken(token string) error {
 	if err := checkToken(token); err != nil {
 		return fmt.Errorf("%s %w", tokenVariable, err)
 	}
 	scope := countersign.Scope{EventStore: countersign.DefaultScope().EventStore}
-	caller := remote.Caller{Name: soleCaller, Scopes: []countersign.Scope{scope}, Rights: allRights}
+	caller := remote.Caller{Name: soleCaller, Scopes: []countersign.Scope{scope}, Rights: soleRights}
 	a.current.Store(new(remote.Tokens(map[string]remote.Caller{token: caller})))
 	return nil
 }

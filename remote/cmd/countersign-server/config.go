@@ -25,7 +25,8 @@ Serves a store over gRPC and JSON. For a first start:
 DATABASE is a SQLite file, or the connection string of a Postgres or MongoDB database.
 The default is the variable COUNTERSIGN_DATABASE, and then DATABASE_URL.
 
-Without -tokens, COUNTERSIGN_TOKEN is the only token. It has all rights in the event store "default".
+Without -tokens, COUNTERSIGN_TOKEN is the only token. It has all rights in the event store "default",
+except signal-flows, cancel-flows and read-flows, which only a tokens file can give.
 
 Flags:
 `

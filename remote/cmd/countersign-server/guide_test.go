@@ -52,9 +52,13 @@ func TestCommandsOfTheGuideWork(t *testing.T) {
 
 func TestGuideQuotesTheExamples(t *testing.T) {
 	t.Parallel()
-	for language, file := range map[string]string{"js": producerFile, "python": workerFile} {
-		source, err := os.ReadFile(file)
-		require.NoError(t, err)
+	for language, files := range map[string][]string{"js": {producerFile}, "python": {workerFile, "../../examples/python/scorer.py"}} {
+		var source []byte
+		for _, file := range files {
+			text, err := os.ReadFile(file)
+			require.NoError(t, err)
+			source = append(source, text...)
+		}
 		for _, block := range blocksOf(t, "docs/guides/remote.md", language) {
 			assert.Contains(t, strings.Join(strings.Fields(string(source)), " "), strings.Join(strings.Fields(block), " "))
 		}

@@ -15,7 +15,12 @@ const (
 	longestToken  = 4096
 )
 
-var allRights = []remote.Right{remote.Record, remote.Work, remote.Define, remote.Append, remote.Read, remote.Register, remote.Operate}
+var (
+	// soleRights are those of the token in the environment. It names no rights, so a right that is added here would be granted by an
+	// upgrade, and nobody would have decided that.
+	soleRights = []remote.Right{remote.Record, remote.Work, remote.Define, remote.Append, remote.Read, remote.Register, remote.Operate}
+	allRights  = slices.Concat(soleRights, []remote.Right{remote.SignalFlows, remote.CancelFlows, remote.ReadFlows})
+)
 
 // checkToken returns an error that continues a sentence about the token, and does not quote it.
 func checkToken(token string) error {

@@ -156,3 +156,22 @@ func TestTokensChangeWithoutARestart(t *testing.T) {
 	}, hang, poll)
 	assert.NotContains(t, s.log.String(), token[:shortestToken])
 }
+
+func TestOnlyATokensFileGivesTheRightsForFlows(t *testing.T) {
+	t.Parallel()
+	const flow = `"flow": "checkout", "flowId": "1"`
+	file := newPath(t, "tokens.json")
+	replaceFile(t, file, strings.Replace(twoCallers, `["work"]`, `["signal-flows", "cancel-flows", "read-flows"]`, 1))
+	withFile := start(t, nil, "-tokens", file, "-create", newPath(t, "shop.db"))
+	withVariable := start(t, withToken, "-create", newPath(t, "shop.db"))
+	for call, request := range map[string]string{
+		"SignalFlow":    `{` + flow + `, "signal": "paid", "signalId": "1", "payload": {}}`,
+		"CancelFlow":    `{` + flow + `}`,
+		"GetFlowStatus": `{` + flow + `}`,
+		"GetFlowResult": `{` + flow + `}`,
+	} {
+		assert.Equal(t, http.StatusNotFound, withFile.as(otherToken).status(t, call, request), call)
+		assert.Equal(t, http.StatusForbidden, withFile.as(token).status(t, call, request), call)
+		assert.Equal(t, http.StatusForbidden, withVariable.status(t, call, request), call)
+	}
+}

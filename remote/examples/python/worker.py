@@ -24,6 +24,8 @@ def call(method, attempts=sys.maxsize, **fields):  # Repeats, so never append wi
             verdict = dict(error.trailing_metadata() or ())
             if verdict.get("countersign-type") == "lease_lost":
                 return None  # the job was cancelled, or another worker has it
+            if verdict.get("countersign-type") in ("too_late", "signal_closed"):
+                return None  # the flow no longer waits for the signal
             if verdict.get("countersign-kind") in ("refused", "conflict"):
                 raise
             logging.warning("%s: %s", method, error.details())
@@ -57,23 +59,26 @@ def keep_lease(job, stop, granted):  # Stops the handler before another worker c
                 store.RenewOccurrenceLease(request, metadata=AUTH, timeout=0.5)
                 renewed = now
 
-def main():
-    call("RegisterEventTypes", types=[{"id": "invoice-sent", "schema": "true"}])  # needs the right "register"
+def work(trigger, handle):
     threading.Thread(target=attend, daemon=True).start()
     while True:
         while (asked := time.monotonic()) > attended_until:
             time.sleep(0.1)
         claim = call("ClaimOccurrences", attempts=1, worker=WORKER, lease={"seconds": LEASE}, wait={"seconds": 20},
-                     triggers=["send-invoice"], definitions={"send-invoice": {"concurrency": 32}})
+                     triggers=[trigger], definitions={trigger: {"concurrency": 32}})
         for job in claim.jobs if claim else ():
             stop, granted = threading.Event(), asked + claim.waited.ToMilliseconds() / 1000
             threading.Thread(target=keep_lease, args=(job, stop, granted), daemon=True).start()
             try:
-                send_invoice(job, stop)
+                handle(job, stop)
                 call("ReleaseOccurrence" if stop.is_set() else "CompleteOccurrence", lease=job.lease)
             except Exception as error:
                 call("FailOccurrence", lease=job.lease, error=repr(error))
             stop.set()
+
+def main():
+    call("RegisterEventTypes", types=[{"id": "invoice-sent", "schema": "true"}])  # needs the right "register"
+    work("send-invoice", send_invoice)
 
 if __name__ == "__main__":
     main()

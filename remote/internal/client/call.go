@@ -26,13 +26,15 @@ const (
 	EffectReceipts     = "effect-receipts"
 	Limits             = "limits"
 	LimitConfiguration = "limit-configuration"
+	Flows              = "flows"
 )
 
-// A Call is one request that does not wait.
+// A Call is one request that its caller can abandon at any time.
 type Call[Message, Reply, Result any] struct {
 	Request any // of the core, which decides the type of an unknown outcome; can be nil for a read
 	Message Message
-	Trace   string // as it is stored; can be empty
+	Trace   string        // as it is stored; can be empty
+	Wait    time.Duration // for which the message asks the server; usually 0
 	Send    func(Store, context.Context, Message) (Reply, error)
 	Decode  func(Reply) (Result, error)
 }
@@ -53,11 +55,15 @@ func (call Call[Message, Reply, Result]) Do(ctx context.Context, c *Conn) (Resul
 	if call.Trace != "" {
 		e.traceparent, e.tracestate = facade.TraceHeaders(call.Trace)
 	}
-	limited, cancel := context.WithTimeout(ctx, c.timeout)
+	limit := c.timeout
+	if call.Wait > 0 {
+		limit = call.Wait + c.slack
+	}
+	limited, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	reply, err := call.Send(c.store, e.begin(limited), call.Message)
 	if err != nil {
-		return none, c.explain(ctx, e, call.Request, withTimeout(limited, err, c.timeout))
+		return none, c.explain(ctx, e, call.Request, withTimeout(limited, err, limit))
 	}
 	c.noteAccepted()
 	if m, ok := any(reply).(*pb.AppendEventsResponse); ok && m.GetError() != nil {

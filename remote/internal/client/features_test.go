@@ -233,7 +233,7 @@ func TestStepsOfAJobAreStoredOnce(t *testing.T) {
 	})
 }
 
-func TestFlowCanBeStartedAndEverythingElseIsRefusedAtOnce(t *testing.T) {
+func TestFlowCanBeStartedButNotRunOrChecked(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		checkout := flow.Define[int, int]("checkout", flow.Options{})
 		double := func(_ *flow.Run, n int) (int, error) { return 2 * n, nil }
@@ -243,10 +243,8 @@ func TestFlowCanBeStartedAndEverythingElseIsRefusedAtOnce(t *testing.T) {
 		calls := len(w.server.seen())
 		remoteWorker := newWorker(w.client)
 		checkout.Handle(remoteWorker, double)
-		_, waitErr := ref.Wait(t.Context(), w.client)
 		_, checkErr := flow.Check(t.Context(), remoteWorker)
-		signalErr := flow.NewSignal[int]("paid").Send(t.Context(), w.client, ref, 1)
-		for _, err := range []error{remoteWorker.Run(t.Context()), waitErr, checkErr, signalErr, ref.Cancel(t.Context(), w.client, "")} {
+		for _, err := range []error{remoteWorker.Run(t.Context()), checkErr} {
 			assert.ErrorIs(t, err, errors.ErrUnsupported)
 			assert.ErrorContains(t, err, "opens the database itself")
 		}

@@ -97,6 +97,7 @@ func (w *world) serve(db remote.Store) *server {
 		Scopes: []countersign.Scope{{EventStore: "default"}},
 		Rights: []remote.Right{remote.Record, remote.Work, remote.Define, remote.Append, remote.Read, remote.Register, remote.Operate},
 	}
+	caller.Rights = append(caller.Rights, remote.SignalFlows, remote.CancelFlows, remote.ReadFlows)
 	tenant := remote.Caller{Name: "tenant", Scopes: []countersign.Scope{countersign.DefaultScope()}, Rights: caller.Rights}
 	callers := map[string]remote.Caller{token: caller, tenantToken: tenant}
 	prefix, handler, err := remote.NewHandler(db, remote.Options{Authenticate: remote.Tokens(callers), Logger: quiet})

@@ -22,7 +22,13 @@ const (
 	Read     = "read"
 	Register = "register"
 	Operate  = "operate"
+
+	SignalFlows = "signal-flows"
+	CancelFlows = "cancel-flows"
+	ReadFlows   = "read-flows"
 )
+
+var allRights = []Right{Record, Work, Define, Append, Read, Register, Operate, SignalFlows, CancelFlows, ReadFlows}
 
 // A Caller is a remote.Caller.
 //

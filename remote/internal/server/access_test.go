@@ -5,7 +5,6 @@ import (
 	"os"
 	"regexp"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -58,6 +57,10 @@ func samples(s countersign.Scope) map[string]proto.Message {
 		"RetryQuarantinedOccurrence": &pb.RetryQuarantinedOccurrenceRequest{Scope: scope, Id: id},
 		"CancelOccurrence":           &pb.CancelOccurrenceRequest{Scope: scope, Id: id},
 		"ConfigureLimitKey":          &pb.ConfigureLimitKeyRequest{EventStore: s.EventStore, Limit: "endpoint", Key: "a", Concurrency: 2},
+		"SignalFlow":                 &pb.SignalFlowRequest{Scope: scope, Flow: "checkout", FlowId: "1", Signal: "paid", SignalId: "1", Payload: "{}"},
+		"CancelFlow":                 &pb.CancelFlowRequest{Scope: scope, Flow: "checkout", FlowId: "1"},
+		"GetFlowStatus":              &pb.GetFlowStatusRequest{Scope: scope, Flow: "checkout", FlowId: "1"},
+		"GetFlowResult":              &pb.GetFlowResultRequest{Scope: scope, Flow: "checkout", FlowId: "1"},
 		"RegisterEventTypes":         &pb.RegisterEventTypesRequest{EventStore: s.EventStore, Types: []*pb.EventType{{Id: "sent", Schema: "true"}}},
 		"AppendEvents":               &pb.AppendEventsRequest{Namespace: ns, Events: []*pb.Event{{Type: "sent", Source: "a", Content: "{}"}}},
 		"ReadEvents":                 &pb.ReadEventsRequest{Namespace: ns},
@@ -106,7 +109,7 @@ func promisedRights(t *testing.T, name string) (rights []Right) {
 	sentence := regexp.MustCompile(`// Rights?: [^.]*`).Find(comment)
 	require.NotEmpty(t, sentence, "%s names no right", name)
 	for _, right := range allRights {
-		if strings.Contains(string(sentence), " "+string(right)) {
+		if slices.Contains(regexp.MustCompile(`[a-z-]+`).FindAllString(string(sentence), -1), string(right)) {
 			rights = append(rights, right)
 		}
 	}
@@ -128,7 +131,7 @@ func TestEachCallNeedsTheRightThatItsCommentNames(t *testing.T) {
 			promised := promisedRights(t, name)
 			for _, right := range promised {
 				err := working.as(p, Caller{Name: "c", Scopes: []countersign.Scope{whole}, Rights: []Right{right}}).try(name, samples(home)[name])
-				assert.Contains(t, []string{"", "lease_lost", "unknown_occurrence", "not_quarantined", "finished"}, detailOf(err).GetType(), "%s with %s", name, right)
+				assert.Contains(t, []string{"", "lease_lost", "unknown_occurrence", "not_quarantined", "finished", "unknown_flow"}, detailOf(err).GetType(), "%s with %s", name, right)
 				assert.True(t, err == nil || detailOf(err).GetKind() == "refused", "%s with %s: %v", name, right, err)
 			}
 			others := slices.DeleteFunc(slices.Clone(allRights), func(r Right) bool { return slices.Contains(promised, r) })
@@ -353,7 +356,7 @@ func TestOperatorIsTheCaller(t *testing.T) {
 	})
 }
 
-func TestCallerCanOnlyStartFlows(t *testing.T) {
+func TestCallerCanStartFlowsButNotRunThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
 		c := serve(t, db).admin(overJSON)

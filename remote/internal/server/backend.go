@@ -73,6 +73,7 @@ const (
 	effectReceipts     capability = "effect-receipts"
 	namedLimits        capability = "limits"
 	limitConfiguration capability = "limit-configuration"
+	flows              capability = "flows"
 )
 
 func (b backend) has(c capability) bool {
@@ -103,7 +104,7 @@ func (b backend) require(c capability) error {
 func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*pb.ReadCapabilitiesResponse, error) {
 	caller := c.caller()
 	res := &pb.ReadCapabilitiesResponse{Caller: caller.Name}
-	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts, namedLimits, limitConfiguration} {
+	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts, namedLimits, limitConfiguration, flows} {
 		// A worker that is offered Attend waits for its first message, which would never leave a buffer.
 		isUsable := offered != attendance || c.response.canFlush()
 		if isUsable && c.db.has(offered) {
@@ -115,7 +116,7 @@ func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*
 			res.Scopes = append(res.Scopes, wire.EncodeScope(scope))
 		}
 	}
-	for _, right := range []Right{Record, Work, Define, Append, Read, Register, Operate} {
+	for _, right := range allRights {
 		if caller.has(right) {
 			res.Rights = append(res.Rights, string(right))
 		}

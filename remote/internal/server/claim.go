@@ -97,13 +97,7 @@ func (c *call) lease(ctx context.Context, req occurrence.ClaimOccurrences) ([]oc
 	defer end()
 	defer c.keepTicking(req.Scope)()
 
-	req.Wait = min(req.Wait, longestWait)
-	if deadline, ok := ctx.Deadline(); ok {
-		req.Wait = min(req.Wait, waitBefore(deadline))
-	}
-	if timeout := c.host.server.WriteTimeout; !c.response.liftDeadlines() && timeout > 0 {
-		req.Wait = min(req.Wait, waitBefore(c.receivedAt.Add(timeout)))
-	}
+	req.Wait = c.fitWait(ctx, req.Wait)
 	ctx, leave := c.streams.claims.join(ctx, workerName{scope: req.Scope, worker: req.Worker})
 	defer leave()
 	jobs, err := c.db.ClaimOccurrences(ctx, req)
@@ -115,7 +109,19 @@ func (c *call) lease(ctx context.Context, req occurrence.ClaimOccurrences) ([]oc
 	return jobs, err
 }
 
-// waitBefore returns how long a claim can wait, so that its answer arrives before a deadline.
+// fitWait lifts the deadlines of the connection if it can, and returns how much of a wait the caller and the server allow.
+func (c *call) fitWait(ctx context.Context, wait time.Duration) time.Duration {
+	wait = min(wait, longestWait)
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, waitBefore(deadline))
+	}
+	if timeout := c.host.server.WriteTimeout; !c.response.liftDeadlines() && timeout > 0 {
+		wait = min(wait, waitBefore(c.receivedAt.Add(timeout)))
+	}
+	return wait
+}
+
+// waitBefore returns how long a call can wait, so that its answer arrives before a deadline.
 func waitBefore(deadline time.Time) time.Duration {
 	left := max(time.Until(deadline), 0)
 	return left - min(left/4, answerMargin)

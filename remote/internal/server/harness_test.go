@@ -35,7 +35,6 @@ var (
 	home      = countersign.DefaultScope()
 	neighbour = countersign.Scope{EventStore: "default", Namespace: "neighbour"}
 	whole     = wholeOf("default")
-	allRights = []Right{Record, Work, Define, Append, Read, Register, Operate}
 )
 
 // A protocol is how a test's client talks.

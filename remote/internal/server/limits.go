@@ -23,7 +23,8 @@ const (
 
 	// defaultMaxStreams is for each caller. It lets two thousand workers reconnect before their old streams are found broken.
 	defaultMaxStreams = 4_000
-	maxObservers      = 64 // of each caller, because each one reads the database
+	maxObservers      = 64    // of each caller, because each one reads the database
+	maxFlowWaits      = 1_000 // likewise, but they read much less
 )
 
 // checkResponse returns a [*countersign.LimitError] if the response of a read is too large. To cut it would be worse: a receipt that

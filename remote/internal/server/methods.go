@@ -43,6 +43,11 @@ var methods = map[string]method{
 
 	"ConfigureLimitKey": {limitConfiguration, ordinary, anyOf(Define), unary((*call).configureLimitKey)},
 
+	"SignalFlow":    {flows, ordinary, anyOf(SignalFlows), unary((*call).signalFlow)},
+	"CancelFlow":    {flows, ordinary, anyOf(CancelFlows), unary((*call).cancelFlow)},
+	"GetFlowStatus": {flows, reads, anyOf(ReadFlows), unary((*call).getFlowStatus)},
+	"GetFlowResult": {flows, observes, anyOf(ReadFlows), unary((*call).getFlowResult)},
+
 	"RegisterEventTypes": {events, ordinary, anyOf(Register), unary((*call).registerEventTypes)},
 	"AppendEvents":       {events, ordinary, anyOf(Append, Work), unary((*call).appendEvents)}, // only Append, without a receipt
 	"ReadEvents":         {events, reads, anyOf(Read), unary((*call).readEvents)},

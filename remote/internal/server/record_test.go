@@ -121,8 +121,8 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 	type narrow struct{ Store }
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
-		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration"}
-		ofBackend := all[:len(all)-1]
+		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration", "flows"}
+		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "flows"}
 		for i, c := range []struct {
 			db              Store
 			want            []string
@@ -132,8 +132,8 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 			{store.Wrap(db), all, true},
 			{embedding{db}, ofBackend, false},
 			{store.Wrap(embedding{db}), all, false},
-			{narrow{db}, []string{"occurrences", "attendance", "recovery", "limits"}, false},
-			{narrow{struct{ Store }{}}, []string{"occurrences", "limits"}, false},
+			{narrow{db}, []string{"occurrences", "attendance", "recovery", "limits", "flows"}, false},
+			{narrow{struct{ Store }{}}, []string{"occurrences", "limits", "flows"}, false},
 		} {
 			admin := serve(t, c.db).admin(overJSON)
 			offered, err := admin.ReadCapabilities(t.Context(), &pb.ReadCapabilitiesRequest{})

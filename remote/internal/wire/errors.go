@@ -45,6 +45,12 @@ func (e *DeniedError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *DeniedError) Is(target error) bool { return target == countersign.ErrRefused }
 
+// FlowFullError says that a flow's round has no room for a signal. It unwraps to the error of an embedded store.
+type FlowFullError struct{ Limit countersign.LimitError }
+
+func (e *FlowFullError) Error() string { return e.Limit.Error() }
+func (e *FlowFullError) Unwrap() error { return &e.Limit }
+
 func scopeInWords(s countersign.Scope) string {
 	switch {
 	case s.Application:

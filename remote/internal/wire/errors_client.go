@@ -137,7 +137,7 @@ func scopeOfRequest(req any) countersign.Scope {
 	if v.Kind() != reflect.Struct {
 		return countersign.Scope{}
 	}
-	for _, name := range []string{"Scope", "Sequence", "Namespace", "EventStore"} {
+	for _, name := range []string{"Scope", "Flow", "Sequence", "Namespace", "EventStore"} {
 		field := v.FieldByName(name)
 		if !field.IsValid() {
 			continue
@@ -181,7 +181,8 @@ func wasNeverSent(err error) bool {
 func unknownOutcome(req any, cause error) error {
 	ofQueue := func(op string) error { return &occurrence.UnknownOutcomeError{Op: op, Err: cause} }
 	switch r := req.(type) {
-	case nil, trigger.ReadTriggers, occurrence.ReadOccurrence, occurrence.ObserveOccurrences, eventlog.ReadEvents, receipt.Key, receipt.ListReceipts:
+	case nil, trigger.ReadTriggers, occurrence.ReadOccurrence, occurrence.ObserveOccurrences, eventlog.ReadEvents, receipt.Key, receipt.ListReceipts,
+		facade.FlowRef:
 		return nil
 	case trigger.RegisterTriggers:
 		return &trigger.UnknownOutcomeError{Err: cause}
@@ -203,6 +204,10 @@ func unknownOutcome(req any, cause error) error {
 		return ofQueue("cancel")
 	case occurrence.ConfigureLimitKey:
 		return ofQueue("configure")
+	case facade.FlowSignal:
+		return ofQueue("signal")
+	case facade.FlowCancel:
+		return ofQueue("cancel")
 	case eventlog.RegisterEventTypes:
 		return &eventlog.UnknownOutcomeError{Op: eventlog.OpRegisterEventTypes, Err: cause}
 	case eventlog.AppendEvents: // From is 0: the client does not know where the sequence ended

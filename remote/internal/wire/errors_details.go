@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
@@ -36,7 +37,7 @@ func encodeDetails(err error, scope countersign.Scope) (description, bool) {
 		m.Details = &pb.Error_Malformed_{Malformed: &pb.Error_Malformed{Field: e.Field, Reason: e.Reason}}
 	case *countersign.LimitError:
 		d.code = connect.CodeInvalidArgument
-		m.Details = &pb.Error_Limit_{Limit: &pb.Error_Limit{Field: e.Field, Unit: e.Unit, Limit: e.Limit, Actual: e.Actual}}
+		m.Details = &pb.Error_Limit_{Limit: encodeLimitError(e)}
 	case *store.BusyError:
 		d.code = connect.CodeUnavailable
 		d.isWithheld = e.Err != nil
@@ -101,6 +102,11 @@ func encodeDetails(err error, scope countersign.Scope) (description, bool) {
 		d.code = connect.CodeUnavailable
 		d.isWithheld = true
 		m.Details = &pb.Error_Unsettled{Unsettled: encodeReceiptKey(e.Key)}
+
+	case *facade.FlowRefusedError:
+		return encodeFlowRefusal(e)
+	case *FlowFullError:
+		m.Details = &pb.Error_FlowFull{FlowFull: encodeLimitError(&e.Limit)}
 	default:
 		return description{}, false
 	}
@@ -151,8 +157,7 @@ func decodeDetails(m *pb.Error) error {
 	case *pb.Error_Malformed_:
 		return &countersign.MalformedError{Field: details.Malformed.GetField(), Reason: details.Malformed.GetReason()}
 	case *pb.Error_Limit_:
-		e := details.Limit
-		return &countersign.LimitError{Field: e.GetField(), Unit: e.GetUnit(), Limit: e.GetLimit(), Actual: e.GetActual()}
+		return decodeLimitError(details.Limit)
 	case *pb.Error_Busy_:
 		return &store.BusyError{Waited: details.Busy.GetWaited().AsDuration()}
 	case *pb.Error_Unavailable_:
@@ -210,8 +215,54 @@ func decodeDetails(m *pb.Error) error {
 		return &receipt.UnknownReceiptError{Key: decodeReceiptKey(details.UnknownReceipt)}
 	case *pb.Error_Unsettled:
 		return &receipt.UnsettledError{Key: decodeReceiptKey(details.Unsettled), Err: errWithheld}
+
+	case *pb.Error_UnknownFlow:
+		return decodeFlowRefusal(details.UnknownFlow, facade.FlowUnknown)
+	case *pb.Error_TooLate:
+		return decodeFlowRefusal(details.TooLate, facade.FlowTooLate)
+	case *pb.Error_SignalClosed:
+		refusal := decodeFlowRefusal(details.SignalClosed, facade.FlowTooLate)
+		refusal.IsClosed = true
+		return refusal
+	case *pb.Error_FlowFull:
+		return &FlowFullError{Limit: *decodeLimitError(details.FlowFull)}
+	case *pb.Error_FlowGone:
+		return decodeFlowRefusal(details.FlowGone, facade.FlowNoResult)
 	}
 	return nil
+}
+
+func encodeLimitError(e *countersign.LimitError) *pb.Error_Limit {
+	return &pb.Error_Limit{Field: e.Field, Unit: e.Unit, Limit: e.Limit, Actual: e.Actual}
+}
+
+func decodeLimitError(m *pb.Error_Limit) *countersign.LimitError {
+	return &countersign.LimitError{Field: m.GetField(), Unit: m.GetUnit(), Limit: m.GetLimit(), Actual: m.GetActual()}
+}
+
+// encodeFlowRefusal returns false for the problems that no call of the server can have.
+func encodeFlowRefusal(e *facade.FlowRefusedError) (description, bool) {
+	m := &pb.Error{}
+	d := description{code: connect.CodeFailedPrecondition, detail: m}
+	refusal := &pb.Error_FlowRefusal{Scope: EncodeScope(e.Flow.Scope), Flow: e.Flow.Name, FlowId: e.Flow.ID, Reason: e.Reason}
+	switch {
+	case e.Problem == facade.FlowUnknown:
+		d.code = connect.CodeNotFound
+		m.Details = &pb.Error_UnknownFlow{UnknownFlow: refusal}
+	case e.IsClosed:
+		m.Details = &pb.Error_SignalClosed{SignalClosed: refusal}
+	case e.Problem == facade.FlowTooLate:
+		m.Details = &pb.Error_TooLate{TooLate: refusal}
+	case e.Problem == facade.FlowNoResult:
+		m.Details = &pb.Error_FlowGone{FlowGone: refusal}
+	default:
+		return description{}, false
+	}
+	return d, true
+}
+
+func decodeFlowRefusal(m *pb.Error_FlowRefusal, problem facade.FlowProblem) *facade.FlowRefusedError {
+	return &facade.FlowRefusedError{Flow: decodeFlow(m), Problem: problem, Reason: m.GetReason()}
 }
 
 func encodePayloadViolation(v occurrence.Violation) *pb.Error_PayloadViolation {

@@ -1,5 +1,5 @@
-// The network interface of a countersign store: jobs, events and effect receipts. One server speaks
-// gRPC, gRPC-Web and the Connect protocol. In the last of these, a call is a POST of JSON:
+// The network interface of a countersign store: jobs, flows, events and effect receipts. One server
+// speaks gRPC, gRPC-Web and the Connect protocol. In the last of these, a call is a POST of JSON:
 //
 //   POST /countersign.v1.Store/RecordOccurrence
 //   Authorization: Bearer <token>
@@ -23,9 +23,9 @@
 //   after decompression.
 // - The sizes of responses are those of the binary form. A read without pages is refused if its response
 //   would exceed 32 MiB.
-// - By default, a caller can have 4,000 Attend streams, 4,000 waiting claims and 64 observers at one
-//   server. A stream ends within about a minute after its caller has lost the right or the scope, and
-//   after 30 seconds in which it can't be written to.
+// - By default, a caller can have 4,000 Attend streams, 4,000 waiting claims, 1,000 waits for flows and
+//   64 observers at one server. A stream ends within about a minute after its caller has lost the right
+//   or the scope, and after 30 seconds in which it can't be written to.
 // - Effects whose names begin with "countersign/", triggers that end with ":give-up", and the ids of
 //   child flows are reserved. A caller can read them, but can't record them, except in a Step.
 // - The headers traceparent and tracestate are stored with the jobs that a call records.
@@ -221,12 +221,14 @@ type ReadCapabilitiesResponse struct {
 	// - "effect-receipts": the calls for receipts, and the field effect_receipt. Send none without it.
 	// - "limits": named limits, with the fields limit_key, limits, has_begun and throttles.
 	// - "limit-configuration": ConfigureLimitKey.
+	// - "flows": SignalFlow, CancelFlow, GetFlowStatus and GetFlowResult.
 	Capabilities []string `protobuf:"bytes,1,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	// The caller's name, as the server has authenticated it.
 	Caller string `protobuf:"bytes,2,opt,name=caller,proto3" json:"caller,omitempty"`
 	// The scopes that the caller may use.
 	Scopes []*Scope `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
-	// The caller's rights, of "record", "work", "define", "append", "read", "register" and "operate".
+	// The caller's rights, of "record", "work", "define", "append", "read", "register", "operate",
+	// "signal-flows", "cancel-flows" and "read-flows".
 	Rights        []string `protobuf:"bytes,4,rep,name=rights,proto3" json:"rights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -3627,6 +3629,534 @@ func (x *ConfigureLimitKeyResponse) GetKey() string {
 	return ""
 }
 
+type SignalFlowRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The queue in which the flow was started.
+	Scope *Scope `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	// The flow's name, as in "checkout".
+	Flow string `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
+	// The idempotency id with which it was started, as in "order-42".
+	FlowId string `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	// The signal's name, as in "paid".
+	Signal string `protobuf:"bytes,4,opt,name=signal,proto3" json:"signal,omitempty"`
+	// Your id, which is required. The same signal and id are the same signal, whatever the payload is.
+	SignalId string `protobuf:"bytes,5,opt,name=signal_id,json=signalId,proto3" json:"signal_id,omitempty"`
+	// The signal's value, which is required and has at most 1 MiB. It is stored without the white space
+	// between its tokens. JSON text.
+	Payload string `protobuf:"bytes,6,opt,name=payload,proto3" json:"payload,omitempty"`
+	// The flow need not take the signal. Otherwise one that it leaves unread is listed for an operator.
+	MayBeUnread   bool `protobuf:"varint,7,opt,name=may_be_unread,json=mayBeUnread,proto3" json:"may_be_unread,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignalFlowRequest) Reset() {
+	*x = SignalFlowRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignalFlowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignalFlowRequest) ProtoMessage() {}
+
+func (x *SignalFlowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignalFlowRequest.ProtoReflect.Descriptor instead.
+func (*SignalFlowRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *SignalFlowRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *SignalFlowRequest) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
+}
+
+func (x *SignalFlowRequest) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+func (x *SignalFlowRequest) GetSignal() string {
+	if x != nil {
+		return x.Signal
+	}
+	return ""
+}
+
+func (x *SignalFlowRequest) GetSignalId() string {
+	if x != nil {
+		return x.SignalId
+	}
+	return ""
+}
+
+func (x *SignalFlowRequest) GetPayload() string {
+	if x != nil {
+		return x.Payload
+	}
+	return ""
+}
+
+func (x *SignalFlowRequest) GetMayBeUnread() bool {
+	if x != nil {
+		return x.MayBeUnread
+	}
+	return false
+}
+
+type SignalFlowResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That of the request. Without it, the response is not from a server.
+	FlowId string `protobuf:"bytes,1,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	// The flow has got the signal before, and nothing has changed.
+	AlreadySent   bool `protobuf:"varint,2,opt,name=already_sent,json=alreadySent,proto3" json:"already_sent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SignalFlowResponse) Reset() {
+	*x = SignalFlowResponse{}
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SignalFlowResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SignalFlowResponse) ProtoMessage() {}
+
+func (x *SignalFlowResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SignalFlowResponse.ProtoReflect.Descriptor instead.
+func (*SignalFlowResponse) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *SignalFlowResponse) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+func (x *SignalFlowResponse) GetAlreadySent() bool {
+	if x != nil {
+		return x.AlreadySent
+	}
+	return false
+}
+
+type CancelFlowRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Scope *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	// As in SignalFlowRequest.
+	Flow   string `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
+	FlowId string `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	// At most 4 KiB.
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelFlowRequest) Reset() {
+	*x = CancelFlowRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelFlowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelFlowRequest) ProtoMessage() {}
+
+func (x *CancelFlowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelFlowRequest.ProtoReflect.Descriptor instead.
+func (*CancelFlowRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *CancelFlowRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *CancelFlowRequest) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
+}
+
+func (x *CancelFlowRequest) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+func (x *CancelFlowRequest) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+type CancelFlowResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That of the request. Without it, the response is not from a server.
+	FlowId        string `protobuf:"bytes,1,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CancelFlowResponse) Reset() {
+	*x = CancelFlowResponse{}
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CancelFlowResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CancelFlowResponse) ProtoMessage() {}
+
+func (x *CancelFlowResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CancelFlowResponse.ProtoReflect.Descriptor instead.
+func (*CancelFlowResponse) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *CancelFlowResponse) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+type GetFlowStatusRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Scope *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	// As in SignalFlowRequest.
+	Flow          string `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
+	FlowId        string `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFlowStatusRequest) Reset() {
+	*x = GetFlowStatusRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFlowStatusRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFlowStatusRequest) ProtoMessage() {}
+
+func (x *GetFlowStatusRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFlowStatusRequest.ProtoReflect.Descriptor instead.
+func (*GetFlowStatusRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *GetFlowStatusRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *GetFlowStatusRequest) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
+}
+
+func (x *GetFlowStatusRequest) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+type FlowStatus struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// That of the request. Without it, the response is not from a server.
+	FlowId string `protobuf:"bytes,1,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	// Is empty if the flow has stored no status yet. JSON text.
+	Status        string `protobuf:"bytes,2,opt,name=status,proto3" json:"status,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FlowStatus) Reset() {
+	*x = FlowStatus{}
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FlowStatus) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FlowStatus) ProtoMessage() {}
+
+func (x *FlowStatus) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FlowStatus.ProtoReflect.Descriptor instead.
+func (*FlowStatus) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *FlowStatus) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+func (x *FlowStatus) GetStatus() string {
+	if x != nil {
+		return x.Status
+	}
+	return ""
+}
+
+type GetFlowResultRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Scope *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	// As in SignalFlowRequest.
+	Flow   string `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
+	FlowId string `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	// How long to wait if the flow has not ended. More than a minute is shortened to that. The server
+	// answers before the call's deadline, and when it shuts down.
+	Wait          *durationpb.Duration `protobuf:"bytes,4,opt,name=wait,proto3" json:"wait,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetFlowResultRequest) Reset() {
+	*x = GetFlowResultRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetFlowResultRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetFlowResultRequest) ProtoMessage() {}
+
+func (x *GetFlowResultRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetFlowResultRequest.ProtoReflect.Descriptor instead.
+func (*GetFlowResultRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *GetFlowResultRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *GetFlowResultRequest) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
+}
+
+func (x *GetFlowResultRequest) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+func (x *GetFlowResultRequest) GetWait() *durationpb.Duration {
+	if x != nil {
+		return x.Wait
+	}
+	return nil
+}
+
+type FlowResult struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// "unfinished", "completed", "failed" or "cancelled". A flow that is being undone is unfinished.
+	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// If it has completed. JSON text.
+	Result string `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`
+	// The text of its error, if it has failed or was cancelled.
+	Error string `protobuf:"bytes,3,opt,name=error,proto3" json:"error,omitempty"`
+	// The names of the declared errors in that error. Those of the library are "countersign.cancelled",
+	// "countersign.timeout" and "countersign.attempts".
+	ErrorNames    []string `protobuf:"bytes,4,rep,name=error_names,json=errorNames,proto3" json:"error_names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FlowResult) Reset() {
+	*x = FlowResult{}
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FlowResult) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FlowResult) ProtoMessage() {}
+
+func (x *FlowResult) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FlowResult.ProtoReflect.Descriptor instead.
+func (*FlowResult) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *FlowResult) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *FlowResult) GetResult() string {
+	if x != nil {
+		return x.Result
+	}
+	return ""
+}
+
+func (x *FlowResult) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
+func (x *FlowResult) GetErrorNames() []string {
+	if x != nil {
+		return x.ErrorNames
+	}
+	return nil
+}
+
 // An EventType is a kind of event. The schema of a registered generation can't change.
 type EventType struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3641,7 +4171,7 @@ type EventType struct {
 
 func (x *EventType) Reset() {
 	*x = EventType{}
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3653,7 +4183,7 @@ func (x *EventType) String() string {
 func (*EventType) ProtoMessage() {}
 
 func (x *EventType) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3666,7 +4196,7 @@ func (x *EventType) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventType.ProtoReflect.Descriptor instead.
 func (*EventType) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *EventType) GetId() string {
@@ -3702,7 +4232,7 @@ type RegisterEventTypesRequest struct {
 
 func (x *RegisterEventTypesRequest) Reset() {
 	*x = RegisterEventTypesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3714,7 +4244,7 @@ func (x *RegisterEventTypesRequest) String() string {
 func (*RegisterEventTypesRequest) ProtoMessage() {}
 
 func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3727,7 +4257,7 @@ func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesRequest.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *RegisterEventTypesRequest) GetEventStore() string {
@@ -3756,7 +4286,7 @@ type RegisterEventTypesResponse struct {
 
 func (x *RegisterEventTypesResponse) Reset() {
 	*x = RegisterEventTypesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3768,7 +4298,7 @@ func (x *RegisterEventTypesResponse) String() string {
 func (*RegisterEventTypesResponse) ProtoMessage() {}
 
 func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3781,7 +4311,7 @@ func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesResponse.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *RegisterEventTypesResponse) GetRevision() uint64 {
@@ -3827,7 +4357,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3839,7 +4369,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3852,7 +4382,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *Event) GetType() string {
@@ -3957,7 +4487,7 @@ type Tag struct {
 
 func (x *Tag) Reset() {
 	*x = Tag{}
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3969,7 +4499,7 @@ func (x *Tag) String() string {
 func (*Tag) ProtoMessage() {}
 
 func (x *Tag) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3982,7 +4512,7 @@ func (x *Tag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tag.ProtoReflect.Descriptor instead.
 func (*Tag) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Tag) GetName() string {
@@ -4026,7 +4556,7 @@ type ConcurrencyScope struct {
 
 func (x *ConcurrencyScope) Reset() {
 	*x = ConcurrencyScope{}
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4568,7 @@ func (x *ConcurrencyScope) String() string {
 func (*ConcurrencyScope) ProtoMessage() {}
 
 func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4581,7 @@ func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcurrencyScope.ProtoReflect.Descriptor instead.
 func (*ConcurrencyScope) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ConcurrencyScope) GetLabel() string {
@@ -4165,7 +4695,7 @@ type AppendEventsRequest struct {
 
 func (x *AppendEventsRequest) Reset() {
 	*x = AppendEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4177,7 +4707,7 @@ func (x *AppendEventsRequest) String() string {
 func (*AppendEventsRequest) ProtoMessage() {}
 
 func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4190,7 +4720,7 @@ func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsRequest.ProtoReflect.Descriptor instead.
 func (*AppendEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *AppendEventsRequest) GetNamespace() *Namespace {
@@ -4254,7 +4784,7 @@ type EffectReceipt struct {
 
 func (x *EffectReceipt) Reset() {
 	*x = EffectReceipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4796,7 @@ func (x *EffectReceipt) String() string {
 func (*EffectReceipt) ProtoMessage() {}
 
 func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4809,7 @@ func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectReceipt.ProtoReflect.Descriptor instead.
 func (*EffectReceipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *EffectReceipt) GetOccurrence() string {
@@ -4337,7 +4867,7 @@ type AppendEventsResponse struct {
 
 func (x *AppendEventsResponse) Reset() {
 	*x = AppendEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4349,7 +4879,7 @@ func (x *AppendEventsResponse) String() string {
 func (*AppendEventsResponse) ProtoMessage() {}
 
 func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4362,7 +4892,7 @@ func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsResponse.ProtoReflect.Descriptor instead.
 func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AppendEventsResponse) GetSequence() string {
@@ -4432,7 +4962,7 @@ type Filter struct {
 
 func (x *Filter) Reset() {
 	*x = Filter{}
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4444,7 +4974,7 @@ func (x *Filter) String() string {
 func (*Filter) ProtoMessage() {}
 
 func (x *Filter) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4457,7 +4987,7 @@ func (x *Filter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filter.ProtoReflect.Descriptor instead.
 func (*Filter) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Filter) GetSource() string {
@@ -4529,7 +5059,7 @@ type ReadEventsRequest struct {
 
 func (x *ReadEventsRequest) Reset() {
 	*x = ReadEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4541,7 +5071,7 @@ func (x *ReadEventsRequest) String() string {
 func (*ReadEventsRequest) ProtoMessage() {}
 
 func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4554,7 +5084,7 @@ func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsRequest.ProtoReflect.Descriptor instead.
 func (*ReadEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ReadEventsRequest) GetNamespace() *Namespace {
@@ -4623,7 +5153,7 @@ type ReadEventsResponse struct {
 
 func (x *ReadEventsResponse) Reset() {
 	*x = ReadEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4635,7 +5165,7 @@ func (x *ReadEventsResponse) String() string {
 func (*ReadEventsResponse) ProtoMessage() {}
 
 func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4648,7 +5178,7 @@ func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsResponse.ProtoReflect.Descriptor instead.
 func (*ReadEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ReadEventsResponse) GetEvents() []*RecordedEvent {
@@ -4699,7 +5229,7 @@ type RecordedEvent struct {
 
 func (x *RecordedEvent) Reset() {
 	*x = RecordedEvent{}
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4711,7 +5241,7 @@ func (x *RecordedEvent) String() string {
 func (*RecordedEvent) ProtoMessage() {}
 
 func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4724,7 +5254,7 @@ func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedEvent.ProtoReflect.Descriptor instead.
 func (*RecordedEvent) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RecordedEvent) GetNumber() uint64 {
@@ -4762,7 +5292,7 @@ type RecordEffectReceiptRequest struct {
 
 func (x *RecordEffectReceiptRequest) Reset() {
 	*x = RecordEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4774,7 +5304,7 @@ func (x *RecordEffectReceiptRequest) String() string {
 func (*RecordEffectReceiptRequest) ProtoMessage() {}
 
 func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4787,7 +5317,7 @@ func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*RecordEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RecordEffectReceiptRequest) GetNamespace() *Namespace {
@@ -4832,7 +5362,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4844,7 +5374,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4857,7 +5387,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *Step) GetWorker() string {
@@ -4892,7 +5422,7 @@ type GetEffectReceiptRequest struct {
 
 func (x *GetEffectReceiptRequest) Reset() {
 	*x = GetEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4904,7 +5434,7 @@ func (x *GetEffectReceiptRequest) String() string {
 func (*GetEffectReceiptRequest) ProtoMessage() {}
 
 func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4917,7 +5447,7 @@ func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetEffectReceiptRequest) GetNamespace() *Namespace {
@@ -4952,7 +5482,7 @@ type ReceiptResult struct {
 
 func (x *ReceiptResult) Reset() {
 	*x = ReceiptResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4964,7 +5494,7 @@ func (x *ReceiptResult) String() string {
 func (*ReceiptResult) ProtoMessage() {}
 
 func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4977,7 +5507,7 @@ func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptResult.ProtoReflect.Descriptor instead.
 func (*ReceiptResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ReceiptResult) GetReceipt() *Receipt {
@@ -5004,7 +5534,7 @@ type ListReceiptsRequest struct {
 
 func (x *ListReceiptsRequest) Reset() {
 	*x = ListReceiptsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5546,7 @@ func (x *ListReceiptsRequest) String() string {
 func (*ListReceiptsRequest) ProtoMessage() {}
 
 func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5559,7 @@ func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ListReceiptsRequest) GetNamespace() *Namespace {
@@ -5055,7 +5585,7 @@ type ListReceiptsResponse struct {
 
 func (x *ListReceiptsResponse) Reset() {
 	*x = ListReceiptsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5597,7 @@ func (x *ListReceiptsResponse) String() string {
 func (*ListReceiptsResponse) ProtoMessage() {}
 
 func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5610,7 @@ func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListReceiptsResponse) GetReceipts() []*Receipt {
@@ -5116,7 +5646,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5128,7 +5658,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5141,7 +5671,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *Receipt) GetNamespace() *Namespace {
@@ -5276,6 +5806,11 @@ type Error struct {
 	//	*Error_Ahead
 	//	*Error_UnknownReceipt
 	//	*Error_Unsettled
+	//	*Error_UnknownFlow
+	//	*Error_TooLate
+	//	*Error_SignalClosed
+	//	*Error_FlowFull
+	//	*Error_FlowGone
 	Details       isError_Details `protobuf_oneof:"details"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -5283,7 +5818,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5295,7 +5830,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5308,7 +5843,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *Error) GetKind() string {
@@ -5573,6 +6108,51 @@ func (x *Error) GetUnsettled() *Error_ReceiptKey {
 	return nil
 }
 
+func (x *Error) GetUnknownFlow() *Error_FlowRefusal {
+	if x != nil {
+		if x, ok := x.Details.(*Error_UnknownFlow); ok {
+			return x.UnknownFlow
+		}
+	}
+	return nil
+}
+
+func (x *Error) GetTooLate() *Error_FlowRefusal {
+	if x != nil {
+		if x, ok := x.Details.(*Error_TooLate); ok {
+			return x.TooLate
+		}
+	}
+	return nil
+}
+
+func (x *Error) GetSignalClosed() *Error_FlowRefusal {
+	if x != nil {
+		if x, ok := x.Details.(*Error_SignalClosed); ok {
+			return x.SignalClosed
+		}
+	}
+	return nil
+}
+
+func (x *Error) GetFlowFull() *Error_Limit {
+	if x != nil {
+		if x, ok := x.Details.(*Error_FlowFull); ok {
+			return x.FlowFull
+		}
+	}
+	return nil
+}
+
+func (x *Error) GetFlowGone() *Error_FlowRefusal {
+	if x != nil {
+		if x, ok := x.Details.(*Error_FlowGone); ok {
+			return x.FlowGone
+		}
+	}
+	return nil
+}
+
 type isError_Details interface {
 	isError_Details()
 }
@@ -5707,6 +6287,32 @@ type Error_Unsettled struct {
 	Unsettled *Error_ReceiptKey `protobuf:"bytes,48,opt,name=unsettled,proto3,oneof"`
 }
 
+type Error_UnknownFlow struct {
+	// The queue has no such flow.
+	UnknownFlow *Error_FlowRefusal `protobuf:"bytes,60,opt,name=unknown_flow,json=unknownFlow,proto3,oneof"`
+}
+
+type Error_TooLate struct {
+	// The flow has ended or is being undone. For a cancellation, it can also have made an irreversible step.
+	TooLate *Error_FlowRefusal `protobuf:"bytes,61,opt,name=too_late,json=tooLate,proto3,oneof"`
+}
+
+type Error_SignalClosed struct {
+	// The flow goes on, but takes no more signals of this name.
+	SignalClosed *Error_FlowRefusal `protobuf:"bytes,62,opt,name=signal_closed,json=signalClosed,proto3,oneof"`
+}
+
+type Error_FlowFull struct {
+	// The flow's round has reached a limit, and takes no more signals.
+	FlowFull *Error_Limit `protobuf:"bytes,63,opt,name=flow_full,json=flowFull,proto3,oneof"`
+}
+
+type Error_FlowGone struct {
+	// The flow has ended, and its result or status is gone: it was pruned or erased, or its job was
+	// cancelled without undoing.
+	FlowGone *Error_FlowRefusal `protobuf:"bytes,64,opt,name=flow_gone,json=flowGone,proto3,oneof"`
+}
+
 func (*Error_Unauthenticated) isError_Details() {}
 
 func (*Error_Denied_) isError_Details() {}
@@ -5759,6 +6365,16 @@ func (*Error_UnknownReceipt) isError_Details() {}
 
 func (*Error_Unsettled) isError_Details() {}
 
+func (*Error_UnknownFlow) isError_Details() {}
+
+func (*Error_TooLate) isError_Details() {}
+
+func (*Error_SignalClosed) isError_Details() {}
+
+func (*Error_FlowFull) isError_Details() {}
+
+func (*Error_FlowGone) isError_Details() {}
+
 type Error_NoDetails struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -5767,7 +6383,7 @@ type Error_NoDetails struct {
 
 func (x *Error_NoDetails) Reset() {
 	*x = Error_NoDetails{}
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5779,7 +6395,7 @@ func (x *Error_NoDetails) String() string {
 func (*Error_NoDetails) ProtoMessage() {}
 
 func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5792,7 +6408,7 @@ func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_NoDetails.ProtoReflect.Descriptor instead.
 func (*Error_NoDetails) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 0}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 0}
 }
 
 type Error_Denied struct {
@@ -5810,7 +6426,7 @@ type Error_Denied struct {
 
 func (x *Error_Denied) Reset() {
 	*x = Error_Denied{}
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5822,7 +6438,7 @@ func (x *Error_Denied) String() string {
 func (*Error_Denied) ProtoMessage() {}
 
 func (x *Error_Denied) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5835,7 +6451,7 @@ func (x *Error_Denied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Denied.ProtoReflect.Descriptor instead.
 func (*Error_Denied) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 1}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 1}
 }
 
 func (x *Error_Denied) GetCaller() string {
@@ -5875,7 +6491,7 @@ type Error_Unsupported struct {
 
 func (x *Error_Unsupported) Reset() {
 	*x = Error_Unsupported{}
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5887,7 +6503,7 @@ func (x *Error_Unsupported) String() string {
 func (*Error_Unsupported) ProtoMessage() {}
 
 func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5900,7 +6516,7 @@ func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unsupported.ProtoReflect.Descriptor instead.
 func (*Error_Unsupported) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 2}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 2}
 }
 
 func (x *Error_Unsupported) GetCapability() string {
@@ -5922,7 +6538,7 @@ type Error_Malformed struct {
 
 func (x *Error_Malformed) Reset() {
 	*x = Error_Malformed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5934,7 +6550,7 @@ func (x *Error_Malformed) String() string {
 func (*Error_Malformed) ProtoMessage() {}
 
 func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5947,7 +6563,7 @@ func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Malformed.ProtoReflect.Descriptor instead.
 func (*Error_Malformed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 3}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 3}
 }
 
 func (x *Error_Malformed) GetField() string {
@@ -5977,7 +6593,7 @@ type Error_Limit struct {
 
 func (x *Error_Limit) Reset() {
 	*x = Error_Limit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5989,7 +6605,7 @@ func (x *Error_Limit) String() string {
 func (*Error_Limit) ProtoMessage() {}
 
 func (x *Error_Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6002,7 +6618,7 @@ func (x *Error_Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Limit.ProtoReflect.Descriptor instead.
 func (*Error_Limit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 4}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 4}
 }
 
 func (x *Error_Limit) GetField() string {
@@ -6042,7 +6658,7 @@ type Error_Busy struct {
 
 func (x *Error_Busy) Reset() {
 	*x = Error_Busy{}
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6054,7 +6670,7 @@ func (x *Error_Busy) String() string {
 func (*Error_Busy) ProtoMessage() {}
 
 func (x *Error_Busy) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6067,7 +6683,7 @@ func (x *Error_Busy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Busy.ProtoReflect.Descriptor instead.
 func (*Error_Busy) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 5}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 5}
 }
 
 func (x *Error_Busy) GetWaited() *durationpb.Duration {
@@ -6086,7 +6702,7 @@ type Error_Unavailable struct {
 
 func (x *Error_Unavailable) Reset() {
 	*x = Error_Unavailable{}
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6098,7 +6714,7 @@ func (x *Error_Unavailable) String() string {
 func (*Error_Unavailable) ProtoMessage() {}
 
 func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[76]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6111,7 +6727,7 @@ func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unavailable.ProtoReflect.Descriptor instead.
 func (*Error_Unavailable) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 6}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 6}
 }
 
 func (x *Error_Unavailable) GetReason() string {
@@ -6133,7 +6749,7 @@ type Error_BadSchema struct {
 
 func (x *Error_BadSchema) Reset() {
 	*x = Error_BadSchema{}
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6145,7 +6761,7 @@ func (x *Error_BadSchema) String() string {
 func (*Error_BadSchema) ProtoMessage() {}
 
 func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[77]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6158,7 +6774,7 @@ func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_BadSchema.ProtoReflect.Descriptor instead.
 func (*Error_BadSchema) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 7}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 7}
 }
 
 func (x *Error_BadSchema) GetId() string {
@@ -6193,7 +6809,7 @@ type Error_Compliance struct {
 
 func (x *Error_Compliance) Reset() {
 	*x = Error_Compliance{}
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6205,7 +6821,7 @@ func (x *Error_Compliance) String() string {
 func (*Error_Compliance) ProtoMessage() {}
 
 func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6218,7 +6834,7 @@ func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Compliance.ProtoReflect.Descriptor instead.
 func (*Error_Compliance) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 8}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 8}
 }
 
 func (x *Error_Compliance) GetTrigger() string {
@@ -6245,7 +6861,7 @@ type Error_UnknownTrigger struct {
 
 func (x *Error_UnknownTrigger) Reset() {
 	*x = Error_UnknownTrigger{}
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6257,7 +6873,7 @@ func (x *Error_UnknownTrigger) String() string {
 func (*Error_UnknownTrigger) ProtoMessage() {}
 
 func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6270,7 +6886,7 @@ func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_UnknownTrigger.ProtoReflect.Descriptor instead.
 func (*Error_UnknownTrigger) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 9}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 9}
 }
 
 func (x *Error_UnknownTrigger) GetEventStore() string {
@@ -6297,7 +6913,7 @@ type Error_IdConflict struct {
 
 func (x *Error_IdConflict) Reset() {
 	*x = Error_IdConflict{}
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6309,7 +6925,7 @@ func (x *Error_IdConflict) String() string {
 func (*Error_IdConflict) ProtoMessage() {}
 
 func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6322,7 +6938,7 @@ func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_IdConflict.ProtoReflect.Descriptor instead.
 func (*Error_IdConflict) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 10}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 10}
 }
 
 func (x *Error_IdConflict) GetTrigger() string {
@@ -6350,7 +6966,7 @@ type Error_PayloadInvalid struct {
 
 func (x *Error_PayloadInvalid) Reset() {
 	*x = Error_PayloadInvalid{}
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6362,7 +6978,7 @@ func (x *Error_PayloadInvalid) String() string {
 func (*Error_PayloadInvalid) ProtoMessage() {}
 
 func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6375,7 +6991,7 @@ func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadInvalid.ProtoReflect.Descriptor instead.
 func (*Error_PayloadInvalid) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 11}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 11}
 }
 
 func (x *Error_PayloadInvalid) GetTrigger() string {
@@ -6412,7 +7028,7 @@ type Error_PayloadViolation struct {
 
 func (x *Error_PayloadViolation) Reset() {
 	*x = Error_PayloadViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6424,7 +7040,7 @@ func (x *Error_PayloadViolation) String() string {
 func (*Error_PayloadViolation) ProtoMessage() {}
 
 func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6437,7 +7053,7 @@ func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadViolation.ProtoReflect.Descriptor instead.
 func (*Error_PayloadViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 12}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 12}
 }
 
 func (x *Error_PayloadViolation) GetPointer() string {
@@ -6471,7 +7087,7 @@ type Error_OccurrenceState struct {
 
 func (x *Error_OccurrenceState) Reset() {
 	*x = Error_OccurrenceState{}
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6483,7 +7099,7 @@ func (x *Error_OccurrenceState) String() string {
 func (*Error_OccurrenceState) ProtoMessage() {}
 
 func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6496,7 +7112,7 @@ func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_OccurrenceState.ProtoReflect.Descriptor instead.
 func (*Error_OccurrenceState) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 13}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 13}
 }
 
 func (x *Error_OccurrenceState) GetId() string {
@@ -6526,7 +7142,7 @@ type Error_LeaseLost struct {
 
 func (x *Error_LeaseLost) Reset() {
 	*x = Error_LeaseLost{}
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6538,7 +7154,7 @@ func (x *Error_LeaseLost) String() string {
 func (*Error_LeaseLost) ProtoMessage() {}
 
 func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6551,7 +7167,7 @@ func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_LeaseLost.ProtoReflect.Descriptor instead.
 func (*Error_LeaseLost) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 14}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 14}
 }
 
 func (x *Error_LeaseLost) GetLease() string {
@@ -6588,7 +7204,7 @@ type Error_GivenUp struct {
 
 func (x *Error_GivenUp) Reset() {
 	*x = Error_GivenUp{}
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6600,7 +7216,7 @@ func (x *Error_GivenUp) String() string {
 func (*Error_GivenUp) ProtoMessage() {}
 
 func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6613,7 +7229,7 @@ func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_GivenUp.ProtoReflect.Descriptor instead.
 func (*Error_GivenUp) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 15}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 15}
 }
 
 func (x *Error_GivenUp) GetId() string {
@@ -6646,7 +7262,7 @@ type Error_Violations struct {
 
 func (x *Error_Violations) Reset() {
 	*x = Error_Violations{}
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6658,7 +7274,7 @@ func (x *Error_Violations) String() string {
 func (*Error_Violations) ProtoMessage() {}
 
 func (x *Error_Violations) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6671,7 +7287,7 @@ func (x *Error_Violations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Violations.ProtoReflect.Descriptor instead.
 func (*Error_Violations) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 16}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 16}
 }
 
 func (x *Error_Violations) GetViolations() []*Error_EventViolation {
@@ -6704,7 +7320,7 @@ type Error_EventViolation struct {
 
 func (x *Error_EventViolation) Reset() {
 	*x = Error_EventViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6716,7 +7332,7 @@ func (x *Error_EventViolation) String() string {
 func (*Error_EventViolation) ProtoMessage() {}
 
 func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6729,7 +7345,7 @@ func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_EventViolation.ProtoReflect.Descriptor instead.
 func (*Error_EventViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 17}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 17}
 }
 
 func (x *Error_EventViolation) GetEvent() int32 {
@@ -6811,7 +7427,7 @@ type Error_ScopesViolated struct {
 
 func (x *Error_ScopesViolated) Reset() {
 	*x = Error_ScopesViolated{}
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6823,7 +7439,7 @@ func (x *Error_ScopesViolated) String() string {
 func (*Error_ScopesViolated) ProtoMessage() {}
 
 func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6836,7 +7452,7 @@ func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopesViolated.ProtoReflect.Descriptor instead.
 func (*Error_ScopesViolated) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 18}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 18}
 }
 
 func (x *Error_ScopesViolated) GetViolations() []*Error_ScopeViolation {
@@ -6859,7 +7475,7 @@ type Error_ScopeViolation struct {
 
 func (x *Error_ScopeViolation) Reset() {
 	*x = Error_ScopeViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6871,7 +7487,7 @@ func (x *Error_ScopeViolation) String() string {
 func (*Error_ScopeViolation) ProtoMessage() {}
 
 func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6884,7 +7500,7 @@ func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopeViolation.ProtoReflect.Descriptor instead.
 func (*Error_ScopeViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 19}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 19}
 }
 
 func (x *Error_ScopeViolation) GetScope() *ConcurrencyScope {
@@ -6922,7 +7538,7 @@ type Error_SequenceMismatch struct {
 
 func (x *Error_SequenceMismatch) Reset() {
 	*x = Error_SequenceMismatch{}
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6934,7 +7550,7 @@ func (x *Error_SequenceMismatch) String() string {
 func (*Error_SequenceMismatch) ProtoMessage() {}
 
 func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6947,7 +7563,7 @@ func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_SequenceMismatch.ProtoReflect.Descriptor instead.
 func (*Error_SequenceMismatch) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 20}
 }
 
 func (x *Error_SequenceMismatch) GetNamespace() *Namespace {
@@ -6978,6 +7594,75 @@ func (x *Error_SequenceMismatch) GetActual() uint64 {
 	return 0
 }
 
+type Error_FlowRefusal struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Scope  *Scope                 `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	Flow   string                 `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
+	FlowId string                 `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
+	// As in "it has completed".
+	Reason        string `protobuf:"bytes,4,opt,name=reason,proto3" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Error_FlowRefusal) Reset() {
+	*x = Error_FlowRefusal{}
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Error_FlowRefusal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Error_FlowRefusal) ProtoMessage() {}
+
+func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Error_FlowRefusal.ProtoReflect.Descriptor instead.
+func (*Error_FlowRefusal) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 21}
+}
+
+func (x *Error_FlowRefusal) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *Error_FlowRefusal) GetFlow() string {
+	if x != nil {
+		return x.Flow
+	}
+	return ""
+}
+
+func (x *Error_FlowRefusal) GetFlowId() string {
+	if x != nil {
+		return x.FlowId
+	}
+	return ""
+}
+
+func (x *Error_FlowRefusal) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
 type Error_ReceiptKey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Namespace     *Namespace             `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
@@ -6989,7 +7674,7 @@ type Error_ReceiptKey struct {
 
 func (x *Error_ReceiptKey) Reset() {
 	*x = Error_ReceiptKey{}
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7001,7 +7686,7 @@ func (x *Error_ReceiptKey) String() string {
 func (*Error_ReceiptKey) ProtoMessage() {}
 
 func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7014,7 +7699,7 @@ func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ReceiptKey.ProtoReflect.Descriptor instead.
 func (*Error_ReceiptKey) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67, 21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 22}
 }
 
 func (x *Error_ReceiptKey) GetNamespace() *Namespace {
@@ -7344,7 +8029,45 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\n" +
 	"rate_limit\x18\x05 \x01(\v2\x19.countersign.v1.RateLimitR\trateLimit\"-\n" +
 	"\x19ConfigureLimitKeyResponse\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\"S\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\"\xe0\x01\n" +
+	"\x11SignalFlowRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
+	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
+	"\aflow_id\x18\x03 \x01(\tR\x06flowId\x12\x16\n" +
+	"\x06signal\x18\x04 \x01(\tR\x06signal\x12\x1b\n" +
+	"\tsignal_id\x18\x05 \x01(\tR\bsignalId\x12\x18\n" +
+	"\apayload\x18\x06 \x01(\tR\apayload\x12\"\n" +
+	"\rmay_be_unread\x18\a \x01(\bR\vmayBeUnread\"P\n" +
+	"\x12SignalFlowResponse\x12\x17\n" +
+	"\aflow_id\x18\x01 \x01(\tR\x06flowId\x12!\n" +
+	"\falready_sent\x18\x02 \x01(\bR\valreadySent\"\x85\x01\n" +
+	"\x11CancelFlowRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
+	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
+	"\aflow_id\x18\x03 \x01(\tR\x06flowId\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"-\n" +
+	"\x12CancelFlowResponse\x12\x17\n" +
+	"\aflow_id\x18\x01 \x01(\tR\x06flowId\"p\n" +
+	"\x14GetFlowStatusRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
+	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
+	"\aflow_id\x18\x03 \x01(\tR\x06flowId\"=\n" +
+	"\n" +
+	"FlowStatus\x12\x17\n" +
+	"\aflow_id\x18\x01 \x01(\tR\x06flowId\x12\x16\n" +
+	"\x06status\x18\x02 \x01(\tR\x06status\"\x9f\x01\n" +
+	"\x14GetFlowResultRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
+	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
+	"\aflow_id\x18\x03 \x01(\tR\x06flowId\x12-\n" +
+	"\x04wait\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"q\n" +
+	"\n" +
+	"FlowResult\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x16\n" +
+	"\x06result\x18\x02 \x01(\tR\x06result\x12\x14\n" +
+	"\x05error\x18\x03 \x01(\tR\x05error\x12\x1f\n" +
+	"\verror_names\x18\x04 \x03(\tR\n" +
+	"errorNames\"S\n" +
 	"\tEventType\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -7486,7 +8209,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	" \x01(\v2\x1a.google.protobuf.TimestampR\n" +
 	"recordedAt\x12\x1a\n" +
 	"\bresponse\x18\v \x01(\tR\bresponse\x12\x16\n" +
-	"\x06erased\x18\f \x01(\bR\x06erased\"\xae\x1f\n" +
+	"\x06erased\x18\f \x01(\bR\x06erased\"\xff\"\n" +
 	"\x05Error\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x18\n" +
@@ -7523,7 +8246,12 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\vincarnation\x18- \x01(\v2&.countersign.v1.Error.SequenceMismatchH\x00R\vincarnation\x12>\n" +
 	"\x05ahead\x18. \x01(\v2&.countersign.v1.Error.SequenceMismatchH\x00R\x05ahead\x12K\n" +
 	"\x0funknown_receipt\x18/ \x01(\v2 .countersign.v1.Error.ReceiptKeyH\x00R\x0eunknownReceipt\x12@\n" +
-	"\tunsettled\x180 \x01(\v2 .countersign.v1.Error.ReceiptKeyH\x00R\tunsettled\x1a\v\n" +
+	"\tunsettled\x180 \x01(\v2 .countersign.v1.Error.ReceiptKeyH\x00R\tunsettled\x12F\n" +
+	"\funknown_flow\x18< \x01(\v2!.countersign.v1.Error.FlowRefusalH\x00R\vunknownFlow\x12>\n" +
+	"\btoo_late\x18= \x01(\v2!.countersign.v1.Error.FlowRefusalH\x00R\atooLate\x12H\n" +
+	"\rsignal_closed\x18> \x01(\v2!.countersign.v1.Error.FlowRefusalH\x00R\fsignalClosed\x12:\n" +
+	"\tflow_full\x18? \x01(\v2\x1b.countersign.v1.Error.LimitH\x00R\bflowFull\x12@\n" +
+	"\tflow_gone\x18@ \x01(\v2!.countersign.v1.Error.FlowRefusalH\x00R\bflowGone\x1a\v\n" +
 	"\tNoDetails\x1ay\n" +
 	"\x06Denied\x12\x16\n" +
 	"\x06caller\x18\x01 \x01(\tR\x06caller\x12\x14\n" +
@@ -7620,7 +8348,12 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\tnamespace\x18\x01 \x01(\v2\x19.countersign.v1.NamespaceR\tnamespace\x12\x1a\n" +
 	"\bsequence\x18\x02 \x01(\tR\bsequence\x12\x1a\n" +
 	"\bexpected\x18\x03 \x01(\x04R\bexpected\x12\x16\n" +
-	"\x06actual\x18\x04 \x01(\x04R\x06actual\x1a}\n" +
+	"\x06actual\x18\x04 \x01(\x04R\x06actual\x1a\x7f\n" +
+	"\vFlowRefusal\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x12\n" +
+	"\x04flow\x18\x02 \x01(\tR\x04flow\x12\x17\n" +
+	"\aflow_id\x18\x03 \x01(\tR\x06flowId\x12\x16\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\x1a}\n" +
 	"\n" +
 	"ReceiptKey\x127\n" +
 	"\tnamespace\x18\x01 \x01(\v2\x19.countersign.v1.NamespaceR\tnamespace\x12\x1e\n" +
@@ -7628,7 +8361,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"occurrence\x18\x02 \x01(\tR\n" +
 	"occurrence\x12\x16\n" +
 	"\x06effect\x18\x03 \x01(\tR\x06effectB\t\n" +
-	"\adetails2\xea\x11\n" +
+	"\adetails2\xba\x14\n" +
 	"\x05Store\x12e\n" +
 	"\x10ReadCapabilities\x12'.countersign.v1.ReadCapabilitiesRequest\x1a(.countersign.v1.ReadCapabilitiesResponse\x12e\n" +
 	"\x10RegisterTriggers\x12'.countersign.v1.RegisterTriggersRequest\x1a(.countersign.v1.RegisterTriggersResponse\x12Y\n" +
@@ -7648,7 +8381,13 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x12ObserveOccurrences\x12).countersign.v1.ObserveOccurrencesRequest\x1a\x18.countersign.v1.Snapshot0\x01\x12h\n" +
 	"\x1aRetryQuarantinedOccurrence\x121.countersign.v1.RetryQuarantinedOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12T\n" +
 	"\x10CancelOccurrence\x12'.countersign.v1.CancelOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12h\n" +
-	"\x11ConfigureLimitKey\x12(.countersign.v1.ConfigureLimitKeyRequest\x1a).countersign.v1.ConfigureLimitKeyResponse\x12k\n" +
+	"\x11ConfigureLimitKey\x12(.countersign.v1.ConfigureLimitKeyRequest\x1a).countersign.v1.ConfigureLimitKeyResponse\x12S\n" +
+	"\n" +
+	"SignalFlow\x12!.countersign.v1.SignalFlowRequest\x1a\".countersign.v1.SignalFlowResponse\x12S\n" +
+	"\n" +
+	"CancelFlow\x12!.countersign.v1.CancelFlowRequest\x1a\".countersign.v1.CancelFlowResponse\x12Q\n" +
+	"\rGetFlowStatus\x12$.countersign.v1.GetFlowStatusRequest\x1a\x1a.countersign.v1.FlowStatus\x12Q\n" +
+	"\rGetFlowResult\x12$.countersign.v1.GetFlowResultRequest\x1a\x1a.countersign.v1.FlowResult\x12k\n" +
 	"\x12RegisterEventTypes\x12).countersign.v1.RegisterEventTypesRequest\x1a*.countersign.v1.RegisterEventTypesResponse\x12Y\n" +
 	"\fAppendEvents\x12#.countersign.v1.AppendEventsRequest\x1a$.countersign.v1.AppendEventsResponse\x12S\n" +
 	"\n" +
@@ -7669,7 +8408,7 @@ func file_countersign_v1_store_proto_rawDescGZIP() []byte {
 	return file_countersign_v1_store_proto_rawDescData
 }
 
-var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
 var file_countersign_v1_store_proto_goTypes = []any{
 	(*Scope)(nil),                             // 0: countersign.v1.Scope
 	(*Namespace)(nil),                         // 1: countersign.v1.Namespace
@@ -7718,241 +8457,269 @@ var file_countersign_v1_store_proto_goTypes = []any{
 	(*CancelOccurrenceRequest)(nil),           // 44: countersign.v1.CancelOccurrenceRequest
 	(*ConfigureLimitKeyRequest)(nil),          // 45: countersign.v1.ConfigureLimitKeyRequest
 	(*ConfigureLimitKeyResponse)(nil),         // 46: countersign.v1.ConfigureLimitKeyResponse
-	(*EventType)(nil),                         // 47: countersign.v1.EventType
-	(*RegisterEventTypesRequest)(nil),         // 48: countersign.v1.RegisterEventTypesRequest
-	(*RegisterEventTypesResponse)(nil),        // 49: countersign.v1.RegisterEventTypesResponse
-	(*Event)(nil),                             // 50: countersign.v1.Event
-	(*Tag)(nil),                               // 51: countersign.v1.Tag
-	(*ConcurrencyScope)(nil),                  // 52: countersign.v1.ConcurrencyScope
-	(*AppendEventsRequest)(nil),               // 53: countersign.v1.AppendEventsRequest
-	(*EffectReceipt)(nil),                     // 54: countersign.v1.EffectReceipt
-	(*AppendEventsResponse)(nil),              // 55: countersign.v1.AppendEventsResponse
-	(*Filter)(nil),                            // 56: countersign.v1.Filter
-	(*ReadEventsRequest)(nil),                 // 57: countersign.v1.ReadEventsRequest
-	(*ReadEventsResponse)(nil),                // 58: countersign.v1.ReadEventsResponse
-	(*RecordedEvent)(nil),                     // 59: countersign.v1.RecordedEvent
-	(*RecordEffectReceiptRequest)(nil),        // 60: countersign.v1.RecordEffectReceiptRequest
-	(*Step)(nil),                              // 61: countersign.v1.Step
-	(*GetEffectReceiptRequest)(nil),           // 62: countersign.v1.GetEffectReceiptRequest
-	(*ReceiptResult)(nil),                     // 63: countersign.v1.ReceiptResult
-	(*ListReceiptsRequest)(nil),               // 64: countersign.v1.ListReceiptsRequest
-	(*ListReceiptsResponse)(nil),              // 65: countersign.v1.ListReceiptsResponse
-	(*Receipt)(nil),                           // 66: countersign.v1.Receipt
-	(*Error)(nil),                             // 67: countersign.v1.Error
-	nil,                                       // 68: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	nil,                                       // 69: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
-	(*Error_NoDetails)(nil),                   // 70: countersign.v1.Error.NoDetails
-	(*Error_Denied)(nil),                      // 71: countersign.v1.Error.Denied
-	(*Error_Unsupported)(nil),                 // 72: countersign.v1.Error.Unsupported
-	(*Error_Malformed)(nil),                   // 73: countersign.v1.Error.Malformed
-	(*Error_Limit)(nil),                       // 74: countersign.v1.Error.Limit
-	(*Error_Busy)(nil),                        // 75: countersign.v1.Error.Busy
-	(*Error_Unavailable)(nil),                 // 76: countersign.v1.Error.Unavailable
-	(*Error_BadSchema)(nil),                   // 77: countersign.v1.Error.BadSchema
-	(*Error_Compliance)(nil),                  // 78: countersign.v1.Error.Compliance
-	(*Error_UnknownTrigger)(nil),              // 79: countersign.v1.Error.UnknownTrigger
-	(*Error_IdConflict)(nil),                  // 80: countersign.v1.Error.IdConflict
-	(*Error_PayloadInvalid)(nil),              // 81: countersign.v1.Error.PayloadInvalid
-	(*Error_PayloadViolation)(nil),            // 82: countersign.v1.Error.PayloadViolation
-	(*Error_OccurrenceState)(nil),             // 83: countersign.v1.Error.OccurrenceState
-	(*Error_LeaseLost)(nil),                   // 84: countersign.v1.Error.LeaseLost
-	(*Error_GivenUp)(nil),                     // 85: countersign.v1.Error.GivenUp
-	(*Error_Violations)(nil),                  // 86: countersign.v1.Error.Violations
-	(*Error_EventViolation)(nil),              // 87: countersign.v1.Error.EventViolation
-	(*Error_ScopesViolated)(nil),              // 88: countersign.v1.Error.ScopesViolated
-	(*Error_ScopeViolation)(nil),              // 89: countersign.v1.Error.ScopeViolation
-	(*Error_SequenceMismatch)(nil),            // 90: countersign.v1.Error.SequenceMismatch
-	(*Error_ReceiptKey)(nil),                  // 91: countersign.v1.Error.ReceiptKey
-	(*timestamppb.Timestamp)(nil),             // 92: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),               // 93: google.protobuf.Duration
+	(*SignalFlowRequest)(nil),                 // 47: countersign.v1.SignalFlowRequest
+	(*SignalFlowResponse)(nil),                // 48: countersign.v1.SignalFlowResponse
+	(*CancelFlowRequest)(nil),                 // 49: countersign.v1.CancelFlowRequest
+	(*CancelFlowResponse)(nil),                // 50: countersign.v1.CancelFlowResponse
+	(*GetFlowStatusRequest)(nil),              // 51: countersign.v1.GetFlowStatusRequest
+	(*FlowStatus)(nil),                        // 52: countersign.v1.FlowStatus
+	(*GetFlowResultRequest)(nil),              // 53: countersign.v1.GetFlowResultRequest
+	(*FlowResult)(nil),                        // 54: countersign.v1.FlowResult
+	(*EventType)(nil),                         // 55: countersign.v1.EventType
+	(*RegisterEventTypesRequest)(nil),         // 56: countersign.v1.RegisterEventTypesRequest
+	(*RegisterEventTypesResponse)(nil),        // 57: countersign.v1.RegisterEventTypesResponse
+	(*Event)(nil),                             // 58: countersign.v1.Event
+	(*Tag)(nil),                               // 59: countersign.v1.Tag
+	(*ConcurrencyScope)(nil),                  // 60: countersign.v1.ConcurrencyScope
+	(*AppendEventsRequest)(nil),               // 61: countersign.v1.AppendEventsRequest
+	(*EffectReceipt)(nil),                     // 62: countersign.v1.EffectReceipt
+	(*AppendEventsResponse)(nil),              // 63: countersign.v1.AppendEventsResponse
+	(*Filter)(nil),                            // 64: countersign.v1.Filter
+	(*ReadEventsRequest)(nil),                 // 65: countersign.v1.ReadEventsRequest
+	(*ReadEventsResponse)(nil),                // 66: countersign.v1.ReadEventsResponse
+	(*RecordedEvent)(nil),                     // 67: countersign.v1.RecordedEvent
+	(*RecordEffectReceiptRequest)(nil),        // 68: countersign.v1.RecordEffectReceiptRequest
+	(*Step)(nil),                              // 69: countersign.v1.Step
+	(*GetEffectReceiptRequest)(nil),           // 70: countersign.v1.GetEffectReceiptRequest
+	(*ReceiptResult)(nil),                     // 71: countersign.v1.ReceiptResult
+	(*ListReceiptsRequest)(nil),               // 72: countersign.v1.ListReceiptsRequest
+	(*ListReceiptsResponse)(nil),              // 73: countersign.v1.ListReceiptsResponse
+	(*Receipt)(nil),                           // 74: countersign.v1.Receipt
+	(*Error)(nil),                             // 75: countersign.v1.Error
+	nil,                                       // 76: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	nil,                                       // 77: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	(*Error_NoDetails)(nil),                   // 78: countersign.v1.Error.NoDetails
+	(*Error_Denied)(nil),                      // 79: countersign.v1.Error.Denied
+	(*Error_Unsupported)(nil),                 // 80: countersign.v1.Error.Unsupported
+	(*Error_Malformed)(nil),                   // 81: countersign.v1.Error.Malformed
+	(*Error_Limit)(nil),                       // 82: countersign.v1.Error.Limit
+	(*Error_Busy)(nil),                        // 83: countersign.v1.Error.Busy
+	(*Error_Unavailable)(nil),                 // 84: countersign.v1.Error.Unavailable
+	(*Error_BadSchema)(nil),                   // 85: countersign.v1.Error.BadSchema
+	(*Error_Compliance)(nil),                  // 86: countersign.v1.Error.Compliance
+	(*Error_UnknownTrigger)(nil),              // 87: countersign.v1.Error.UnknownTrigger
+	(*Error_IdConflict)(nil),                  // 88: countersign.v1.Error.IdConflict
+	(*Error_PayloadInvalid)(nil),              // 89: countersign.v1.Error.PayloadInvalid
+	(*Error_PayloadViolation)(nil),            // 90: countersign.v1.Error.PayloadViolation
+	(*Error_OccurrenceState)(nil),             // 91: countersign.v1.Error.OccurrenceState
+	(*Error_LeaseLost)(nil),                   // 92: countersign.v1.Error.LeaseLost
+	(*Error_GivenUp)(nil),                     // 93: countersign.v1.Error.GivenUp
+	(*Error_Violations)(nil),                  // 94: countersign.v1.Error.Violations
+	(*Error_EventViolation)(nil),              // 95: countersign.v1.Error.EventViolation
+	(*Error_ScopesViolated)(nil),              // 96: countersign.v1.Error.ScopesViolated
+	(*Error_ScopeViolation)(nil),              // 97: countersign.v1.Error.ScopeViolation
+	(*Error_SequenceMismatch)(nil),            // 98: countersign.v1.Error.SequenceMismatch
+	(*Error_FlowRefusal)(nil),                 // 99: countersign.v1.Error.FlowRefusal
+	(*Error_ReceiptKey)(nil),                  // 100: countersign.v1.Error.ReceiptKey
+	(*timestamppb.Timestamp)(nil),             // 101: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),               // 102: google.protobuf.Duration
 }
 var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 0: countersign.v1.ReadCapabilitiesResponse.scopes:type_name -> countersign.v1.Scope
 	4,   // 1: countersign.v1.RegisterTriggersRequest.triggers:type_name -> countersign.v1.Trigger
 	9,   // 2: countersign.v1.ReadTriggersResponse.revisions:type_name -> countersign.v1.TriggerRevision
 	4,   // 3: countersign.v1.TriggerRevision.trigger:type_name -> countersign.v1.Trigger
-	92,  // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
-	92,  // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
-	93,  // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
-	93,  // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
-	92,  // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
-	93,  // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	93,  // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
+	101, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
+	101, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
+	102, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
+	102, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
+	101, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
+	102, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	102, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
 	0,   // 11: countersign.v1.RecordOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 12: countersign.v1.RecordOccurrencesRequest.scope:type_name -> countersign.v1.Scope
 	10,  // 13: countersign.v1.RecordOccurrencesRequest.records:type_name -> countersign.v1.Record
 	15,  // 14: countersign.v1.RecordOccurrencesResponse.results:type_name -> countersign.v1.Recorded
-	67,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
+	75,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
 	0,   // 16: countersign.v1.AttendRequest.scope:type_name -> countersign.v1.Scope
-	92,  // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
+	101, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
 	18,  // 18: countersign.v1.AttendResponse.cancelled:type_name -> countersign.v1.CancelledOccurrence
-	93,  // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
+	102, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
 	0,   // 20: countersign.v1.CancelledOccurrence.scope:type_name -> countersign.v1.Scope
 	0,   // 21: countersign.v1.ClaimOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	93,  // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
-	93,  // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
-	68,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	69,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	102, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
+	102, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
+	76,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	77,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
 	0,   // 26: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
 	22,  // 27: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
 	26,  // 28: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
 	25,  // 29: countersign.v1.LimitList.items:type_name -> countersign.v1.LimitDefinition
 	26,  // 30: countersign.v1.LimitDefinition.rate_limit:type_name -> countersign.v1.RateLimit
-	93,  // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	102, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
 	29,  // 32: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
-	93,  // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
+	102, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
 	28,  // 34: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
 	0,   // 35: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
-	92,  // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
-	93,  // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
+	101, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
+	102, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
 	0,   // 38: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
-	92,  // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
-	92,  // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
-	92,  // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
-	93,  // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
+	101, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
+	101, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
+	101, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
+	102, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
 	34,  // 43: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
 	37,  // 44: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
-	67,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
-	93,  // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	93,  // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	92,  // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
-	92,  // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
-	92,  // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
+	75,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
+	102, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	102, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	101, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
+	101, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
+	101, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
 	0,   // 51: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 52: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
-	92,  // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
-	92,  // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
-	92,  // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
-	92,  // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
-	92,  // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
-	92,  // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
-	92,  // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
+	101, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
+	101, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
+	101, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
+	101, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
+	101, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
+	101, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
+	101, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
 	40,  // 60: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
 	40,  // 61: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
-	66,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	92,  // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	92,  // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
-	92,  // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	74,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
+	101, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	101, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
+	101, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
 	0,   // 66: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	93,  // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	92,  // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	102, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	101, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
 	39,  // 69: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
 	0,   // 70: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 71: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	26,  // 72: countersign.v1.ConfigureLimitKeyRequest.rate_limit:type_name -> countersign.v1.RateLimit
-	47,  // 73: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	51,  // 74: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	92,  // 75: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 76: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	50,  // 77: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	52,  // 78: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	54,  // 79: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	66,  // 80: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	67,  // 81: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	51,  // 82: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 83: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	56,  // 84: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	59,  // 85: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	50,  // 86: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 87: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	54,  // 88: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	61,  // 89: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	93,  // 90: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 91: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	66,  // 92: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 93: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	66,  // 94: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 95: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	92,  // 96: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	70,  // 97: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	71,  // 98: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	72,  // 99: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	73,  // 100: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	74,  // 101: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	75,  // 102: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	76,  // 103: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	77,  // 104: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	78,  // 105: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	79,  // 106: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	80,  // 107: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	81,  // 108: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	83,  // 109: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	84,  // 110: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	83,  // 111: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	83,  // 112: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	85,  // 113: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	77,  // 114: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	77,  // 115: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	86,  // 116: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	88,  // 117: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	90,  // 118: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	90,  // 119: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	90,  // 120: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	91,  // 121: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	91,  // 122: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	23,  // 123: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	24,  // 124: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
-	0,   // 125: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	93,  // 126: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	82,  // 127: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	87,  // 128: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	89,  // 129: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	52,  // 130: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 131: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	1,   // 132: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 133: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 134: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 135: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 136: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 137: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 138: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 139: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	20,  // 140: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
-	30,  // 141: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	31,  // 142: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	32,  // 143: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	35,  // 144: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	36,  // 145: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	38,  // 146: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	41,  // 147: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	43,  // 148: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	44,  // 149: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	45,  // 150: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
-	48,  // 151: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	53,  // 152: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	57,  // 153: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	60,  // 154: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	62,  // 155: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	64,  // 156: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 157: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 158: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 159: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 160: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 161: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 162: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	27,  // 163: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	21,  // 164: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
-	37,  // 165: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	37,  // 166: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	33,  // 167: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	37,  // 168: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	37,  // 169: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	39,  // 170: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	42,  // 171: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	37,  // 172: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	37,  // 173: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	46,  // 174: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
-	49,  // 175: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	55,  // 176: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	58,  // 177: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	63,  // 178: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	63,  // 179: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	65,  // 180: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	157, // [157:181] is the sub-list for method output_type
-	133, // [133:157] is the sub-list for method input_type
-	133, // [133:133] is the sub-list for extension type_name
-	133, // [133:133] is the sub-list for extension extendee
-	0,   // [0:133] is the sub-list for field type_name
+	0,   // 73: countersign.v1.SignalFlowRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 74: countersign.v1.CancelFlowRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 75: countersign.v1.GetFlowStatusRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 76: countersign.v1.GetFlowResultRequest.scope:type_name -> countersign.v1.Scope
+	102, // 77: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
+	55,  // 78: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	59,  // 79: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	101, // 80: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 81: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	58,  // 82: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	60,  // 83: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	62,  // 84: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	74,  // 85: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	75,  // 86: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	59,  // 87: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 88: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	64,  // 89: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	67,  // 90: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	58,  // 91: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 92: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	62,  // 93: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	69,  // 94: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
+	102, // 95: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
+	1,   // 96: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	74,  // 97: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 98: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	74,  // 99: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 100: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	101, // 101: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	78,  // 102: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	79,  // 103: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	80,  // 104: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	81,  // 105: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	82,  // 106: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	83,  // 107: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	84,  // 108: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	85,  // 109: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	86,  // 110: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	87,  // 111: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	88,  // 112: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	89,  // 113: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	91,  // 114: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	92,  // 115: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	91,  // 116: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	91,  // 117: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	93,  // 118: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	85,  // 119: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	85,  // 120: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	94,  // 121: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	96,  // 122: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	98,  // 123: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	98,  // 124: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	98,  // 125: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	100, // 126: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	100, // 127: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	99,  // 128: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
+	99,  // 129: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
+	99,  // 130: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
+	82,  // 131: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
+	99,  // 132: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
+	23,  // 133: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	24,  // 134: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
+	0,   // 135: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	102, // 136: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	90,  // 137: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	95,  // 138: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	97,  // 139: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	60,  // 140: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 141: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	0,   // 142: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
+	1,   // 143: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 144: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 145: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 146: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 147: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 148: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 149: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 150: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 151: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	30,  // 152: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	31,  // 153: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	32,  // 154: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	35,  // 155: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	36,  // 156: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	38,  // 157: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	41,  // 158: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	43,  // 159: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	44,  // 160: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	45,  // 161: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
+	47,  // 162: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
+	49,  // 163: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
+	51,  // 164: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
+	53,  // 165: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
+	56,  // 166: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	61,  // 167: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	65,  // 168: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	68,  // 169: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	70,  // 170: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	72,  // 171: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 172: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 173: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 174: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 175: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 176: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 177: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	27,  // 178: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 179: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	37,  // 180: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	37,  // 181: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	33,  // 182: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	37,  // 183: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	37,  // 184: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	39,  // 185: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	42,  // 186: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	37,  // 187: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	37,  // 188: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	46,  // 189: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
+	48,  // 190: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
+	50,  // 191: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
+	52,  // 192: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
+	54,  // 193: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
+	57,  // 194: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	63,  // 195: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	66,  // 196: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	71,  // 197: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	71,  // 198: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	73,  // 199: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	172, // [172:200] is the sub-list for method output_type
+	144, // [144:172] is the sub-list for method input_type
+	144, // [144:144] is the sub-list for extension type_name
+	144, // [144:144] is the sub-list for extension extendee
+	0,   // [0:144] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }
@@ -7960,11 +8727,11 @@ func file_countersign_v1_store_proto_init() {
 	if File_countersign_v1_store_proto != nil {
 		return
 	}
-	file_countersign_v1_store_proto_msgTypes[52].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[60].OneofWrappers = []any{
 		(*ConcurrencyScope_Seen)(nil),
 		(*ConcurrencyScope_NoneYet)(nil),
 	}
-	file_countersign_v1_store_proto_msgTypes[67].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[75].OneofWrappers = []any{
 		(*Error_Unauthenticated)(nil),
 		(*Error_Denied_)(nil),
 		(*Error_Unsupported_)(nil),
@@ -7991,6 +8758,11 @@ func file_countersign_v1_store_proto_init() {
 		(*Error_Ahead)(nil),
 		(*Error_UnknownReceipt)(nil),
 		(*Error_Unsettled)(nil),
+		(*Error_UnknownFlow)(nil),
+		(*Error_TooLate)(nil),
+		(*Error_SignalClosed)(nil),
+		(*Error_FlowFull)(nil),
+		(*Error_FlowGone)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -7998,7 +8770,7 @@ func file_countersign_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_countersign_v1_store_proto_rawDesc), len(file_countersign_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   92,
+			NumMessages:   101,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,5 +1,5 @@
-// The network interface of a countersign store: jobs, events and effect receipts. One server speaks
-// gRPC, gRPC-Web and the Connect protocol. In the last of these, a call is a POST of JSON:
+// The network interface of a countersign store: jobs, flows, events and effect receipts. One server
+// speaks gRPC, gRPC-Web and the Connect protocol. In the last of these, a call is a POST of JSON:
 //
 //   POST /countersign.v1.Store/RecordOccurrence
 //   Authorization: Bearer <token>
@@ -23,9 +23,9 @@
 //   after decompression.
 // - The sizes of responses are those of the binary form. A read without pages is refused if its response
 //   would exceed 32 MiB.
-// - By default, a caller can have 4,000 Attend streams, 4,000 waiting claims and 64 observers at one
-//   server. A stream ends within about a minute after its caller has lost the right or the scope, and
-//   after 30 seconds in which it can't be written to.
+// - By default, a caller can have 4,000 Attend streams, 4,000 waiting claims, 1,000 waits for flows and
+//   64 observers at one server. A stream ends within about a minute after its caller has lost the right
+//   or the scope, and after 30 seconds in which it can't be written to.
 // - Effects whose names begin with "countersign/", triggers that end with ":give-up", and the ids of
 //   child flows are reserved. A caller can read them, but can't record them, except in a Step.
 // - The headers traceparent and tracestate are stored with the jobs that a call records.
@@ -95,6 +95,14 @@ const (
 	StoreCancelOccurrenceProcedure = "/countersign.v1.Store/CancelOccurrence"
 	// StoreConfigureLimitKeyProcedure is the procedure name of the Store's ConfigureLimitKey RPC.
 	StoreConfigureLimitKeyProcedure = "/countersign.v1.Store/ConfigureLimitKey"
+	// StoreSignalFlowProcedure is the procedure name of the Store's SignalFlow RPC.
+	StoreSignalFlowProcedure = "/countersign.v1.Store/SignalFlow"
+	// StoreCancelFlowProcedure is the procedure name of the Store's CancelFlow RPC.
+	StoreCancelFlowProcedure = "/countersign.v1.Store/CancelFlow"
+	// StoreGetFlowStatusProcedure is the procedure name of the Store's GetFlowStatus RPC.
+	StoreGetFlowStatusProcedure = "/countersign.v1.Store/GetFlowStatus"
+	// StoreGetFlowResultProcedure is the procedure name of the Store's GetFlowResult RPC.
+	StoreGetFlowResultProcedure = "/countersign.v1.Store/GetFlowResult"
 	// StoreRegisterEventTypesProcedure is the procedure name of the Store's RegisterEventTypes RPC.
 	StoreRegisterEventTypesProcedure = "/countersign.v1.Store/RegisterEventTypes"
 	// StoreAppendEventsProcedure is the procedure name of the Store's AppendEvents RPC.
@@ -234,6 +242,34 @@ var (
 			StreamType: connect.StreamTypeUnary,
 			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("ConfigureLimitKey"),
 			Procedure:  StoreConfigureLimitKeyProcedure,
+		}
+	})
+	storeSignalFlowSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("SignalFlow"),
+			Procedure:  StoreSignalFlowProcedure,
+		}
+	})
+	storeCancelFlowSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("CancelFlow"),
+			Procedure:  StoreCancelFlowProcedure,
+		}
+	})
+	storeGetFlowStatusSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("GetFlowStatus"),
+			Procedure:  StoreGetFlowStatusProcedure,
+		}
+	})
+	storeGetFlowResultSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("GetFlowResult"),
+			Procedure:  StoreGetFlowResultProcedure,
 		}
 	})
 	storeRegisterEventTypesSpec = sync.OnceValue(func() connect.Spec {
@@ -383,6 +419,28 @@ type StoreClient interface {
 	//
 	// Right: define, and all scopes of the event store.
 	ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error)
+	// SignalFlow sends a signal to a flow, which keeps it until it waits for it. It can be repeated: if the
+	// flow has got the signal with this id before, the call succeeds, even if it is now too late. Among its
+	// errors are unknown_flow, too_late, signal_closed and flow_full.
+	//
+	// Right: signal-flows.
+	SignalFlow(context.Context, *countersignv1.SignalFlowRequest) (*countersignv1.SignalFlowResponse, error)
+	// CancelFlow makes a flow undo its steps and end as cancelled. It does not wait for that. If an
+	// irreversible step that has begun succeeds, the flow goes on. It can be repeated. The caller's name is
+	// stored as that of the operator. Among its errors are unknown_flow and too_late.
+	//
+	// Right: cancel-flows.
+	CancelFlow(context.Context, *countersignv1.CancelFlowRequest) (*countersignv1.CancelFlowResponse, error)
+	// GetFlowStatus returns the status that a flow has stored last. Among its errors are unknown_flow and
+	// flow_gone.
+	//
+	// Right: read-flows.
+	GetFlowStatus(context.Context, *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error)
+	// GetFlowResult says whether a flow has ended, and how. It can wait for the end. Among its errors are
+	// unknown_flow and flow_gone.
+	//
+	// Right: read-flows.
+	GetFlowResult(context.Context, *countersignv1.GetFlowResultRequest) (*countersignv1.FlowResult, error)
 	// RegisterEventTypes registers all event types of the request, or none. It can be repeated.
 	//
 	// Right: register, and all scopes of the event store.
@@ -563,6 +621,28 @@ type StoreHandler interface {
 	//
 	// Right: define, and all scopes of the event store.
 	ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error)
+	// SignalFlow sends a signal to a flow, which keeps it until it waits for it. It can be repeated: if the
+	// flow has got the signal with this id before, the call succeeds, even if it is now too late. Among its
+	// errors are unknown_flow, too_late, signal_closed and flow_full.
+	//
+	// Right: signal-flows.
+	SignalFlow(context.Context, *countersignv1.SignalFlowRequest) (*countersignv1.SignalFlowResponse, error)
+	// CancelFlow makes a flow undo its steps and end as cancelled. It does not wait for that. If an
+	// irreversible step that has begun succeeds, the flow goes on. It can be repeated. The caller's name is
+	// stored as that of the operator. Among its errors are unknown_flow and too_late.
+	//
+	// Right: cancel-flows.
+	CancelFlow(context.Context, *countersignv1.CancelFlowRequest) (*countersignv1.CancelFlowResponse, error)
+	// GetFlowStatus returns the status that a flow has stored last. Among its errors are unknown_flow and
+	// flow_gone.
+	//
+	// Right: read-flows.
+	GetFlowStatus(context.Context, *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error)
+	// GetFlowResult says whether a flow has ended, and how. It can wait for the end. Among its errors are
+	// unknown_flow and flow_gone.
+	//
+	// Right: read-flows.
+	GetFlowResult(context.Context, *countersignv1.GetFlowResultRequest) (*countersignv1.FlowResult, error)
 	// RegisterEventTypes registers all event types of the request, or none. It can be repeated.
 	//
 	// Right: register, and all scopes of the event store.
@@ -616,6 +696,10 @@ func RegisterStoreHandler(server *connect.Server, svc StoreHandler) {
 		connect.Method{Spec: storeRetryQuarantinedOccurrenceSpec(), Handler: adapter.retryQuarantinedOccurrence},
 		connect.Method{Spec: storeCancelOccurrenceSpec(), Handler: adapter.cancelOccurrence},
 		connect.Method{Spec: storeConfigureLimitKeySpec(), Handler: adapter.configureLimitKey},
+		connect.Method{Spec: storeSignalFlowSpec(), Handler: adapter.signalFlow},
+		connect.Method{Spec: storeCancelFlowSpec(), Handler: adapter.cancelFlow},
+		connect.Method{Spec: storeGetFlowStatusSpec(), Handler: adapter.getFlowStatus},
+		connect.Method{Spec: storeGetFlowResultSpec(), Handler: adapter.getFlowResult},
 		connect.Method{Spec: storeRegisterEventTypesSpec(), Handler: adapter.registerEventTypes},
 		connect.Method{Spec: storeAppendEventsSpec(), Handler: adapter.appendEvents},
 		connect.Method{Spec: storeReadEventsSpec(), Handler: adapter.readEvents},
@@ -728,6 +812,22 @@ func (UnimplementedStoreHandler) CancelOccurrence(context.Context, *countersignv
 
 func (UnimplementedStoreHandler) ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.ConfigureLimitKey is not implemented")
+}
+
+func (UnimplementedStoreHandler) SignalFlow(context.Context, *countersignv1.SignalFlowRequest) (*countersignv1.SignalFlowResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.SignalFlow is not implemented")
+}
+
+func (UnimplementedStoreHandler) CancelFlow(context.Context, *countersignv1.CancelFlowRequest) (*countersignv1.CancelFlowResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.CancelFlow is not implemented")
+}
+
+func (UnimplementedStoreHandler) GetFlowStatus(context.Context, *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.GetFlowStatus is not implemented")
+}
+
+func (UnimplementedStoreHandler) GetFlowResult(context.Context, *countersignv1.GetFlowResultRequest) (*countersignv1.FlowResult, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.GetFlowResult is not implemented")
 }
 
 func (UnimplementedStoreHandler) RegisterEventTypes(context.Context, *countersignv1.RegisterEventTypesRequest) (*countersignv1.RegisterEventTypesResponse, error) {
@@ -897,6 +997,38 @@ func (c *storeClient) CancelOccurrence(ctx context.Context, req *countersignv1.C
 func (c *storeClient) ConfigureLimitKey(ctx context.Context, req *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error) {
 	var res countersignv1.ConfigureLimitKeyResponse
 	if err := c.client.CallUnary(ctx, storeConfigureLimitKeySpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) SignalFlow(ctx context.Context, req *countersignv1.SignalFlowRequest) (*countersignv1.SignalFlowResponse, error) {
+	var res countersignv1.SignalFlowResponse
+	if err := c.client.CallUnary(ctx, storeSignalFlowSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) CancelFlow(ctx context.Context, req *countersignv1.CancelFlowRequest) (*countersignv1.CancelFlowResponse, error) {
+	var res countersignv1.CancelFlowResponse
+	if err := c.client.CallUnary(ctx, storeCancelFlowSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) GetFlowStatus(ctx context.Context, req *countersignv1.GetFlowStatusRequest) (*countersignv1.FlowStatus, error) {
+	var res countersignv1.FlowStatus
+	if err := c.client.CallUnary(ctx, storeGetFlowStatusSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) GetFlowResult(ctx context.Context, req *countersignv1.GetFlowResultRequest) (*countersignv1.FlowResult, error) {
+	var res countersignv1.FlowResult
+	if err := c.client.CallUnary(ctx, storeGetFlowResultSpec(), req, &res); err != nil {
 		return nil, err
 	}
 	return &res, nil
@@ -1154,6 +1286,54 @@ func (h storeHandler) configureLimitKey(ctx context.Context, _ connect.Spec, str
 		return err
 	}
 	res, err := h.svc.ConfigureLimitKey(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) signalFlow(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.SignalFlowRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.SignalFlow(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) cancelFlow(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.CancelFlowRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.CancelFlow(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) getFlowStatus(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.GetFlowStatusRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.GetFlowStatus(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) getFlowResult(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.GetFlowResultRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.GetFlowResult(ctx, &req)
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,152 @@
+package wire
+
+import (
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
+	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
+)
+
+// flowUnfinished is the state of a FlowResult without an end.
+const flowUnfinished = "unfinished"
+
+// A flowMessage names a flow.
+type flowMessage interface {
+	GetScope() *pb.Scope
+	GetFlow() string
+	GetFlowId() string
+}
+
+func decodeFlow(m flowMessage) facade.FlowRef {
+	return facade.FlowRef{Scope: DecodeScope(m.GetScope()), Name: m.GetFlow(), ID: m.GetFlowId()}
+}
+
+// EncodeSignalFlow checks and encodes the request.
+func EncodeSignalFlow(r facade.FlowSignal) (*pb.SignalFlowRequest, error) {
+	if err := r.Check(); err != nil {
+		return nil, err
+	}
+	return &pb.SignalFlowRequest{
+		Scope:       EncodeScope(r.Flow.Scope),
+		Flow:        r.Flow.Name,
+		FlowId:      r.Flow.ID,
+		Signal:      r.Name,
+		SignalId:    r.ID,
+		Payload:     Text(string(r.Value)), // decoding would replace the same bytes
+		MayBeUnread: r.MayBeUnread,
+	}, nil
+}
+
+// DecodeSignalFlow decodes the request.
+func DecodeSignalFlow(m *pb.SignalFlowRequest) facade.FlowSignal {
+	return facade.FlowSignal{
+		Flow:        decodeFlow(m),
+		Name:        m.GetSignal(),
+		ID:          m.GetSignalId(),
+		Value:       decodeJSON(m.GetPayload()),
+		MayBeUnread: m.GetMayBeUnread(),
+	}
+}
+
+// DecodeSignalled decodes the result of SignalFlow.
+func DecodeSignalled(m *pb.SignalFlowResponse) (isDuplicate bool, err error) {
+	var d decoder
+	d.required("flow's id", m.GetFlowId())
+	return decodedResult(&d, m.GetAlreadySent())
+}
+
+// EncodeCancelFlow checks and encodes the request.
+func EncodeCancelFlow(r facade.FlowCancel) (*pb.CancelFlowRequest, error) {
+	if err := r.Check(); err != nil {
+		return nil, err
+	}
+	return &pb.CancelFlowRequest{Scope: EncodeScope(r.Flow.Scope), Flow: r.Flow.Name, FlowId: r.Flow.ID, Reason: r.Reason}, nil
+}
+
+// DecodeCancelFlow decodes the request. It has no operator.
+func DecodeCancelFlow(m *pb.CancelFlowRequest) facade.FlowCancel {
+	r := facade.FlowCancel{Flow: decodeFlow(m)}
+	r.Reason = m.GetReason()
+	return r
+}
+
+// DecodeCancelledFlow decodes the result of CancelFlow.
+func DecodeCancelledFlow(m *pb.CancelFlowResponse) (id string, err error) {
+	var d decoder
+	id = d.required("flow's id", m.GetFlowId())
+	return decodedResult(&d, id)
+}
+
+// EncodeGetFlowStatus checks and encodes the request.
+func EncodeGetFlowStatus(flow facade.FlowRef) (*pb.GetFlowStatusRequest, error) {
+	if err := flow.Check(); err != nil {
+		return nil, err
+	}
+	return &pb.GetFlowStatusRequest{Scope: EncodeScope(flow.Scope), Flow: flow.Name, FlowId: flow.ID}, nil
+}
+
+// DecodeGetFlowStatus decodes the request.
+func DecodeGetFlowStatus(m *pb.GetFlowStatusRequest) facade.FlowRef { return decodeFlow(m) }
+
+// EncodeFlowStatus encodes the result of GetFlowStatus. status can be nil.
+func EncodeFlowStatus(flow facade.FlowRef, status *facade.FlowStatus) *pb.FlowStatus {
+	m := &pb.FlowStatus{FlowId: flow.ID}
+	if status != nil {
+		m.Status = string(status.Value)
+	}
+	return m
+}
+
+// DecodeFlowStatus returns nil if the flow has no status.
+func DecodeFlowStatus(m *pb.FlowStatus) (*facade.FlowStatus, error) {
+	var d decoder
+	d.required("flow's id", m.GetFlowId())
+	var status *facade.FlowStatus
+	if m.GetStatus() != "" {
+		status = &facade.FlowStatus{Value: decodeJSON(m.GetStatus())}
+	}
+	return decodedResult(&d, status)
+}
+
+// EncodeGetFlowResult encodes the request for a flow that has passed its check.
+func EncodeGetFlowResult(flow facade.FlowRef, wait time.Duration) *pb.GetFlowResultRequest {
+	return &pb.GetFlowResultRequest{Scope: EncodeScope(flow.Scope), Flow: flow.Name, FlowId: flow.ID, Wait: EncodeDuration(wait)}
+}
+
+// DecodeGetFlowResult decodes the request.
+func DecodeGetFlowResult(m *pb.GetFlowResultRequest) (flow facade.FlowRef, wait time.Duration, err error) {
+	wait, err = DecodeDuration("wait", m.GetWait())
+	if wait < 0 {
+		err = &countersign.MalformedError{Field: "wait", Reason: "is negative"}
+	}
+	return decodeFlow(m), wait, err
+}
+
+// EncodeFlowResult encodes the result of GetFlowResult. end is nil if the flow has not ended.
+func EncodeFlowResult(end *facade.FlowEnd) *pb.FlowResult {
+	if end == nil {
+		return &pb.FlowResult{State: flowUnfinished}
+	}
+	m := &pb.FlowResult{State: string(end.State), Result: string(end.Result)}
+	if end.Failure != nil {
+		m.Error = end.Failure.Text
+		m.ErrorNames = end.Failure.Names
+	}
+	return m
+}
+
+// DecodeFlowResult returns nil if the flow has not ended.
+func DecodeFlowResult(m *pb.FlowResult) (*facade.FlowEnd, error) {
+	var d decoder
+	end := &facade.FlowEnd{State: facade.FlowState(d.required("state", m.GetState()))}
+	switch {
+	case end.State == flowUnfinished:
+		end = nil
+	case end.State == facade.FlowCompleted:
+		end.Result = decodeJSON(m.GetResult())
+	default:
+		end.Failure = &facade.FlowFailure{Text: m.GetError(), Names: m.GetErrorNames()}
+	}
+	return decodedResult(&d, end)
+}
