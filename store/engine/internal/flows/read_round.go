@@ -136,7 +136,7 @@ func ReadLaterRound(ctx context.Context, db driver.Reader, scope countersign.Sco
 	if read.round <= 1 {
 		return nil, nil
 	}
-	err := readRounds(ctx, db, []*roundRead{read})
+	err := unbounded.read(ctx, db, []*roundRead{read})
 	return read.receipts, err
 }
 
