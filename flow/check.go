@@ -19,8 +19,8 @@ type Held struct {
 	IsHeldNow bool // it is held for this reason already, so the deployment changes nothing
 }
 
-// Check tells before a deployment which unfinished flows the new code would hold. Pass the worker with its handlers, on the database of
-// the running service, in place of calling its Run. Check calls the handlers on the stored histories. It runs no step and writes nothing.
+// Check tells before a deployment which unfinished flows the new code would hold. Call it in place of the worker's Run, on the service's
+// database. It runs no step and writes nothing.
 func Check(ctx context.Context, w *occurrence.Worker) ([]Held, error) {
 	if ctx == nil || w == nil {
 		return nil, &countersign.MalformedError{Field: "context or worker", Reason: "is nil"}

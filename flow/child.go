@@ -17,13 +17,13 @@ type Child[Out any] struct {
 	step string
 }
 
-// ID returns the child's id, for [Flow.Ref]. It derives from the parent's id, its round and the step's name.
+// ID returns the child's id, for [Flow.Ref].
 func (c Child[Out]) ID() string { return c.ref.ID }
 
 func (c Child[Out]) address() flowstore.Ref { return c.ref }
 
-// StartChild is the step that starts a flow in the queue of f. It does not wait for it. If f fails or is cancelled, its unfinished
-// children are cancelled first. If it completes or continues, they go on.
+// StartChild is the step that starts a flow in the queue of f, without waiting for it. If f fails or is cancelled, its unfinished
+// children are cancelled first. Otherwise they go on.
 func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...ChildOption[Out]) (Child[Out], error) {
 	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindChild, Of: d.nameOrEmpty()}, options, d.check())
 	if err != nil {
@@ -46,8 +46,7 @@ func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...Chi
 	return Child[Out]{ref: s.child(), step: name}, nil
 }
 
-// UndoChild declares the undo of a child. If the child has completed, its parent starts the other flow with the child's result, and
-// waits for it. Without an undo, the effects of a completed child stay.
+// UndoChild declares the undo of a completed child: its parent starts the other flow with the child's result, and waits for it.
 func UndoChild[Out, Any any](undo *Flow[Out, Any]) ChildOption[Out] {
 	return undoOption(undo.check() != nil, func(u *step, text []byte) error {
 		f := u.run

@@ -11,7 +11,7 @@ type Outcome[Out any] struct {
 	Err    error // final, or nil
 }
 
-// Wait is the step that waits until the child has ended. It returns the child's result or its final error.
+// Wait is the step that waits for the child's result or final error.
 func (c Child[Out]) Wait(f *Run, name string) (Out, error) {
 	outcomes, err := WaitAll(f, name, []Child[Out]{c})
 	if err != nil {
@@ -21,8 +21,7 @@ func (c Child[Out]) Wait(f *Run, name string) (Out, error) {
 	return outcomes[0].Result, outcomes[0].Err
 }
 
-// WaitAll is the step that waits until all the children have ended. It returns their outcomes in the same order. Its own error is never
-// final: a child that has failed has the error in its outcome.
+// WaitAll is the step that waits for the outcomes of all the children, in their order. Its own error is never final.
 func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out], error) {
 	s, err := f.begin(name, flowstore.KindWait, "")
 	if err != nil {

@@ -13,13 +13,12 @@ import (
 // errContinues is what a handler returns to end its round.
 var errContinues = errors.New("flow: this round is over; return this error from the handler")
 
-// Continue ends the current round of a flow, and begins the next one with a new input and an empty history. Return what it returns.
-// So a flow can loop for years, as one job with one id:
+// Continue ends the flow's current round, and begins the next one with a new input and an empty history. So a flow can loop for years:
 //
 //	return Subscription.Continue(f, state)
 //
-// A round ends as a completed flow does: nothing of it is undone later, and its children go on. Unread signals carry over. A
-// cancellation wins over Continue. A round that has neither waited nor taken a signal lasts at least a second.
+// Nothing of an ended round is undone later. Its children go on, and unread signals carry over. A round that has neither waited nor taken
+// a signal lasts at least a second.
 func (d *Flow[In, Out]) Continue(f *Run, input In) (Out, error) {
 	var none Out
 	if err := f.enter("Continue"); err != nil {

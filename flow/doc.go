@@ -1,6 +1,6 @@
-// Package flow runs work of several steps, such as a checkout, so that no effect happens twice and a failure undoes what was done.
-//
-// Start with [Define], [Flow.Handle] and [Flow.Start], and build the handler from [Tx], [Step] and [Call]:
+// Package flow runs work of several steps, such as a checkout or a subscription, so that no effect happens twice and a failure undoes
+// what was done. Start with [Define], [Flow.Handle] and [Flow.Start]. The guide is docs/guides/flows.md, and docs/reference/flows.md has
+// the rare cases.
 //
 //	var Checkout = flow.Define[Order, Label]("checkout", flow.Options{})
 //
@@ -14,32 +14,30 @@
 //
 //	ref, err := Checkout.Start(ctx, tx, order, nil)
 //
-// The guide is docs/guides/flows.md.
-//
-// A flow is a job whose handler runs again from its first line after each wait, retry or crash. Each step stores its outcome, a
-// result or a final error, before the handler sees it. Later runs get the stored outcome, so they take the same branches.
+// A flow is a job whose handler runs again from its first line after each wait, retry or crash. Each step stores its outcome, a result or
+// a final error, before the handler sees it. Later runs get the stored outcome, so they take the same branches.
 //
 // # Steps
 //
 //   - [Tx] changes your own rows, exactly once.
 //   - [Step] calls a system that accepts an idempotency key, at least once.
-//   - [Call] calls a system that must not be called twice, such as a bank.
-//   - [Sleep], [Signal.Await], [Child.Wait] and [WaitAll] wait without taking a worker.
-//   - [Flow.StartChild] starts another flow. Steps run one after another, so that is how to work in parallel.
+//   - [Call] calls a system that must not be called twice.
+//   - [Sleep], [Signal.Await], [WaitAll] and [First] wait without taking a worker.
+//   - [Flow.StartChild] starts another flow, which runs in parallel.
 //
-// Each step's name is used once in a flow. Results and signals are stored as JSON. docs/reference/limits.md has the bounds.
+// A step's name is used once, until [Flow.Continue] begins a new round. Values are stored as JSON. The names of flows, steps, signals and
+// errors are stored too, so they must not change.
 //
 // # Errors
 //
-// An error that wraps one from [NewError] is final. A step that returns one says that it had no effect, and the handler can act on it.
-// It is not believed after the step's context has ended. If the handler returns one, the flow fails, and its steps are undone in reverse order.
+// An error that wraps one from [NewError] is final. A step that returns one says that it had no effect, and the handler can act on it. If
+// the handler returns one, the flow fails, and its steps are undone in reverse order.
 //
-// Any other error of a step is temporary, and the step is tried again later. Meanwhile the run is suspended: each step returns an
-// error that is not final, and what the handler returns is ignored. So return each error that you don't know.
+// Any other error of a step is temporary, and the step is tried again later. Meanwhile the run is suspended: each step returns an error,
+// and what the handler returns is ignored. So return each error that you don't know.
 //
 // # Held flows
 //
-// When a flow can't be sure what to do, it is held: nothing is undone or lost, and operators see the reason. That happens if a step
-// has used up its attempts, if the handler panics or returns an error that is not final, or if the code does not match the flow's
-// history. Code that matches resumes the flow. Use [Since] and [Removed] to change a handler, and [Check] before you deploy it.
+// A flow is held if a step has used up its attempts, if the handler panics or returns an error that is not final, or if the code does not
+// match its history. Nothing is undone or lost, and operators see the reason. Code that matches resumes the flow.
 package flow

@@ -18,14 +18,14 @@ import (
 var (
 	// ErrCancelled is how a cancelled flow or child ends.
 	ErrCancelled = declare(flowstore.NameCancelled, "flow: the flow was cancelled")
-	// ErrTimeout says that nothing has come in time for a wait.
+	// ErrTimeout says that nothing has come in time.
 	ErrTimeout = declare(flowstore.NameTimeout, "flow: no signal has come in time")
 	// ErrAttemptsUsedUp is the outcome of an [Optional] step whose attempts have all failed.
 	ErrAttemptsUsedUp = declare(flowstore.NameExhausted, "flow: the step has used up its attempts")
 )
 
-// NewError declares a final error. Its name is also its text. It is stored, so it must not change. You can wrap the error to add
-// details. Of a stored error only the text and the declared errors in it are kept, so [errors.Is] always gives the same answer.
+// NewError declares a final error, whose name is also its text. You can wrap it to add details. A stored error keeps only its text and
+// the declared errors in it.
 func NewError(name string) error {
 	if strings.HasPrefix(name, flowstore.ReservedPrefix) {
 		return declare("user:"+name, name)
@@ -38,8 +38,7 @@ func declare(name, text string) error {
 	return &finalError{flowstore.Failure{Text: text, Names: []string{repeat.Beginning(name, longestName)}}}
 }
 
-// IsFinal reports whether err is the outcome of a step or a flow, and not a temporary error. That is so if it wraps an error from
-// [NewError], [once.Refuse], [occurrence.Never] or ack.Never.
+// IsFinal reports whether err wraps an error from [NewError], [once.Refuse], [occurrence.Never] or ack.Never.
 func IsFinal(err error) bool {
 	_, isDeclared := errors.AsType[*finalError](err)
 	_, isRefused := errors.AsType[*once.RefusedError](err)
@@ -98,8 +97,8 @@ func appendNames(names []string, err error) []string {
 // errSuspended is what a handler gets from each step once its run is over.
 var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one; return this error from the handler: %w", countersign.ErrRetryable)
 
-// UnknownError says that no flow with this id was started in the queue, or that it was started without an ID and has been pruned.
-// It matches [countersign.ErrRefused].
+// UnknownError says that no flow with this id was started in the queue, or that retention has deleted it. It matches
+// [countersign.ErrRefused].
 type UnknownError struct{ Flow, ID string }
 
 func (e *UnknownError) Error() string {
@@ -120,8 +119,8 @@ func (e *TooLateError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *TooLateError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// NoResultError says that a flow has ended, and Wait can't say how: it was pruned or erased, its job was cancelled without undoing,
-// or its result does not fit the type. [Status.Read] returns it for a status that is gone or does not fit. It matches [countersign.ErrRefused].
+// NoResultError says that a result or a status can't be read: the flow was pruned, erased or ended without undoing, or the value does not
+// fit the type. It matches [countersign.ErrRefused].
 type NoResultError struct{ Flow, ID, Reason string }
 
 func (e *NoResultError) Error() string {

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
-// A Source is something that [First] waits for: see [Signal.Into], [Child.Into], [After] and [Until].
+// A Source is something that [First] waits for.
 type Source struct {
 	winner Winner // nil for a time limit
 	limit  timeLimit
@@ -34,12 +34,12 @@ func (g Signal[T]) Into(into *T) Source {
 	return Source{winner: g, stored: flowstore.Source{Signal: g.name}, problem: g.check(), decode: decoderInto(into)}
 }
 
-// Into returns the end of the child as a source for [First]. If it wins, its result goes to into, which can be nil.
+// Into is [Signal.Into] for the child's result.
 func (c Child[Out]) Into(into *Out) Source {
 	return Source{winner: c, stored: flowstore.Source{Child: c.step}, child: c.ref, decode: decoderInto(into)}
 }
 
-// After is a timeout for [First]. If d is not positive, First takes only what is there already.
+// After is a timeout for [First]. With 0, First takes only what is there already.
 func After(d time.Duration) Source { return Source{limit: after(d)} }
 
 // Until is a deadline for [First].
@@ -55,11 +55,8 @@ func decoderInto[T any](into *T) func(text []byte) (func(), error) {
 	}
 }
 
-// First is the step that waits for the first of several signals and children. It takes the signal that wins. The other signals stay,
-// and the other children go on. A tie goes to the source that is listed first.
-//
-// A child that has failed wins with its final error. One source can be a time limit, which is fixed when the wait begins. After that
-// there is no winner, and the error is [ErrTimeout].
+// First is the step that waits for the first of several signals and children. The other signals stay, and the other children go on. A
+// child that has failed wins with its final error. If [After] or [Until] comes first, there is no winner, and the error is [ErrTimeout].
 func First(f *Run, name string, sources ...Source) (Winner, error) {
 	w, problem := newFirstWait(sources)
 	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindFirst}, []Option(nil), problem)

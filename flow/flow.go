@@ -17,8 +17,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// A Flow is a kind of flow, with the types of its input and its result. Make one with [Define], for a variable of your
-// package. It is safe for concurrent use.
+// A Flow is a kind of flow, with the types of its input and its result. It is safe for concurrent use.
 type Flow[In, Out any] struct {
 	name    string
 	options Options
@@ -38,13 +37,12 @@ type Options struct {
 	Timeout  time.Duration
 }
 
-// Define returns a kind of flow. Its name is stored, so it must not change. A job with the same name is unrelated. If
-// anything is malformed, Start and the worker's Run return the error.
+// Define returns a kind of flow. If anything is malformed, Start and the worker's Run return the error.
 func Define[In, Out any](name string, o Options) *Flow[In, Out] {
 	return &Flow[In, Out]{name: name, options: o}
 }
 
-// Trigger returns the trigger of the flow's jobs, for the functions of package occurrence.
+// Trigger returns the trigger of the flow's jobs.
 func (d *Flow[In, Out]) Trigger() string { return jobstep.FlowTrigger(d.nameOrEmpty()) }
 
 func (d *Flow[In, Out]) nameOrEmpty() string {
@@ -77,8 +75,8 @@ func (d *Flow[In, Out]) job() *occurrence.Job[json.RawMessage] {
 	return occurrence.Define[json.RawMessage](d.Trigger(), o)
 }
 
-// Start records a flow, in a backend or in a transaction. o can be nil. With an ID in it, starting the flow again changes nothing,
-// and with another input that is an [*occurrence.IDConflictError]. The errors are those of [occurrence.Job.Record].
+// Start records a flow, in a backend or in a transaction, as [occurrence.Job.Record] does. o can be nil. With an ID in it, starting the
+// flow again changes nothing, and with another input that is an [*occurrence.IDConflictError].
 func (d *Flow[In, Out]) Start(ctx context.Context, db occurrence.Recorder, input In, o *occurrence.RecordOptions) (Ref[Out], error) {
 	if err := d.check(); err != nil {
 		return Ref[Out]{}, err
@@ -120,8 +118,7 @@ func jobRead(scope countersign.Scope, id string) occurrence.ReadOccurrence {
 	return occurrence.ReadOccurrence{Scope: scope, ID: id, OnlyCurrentRound: port.FlagIf(true)}
 }
 
-// Handle sets the worker's handler for these flows. The handler must depend only on its input and on the outcomes of its steps. It
-// returns a result to complete the flow, or a final error to fail it.
+// Handle sets the worker's handler for these flows. It must depend only on its input and on the outcomes of its steps.
 func (d *Flow[In, Out]) Handle(w *occurrence.Worker, handler func(f *Run, input In) (Out, error)) {
 	if w == nil {
 		return // its Run returns the error

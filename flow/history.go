@@ -16,8 +16,7 @@ import (
 // mostNamed is how many steps of each side the reason of a mismatch names.
 const mostNamed = 8
 
-// Since guards new code in a handler. It is true for flows that had not yet passed this point when the code was deployed, and for all
-// new ones. It is a step, so its name stays for ever.
+// Since guards new code. It is a step, and is true for flows that had not yet passed this point when the code was deployed.
 //
 //	if flow.Since(f, "fraud-check") { … }
 func Since(f *Run, name string) bool {
@@ -54,8 +53,8 @@ func (f *Run) endsWithRemovedEffect() bool {
 	return false
 }
 
-// Removed declares a step that the handler no longer makes, in the place where it was. Flows that have it in their history pass over
-// it. They are still held if it may have had an effect that is in doubt, or that must be undone.
+// Removed stands in the place of a step that the handler no longer makes. A flow is still held if that step is in doubt, or has something
+// to undo.
 func Removed(f *Run, name string) {
 	if f.enter(name) != nil {
 		return

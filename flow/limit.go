@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// WithLimitKey returns the same kind of flow, with limit keys that derive from the input: see [occurrence.Job.WithLimitKey].
+// WithLimitKey is [occurrence.Job.WithLimitKey] for a flow.
 func (d *Flow[In, Out]) WithLimitKey(keyOf func(In) string) *Flow[In, Out] {
 	if d == nil {
 		return nil

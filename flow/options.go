@@ -27,24 +27,22 @@ type ChildOption[T any] func(*settings)
 
 // The options without an argument.
 var (
-	// Irreversible is for a step that can't be taken back, such as shipping. Once it has succeeded, nothing is undone: it is too late
-	// to cancel the flow, and a final error of its handler holds it. A child's steps don't bind its parent, but a whole child can be
-	// irreversible.
+	// Irreversible is for a step that can't be taken back, such as shipping. Once it has succeeded, nothing in its round is undone: it is too
+	// late to cancel the flow, and a final error of the handler holds it.
 	Irreversible Option = func(s *settings) { s.isIrreversible = true }
 
-	// Optional is for a step that the flow can do without. If it uses up its attempts, its outcome is [ErrAttemptsUsedUp]. A [Step]
-	// that has an undo or is irreversible can't be optional, because it may have had its effect.
+	// Optional is for a step that the flow can do without: see [ErrAttemptsUsedUp]. A [Step] that has an undo or is irreversible can't be
+	// optional.
 	Optional Option = func(s *settings) { s.isOptional = true }
 
-	// Repeatable is for a [Step] that only reads. It is not recorded before it runs, which saves a commit.
+	// Repeatable is for a [Step] that only reads. It saves a commit.
 	Repeatable Option = func(s *settings) { s.isRepeatable = true }
 )
 
-// Attempts says how often a step is tried before the flow is held. The default is 10. Its undo has as many.
+// Attempts says how often a step or its undo is tried. The default is 10.
 func Attempts(n int) Option { return func(s *settings) { s.attempts = n } }
 
-// Backoff says how long to wait after an attempt has failed. The first attempt is 1. The default doubles from a second to ten
-// minutes.
+// Backoff says how long to wait after attempt 1, 2 and so on. The default doubles from a second to ten minutes.
 func Backoff(delay func(attempt int) time.Duration) Option {
 	return func(s *settings) { s.backoff = delay }
 }
@@ -52,8 +50,7 @@ func Backoff(delay func(attempt int) time.Duration) Option {
 // Timeout says when the context of an attempt ends. The default is five minutes.
 func Timeout(d time.Duration) Option { return func(s *settings) { s.timeout = d } }
 
-// LookUpLag is for a [Call] whose look-up can miss a call that has just happened, as a search index does. "Not found" is believed only
-// so long after the call's timeout. It also holds for the undo.
+// LookUpLag is for a [Call] whose look-up can miss a recent call or undo. "Not found" is believed only so long after the call's timeout.
 func LookUpLag(d time.Duration) Option { return func(s *settings) { s.lookUpLag = d } }
 
 // OrderKey is for a child. Flows of one kind with the same key run one after another, each until it has ended.

@@ -98,6 +98,7 @@ func (f *Run) settle() error {
 	v.Spent = f.round.Spent
 	v.StepBytes = f.tally.stepBytes
 	v.SignalBytes = f.tally.signalBytes
+	v.HasLargeValue = f.tally.hasLargeValue
 	if v.End == nil && v.Continue == nil {
 		f.warnOfSize()
 	}

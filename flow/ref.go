@@ -15,7 +15,7 @@ import (
 // repeats is how often a request of unknown outcome is sent again.
 const repeats = 6
 
-// A Ref names one flow. Its methods take the backend in which the flow was started, or a remote client of it.
+// A Ref names one flow, with all its rounds. Its methods take the flow's backend, or a remote.Client.
 type Ref[Out any] struct {
 	name, id string
 	scope    countersign.Scope
@@ -39,8 +39,8 @@ func (r Ref[Out]) address() flowstore.Ref {
 	return flowstore.Ref{Scope: r.scope, Name: r.name, ID: r.id}
 }
 
-// Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result, the final error with which it has
-// failed, or [ErrCancelled]: see [IsFinal]. Among the other errors are [*UnknownError], [*NoResultError] and that of ctx.
+// Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result or its final error: see [IsFinal]. Among
+// the other errors are [*UnknownError] and [*NoResultError].
 func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	var none Out
 	var flows reached
@@ -87,12 +87,11 @@ func (r Ref[Out]) resultOf(end flowstore.End) (Out, error) {
 	return result, nil
 }
 
-// Cancel makes the flow undo its steps and end with [ErrCancelled]. db can be a transaction, also that of the flow's own [Tx]. A
-// [Call] in doubt, or a begun [Step] that has an undo or is irreversible, gets its outcome first. If an irreversible step succeeds, the
-// flow goes on.
+// Cancel makes the flow undo its round and end with [ErrCancelled]. db can be a transaction. A [Call] in doubt, or a begun [Step] that
+// has an undo or is irreversible, gets its outcome first. If an irreversible step succeeds, the flow goes on to the end of its round.
 //
-// You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step, and
-// an [*UnknownError] if there is no such flow.
+// You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step in this
+// round.
 func (r Ref[Out]) Cancel(ctx context.Context, db occurrence.Queue, reason string) error {
 	flows, err := reach(ctx, db, r.address())
 	if err != nil {

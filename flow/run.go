@@ -128,7 +128,7 @@ type verdict struct {
 	putOff *putOff // with it, the verdict only lasts until the handler has ended
 }
 
-// ID returns the flow's id, for [Flow.Ref]. Send it along to a system that answers with a webhook.
+// ID returns the flow's id, for [Flow.Ref].
 func (f *Run) ID() string { return f.ref.ID }
 
 // Scope returns the flow's queue, for [Ref.In].
@@ -161,7 +161,7 @@ func (f *Run) load(receipts []receipt.Receipt, now time.Time) {
 	f.inbox = map[string][]*flowstore.Signal{}
 	for i, signal := range f.signals {
 		f.inbox[signal.Name] = append(f.inbox[signal.Name], &f.signals[i])
-		f.tally.signalBytes += len(signal.Value)
+		f.tally.addSignal(signal)
 	}
 	f.noteHead(history.Head)
 	f.sawCancel = history.Cancel != nil

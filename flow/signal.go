@@ -12,19 +12,17 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// A Signal is a kind of message to a flow, such as the webhook of a payment. Make one with [NewSignal].
+// A Signal is a kind of message to a flow, such as the webhook of a payment.
 type Signal[T any] struct {
 	name        string
 	mayBeUnread bool
 }
 
-// NewSignal returns a kind of signal. Its name is stored, so it must not change.
+// NewSignal returns a kind of signal.
 func NewSignal[T any](name string) Signal[T] { return Signal[T]{name: name} }
 
-// MayBeLeftUnread returns the same kind of signal, declared as one that a flow need not take, such as a parcel's position. Without
-// that, a flow that ends with unread signals is logged, and is listed for an operator.
-//
-//	var Moved = flow.NewSignal[Position]("moved").MayBeLeftUnread()
+// MayBeLeftUnread returns the same kind of signal, declared as one that a flow need not take. Other unread signals are listed for an
+// operator.
 func (g Signal[T]) MayBeLeftUnread() Signal[T] {
 	g.mayBeUnread = true
 	return g
@@ -40,16 +38,14 @@ func (g Signal[T]) check() error {
 	return checkStorable[T]()
 }
 
-// Send sends a signal to a flow, which keeps it until it waits for it. db can be a transaction, so a webhook's answer and its signal
-// commit together. The error is an [*UnknownError] if there is no such flow, and a [*TooLateError] if it has ended, is being undone,
-// or has closed the signal with [Signal.AwaitOnly]. At the limit of the flow's round, it is a [*countersign.LimitError].
+// Send sends a signal to a flow, which keeps it until it waits for it. db can be a transaction. Among the errors are [*UnknownError],
+// [*TooLateError], and [*countersign.LimitError] if the flow's round is full.
 func (g Signal[T]) Send(ctx context.Context, db occurrence.Queue, to Recipient, value T) error {
 	_, err := g.SendOnce(ctx, db, to, rand.Text(), value)
 	return err
 }
 
-// SendOnce is Send with an id, such as that of the sender's event. If the flow has got this signal with the id before, nothing changes,
-// and there is no error, even if it is now too late.
+// SendOnce is Send with an id, such as that of the sender's event. A repeat changes nothing and is no error, even if it is now too late.
 func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipient, id string, value T) (isDuplicate bool, err error) {
 	if to == nil {
 		return false, &countersign.MalformedError{Field: "recipient", Reason: "is nil"}
@@ -72,17 +68,14 @@ func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipie
 	return sendUntilKnown(ctx, flows, func() (bool, error) { return flows.Send(ctx, req) })
 }
 
-// Await is the step that takes the oldest of these signals that the flow has not taken yet. If there is none, the flow waits. After the
-// timeout, the outcome is [ErrTimeout], and a later signal stays for the next Await. With a timeout of 0, it waits for ever.
-//
-// Use [Signal.AwaitOnly] if the flow takes only one such signal.
+// Await is the step that takes the oldest of these signals, or waits for one. After the timeout, the outcome is [ErrTimeout]. With a
+// timeout of 0, it waits for ever.
 func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) {
 	return g.await(f, name, timeout, false)
 }
 
-// AwaitOnly is [Signal.Await] for a signal that the flow takes only once, such as a payment or a decision. It closes the signal: from
-// the moment that the wait has one to take, and from its deadline by the store's clock, senders get a [*TooLateError]. A further wait
-// for a closed signal holds the flow, also in a later round, so in a loop put the item's id into the signal's name.
+// AwaitOnly is [Signal.Await] for a signal that the flow takes only once, such as a decision. Once the wait has one, and from its
+// deadline, senders get a [*TooLateError]. A further wait for it holds the flow, also in a later round.
 func (g Signal[T]) AwaitOnly(f *Run, name string, timeout time.Duration) (T, error) {
 	return g.await(f, name, timeout, true)
 }

@@ -17,6 +17,13 @@ type tally struct {
 	outcomeBytes int // see [flowstore.Step.Bytes]
 	stepBytes    int // see [flowstore.Step.OwnBytes]
 	signalBytes  int
+
+	hasLargeValue bool
+}
+
+func (t *tally) addSignal(signal flowstore.Signal) {
+	t.signalBytes += len(signal.Value)
+	t.hasLargeValue = t.hasLargeValue || flowstore.IsLargeValue(len(signal.Value))
 }
 
 // replace follows a write of a step. old is nil if it is new.
@@ -27,14 +34,16 @@ func (t *tally) replace(old *flowstore.Step, step flowstore.Step) {
 	}
 	t.outcomeBytes += step.Bytes()
 	t.stepBytes += step.OwnBytes()
+	t.hasLargeValue = t.hasLargeValue || flowstore.IsLargeValue(step.Bytes())
+}
+
+func (f *Run) sizeOf(entries, bytes int) flowstore.Size {
+	return flowstore.Size{Entries: entries, Bytes: bytes, HasByteLimit: f.round.IsLater() || f.tally.hasLargeValue}
 }
 
 // size returns the size of the round as a sender finds it after the run.
 func (f *Run) size() flowstore.Size {
-	return flowstore.Size{
-		Entries: f.count + f.head.Signals - f.round.Spent,
-		Bytes:   f.tally.stepBytes + max(f.tally.signalBytes, f.head.SignalBytes),
-	}
+	return f.sizeOf(f.count+f.head.Signals-f.round.Spent, f.tally.stepBytes+max(f.tally.signalBytes, f.head.SignalBytes))
 }
 
 // checkRoom holds the flow if its round has no room for a new step.
@@ -45,10 +54,10 @@ func (s *step) checkRoom() error {
 		entries += f.head.Signals
 	}
 	const remedy = "let a long flow begin a new round with Continue"
-	switch {
-	case entries >= flowstore.MaxEntries:
+	switch size := f.sizeOf(entries, f.tally.outcomeBytes); {
+	case size.HasMaxEntries():
 		return f.holdForCode("%s would be one too many: a flow has at most %d steps, signals and children in a round; %s", s, flowstore.MaxEntries, remedy)
-	case f.tally.outcomeBytes >= flowstore.MaxRoundBytes:
+	case size.HasMaxBytes():
 		return f.holdForCode("%s would be one too many: a flow has at most %d MiB of results and signals in a round; %s", s, flowstore.MaxRoundBytes>>20, remedy)
 	}
 	f.warnOfSize()
@@ -62,16 +71,21 @@ func (f *Run) warnOfSize() {
 		return
 	}
 	f.isSizeLogged = true
-	const text = "worker: a flow is near the limit of its history, where it would be held; let it begin a new round with Continue"
+	const text = "worker: a flow is near the limit of its history; let it begin a new round with Continue"
 	f.live.attempt.Host().Logger().Warn(text,
 		"entries", size.Entries, "max_entries", flowstore.MaxEntries, "bytes", size.Bytes, "max_bytes", flowstore.MaxRoundBytes)
+}
+
+// sizeWithWait returns the size of the round with this step, and with the signals that the run has read.
+func (s *step) sizeWithWait() flowstore.Size {
+	f := s.run
+	return f.sizeOf(max(f.count, s.Position)+len(f.signals), f.tally.stepBytes+f.tally.signalBytes)
 }
 
 // hasReachedLimit reports whether the round has become too large for a further signal while this wait could still have taken one.
 func (s *step) hasReachedLimit() bool {
 	f := s.run
-	seen := flowstore.Size{Entries: max(f.count, s.Position) + len(f.signals), Bytes: f.tally.stepBytes + f.tally.signalBytes}
-	if !seen.IsFull() {
+	if !s.sizeWithWait().IsFull() {
 		return false
 	}
 	return len(f.signals) == 0 || !s.IsAfterDeadline(f.signals[len(f.signals)-1].At)
@@ -83,7 +97,7 @@ func (s *step) holdAtLimit(signal string, limit timeLimit) error {
 		return err
 	}
 	reached := fmt.Sprintf("%d steps, signals and children", flowstore.MaxEntries)
-	if s.run.tally.stepBytes+s.run.tally.signalBytes >= flowstore.MaxRoundBytes {
+	if s.sizeWithWait().HasMaxBytes() {
 		reached = fmt.Sprintf("%d MiB of results and signals", flowstore.MaxRoundBytes>>20)
 	}
 	remedy := "give the step its outcome, or cancel the flow"

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 	"github.com/stretchr/testify/require"
 )
 
@@ -86,6 +87,27 @@ func TestLargeRoundWarnsOnceAndIsThenHeld(t *testing.T) {
 	w.requireHeld("16 MiB", "Continue")
 	var full *countersign.LimitError
 	require.ErrorAs(t, settled.Send(t.Context(), w.db, ref, "yes"), &full)
+}
+
+// Release 1d212f7b allows such a flow.
+func TestFirstRoundOfSmallValuesHasNoLimitOfBytes(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		for i := range 260 {
+			_, err := flow.Step(f, fmt.Sprint("page-", i), func(context.Context, string) (string, error) {
+				return largest[:receipt.MaxResponseBytes-2], nil
+			}, flow.Repeatable)
+			if err != nil {
+				return "", err
+			}
+		}
+		return settled.Await(f, "last", 0)
+	})
+	w.work(worker)
+	require.NoError(t, settled.Send(t.Context(), w.db, ref, "yes"))
+	w.work(worker)
+	w.requireResult("yes")
 }
 
 func TestBacklogOfSignalsStopsSendersAndNoStep(t *testing.T) {

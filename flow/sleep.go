@@ -6,10 +6,10 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
-// Sleep lets the flow wait, by the store's clock. The time is fixed when the sleep begins. If d is not positive, it does not wait.
+// Sleep lets the flow wait, by the store's clock. The time is fixed when the sleep begins.
 func Sleep(f *Run, name string, d time.Duration) error { return sleep(f, name, after(d)) }
 
-// SleepUntil is [Sleep] until a time. If that has passed, it does not wait.
+// SleepUntil is [Sleep] until a time.
 func SleepUntil(f *Run, name string, t time.Time) error { return sleep(f, name, until(t)) }
 
 func sleep(f *Run, name string, limit timeLimit) error {

@@ -10,17 +10,16 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// ErrNoStatus says that a flow has not stored a status yet. It matches [countersign.ErrRefused].
+// ErrNoStatus says that a flow has stored no status yet.
 var ErrNoStatus = fmt.Errorf("flow: the flow has no status yet: %w", countersign.ErrRefused)
 
 // A Status is the type of a flow's status, such as "3 of 7 done". A flow has one such value, which outlasts its rounds and its end.
 type Status[T any] struct{}
 
-// NewStatus returns a type of status, for a variable of your package.
+// NewStatus returns a type of status.
 func NewStatus[T any]() Status[T] { return Status[T]{} }
 
-// Set changes the status. It is no step: the value is stored with the flow's next write, and a replay never moves it back. In a
-// suspended run, Set does nothing.
+// Set changes the status. It is stored with the flow's next write, and a replay never moves it back.
 func (Status[T]) Set(f *Run, value T) {
 	if f == nil || f.program == nil {
 		return
@@ -37,8 +36,8 @@ func (Status[T]) Set(f *Run, value T) {
 	}
 }
 
-// Read returns the status of a flow, in any process. db can be a transaction. The error is [ErrNoStatus] before the flow has stored one,
-// an [*UnknownError] if there is no such flow, and a [*NoResultError] if it was pruned or its status does not fit the type.
+// Read returns the status of a flow, in any process. db can be a transaction. Among the errors are [ErrNoStatus], [*UnknownError] and
+// [*NoResultError].
 func (Status[T]) Read(ctx context.Context, db occurrence.Queue, of Recipient) (T, error) {
 	var none T
 	if of == nil {

@@ -15,17 +15,16 @@ import (
 	"github.com/countersign/countersign/receipt"
 )
 
-// Call is the step for a call that must not happen twice, such as a payment. Send key along, so that lookUp can find the call.
-// What do returns means:
+// Call is the step for a call that must not happen twice, such as a payment. Send key along, so that lookUp can find the call. What do
+// returns means:
 //
-//   - A result: the call has happened. A zero struct, string or pointer is in doubt until lookUp finds it, if there is a lookUp.
+//   - A result: the call has happened. A zero struct, string or pointer needs the confirmation of lookUp, unless that is nil.
 //   - A final error: it had no effect, and never will.
 //   - An error from [NotDone] or [occurrence.Limit.Throttled]: it had no effect, and is made again later.
-//   - Any other error, a panic or a crash: nobody knows, and the call is in doubt.
+//   - Any other error, a panic or a crash: the call is in doubt.
 //
-// A call in doubt is not made again. The flow waits, and asks lookUp at once and then at growing intervals. If that finds the call, its
-// result counts. If it finds none, that is believed once the request can't be under way any more: see [LookUpLag]. If lookUp is nil or
-// keeps failing, an operator says whether the call has happened.
+// Then the flow asks lookUp at growing intervals. If that finds the call, its result counts. If it finds none, the call is repeated once
+// the request can't be under way any more. If lookUp is nil or keeps failing, an operator decides.
 func Call[T any](f *Run, name string,
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
@@ -40,8 +39,7 @@ func Call[T any](f *Run, name string,
 	return perform[T](s, func() error { return attemptCall(s, do, lookUp) })
 }
 
-// Undo declares the undo of a [Call], such as a refund. It runs as a Call, with a key of its own, and gets the step's result. lookUp
-// says whether the undo with that key has happened, and can be nil.
+// Undo declares the undo of a [Call], such as a refund. It runs as a Call with a key of its own. lookUp can be nil.
 func Undo[T any](undo func(ctx context.Context, key string, result T) error, lookUp func(ctx context.Context, key string) (found bool, err error)) CallOption[T] {
 	var find func(ctx context.Context, key string) (struct{}, bool, error)
 	if lookUp != nil {
@@ -57,8 +55,7 @@ func Undo[T any](undo func(ctx context.Context, key string, result T) error, loo
 	})
 }
 
-// NotDone returns the error with which the function of a [Call] says that this call has certainly had no effect, and can be made
-// again. Operators see the reason.
+// NotDone returns the error with which the function of a [Call] says that it has certainly had no effect, and can be called again.
 func NotDone(reason string) error { return ack.NotDone(ack.Safe(errors.New(reason))) }
 
 var errMayLag = errors.New("its look-up has not found it, but may lag behind")

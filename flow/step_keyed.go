@@ -13,8 +13,8 @@ import (
 
 var errNilFunction = errors.New("its function is nil")
 
-// Step calls do at least once, until it returns a result or a final error. Send key to the other system as its idempotency key. It has
-// 32 hexadecimal digits, and is the same in each attempt. If the other system knows no such keys, use [Call].
+// Step calls do at least once, until it returns a result or a final error. Send key to the other system as its idempotency key. It has 32
+// hexadecimal digits, and is the same in each attempt. If the other system knows no such keys, use [Call].
 func Step[T any](f *Run, name string, do func(ctx context.Context, key string) (T, error), options ...StepOption[T]) (T, error) {
 	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindStep}, options, checkFunction[T](do == nil))
 	if err != nil {
@@ -25,7 +25,7 @@ func Step[T any](f *Run, name string, do func(ctx context.Context, key string) (
 	return perform[T](s, func() error { return attemptStep(s, do) })
 }
 
-// UndoStep declares the undo of a [Step]. It runs as a Step, with a key of its own, and gets the step's result.
+// UndoStep declares the undo of a [Step]. It runs as a Step with a key of its own.
 func UndoStep[T any](undo func(ctx context.Context, key string, result T) error) StepOption[T] {
 	return undoOption(undo == nil, func(u *step, text []byte) error {
 		return attemptStep(u, func(ctx context.Context, key string) (struct{}, error) {

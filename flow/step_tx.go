@@ -16,11 +16,10 @@ var (
 	errNotStored   = errors.New("flow: the store has not taken the outcome of the step")
 )
 
-// Tx is the step for your own rows: what do writes with tx commits together with its result, exactly once. After a final error, only
-// that is stored. db is the worker's store, or a handle on it such as that of csgorm.On.
+// Tx is the step for your own rows: what do writes with tx commits together with its result, exactly once. db is the worker's store, or a
+// handle on it.
 //
-// do can run again, as in [once.Do], but only one run is committed. The transaction is open while it runs, so leave other systems to
-// [Step] and [Call].
+// do can run again, as in [once.Do]. The transaction is open while it runs, so leave other systems to [Step] and [Call].
 func Tx[T any, X interface {
 	once.Tx
 	occurrence.Queue
@@ -39,7 +38,7 @@ func Tx[T any, X interface {
 	return perform[T](s, func() error { return attemptTx(s, db, do) })
 }
 
-// UndoTx declares the undo of a [Tx]. It runs as a Tx, and gets the step's result.
+// UndoTx declares the undo of a [Tx]. It runs as a Tx.
 func UndoTx[T any, X interface {
 	once.Tx
 	occurrence.Queue

@@ -46,12 +46,13 @@ type Head struct {
 	Dismissed *Dismissal `json:"dismissed,omitzero"` // of the signals that were unread at the end
 
 	// Release 1d212f7b drops these fields when it writes the head. That only weakens a limit or a warning until the flow's next wait.
-	RoundSteps   int     `json:"round_steps,omitzero"`  // of a later round, as of its last wait
-	StepBytes    int     `json:"step_bytes,omitzero"`   // see [Step.OwnBytes]; as of the last wait
-	SignalBytes  int     `json:"signal_bytes,omitzero"` // of the signals that the round has
-	HasWaited    bool    `json:"waited,omitzero"`       // in this round
-	Warning      Warning `json:"warning,omitzero"`      // with which the flow is listed
-	IsSizeLogged bool    `json:"size_logged,omitzero"`  // a run has warned that this round is large
+	RoundSteps    int     `json:"round_steps,omitzero"`  // of a later round, as of its last wait
+	StepBytes     int     `json:"step_bytes,omitzero"`   // see [Step.OwnBytes]; as of the last wait
+	SignalBytes   int     `json:"signal_bytes,omitzero"` // of the signals that the round has
+	HasLargeValue bool    `json:"large_value,omitzero"`  // see [IsLargeValue]
+	HasWaited     bool    `json:"waited,omitzero"`       // in this round
+	Warning       Warning `json:"warning,omitzero"`      // with which the flow is listed
+	IsSizeLogged  bool    `json:"size_logged,omitzero"`  // a run has warned that this round is large
 }
 
 // Size returns how much a round has stored, as far as the head knows it.
@@ -60,7 +61,10 @@ func (h Head) Size(round Round) Size {
 	if round.IsLater() {
 		steps = h.RoundSteps
 	}
-	return Size{Entries: steps + h.Signals - round.Spent, Bytes: h.StepBytes + h.SignalBytes}
+	return Size{
+		Entries: steps + h.Signals - round.Spent, Bytes: h.StepBytes + h.SignalBytes,
+		HasByteLimit: round.IsLater() || h.HasLargeValue,
+	}
 }
 
 // A Cancellation is a request to undo a flow.

@@ -1,6 +1,9 @@
 package flowstore
 
-import "github.com/countersign/countersign/occurrence"
+import (
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+)
 
 // The limits of a flow.
 const (
@@ -16,10 +19,25 @@ const (
 const ManyIdleRounds = 20
 
 // A Size is how much a round has stored, with the signals that it has got from earlier ones.
-type Size struct{ Entries, Bytes int }
+type Size struct {
+	Entries, Bytes int
+
+	// HasByteLimit is set in a later round, and in one that has a large value. Any other flow can be one of release 1d212f7b, which
+	// limits only the entries, and must keep working.
+	HasByteLimit bool
+}
+
+// IsLargeValue reports whether release 1d212f7b would have refused a result or a signal of this size.
+func IsLargeValue(bytes int) bool { return bytes > receipt.MaxResponseBytes }
 
 // IsFull reports whether the round takes no further signal.
-func (s Size) IsFull() bool { return s.Entries >= MaxEntries || s.Bytes >= MaxRoundBytes }
+func (s Size) IsFull() bool { return s.HasMaxEntries() || s.HasMaxBytes() }
+
+// HasMaxEntries reports whether the round has reached [MaxEntries].
+func (s Size) HasMaxEntries() bool { return s.Entries >= MaxEntries }
+
+// HasMaxBytes reports whether the round has reached [MaxRoundBytes], and is bound by that.
+func (s Size) HasMaxBytes() bool { return s.HasByteLimit && s.Bytes >= MaxRoundBytes }
 
 // IsLarge reports whether the round has reached four fifths of a limit.
 func (s Size) IsLarge() bool { return 5*s.Entries >= 4*MaxEntries || 5*s.Bytes >= 4*MaxRoundBytes }

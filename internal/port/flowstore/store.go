@@ -177,9 +177,10 @@ type Release struct {
 	Taken     int // how many signals its steps have taken
 	Spent     int // see [Round]
 
-	StepBytes    int // see [Head]
-	SignalBytes  int
-	IsSizeLogged bool
+	StepBytes     int // see [Head]
+	SignalBytes   int
+	HasLargeValue bool
+	IsSizeLogged  bool
 
 	End      *End
 	Continue []byte        // the input of the next round

@@ -79,6 +79,7 @@ func (b *batch) noteSize(f *openFlow, r flowstore.Release, step *flowstore.Step)
 	if r.Spent == f.round.Spent { // else the run has counted signals that were dismissed since
 		head.SignalBytes = max(head.SignalBytes, r.SignalBytes)
 	}
+	head.HasLargeValue = head.HasLargeValue || r.HasLargeValue
 	head.IsSizeLogged = head.IsSizeLogged || r.IsSizeLogged
 	if head != f.head {
 		*b.changeHead(f) = head

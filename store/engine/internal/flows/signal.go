@@ -89,6 +89,7 @@ func (s *send) decide(b *batch) error {
 	head := b.changeHead(f)
 	head.Signals = signal.Position
 	head.SignalBytes += len(s.Value)
+	head.HasLargeValue = head.HasLargeValue || flowstore.IsLargeValue(len(s.Value))
 	txn.Put(&f.receipts, key.Effect, stored)
 	f.newSignals = append(f.newSignals, stored)
 	f.signals = append(f.signals, signal)
@@ -115,9 +116,9 @@ func (f *openFlow) isFull() bool { return f.head.Size(f.round).IsFull() }
 // checkRoom refuses a signal of some bytes for a round that is full.
 func checkRoom(size flowstore.Size, added int) error {
 	switch {
-	case size.Entries >= flowstore.MaxEntries:
+	case size.HasMaxEntries():
 		return &countersign.LimitError{Field: "steps, signals and children of the flow", Unit: "items", Limit: flowstore.MaxEntries, Actual: flowstore.MaxEntries + 1}
-	case size.Bytes >= flowstore.MaxRoundBytes:
+	case size.HasMaxBytes():
 		return &countersign.LimitError{Field: "results and signals of the flow", Unit: "bytes", Limit: flowstore.MaxRoundBytes, Actual: int64(size.Bytes + added)}
 	}
 	return nil
