@@ -78,10 +78,19 @@ groups:
         expr: max by (job, queue, trigger) (countersign_flows_unread) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} flows {{ $labels.trigger }} in the queue {{ $labels.queue }} have ended with unread signals"
+          summary: "{{ $value }} flows {{ $labels.trigger }} in the queue {{ $labels.queue }} have unread signals"
           description: >-
             `countersign list` has their subjects, and `countersign show SUBJECT` the signals of one. Deal with them by hand, and then run
-            `countersign dismiss -reason WHY SUBJECT`.
+            `countersign dismiss -reason WHY SUBJECT`. If the flow has not ended, that deletes the signals.
+
+      - alert: CountersignFlowsWarned
+        expr: max by (job, queue, trigger) (countersign_flows_warned) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} flows {{ $labels.trigger }} in the queue {{ $labels.queue }} have a warning about their rounds"
+          description: >-
+            A round has reached four fifths of a limit, or many rounds in a row have not waited. `countersign status` names the flows, and
+            says which it is. Check where their code calls `Continue`.
 
       - alert: CountersignScheduleLate
         expr: max by (job, queue, schedule) (countersign_schedules_oldest_age_seconds) > 600

@@ -28,7 +28,7 @@ type Limits struct {
 
 	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
 	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, or a delivery that is in doubt or has stopped
-	// coming. It also does so for an hour after a delivery was refused or given up. Flows that have ended with unread signals are only
+	// coming. It also does so for an hour after a delivery was refused or given up. Flows with unread signals or a warning are only
 	// counted.
 	Stuck bool
 }
@@ -71,6 +71,7 @@ type waiting struct {
 		Held          int     `json:"held,omitzero"`
 		Deadlocked    int     `json:"deadlocked,omitzero"`
 		Unread        int     `json:"unread,omitzero"`
+		Warned        int     `json:"warned,omitzero"`
 
 		Backlog int            `json:"backlog,omitzero"`
 		Failing int            `json:"failing,omitzero"`
@@ -246,6 +247,7 @@ func (w *waiting) addJobs(p backlog.Place, age float64) {
 	w.Jobs.Held += p.Held
 	w.Jobs.Deadlocked += p.Deadlocked
 	w.Jobs.Unread += p.Unread
+	w.Jobs.Warned += p.Warned
 	w.Jobs.Failing += p.Failing
 	w.Jobs.Waits = backlog.AddWaits(w.Jobs.Waits, backlog.ByWait(p.Waits))
 	w.Jobs.OldestSeconds = max(w.Jobs.OldestSeconds, age)

@@ -11,17 +11,19 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestDeadlocksAreUnhealthyAndUnreadSignalsAreNot(t *testing.T) {
+func TestDeadlocksAreUnhealthyAndUnreadSignalsAndWarningsAreNot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		db := countersigntest.Memory(t).Open()
+		database := countersigntest.Memory(t)
+		db := database.Open()
 		check := func() (int, string) {
 			return get(t, observe.New(db, observe.Options{}).Handler(observe.Limits{Stuck: true}))
 		}
 		flows := incident.NewFlowTrouble(db)
 		flows.LeaveUnread(t, "bill-1")
+		flows.Spin(t, "ann", 1, database.Advance)
 		code, body := check()
 		assert.Equal(t, http.StatusOK, code)
-		assert.Contains(t, body, `"unread":1`)
+		assert.Contains(t, body, `"unread":2,"warned":1`)
 
 		flows.Deadlock(t)
 		code, body = check()

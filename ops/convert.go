@@ -42,7 +42,7 @@ func publicItem(i record.Item) Item {
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
 		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
 		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
-		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: OpenStep(i.OldStep), Unread: i.Unread,
+		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: OpenStep(i.OldStep), Unread: i.Unread, Warning: i.Warning,
 		Actions: convertAll(i.Actions, func(a record.Action) Action { return Action(a) }),
 	}
 }
@@ -52,7 +52,7 @@ func privateItem(i Item) record.Item {
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
 		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
 		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
-		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: record.OpenStep(i.OldStep), Unread: i.Unread,
+		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: record.OpenStep(i.OldStep), Unread: i.Unread, Warning: i.Warning,
 		Actions: convertAll(i.Actions, func(a Action) record.Action { return record.Action(a) }),
 	}
 }

@@ -47,7 +47,8 @@ type Page struct {
 // Most are an [Item].State. Of jobs, "waiting" also has the held ones, and "completed" also has the flows that have "failed".
 // "claimed" is divided into "running", and "abandoned" for the jobs whose lease has ended. Those are also "waiting".
 // Each [Item].Wait is a state too, which has the waiting jobs with that reason.
-// "deadlocked" is the flows with [Item].IsDeadlocked, and "unread" is those with [Item].Unread.
+// "deadlocked" is the flows with [Item].IsDeadlocked, "unread" is those with [Item].Unread, and "warned" is those with an
+// [Item].Warning.
 // Of effects, "pending" is all that a relay has yet to publish, and "retrying" is those of them whose last
 // attempt has failed. Of deliveries, "running" is those that a worker handles, and "waiting" is the other unfinished ones that are not stuck.
 // "effect_indeterminate" also has the calls whose worker has died. "failing" is the messages of ack.Once whose handler has failed, and
@@ -59,7 +60,7 @@ func States(kind string) []string { return list.States(kind) }
 // List returns a page of what a filter finds. By default that is what needs somebody:
 //
 //   - quarantined and held jobs, parked effects, and partitions whose events fail;
-//   - flows that wait for each other, and flows that have ended with unread signals;
+//   - flows that wait for each other, and flows with unread signals or a warning, which can be running well otherwise;
 //   - deliveries whose outcome is unknown, that were given up or refused, that have had their effect but must come again to be
 //     acknowledged, and unfinished ones whose messages have stopped coming;
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;

@@ -87,8 +87,13 @@ type Item struct {
 	// key, so [Retry] and [Run] can repeat its effect. Use [GiveOutcome] instead. It is zero if there is no such step.
 	OldStep OpenStep `json:"old_step,omitzero"`
 
-	// Unread counts the signals that a flow has accepted, and not read before its end. After [Dismiss] it is 0.
+	// Unread counts the signals that a flow has accepted, and not read before its end. Of an unfinished flow, it counts those for which
+	// a whole round has not waited. After [Dismiss] it is 0.
 	Unread int `json:"unread,omitzero"`
+
+	// Warning says in words that the round of an unfinished flow has reached four fifths of a limit, or that the flow has had many
+	// rounds in a row without waiting or taking a signal. It goes away with its cause.
+	Warning string `json:"warning,omitzero"`
 }
 
 // UnknownSubjectError says that the store has no record with this name. It matches [countersign.ErrRefused].

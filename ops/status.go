@@ -47,6 +47,7 @@ type Backlog struct {
 	Deadlocked int `json:"deadlocked,omitzero"`
 	OldSteps   int `json:"old_steps,omitzero"`
 	Unread     int `json:"unread,omitzero"`
+	Warned     int `json:"warned,omitzero"`
 
 	NoListedProcess bool `json:"no_listed_process,omitzero"`
 
@@ -112,6 +113,7 @@ func backlogOf(p Place) Backlog {
 		Deadlocked: p.Deadlocked,
 		OldSteps:   p.OldSteps,
 		Unread:     p.Unread,
+		Warned:     p.Warned,
 
 		NoListedProcess: p.NoListedProcess,
 

@@ -92,7 +92,8 @@ type Place struct {
 	// These are of a trigger whose jobs are flows.
 	Deadlocked int `json:"deadlocked,omitzero"` // of Stuck, see [Item].IsDeadlocked. They are also among Waiting or Later
 	OldSteps   int `json:"old_steps,omitzero"`  // how many of the oldest held or retrying flows have an [Item].OldStep
-	Unread     int `json:"unread,omitzero"`     // flows with [Item].Unread. They need attention, but are not among Stuck
+	Unread     int `json:"unread,omitzero"`     // flows with [Item].Unread. They need attention, but that does not make them Stuck
+	Warned     int `json:"warned,omitzero"`     // the same of flows with an [Item].Warning
 
 	// NoListedProcess says that work is waiting or a schedule exists, and that no running process of [ReadProcesses] handles it. A
 	// process that is not listed there can still do so, such as one of an older release. It is false for gates and erasures.
@@ -136,8 +137,8 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 }
 
 // NeedsAttention returns the places that need somebody, in this order: those with work that is stuck, with work that has waited longer
-// than maxAge, with work that fails and is tried again, with flows that have left signals unread or a failure in the last 24 hours, and
-// those that are paused. Within each group, the oldest work is first. A maxAge of 0 is 10 minutes.
+// than maxAge, with work that fails and is tried again, with flows that have unread signals or a warning or with a failure in the last
+// 24 hours, and those that are paused. Within each group, the oldest work is first. A maxAge of 0 is 10 minutes.
 func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 	maxAge = cmp.Or(maxAge, defaultMaxAge)
 	var stuck, late, failing, failed, paused []Place
@@ -149,7 +150,7 @@ func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 			late = append(late, p)
 		case p.Failing > 0:
 			failing = append(failing, p)
-		case p.Unread > 0, !p.FailedAt.IsZero() && o.Now.Sub(p.FailedAt) < recentFailure:
+		case p.Unread > 0, p.Warned > 0, !p.FailedAt.IsZero() && o.Now.Sub(p.FailedAt) < recentFailure:
 			failed = append(failed, p)
 		case p.Paused:
 			paused = append(paused, p)

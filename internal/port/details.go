@@ -60,9 +60,19 @@ type Detail struct {
 	HoldReason string         // of the oldest held one
 	Deadlocked []string       // the idempotency ids of those that wait for each other, the oldest first
 	OldSteps   int            // of the oldest held or retrying ones, those whose next attempt has a key that may be forgotten
+	Listed     ListedFlows
+}
 
-	Unread      int  // the flows that have ended with unread signals, and are not dismissed
-	IsUnreadCut bool // there can be more of them
+// ListedFlows are the flows of a trigger that have unread signals or a warning. One flow can have both, and be stuck as well.
+type ListedFlows struct {
+	Unread      int // those with unread signals that are not dismissed
+	Overlooking int // of Unread, those that have not ended
+
+	Warned      int
+	Large, Idle []string // the idempotency ids of those with each warning, the oldest first
+
+	NotStuck int  // how many different flows are neither held nor deadlocked
+	IsCut    bool // there can be more
 }
 
 // A Backlog names a trigger or a kind of effects by Name alone, and an observer by all fields.

@@ -45,6 +45,7 @@ func neglectedStore(t *testing.T) observe.Store {
 	flows := incident.NewFlowTrouble(db)
 	flows.Deadlock(t)
 	flows.LeaveUnread(t, "bill-1")
+	flows.Spin(t, "ann", 0, database.Advance)
 	incident.RunRetention(t, db, retention.Policy{Answers: 1000 * time.Hour})
 	return erasingStore{db}
 }

@@ -55,8 +55,10 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 					func(p ops.Place) int { return p.Held }),
 				unlessZero("countersign.flows.deadlocked", "{flow}", "Flows that wait for each other, because the order keys of parents and children form a cycle.",
 					func(p ops.Place) int { return p.Deadlocked }),
-				unlessZero("countersign.flows.unread", "{flow}", "Flows that have ended with unread signals, until an operator dismisses them.",
+				unlessZero("countersign.flows.unread", "{flow}", "Flows with unread signals, until an operator dismisses them or a later round takes them.",
 					func(p ops.Place) int { return p.Unread }),
+				unlessZero("countersign.flows.warned", "{flow}", "Flows whose round is near a limit, or that continue again and again without waiting.",
+					func(p ops.Place) int { return p.Warned }),
 			},
 		},
 		ops.SchedulePlace: {

@@ -117,7 +117,7 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 		if !offers && (isOtherKind || isDue) {
 			return nil
 		}
-		if f.State == "" && (i.IsDeadlocked || i.Unread > 0) { // only their own states choose these: one cancellation frees a whole cycle
+		if f.State == "" && i.Flow != "" && i.State != stateHeld { // only their own states choose these: they may run well, and one cancellation frees a whole cycle
 			return nil
 		}
 		if offers && !p.Take(i.Wait) {

@@ -23,7 +23,7 @@ const (
 
 const (
 	mostKindsShown = 3  // of flows, for which status explains one in each state that needs attention
-	mostFlowsNamed = 10 // of each such kind, if they are deadlocked or have unread signals
+	mostFlowsNamed = 10 // of each such kind, if they are deadlocked, or have unread signals or a warning
 	mostStepsShown = 3  // that are open, for which show prints commands
 )
 
@@ -32,6 +32,7 @@ const (
 	stateHeld       = "held"
 	stateDeadlocked = "deadlocked"
 	stateUnread     = "unread"
+	stateWarned     = "warned"
 )
 
 var dismissCommand = command{
@@ -143,8 +144,9 @@ func (c *call) printFlowProblems(ctx context.Context, all []ops.Backlog) error {
 		print func(context.Context, ops.Backlog) error
 	}{
 		{heldOf, c.printHeld},
-		{func(b ops.Backlog) int { return b.Deadlocked }, c.printDeadlocked},
-		{func(b ops.Backlog) int { return b.Unread }, c.printUnread},
+		{func(b ops.Backlog) int { return b.Deadlocked }, c.namer(stateDeadlocked)},
+		{func(b ops.Backlog) int { return b.Unread }, c.namer(stateUnread)},
+		{func(b ops.Backlog) int { return b.Warned }, c.namer(stateWarned)},
 	}
 	for _, problem := range problems {
 		kinds := slices.DeleteFunc(slices.Clone(all), func(b ops.Backlog) bool { return b.Flow == "" || problem.count(b) == 0 })
@@ -173,14 +175,12 @@ func (c *call) printHeld(ctx context.Context, b ops.Backlog) error {
 	return nil
 }
 
-func (c *call) printDeadlocked(ctx context.Context, b ops.Backlog) error {
-	_, err := c.printFirstFlows(ctx, b, stateDeadlocked, mostFlowsNamed)
-	return err
-}
-
-func (c *call) printUnread(ctx context.Context, b ops.Backlog) error {
-	_, err := c.printFirstFlows(ctx, b, stateUnread, mostFlowsNamed)
-	return err
+// namer returns the function that names the flows of a backlog in a state.
+func (c *call) namer(state occurrence.State) func(context.Context, ops.Backlog) error {
+	return func(ctx context.Context, b ops.Backlog) error {
+		_, err := c.printFirstFlows(ctx, b, state, mostFlowsNamed)
+		return err
+	}
 }
 
 // printFirstFlows explains the oldest flow of a backlog in a state, and names the next ones. It finds none if they have moved on.

@@ -55,6 +55,19 @@ func TestUnreadSignalsAreDismissed(t *testing.T) {
 	assert.Regexp(t, `^nothing waits\n\nSTORAGE `, s.run(0, "status"))
 }
 
+func TestStatusNamesFlowsWithAWarning(t *testing.T) {
+	clock := &stillClock{time.Now()}
+	s, db := newServerAt(t, clock)
+	incident.NewFlowTrouble(db).Spin(t, "ann", 0, clock.advance)
+	out := s.run(1, "status")
+	for _, want := range []string{"1 flow has called Continue at least 20 times in a row", "flow:renewal ann", "1 needs attention"} {
+		assert.Contains(t, out, want)
+	}
+	assert.Contains(t, s.run(0, "list -state warned"), "it continues again and again without waiting")
+	assert.Contains(t, s.run(0, "undo -all -reason held-ones"), "0 records")
+	assert.Contains(t, s.run(0, "undo -all -state warned -reason loops"), "1 done")
+}
+
 func TestEachRetryCommandWarnsOfAnOldStep(t *testing.T) {
 	clock := &stillClock{time.Now()}
 	s, db := newServerAt(t, clock)

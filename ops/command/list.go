@@ -78,8 +78,10 @@ func remarkOn(i ops.Item) string {
 		return "deadlocked in a cycle of order keys: cancel and undo one of its flows"
 	case strings.HasPrefix(i.Note, inspect.AbandonedNote):
 		return strings.TrimSuffix("abandoned, "+dueOf(i)+"; "+firstLine(i.Error), "; ")
-	case i.Unread > 0:
+	case i.Unread > 0 && i.OldStep.Name == "":
 		return strings.TrimSuffix(count(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
+	case i.Warning != "" && i.Error == "":
+		return i.Warning
 	case i.OldStep.Name != "":
 		return strings.TrimSuffix("a retry can repeat an effect, because a key is older than 24 hours; "+firstLine(i.Error), "; ")
 	case i.Limit != "":

@@ -46,7 +46,7 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 	needy := 0
 	var late []ops.Backlog
 	for _, b := range all {
-		needy += b.Stuck + b.Unread
+		needy += b.Stuck + b.Unread + b.Warned
 		if !b.Since.IsZero() && now.Sub(b.Since) > maxAge {
 			late = append(late, b)
 		}

@@ -209,7 +209,8 @@ func (p *bulkPage) collect(r *request) (next string, err error) {
 		size += added
 		p.Preview.Unoffered += len(found.Items) - len(offering)
 		for _, item := range offering {
-			if f.State == "" && item.IsDeadlocked { // only their own state chooses these: one cancellation frees a whole cycle
+			// Only their own states choose these. They may run well, and one cancellation frees a whole cycle.
+			if f.State == "" && item.Flow != "" && item.State != string(jobwait.Held) && p.action != ops.Dismiss {
 				continue
 			}
 			if p.Preview.waits.Take(item.Wait) {

@@ -13,14 +13,25 @@ func (d *diagnosis) checkDeadlock() error {
 	})
 }
 
-// checkUnread names the flows that have ended with unread signals.
+// checkUnread names the flows with unread signals.
 func (d *diagnosis) checkUnread() error {
 	if d.group.Unread == 0 {
 		return nil
 	}
 	return d.addFlows(stateUnread, finding{
-		Headline: d.countJobs(d.group.Unread, "has ended with unread signals", "have ended with unread signals"),
-		Advice:   "The senders of these signals got no error, and nothing will read them.",
+		Headline: d.countJobs(d.group.Unread, "has unread signals", "have unread signals"),
+		Advice:   "The senders of these signals got no error, but no step has taken them.",
+	})
+}
+
+// checkWarned names the flows whose round is large, or that continue without waiting.
+func (d *diagnosis) checkWarned() error {
+	if d.group.Warned == 0 {
+		return nil
+	}
+	return d.addFlows(stateWarned, finding{
+		Headline: d.countJobs(d.group.Warned, "has a warning about its rounds", "have a warning about their rounds"),
+		Advice:   "Check where the code calls Continue. A warning goes away with its cause.",
 	})
 }
 

@@ -29,7 +29,7 @@ func TestOperatorDismissesUnreadSignals(t *testing.T) {
 	incident.NewFlowTrouble(db).LeaveUnread(t, "bill-1", "bill-2", "bill-3")
 	ann := newClient(t, db, "ann")
 	overview := ann.get("")
-	requireInOrder(t, overview.text(), "3 flows have ended with unread signals", "flow:bill bill-1", "It has accepted 2 signals")
+	requireInOrder(t, overview.text(), "3 flows have unread signals", "flow:bill bill-1", "It has accepted 2 signals")
 	requireInOrder(t, overview.click("flow:bill bill-1").text(), "has left 2 signals unread", "Signals", "Taken", "Unread", "Unread")
 
 	form := overview.click("Dismiss")
@@ -37,6 +37,21 @@ func TestOperatorDismissesUnreadSignals(t *testing.T) {
 	requireInOrder(t, form.submit("reason", "billed by hand").text(), "Dismissed by ann", "dismissed by ann")
 	assert.Contains(t, ann.get("").click("See all").click("Dismiss all").submit("reason", "tests").text(), "Finished Dismissed 2")
 	assert.Contains(t, ann.get("").text(), "Work moves")
+}
+
+func TestOverviewLeadsToUnfinishedFlowsThatNeedAttention(t *testing.T) {
+	database := countersigntest.Memory(t)
+	db := database.Open()
+	incident.NewFlowTrouble(db).Spin(t, "bob", 2, database.Advance)
+	ann := newClient(t, db, "ann")
+	overview := ann.get("")
+	requireInOrder(t, overview.text(), "1 flow has unread signals", "flow:renewal bob", "Dismissing deletes them", "1 flow has a warning")
+	assert.Contains(t, ann.get("?page=bulk&kind=job&action=undo").text(), "There is nothing to do", "it is not stuck")
+
+	overview.click("Dismiss").submit("reason", "billed by hand")
+	overview = ann.get("")
+	assert.NotContains(t, overview.text(), "unread")
+	requireInOrder(t, overview.click("See all").text(), "flow:renewal bob", "Warning")
 }
 
 func TestEachRetryButtonWarnsOfAnOldStep(t *testing.T) {

@@ -263,6 +263,7 @@ func (g *group) Reasons() []reasonCount {
 		add(g.Abandoned, stateAbandoned, "without a worker")
 		add(g.Deadlocked, stateDeadlocked, "deadlocked")
 		add(g.Unread, stateUnread, "with unread signals")
+		add(g.Warned, stateWarned, "with a warning")
 	}
 	return reasons
 }

@@ -48,6 +48,7 @@ const stateReplaying = "replaying"
 const (
 	stateDeadlocked = "deadlocked"
 	stateUnread     = "unread"
+	stateWarned     = "warned"
 )
 
 var states = map[string]state{
@@ -79,6 +80,7 @@ var states = map[string]state{
 	stateFailing:             {Tone: bad},
 	stateDeadlocked:          {Tone: bad},
 	stateUnread:              {"Unread signals", warning},
+	stateWarned:              {"Warning", warning},
 
 	string(jobwait.Retrying):    {Tone: warning},
 	string(jobwait.Signal):      {Label: "Waiting for a signal"},
@@ -101,8 +103,11 @@ func badgeOf(item ops.Item) string {
 		return stateAbandoned
 	case item.IsDeadlocked:
 		return stateDeadlocked
+	case item.State == string(jobwait.Held), item.Wait == string(jobwait.InDoubt), item.Wait == string(jobwait.Retrying): // worse than the next two
 	case item.Unread > 0:
 		return stateUnread
+	case item.Warning != "":
+		return stateWarned
 	case item.State == "pending" && item.Error != "": // an outbox message
 		return string(jobwait.Retrying)
 	}

@@ -63,7 +63,7 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 		isReason := kind.kind == countersign.JobSubject && (name == stateAbandoned || slices.Contains(jobwait.All(), wait))
 		isCommon := isCounted && slices.Contains(commonWaits, wait)
 		switch {
-		case (name == stateDeadlocked || name == stateUnread || name == stateReplaying) && !t.IsCurrent && !mayHaveRecords(f, counted): // most stores never have any
+		case slices.Contains(rareStates, name) && !t.IsCurrent && !mayHaveRecords(f, counted):
 		case !isReason:
 			all.States = append(all.States, t)
 		case t.IsCurrent || isCommon || mayHaveRecords(f, counted) || counts == nil:
@@ -72,6 +72,9 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 	}
 	return all
 }
+
+// rareStates have a tab only while they have records. Most stores never have any.
+var rareStates = []string{stateDeadlocked, stateUnread, stateWarned, stateReplaying}
 
 // tabNames returns the states of a kind in the order of their tabs. "running" follows "waiting", and stands for "claimed".
 func tabNames(kind string) []string {

@@ -247,7 +247,7 @@ func TestEntriesOfUnreadSignalsGoWithTheirFlows(t *testing.T) {
 	db := engine.DriverOf(b.db.Store)
 	view, err := jobqueue.ReadAll(ctx, db, countersign.DefaultScope())
 	require.NoError(t, err)
-	page, err := flows.ListUnread(ctx, db, []flows.UnreadOf{{Scope: countersign.DefaultScope(), Queue: view.Triggers[0].Queue, Trigger: billFlow.Trigger()}}, 2)
+	page, err := flows.ReadLists(ctx, db, []flows.ListRange{{List: flowstore.ListOfUnread, Scope: countersign.DefaultScope(), Queue: view.Triggers[0].Queue, Trigger: billFlow.Trigger()}}, 2)
 	require.NoError(t, err)
 	require.Len(t, page, 2)
 	require.Equal(t, []string{"3", "4"}, []string{page[0].Job.IdempotencyID, page[1].Job.IdempotencyID})

@@ -89,6 +89,7 @@ type Place struct {
 	Deadlocked int
 	OldSteps   int
 	Unread     int
+	Warned     int
 
 	NoListedProcess bool
 

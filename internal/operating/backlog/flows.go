@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
 
@@ -29,10 +30,7 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 		p.addNote("%s in a cycle of order keys%s: cancel and undo one flow of the cycle to free the others",
 			p.counted(p.Deadlocked, "flow is deadlocked", "flows are deadlocked"), nameSome(detail.Deadlocked))
 	}
-	p.Unread = detail.Unread
-	if p.Unread > 0 {
-		p.addNote("%s ended with unread signals", p.counted(p.Unread, "flow has", "flows have"))
-	}
+	p.describeListed(detail.Listed)
 	p.OldSteps = detail.OldSteps
 	if p.OldSteps > 0 {
 		p.addNote("%s first sent more than 24 hours ago, whose key the other system may have forgotten: give the step its outcome instead of a retry",
@@ -40,6 +38,26 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 	}
 	if p.Held > 0 { // last, because the error is about it
 		p.addNote("%s", p.counted(p.Held, "flow is held", "flows are held"))
+	}
+}
+
+// describeListed tells of the flows that need attention, although they need not be stuck.
+func (p *Place) describeListed(listed port.ListedFlows) {
+	p.Unread = listed.Unread
+	p.Warned = listed.Warned
+	if ended := listed.Unread - listed.Overlooking; ended > 0 {
+		p.addNote("%s ended with unread signals", p.counted(ended, "flow has", "flows have"))
+	}
+	if listed.Overlooking > 0 {
+		p.addNote("%s signals for which a whole round has not waited", p.counted(listed.Overlooking, "unfinished flow has", "unfinished flows have"))
+	}
+	if len(listed.Large) > 0 {
+		p.addNote("%s four fifths of a limit of a round%s: end rounds earlier with Continue",
+			p.counted(len(listed.Large), "flow has reached", "flows have reached"), nameSome(listed.Large))
+	}
+	if len(listed.Idle) > 0 {
+		p.addNote("%s called Continue at least %d times in a row without a wait or a signal%s",
+			p.counted(len(listed.Idle), "flow has", "flows have"), flowstore.ManyIdleRounds, nameSome(listed.Idle))
 	}
 }
 

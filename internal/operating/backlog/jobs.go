@@ -62,7 +62,7 @@ func TriggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 		Running: running,
 		Stuck:   t.Counts[occurrence.Quarantined] + detail.Held,
 		Held:    detail.Held,
-		AtLeast: detail.IsCut || detail.IsUnreadCut || HasCutCount(t),
+		AtLeast: detail.IsCut || detail.Listed.IsCut || HasCutCount(t),
 		Since:   t.WaitingSince,
 		Oldest:  detail.Oldest,
 		Next:    detail.Next,

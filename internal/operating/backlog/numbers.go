@@ -75,6 +75,7 @@ func (p *Place) AddCounts(other Place) {
 	p.Deadlocked += other.Deadlocked
 	p.OldSteps += other.OldSteps
 	p.Unread += other.Unread
+	p.Warned += other.Warned
 	p.Abandoned += other.Abandoned
 	p.DeadLetters += other.DeadLetters
 	p.AtLeast = p.AtLeast || other.AtLeast

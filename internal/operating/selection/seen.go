@@ -15,6 +15,15 @@ const (
 
 const markSeparator = "."
 
+// A flow that goes on gets a new epoch with each run. So its unread signals have a mark of their own, which follows the others.
+const (
+	signalsSeparator = "-unread-"
+	dismiss          = "dismiss"
+)
+
+// WithSignals returns a Seen with the mark on which a dismissal depends.
+func WithSignals(seen, mark string) string { return seen + signalsSeparator + mark }
+
 // ending are the actions that end a job: ops.Cancel, ops.Undo and ops.Abort.
 var ending = []string{"cancel", "undo", "abort"}
 
@@ -25,8 +34,11 @@ func JoinMarks(exact, streak, cause string) string {
 
 // MarkFor returns the part of a Seen on which an action depends.
 func MarkFor(action, seen string) string {
+	seen, signals, hasSignals := strings.Cut(seen, signalsSeparator)
 	marks := strings.Split(seen, markSeparator)
 	switch {
+	case action == dismiss && hasSignals:
+		return signals
 	case action == run && len(marks) > streakMark:
 		return marks[streakMark]
 	case slices.Contains(ending, action) && len(marks) > causeMark:

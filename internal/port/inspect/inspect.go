@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -110,8 +111,8 @@ type ListJobs struct {
 	After   string
 
 	// Each of these chooses flows in the order of their recording, whatever the State.
-	Deadlocked bool // those that wait for each other
-	Unread     bool // those that have ended with unread signals, and are not dismissed
+	Deadlocked bool           // those that wait for each other
+	List       flowstore.List // those with unread signals, or those with a warning
 }
 
 // FindCaused is the request of [Reader.FindCaused].

@@ -29,7 +29,7 @@ func MayHaveOldStep(o occurrence.Occurrence, now time.Time) bool {
 	return jobstep.IsFlow(o.Trigger) && o.Epoch > 0 && now.Sub(o.RecordedAt) > flowstore.KeyLifetime
 }
 
-// FindOldStep looks at the receipts of an unfinished flow.
+// FindOldStep looks at the receipts of an unfinished flow. It needs only its head, its round and the steps of that.
 func FindOldStep(receipts []receipt.Receipt, now time.Time) (_ OldStep, found bool) {
 	h, _ := flowstore.Decode(receipts) // a flow with a damaged history tries nothing
 	last := 0

@@ -113,7 +113,7 @@ func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) erro
 	t.begin("", record.StateWaiting, string(occurrence.InProgress), record.StateRunning, record.StateAbandoned, record.StateQuarantined)
 	if v.Port != nil {
 		t.begin(list.WaitStates()...)
-		t.begin(record.StateDeadlocked, record.StateUnread)
+		t.begin(record.StateDeadlocked, record.StateUnread, record.StateWarned)
 	}
 	focus := make(map[countersign.Scope]bool, len(scopes))
 	for _, scope := range scopes {
@@ -132,7 +132,7 @@ func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) erro
 			}
 			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
 			place := backlog.TriggerPlace(scope, status, detail, v.Now)
-			t.addTrigger(place)
+			t.addTrigger(place, detail.Listed)
 			if v.Port != nil {
 				t.addReasons(place)
 			}
@@ -141,9 +141,9 @@ func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) erro
 	return nil
 }
 
-func (t tally) addTrigger(p backlog.Place) {
+func (t tally) addTrigger(p backlog.Place, listed port.ListedFlows) {
 	for state, n := range map[string]int{
-		"":                            p.Stuck + p.Unread,
+		"":                            p.Stuck + listed.NotStuck,
 		record.StateWaiting:           p.AllWaiting(),
 		string(occurrence.InProgress): p.Running + p.Abandoned,
 		record.StateRunning:           p.Running,
@@ -166,6 +166,7 @@ func (t tally) addReasons(p backlog.Place) {
 	}
 	t.add(record.StateDeadlocked, p.Deadlocked, p.AtLeast && p.Deadlocked > 0)
 	t.add(record.StateUnread, p.Unread, p.AtLeast && p.Unread > 0)
+	t.add(record.StateWarned, p.Warned, p.AtLeast && p.Warned > 0)
 }
 
 // countEffects takes its numbers from the request that status makes.

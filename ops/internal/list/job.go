@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -30,7 +31,8 @@ func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 	}
 	held := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Held: true}
 	deadlocked := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Deadlocked: true}
-	unread := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, Unread: true}
+	unread := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, List: flowstore.ListOfUnread}
+	warned := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, List: flowstore.ListOfWarnings}
 	claimed := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.InProgress}
 	switch wait, isWait := waitOf(f.State); {
 	case isWait && wait != jobwait.Held:
@@ -52,13 +54,21 @@ func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 		return []part{jobPart(v, record.StateDeadlocked, deadlocked, f)}, nil
 	case f.State == record.StateUnread:
 		return []part{jobPart(v, record.StateUnread, unread, f)}, nil
-	case f.State == "" && !f.Newest:
+	case f.State == record.StateWarned:
+		return []part{jobPart(v, record.StateWarned, warned, f)}, nil
+	case f.State == "" && !f.Newest: // a flow can need attention for several reasons, and only its first part has it
 		return []part{
-			jobPart(v, countersign.JobSubject, req, f), jobPart(v, record.StateHeld, held, f), jobPart(v, record.StateDeadlocked, deadlocked, f), jobPart(v, record.StateUnread, unread, f),
+			jobPart(v, countersign.JobSubject, req, f),
+			jobPart(v, record.StateHeld, held, f),
+			jobPart(v, record.StateDeadlocked, deadlocked, f),
+			jobPart(v, record.StateUnread, unread, f).without(isStuckFlow),
+			jobPart(v, record.StateWarned, warned, f).without(func(i record.Item) bool { return isStuckFlow(i) || i.Unread > 0 }),
 		}, nil
 	}
 	return []part{jobPart(v, countersign.JobSubject, req, f)}, nil
 }
+
+func isStuckFlow(i record.Item) bool { return i.State == record.StateHeld || i.IsDeadlocked }
 
 // abandonedJobs lists the claimed jobs whose lease has ended.
 func abandonedJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {

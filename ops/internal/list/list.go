@@ -46,7 +46,7 @@ var statesOfKinds = map[string][]string{
 func jobStates() []string {
 	states := []string{record.StateWaiting, "claimed", "completed", record.StateQuarantined, "cancelled", record.StateHeld, record.StateFailed}
 	states = append(states, slices.DeleteFunc(WaitStates(), func(state string) bool { return state == record.StateHeld })...)
-	return append(states, record.StateDeadlocked, record.StateUnread, record.StateRunning, record.StateAbandoned)
+	return append(states, record.StateDeadlocked, record.StateUnread, record.StateRunning, record.StateAbandoned, record.StateWarned)
 }
 
 // WaitStates returns the states that are reasons for which jobs wait.
@@ -59,7 +59,7 @@ func WaitStates() (states []string) {
 
 // isUnfinishedState reports whether the jobs of a state wait or run.
 func isUnfinishedState(state occurrence.State) bool {
-	others := []occurrence.State{occurrence.Waiting, occurrence.InProgress, record.StateRunning, record.StateAbandoned, record.StateDeadlocked}
+	others := []occurrence.State{occurrence.Waiting, occurrence.InProgress, record.StateRunning, record.StateAbandoned, record.StateDeadlocked, record.StateWarned}
 	return slices.Contains(others, state) || slices.Contains(jobwait.All(), jobwait.Wait(state))
 }
 

@@ -21,9 +21,14 @@ type part struct {
 
 // onlyIn returns the part without the items that are in another state.
 func (p part) onlyIn(state string) part {
+	return p.without(func(i record.Item) bool { return state != "" && i.State != state })
+}
+
+// without returns the part without some of its items.
+func (p part) without(isLeftOut func(record.Item) bool) part {
 	return part{p.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
 		items, next, err := p.list(ctx, after, limit)
-		return keepState(items, state), next, err
+		return slices.DeleteFunc(items, isLeftOut), next, err
 	}}
 }
 

@@ -4,10 +4,12 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/selection"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -81,25 +83,71 @@ func (i *Item) describeOldStep(step inspect.OldStep) {
 	i.Seen = selection.Vary(i.Seen, func(part string) string { return Mark(part, "old step") })
 }
 
-// checkUnread completes the items of the flows that have ended with unread signals. items are those of jobs.
-func (v *View) checkUnread(ctx context.Context, jobs []occurrence.Occurrence, items []Item) error {
-	var ended []occurrence.Occurrence
-	for _, o := range jobs {
-		if jobstep.IsFlow(o.Trigger) && HasEnded(o) {
-			ended = append(ended, o)
-		}
-	}
-	reader, canTell := v.Reader.(inspect.UnreadReader)
-	if !canTell || len(ended) == 0 {
+// addFlowNotes completes the items of flows with their [inspect.FlowNote]. items are those of jobs.
+func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, items []Item) error {
+	flows := slices.DeleteFunc(slices.Clone(jobs), func(o occurrence.Occurrence) bool { return !jobstep.IsFlow(o.Trigger) })
+	reader, canTell := v.Reader.(inspect.FlowNoteReader)
+	if !canTell || len(flows) == 0 {
 		return nil
 	}
-	counts, err := reader.CountUnread(ctx, ended)
+	notes, err := reader.ReadFlowNotes(ctx, flows)
 	for n, o := range jobs {
-		if count := counts[o.ID]; count > 0 {
-			items[n].DescribeUnread(count)
+		note := notes[o.ID]
+		if note.First != nil && o.DueAt.After(v.Now) {
+			items[n].describeFirst(*note.First, o)
+		}
+		items[n].describeWarning(note.Warning)
+		switch {
+		case note.Unread == 0:
+		case HasEnded(o):
+			items[n].DescribeUnread(note.Unread)
+		default:
+			items[n].describeOverlooked(note.Unread, note.Overlooked)
 		}
 	}
 	return err
+}
+
+// describeFirst corrects what the job of a flow suggests about a First. Its due time can be only that of a look at its sources, and
+// one without a signal or a child is stored as sleeping, although nothing but its time ends it.
+func (i *Item) describeFirst(first flowstore.Waiting, o occurrence.Occurrence) {
+	i.Due = first.Until
+	i.RemoveAction(Run)
+	i.Note = strings.TrimSpace(strings.TrimPrefix(i.Note, NoteOfWait(jobwait.Sleeping, o)))
+}
+
+// describeWarning does nothing for the zero value.
+func (i *Item) describeWarning(w flowstore.Warning) {
+	var clauses []string
+	if w.IsLarge {
+		clauses = append(clauses, "its round has reached four fifths of a limit")
+		i.AddNote(fmt.Sprintf("Its round has reached four fifths of a limit, which is %d steps, signals and children, or %d MiB.",
+			flowstore.MaxEntries, flowstore.MaxRoundBytes>>20))
+		i.AddNote("A flow is held at that limit, so let its code take its signals and call Continue earlier.")
+	}
+	if w.IsIdle {
+		clauses = append(clauses, "it continues again and again without waiting")
+		i.AddNote(fmt.Sprintf("It has called Continue at least %d times in a row without waiting or taking a signal.", flowstore.ManyIdleRounds))
+		i.AddNote("Each round repeats its effects, so check that its code passes on a new date or position.")
+	}
+	i.Warning = strings.Join(clauses, ", and ")
+}
+
+// describeOverlooked completes the item of a flow that goes on with unread signals of some names.
+func (i *Item) describeOverlooked(count int, names []string) {
+	const mostNamed = 3
+	var named []string
+	for _, name := range names[:min(len(names), mostNamed)] {
+		named = append(named, fmt.Sprintf("%.80q", name))
+	}
+	if len(names) > mostNamed {
+		named = append(named, "others")
+	}
+	i.Unread = count
+	i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), Dismiss)
+	i.Seen = selection.WithSignals(i.Seen, Mark(StateUnread, fmt.Sprintf("%d %q", count, names)))
+	i.AddNote(fmt.Sprintf("It has accepted %s for which a whole round has not waited (%s).", Plural(count, "signal"), strings.Join(named, ", ")))
+	i.AddNote("A later round can still take such signals. Dismissing deletes them, so deal with them by hand first.")
 }
 
 // DescribeUnread completes the item of a flow that has ended with unread signals.

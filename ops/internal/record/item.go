@@ -61,6 +61,7 @@ type Item struct {
 	IsDeadlocked bool
 	OldStep      OpenStep
 	Unread       int
+	Warning      string
 
 	IsOriginUnknown bool
 }
@@ -87,6 +88,7 @@ const (
 	StateRunning     = "running"
 	StateUnread      = "unread"
 	StateWaiting     = "waiting"
+	StateWarned      = "warned"
 )
 
 // StateErased is the state of a record after [Erase].

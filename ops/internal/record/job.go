@@ -123,7 +123,7 @@ func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 	if err := v.checkOldSteps(ctx, jobs, items); err != nil {
 		return nil, err
 	}
-	return items, v.checkUnread(ctx, jobs, items)
+	return items, v.addFlowNotes(ctx, jobs, items)
 }
 
 // findCompensating returns the ids of the unfinished jobs that compensate for some of these.

@@ -29,7 +29,7 @@ func (p plainReader) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 	if req.Wait == jobwait.RateLimited || req.Wait == jobwait.Ordered { // here such jobs are "due"
 		return page, Unsupported(p.db, "a list of the jobs in the state "+string(req.Wait))
 	}
-	if req.Held || req.Deadlocked || req.Unread { // status doesn't count them either
+	if req.Held || req.Deadlocked || req.List != "" { // status doesn't count them either
 		return page, nil
 	}
 	placeOf := func(scope countersign.Scope) string { return string(TriggerSubject(scope, "")) }

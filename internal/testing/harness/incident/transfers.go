@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
@@ -19,6 +20,7 @@ var (
 	transferFlow = flow.Define[string, string]("transfer", flow.Options{})
 	billFlow     = flow.Define[string, string]("bill", flow.Options{})
 	invoiceFlow  = flow.Define[string, string]("invoice", flow.Options{Attempts: 1})
+	renewalFlow  = flow.Define[int, string]("renewal", flow.Options{})
 	billItem     = flow.NewSignal[string]("item")
 )
 
@@ -46,6 +48,7 @@ func NewFlowTrouble(db *memory.Store) *FlowTrouble {
 	invoiceFlow.Handle(worker, func(f *flow.Run, _ string) (string, error) {
 		return flow.Step(f, "charge", func(context.Context, string) (string, error) { return "", errors.New("the connection was reset") })
 	})
+	renewalFlow.Handle(worker, func(f *flow.Run, round int) (string, error) { return renewalFlow.Continue(f, round+1) })
 	return &FlowTrouble{db: db, worker: worker}
 }
 
@@ -77,6 +80,20 @@ func (f *FlowTrouble) LeaveUnread(t testing.TB, ids ...string) {
 		}
 	}
 	f.Work(t)
+}
+
+// Spin adds a renewal that continues without waiting, until it has a warning. It overlooks as many signals as it is told.
+func (f *FlowTrouble) Spin(t testing.TB, id string, signals int, advance func(time.Duration)) {
+	t.Helper()
+	ref, err := renewalFlow.Start(t.Context(), f.db, 1, &occurrence.RecordOptions{ID: id})
+	require.NoError(t, err)
+	for range signals {
+		require.NoError(t, billItem.Send(t.Context(), f.db, ref, Secret))
+	}
+	for range flowstore.ManyIdleRounds {
+		advance(flowstore.ShortestIdleRound)
+		f.Work(t)
+	}
 }
 
 // HoldInvoices adds two invoices that are held at their step charge, and lets 25 hours pass. The step of may is that old, and the one

@@ -25,6 +25,7 @@ import (
 //     begun and have no parent, so nothing leads back to them.
 //  2. For each child, it reads the parent, and the parent's step, which says whether the child is awaited.
 //  3. It repeats both for the flows that it has found, and then looks for cycles among all of them.
+//  4. It takes the flows out of the cycles that wait in a First which something else can end: see deadlocks_first.go.
 //
 // The reads share no snapshot. But each of these waits lasts until its flow ends or is cancelled, so a cycle that is found has existed.
 
@@ -56,6 +57,7 @@ type waitNode struct {
 	waiters []*waitNode
 
 	awaitsChildren bool
+	canGoOn        bool // although it waits for a flow in a cycle
 
 	// These are for [cycleFinder].
 	index, lowest int
@@ -88,8 +90,12 @@ func findDeadlocks(ctx context.Context, db driver.Reader, scopes scopesByKey, su
 			return nil, err
 		}
 	}
+	cycles, err := g.findClosedCycles(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var all []deadlockedFlow
-	for _, cycle := range findCycles(g.nodes) {
+	for _, cycle := range cycles {
 		all = append(all, g.describe(cycle)...)
 	}
 	slices.SortFunc(all, func(a, b deadlockedFlow) int { return compareRecording(a.row, b.row) })
@@ -280,7 +286,10 @@ type cycleFinder struct {
 func findCycles(nodes map[jobqueue.JobKey]*waitNode) [][]*waitNode {
 	var f cycleFinder
 	for _, n := range nodes {
-		if n.index == 0 {
+		n.index = 0
+	}
+	for _, n := range nodes {
+		if n.index == 0 && !n.canGoOn {
 			f.visit(n)
 		}
 	}
@@ -295,7 +304,7 @@ func (f *cycleFinder) visit(n *waitNode) {
 	first := len(f.stack)
 	f.stack = append(f.stack, n)
 	for _, waiter := range n.waiters {
-		if waiter.index == 0 {
+		if waiter.index == 0 && !waiter.canGoOn {
 			f.visit(waiter)
 		}
 		if waiter.isOnStack {

@@ -2,6 +2,7 @@ package inspector
 
 import (
 	"context"
+	"math"
 	"slices"
 
 	"github.com/countersign/countersign"
@@ -15,10 +16,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var (
-	stepKeysOfJob = table.With(schema.EffectReceiptsOf, table.Show("event_store namespace occurrence effect"))
-	noteByKey     = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
-)
+var noteByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
 
 var _ inspect.DoubtReader = (*inspector)(nil)
 
@@ -39,19 +37,20 @@ func (in *inspector) ReadErrorsOfCalls(ctx context.Context, scopes []countersign
 	return in.readErrorsInNotes(ctx, notes)
 }
 
-// ReadDoubts implements [inspect.DoubtReader]. The results of steps can be large, so it reads the keys first.
+// ReadDoubts implements [inspect.DoubtReader]. The receipts after the notes can be large, so it reads the keys first.
 func (in *inspector) ReadDoubts(ctx context.Context, jobs []occurrence.ReadOccurrence) (map[string]string, error) {
-	steps := table.Find(stepKeysOfJob)
-	for _, job := range jobs {
-		steps.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(job.Scope), Occurrence: job.ID}})
+	starts := make([]receipt.Key, len(jobs))
+	for i, job := range jobs {
+		starts[i] = jobstep.Key(job.Scope, job.ID, jobstep.Call, "")
 	}
-	if err := in.db.Read(ctx, &steps.Read); err != nil {
+	calls, err := readNames(ctx, in.db, jobstep.Call, starts, math.MaxInt)
+	if err != nil {
 		return nil, err
 	}
 	var notes []receipt.Receipt
-	for step := range steps.Each {
-		if kind, _, _ := jobstep.Parse(step.Key.Effect); kind == jobstep.Call {
-			notes = append(notes, step)
+	for _, job := range jobs {
+		for _, name := range calls[job.ID] {
+			notes = append(notes, receipt.Receipt{Key: jobstep.Key(job.Scope, job.ID, jobstep.Call, name)})
 		}
 	}
 	return in.readErrorsInNotes(ctx, notes)

@@ -79,8 +79,8 @@ func (in *inspector) ListJobs(ctx context.Context, req inspect.ListJobs) (page o
 		return in.listHeld(ctx, req)
 	case req.Deadlocked:
 		return in.listDeadlocked(ctx, req)
-	case req.Unread:
-		return in.listUnread(ctx, req)
+	case req.List != "":
+		return in.listFlows(ctx, req)
 	case req.Wait != "":
 		return in.listByWait(ctx, req)
 	}

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -17,11 +17,15 @@ import (
 const (
 	// historiesAtOnce is how many histories one read has. Each can be long.
 	historiesAtOnce = 32
+	// historyBytesAtOnce is how large they can be together. Larger ones are read one by one.
+	historyBytesAtOnce = 8 << 20
 
 	// A count looks for old steps in so many of the oldest held or failing flows: of each trigger, and of all together.
 	mostCheckedOfTrigger = historiesAtOnce
 	mostChecked          = 8 * historiesAtOnce
 )
+
+var someHistories = table.With(receiptsAfter, table.MaxBytes(historyBytesAtOnce))
 
 var _ inspect.OldStepReader = (*inspector)(nil)
 
@@ -31,26 +35,47 @@ func (in *inspector) FindOldSteps(ctx context.Context, flows []occurrence.ReadOc
 }
 
 func findOldSteps(ctx context.Context, db driver.Reader, flows []occurrence.ReadOccurrence, now time.Time) (map[string]inspect.OldStep, error) {
-	found := map[string]inspect.OldStep{}
-	for some := range slices.Chunk(flows, historiesAtOnce) {
-		read := table.Find(schema.EffectReceiptsOf)
-		for _, flow := range some {
-			read.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(flow.Scope), Occurrence: flow.ID}})
+	rounds, err := readRounds(ctx, db, flows)
+	if err != nil {
+		return nil, err
+	}
+	var starts []receipt.Receipt
+	for _, flow := range flows {
+		if round := rounds[flow.ID]; now.Sub(round.BeganAt) > flowstore.KeyLifetime { // no step is older than its round
+			starts = append(starts, receipt.Receipt{Key: startOfRound(flow, round.Number)})
 		}
-		if err := db.Read(ctx, &read.Read); err != nil {
+	}
+	found := map[string]inspect.OldStep{}
+	for some := range slices.Chunk(starts, historiesAtOnce) {
+		together := table.Find(someHistories, some...)
+		if err := db.Read(ctx, &together.Read); err != nil {
 			return nil, err
 		}
-		histories := map[string][]receipt.Receipt{}
-		for r := range read.Each {
-			histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
+		if !together.Read.Cut() {
+			addOldSteps(found, together, now)
+			continue
 		}
-		for id, receipts := range histories {
-			if step, isOld := inspect.FindOldStep(receipts, now); isOld {
-				found[id] = step
+		for _, start := range some {
+			alone := table.Find(receiptsAfter, start)
+			if err := db.Read(ctx, &alone.Read); err != nil {
+				return nil, err
 			}
+			addOldSteps(found, alone, now)
 		}
 	}
 	return found, nil
+}
+
+func addOldSteps(found map[string]inspect.OldStep, read *table.Read[receipt.Receipt], now time.Time) {
+	histories := map[string][]receipt.Receipt{}
+	for r := range read.Each {
+		histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
+	}
+	for id, receipts := range histories {
+		if step, isOld := inspect.FindOldStep(receipts, now); isOld {
+			found[id] = step
+		}
+	}
 }
 
 // countOldSteps counts the held and failing flows that have an [inspect.OldStep]. It reads nothing unless one of them is old enough.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/receipt"
@@ -195,7 +196,8 @@ func (in *inspector) readPayloads(ctx context.Context, unread []schema.EffectRow
 func (in *inspector) ScanSteps(ctx context.Context, id string) (steps []receipt.Key, err error) {
 	err = table.EachPage(ctx, in.db, stepNamesAfter, receipt.Receipt{}, func(page *table.Read[receipt.Receipt]) error {
 		for row := range page.Each {
-			kind, name, _ := jobstep.Parse(row.Key.Effect)
+			kind, key, _ := jobstep.Parse(row.Key.Effect)
+			_, name := flowstore.ParseStepKey(key) // the number of a round is nobody's id
 			canHaveResult := kind == jobstep.Result || kind == jobstep.FlowStep
 			if canHaveResult && inspect.HasPart(name, id) && jobstep.IsStep(row.Key) {
 				steps = append(steps, row.Key)

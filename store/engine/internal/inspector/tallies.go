@@ -89,7 +89,7 @@ type tally struct {
 
 	deadlocked []string // the idempotency ids of such flows, the oldest first
 	oldSteps   int      // see [countOldSteps]
-	unread     int      // the flows that have ended with unread signals, up to mostUnread
+	listed     port.ListedFlows
 }
 
 // jobCounts come from one snapshot, unless they are cut.
@@ -167,7 +167,7 @@ func readTallies(ctx context.Context, db driver.Reader, scopes scopesByKey, trig
 	if err := countOldSteps(ctx, db, scopes, tallies, now); err != nil {
 		return nil, err
 	}
-	if err := countUnread(ctx, db, scopes, tallies); err != nil {
+	if err := countListed(ctx, db, scopes, tallies); err != nil {
 		return nil, err
 	}
 	if err := settleReasons(ctx, db, scopes, tallies, now); err != nil {
@@ -206,9 +206,7 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 		HoldReason: t.holdReason,
 		Deadlocked: t.deadlocked,
 		OldSteps:   t.oldSteps,
-
-		Unread:      t.unread,
-		IsUnreadCut: t.unread == mostUnread,
+		Listed:     t.listed,
 	}
 	d.RateLimitedRetries = min(t.limitedRetries, d.ByWait[jobwait.Retrying])
 	d.ByLimit = t.byLimit

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
@@ -21,14 +22,16 @@ var (
 	someResults  = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "", table.MaxBytes(mostAnswerBytes))
 )
 
+// kindsOfSteps are the kinds of receipts that are named after a step with a key.
+var kindsOfSteps = []jobstep.Kind{jobstep.Call, jobstep.FlowStep, jobstep.Result}
+
 // jobsOfPage is large because each page asks all triggers of all queues again.
 const jobsOfPage = 5_000
 
 const (
-	receiptsOfShortJob = 100    // that are read of each job at first
-	receiptsOfLongJob  = 30_000 // a flow has at most three for each step
-	mostLongJobs       = 20     // of one page, whose receipts are read again
-	mostNamesOfTrigger = 32     // that are tried for a step which has stored nothing
+	receiptsOfShortJob  = 100     // that are read of each job at first
+	mostStepsOfLongJobs = 200_000 // of each kind of receipts, in the other jobs of one page together
+	mostNamesOfTrigger  = 32      // that are tried for a step which has stored nothing
 )
 
 // A jobSearch looks for a token among jobs.
@@ -40,7 +43,24 @@ type jobSearch struct {
 	// A step that has only failed has given out its key, and has no receipt with its name. So the search ends with the names that the
 	// other jobs of each trigger have.
 	names      map[string][]string
-	unfinished []occurrence.Occurrence
+	unfinished []unfinishedJob
+}
+
+// An unfinishedJob can have a step that has stored nothing.
+type unfinishedJob struct {
+	occurrence.Occurrence     // only its id and its trigger
+	lastRound             int // the latest round of which a flow has stored a step; 0 unless it has continued
+}
+
+// keysOf returns the keys that some names of steps can have now. The current round may not have stored a step yet.
+func (j unfinishedJob) keysOf(names []string) (keys []string) {
+	if j.lastRound == 0 {
+		return names
+	}
+	for _, name := range names {
+		keys = append(keys, flowstore.StepKey(j.lastRound, name), flowstore.StepKey(j.lastRound+1, name))
+	}
+	return keys
 }
 
 // FindJobByToken implements [inspect.TokenFinder].
@@ -56,7 +76,7 @@ func (in *inspector) FindJobByToken(ctx context.Context, scopes []countersign.Sc
 		}
 	}
 	for _, o := range s.unfinished {
-		if s.hasKey(o, s.names[o.Trigger]) {
+		if s.hasKey(o.Occurrence, o.keysOf(s.names[o.Trigger])) {
 			return []countersign.Subject{subjectOfJob(o.ID)}, nil
 		}
 	}
@@ -158,24 +178,53 @@ func (s *jobSearch) readSteps(ctx context.Context, jobs []occurrence.Occurrence)
 	if err != nil {
 		return nil, err
 	}
-	long := slices.DeleteFunc(slices.Clone(jobs), func(o occurrence.Occurrence) bool { return len(keys[o.ID]) < receiptsOfShortJob })
-	more, err := s.readReceiptKeys(ctx, long[:min(len(long), mostLongJobs)], receiptsOfLongJob)
-	if err != nil {
-		return nil, err
-	}
 	steps := map[string][]stepName{}
-	for id, effects := range keys {
-		if all, isLong := more[id]; isLong {
-			effects = all
+	var long []occurrence.Occurrence
+	for _, o := range jobs {
+		if len(keys[o.ID]) == receiptsOfShortJob {
+			long = append(long, o)
+			continue
 		}
-		for _, effect := range effects {
-			kind, name, _ := jobstep.Parse(effect)
-			if kind == jobstep.Result || kind == jobstep.Call || kind == jobstep.FlowStep {
+		for _, effect := range keys[o.ID] {
+			if kind, name, _ := jobstep.Parse(effect); slices.Contains(kindsOfSteps, kind) {
+				steps[o.ID] = append(steps[o.ID], stepName{name: name, isCall: kind == jobstep.Call})
+			}
+		}
+	}
+	return steps, s.addStepsOfLongJobs(ctx, long, steps)
+}
+
+// addStepsOfLongJobs reads only the steps of some jobs. Of a flow, it reads those of the current and the previous round.
+func (s *jobSearch) addStepsOfLongJobs(ctx context.Context, jobs []occurrence.Occurrence, steps map[string][]stepName) error {
+	starts := map[jobstep.Kind][]receipt.Key{}
+	var flows []occurrence.ReadOccurrence
+	for _, o := range jobs {
+		starts[jobstep.Call] = append(starts[jobstep.Call], jobstep.Key(o.Scope, o.ID, jobstep.Call, ""))
+		if jobstep.IsFlow(o.Trigger) {
+			flows = append(flows, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
+		} else {
+			starts[jobstep.Result] = append(starts[jobstep.Result], jobstep.Key(o.Scope, o.ID, jobstep.Result, ""))
+		}
+	}
+	rounds, err := readRounds(ctx, s.db, flows)
+	if err != nil {
+		return err
+	}
+	for _, flow := range flows {
+		starts[jobstep.FlowStep] = append(starts[jobstep.FlowStep], startOfRound(flow, rounds[flow.ID].Number-1))
+	}
+	for _, kind := range kindsOfSteps {
+		byJob, err := readNames(ctx, s.db, kind, starts[kind], mostStepsOfLongJobs)
+		if err != nil {
+			return err
+		}
+		for id, names := range byJob {
+			for _, name := range names {
 				steps[id] = append(steps[id], stepName{name: name, isCall: kind == jobstep.Call})
 			}
 		}
 	}
-	return steps, nil
+	return nil
 }
 
 func (s *jobSearch) readReceiptKeys(ctx context.Context, jobs []occurrence.Occurrence, limit int) (map[string][]string, error) {
@@ -199,24 +248,29 @@ func (s *jobSearch) readReceiptKeys(ctx context.Context, jobs []occurrence.Occur
 
 func (s *jobSearch) findKey(jobs []occurrence.Occurrence, steps map[string][]stepName) []countersign.Subject {
 	for _, o := range jobs {
+		job := unfinishedJob{Occurrence: occurrence.Occurrence{ID: o.ID, Trigger: o.Trigger}}
 		var names, calls []string
 		for _, step := range steps[o.ID] {
 			names = append(names, step.name)
 			if step.isCall {
 				calls = append(calls, step.name)
 			}
-			if known := s.names[o.Trigger]; len(known) < mostNamesOfTrigger && !slices.Contains(known, step.name) {
-				s.names[o.Trigger] = append(known, step.name)
+			round, name := flowstore.ParseStepKey(step.name)
+			if round > 1 || name == flowstore.ContinuedName {
+				job.lastRound = max(job.lastRound, round)
+			}
+			if known := s.names[o.Trigger]; len(known) < mostNamesOfTrigger && !slices.Contains(known, name) {
+				s.names[o.Trigger] = append(known, name)
 			}
 		}
 		if at := s.indexOfKey(o, calls); at >= 0 {
 			return subjectsOfCall(o.ID, calls[at])
 		}
-		if s.hasKey(o, append(names, quotedIn(o.LastError+" "+o.WaitsFor)...)) {
+		if s.hasKey(o, append(names, job.keysOf(quotedIn(o.LastError+" "+o.WaitsFor))...)) {
 			return []countersign.Subject{subjectOfJob(o.ID)}
 		}
 		if o.State != occurrence.Completed {
-			s.unfinished = append(s.unfinished, occurrence.Occurrence{ID: o.ID, Trigger: o.Trigger})
+			s.unfinished = append(s.unfinished, job)
 		}
 	}
 	return nil

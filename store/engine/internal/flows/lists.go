@@ -18,42 +18,61 @@ import (
 
 var (
 	entriesAfter = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence", "effect")
-	listedJob    = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id ended_at"))
+	listedJob    = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id ended_at acts"))
 )
 
-// UnreadOf names the flows of a trigger whose jobs have greater numbers than After.
-type UnreadOf struct {
+// A ListRange is the part of a list with the flows of a trigger whose jobs have greater numbers than After.
+type ListRange struct {
+	List    flowstore.List
 	Scope   countersign.Scope
 	Queue   int64
 	Trigger string
 	After   uint64
 }
 
-// Unread is a flow with unread signals.
-type Unread struct {
-	Scope   countersign.Scope
-	Job     schema.OccurrenceRow // with the columns queue_key, number, trigger_id, phase, idempotency_id and ended_at
-	Signals int
+// Listed is a flow in a list.
+type Listed struct {
+	List  flowstore.List
+	Scope countersign.Scope
+	Job   schema.OccurrenceRow // with the columns queue_key, number, trigger_id, phase, idempotency_id, ended_at and acts
+
+	Signals int               // in the list of flows with unread signals
+	Warning flowstore.Warning // in the list of warnings
 }
 
-// A listing is the progress of [ListUnread] in one trigger.
+// A listing is the progress of [ReadLists] in one range.
 type listing struct {
-	UnreadOf
-	found []Unread
+	ListRange
+	found []Listed
 }
 
 // after returns the look-up for the next entries.
 func (l *listing) after() receipt.Receipt {
-	return receipt.Receipt{Key: flowstore.ListOfUnread.Key(l.Scope, l.Trigger, l.After+1, "")}
+	return receipt.Receipt{Key: l.List.Key(l.Scope, l.Trigger, l.After+1, "")}
 }
 
-// ListUnread returns the flows with unread signals that are neither dismissed nor pruned. It returns the first limit of
-// each trigger, in the order of their numbers. It reads no other flows, and nothing for triggers that are not those of flows.
-func ListUnread(ctx context.Context, db driver.Reader, triggers []UnreadOf, limit int) ([]Unread, error) {
+// add adds the flow of an entry, unless an older release has left the entry behind. Verify reports a damaged one.
+func (l *listing) add(entry receipt.Receipt, job schema.OccurrenceRow) {
+	flow := Listed{List: l.List, Scope: l.Scope, Job: job}
+	switch {
+	case l.List == flowstore.ListOfUnread && job.Phase < schema.Pruned:
+		content, _ := flowstore.DecodeUnreadEntry(entry)
+		flow.Signals = content.Signals
+	case l.List == flowstore.ListOfWarnings && slices.Contains(jobqueue.Unfinished, job.Phase):
+		flow.Warning, _ = flowstore.DecodeAs[flowstore.Warning](entry)
+	default:
+		return
+	}
+	l.found = append(l.found, flow)
+}
+
+// ReadLists returns the first limit flows of each range, in the order of their numbers. All ranges share their reads. It reads no
+// other flows, and nothing for triggers that are not those of flows.
+func ReadLists(ctx context.Context, db driver.Reader, ranges []ListRange, limit int) ([]Listed, error) {
 	var listings []*listing
-	for _, t := range triggers {
-		if jobstep.IsFlow(t.Trigger) {
-			listings = append(listings, &listing{UnreadOf: t})
+	for _, r := range ranges {
+		if jobstep.IsFlow(r.Trigger) {
+			listings = append(listings, &listing{ListRange: r})
 		}
 	}
 	for some := range slices.Chunk(listings, table.PageRows) {
@@ -64,7 +83,7 @@ func ListUnread(ctx context.Context, db driver.Reader, triggers []UnreadOf, limi
 			}
 		}
 	}
-	var all []Unread
+	var all []Listed
 	for _, l := range listings {
 		all = append(all, l.found...)
 	}
@@ -105,10 +124,8 @@ func readEntries(ctx context.Context, db driver.Reader, listings []*listing, lim
 		counts[l]++
 		l.After = max(l.After, number)
 		row, exists := rows[jobqueue.JobKey{Queue: l.Queue, Number: number}]
-		isStale := !exists || row.Phase > schema.Pruned || row.ToItem(l.Scope).ID != job
-		if !isStale && len(l.found) < limit {
-			content, _ := flowstore.DecodeUnreadEntry(entry) // Verify reports a damaged one
-			l.found = append(l.found, Unread{Scope: l.Scope, Job: row, Signals: content.Signals})
+		if exists && row.ToItem(l.Scope).ID == job && len(l.found) < limit {
+			l.add(entry, row)
 		}
 	}
 	for _, l := range listings {
@@ -119,7 +136,7 @@ func readEntries(ctx context.Context, db driver.Reader, listings []*listing, lim
 	return unfinished, nil
 }
 
-// rangeOf returns what the keys of all entries of a trigger have in common.
+// rangeOf returns what the keys of all entries of a list and a trigger have in common.
 func rangeOf(entry receipt.Receipt) receipt.Key {
 	return receipt.Key{Namespace: entry.Key.Namespace, Occurrence: entry.Key.Occurrence}
 }
@@ -133,11 +150,11 @@ func (s *flowStore) ListUnread(ctx context.Context, scope countersign.Scope) ([]
 	if err != nil {
 		return nil, err
 	}
-	triggers := make([]UnreadOf, len(view.Triggers))
+	ranges := make([]ListRange, len(view.Triggers))
 	for i, t := range view.Triggers {
-		triggers[i] = UnreadOf{Scope: view.Scopes[t.Queue], Queue: t.Queue, Trigger: t.Trigger}
+		ranges[i] = ListRange{List: flowstore.ListOfUnread, Scope: view.Scopes[t.Queue], Queue: t.Queue, Trigger: t.Trigger}
 	}
-	found, err := ListUnread(ctx, s.handle.DB, triggers, math.MaxInt)
+	found, err := ReadLists(ctx, s.handle.DB, ranges, math.MaxInt)
 	var all []flowstore.Unread
 	for _, u := range found {
 		name, _ := jobstep.FlowName(u.Job.Trigger)
