@@ -36,7 +36,8 @@ var deeds = map[Action]string{
 	Found: "confirmed that it has happened", Absent: "confirmed that it has not happened", GiveUp: "gave it up",
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
 	Replay: "marked it for replay", Withdraw: "withdrew its replay",
-	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
+	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", Signal: "sent it a signal",
+	limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
 }
 
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.

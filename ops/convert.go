@@ -40,7 +40,7 @@ func publicItems(items []record.Item) []Item { return convertAll(items, publicIt
 func publicItem(i record.Item) Item {
 	return Item{
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
-		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
+		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown, IsDuplicate: i.IsDuplicate,
 		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: OpenStep(i.OldStep), Unread: i.Unread, Warning: i.Warning,
 		Actions: convertAll(i.Actions, func(a record.Action) Action { return Action(a) }),
@@ -50,7 +50,7 @@ func publicItem(i record.Item) Item {
 func privateItem(i Item) record.Item {
 	return record.Item{
 		Subject: i.Subject, Title: i.Title, State: i.State, Since: i.Since, Error: i.Error, Note: i.Note, Seen: i.Seen,
-		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown,
+		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown, IsDuplicate: i.IsDuplicate,
 		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: record.OpenStep(i.OldStep), Unread: i.Unread, Warning: i.Warning,
 		Actions: convertAll(i.Actions, func(a Action) record.Action { return record.Action(a) }),
@@ -60,13 +60,14 @@ func privateItem(i Item) record.Item {
 func privateDecision(d Decision) decision.Decision {
 	return decision.Decision{
 		Action: record.Action(d.Action), Subject: d.Subject, Operator: d.Operator, Reason: d.Reason, Seen: d.Seen,
-		Evidence: d.Evidence, DryRun: d.DryRun, Step: d.Step, Result: d.Result, Failure: d.Failure,
+		Evidence: d.Evidence, DryRun: d.DryRun, Step: d.Step, Result: d.Result, Failure: d.Failure, Round: d.Round,
+		Signal: d.Signal, Value: d.Value, SignalID: d.SignalID,
 	}
 }
 
 func publicStory(s story.Story) Story {
 	return Story{
-		Items: publicItems(s.Items), Earlier: s.Earlier, Unknown: s.Unknown, Verdict: Verdict(s.Verdict), IsCut: s.IsCut,
+		Items: publicItems(s.Items), Earlier: s.Earlier, Unknown: s.Unknown, Verdict: Verdict(s.Verdict), IsCut: s.IsCut, AwaitedSignals: s.AwaitedSignals,
 		Entries:   convertAll(s.Entries, func(e story.Entry) Entry { return Entry(e) }),
 		OpenSteps: convertAll(s.OpenSteps, func(step record.OpenStep) OpenStep { return OpenStep(step) }),
 		Flows:     convertAll(s.Flows, publicProgress),
@@ -77,6 +78,8 @@ func publicProgress(p story.FlowProgress) FlowProgress {
 	publicStep := func(s story.FlowStep) FlowStep { return FlowStep(s) }
 	return FlowProgress{
 		Subject: p.Subject, WaitsFor: p.WaitsFor, Earlier: p.Earlier,
+		Round: p.Round, BeganAt: p.BeganAt, Input: p.Input, Status: p.Status, StatusAt: p.StatusAt, IsOvertaken: p.IsOvertaken,
+		Previous: convertAll(p.Previous, publicStep), OlderChildren: convertAll(p.OlderChildren, publicStep), Older: p.Older,
 		Steps: convertAll(p.Steps, publicStep), Children: convertAll(p.Children, publicStep), Undos: convertAll(p.Undos, publicStep),
 		Signals: convertAll(p.Signals, func(s story.FlowSignal) FlowSignal { return FlowSignal(s) }),
 	}

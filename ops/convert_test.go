@@ -31,7 +31,7 @@ func TestPrivateConstantsHaveThePublicValues(t *testing.T) {
 	actions := map[Action]record.Action{
 		Retry: record.Retry, Skip: record.Skip, Cancel: record.Cancel, Found: record.Found, Absent: record.Absent, GiveUp: record.GiveUp,
 		Pause: record.Pause, Resume: record.Resume, Close: record.Close, Erase: record.Erase, Run: record.Run,
-		Undo: record.Undo, Abort: record.Abort, GiveOutcome: record.GiveOutcome, Dismiss: record.Dismiss, Keep: record.Keep,
+		Undo: record.Undo, Abort: record.Abort, GiveOutcome: record.GiveOutcome, Dismiss: record.Dismiss, Signal: record.Signal, Keep: record.Keep,
 	}
 	for public, private := range actions {
 		assert.EqualValues(t, public, private)

@@ -31,6 +31,14 @@ type Decision struct {
 	Step    string
 	Result  string // as JSON
 	Failure string // the name that flow.NewError has got, so that errors.Is finds it in the handler
+	Round   int    // that of the [OpenStep]. The outcome is refused if the flow is in another round. 0 is whatever round it is in
+
+	// These are for [Signal]. The store does not know the type of a signal, so a value that does not fit holds the flow when it takes it.
+	Signal string // the name that flow.NewSignal has got
+	Value  string // as JSON, of at most 1 MiB. It is not in the audit log
+	// SignalID is optional. If the flow has got this signal with the id before, nothing is sent and there is no error, even if the flow
+	// has changed or ended since: see [Item].IsDuplicate. [DoAll] requires it for several flows.
+	SignalID string
 }
 
 // Do carries out a decision, and returns how the record is after that. If the store refuses it, the error matches

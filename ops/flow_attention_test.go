@@ -148,7 +148,7 @@ func TestEachOfferOfARetryWarnsOfAnOldStep(t *testing.T) {
 	require.NoError(t, err)
 	listed := listAll(t, s.db, ops.Filter{})
 	for _, i := range []ops.Item{story.Items[0], dry, found[0], listed[0]} {
-		assert.Equal(t, ops.OpenStep{Name: "ship"}, i.OldStep)
+		assert.Equal(t, ops.OpenStep{Name: "ship", Round: 1}, i.OldStep)
 		assert.Contains(t, i.Note, warning)
 		assert.Contains(t, i.Actions, ops.GiveOutcome)
 	}
@@ -182,7 +182,7 @@ func TestOnlyAStepWithAKeyCanBeOld(t *testing.T) {
 		return "", errDeclined
 	})
 	want := map[countersign.Subject]ops.OpenStep{
-		s.start("reads"): {}, s.start("sleeps"): {}, s.start("polls"): {Name: "ask"}, s.start("undoes"): {Name: "charge", IsUndo: true},
+		s.start("reads"): {}, s.start("sleeps"): {}, s.start("polls"): {Name: "ask", Round: 1}, s.start("undoes"): {Name: "charge", IsUndo: true, Round: 1},
 	}
 	s.Advance(48 * time.Hour)
 	s.work()

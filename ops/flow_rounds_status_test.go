@@ -246,7 +246,7 @@ func TestOldStepsAreFoundInLaterAndInLargeRounds(t *testing.T) {
 	assert.Zero(t, s.status("checkout").OldSteps, "only the flows are old")
 	s.Advance(25 * time.Hour)
 	assert.Equal(t, 2, s.status("checkout").OldSteps)
-	assert.Equal(t, ops.OpenStep{Name: "ship"}, listAll(t, s.db, ops.Filter{})[1].OldStep)
+	assert.Equal(t, ops.OpenStep{Name: "ship", Round: 3}, listAll(t, s.db, ops.Filter{})[1].OldStep)
 }
 
 func TestSearchKnowsTheRoundsOfALongFlow(t *testing.T) {

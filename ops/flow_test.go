@@ -290,7 +290,7 @@ func TestStoryOfManyChildrenKeepsTheHeldOneInView(t *testing.T) {
 func TestFlowIsUndoneOrAbortedButNotCancelled(t *testing.T) {
 	s := newFlowShop(t, byInput)
 	first, second := s.start("a"), s.start("b")
-	assert.Equal(t, []ops.Action{ops.GiveOutcome, ops.Undo, ops.Abort}, s.item(first).Actions)
+	assert.Equal(t, []ops.Action{ops.GiveOutcome, ops.Signal, ops.Undo, ops.Abort}, s.item(first).Actions)
 	require.ErrorIs(t, s.do(first, ops.Decision{Action: ops.Cancel}), countersign.ErrRefused)
 	outcome, err := ops.DoAll(t.Context(), s.db, decide(ops.Cancel), listAll(t, s.db, ops.Filter{State: "waiting"}), nil)
 	require.NoError(t, err)
@@ -349,14 +349,14 @@ func TestOperatorGivesAStepItsOutcome(t *testing.T) {
 	t.Run("a result, after mistakes", func(t *testing.T) {
 		s := newFlowShop(t, byInput)
 		subject := s.start("stuck")
-		assert.Equal(t, []ops.OpenStep{{Name: "ship"}}, show(t, s.db, subject).OpenSteps)
+		assert.Equal(t, []ops.OpenStep{{Name: "ship", Round: 1}}, show(t, s.db, subject).OpenSteps)
 		for _, d := range []ops.Decision{{Result: "1"}, {Step: "ship"}, {Step: "ship", Result: "label"}, {Step: "ship", Result: "1", Failure: "x"}, {Step: "charge", Result: "1"}, {Step: "charge"}, {Step: "none", Result: "1"}} {
 			d.Action = ops.GiveOutcome
 			require.ErrorIs(t, s.do(subject, d), countersign.ErrRefused, d)
 		}
 		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: `"dry"`, DryRun: true}))
 		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: "7"}))
-		assert.Equal(t, []ops.OpenStep{{Name: "ship"}}, show(t, s.db, subject).OpenSteps, "7 is no string")
+		assert.Equal(t, []ops.OpenStep{{Name: "ship", Round: 1}}, show(t, s.db, subject).OpenSteps, "7 is no string")
 		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "ship", Result: `"label"`}))
 		s.requireResult("stuck", "label")
 		assert.Contains(t, stages(show(t, s.db, subject)), "act outcome")
@@ -377,7 +377,7 @@ func TestOperatorGivesAStepItsOutcome(t *testing.T) {
 		parent := s.start("parent")
 		assert.Empty(t, show(t, s.db, parent).OpenSteps)
 		require.NoError(t, s.do(listAll(t, s.db, ops.Filter{})[0].Subject, ops.Decision{Action: ops.Abort}))
-		assert.Equal(t, []ops.OpenStep{{Name: "photo"}}, show(t, s.db, parent).OpenSteps)
+		assert.Equal(t, []ops.OpenStep{{Name: "photo", Round: 1}}, show(t, s.db, parent).OpenSteps)
 		require.NoError(t, s.do(parent, ops.Decision{Action: ops.GiveOutcome, Step: "photo", Result: `"by hand"`}))
 		s.requireResult("parent", "by hand")
 	})
@@ -387,7 +387,7 @@ func TestOperatorGivesAStepItsOutcome(t *testing.T) {
 			return "", errDeclined
 		})
 		subject := s.start("42")
-		assert.Equal(t, []ops.OpenStep{{Name: "charge", IsUndo: true}}, show(t, s.db, subject).OpenSteps)
+		assert.Equal(t, []ops.OpenStep{{Name: "charge", IsUndo: true, Round: 1}}, show(t, s.db, subject).OpenSteps)
 		require.ErrorIs(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "charge", Result: "1"}), countersign.ErrRefused)
 		require.NoError(t, s.do(subject, ops.Decision{Action: ops.GiveOutcome, Step: "charge"}))
 		assert.Equal(t, "failed", s.item(subject).State)

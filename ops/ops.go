@@ -29,7 +29,8 @@ const (
 	Undo        Action = "undo"    // cancel a flow: it undoes its steps, and then ends
 	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
 	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
-	Dismiss     Action = "dismiss" // say that the unread signals of a flow that has ended are dealt with. They stay in its history
+	Dismiss     Action = "dismiss" // say that a flow's unread signals are dealt with. If the flow has not ended, that deletes them
+	Signal      Action = "signal"  // send a signal to a flow: see Decision.Signal
 
 	Keep     Action = "keep"     // say that a record which an erasure has listed is somebody else's: only for [DecideErasure]
 	Replay   Action = "replay"   // mark the dead letters of a delivery, so that ack.Once handles them again: see [ReplayError]
@@ -51,6 +52,9 @@ type Item struct {
 	// handler of a message, or the OperationScope of a delivery.
 	Name   string `json:"name,omitzero"`
 	Tenant string `json:"tenant,omitzero"` // the namespace of a job, a trigger, a schedule, a partition or an outbox message
+
+	// IsDuplicate is only set by [Do]. It says that the flow had the signal with this [Decision].SignalID already, so nothing was sent.
+	IsDuplicate bool `json:"duplicate,omitzero"`
 
 	// IsOriginUnknown is true for an outbox message that was stored by a release which kept neither its tenant nor its cause.
 	IsOriginUnknown bool `json:"origin_unknown,omitzero"`

@@ -14,7 +14,8 @@ type ShowOptions struct {
 	Payloads bool // return payloads, answers and responses, which can have personal data
 
 	// Limit is of entries: the last ones. 0 is 200, and a negative one is no limit. A limit above 1,000 also lets Show look at more
-	// messages and effects of an owner, at the causes of more outbox messages, and at more of the audit log.
+	// messages and effects of an owner, at the causes of more outbox messages, and at more of the audit log. It then has all that
+	// is stored of a flow's ended rounds.
 	Limit int
 }
 
@@ -25,7 +26,8 @@ type Story struct {
 	Earlier int      `json:"earlier,omitzero"` // entries before these that were left out
 	Unknown []string `json:"unknown,omitzero"` // what the store can't know, in sentences
 
-	OpenSteps []OpenStep `json:"open_steps,omitempty"` // if the record itself is a flow
+	OpenSteps      []OpenStep `json:"open_steps,omitempty"`      // if the record itself is a flow
+	AwaitedSignals []string   `json:"awaited_signals,omitempty"` // the names for which that flow waits now: see [Signal]
 
 	Verdict Verdict        `json:"verdict,omitzero"` // zero for a job kind or a schedule
 	Flows   []FlowProgress `json:"flows,omitempty"`  // of the first three flows among the items
@@ -71,7 +73,7 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 // cancelled before its time, and a child whose end its parent has waited for don't decide for others: the text only mentions them.
 type Verdict struct {
 	// State is, from the worst to the best: "in_doubt", "held", "deadlocked", "quarantined", "parked", "failing", "paused", "unread",
-	// "retrying", "failed", "running", "waiting", "unknown", "cancelled", "erased" or "done".
+	// "warned", "retrying", "failed", "running", "waiting", "unknown", "cancelled", "erased" or "done".
 	State string `json:"state"`
 	Text  string `json:"text"` // it never quotes an error or a payload
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"os/user"
-	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -49,7 +48,10 @@ func act(a ops.Action) func(ctx context.Context, c *call) (refused bool, err err
 }
 
 func (c *call) decision(a ops.Action) ops.Decision {
-	return ops.Decision{Action: a, Operator: c.operator, Reason: c.reason, Evidence: c.evidence, DryRun: c.dryRun, Step: c.step, Result: c.result, Failure: c.failure}
+	return ops.Decision{
+		Action: a, Operator: c.operator, Reason: c.reason, Evidence: c.evidence, DryRun: c.dryRun,
+		Step: c.step, Round: c.round, Result: c.result, Failure: c.failure, Signal: c.signalName, Value: c.signalValue, SignalID: c.signalID,
+	}
 }
 
 // actOnEach carries out an action for the records that the arguments name.
@@ -94,14 +96,22 @@ func (c *call) printDone(a ops.Action, i ops.Item) error {
 		}{i, c.dryRun})
 	}
 	state := cmp.Or(i.State, "done")
-	if slices.Contains(i.Actions, ops.Abort) { // the flow has not ended
+	if isUnfinishedFlow(i) {
 		state = cmp.Or(flowEffects[a], state)
 	}
-	if a == ops.Dismiss {
+	switch {
+	case a == ops.Signal:
+		state = "given the signal"
+	case a == ops.Dismiss && isUnfinishedFlow(i):
+		state = "dismissed, and its overlooked signals deleted"
+	case a == ops.Dismiss:
 		state = "dismissed"
 	}
 	text := "is now " + state
-	if c.dryRun {
+	switch {
+	case i.IsDuplicate:
+		text = "has got the signal with this id before; nothing was changed"
+	case c.dryRun:
 		text = "would be " + state + "; nothing was changed"
 	}
 	fmt.Fprintln(c.out, clean(fmt.Sprintf("%s %s", i.Subject, text)))

@@ -105,6 +105,20 @@ func (p preview) remarks() []string {
 	return remarks
 }
 
+// warningOfDeletion says from how many flows the action deletes signals, or is empty.
+func (p preview) warningOfDeletion(a ops.Action) string {
+	n := 0
+	for _, i := range p.Items {
+		if a == ops.Dismiss && isUnfinishedFlow(i) && isOffered(i, a) {
+			n++
+		}
+	}
+	if n == 0 {
+		return ""
+	}
+	return "dismissing deletes the overlooked signals of " + count(n, "unfinished flow") + " for good"
+}
+
 // readPreview reads all records of a filter before any is touched, so that none can come again.
 func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (preview, error) {
 	p := preview{DryRun: true, Items: []ops.Item{}, Tally: selection.NewTally(string(a), string(f.State))}
@@ -167,6 +181,9 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 			c.note(remark)
 		}
 	}
+	if warning := p.warningOfDeletion(a); warning != "" {
+		c.note(warning)
+	}
 	progress := c.progress()
 	outcome, err := ops.DoAll(ctx, c.db, c.decision(a), p.Items, func(o ops.Outcome) {
 		progress.print("%d of %d", o.Done+len(o.Changed)+len(o.Refused), o.Total)
@@ -194,7 +211,7 @@ func reasonAgainst(i ops.Item, a ops.Action) string {
 	case i.Flow == "" && (a == ops.Undo || a == ops.Abort || a == ops.GiveOutcome || a == ops.Dismiss):
 		return "it is not a flow"
 	case a == ops.Dismiss:
-		return "it has not ended with unread signals, or they are dismissed"
+		return "it has no unread signals, or they are dismissed"
 	}
 	return cmp.Or(i.Note, "it is "+i.State)
 }
@@ -226,6 +243,9 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 		if !isOffered(i, a) {
 			fmt.Fprintln(c.out, clean(fmt.Sprintf("not %s: %s", i.Subject, reasonAgainst(i, a))))
 		}
+	}
+	if warning := p.warningOfDeletion(a); warning != "" {
+		fmt.Fprintln(c.out, warning)
 	}
 	if triesAgain(a) {
 		c.printOldSteps(p.Items)

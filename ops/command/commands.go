@@ -65,6 +65,7 @@ var commands = []command{
 		own: (*call).isRecord, min: 1, most: 1, run: printStory, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.BoolVar(&o.payload, "payload", false, "print payloads and answers, which can have personal data")
+			f.BoolVar(&o.whole, "whole", false, "like -payload, but also print long ones in full")
 			f.IntVar(&o.limit, "limit", 200, "of what has happened, print the last so many")
 		},
 	},
@@ -99,6 +100,7 @@ var commands = []command{
 		name: "outcome", args: "SUBJECT", about: "Give a step of a flow its result or its error, or say that its undo was done by hand.", example: `-step ship -result '{"id":"L7"}' -reason "shipped by hand" job/8f0c`,
 		access: Write, own: (*call).isRecord, min: 1, most: 1, run: giveOutcome, flags: givingOutcome,
 	},
+	signalCommand,
 	dismissCommand,
 	replayCommand,
 	withdrawCommand,

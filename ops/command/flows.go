@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strconv"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errorgroup"
@@ -36,7 +37,7 @@ const (
 )
 
 var dismissCommand = command{
-	name: "dismiss", args: "SUBJECT...", about: "Say that the signals which flows have left unread are dealt with. They stay in the histories.", example: `-reason "refunded by hand" job/8f0c`,
+	name: "dismiss", args: "SUBJECT...", about: "Say that the signals which flows have left unread are dealt with. A flow that has ended keeps them. From one that goes on, they are deleted.", example: `-reason "refunded by hand" job/8f0c`,
 	access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Dismiss), flags: selecting,
 }
 
@@ -48,7 +49,8 @@ func cancelling(o *options, f *flag.FlagSet) {
 func givingOutcome(o *options, f *flag.FlagSet) {
 	selecting(o, f)
 	f.StringVar(&o.step, "step", "", "the `name` of the step, as show prints it")
-	f.StringVar(&o.result, "result", "", "the step has had its effect, and this `JSON` is its result")
+	f.IntVar(&o.round, "round", 0, "do nothing unless the flow is in the round with this `number`, as show prints it")
+	f.StringVar(&o.result, "result", "", "the step has had its effect, and this `JSON` is its result; - reads it from the standard input")
 	f.StringVar(&o.failure, "error", "", "it has had none, and fails with the error that flow.NewError has declared with this `name`")
 	f.BoolVar(&o.done, "done", false, "the undo of the step was done by hand")
 }
@@ -69,6 +71,9 @@ func giveOutcome(ctx context.Context, c *call) (bool, error) {
 		return false, c.misused("one of -result, -error and -done must be there")
 	case c.failure == placeholderError:
 		return false, c.misused("-error must be the name of a declared error")
+	}
+	if err := c.readValue(&c.result, "result"); err != nil {
+		return false, err
 	}
 	return act(ops.GiveOutcome)(ctx, c)
 }
@@ -96,15 +101,22 @@ var flowEffects = map[ops.Action]string{
 	ops.GiveOutcome: "given the outcome, and a worker goes on with it",
 }
 
+// isUnfinishedFlow relies on the one action that each such flow offers.
+func isUnfinishedFlow(i ops.Item) bool { return slices.Contains(i.Actions, ops.Abort) }
+
 // printOutcomeCommands prints the commands that give the open steps of a flow their outcomes.
 func (c *call) printOutcomeCommands(flow countersign.Subject, open []ops.OpenStep) {
 	for _, s := range open[:min(len(open), mostStepsShown)] {
 		suggest := func(meaning string, flags ...string) {
-			args := slices.Concat([]string{"-step", s.Name}, flags, []string{"-reason", placeholderReason, string(flow)})
+			args := slices.Concat([]string{"-step", s.Name}, flags, []string{"-round", strconv.Itoa(s.Round), "-reason", placeholderReason, string(flow)})
 			fmt.Fprintf(c.out, "   %s:\n     %s\n", clean(fmt.Sprintf(meaning, s.Name)), c.line("outcome", args...))
 		}
 		if s.IsUndo {
 			suggest("if you have undone step %q by hand", "-done")
+			continue
+		}
+		if s.NeedsError {
+			suggest("to end the wait in step %q with a declared error", "-error", placeholderError)
 			continue
 		}
 		suggest("to give step %q its result", "-result", placeholderResult)

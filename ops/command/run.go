@@ -46,8 +46,9 @@ type options struct {
 	step             string
 	result, failure  string
 	done             bool
+	round            int
 	withoutUndo      bool
-	payload          bool
+	payload, whole   bool
 	keys, keysTables string
 	replace          bool
 	shard, backfill  bool
@@ -70,6 +71,7 @@ type options struct {
 	actsOptions
 	eraseOptions
 	limitsOptions
+	signalOptions
 }
 
 // A call is one run of a command.
@@ -89,7 +91,7 @@ type call struct {
 }
 
 // Run is [Main] for tests, and for a program that has other commands too. args are the arguments after the program's name. Only import
-// reads in. When ctx ends, the command stops. The backend is closed before Run returns.
+// reads in, and signal and outcome for the value "-". When ctx ends, the command stops. The backend is closed before Run returns.
 //
 // The exit code is 0 if all is well, 1 if status or verify has found a problem or something was refused, and 2 after an error.
 func Run(ctx context.Context, p Program, args []string, in io.Reader, out, errs io.Writer) (exitCode int) {

@@ -15,6 +15,7 @@ import (
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
+	c.payload = c.payload || c.whole
 	s, err := c.storyToShow(ctx, c.args[0])
 	if err != nil {
 		return false, err
@@ -34,10 +35,18 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 		c.printState(i)
 		switch {
 		case n == 0:
+			c.printSignalCommands(i, s.AwaitedSignals)
 			c.printCommands(i, s.OpenSteps)
-		case i.Error != "" || i.State == "paused" || i.IsDeadlocked || i.Unread > 0 || slices.Contains(i.Actions, ops.Found):
+		case i.Error != "" || i.State == "paused" || i.IsDeadlocked || i.Unread > 0 || i.Warning != "" || slices.Contains(i.Actions, ops.Found):
 			c.printCommands(i, nil)
 		}
+	}
+	flows := s.Flows
+	if len(flows) > 0 && flows[0].Subject == s.Items[0].Subject && flows[0].Round > 1 { // the story of a long flow opens on its round
+		if err := c.printFlow(numbers[flows[0].Subject], flows[0]); err != nil {
+			return false, err
+		}
+		flows = flows[1:]
 	}
 	fmt.Fprintln(c.out)
 	if s.Earlier > 0 {
@@ -50,14 +59,14 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 			detail = strings.TrimPrefix(detail+": "+firstLine(e.Error), ": ")
 		}
 		if len(e.Payload) > 0 {
-			detail = strings.TrimSpace(detail + " " + string(e.Payload))
+			detail = strings.TrimSpace(detail + " " + c.valueText(e.Payload))
 		}
 		t.row(e.At.UTC().Format("2006-01-02 15:04:05.000"), cmp.Or(numbers[e.Subject], string(e.Subject)), e.What, e.By, detail)
 	}
 	if err := t.Flush(); err != nil {
 		return false, err
 	}
-	for _, f := range s.Flows {
+	for _, f := range flows {
 		if err := c.printFlow(numbers[f.Subject], f); err != nil {
 			return false, err
 		}
@@ -81,10 +90,8 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 		found, locateErr := ops.Locate(ctx, c.db, arg, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true, Limit: c.limit}})
 		if locateErr == nil && len(found.Stories) == 1 && (err != nil || found.Stories[0].Items[0].Subject == subject) {
 			story := found.Stories[0]
-			for n := range story.Entries {
-				if !c.payload {
-					story.Entries[n].Payload = nil
-				}
+			if !c.payload {
+				removePayloads(story)
 			}
 			return story, nil
 		}
@@ -93,6 +100,26 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 		return ops.Story{}, err
 	}
 	return ops.Show(ctx, c.db, subject, o)
+}
+
+func removePayloads(s ops.Story) {
+	for n := range s.Entries {
+		s.Entries[n].Payload = nil
+	}
+	for n := range s.Flows {
+		s.Flows[n].Input = nil
+		s.Flows[n].Status = nil
+	}
+}
+
+// maxValueBytes is how much of each payload show prints without -whole.
+const maxValueBytes = 2_000
+
+func (c *call) valueText(value []byte) string {
+	if c.whole || len(value) <= maxValueBytes {
+		return string(value)
+	}
+	return fmt.Sprintf("%s… (%d bytes: see -whole)", strings.ToValidUTF8(string(value[:maxValueBytes]), ""), len(value))
 }
 
 // printState prints how a record is, with its error and its note.
@@ -120,6 +147,7 @@ func (c *call) printState(i ops.Item) {
 func (c *call) printCommands(i ops.Item, open []ops.OpenStep) {
 	for _, a := range i.Actions {
 		switch {
+		case a == ops.Signal: // only a story knows the names: see [call.printSignalCommands]
 		case a != ops.GiveOutcome:
 			fmt.Fprintf(c.out, "   %s:\n     %s\n", meaningOf(i, a), c.suggest(i, a))
 		case open != nil:
@@ -148,6 +176,8 @@ func meaningOf(i ops.Item, a ops.Action) string {
 		return "to send it now"
 	case triesAgain(a) && i.OldStep.Name != "":
 		return meanings[a] + ", which can repeat the effect of its step"
+	case a == ops.Dismiss && isUnfinishedFlow(i):
+		return "to delete its overlooked signals for good, once you have dealt with them"
 	case a == ops.Run && i.Wait == string(jobwait.Sleeping):
 		return "to end its sleep now, which can't be taken back"
 	}

@@ -1,7 +1,10 @@
 package command
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -11,10 +14,19 @@ import (
 // printFlow prints the steps, children, undos and signals of a flow. number is that of its record in the story.
 func (c *call) printFlow(number string, f ops.FlowProgress) error {
 	heading := "The flow (record " + number + ")"
+	if f.Round > 1 {
+		heading += fmt.Sprintf(", in round %d since %s,", f.Round, f.BeganAt.UTC().Format(time.RFC3339))
+	}
 	if f.WaitsFor != "" {
 		heading += " waits for " + f.WaitsFor
 	}
-	fmt.Fprintf(c.out, "\n%s:\n", clean(heading))
+	fmt.Fprintf(c.out, "\n%s:\n", clean(strings.TrimSuffix(heading, ",")))
+	if f.Round > 1 {
+		c.printValue("input", f.Input)
+	}
+	if !f.StatusAt.IsZero() {
+		c.printValue("status, set at "+f.StatusAt.UTC().Format(time.RFC3339), f.Status)
+	}
 	if f.Earlier > 0 {
 		fmt.Fprintf(c.out, "%d earlier steps and signals are left out: see -limit\n", f.Earlier)
 	}
@@ -28,18 +40,59 @@ func (c *call) printFlow(number string, f ops.FlowProgress) error {
 	printSteps("child", f.Children)
 	printSteps("undo", f.Undos)
 	for _, s := range f.Signals {
-		switch {
-		case s.TakenBy != "":
-			t.row("signal", s.Name, "", "taken", "by step "+s.TakenBy)
-		case s.DismissedBy != "":
-			t.row("signal", s.Name, "", stateUnread, "dismissed by "+s.DismissedBy)
-		case s.IsUnread:
-			t.row("signal", s.Name, "", stateUnread, "")
-		default:
-			t.row("signal", s.Name, "", "not_taken", "")
+		state, detail := describeSignal(s)
+		t.row("signal", s.Name, "", state, detail)
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	return c.printEndedRounds(f)
+}
+
+// printValue prints a line for a value, which is empty without -payload.
+func (c *call) printValue(label string, value []byte) {
+	fmt.Fprintf(c.out, "%s: %s\n", label, clean(cmp.Or(c.valueText(value), "see -payload")))
+}
+
+func (c *call) printEndedRounds(f ops.FlowProgress) error {
+	if len(f.Previous)+len(f.OlderChildren) == 0 {
+		return nil
+	}
+	fmt.Fprintln(c.out, "\nIts previous round, and the children of older ones:")
+	if f.Older > 0 {
+		fmt.Fprintf(c.out, "%d earlier steps are left out: see -limit -1\n", f.Older)
+	}
+	t := c.table("ROUND", "NAME", "KIND", "STATE", "RECORD", "DETAIL")
+	for _, s := range slices.Concat(f.OlderChildren, f.Previous) {
+		var child string
+		if s.Kind == "child" { // it need not be among the records above
+			child = fmt.Sprintf("%.16s", s.Link)
 		}
+		t.row(strconv.Itoa(s.Round), s.Name, s.Kind, s.State, child, detailOf(s))
 	}
 	return t.Flush()
+}
+
+func describeSignal(s ops.FlowSignal) (state, detail string) {
+	switch {
+	case s.TakenBy != "":
+		state = "taken"
+		detail = "by step " + s.TakenBy
+	case s.DismissedBy != "":
+		state = stateUnread
+		detail = "dismissed by " + s.DismissedBy
+	case s.IsUnread:
+		state = stateUnread
+	default:
+		state = "not_taken"
+	}
+	if s.IsCarriedOver {
+		detail += ", carried over"
+	}
+	if s.IsOverlooked {
+		detail += ", overlooked for a whole round"
+	}
+	return state, strings.TrimPrefix(detail, ", ")
 }
 
 func detailOf(s ops.FlowStep) string {
@@ -50,6 +103,7 @@ func detailOf(s ops.FlowStep) string {
 		}
 	}
 	add(s.Of != "", s.Of)
+	add(s.Winner != "", "won by "+s.Winner)
 	add(s.Detail != "", s.Detail)
 	add(!s.Until.IsZero(), "until "+s.Until.UTC().Format(time.RFC3339))
 	add(s.Attempts > 0 && !s.MoreAttempts, fmt.Sprint("failed attempts: ", s.Attempts))

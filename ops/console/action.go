@@ -14,27 +14,33 @@ import (
 
 // An actionPage is the data of action.html: the preview of an action on one record.
 type actionPage struct {
-	Verb          verb
-	Record        record
-	Cause         *record
-	Call          string // how the other system knows the call
-	IsOffered     bool
-	NeedsEvidence bool
-	Warning       string    // about an old step
-	OutcomeURL    string    // of the action that avoids its risk
-	OpenSteps     openSteps // only for an outcome
-	Seen          string
-	FormURL       string
-	Form          decisionForm
-	First         []ops.Act // of another operator, if that is why the action is not possible
+	Verb           verb
+	Record         record
+	Cause          *record
+	Call           string // how the other system knows the call
+	IsOffered      bool
+	NeedsEvidence  bool
+	Warning        string    // about an old step
+	OutcomeURL     string    // of the action that avoids its risk
+	OpenSteps      openSteps // only for an outcome
+	Round          int       // of those steps
+	NeedsSignal    bool
+	AwaitedSignals []string
+	Seen           string
+	FormURL        string
+	Form           decisionForm
+	First          []ops.Act // of another operator, if that is why the action is not possible
 }
 
 // A decisionForm is what an operator has typed.
 type decisionForm struct {
 	Reason, Evidence string
 	Outcome          outcomeForm
+	Signal           signalForm
 	Objection        string // why it was not accepted
 }
+
+const objectionOfChange = "Nothing was done, because the record has changed since you looked at it. This is how it is now."
 
 // actionOf returns the action of a request with its words, and whether the console offers it.
 func actionOf(r *request) (ops.Action, verb, bool) {
@@ -48,6 +54,9 @@ func decisionFormOf(r *request, action ops.Action) decisionForm {
 	form := decisionForm{Reason: strings.TrimSpace(r.PostForm.Get("reason")), Evidence: strings.TrimSpace(r.PostForm.Get("evidence"))}
 	if action == ops.GiveOutcome {
 		form.Outcome = outcomeFormOf(r)
+	}
+	if action == ops.Signal {
+		form.Signal = signalFormOf(r)
 	}
 	text, isMalformed := malformedInput(countersign.CheckText("reason", form.Reason, audit.MaxReasonBytes))
 	switch {
@@ -80,6 +89,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 		return response{}, err
 	}
 	item := story.Items[0]
+	v = v.forFlow(action, story)
 	if action == ops.Run && item.Wait == string(jobwait.Sleeping) {
 		v.Consequence = "Its sleep ends at once, and its next step runs early. " + v.Consequence
 		v.IsFinal = true
@@ -95,6 +105,12 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	}
 	if action == ops.GiveOutcome {
 		data.OpenSteps = story.OpenSteps
+		data.Round = data.OpenSteps.round()
+	}
+	if action == ops.Signal {
+		data.NeedsSignal = true
+		data.AwaitedSignals = story.AwaitedSignals
+		data.Form.Signal = form.Signal.withDefaults(story.AwaitedSignals)
 	}
 	if i := slices.IndexFunc(story.Items, func(other ops.Item) bool { return other.Subject == item.Cause }); i >= 0 {
 		data.Cause = new(r.record(story.Items[i]))
@@ -102,6 +118,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	data.Call = callOf(story, item.Subject)
 	if status == http.StatusBadRequest { // the operator has decided about the record as it was, and only corrects the form
 		data.Seen = r.PostForm.Get("seen")
+		data.Round = cmp.Or(form.Outcome.Round, data.Round)
 		data.FormURL = extend(actionLink(item.Subject, action), "known", r.query.Get("known"))
 	}
 	if status == http.StatusConflict || !data.IsOffered {
@@ -121,6 +138,9 @@ func doAction(r *request) (response, error) {
 		return actionResponse(r, http.StatusBadRequest, form)
 	}
 	item := ops.Item{Subject: countersign.Subject(r.query.Get("subject")), Seen: r.PostForm.Get("seen")}
+	if action == ops.Signal {
+		return sendSignal(r, form, item)
+	}
 	outcome, err := r.store.do(r.Context(), form.Outcome.addTo(ops.Decision{Action: action, Reason: form.Reason, Evidence: form.Evidence}), item)
 	text, isMalformed := malformedInput(err)
 	switch {
@@ -137,7 +157,7 @@ func doAction(r *request) (response, error) {
 	case len(outcome.Refused) > 0:
 		form.Objection = "Nothing was done. " + cmp.Or(outcome.Refused[0].Error, "The store has refused it.")
 	default:
-		form.Objection = "Nothing was done, because the record has changed since you looked at it. This is how it is now."
+		form.Objection = objectionOfChange
 	}
 	return actionResponse(r, http.StatusConflict, form)
 }

@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"errors"
 	"log/slog"
 	"net/http"
 	"net/url"
@@ -21,7 +22,8 @@ type Operator struct {
 	// Name is what the audit log records. It is required: see [countersign.CheckIdentity].
 	Name string
 
-	// MayAct lets the operator retry, run, cancel, undo, skip, pause, resume, replay and resolve, and give a step its outcome.
+	// MayAct lets the operator retry, run, cancel, undo, skip, pause, resume, replay and resolve, give a step its outcome, and send and
+	// dismiss signals.
 	MayAct bool
 
 	// MaySeePayloads shows payloads, answers, responses and the results and signals of steps. It also shows the errors of your handlers,
@@ -110,6 +112,8 @@ type route struct {
 
 	// refuse returns an error if the operator lacks the right for the whole route. It is nil if every operator may use it.
 	refuse func(Operator) error
+
+	maxForm int64 // 0 is maxFormBytes
 }
 
 func needsMayAct(o Operator) error {
@@ -127,7 +131,7 @@ var routes = map[string]route{
 	"audit":        {get: showAudit},
 	"processes":    {get: showProcesses},
 	"storage":      {get: showStorage},
-	"action":       {get: previewAction, post: doAction, refuse: needsMayAct},
+	"action":       {get: previewAction, post: doAction, refuse: needsMayAct, maxForm: maxValueFormBytes},
 	"bulk":         {get: previewBulk, post: doBulk, refuse: needsMayAct},
 	"erase":        eraseRoute,
 	"limits":       limitsRoute,
@@ -183,8 +187,12 @@ func dispatch(w http.ResponseWriter, r *request) (response, error) {
 	case !isSameOrigin(r.Request):
 		return response{}, errOtherOrigin
 	}
-	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
-	if r.ParseForm() != nil {
+	r.Body = http.MaxBytesReader(w, r.Body, cmp.Or(page.maxForm, maxFormBytes))
+	err := r.ParseForm()
+	if _, isTooLarge := errors.AsType[*http.MaxBytesError](err); isTooLarge && page.maxForm > 0 {
+		return response{}, errLargeValue
+	}
+	if err != nil {
 		return response{}, errBadForm
 	}
 	return page.post(r)

@@ -6,10 +6,14 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
 // maxFormBytes is also the default limit of nginx.
 const maxFormBytes = 1 << 20
+
+// maxValueFormBytes has room for the largest result or signal. A browser sends up to three bytes for each of its bytes.
+const maxValueFormBytes = 3*flowstore.MaxValueBytes + 64<<10
 
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
 	"form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'"

@@ -2,6 +2,7 @@ package console
 
 import (
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/countersign/countersign/ops"
@@ -15,10 +16,14 @@ const (
 )
 
 // An outcomeForm is what an operator has typed for [ops.GiveOutcome].
-type outcomeForm struct{ Step, Kind, Value string }
+type outcomeForm struct {
+	Step, Kind, Value string
+	Round             int // that the form was made for
+}
 
 func outcomeFormOf(r *request) outcomeForm {
-	return outcomeForm{Step: r.PostForm.Get("step"), Kind: r.PostForm.Get("outcome"), Value: strings.TrimSpace(r.PostForm.Get("value"))}
+	round, _ := strconv.Atoi(r.PostForm.Get("round")) // the form of an older release has none
+	return outcomeForm{Round: round, Step: r.PostForm.Get("step"), Kind: r.PostForm.Get("outcome"), Value: strings.TrimSpace(r.PostForm.Get("value"))}
 }
 
 // isComplete keeps an empty field from meaning that an undo was done.
@@ -30,6 +35,7 @@ func (f outcomeForm) isComplete() bool {
 // addTo returns the decision with the outcome.
 func (f outcomeForm) addTo(d ops.Decision) ops.Decision {
 	d.Step = f.Step
+	d.Round = f.Round
 	switch f.Kind {
 	case outcomeResult:
 		d.Result = f.Value
@@ -45,6 +51,19 @@ type openSteps []ops.OpenStep
 // HasUndo reports whether one of them is an undo.
 func (o openSteps) HasUndo() bool {
 	return slices.ContainsFunc(o, func(s ops.OpenStep) bool { return s.IsUndo })
+}
+
+// TakesResult reports whether one of them can get a result.
+func (o openSteps) TakesResult() bool {
+	return slices.ContainsFunc(o, func(s ops.OpenStep) bool { return !s.IsUndo && !s.NeedsError })
+}
+
+// round returns the round that all of them are in, or 0 if there are none.
+func (o openSteps) round() int {
+	if len(o) == 0 {
+		return 0
+	}
+	return o[0].Round
 }
 
 // HasStep reports whether one of them is no undo.

@@ -53,6 +53,10 @@ var (
 		Hints:   []string{"If you have used one, a proxy is in the way. Let it pass on the header Host, or set X-Forwarded-Host, or use HTTPS."},
 		Buttons: toOverview,
 	}
+	errLargeValue = &problem{
+		status: http.StatusBadRequest, Icon: "alert", Title: "The form is too large",
+		Text: "Nothing was changed. A result or a signal can have 1 MiB at most.", Buttons: toOverview,
+	}
 	errBadForm = &problem{
 		status: http.StatusBadRequest, Icon: "alert", Title: "The form can't be read",
 		Text: "Nothing was changed. Go back, load the page again, and send it once more.", Buttons: toOverview,

@@ -63,10 +63,22 @@ type timelineRow struct {
 	IsNewRecord bool // the row before is about another one
 	Linked      *record
 	Delay       time.Duration // since the entry before
-	Summary     string        // of the payload, in one line
-	Text        string        // of the payload
-	IsCut       bool
+	Value       value         // its payload
 	Graph       graph
+}
+
+// A value is the data of the template "value". It is zero if there is none, or if the operator may not see it.
+type value struct {
+	Summary string // in one line
+	Text    string
+	IsCut   bool
+	Bytes   int
+}
+
+func valueOf(payload []byte) value {
+	v := value{Summary: strings.Join(strings.Fields(shorten(string(payload), maxSummaryBytes)), " "), Bytes: len(payload)}
+	v.Text, v.IsCut = formatPayload(payload)
+	return v
 }
 
 func showStory(r *request) (response, error) {
@@ -169,8 +181,7 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record) []tim
 		if linked := known(e.Link); linked.URL != "" {
 			row.Linked = &linked
 		}
-		row.Summary = strings.Join(strings.Fields(shorten(string(e.Payload), maxSummaryBytes)), " ")
-		row.Text, row.IsCut = formatPayload(e.Payload)
+		row.Value = valueOf(e.Payload)
 		switch {
 		case e.Planned && (last == nil || !last.Planned):
 			rows = append(rows, timelineRow{Divider: "Not yet happened", IsNow: true})

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -51,7 +52,12 @@ var verbs = map[ops.Action]verb{
 	},
 	ops.Dismiss: {
 		Label: "Dismiss", Confirm: "Dismiss", BulkLabel: "Dismiss all", Done: "Dismissed", IsFinal: true,
-		Consequence: "The flow no longer needs attention. Nothing reads its unread signals, so deal with them by hand first. They stay in its story.",
+		Consequence: "The flow no longer needs attention. Nothing reads its unread signals, so deal with them by hand first. " +
+			"A flow that has ended keeps them in its story. From a flow that goes on, the overlooked signals are deleted for good.",
+	},
+	ops.Signal: {
+		Label: "Send signal", Confirm: "Send the signal", Done: "Signal sent", IsFinal: true,
+		Consequence: "The flow gets the signal as if your application had sent it, and keeps it until it waits for that name. A value that does not fit the signal's type holds the flow.",
 	},
 	ops.Replay: {
 		Label: "Replay", Confirm: "Replay", BulkLabel: "Replay all", Done: "Marked for replay", isRemedy: true,
@@ -92,6 +98,20 @@ var verbs = map[ops.Action]verb{
 var sendNow = verb{
 	Label: "Send now", Confirm: "Send now", BulkLabel: "Send all now", Done: "Made due", isRemedy: true,
 	Consequence: "The delay after its last failure ends. A relay sends it at once, and then the messages that wait behind it.",
+}
+
+// forFlow returns the words for an action on one flow, where they depend on how far that has come.
+func (v verb) forFlow(action ops.Action, story ops.Story) verb {
+	isUnfinished := slices.Contains(story.Items[0].Actions, ops.Abort)
+	isInLaterRound := len(story.Flows) > 0 && story.Flows[0].Subject == story.Items[0].Subject && story.Flows[0].Round > 1
+	switch {
+	case action == ops.Dismiss && isUnfinished:
+		v.Confirm = "Delete the signals"
+		v.Consequence = "The signals for which a whole round has not waited are deleted for good, and the flow goes on without them. Its story shows them until then, so deal with them by hand first."
+	case action == ops.Undo && isInLaterRound:
+		v.Consequence += " Only its current round is undone."
+	}
+	return v
 }
 
 // oldStepWarning follows the words for a step: see [ops.Item].OldStep.

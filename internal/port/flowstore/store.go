@@ -265,6 +265,7 @@ func (c Cancel) Check() error {
 type GiveOutcome struct {
 	Flow    Ref
 	Step    string  // its key, or its name in the current round
+	Round   int     // that the operator has seen, or 0. The key of a step of the first round does not say it
 	Outcome Outcome // with its operator
 	Reason  string
 }

@@ -14,6 +14,7 @@ import (
 // An OldStep is the Step that a flow would try next, if it was first sent so long ago that the other system may have forgotten its key.
 type OldStep struct {
 	Name   string // for an undo, that of its step
+	Round  int
 	IsUndo bool
 	SentAt time.Time
 }
@@ -40,7 +41,7 @@ func FindOldStep(receipts []receipt.Receipt, now time.Time) (_ OldStep, found bo
 	}
 	for _, s := range h.Steps {
 		if s.MayKeyBeForgotten(now) && !IsLeftBehind(h.Head, s, last) {
-			return OldStep{Name: cmp.Or(undoes[s.Name], s.Name), IsUndo: flowstore.IsUndo(s.Name), SentAt: s.FirstSentAt()}, true
+			return OldStep{Name: cmp.Or(undoes[s.Name], s.Name), Round: s.Round, IsUndo: flowstore.IsUndo(s.Name), SentAt: s.FirstSentAt()}, true
 		}
 	}
 	return OldStep{}, false

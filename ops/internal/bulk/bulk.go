@@ -92,7 +92,7 @@ func explainsItself(action record.Action, i record.Item) bool {
 	if action == record.Replay || action == record.Withdraw {
 		return record.KindOf(i.Subject) == countersign.DeliverySubject
 	}
-	return action == record.GiveOutcome || action == record.Dismiss
+	return action == record.GiveOutcome || action == record.Dismiss || action == record.Signal
 }
 
 // hasChanged reports whether a record is no longer what the operator has chosen.

@@ -25,7 +25,7 @@ type act func(ctx context.Context, v *record.View, d Decision, names []string) e
 var acts = map[string]map[record.Action]act{
 	countersign.JobSubject: {
 		record.Retry: settleJob, record.Cancel: settleJob, record.Run: runJob, record.Erase: eraseJob,
-		record.Undo: undoFlow, record.Abort: settleJob, record.GiveOutcome: giveOutcome, record.Dismiss: dismissSignals,
+		record.Undo: undoFlow, record.Abort: settleJob, record.GiveOutcome: giveOutcome, record.Dismiss: dismissSignals, record.Signal: sendSignal,
 	},
 	countersign.MessageSubject:   {record.Erase: eraseMessage},
 	countersign.EffectSubject:    {record.Retry: resolveEffect, record.Skip: resolveEffect, record.Run: sendNow, record.Erase: eraseEffect},

@@ -30,6 +30,10 @@ type Decision struct {
 	Step     string
 	Result   string
 	Failure  string
+	Round    int
+	Signal   string
+	Value    string
+	SignalID string
 }
 
 var (
@@ -47,7 +51,7 @@ func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
 	if err != nil {
 		return record.Item{}, err
 	}
-	if err := checkSeen(ctx, v, d); err != nil {
+	if err := checkSeen(ctx, v, d); err != nil && !isRepeatedSignal(ctx, v, d) {
 		return record.Item{}, err
 	}
 	if err := checkCancel(ctx, v, d); err != nil {
@@ -58,7 +62,8 @@ func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
 		return record.Item{}, err
 	}
 	var item record.Item
-	err = do(ctx, v, d, func(ctx context.Context, v *record.View) { item = readAfter(ctx, v, d) })
+	isDuplicate, err := do(ctx, v, d, func(ctx context.Context, v *record.View) { item = readAfter(ctx, v, d) })
+	item.IsDuplicate = isDuplicate
 	if err == nil && key.Key != "" {
 		err = v.Port.EraseLimitKeys(ctx, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{key}, Act: d.erasure(d.Subject)})
 	}
@@ -69,7 +74,10 @@ func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
 }
 
 // CarryOut is [Do] for a caller that has checked the record itself, and does not need it afterwards.
-func CarryOut(ctx context.Context, v *record.View, d Decision) error { return do(ctx, v, d, nil) }
+func CarryOut(ctx context.Context, v *record.View, d Decision) error {
+	_, err := do(ctx, v, d, nil)
+	return err
+}
 
 // Check returns what is wrong with a decision, whatever the state of its record.
 func (d Decision) Check() error {
@@ -92,7 +100,7 @@ func (d Decision) act() (act, []string, error) {
 	case d.Operator == reserved.Application: // its cancellations are not in the audit log
 		return nil, nil, &countersign.MalformedError{Field: "operator", Reason: "is reserved for the application's own code: use your name"}
 	}
-	return carryOut, names, d.checkOutcome()
+	return carryOut, names, cmp.Or(d.checkOutcome(), d.checkSignal())
 }
 
 // checkSeen refuses a decision about a job or an effect that has changed. The acts of the other kinds do that themselves. One that has
@@ -110,20 +118,25 @@ func checkSeen(ctx context.Context, v *record.View, d Decision) error {
 }
 
 // do carries out a decision, and then calls after, which can be nil. In a dry run, after still sees the change.
-func do(ctx context.Context, v *record.View, d Decision, after func(context.Context, *record.View)) error {
+func do(ctx context.Context, v *record.View, d Decision, after func(context.Context, *record.View)) (isDuplicate bool, _ error) {
 	carryOut, names, err := d.act()
 	if err != nil {
-		return err
+		return false, err
 	}
 	body := func(ctx context.Context, v *record.View) error {
 		err := carryOut(ctx, v, d, names)
+		isDuplicate = errors.Is(err, errDuplicate)
+		if isDuplicate {
+			err = nil
+		}
 		if err == nil && after != nil {
 			after(ctx, v)
 		}
 		return err
 	}
 	if !d.DryRun {
-		return body(ctx, v)
+		err = body(ctx, v)
+		return isDuplicate, err
 	}
 	err = store.Atomically(ctx, v.DB, func(ctx context.Context, tx store.Backend) error {
 		inTx, err := v.ViewWithin(ctx, tx)
@@ -133,9 +146,9 @@ func do(ctx context.Context, v *record.View, d Decision, after func(context.Cont
 		return cmp.Or(body(ctx, inTx), errDryRun)
 	})
 	if errors.Is(err, errDryRun) {
-		return nil
+		return isDuplicate, nil
 	}
-	return err
+	return false, err
 }
 
 // readAfter returns a record after a decision. If it can't be read, the decision is done all the same.
@@ -171,8 +184,10 @@ func (d Decision) CheckForAll(n int) error {
 		return &countersign.MalformedError{Field: "action", Reason: "needs the evidence of each delivery: decide about them one by one"}
 	case d.Action == record.Found && d.Evidence == "":
 		return errNoEvidence
+	case d.Action == record.Signal && n > 1 && d.SignalID == "":
+		return &countersign.MalformedError{Field: "signal's id", Reason: "is missing: without it, a repetition would send the signal to some of the flows twice"}
 	}
-	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), d.checkOutcome())
+	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), d.checkOutcome(), d.checkSignal())
 }
 
 // IsRefusal reports whether an error is about one record, so that others can still be done.

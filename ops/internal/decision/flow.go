@@ -85,7 +85,7 @@ func giveOutcome(ctx context.Context, v *record.View, d Decision, names []string
 	if f.job.State == occurrence.InProgress && f.job.LeaseUntil.After(v.Now) {
 		return &notOfferedError{d.Action, record.Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
 	}
-	req := flowstore.GiveOutcome{Flow: f.ref, Step: d.Step, Outcome: flowstore.Outcome{Operator: d.Operator}, Reason: d.Reason}
+	req := flowstore.GiveOutcome{Flow: f.ref, Step: d.Step, Round: d.Round, Outcome: flowstore.Outcome{Operator: d.Operator}, Reason: d.Reason}
 	switch {
 	case d.Result != "":
 		req.Outcome.Result = json.RawMessage(d.Result)
@@ -113,6 +113,10 @@ func (f reachedFlow) undoOrStep(ctx context.Context, step string) (string, error
 	return step, nil
 }
 
+const reasonNotJSON = "is not JSON: a text needs its quotes"
+
+func isJSON(text string) bool { return json.Valid([]byte(text)) }
+
 // checkOutcome returns what is wrong with the fields for [record.GiveOutcome], whatever the flow.
 func (d Decision) checkOutcome() error {
 	switch {
@@ -120,8 +124,12 @@ func (d Decision) checkOutcome() error {
 		return nil
 	case d.Result != "" && d.Failure != "":
 		return &countersign.MalformedError{Field: "outcome", Reason: "has both a result and an error"}
-	case d.Result != "" && !json.Valid([]byte(d.Result)):
-		return &countersign.MalformedError{Field: "result", Reason: "is not JSON: a text needs its quotes"}
+	case len(d.Result) > flowstore.MaxValueBytes:
+		return &countersign.LimitError{Field: "result", Unit: "bytes", Limit: flowstore.MaxValueBytes, Actual: int64(len(d.Result))}
+	case d.Result != "" && !isJSON(d.Result):
+		return &countersign.MalformedError{Field: "result", Reason: reasonNotJSON}
+	case d.Round < 0:
+		return &countersign.MalformedError{Field: "round", Reason: "is negative"}
 	}
 	if err := countersign.CheckText("error's name", d.Failure, jobstep.MaxNameBytes); err != nil {
 		return err

@@ -73,7 +73,7 @@ func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, 
 }
 
 func (i *Item) describeOldStep(step inspect.OldStep) {
-	i.OldStep = OpenStep{Name: step.Name, IsUndo: step.IsUndo}
+	i.OldStep = OpenStep{Name: step.Name, IsUndo: step.IsUndo, Round: step.Round}
 	i.AddNote(fmt.Sprintf("%s was first sent at %s, more than 24 hours ago, and %s.", i.OldStep.Capitalised(), FormatTime(step.SentAt), KeyWarning))
 	i.AddNote("Find out what the step has done, and give it its outcome instead.")
 	if !slices.Contains(i.Actions, GiveOutcome) {

@@ -32,6 +32,7 @@ const (
 	Abort       Action = "abort"
 	GiveOutcome Action = "outcome"
 	Dismiss     Action = "dismiss"
+	Signal      Action = "signal"
 	Keep        Action = "keep"
 	Replay      Action = "replay"
 	Withdraw    Action = "withdraw"
@@ -64,12 +65,15 @@ type Item struct {
 	Warning      string
 
 	IsOriginUnknown bool
+	IsDuplicate     bool
 }
 
 // An OpenStep is an ops.OpenStep.
 type OpenStep struct {
-	Name   string
-	IsUndo bool
+	Name       string
+	IsUndo     bool
+	Round      int
+	NeedsError bool
 }
 
 // The states of lists that are not those of another package.

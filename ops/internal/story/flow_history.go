@@ -20,7 +20,7 @@ type history struct {
 	now time.Time
 
 	undoes     map[string]string                // the names of the steps, by the stored names of their undos
-	children   map[string]occurrence.Occurrence // by the stored names of their steps; only those that were read
+	children   map[string]occurrence.Occurrence // by the keys of their steps; only those that were read
 	childItems map[string]record.Item           // of the same children
 	last       int                              // the position of the last step
 	lastEpoch  uint64                           // in which a step was written
@@ -43,20 +43,27 @@ func (h *history) nameOf(s flowstore.Step) string { return cmp.Or(h.undoes[s.Nam
 // childOf returns where the child is that a step has started.
 func (h *history) childOf(s flowstore.Step) occurrence.ReadOccurrence {
 	scope := h.job.Scope
-	return occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, jobstep.FlowTrigger(s.Of), jobstep.ChildID(h.job.ID, s.Name))}
+	return occurrence.ReadOccurrence{Scope: scope, ID: occurrence.ID(scope, jobstep.FlowTrigger(s.Of), jobstep.ChildID(h.job.ID, s.Key()))}
 }
 
 // Some results of [history.stateOf].
 const (
-	wordsInDoubt = "in doubt"
-	wordsLeft    = "left without an outcome"
-	wordsStuck   = "failed for good"
-	wordsAtLimit = "can get no signal and does not time out, because the flow is at its limit"
+	wordsInDoubt  = "in doubt"
+	wordsLeft     = "left without an outcome"
+	wordsTimedOut = "timed out"
+	wordsStuck    = "failed for good"
+	wordsAtLimit  = "can get no signal and does not time out, because the flow is at its limit"
 )
 
 // stateOf says in words how a step is. They have no colon, because the console finds the step's name before the last one.
 func (h *history) stateOf(s flowstore.Step) string {
 	switch {
+	case h.isEmptied(s):
+		return h.endOfChild(s)
+	case hasTimedOut(s):
+		return wordsTimedOut
+	case s.HasSucceeded() && s.Kind == flowstore.KindFirst && winnerOf(s) != flowstore.Source{}:
+		return "done, won by " + sourceInWords(winnerOf(s))
 	case s.HasSucceeded() && s.Outcome.Signal > 0:
 		return fmt.Sprint("done, with signal ", s.Outcome.Signal)
 	case s.HasSucceeded():
@@ -75,11 +82,11 @@ func (h *history) stateOf(s flowstore.Step) string {
 		return wordsLeft
 	case s.IsStuck && s.Retries == h.Retries:
 		return wordsStuck
-	case s.Kind == flowstore.KindAwait && h.isAtLimit():
+	case len(s.AwaitedSignals()) > 0 && h.isAtLimit():
 		return wordsAtLimit
 	case !s.Until.IsZero() && s.Kind != flowstore.KindStep:
 		return "waits until " + s.Until.UTC().Format(time.RFC3339)
-	case s.Kind == flowstore.KindAwait, s.Kind == flowstore.KindWait:
+	case s.Kind == flowstore.KindAwait, s.Kind == flowstore.KindWait, s.Kind == flowstore.KindFirst:
 		return "waits"
 	}
 	return "open"
@@ -89,7 +96,7 @@ func (h *history) stateOf(s flowstore.Step) string {
 func (h *history) isSleepOver(s flowstore.Step) bool {
 	isInterrupted := h.Cancel != nil || h.job.State == occurrence.Cancelled
 	switch {
-	case s.Position < h.last:
+	case h.hasRoundEnded(s), s.Position < h.last:
 		return true
 	case isInterrupted:
 		return false
@@ -97,27 +104,28 @@ func (h *history) isSleepOver(s flowstore.Step) bool {
 	return !h.now.Before(s.Until)
 }
 
-// isAtLimit reports whether the flow is held, and has as many steps and signals as it can have.
+// isAtLimit reports whether the flow is held, and its round takes no further signal.
 func (h *history) isAtLimit() bool {
-	return !h.job.HeldSince.IsZero() && h.last+len(h.Signals) >= flowstore.MaxEntries
+	size := h.Size(h.Round)
+	size.Entries = h.last + len(h.Signals)
+	return !h.job.HeldSince.IsZero() && size.IsFull()
 }
 
-func (h *history) isLeftBehind(s flowstore.Step) bool { return inspect.IsLeftBehind(h.Head, s, h.last) }
+func (h *history) isLeftBehind(s flowstore.Step) bool {
+	return h.hasRoundEnded(s) || inspect.IsLeftBehind(h.Head, s, h.last)
+}
 
-// unread returns the positions of the signals that a flow has ended without reading, also if they were dismissed.
+// unread returns the positions of the signals that a flow has overlooked, or has ended without reading, also if those were dismissed.
 func (h *history) unread() map[int]bool {
-	if !record.HasEnded(h.job) {
-		return nil
-	}
 	positions := map[int]bool{}
 	for _, s := range h.Unread() {
-		positions[s.Position] = true
+		positions[s.Position] = record.HasEnded(h.job) || h.Round.Overlooks(s)
 	}
 	return positions
 }
 
 func (h *history) stateOfChild(s flowstore.Step) string {
-	child, isKnown := h.children[s.Name]
+	child, isKnown := h.children[s.Key()]
 	switch {
 	case s.Child.IsLost:
 		return "ended without undoing"
@@ -138,7 +146,9 @@ func (h *history) openSteps() (open []record.OpenStep) {
 	}
 	for _, s := range h.Steps {
 		if h.isOpen(s) {
-			open = append(open, record.OpenStep{Name: h.nameOf(s), IsUndo: flowstore.IsUndo(s.Name)})
+			open = append(open, record.OpenStep{
+				Name: h.nameOf(s), IsUndo: flowstore.IsUndo(s.Name), Round: s.Round, NeedsError: s.Kind == flowstore.KindFirst && s.Misfit == 0,
+			})
 		}
 	}
 	return open[:min(len(open), maxItems)]
@@ -171,6 +181,9 @@ func (h *history) correctItem(i *record.Item) {
 		if h.isAborted() {
 			i.AddNote("It was ended at once, and its steps were not undone.")
 		}
+		if h.isOvertaken() && h.job.State == occurrence.Cancelled && h.End != nil {
+			i.AddNote("An irreversible step has overtaken its cancellation, so it has ended with its round, and nothing was undone.")
+		}
 		if unread := len(h.Unread()); unread > 0 && h.Dismissed == nil && i.Unread == 0 { // an older release has ended it, so no list has it
 			i.DescribeUnread(unread)
 			i.Seen = ""
@@ -181,7 +194,17 @@ func (h *history) correctItem(i *record.Item) {
 	if len(h.openSteps()) > 0 && h.job.State == occurrence.Waiting {
 		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.GiveOutcome)
 	}
+	if h.isGoingForward() && h.usesSignals() {
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.Signal)
+	}
+	if len(h.Overlooked()) > 0 && !slices.Contains(i.Actions, record.Dismiss) { // those that may be left unread are in no list, and can fill a round
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.Dismiss)
+	}
 	switch {
+	case h.isOvertaken():
+		i.AddNote("It was cancelled, but an irreversible step has succeeded. Nothing is undone, and it ends instead of beginning another round.")
+	case h.IsIrreversible && h.Round.IsLater():
+		i.AddNote("An irreversible step has succeeded, so it can't be cancelled until its next round has begun.")
 	case h.IsIrreversible:
 		i.AddNote("An irreversible step has succeeded, so it can't be undone.")
 	case h.Cancel != nil:

@@ -12,19 +12,31 @@ import (
 
 // The states of a [FlowStep] that no record has.
 const (
-	stepDone    = "done"
-	stepUndone  = "undone"
-	stepLeft    = "left"
-	stepRunning = "running"
+	stepDone     = "done"
+	stepUndone   = "undone"
+	stepLeft     = "left"
+	stepRunning  = "running"
+	stepTimedOut = "timed_out"
 )
 
-// progress returns the last steps and signals of a flow: at most limit of each.
-func (h *history) progress(limit int) FlowProgress {
-	steps := h.Steps[max(len(h.Steps)-limit, 0):]
-	signals := h.Signals[max(len(h.Signals)-limit, 0):]
+// progress returns the last steps and signals of a flow's round, at most limit of each, and some steps of ended rounds.
+func (h *history) progress(limit int, ended endedRounds, withPayloads bool) FlowProgress {
+	steps := lastOf(h.Steps, limit)
+	signals := lastOf(h.Signals, limit)
 	p := FlowProgress{
 		Subject: record.JobSubject(h.job.ID), WaitsFor: h.job.WaitsFor, Steps: []FlowStep{},
 		Earlier: len(h.Steps) - len(steps) + len(h.Signals) - len(signals),
+		Round:   h.Round.Number, BeganAt: h.Round.BeganAt, IsOvertaken: h.isOvertaken(),
+		Previous: h.describeSteps(ended.previous), OlderChildren: h.describeSteps(ended.olderChildren), Older: ended.leftOut,
+	}
+	if h.Status != nil {
+		p.StatusAt = h.Status.At
+	}
+	if withPayloads {
+		p.Input = h.Input
+	}
+	if withPayloads && h.Status != nil {
+		p.Status = h.Status.Value
 	}
 	isUndone := map[string]bool{}
 	for _, s := range h.Steps {
@@ -56,6 +68,8 @@ func (h *history) describeSignals(signals []flowstore.Signal) (described []FlowS
 	unread := h.unread()
 	for _, s := range signals {
 		signal := FlowSignal{Name: s.Name, At: s.At, TakenBy: takers[s.Position], IsUnread: unread[s.Position]}
+		signal.IsCarriedOver = s.Position <= h.Round.Signals
+		signal.IsOverlooked = signal.TakenBy == "" && !record.HasEnded(h.job) && h.Round.Overlooks(s)
 		if signal.IsUnread && h.Dismissed != nil {
 			signal.DismissedBy = h.Dismissed.Operator
 		}
@@ -75,18 +89,25 @@ func (h *history) takers() map[int]string {
 	return takers
 }
 
+func (h *history) describeSteps(steps []flowstore.Step) (described []FlowStep) {
+	for _, s := range steps {
+		described = append(described, h.describeStep(s))
+	}
+	return described
+}
+
 func (h *history) describeStep(s flowstore.Step) FlowStep {
 	e := h.entryOf(s)
 	failed, isExact := s.AllAttempts()
 	step := FlowStep{
-		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: s.Of, Attempts: failed, MoreAttempts: !isExact, By: e.By, Link: e.Link,
-		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible, IsClosing: s.IsClosing,
+		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: cmp.Or(s.Of, sourcesInWords(s.Sources)), Attempts: failed, MoreAttempts: !isExact, By: e.By, Link: e.Link,
+		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible, IsClosing: s.IsClosing, Round: s.Round, Winner: sourceInWords(winnerOf(s)),
 	}
 	step.State, step.Detail = h.progressOf(s)
 	if s.IsClosing {
 		step.Detail = strings.TrimPrefix(step.Detail+", "+h.closingOf(s), ", ")
 	}
-	if step.State == string(jobwait.Sleeping) || step.State == string(jobwait.Signal) {
+	if step.State == string(jobwait.Sleeping) || step.State == string(jobwait.Signal) || step.State == string(jobwait.Children) {
 		step.Until = s.Until
 	}
 	return step
@@ -106,6 +127,10 @@ func (h *history) closingOf(s flowstore.Step) string {
 // progressOf is [history.stateOf] for scripts and badges.
 func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 	switch words := h.stateOf(s); {
+	case h.isEmptied(s):
+		return words, ""
+	case words == wordsTimedOut:
+		return stepTimedOut, ""
 	case s.HasSucceeded(), words == stepDone:
 		return stepDone, ""
 	case s.Outcome != nil:
@@ -126,6 +151,8 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 		return string(jobwait.Signal), ""
 	case s.Kind == flowstore.KindWait:
 		return string(jobwait.Children), ""
+	case s.Kind == flowstore.KindFirst:
+		return string(waitOfFirst(s)), ""
 	case s.Attempts > 0:
 		return record.StateRetrying, ""
 	}
@@ -134,8 +161,8 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 
 // progressOfChild returns the state of a child that has given its parent no outcome.
 func (h *history) progressOfChild(s flowstore.Step) (state, detail string) {
-	child, isKnown := h.children[s.Name]
-	wait := jobwait.Wait(h.childItems[s.Name].Wait)
+	child, isKnown := h.children[s.Key()]
+	wait := jobwait.Wait(h.childItems[s.Key()].Wait)
 	switch {
 	case s.Child.IsLost, isKnown && record.HasEnded(child):
 		return stepLeft, h.stateOfChild(s)

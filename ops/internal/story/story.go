@@ -16,14 +16,15 @@ type Options struct {
 
 // A Story is an ops.Story.
 type Story struct {
-	Items     []record.Item
-	Entries   []Entry
-	Earlier   int
-	Unknown   []string
-	OpenSteps []record.OpenStep
-	Verdict   Verdict
-	Flows     []FlowProgress
-	IsCut     bool
+	Items          []record.Item
+	Entries        []Entry
+	Earlier        int
+	Unknown        []string
+	OpenSteps      []record.OpenStep
+	AwaitedSignals []string
+	Verdict        Verdict
+	Flows          []FlowProgress
+	IsCut          bool
 }
 
 // An Entry is an ops.Entry.
@@ -57,13 +58,22 @@ type FlowProgress struct {
 	Steps, Children, Undos []FlowStep
 	Signals                []FlowSignal
 	Earlier                int
+
+	Round                   int
+	BeganAt, StatusAt       time.Time
+	Input, Status           []byte
+	IsOvertaken             bool
+	Previous, OlderChildren []FlowStep
+	Older                   int
 }
 
 // A FlowStep is an ops.FlowStep.
 type FlowStep struct {
-	Name, Kind, State, Detail          string
+	Name, Kind                         string
+	Round                              int
+	State, Detail                      string
 	At, Until                          time.Time
-	Of                                 string
+	Of, Winner                         string
 	Attempts                           int
 	By                                 string
 	Link                               countersign.Subject
@@ -78,6 +88,8 @@ type FlowSignal struct {
 	TakenBy     string
 	IsUnread    bool
 	DismissedBy string
+
+	IsCarriedOver, IsOverlooked bool
 }
 
 // Read returns the story of one record: see ops.Show.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -25,6 +26,7 @@ const (
 var stepWords = map[flowstore.Kind]string{
 	flowstore.KindTx: "tx", flowstore.KindStep: "step", flowstore.KindCall: "call", flowstore.KindSleep: "sleep",
 	flowstore.KindAwait: "await", flowstore.KindSince: "since", flowstore.KindChild: "child", flowstore.KindWait: "wait",
+	flowstore.KindFirst: "first",
 }
 
 // addFlow adds a flow's item, its history, and the items of some children.
@@ -35,36 +37,54 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i record.
 	}
 	steps, signals := h.Steps, h.Signals
 	mostSteps := min(t.mostSteps, mostEntriesOfRelative)
-	if len(t.story.Items) == 0 {
+	isOwn := len(t.story.Items) == 0
+	if isOwn {
 		t.story.OpenSteps = h.openSteps()
+		t.story.AwaitedSignals = h.currentStep().AwaitedSignals()
 		mostSteps = t.mostSteps
 	} else if max(len(steps), len(signals)) > mostEntriesOfRelative {
 		t.cut("Only the last steps and signals of %s are shown here. Its own story has all.", i.Subject)
-		steps = steps[max(len(steps)-mostEntriesOfRelative, 0):]
-		signals = signals[max(len(signals)-mostEntriesOfRelative, 0):]
+		steps = lastOf(steps, mostEntriesOfRelative)
+		signals = lastOf(signals, mostEntriesOfRelative)
 	}
-	if err := t.readChildren(ctx, h, steps); err != nil {
+	ended := h.chooseEnded(isOwn && t.isThorough)
+	earlierChildren, hasAllChildren := h.childrenOfEnded(ended)
+	if !hasAllChildren {
+		t.cut("Of the children that %s has started in earlier rounds, only the last and the unfinished ones were looked at. A limit above %d looks at all.", i.Subject, pageSize)
+	}
+	withChildren := slices.Concat(steps, earlierChildren)
+	if err := t.readChildren(ctx, h, withChildren); err != nil {
 		return err
 	}
+	for _, s := range ended.previous {
+		t.add(h.entryOf(s))
+	}
+	t.add(h.beginningOfRound())
 	t.addSignals(h, signals)
 	t.addStepsOfFlow(h, steps)
 	t.addEndOfFlow(h, i)
 	h.correctItem(&i)
-	t.noteUndoing(h)
-	if err := t.addCallsOfFlow(ctx, steps, &i, r); err != nil {
+	t.noteHistory(h)
+	if err := t.addCallsOfFlow(ctx, slices.Concat(ended.previous, steps), &i, r); err != nil {
 		return err
 	}
+	r.commits = slices.Concat(lastOf(commitsOf(ended.previous), mostCommitsOfPrevious), commitsOf(steps))
+	t.item(i)
+	if len(h.Steps)+len(h.Signals) > 0 || h.Round.IsLater() || h.Status != nil {
+		t.story.Flows = append(t.story.Flows, h.progress(mostSteps, ended, t.payloads))
+	}
+	t.addChildren(h, withChildren)
+	return nil
+}
+
+// commitsOf returns when those of the steps have committed that are transactions.
+func commitsOf(steps []flowstore.Step) (commits []time.Time) {
 	for _, s := range steps {
 		if s.Kind == flowstore.KindTx && s.HasSucceeded() {
-			r.commits = append(r.commits, s.At)
+			commits = append(commits, s.At)
 		}
 	}
-	t.item(i)
-	if len(h.Steps)+len(h.Signals) > 0 {
-		t.story.Flows = append(t.story.Flows, h.progress(mostSteps))
-	}
-	t.addChildren(h, steps)
-	return nil
+	return commits
 }
 
 // readChildren reads the jobs of the children that some steps have started, without their histories.
@@ -99,15 +119,17 @@ func (t *teller) readChildren(ctx context.Context, h *history, steps []flowstore
 // addChildren adds the items of the children that matter most, and keeps the story from telling the history of any.
 func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 	lastWait := 0
-	for _, s := range steps {
+	hasWon := map[string]bool{}
+	for _, s := range h.Steps {
+		hasWon[winnerOf(s).Child] = true
 		if s.Kind == flowstore.KindWait && s.Outcome != nil {
 			lastWait = max(lastWait, s.Position)
 		}
 	}
 	var items []record.Item
 	for _, s := range steps {
-		if child, isKnown := h.childItems[s.Name]; isKnown {
-			t.factsOf(child.Subject).isAwaited = s.Position < lastWait
+		if child, isKnown := h.childItems[s.Key()]; isKnown {
+			t.factsOf(child.Subject).isAwaited = h.hasRoundEnded(s) || s.Position < lastWait || hasWon[s.Name]
 			items = append(items, child)
 		}
 	}
@@ -130,7 +152,7 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 	if shown < len(items) {
 		t.cut("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, record.JobSubject(h.job.ID))
 	}
-	for _, s := range h.Steps {
+	for _, s := range h.AllSteps() {
 		if s.Child != nil {
 			t.told[record.JobSubject(h.childOf(s).ID)] = true
 		}
@@ -203,7 +225,11 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	if s.IsIrreversible {
 		facts = append(facts, "irreversible")
 	}
-	e.Detail = h.nameOf(s) + ": " + strings.Join(facts, ", ")
+	name := h.nameOf(s)
+	if h.hasRoundEnded(s) {
+		name = fmt.Sprintf("%s (round %d)", name, s.Round)
+	}
+	e.Detail = name + ": " + strings.Join(facts, ", ")
 	if s.Call.Record != "" {
 		e.Stage = stageCall
 		e.Link = record.DeliverySubject(s.Call.Record)
@@ -213,10 +239,13 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	}
 	if s.Child != nil {
 		e.Link = record.JobSubject(h.childOf(s).ID)
-		e.At = cmp.Or(h.children[s.Name].RecordedAt, s.At)
+		e.At = cmp.Or(h.children[s.Key()].RecordedAt, s.At)
 		e.Failed = s.Child.IsLost && s.Outcome == nil
 	}
-	if outcome := s.Outcome; outcome != nil {
+	if winner := h.children[flowstore.StepKey(s.Round, winnerOf(s).Child)]; winner.ID != "" {
+		e.Link = record.JobSubject(winner.ID)
+	}
+	if outcome := s.Outcome; outcome != nil && !hasTimedOut(s) {
 		e.By = outcome.Operator
 		e.Payload = outcome.Result
 		e.Error = errorOf(*outcome)
@@ -243,6 +272,9 @@ func (t *teller) addSignals(h *history, signals []flowstore.Signal) {
 			state = "unread, and dismissed"
 		case described.IsUnread:
 			state = "unread"
+		}
+		if described.IsOverlooked {
+			state += ", and overlooked for a whole round"
 		}
 		detail := fmt.Sprintf("%s, number %d, %s", s.Name, s.Position, state)
 		t.add(Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})
@@ -279,6 +311,13 @@ func (t *teller) addEndOfFlow(h *history, i record.Item) {
 func (h *history) causeOfUndoing() Entry {
 	e := Entry{Subject: record.JobSubject(h.job.ID), Stage: stageJob, What: "undoing"}
 	switch {
+	case h.isOvertaken():
+		e.What = "overtaken"
+		e.By = h.Overtaken.Operator
+		e.Detail = "it was cancelled by this time, but an irreversible step has succeeded"
+		if e.By == "" {
+			e.Error = h.Overtaken.Reason
+		}
 	case h.Cancel != nil:
 		e.By = h.Cancel.Operator
 		e.Detail = "it was cancelled by this time"

@@ -40,7 +40,8 @@ const (
 	stillRunning
 	hasFailed
 	beingRetried
-	hasUnread // from here on, somebody must act
+	hasWarning // from here on, somebody must act
+	hasUnread
 	onPause
 	keepsFailing
 	beenParked
@@ -55,7 +56,7 @@ var verdictStates = map[urgency]string{
 	allDone: "done", wasErased: record.StateErased, wasCancelled: "cancelled", notKnown: "unknown", stillWaiting: record.StateWaiting, stillRunning: "running",
 	hasFailed: record.StateFailed, beingRetried: record.StateRetrying, onPause: record.StatePaused, keepsFailing: record.StateFailing, beenParked: record.StateParked,
 	inQuarantine: record.StateQuarantined, onHold: record.StateHeld, jobInDoubt: string(jobwait.InDoubt), callInDoubt: string(jobwait.InDoubt),
-	hasUnread: record.StateUnread, inDeadlock: record.StateDeadlocked,
+	hasWarning: record.StateWarned, hasUnread: record.StateUnread, inDeadlock: record.StateDeadlocked,
 }
 
 // A judge finds the verdict of a story.
@@ -111,7 +112,7 @@ func (j judge) worst() (worst finding) {
 		worst.Text += " Not all records that belong to it were looked at."
 	}
 	worst.State = verdictStates[worst.urgency]
-	worst.NeedsAttention = worst.urgency >= hasUnread
+	worst.NeedsAttention = worst.urgency >= hasWarning
 	return worst
 }
 
@@ -169,6 +170,9 @@ func (j judge) examine(i record.Item) finding {
 		if why := j.factsOf(i.Subject).undoneFor; why != "" {
 			predicate = why + ", and is being undone. It " + predicate
 		}
+		if j.factsOf(i.Subject).isOvertaken {
+			predicate += ". It was cancelled too late to be undone, and begins no further round"
+		}
 		if i.OldStep.Name != "" {
 			predicate += ". " + i.OldStep.Capitalised() + " was first sent more than 24 hours ago, and " + record.KeyWarning + ": give it its outcome instead"
 		}
@@ -205,6 +209,9 @@ func (j judge) nameOf(i record.Item) string {
 	kind, names, _ := i.Subject.Parse()
 	switch kind {
 	case countersign.JobSubject:
+		if round := j.factsOf(i.Subject).laterRound; round > 0 {
+			return fmt.Sprintf("The flow %s, in its round %d,", j.titleOfFlow(i), round)
+		}
 		if i.Flow != "" {
 			return "The flow " + j.titleOfFlow(i)
 		}
@@ -256,7 +263,12 @@ func (j judge) judgeJob(i record.Item) (urgency, string) {
 	}
 	found, predicate := j.judgeState(i)
 	if i.Unread > 0 {
-		return hasUnread, predicate + ", but has left " + record.Plural(i.Unread, "signal") + " unread"
+		found = max(found, hasUnread)
+		predicate += ", but has left " + record.Plural(i.Unread, "signal") + " unread"
+	}
+	if i.Warning != "" {
+		found = max(found, hasWarning)
+		predicate += ". It has a warning: " + i.Warning
 	}
 	return found, predicate
 }
@@ -330,7 +342,7 @@ func (j judge) judgeReason(i record.Item) (urgency, string) {
 	case jobwait.Signal:
 		return stillWaiting, "waits for the " + cmp.Or(i.WaitsFor, "signal") + phrase(", at most until ", i.Due)
 	case jobwait.Children:
-		return stillWaiting, "waits for " + cmp.Or(i.WaitsFor, "its children")
+		return stillWaiting, "waits for " + cmp.Or(i.WaitsFor, "its children") + phrase(", at most until ", j.factsOf(i.Subject).deadline)
 	case jobwait.RateLimited:
 		return stillWaiting, "waits for the rate limit of its job kind"
 	case jobwait.Ordered:

@@ -3,8 +3,10 @@ package story
 import (
 	"context"
 	"encoding/json"
+	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -15,12 +17,15 @@ import (
 // facts are what a verdict must know about a record, and what its item does not say.
 type facts struct {
 	isErased   bool
-	isAwaited  bool // it is a child, and its parent has gone on after a wait
+	isAwaited  bool // it is a child, and its parent has gone on after a wait, or to another round
 	httpStatus int  // of the stored response, if it is a request of package idempotency
 	isFull     bool // it is a job kind, and as many jobs are running as its concurrency allows
 
-	isAborted bool   // it is a flow that was ended without undoing
-	undoneFor string // why an unfinished flow is being undone, as in "has failed"; else empty
+	isAborted   bool      // it is a flow that was ended without undoing
+	undoneFor   string    // why an unfinished flow is being undone, as in "has failed"; else empty
+	laterRound  int       // of an unfinished flow that has continued; else 0
+	isOvertaken bool      // it is an unfinished flow that ends with its round: see [history.isOvertaken]
+	deadline    time.Time // of the First in which a flow waits
 
 	isSearched     bool // a story has looked for what it has caused
 	isFoundByCause bool // it is an outbox message, and a story has reached it from what has sent it
@@ -50,13 +55,20 @@ func (c *collector) factsOf(s countersign.Subject) *facts {
 	return c.facts[s]
 }
 
-// noteUndoing notes what the history of a flow says about undoing it.
-func (c *collector) noteUndoing(h *history) {
+// noteHistory notes what the history of a flow says about its round, and about undoing it.
+func (c *collector) noteHistory(h *history) {
 	f := c.factsOf(record.JobSubject(h.job.ID))
+	if s := h.currentStep(); s.Kind == flowstore.KindFirst {
+		f.deadline = s.Until
+	}
+	if h.Round.IsLater() && !record.HasEnded(h.job) {
+		f.laterRound = h.Round.Number
+	}
 	switch {
 	case record.HasEnded(h.job):
-		f.isAborted = h.isAborted()
+		f.isAborted = h.isAborted() || h.isOvertaken()
 	case h.IsIrreversible:
+		f.isOvertaken = h.isOvertaken()
 	case h.Cancel != nil:
 		f.undoneFor = "was cancelled"
 	case h.Undoing != nil:

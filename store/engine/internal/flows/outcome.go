@@ -1,6 +1,7 @@
 package flows
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -69,7 +70,10 @@ func (g *giveOutcome) decide(b *batch) error {
 		return err
 	}
 	round, name := flowstore.ParseStepKey(g.Step)
-	if isNamed := name != g.Step; isNamed && round != f.round.Number {
+	if name == g.Step {
+		round = cmp.Or(g.Round, f.round.Number)
+	}
+	if round != f.round.Number {
 		return g.notOpen(fmt.Sprintf("is one of round %d, and the flow is in round %d", round, f.round.Number))
 	}
 	step := f.steps[flowstore.StepKey(f.round.Number, name)]
