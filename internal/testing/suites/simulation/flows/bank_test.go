@@ -25,7 +25,8 @@ var errTimeout = errors.New("simulation: no answer")
 type bank struct {
 	accepted   map[string]bool // by key; false if a Step was declined
 	acceptedAt map[string]time.Time
-	late       []lateRequest // in the order in which they were sent
+	senders    map[string]*roundBooks // of each key
+	late       []lateRequest          // in the order in which they were sent
 }
 
 // A lateRequest arrives after its sender has given up.
@@ -40,7 +41,8 @@ type request struct {
 	run       *run
 	statement statement
 	effect    *effect
-	step      string // as it is stored
+	step      string   // its name in the round
+	status    progress // that its function sets, or zero
 }
 
 func (req request) isUndo() bool { return flowstore.IsUndo(req.step) }
@@ -49,9 +51,10 @@ func (req request) isUndo() bool { return flowstore.IsUndo(req.step) }
 func (req request) undo(token string) request {
 	w := req.run.world
 	if token != req.effect.token() {
-		w.locked(func() { w.fail("the undo of step %q of %s gets the result %q", req.step, req.run.books.key, token) })
+		w.locked(func() { w.fail("the undo of step %q of %s gets the result %q", req.step, req.run.round, token) })
 	}
 	req.step = flowstore.UndoName(req.step)
+	req.status = progress{}
 	return req
 }
 
@@ -63,20 +66,21 @@ func (req request) begin() {
 	w.latest = req.statement.id
 	r.beginFunction(req.step, req.isUndo())
 	if req.isUndo() {
-		if b.firstUndoAt.IsZero() {
-			b.firstUndoAt = w.Now()
+		if r.round != b.current() {
+			w.fail("%q of %s runs after the end of that round", req.step, r.round)
 		}
+		r.round.firstUndoAt = cmp.Or(r.round.firstUndoAt, w.Now())
 		return
 	}
 	// A run that was claimed earlier may not know yet.
-	isUndoing := !b.firstUndoAt.IsZero() && r.claimedAt.After(b.firstUndoAt)
+	isUndoing := !r.round.firstUndoAt.IsZero() && r.claimedAt.After(r.round.firstUndoAt)
 	isCancelled := w.mustEndCancelled(b) && r.claimedAt.After(b.cancellation.at)
 	switch {
 	case isUndoing:
 		w.fail("step %q takes %s forward after its undoing has begun", req.step, b.key)
 	case isCancelled && (req.statement.kind != keyedKind || !req.effect.wasAwaitable):
 		w.fail("step %q of %s is tried after the cancellation", req.step, b.key)
-	case w.mustEndCancelled(b) && req.statement.kind != txKind && !b.cancellation.begun[req.step]:
+	case w.mustEndCancelled(b) && r.round == b.cancellation.round && req.statement.kind != txKind && !b.cancellation.begun[req.step]:
 		w.fail("step %q of %s begins after the cancellation", req.step, b.key)
 	}
 }
@@ -101,12 +105,12 @@ func (req request) write(tx *userTx) error {
 	req.begin()
 	tx.onCommit(func() {
 		if !req.isUndo() && w.mustEndCancelled(r.books) {
-			w.fail("step %q of %s commits after the cancellation", req.step, r.books.key)
+			w.fail("step %q of %s commits after the cancellation", req.step, r.round)
 		}
 		req.declare()
-		w.book(r.books, req.step)
+		w.book(r.round, req.step)
 	})
-	w.show("%s writes %q of %s: %s", r.name, req.step, r.books.key, tx.answer)
+	w.show("%s writes %q of %s: %s", r.name, req.step, r.round, tx.answer)
 	switch req.fitted(tx.answer) {
 	case granted:
 		return nil
@@ -118,6 +122,7 @@ func (req request) write(tx *userTx) error {
 
 // writeAndCancel is write for a step, which may also cancel its own flow.
 func (req request) writeAndCancel(ctx context.Context, tx *userTx) error {
+	req.run.setStatus(req.status)
 	err := req.write(tx)
 	if !req.statement.cancelsFlow {
 		return err
@@ -134,8 +139,8 @@ func (req request) writeAndCancel(ctx context.Context, tx *userTx) error {
 		if b.cancellation != nil {
 			return
 		}
-		b.cancellation = &cancellation{at: w.Now(), begun: map[string]bool{}}
-		for _, e := range b.effects {
+		b.cancellation = &cancellation{at: w.Now(), round: r.round, begun: map[string]bool{}}
+		for _, e := range r.round.effects {
 			b.cancellation.begun[e.step] = true
 		}
 	})
@@ -154,23 +159,28 @@ func (req request) fitted(a answer) answer {
 func (req request) send(ctx context.Context, key string) error {
 	r := req.run
 	w := r.world
+	r.setStatus(req.status)
 	w.locked(func() {
 		if r.isDead {
 			return
 		}
 		req.begin()
 		req.declare()
-		if before := r.books.keys[req.step]; before != "" && before != key {
-			w.fail("step %q of %s has two keys", req.step, r.books.key)
+		if before := r.round.keys[req.step]; before != "" && before != key {
+			w.fail("step %q of %s has two keys", req.step, r.round)
 		}
-		r.books.keys[req.step] = key
+		if other := w.bank.senders[key]; other != nil && other != r.round {
+			w.fail("step %q of %s has a key of %s", req.step, r.round, other)
+		}
+		r.round.keys[req.step] = key
+		w.bank.senders[key] = r.round
 	})
 	turn := r.awaitTurn(req.step)
 
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	a := req.fitted(turn.answer)
-	w.show("%s sends %q of %s: %s", r.name, req.step, r.books.key, a)
+	w.show("%s sends %q of %s: %s", r.name, req.step, r.round, a)
 	switch {
 	case r.isDead, a == unheard:
 		return errTimeout
@@ -205,7 +215,7 @@ func (req request) arrive(key string, isWilling bool) (isAccepted bool) {
 		return before
 	}
 	if isWilling {
-		w.book(req.run.books, req.step)
+		w.book(req.run.round, req.step)
 		w.bank.acceptedAt[key] = w.Now()
 	}
 	if isWilling || (isKeyed && !req.isUndo()) {
@@ -233,7 +243,7 @@ func (req request) lookUp(key string) (found bool, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	r.functions++
-	w.show("%s looks %q of %s up: %s", r.name, req.step, r.books.key, turn.answer)
+	w.show("%s looks %q of %s up: %s", r.name, req.step, r.round, turn.answer)
 	switch {
 	case r.isDead, turn.answer == unheard, turn.answer == busy:
 		return false, errTimeout

@@ -66,6 +66,7 @@ func (w *world) deployChange() {
 
 // deployNext tries the next version for flows that are held, with its mistakes repaired.
 func (w *world) deployNext() {
+	w.isPoisoned = false // runs that end with a mismatch can keep the crashes from adding up
 	w.deployed = w.versions[(w.deployed.number+1)%len(w.versions)]
 	w.deployed.isFixed = true
 	w.show("version %d is deployed with its mistakes repaired", w.deployed.number)
@@ -84,7 +85,7 @@ func (w *world) check(code version) []flow.Held {
 	w.locked(func() {
 		if w.checkers[code.build] == nil {
 			p := &process{world: w, name: "the checker", code: code, isChecker: true, claim: &claim{}}
-			p.open(readOnlyDriver{engine.DriverOf(w.db.Store)})
+			p.open(readOnlyDriver{engine.DriverOf(w.db.Store)}, p.watch)
 			w.checkers[code.build] = p
 		}
 		checker = w.checkers[code.build]
@@ -96,11 +97,12 @@ func (w *world) check(code version) []flow.Held {
 
 // A claim is what is known about one run of a worker.
 type claim struct {
-	id        string // of the flow; empty in a check
-	claimedAt time.Time
-	functions int    // of steps, undos and look-ups that have begun
-	hasNested bool   // an undo has asked for a step
-	lastStep  string // the one step whose function has begun since the worker was told to stop
+	id         string // of the flow; empty in a check
+	claimedAt  time.Time
+	functions  int    // of steps, undos and look-ups that have begun
+	hasNested  bool   // an undo has asked for a step
+	isMismatch bool   // the run has ended because its code does not match
+	lastStep   string // the one step whose function has begun since the worker was told to stop
 }
 
 // watch is the workers' middleware. It compares some runs with what flow.Check says just before them.
@@ -126,6 +128,7 @@ func (p *process) watch(next occurrence.Handler) occurrence.Handler {
 		err := next(ctx, job)
 		w.locked(func() {
 			w.show("%s has run it: %s", p.name, firstLine(fmt.Sprint(err)))
+			c.isMismatch = strings.Contains(fmt.Sprint(err), "does not match")
 			if c.hasNested && !strings.Contains(fmt.Sprint(err), "nest") {
 				w.fail("an undo of %s has asked for a step, and the run ends with: %v", job.IdempotencyID, err)
 			}

@@ -28,9 +28,11 @@ var (
 
 // A note is the input and the result of each flow.
 type note struct {
-	Flow     string `json:"flow"`          // what the flow is for, whatever the step that has started it is called
-	OwesUndo bool   `json:"undo,omitzero"` // that step has declared an undo
+	Flow     string `json:"flow"`           // what the flow is for, whatever the step that has started it is called
+	OwesUndo bool   `json:"undo,omitzero"`  // that step has declared an undo
+	Round    int    `json:"round,omitzero"` // only in the input of a later one
 
+	Status      progress `json:"status,omitzero"`    // that a handler has set last between its steps, in any round
 	Effects     []string `json:"effects,omitzero"`   // that the handler has seen succeed
 	IsSuspended bool     `json:"suspended,omitzero"` // the handler has seen an error that is not final
 }
@@ -69,7 +71,9 @@ type run struct {
 	f      *flow.Run
 	role   role
 	books  *flowBooks
+	round  *roundBooks
 	result note
+	passes int // of statements, so far
 
 	isPanicking bool // and the handler will not recover
 }
@@ -78,15 +82,14 @@ type run struct {
 func (p *process) handler(of role) func(*flow.Run, note) (note, error) {
 	return func(f *flow.Run, input note) (note, error) {
 		r := &run{process: p, claim: p.claim, f: f, role: of}
-		p.world.locked(func() {
-			r.result.Flow = p.world.keyOf(of, input, r.id)
-			r.books = p.world.booksOf(r.result.Flow)
-			r.books.firstRunAt = cmp.Or(r.books.firstRunAt, r.claimedAt)
-		})
+		p.world.locked(func() { r.open(input) })
 		err := r.executeAll(p.code.handlers[of])
-		isSettled := flow.IsFinal(err) && p.code.isFixed && r.books.isSettled
-		if err != nil && !isSettled {
+		isSettled := flow.IsFinal(err) && p.code.isFixed && r.round.isSettled
+		switch {
+		case err != nil && !isSettled:
 			return note{}, err
+		case r.round.number < p.world.rounds[of]:
+			return r.continueFlow()
 		}
 		return r.result, nil
 	}
@@ -95,6 +98,7 @@ func (p *process) handler(of role) func(*flow.Run, note) (note, error) {
 func (r *run) executeAll(statements []statement) (err error) {
 	for _, s := range statements {
 		switch {
+		case s.isSkippedIn(r.round.number):
 		case s.isGuarded && !flow.Since(r.f, fmt.Sprint("since ", s.id)):
 		case s.isDeferred:
 			defer func() {
@@ -127,27 +131,37 @@ func (r *run) execute(s statement) (err error) {
 		return nil
 	}
 	if s.kind == childrenKind {
-		return r.react(s, 0, r.startChildren(s))
+		return r.makePass(s, 0)
 	}
-	for round := range s.times {
-		if err := r.react(s, round, r.step(s, round)); err != nil {
+	for pass := range s.times {
+		if err := r.makePass(s, pass); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s statement) nameIn(round int) string { return s.name + "." + strconv.Itoa(round) }
+func (r *run) makePass(s statement, pass int) error {
+	r.passes++
+	err := r.react(s, pass, r.step(s, pass))
+	if s.setsStatus { // also after an error that is not final
+		r.result.Status = r.progress(2 * r.passes)
+		r.setStatus(r.result.Status)
+	}
+	return err
+}
 
-func (s statement) idIn(round int) string { return strconv.Itoa(s.id) + "." + strconv.Itoa(round) }
+func (s statement) nameIn(pass int) string { return s.name + "." + strconv.Itoa(pass) }
+
+func (s statement) idIn(pass int) string { return strconv.Itoa(s.id) + "." + strconv.Itoa(pass) }
 
 func (s statement) nameOfWait() string { return s.name + ".wait" }
 
 func (r *run) passOver(s statement) {
-	for round := range s.times {
-		r.remove(s.nameIn(round))
+	for pass := range s.times {
+		r.remove(s.nameIn(pass))
 		if s.fallback != nil {
-			r.remove(s.fallback.nameIn(round))
+			r.remove(s.fallback.nameIn(pass))
 		}
 	}
 	if s.kind == childrenKind {
@@ -157,43 +171,42 @@ func (r *run) passOver(s statement) {
 
 func (r *run) remove(step string) {
 	flow.Removed(r.f, step)
-	r.world.locked(func() { r.books.cutShort[step] = true })
+	r.world.locked(func() { r.round.cutShort[step] = true })
 }
 
-func (r *run) react(s statement, round int, err error) error {
+func (r *run) react(s statement, pass int, err error) error {
 	switch {
 	case err == nil, s.onError == ignore:
 		return nil
 	case s.onError == giveUp:
 		return fmt.Errorf("%w: %s", errGivenUp, err.Error())
 	case s.onError == fallBack:
-		r.world.locked(func() { r.books.effect(*s.fallback, round).insteadOf = r.books.effect(s, round) })
-		return r.step(*s.fallback, round)
+		r.world.locked(func() { r.round.effect(*s.fallback, pass).insteadOf = r.round.effect(s, pass) })
+		return r.step(*s.fallback, pass)
 	}
 	return err
 }
 
-func (r *run) step(s statement, round int) error {
-	name := s.nameIn(round)
+func (r *run) step(s statement, pass int) error {
+	name := s.nameIn(pass)
 	switch {
 	case s.hasEffect():
-		return r.makeEffect(s, round)
+		return r.makeEffect(s, pass)
 	case s.kind == readKind:
 		read := func(context.Context, string) (int, error) { return r.read(name) }
 		value, err := flow.Step(r.f, name, read, flow.Repeatable, optionIf(s.isOptional, flow.Optional))
 		return r.see(name, strconv.Itoa(value), err)
 	case s.kind == sleepKind:
-		r.beginWait(name)
-		err := flow.Sleep(r.f, name, s.length)
-		if err == nil {
-			r.endWait(name, s.length)
-		}
-		return r.see(name, "", err)
+		return r.sleep(s, name)
+	case s.kind == firstKind:
+		return r.first(s, name, nil, nil)
+	case s.kind == childrenKind:
+		return r.startChildren(s)
 	case s.kind == pollKind:
 		value, err := flow.Step(r.f, name, func(context.Context, string) (int, error) { return r.poll(name) })
 		return r.see(name, strconv.Itoa(value), err)
 	case s.kind == awaitKind:
-		return r.await(s, round)
+		return r.await(s, pass)
 	case s.kind == failKind:
 		return errGivenUp
 	case r.code.isFixed:
@@ -205,6 +218,19 @@ func (r *run) step(s statement, round int) error {
 	return errMistake
 }
 
+func (r *run) sleep(s statement, name string) (err error) {
+	r.beginWait(name)
+	if s.isDeadline {
+		err = flow.SleepUntil(r.f, name, r.world.Now().Add(s.length)) // each run has another time, and the first one counts
+	} else {
+		err = flow.Sleep(r.f, name, s.length)
+	}
+	if err == nil {
+		r.endWait(name, s.length)
+	}
+	return r.see(name, "", err)
+}
+
 func optionIf(applies bool, option flow.Option) flow.Option {
 	if !applies {
 		return nil
@@ -212,9 +238,12 @@ func optionIf(applies bool, option flow.Option) flow.Option {
 	return option
 }
 
-func (r *run) makeEffect(s statement, round int) error {
-	req := request{run: r, statement: s, step: s.nameIn(round)}
-	r.world.locked(func() { req.effect = r.books.name(req.step, s, round) })
+func (r *run) makeEffect(s statement, pass int) error {
+	req := request{run: r, statement: s, step: s.nameIn(pass)}
+	r.world.locked(func() { req.effect = r.round.name(req.step, s, pass) })
+	if s.setsStatusInside {
+		req.status = r.progress(2*r.passes - 1)
+	}
 	var token string
 	var err error
 	switch {
@@ -282,7 +311,7 @@ func (req request) nest(undo func() error) error {
 		r.hasNested = true
 	})
 	_, err := flow.Step(r.f, "nested", func(context.Context, string) (int, error) {
-		w.locked(func() { w.fail("a step runs inside the undo of step %q of %s", req.step, r.books.key) })
+		w.locked(func() { w.fail("a step runs inside the undo of step %q of %s", req.step, r.round) })
 		return 0, nil
 	})
 	if req.statement.onError == ignore {
@@ -297,7 +326,7 @@ func (r *run) startChildren(s statement) error {
 	var children []flow.Child[note]
 	var keys []string
 	for n := range s.times {
-		input := note{Flow: r.books.key + "/" + s.idIn(n), OwesUndo: s.hasUndo}
+		input := note{Flow: r.books.key + "/" + s.idIn(n) + suffixOf(r.round.number), OwesUndo: s.hasUndo}
 		child, err := definitions[r.role+1].StartChild(r.f, s.nameIn(n), input, undo)
 		if r.see(s.nameIn(n), child.ID(), err) != nil {
 			return err
@@ -308,6 +337,9 @@ func (r *run) startChildren(s statement) error {
 	}
 	if s.isDetached {
 		return nil
+	}
+	if s.isRaced {
+		return r.first(s, s.nameOfWait(), children, keys)
 	}
 	outcomes, err := flow.WaitAll(r.f, s.nameOfWait(), children)
 	if r.see(s.nameOfWait(), "", err) != nil {

@@ -17,11 +17,11 @@ func (r *run) see(step, value string, err error) error {
 	defer w.mu.Unlock()
 	switch {
 	case errors.Is(err, flow.ErrCancelled):
-		w.fail("step %q of %s shows its handler the cancellation", step, r.books.key)
+		w.fail("step %q of %s shows its handler the cancellation", step, r.round)
 	case err != nil && !flow.IsFinal(err):
 		r.result.IsSuspended = true
 	case r.result.IsSuspended:
-		w.fail("step %q of %s has an outcome in a run that is suspended", step, r.books.key)
+		w.fail("step %q of %s has an outcome in a run that is suspended", step, r.round)
 	default:
 		r.compareOutcome(step, value, err)
 	}
@@ -34,15 +34,15 @@ func (r *run) compareOutcome(step, value string, err error) {
 		value = err.Error()
 		isDeclared := errors.Is(err, errDeclined) || errors.Is(err, flow.ErrTimeout) || errors.Is(err, flow.ErrAttemptsUsedUp)
 		if !isDeclared {
-			r.world.fail("step %q of %s ends with the error %q, which matches none that is declared", step, r.books.key, err)
+			r.world.fail("step %q of %s ends with the error %q, which matches none that is declared", step, r.round, err)
 		}
 	}
-	before, isKnown := r.books.outcomes[step]
+	before, isKnown := r.round.outcomes[step]
 	if isKnown && before != value {
-		r.world.fail("step %q of %s had the outcome %q, and now has %q", step, r.books.key, before, value)
+		r.world.fail("step %q of %s had the outcome %q, and now has %q", step, r.round, before, value)
 	}
 	if !r.isChecker { // that may only pretend
-		r.books.outcomes[step] = value
+		r.round.outcomes[step] = value
 	}
 }
 
@@ -55,9 +55,9 @@ func (r *run) seeEffect(req request, token string, err error) {
 	isUsedUp := errors.Is(err, flow.ErrAttemptsUsedUp)
 	switch {
 	case err == nil && (!e.isBooked || token != e.token()):
-		w.fail("step %q of %s has the result %q, which the bank has not given", req.step, r.books.key, token)
+		w.fail("step %q of %s has the result %q, which the bank has not given", req.step, r.round, token)
 	case isUsedUp && !e.wasOptional:
-		w.fail("step %q of %s was given up, and is not optional", req.step, r.books.key)
+		w.fail("step %q of %s was given up, and is not optional", req.step, r.round)
 	case isUsedUp && e.isLoose():
 	case flow.IsFinal(err):
 		e.hasFailed = true
@@ -76,35 +76,35 @@ func (r *run) seeChild(key string, outcome flow.Outcome[note]) {
 	case outcome.Err == nil && outcome.Result.Flow != key:
 		w.fail("the result of %s is that of %q", key, outcome.Result.Flow)
 	case errors.Is(outcome.Err, flow.ErrCancelled) && !w.hasCancelledWithin(key):
-		w.fail("the handler of %s sees that its own undoing has cancelled %s", r.books.key, key)
+		w.fail("the handler of %s sees that its own undoing has cancelled %s", r.round, key)
 	}
 }
 
-// beginWait notes when a handler has first come to a sleep or an Await.
+// beginWait notes when a handler has first come to a wait.
 func (r *run) beginWait(step string) {
 	w := r.world
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if _, isKnown := r.books.reachedAt[step]; !isKnown && !r.isChecker {
-		r.books.reachedAt[step] = w.Now()
+	if _, isKnown := r.round.reachedAt[step]; !isKnown && !r.isChecker {
+		r.round.reachedAt[step] = w.Now()
 	}
 }
 
-// endWait checks that the time of a sleep or an Await is over.
+// endWait checks that the time of a wait is over.
 func (r *run) endWait(step string, length time.Duration) {
 	w := r.world
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	waited := w.Now().Sub(r.books.reachedAt[step])
-	if waited < length && !r.books.cutShort[step] && !r.isChecker {
-		w.fail("step %q of %s has waited for %v, and not for %v", step, r.books.key, waited, length)
+	waited := w.Now().Sub(r.round.reachedAt[step])
+	if waited < length && !r.round.cutShort[step] && !r.isChecker {
+		w.fail("step %q of %s has waited for %v, and not for %v", step, r.round, waited, length)
 	}
 }
 
 // beginFunction checks that the function of a step or an undo may begin. It needs the world's lock.
 func (r *run) beginFunction(step string, isUndo bool) {
 	w := r.world
-	what := func() string { return fmt.Sprintf("step %q of %s", step, r.books.key) }
+	what := func() string { return fmt.Sprintf("step %q of %s", step, r.round) }
 	r.functions++
 	switch {
 	case r.isChecker:

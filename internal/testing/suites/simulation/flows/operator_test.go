@@ -26,7 +26,7 @@ func (w *world) help(unfinished []*flowBooks, histories []flowstore.History) (ha
 		switch {
 		case b.job.State != occurrence.Waiting:
 		case wait != nil && wait.Signal != "" && (w.oneIn(2) || w.isCalm()):
-			w.signal(b, wait.Signal)
+			w.signal(b, pick(w.Rand, lastStep(history).AwaitedSignals()...))
 			hasWoken = true
 		case strings.Contains(b.job.LastError, "can't overlap or nest") && !w.deployed.isFixed: // each attempt would be in doubt again
 			needsOtherCode = true
@@ -36,7 +36,7 @@ func (w *world) help(unfinished []*flowBooks, histories []flowstore.History) (ha
 		case w.repair(b, history):
 			hasWoken = true
 		default:
-			b.isSettled = history.IsIrreversible
+			b.current().isSettled = history.IsIrreversible
 			needsOtherCode = true
 		}
 	}
@@ -55,13 +55,13 @@ func (w *world) resolveCall(b *flowBooks, history flowstore.History) (isResolved
 		if step.Outcome != nil || step.Call.State != jobstep.Open {
 			continue
 		}
-		e := b.byStep[step.Name]
+		e := b.current().byStep[step.Name]
 		if e.hasLookUp && !w.strikes(20) {
 			return false
 		}
-		record, err := w.db.GetEvidence(w.ctx, jobstep.CallKey(b.job.ID, step.Name))
+		record, err := w.db.GetEvidence(w.ctx, jobstep.CallKey(b.job.ID, step.Key()))
 		w.must(err)
-		resolution := ack.Resolution{Record: record, Operator: operator, Absent: !b.isDone(step.Name)}
+		resolution := ack.Resolution{Record: record, Operator: operator, Absent: !b.current().isDone(step.Name)}
 		if !resolution.Absent {
 			resolution.Evidence = e.token()
 		}
@@ -135,9 +135,9 @@ func (w *world) retry(b *flowBooks, history flowstore.History) {
 		if step.Outcome != nil || step.Retries != history.Retries {
 			continue
 		}
-		b.retriedFailures[step.Name] += step.Attempts
-		if failed, isExact := step.AllAttempts(); failed != b.retriedFailures[step.Name] || !isExact {
-			w.fail("%q of %s has failed %d times, and its history says %d, exactly: %t", step.Name, b.key, b.retriedFailures[step.Name], failed, isExact)
+		b.current().retriedFailures[step.Name] += step.Attempts
+		if failed, isExact := step.AllAttempts(); failed != b.current().retriedFailures[step.Name] || !isExact {
+			w.fail("%q of %s has failed %d times, and its history says %d, exactly: %t", step.Name, b.key, b.current().retriedFailures[step.Name], failed, isExact)
 		}
 	}
 	w.decide(b, ops.Decision{Action: ops.Retry})
@@ -154,33 +154,32 @@ func outcomeFor(step flowstore.Step) ops.Decision {
 // finishByHand settles a step with the bank, and gives it that outcome. The bank then knows the key, so a late request changes nothing.
 func (w *world) finishByHand(b *flowBooks, step flowstore.Step) {
 	isUndo := flowstore.IsUndo(step.Name)
-	if !b.isDone(step.Name) && (isUndo || w.oneIn(2)) {
+	if !b.current().isDone(step.Name) && (isUndo || w.oneIn(2)) {
 		w.bookByHand(b, step)
 	}
 	d := outcomeFor(step)
-	if b.isDone(step.Name) && !isUndo {
+	if b.current().isDone(step.Name) && !isUndo {
 		d.Failure = ""
-		d.Result = w.resultOf(b.byStep[step.Name])
+		d.Result = w.resultOf(b.current().byStep[step.Name])
 	}
 	if step.Kind == flowstore.KindStep {
-		w.bank.accepted[b.keys[step.Name]] = b.isDone(step.Name)
+		w.bank.accepted[b.current().keys[step.Name]] = b.current().isDone(step.Name)
 	}
 	w.decide(b, d)
 }
 
 func (w *world) bookByHand(b *flowBooks, step flowstore.Step) {
-	mayHappen := flowstore.IsUndo(step.Name) || (b.byStep[step.Name] != nil && b.cancellation == nil && b.firstUndoAt.IsZero())
+	mayHappen := flowstore.IsUndo(step.Name) || (b.current().byStep[step.Name] != nil && b.cancellation == nil && b.current().firstUndoAt.IsZero())
 	if mayHappen {
-		w.book(b, step.Name)
+		w.book(b.current(), step.Name)
 	}
 }
 
 // writeOffChild gives the step of a child that was aborted, or has failed as an undo, its outcome.
 func (w *world) writeOffChild(b *flowBooks, step flowstore.Step) {
-	for _, child := range w.flows {
-		if child.job.IdempotencyID == jobstep.ChildID(b.job.ID, step.Name) {
-			child.isAmendedByHand = child.role == amendment
-		}
+	if child := w.childOf(b, step.Key()); child != nil {
+		child.isAmendedByHand = child.role == amendment
+		child.writtenOffAt = w.Now()
 	}
 	w.decide(b, outcomeFor(step))
 }
@@ -196,7 +195,11 @@ func (w *world) meddle(b *flowBooks) {
 		return
 	}
 	if wait := currentWait(b.job, w.historyOf(b)); wait != nil {
-		b.cutShort[wait.Sleep] = true
+		_, name := flowstore.ParseStepKey(wait.Sleep)
+		b.current().cutShort[name] = true
+	}
+	if len(b.rounds) > 1 {
+		b.rounds[len(b.rounds)-2].mayBeShort = true
 	}
 	_, err := w.db.WakeOccurrence(w.ctx, occurrence.WakeOccurrence{Scope: queue, ID: b.job.ID, Operator: operator})
 	w.show("an operator runs %s now: %v", b.key, err)

@@ -19,6 +19,7 @@ const (
 	pollKind     kind = "poll" // a Step without an undo, which asks until a supplier is ready
 	sleepKind    kind = "Sleep"
 	awaitKind    kind = "Await"
+	firstKind    kind = "First" // of signals alone
 	childrenKind kind = "children"
 	failKind     kind = "fail"  // the handler returns a final error
 	plainKind    kind = "error" // the handler returns an error that is not final
@@ -42,7 +43,9 @@ type statement struct {
 	id    int // says which effect is meant, whatever the name and the kind become
 	name  string
 	kind  kind
-	times int // the rounds of a loop, or the number of children
+	times int // the passes of a loop, or the number of children
+
+	skippedIn uint // has a bit for each round in which the handler leaves it out
 
 	hasUndo, isIrreversible, isOptional bool
 	hasLookUp, mayLag                   bool // the look-up of a Call can miss what has just happened
@@ -52,11 +55,19 @@ type statement struct {
 	isDeferred   bool // it is made when the handler ends, also by a panic
 	isInRecovery bool // it is made during a panic, which the handler recovers
 
-	hasOwnSignal bool // an Await does not wait for the webhook, but for a signal that no other step takes
+	hasOwnSignal bool // an Await waits for a signal that no other statement takes
 	isClosing    bool // and it is an AwaitOnly
+	namesRound   bool // the name of that signal has the round in it; otherwise closing it is a mistake
 
-	length     time.Duration // of a sleep, or the timeout of an Await
+	signals []string // that a First lists; never changed in place. An Await without a signal of its own waits for the first.
+
+	length     time.Duration // of a sleep, or the timeout of an Await or a First
+	isDeadline bool          // the handler adds that to the time, for SleepUntil or Until
 	isDetached bool          // nobody waits for the children
+	isRaced    bool          // a First waits for them
+
+	setsStatus       bool // after each pass
+	setsStatusInside bool // in its function
 
 	onError  reaction
 	fallback *statement // is never changed, so versions can share it
@@ -68,14 +79,20 @@ type statement struct {
 
 func (s statement) hasEffect() bool { return slices.Contains(effectKinds, s.kind) }
 
+func (s statement) isSkippedIn(round int) bool { return s.skippedIn&(1<<round) != 0 }
+
+func (s statement) isFirst() bool { return s.kind == firstKind || s.isRaced }
+
 func (s statement) String() string {
 	words := []string{fmt.Sprintf("%d × %s %q", s.times, s.kind, s.name)}
 	for word, applies := range map[string]bool{
-		"undo": s.hasUndo, "irreversible": s.isIrreversible, "optional": s.isOptional, s.length.String(): s.length > 0,
+		"undo": s.hasUndo, "irreversible": s.isIrreversible, "optional": s.isOptional, s.length.String(): s.length != 0,
 		"look-up": s.kind == callKind && s.hasLookUp, "lag": s.kind == callKind && s.mayLag,
 		"detached": s.isDetached, "since": s.isGuarded, "removed": s.isRemoved, "reshaped": s.isReshaped,
 		"cancels": s.kind == txKind && s.cancelsFlow, "nests": s.hasUndo && s.nestsInUndo, "deferred": s.isDeferred, "in recovery": s.isInRecovery,
-		"own signal": s.hasOwnSignal, "closing": s.isClosing,
+		"own signal": s.hasOwnSignal, "closing": s.isClosing, "named by round": s.namesRound, fmt.Sprint(s.signals): len(s.signals) > 0,
+		"deadline": s.isDeadline, "raced": s.isRaced, "status": s.setsStatus, "status inside": s.setsStatusInside,
+		fmt.Sprintf("skips %b", s.skippedIn): s.skippedIn != 0,
 	} {
 		if applies {
 			words = append(words, word)
@@ -121,14 +138,33 @@ type author struct {
 	deepest role // the last role that has flows, apart from amendments
 	ids     int
 
+	// isLong says that the code has rounds, First, SleepUntil and a status. The other histories need fewer turns for the other rules.
+	isLong bool
+	rounds [roles]int // after which a flow completes
+
 	irreversible map[int]bool // the statements that are so in some version
-	ownSignals   []string     // of the first rounds of all Awaits that have one
+	ownSignals   []string     // of the first passes of all Awaits that have one
 	notClosing   map[int]bool // the Awaits that leave their own signals open in some version
 }
 
 func pick[T any](r *rand.Rand, among ...T) T { return among[r.IntN(len(among))] }
 
 func (a *author) oneIn(n int) bool { return a.IntN(n) == 0 }
+
+// mostRounds is enough for a round to be deleted, and for a signal to be overlooked and then taken.
+const mostRounds = 5
+
+func (a *author) drawRounds() {
+	a.rounds = [roles]int{1, 1, 1, 1}
+	switch {
+	case !a.isLong:
+	case a.deepest == order:
+		a.rounds[order] = 1 + a.IntN(mostRounds)
+	default:
+		a.rounds[order] = 1 + a.IntN(3)
+		a.rounds[a.deepest] = 1 + a.IntN(3)
+	}
+}
 
 func (a *author) firstVersion() version {
 	var v version
@@ -137,6 +173,9 @@ func (a *author) firstVersion() version {
 		if a.deepest == order {
 			length = 2 + a.IntN(3)
 		}
+		if a.isLong {
+			length = 1 + a.IntN(length)
+		}
 		for range length {
 			v.handlers[r] = append(v.handlers[r], a.statement())
 		}
@@ -144,10 +183,10 @@ func (a *author) firstVersion() version {
 			v.handlers[r] = slices.Insert(v.handlers[r], a.IntN(length+1), a.children())
 		}
 		if a.oneIn(5) {
-			v.handlers[r] = append(v.handlers[r], a.plain(failKind))
+			v.handlers[r] = append(v.handlers[r], a.inOneRound(r, failKind))
 		}
 		if a.oneIn(15) {
-			v.handlers[r] = slices.Insert(v.handlers[r], 1+a.IntN(length), a.plain(panicKind))
+			v.handlers[r] = slices.Insert(v.handlers[r], 1+a.IntN(length), a.inOneRound(r, panicKind))
 		}
 	}
 	if a.deepest > order {
@@ -161,8 +200,46 @@ func (a *author) plain(k kind) statement {
 	return statement{id: a.ids, name: fmt.Sprint("s", a.ids), kind: k, times: 1, onError: passOn, hasLookUp: !a.oneIn(4), mayLag: a.oneIn(6)}
 }
 
+func (a *author) inOneRound(of role, k kind) statement {
+	s := a.plain(k)
+	s.skippedIn = (1<<(mostRounds+1) - 1) &^ (2 << a.IntN(a.rounds[of]))
+	return s
+}
+
+// lengthen gives a statement what only long flows have.
+func (a *author) lengthen(s *statement) {
+	if a.oneIn(2) {
+		s.skippedIn = a.UintN(1<<mostRounds) << 1
+	}
+	s.setsStatus = a.oneIn(2)
+	s.setsStatusInside = s.hasEffect() && a.oneIn(3)
+	switch {
+	case s.isFirst():
+		a.drawSignals(s)
+		s.length = pick(a.Rand, 0, 0, -time.Second, time.Minute, time.Hour, 30*24*time.Hour)
+		s.isDeadline = a.oneIn(2)
+	case s.kind == sleepKind:
+		s.isDeadline = a.oneIn(2)
+	case s.hasOwnSignal:
+		s.namesRound = a.oneIn(2)
+		a.ownSignals = append(a.ownSignals, s.signalIn(2, 0))
+	case s.kind == awaitKind:
+		s.signals = []string{pick(a.Rand, webhook, planChange)}
+	}
+}
+
+func (a *author) drawSignals(s *statement) {
+	s.signals = pick(a.Rand, []string{webhook}, []string{planChange}, []string{webhook, planChange}, []string{planChange, webhook})
+	if s.isRaced && a.oneIn(4) {
+		s.signals = nil
+	}
+}
+
 func (a *author) statement() statement {
 	s := a.plain(pick(a.Rand, txKind, txKind, keyedKind, keyedKind, keyedKind, callKind, callKind, readKind, pollKind, sleepKind, awaitKind, awaitKind))
+	if a.isLong && a.oneIn(4) {
+		s.kind = firstKind
+	}
 	if a.oneIn(7) {
 		s.times = 2
 	}
@@ -179,11 +256,16 @@ func (a *author) statement() statement {
 		s.length = pick(a.Rand, 0, time.Minute, 30*24*time.Hour)
 	case s.kind == awaitKind:
 		s.length = pick(a.Rand, 0, time.Minute, time.Hour)
+		s.signals = []string{webhook}
 		if a.oneIn(2) {
 			s.hasOwnSignal = true
-			a.ownSignals = append(a.ownSignals, s.signalIn(0))
+			s.signals = nil
+			a.ownSignals = append(a.ownSignals, s.signalIn(1, 0))
 			a.setClosing(&s, !a.oneIn(4))
 		}
+	}
+	if a.isLong {
+		a.lengthen(&s)
 	}
 	a.react(&s)
 	return s
@@ -225,6 +307,10 @@ func (a *author) children() statement {
 	s.hasUndo = a.oneIn(2)
 	s.isDetached = a.oneIn(4)
 	s.onError = pick(a.Rand, passOn, giveUp, ignore)
+	if a.isLong {
+		s.isRaced = !s.isDetached && !a.oneIn(3)
+		a.lengthen(&s)
+	}
 	return s
 }
 
@@ -259,6 +345,9 @@ func (a *author) revise(v version, latest int) (version, change) {
 			at = a.IntN(len(v.handlers[r]))
 		}
 		c := pick(a.Rand, changes...)
+		if v.handlers[r][at].isFirst() && a.oneIn(2) { // it may lose its stored winner
+			c = changeOptions
+		}
 		if handler, fits := a.apply(c, slices.Clone(v.handlers[r]), at); fits {
 			v.handlers[r] = handler
 			return v, c
@@ -298,6 +387,10 @@ func (a *author) apply(c change, handler []statement, at int) (_ []statement, fi
 		}
 		if s.hasOwnSignal {
 			a.setClosing(s, !s.isClosing)
+			break
+		}
+		if s.isFirst() {
+			a.drawSignals(s)
 			break
 		}
 		s.hasUndo = !s.hasUndo

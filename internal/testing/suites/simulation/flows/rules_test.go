@@ -5,7 +5,10 @@ import "github.com/countersign/countersign/internal/testing/harness/ruleout"
 // A rule is a promise of package flow, with the place in the source that keeps it.
 type rule ruleout.Rule
 
-const engineFolder = "store/engine/internal/flows/"
+const (
+	engineFolder = "store/engine/internal/flows/"
+	portFolder   = "internal/port/flowstore/"
+)
 
 var rules = []rule{
 	// The handler sees only what is stored.
@@ -83,4 +86,60 @@ var rules = []rule{
 	{"a closing wait refuses a second signal", engineFolder + "closing.go", "step.Outcome == nil && hasSignal", "$0 && !OUT"},
 	{"a closing wait refuses a signal after its deadline", engineFolder + "closing.go", "!now.Before(step.Until)", "$0 && !OUT"},
 	{"a signal stays closed after its wait", engineFolder + "closing.go", "if step == nil", "$0 || OUT && step.Outcome != nil"},
+
+	// First, and SleepUntil.
+	{"the signal that came first wins", "flow/first.go", "signal.Position < ofSignals.signal.Position", "$0 && !OUT"},
+	{"what came first wins, a signal or a child", "flow/first.go", "a.at.Before(other.at) ||", "a.at.Before(other.at) && !OUT ||"},
+	{"a tie goes to the source that is listed first", "flow/first.go", "a.source < other.source", "(a.source < other.source) != OUT"},
+	{"a source after the time limit does not win", "flow/first.go", "!w.IsAfterDeadline(first.at)", "(OUT || $0)"},
+	{"the stored winner counts in each replay", "flow/first.go",
+		"stored := *w.Outcome", "$0; if first := w.firstArrival(); OUT && first != nil && first.signal.Name != \"\" { stored = flowstore.Outcome{Winner: w.sources[first.source].stored, Result: first.signal.Value} }"},
+	{"code that no longer lists the winner does not match", "flow/first.go", "\tswitch {\n\tcase !hasWinner &&", "if OUT && len(w.sources) > 0 { place = max(place, 0) }\n$0"},
+	{"a failed child wins with its error", "flow/first.go", "if stored.Failure != nil {", "if stored.Failure != nil && !OUT {"},
+	{"the deadline of a First is fixed when it begins", "flow/first.go", "if !w.isStored()", "$0 || OUT && !w.ends.deadline.IsZero()"},
+	{"SleepUntil waits until its time", "flow/sleep.go", "s.Until = limit.deadline", "if !OUT || s.Kind != flowstore.KindSleep { $0 }"},
+	{"each signal of a First wakes it", engineFolder + "first.go", "waiting.Signals = step.AwaitedSignals()", "if !OUT { $0 }"},
+	{"no First begins to wait beside the end of its child", engineFolder + "first.go", "waiting.Missing < len(r.Children)", "$0 && !OUT"},
+	{"a First looks again, for a sender that wakes one name", engineFolder + "first.go", "recheck.Before(until)", "$0 && !OUT"},
+	{"each signal wakes a First whose list was dropped", portFolder + "history.go", "|| isListLost", "$0 && !OUT"},
+
+	// Rounds.
+	{"Continue does nothing after a suspension", "flow/continue.go", `if err := f.enter("Continue")`, "if OUT && f.live != nil && !f.hasUnasked() && !f.mustUndo() && f.verdict != nil && !f.verdict.IsHeld { f.overrule() }; $0"},
+	{"no round ends while a step was not asked for", "flow/end.go", `case r.fault != "":`, "case OUT && r.continues: f.endRound()\n$0"},
+	{"a cancellation wins over Continue", engineFolder + "release.go", "case r.Continue != nil && isGoingForward:", "case r.Continue != nil && (isGoingForward || OUT):"},
+	{"an overtaken cancellation ends the flow at Continue", engineFolder + "release.go", "f.overtaken != nil", "$0 && !OUT"},
+	{"an irreversible child of an undoing parent ends with its round", engineFolder + "cancel.go", "b.keepOvertaken(child, c)", "if !OUT { $0 }"},
+	{"an overtaken cancellation survives the old release", engineFolder + "cancel.go", "if f.hasOpenIrreversibleStep()", "$0 && !OUT"},
+	{"irreversibility ends with its round", engineFolder + "rounds.go", "head.IsIrreversible = false", "if !OUT { $0 }"},
+	{"irreversibility also ends in the stored steps", engineFolder + "rounds.go", "step.IsIrreversible = false", "if !OUT { $0 }"},
+	{"the old release replays no step of the first round", engineFolder + "rounds.go", "step.Kind += flowstore.EndedSuffix", "if !OUT { $0 }"},
+	{"the first Continue stores a step that holds the old release", engineFolder + "rounds.go", "if !f.round.IsLater()", "$0 && !OUT"},
+	{"that step is never deleted", engineFolder + "rounds_delete.go", "key != flowstore.ContinuedName", "($0 || OUT)"},
+	{"each round has its own keys for steps", "flow/step_keyed.go",
+		"key := jobstep.ProviderKey(f.live.job.GlobalID, s.Key())", "$0; if OUT { key = jobstep.ProviderKey(f.live.job.GlobalID, s.Name) }"},
+	{"each round has its own keys for calls", "flow/step_call.go", "Name: s.Key(),", "Name: map[bool]string{false: s.Key(), true: s.Name}[OUT],"},
+	{"a later round gets its own input", "flow/end.go", "if f.round.IsLater()", "$0 && !OUT"},
+	{"unread signals carry over", engineFolder + "rounds.go", "return isTaken[s.Position]", "$0 || OUT"},
+	{"a taken signal does not carry over", engineFolder + "rounds.go", "isTaken[step.Outcome.Signal] = true", "isTaken[step.Outcome.Signal] = !OUT"},
+	{"the id of a signal outlasts its round", engineFolder + "rounds.go",
+		"b.putText(f, f.key(jobstep.FlowSignal, signal.Key), []byte(flowstore.TakenSignal))", "$0; if OUT { b.deleteReceipt(f, f.key(jobstep.FlowSignal, signal.Key)) }"},
+	{"a signal without an entry in the inbox is read", engineFolder + "read_round.go", "if !isInboxWhole", "$0 && !OUT"},
+	{"overlooked signals are listed", engineFolder + "rounds.go", "b.listOverlooked(f)", "if !OUT { $0 }"},
+	{"a signal for whose name the round has waited is not overlooked", engineFolder + "rounds.go", "delete(isOverlooked, name)", "if !OUT { $0 }"},
+	{"a signal is overlooked only after a whole round", portFolder + "rounds.go", "signal.Position <= r.OverlookedUpTo", "($0 || OUT)"},
+	{"an overlooked signal that is taken is no longer listed", engineFolder + "update.go", "b.listOverlooked(f)", "if !OUT { $0 }"},
+	{"a dismissal deletes the overlooked signals", engineFolder + "unread.go", "return isDismissed[s.Position]", "$0 && !OUT"},
+	{"a dismissed signal is not taken", engineFolder + "update.go", "if u.TakesOverlooked && !u.isStepStored(f)", "$0 && !OUT"},
+	{"a closed signal stays closed for senders in later rounds", engineFolder + "closing.go", "f.round.Keeps(closed)", "$0 && !OUT"},
+	{"a wait for a signal that an earlier round has closed holds the flow", "flow/signal_closing.go", "if f.round.Closed == 0", "$0 || OUT"},
+	{"an idle round lasts a second", engineFolder + "rounds.go", "if !hasTaken && !f.head.HasWaited", "$0 && !OUT"},
+	{"a time that has passed is no wait", engineFolder + "release.go", "head.HasWaited || until.After(b.now)", "$0 || OUT"},
+	{"only the previous round is kept", "flow/continue.go", "if f.live == nil || !f.round.IsLater()", "$0 || OUT"},
+	{"the step of a child outlasts its round", engineFolder + "rounds_delete.go", "case step.Child == nil", "$0 || OUT"},
+
+	// The status.
+	{"the status is stored", engineFolder + "update.go", "if u.Status != nil", "$0 && !OUT"},
+	{"a suspended run sets no status", "flow/status.go", "case f.verdict != nil ||", "case f.verdict != nil && !OUT ||"},
+	{"code that does not match stores no status", "flow/program.go", "if !f.hasUnasked()", "$0 || OUT"},
+	{"a replay does not move the status back", "flow/status.go", "case s.wanted.IsBefore(*s.stored)", "$0 && !OUT"},
 }

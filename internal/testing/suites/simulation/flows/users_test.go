@@ -31,14 +31,33 @@ func (w *world) interfere(isIdle bool) bool {
 		w.cancel(w.anyFlow())
 	case w.strikes(weight * w.rates.signal):
 		w.signal(w.anyFlow(), w.anySignal())
+	case w.strikes(weight * w.rates.dismiss):
+		w.dismiss(w.anyFlow())
 	case w.strikes(w.rates.meddle):
 		w.meddle(w.anyFlow())
-	case !isIdle && w.deepest > order && len(w.waiters) == 1 && w.strikes(10): // parents and children run side by side
+	case !isIdle && w.deepest > order && len(w.waiters) == 1 && w.strikes(w.rates.parallel): // parents and children run side by side
 		w.startWorker()
 	default:
 		return false
 	}
 	return true
+}
+
+// provokeRace lets somebody act right after a commit, in a moment that chance would seldom hit.
+func (w *world) provokeRace(b *flowBooks, history flowstore.History) {
+	isOverlooked := func(g *signal) bool { return g.isOverlooked && g.isUnread() }
+	last := lastStep(history)
+	parent := w.books[b.parentKey()]
+	switch {
+	case !b.job.EndedAt.IsZero():
+		if parent != nil && w.oneIn(2) { // it ties with the child in a First
+			w.signal(parent, pick(w.Rand, webhook, planChange))
+		}
+	case b.job.State == occurrence.InProgress && slices.ContainsFunc(b.signals, isOverlooked) && w.IntN(100) < 4*w.rates.dismiss:
+		w.dismiss(b) // the run has read the signal
+	case last.IsIrreversible && last.Outcome == nil && b.cancellation == nil && w.IntN(100) < 4*w.rates.cancel:
+		w.cancel(b) // the step can overtake it
+	}
 }
 
 func (w *world) anyFlow() *flowBooks {
@@ -91,7 +110,10 @@ func (w *world) cancel(b *flowBooks) {
 	})
 	w.show("a user cancels %s: %v", b.key, err)
 	if isTooLate(err) {
-		b.wasTooLate = true
+		b.current().wasTooLate = true
+		if b.job.EndedAt.IsZero() && history.Undoing == nil && !w.mayBeIrreversible(b.current()) {
+			w.fail("%s refuses a cancellation without a reason: %v", b.current(), err)
+		}
 		return
 	}
 	w.must(err)
@@ -99,16 +121,21 @@ func (w *world) cancel(b *flowBooks) {
 		return step.IsIrreversible && (step.HasSucceeded() || step.Call.State == jobstep.Done)
 	}
 	isRepeated := history.Cancel != nil // and so gets the answer of the first
-	if history.IsIrreversible || (!isRepeated && slices.ContainsFunc(history.Steps, hasHappened)) {
+	if !isRepeated && (history.IsIrreversible || slices.ContainsFunc(history.Steps, hasHappened)) {
 		w.fail("%s accepts a cancellation after an irreversible step", b.key)
 	}
 	if b.cancellation != nil {
 		return
 	}
-	b.cancellation = &cancellation{at: w.Now(), begun: map[string]bool{}}
+	b.cancellation = &cancellation{at: w.Now(), round: b.current(), begun: map[string]bool{}}
 	for _, step := range history.Steps {
 		b.cancellation.begun[step.Name] = true
 	}
+}
+
+// mayBeIrreversible reports whether a round has had an effect that is irreversible in some version.
+func (w *world) mayBeIrreversible(rb *roundBooks) bool {
+	return slices.ContainsFunc(rb.sortedEffects(), func(e *effect) bool { return e.isBooked && w.irreversible[e.statement] })
 }
 
 // mustEndCancelled reports whether a cancellation was accepted, and no irreversible step that had begun by then has happened.
@@ -116,7 +143,7 @@ func (w *world) mustEndCancelled(b *flowBooks) bool {
 	if b.cancellation == nil {
 		return false
 	}
-	for _, e := range b.effects {
+	for _, e := range b.cancellation.round.effects {
 		if e.isBooked && w.irreversible[e.statement] && b.cancellation.begun[e.step] {
 			return false
 		}

@@ -18,6 +18,14 @@ func currentWait(job occurrence.Occurrence, history flowstore.History) *flowstor
 	return nil
 }
 
+// lastStep returns the step in which a flow waits, unless it is being undone.
+func lastStep(history flowstore.History) flowstore.Step {
+	if len(history.Steps) == 0 {
+		return flowstore.Step{}
+	}
+	return history.Steps[len(history.Steps)-1]
+}
+
 // checkWaiting checks that a flow which is not due says what it waits for, and has not missed that.
 func (w *world) checkWaiting(b *flowBooks, history flowstore.History) {
 	job := b.job
@@ -39,11 +47,13 @@ func (w *world) checkWaiting(b *flowBooks, history flowstore.History) {
 	wait := currentWait(job, history)
 	switch {
 	case wait == nil:
+	case history.Undoing == nil && lastStep(history).Kind == flowstore.KindFirst && !w.mustEndCancelled(b):
+		w.checkWaitForFirst(b, lastStep(history))
 	case wait.Missing > 0:
 		w.checkWaitForChildren(b, history)
 	case w.mustEndCancelled(b):
 		w.fail("%s waits for %s after its cancellation", b.key, job.WaitsFor)
-	case wait.Signal != "" && len(takenIn(history)[wait.Signal]) < b.signals[wait.Signal]:
+	case wait.Signal != "" && b.nextSignal(wait.Signal) != nil:
 		w.fail("%s waits for a signal that has come", b.key)
 	}
 }
@@ -74,7 +84,7 @@ func (w *world) checkStatus(unfinished []*flowBooks) {
 
 func (w *world) checkWaitForChildren(b *flowBooks, history flowstore.History) {
 	hasUnfinished := false
-	for _, child := range w.childrenOf(b) {
+	for _, child := range w.childrenOf(b.current()) {
 		if !child.job.EndedAt.IsZero() {
 			continue
 		}
@@ -85,6 +95,7 @@ func (w *world) checkWaitForChildren(b *flowBooks, history flowstore.History) {
 		if head := w.historyOf(child).Head; head.Cancel == nil && head.Undoing == nil && !head.IsIrreversible {
 			w.fail("%s is being undone, and has not cancelled %s", b.key, child.key)
 		}
+		child.lastRound = child.current().number
 	}
 	switch {
 	case !hasUnfinished:
@@ -94,9 +105,19 @@ func (w *world) checkWaitForChildren(b *flowBooks, history flowstore.History) {
 	}
 }
 
-func (w *world) childrenOf(b *flowBooks) (children []*flowBooks) {
+// childOf returns the flow that the step with a key has started, or nil.
+func (w *world) childOf(b *flowBooks, step string) *flowBooks {
+	for _, child := range w.flows {
+		if child.job.IdempotencyID == jobstep.ChildID(b.job.ID, step) {
+			return child
+		}
+	}
+	return nil
+}
+
+func (w *world) childrenOf(rb *roundBooks) (children []*flowBooks) {
 	for _, other := range w.flows {
-		if other.parentKey() == b.key {
+		if other.parentKey() == rb.flow.key && other.startedIn == rb.number {
 			children = append(children, other)
 		}
 	}

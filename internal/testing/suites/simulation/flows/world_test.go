@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
@@ -50,6 +51,7 @@ type world struct {
 	latest       int // the id of the statement whose function has begun last
 	claims       int
 	claimsBefore int  // as of the last time that a worker was started for a flow that was due; -1 after time has passed
+	hasCommitted bool // a process, since the last audit
 	isCheckDue   bool // the next run is compared with flow.Check
 	wrong        string
 }
@@ -57,14 +59,15 @@ type world struct {
 // rates say how many of a hundred turns have each kind of trouble. They differ between histories, so that rare ones can meet.
 type rates struct {
 	crash, loss, stall, stop, trouble, decline int
-	deploy, cancel, signal, meddle             int
+	deploy, cancel, signal, meddle, parallel   int
+	dismiss, old                               int // only beside long flows; old is for the senders and workers of release 1d212f7b
 }
 
 func drawRates(r *rand.Rand) rates {
 	return rates{
 		crash: pick(r, 0, 3, 10), loss: pick(r, 0, 4, 12), stall: pick(r, 0, 0, 5), stop: pick(r, 0, 0, 5),
 		trouble: pick(r, 0, 25, 60), decline: pick(r, 0, 10, 30),
-		deploy: pick(r, 0, 5, 12), cancel: pick(r, 0, 0, 6), signal: pick(r, 0, 6), meddle: pick(r, 0, 0, 3),
+		deploy: pick(r, 0, 5, 12), cancel: pick(r, 0, 0, 6), signal: pick(r, 0, 6), meddle: pick(r, 0, 0, 3), parallel: 10,
 	}
 }
 
@@ -90,7 +93,7 @@ func newWorld(ctx context.Context, seed uint64, show func(string)) *world {
 	w := &world{
 		author: author{Rand: r, irreversible: map[int]bool{}, notClosing: map[int]bool{}}, ctx: ctx, print: show, rates: drawRates(r),
 		checkers: map[build]*process{}, books: map[string]*flowBooks{}, claimsBefore: -1,
-		bank: bank{accepted: map[string]bool{}, acceptedAt: map[string]time.Time{}},
+		bank: bank{accepted: map[string]bool{}, acceptedAt: map[string]time.Time{}, senders: map[string]*roundBooks{}},
 	}
 	w.db = memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: w})
 	switch n := w.IntN(30); {
@@ -99,7 +102,18 @@ func newWorld(ctx context.Context, seed uint64, show func(string)) *world {
 	case n < 7:
 		w.deepest = part
 	}
-	w.calmFrom = 10 + w.IntN(40*int(w.deepest+1))
+	w.isLong = w.oneIn(2)
+	if w.isLong && w.oneIn(5) {
+		w.deepest = max(w.deepest, part)
+	}
+	w.drawRounds()
+	if w.isLong {
+		w.rates.signal = pick(r, 0, 6, 15)
+		w.rates.dismiss = pick(r, 0, 5)
+		w.rates.parallel = pick(r, 10, 60)
+		w.rates.old = pick(r, 0, 0, 30)
+	}
+	w.calmFrom = 10 + w.IntN(40*int(w.deepest+1)+20*(w.rounds[order]-1))
 	w.isPoisoned = w.oneIn(200)
 	w.addVersion(w.firstVersion())
 	return w
@@ -133,6 +147,9 @@ func (w *world) run() {
 	defer w.mu.Unlock()
 	for ; w.turns < mostTurns; w.turns++ {
 		w.yield(func() {})
+		if w.hasCommitted && w.isLong {
+			w.auditAll()
+		}
 		w.ahead.Add(int64(time.Millisecond)) // so that times say what came first
 		w.deliverLate()
 		if w.wrong != "" {
@@ -217,8 +234,12 @@ func (w *world) nextTime(unfinished []*flowBooks) time.Time {
 
 // startWorker lets a process with the deployed code handle what is due.
 func (w *world) startWorker() {
+	if w.IntN(100) < w.rates.old { // also when the faults are over, because it only delays a flow
+		w.newOldProcess().work(w.ctx)
+		return
+	}
 	for _, p := range w.processes {
-		if p.code.build == w.deployed.build && !p.isBusy && !p.isDead && !p.isStopping {
+		if p.code.build == w.deployed.build && !p.isOld && !p.isBusy && !p.isDead && !p.isStopping {
 			p.work(w.ctx)
 			return
 		}
@@ -277,16 +298,19 @@ func (w *world) meet(job occurrence.Occurrence) *flowBooks {
 		w.fail("%s was started twice", b.key)
 	}
 	b.role = r
+	_, step, _ := jobstep.ParseChildID(job.IdempotencyID)
+	b.startedIn, _ = flowstore.ParseStepKey(step)
 	b.owesUndo = input.OwesUndo
 	return b
 }
 
-// historyOf returns what operators can see of a flow.
+// historyOf returns what operators can see of a flow, and audits that.
 func (w *world) historyOf(b *flowBooks) flowstore.History {
 	job, err := w.db.ReadOccurrence(w.ctx, occurrence.ReadOccurrence{Scope: queue, ID: b.job.ID})
 	w.must(err)
 	history, err := flowstore.Decode(job.Receipts)
 	w.must(err)
+	w.audit(b, job, history)
 	return history
 }
 
