@@ -46,6 +46,11 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if u.stored != nil {
 		u.result.Step = *u.stored
 	}
+	// A repeated start gets the answer of the first. If the run learned that this child has ended since, and nothing else that has
+	// happened, the child would win a First against what came earlier.
+	if req.Start != nil {
+		u.result.Step.Outcome = nil
+	}
 	return u.result, nil
 }
 
