@@ -192,6 +192,18 @@ func TestClosedSignalStaysClosedInLaterRounds(t *testing.T) {
 	require.Len(t, held, 1)
 }
 
+func TestCallOfALaterRoundHasItsOwnNameInErrors(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, input string) (string, error) {
+		if roundOf(input) == 1 {
+			return nextRound(f, input)
+		}
+		return flow.Call(f, "charge", failWith(errors.New("lost")), w.find, flow.Attempts(1))
+	}), time.Second, time.Hour, time.Hour)
+	w.requireHeld(`the call of step "charge"`)
+}
+
 func TestMistakesWithContinueHoldTheFlow(t *testing.T) {
 	for reason, h := range map[string]handler{
 		"return what Continue returns": func(f *flow.Run, input string) (string, error) {

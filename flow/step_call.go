@@ -77,7 +77,7 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	ctx, cancel := context.WithTimeout(f.live.ctx, limit)
 	defer cancel()
 	result, outcome := jobcall.Run(ctx, jobcall.Call[T]{
-		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Key(),
+		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Key(), Label: s.Name,
 		Do: sendAside(s, do, lookUp != nil), LookUp: lookUpAside(s, lookUp),
 		// If a call in doubt turns out to have had no effect, the next run decides whether to make it again.
 		Policy: jobcall.Policy{IsOfFlow: true, ReadSteps: f.readReceipts, OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},

@@ -1,6 +1,7 @@
 package jobcall
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -15,7 +16,8 @@ type Call[T any] struct {
 	Store   receipt.Store // the worker's; it must be an ack.CallStore
 	Ledgers Ledgers
 	Job     occurrence.Claimed
-	Name    string
+	Name    string // under which it is stored
+	Label   string // names it in errors; empty is Name
 	Do      func(ctx context.Context, key string) (T, error)
 	LookUp  func(ctx context.Context, key string) (result T, found bool, err error) // can be nil
 	Policy  Policy
@@ -109,5 +111,7 @@ func (c Call[T]) check(ctx context.Context) error {
 	}
 	return nil
 }
+
+func (c Call[T]) label() string { return cmp.Or(c.Label, c.Name) }
 
 func (c Call[T]) providerKey() string { return jobstep.ProviderKey(c.Job.GlobalID, c.Name) }

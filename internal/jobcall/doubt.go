@@ -38,7 +38,7 @@ func (m *machine[T]) reconcile(ctx context.Context, lost error) Outcome {
 		err = fmt.Errorf("%w; %w", lost, err) // in one line, for the log
 	}
 	halt := jobstep.Halt{
-		Err:    &occurrence.InDoubtError{Step: m.Name, Subject: countersign.NewSubject(countersign.DeliverySubject, r.Key), Err: cmp.Or(err, lost)},
+		Err:    &occurrence.InDoubtError{Step: m.label(), Subject: countersign.NewSubject(countersign.DeliverySubject, r.Key), Err: cmp.Or(err, lost)},
 		Reason: jobstep.InDoubt,
 		Wait:   m.ledger.PrepareWait(delay),
 	}
@@ -75,5 +75,5 @@ func (m *machine[T]) deny(ctx context.Context) Outcome {
 	if reason != "" {
 		reason = ": " + reason
 	}
-	return m.end(NoEffect, runner.NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", m.Name, reason)))
+	return m.end(NoEffect, runner.NotDone(fmt.Errorf("ack: the call of step %.80q has failed, and its look-up says that it had no effect%s", m.label(), reason)))
 }

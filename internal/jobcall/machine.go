@@ -85,7 +85,7 @@ func (m *machine[T]) proceed(ctx context.Context) Outcome {
 	case r.IsBegun:
 		return m.send(ctx, limit)
 	case r.State == jobstep.GivenUp:
-		return m.end(Decided, runner.Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", m.Name, r.Operator, r.Reason)))
+		return m.end(Decided, runner.Never(fmt.Errorf("ack: the call of step %.80q was given up by %s: %s", m.label(), r.Operator, r.Reason)))
 	case r.State == jobstep.Open:
 		return m.reconcile(ctx, nil)
 	case r.State == jobstep.NotDone && m.Policy.OnlyLooksUp:
@@ -263,5 +263,5 @@ func (m *machine[T]) fail(err error) Outcome { return m.end(Halted, m.attempt.Fa
 
 // refuse halts the attempt with a mistake of its handler.
 func (m *machine[T]) refuse(err error) Outcome {
-	return m.fail(&occurrence.StepError{Step: m.Name, Err: err})
+	return m.fail(&occurrence.StepError{Step: m.label(), Err: err})
 }
