@@ -29,7 +29,7 @@ func Cases() []suite.Case {
 		ledger.EvidenceCases, ledger.LetterCases, ledger.AcknowledgmentCases,
 		outages.HandleCases, transactions.Cases, transactions.ConcurrencyCases, values.RecoverCases,
 		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.AttemptCases, jobs.CallCases, limits.Cases,
-		flows.Cases, flows.RequestCases, flows.RaceCases, flows.ErasureCases, flows.AttentionCases,
+		flows.Cases, flows.RequestCases, flows.RoundCases, flows.RaceCases, flows.ErasureCases, flows.AttentionCases,
 		maintenance.RetentionCases, maintenance.OperationsCases, maintenance.UnfinishedCases,
 		outages.WireCases, outages.KillCases, rows.OutageCases,
 	))

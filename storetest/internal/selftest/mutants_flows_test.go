@@ -22,6 +22,11 @@ const (
 		"flows/the_last_children_end_at_once flows/a_child_ends_as_its_parent_begins_to_wait " +
 		"flows/a_cancellation_meets_the_beginning_of_a_wait flows/a_cancellation_meets_the_completion " +
 		"flows/a_cancellation_meets_an_irreversible_step"
+	inRoundRaces = "flows/a_signal_meets_the_end_of_a_round flows/a_cancellation_meets_the_end_of_a_round"
+	inFirstRaces = "flows/a_source_meets_the_beginning_of_first flows/two_sources_of_first_come_at_once"
+	inRounds     = "flows/each_round_makes_and_undoes_its_own_steps flows/each_value_can_have_the_size_of_a_payload"
+	inLongFlows  = "flows/signals_and_their_ids_carry_over flows/a_closed_signal_stays_closed_in_later_rounds flows/the_status_outlasts_rounds_and_the_end " +
+		"flows/a_cancellation_meets_the_end_of_an_irreversible_round flows/a_source_meets_the_timeout_of_first"
 	inEachStep     = "flows/each_kind_of_step_is_made_and_undone_once"
 	inSignals      = "flows/signals_are_taken_once_and_in_order"
 	inHeldFlows    = "flows/a_flow_is_held_and_never_quarantined"
@@ -36,10 +41,10 @@ func losingReceipts(kind driver.Kind) fault {
 }
 
 var flowMutants = []mutant{
-	{"does not lock jobs", inFlowRaces + " flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
+	{"does not lock jobs", inFlowRaces + " " + inRoundRaces + " " + inFirstRaces + " flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
 	{"reads a history before it has the lock", inFlowRaces, fault{driver: &driverFault{readsEarly: true}}},
-	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
-	{"deletes no entry of a history", "flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go flows/operators_list_and_dismiss_unread_signals", losingReceipts(driver.Delete)},
+	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " " + inLongFlows + " flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
+	{"deletes no entry of a history", inRounds + " flows/overlooked_signals_are_listed_until_they_are_dismissed flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go flows/operators_list_and_dismiss_unread_signals", losingReceipts(driver.Delete)},
 	{"inserts no entry of a history", "flows/operators_are_warned_of_an_old_key", losingReceipts(driver.Insert)},
 	{"does not hear that a flow has ended", "flows/another_process_waits_for_the_end", fault{driver: &driverFault{isDeaf: true}}},
 	{"commits the transaction of a step or a signal that has failed", "flows/rows_commit_with_the_outcome_of_their_step flows/requests_commit_with_their_transaction flows/a_flow_cancels_itself_together_with_its_rows", fault{

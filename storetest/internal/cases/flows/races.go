@@ -27,6 +27,12 @@ var RaceCases = []suite.Case{
 	flowCase("a_cancellation_meets_the_beginning_of_a_wait", raceCancelWithWait),
 	flowCase("a_cancellation_meets_the_completion", raceCancelWithEnd),
 	flowCase("a_cancellation_meets_an_irreversible_step", raceCancelWithShipping),
+	flowCase("a_signal_meets_the_end_of_a_round", raceSignalWithContinue),
+	flowCase("a_cancellation_meets_the_end_of_a_round", raceCancelWithContinue),
+	flowCase("a_cancellation_meets_the_end_of_an_irreversible_round", raceCancelWithIrreversibleRound),
+	flowCase("a_source_meets_the_beginning_of_first", raceSourceWithFirst),
+	flowCase("two_sources_of_first_come_at_once", raceSourcesOfFirst),
+	flowCase("a_source_meets_the_timeout_of_first", raceSourceWithTimeout),
 	flowCase("concurrent_flows_end_whole_or_undone", raceAtRandom),
 }
 
