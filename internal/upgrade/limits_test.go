@@ -31,7 +31,7 @@ func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 	}
 	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "100000"))
 	require.NoError(t, err)
-	program := peer.Build(t)
+	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		withPair(t, program, at, func(p pair) {
 			for _, queues := range []int{2, manyTenants} {

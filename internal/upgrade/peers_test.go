@@ -37,7 +37,7 @@ type pair struct {
 // Both versions get the same messages, commits, appends, jobs and deliveries, and finish each other's work.
 func TestSameRecordsComeToBothVersions(t *testing.T) {
 	t.Parallel()
-	program := peer.Build(t)
+	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		withPair(t, program, at, func(p pair) {
 			p.do(p.older, peer.Prepare)
@@ -64,9 +64,39 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 	})
 }
 
-func withPair(t *testing.T, program peer.Program, at processes.Place, f func(pair)) {
+// built has the release's program, which takes long to build, for all tests.
+var built struct {
+	sync.Mutex
+	folder  string
+	program peer.Program
+}
+
+func TestMain(m *testing.M) {
+	m.Run()
+	_ = os.RemoveAll(built.folder)
+}
+
+func releasedProgram(t *testing.T) peer.Program {
+	built.Lock()
+	defer built.Unlock()
+	if built.folder == "" {
+		var err error
+		built.folder, err = os.MkdirTemp("", "released")
+		require.NoError(t, err)
+	}
+	if built.program == "" {
+		built.program = peer.BuildInto(t, built.folder)
+	}
+	return built.program
+}
+
+func peerDatabase(at processes.Place) peer.Database {
 	addresses := map[string]string{"postgres": os.Getenv("COUNTERSIGN_TEST_POSTGRES_DSN"), "mongo": os.Getenv("COUNTERSIGN_TEST_MONGO_URI")}
-	older, err := program.Start(t, peer.Database{Kind: at.Kind, Address: addresses[at.Kind], Name: at.Name}, "old")
+	return peer.Database{Kind: at.Kind, Address: addresses[at.Kind], Name: at.Name}
+}
+
+func withPair(t *testing.T, program peer.Program, at processes.Place, f func(pair)) {
+	older, err := program.Start(t, peerDatabase(at), "old")
 	require.NoError(t, err)
 	db, err := at.Open(t.Context())
 	require.NoError(t, err)

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -34,12 +35,17 @@ var (
 	lettersSource []byte
 	//go:embed tenants.go
 	tenantsSource []byte
+	//go:embed plans.go
+	plansSource []byte
 	//go:embed testdata/main.go
 	mainSource []byte
 )
 
 // Tour makes a [Process] take the release's own tour, which leaves records of all kinds.
 const Tour Verb = "tour"
+
+// SetClock stops the clock of a [Process] at a time, in microseconds since 1970. It needs [Database].HasOwnClock.
+const SetClock Verb = "set-clock"
 
 // A Peer is a [Worker] or a [Process].
 type Peer interface {
@@ -53,9 +59,15 @@ type Program string
 // test ends.
 func Build(t testing.TB) Program {
 	t.Helper()
+	return BuildInto(t, t.TempDir())
+}
+
+// BuildInto is Build for a program that stays in a folder, so that several tests can use it.
+func BuildInto(t testing.TB, folder string) Program {
+	t.Helper()
 	files := map[string][]byte{
 		"work.go": workSource, "flows.go": flowsSource, "attempts.go": attemptsSource, "letters.go": lettersSource, "program/main.go": mainSource,
-		"families.go": familiesSource, "tenants.go": tenantsSource, "backlogs.go": backlogsSource,
+		"families.go": familiesSource, "tenants.go": tenantsSource, "backlogs.go": backlogsSource, "plans.go": plansSource,
 	}
 	dir := filepath.Join(release.Checkout(t, release.Fourth), "internal", "testing", "peer")
 	require.NoError(t, os.RemoveAll(dir)) // the release's own
@@ -63,11 +75,12 @@ func Build(t testing.TB) Program {
 	for name, source := range files {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), source, 0o600))
 	}
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", "released", "./program")
+	program := filepath.Join(folder, "released")
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", program, "./program") //nolint:gosec // a temporary file
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	return Program(filepath.Join(dir, "released"))
+	return Program(program)
 }
 
 // A Database says what a process opens.
@@ -75,6 +88,8 @@ type Database struct {
 	Kind    string // sqlite, postgres or mongo
 	Address string // of the server
 	Name    string // of the file, the schema or the database
+
+	HasOwnClock bool // see [SetClock]
 }
 
 // A Process is a [Worker] in the release. It takes one request at a time. Its errors are only texts.
@@ -86,7 +101,7 @@ type Process struct {
 // Start returns the process, or the error of its Open. The process is killed when the test ends.
 func (p Program) Start(t testing.TB, db Database, name string) (*Process, error) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), string(p), db.Kind, db.Address, db.Name, name) //nolint:gosec // built by the test
+	cmd := exec.CommandContext(t.Context(), string(p), db.Kind, db.Address, db.Name, name, strconv.FormatBool(db.HasOwnClock)) //nolint:gosec // built by the test
 	cmd.Stderr = os.Stderr
 	stdin, err := cmd.StdinPipe()
 	require.NoError(t, err)

@@ -70,6 +70,9 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 	if strings.HasPrefix(string(verb), "backlog-") {
 		return w.doBacklog(ctx, verb, Backlog(ids[0]), ids[1:])
 	}
+	if strings.HasPrefix(string(verb), "plan-") {
+		return w.doPlan(ctx, verb, ids)
+	}
 	switch verb {
 	case Prepare:
 		return nil, w.prepare(ctx)

@@ -1,6 +1,6 @@
 // This program is built inside a release. Its arguments are the kind of a database, its
-// address, its name, and the worker's name. It answers the opening, and each line of its input, with
-// one line of JSON. Its imports are paths inside the release.
+// address, its name, the worker's name, and whether it has a clock of its own. It answers the opening,
+// and each line of its input, with one line of JSON. Its imports are paths inside the release.
 package main
 
 import (
@@ -9,10 +9,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/peer"
 	"github.com/countersign/countersign/store"
@@ -23,7 +26,13 @@ import (
 
 func main() {
 	ctx := context.Background()
-	db, err := open(ctx, os.Args[1], os.Args[2], os.Args[3])
+	var clock countersign.Clock
+	own := &stoppedClock{}
+	if os.Args[5] == "true" {
+		own.micros.Store(time.Now().UnixMicro())
+		clock = own
+	}
+	db, err := open(ctx, os.Args[1], os.Args[2], os.Args[3], clock)
 	answer(nil, err)
 	if err != nil {
 		return
@@ -31,23 +40,32 @@ func main() {
 	worker := peer.Worker{DB: db, Name: os.Args[4]}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
-		if words[0] == "tour" {
+		switch words[0] {
+		case "tour":
 			tour.Take(panicking{}, db)
 			answer(nil, nil)
-			continue
+		case "set-clock":
+			micros, err := strconv.ParseInt(words[1], 10, 64)
+			own.micros.Store(micros)
+			answer(nil, err)
+		default:
+			answer(worker.Do(ctx, peer.Verb(words[0]), words[1:]...))
 		}
-		answer(worker.Do(ctx, peer.Verb(words[0]), words[1:]...))
 	}
 }
 
-func open(ctx context.Context, kind, address, name string) (store.Backend, error) {
+type stoppedClock struct{ micros atomic.Int64 }
+
+func (c *stoppedClock) Now() time.Time { return time.UnixMicro(c.micros.Load()).UTC() }
+
+func open(ctx context.Context, kind, address, name string, clock countersign.Clock) (store.Backend, error) {
 	switch kind {
 	case "sqlite":
-		return sqlite.Open(ctx, name, &sqlite.Options{BusyTimeout: time.Minute})
+		return sqlite.Open(ctx, name, &sqlite.Options{BusyTimeout: time.Minute, Clock: clock})
 	case "postgres":
-		return postgres.Open(ctx, address, &postgres.Options{Schema: name, BusyTimeout: time.Minute})
+		return postgres.Open(ctx, address, &postgres.Options{Schema: name, BusyTimeout: time.Minute, Clock: clock})
 	}
-	return mongo.Open(ctx, address, &mongo.Options{Database: name, BusyTimeout: time.Minute})
+	return mongo.Open(ctx, address, &mongo.Options{Database: name, BusyTimeout: time.Minute, Clock: clock})
 }
 
 func answer(done []string, err error) {
