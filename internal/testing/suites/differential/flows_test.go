@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,11 +27,12 @@ import (
 // The same random requests to flows must get the same answers from all stores, and leave the same jobs and histories.
 func TestFlowsDoTheSameOnAllStores(t *testing.T) {
 	t.Parallel()
-	const firstSeed = 5 // its flows end in each way
+	const firstSeed = 11 // its flows end in each way
 	want := map[uint64][]string{}
 	for seed := uint64(firstSeed); len(want) < cmp.Or(backendtest.Limit(1), 20); seed++ {
 		want[seed] = playFlows(t, memoryHarness(), seed)
 	}
+	require.Contains(t, want[firstSeed], "round 3 of a subscription")
 	for name, harness := range map[string]func(t *testing.T) storetest.Harness{
 		"sqlite":   func(*testing.T) storetest.Harness { return sqliteHarness() },
 		"postgres": func(t *testing.T) storetest.Harness { return postgresHarness(serverenv.Postgres.Address(t)) },
@@ -82,7 +84,7 @@ func (p *flowPlay) note(format string, args ...any) {
 	p.log = append(p.log, fmt.Sprintf(format, args...))
 }
 
-func (p *flowPlay) order(f *flow.Run, _ string) (string, error) {
+func (p *flowPlay) reserveAndCharge(f *flow.Run) {
 	charge := func(context.Context, string) (string, error) {
 		if p.isBankDown {
 			return "", flow.NotDone("the bank is down")
@@ -96,6 +98,13 @@ func (p *flowPlay) order(f *flow.Run, _ string) (string, error) {
 	}
 	_, _ = flow.Tx(f, anyDatabase{p.db, unwrapped}, "reserve", func(context.Context, anyTx) (string, error) { return "stock", nil })
 	_, _ = flow.Call(f, p.card, charge, nil, flow.Undo(refund, nil), flow.Attempts(2))
+}
+
+func (p *flowPlay) order(f *flow.Run, input string) (string, error) {
+	if input != "lamp" {
+		return p.subscription(f, input)
+	}
+	p.reserveAndCharge(f)
 	quick, _ := partFlow.StartChild(f, "quick", "0s")
 	slow, _ := partFlow.StartChild(f, "slow", "30m")
 	_, _ = flow.WaitAll(f, "parts", []flow.Child[string]{quick, slow})
@@ -104,6 +113,26 @@ func (p *flowPlay) order(f *flow.Run, _ string) (string, error) {
 		return "", errDeclined
 	}
 	return payment, err
+}
+
+// subscription adds a "+" to its input in each round.
+func (p *flowPlay) subscription(f *flow.Run, input string) (string, error) {
+	round := strings.Count(input, "+") + 1
+	p.note("round %d of a subscription", round)
+	orderStatus.Set(f, input)
+	p.reserveAndCharge(f)
+	slow, _ := partFlow.StartChild(f, "slow", "30m")
+	var got string
+	_, _ = flow.First(f, "payment", paidSignal.Into(&got), slow.Into(&got), flow.After(2*time.Hour))
+	orderStatus.Set(f, input+" "+got)
+	_ = flow.SleepUntil(f, "full minute", p.clock.Now().Round(time.Minute))
+	switch {
+	case got == "declined":
+		return "", errDeclined
+	case round == 4:
+		return got, nil
+	}
+	return orderFlow.Continue(f, input+"+")
 }
 
 func (p *flowPlay) part(f *flow.Run, input string) (string, error) {
@@ -118,8 +147,9 @@ func (p *flowPlay) pick(values ...string) string { return values[p.random.IntN(l
 
 func (p *flowPlay) start() {
 	o := occurrence.RecordOptions{ID: fmt.Sprint(p.started), OrderKey: p.pick("", "customer")}
+	input := []string{"lamp", "magazine"}[p.started%2]
 	p.started++
-	require.NoError(p.t, errorOf(orderFlow.Start(p.t.Context(), p.db, "lamp", &o)))
+	require.NoError(p.t, errorOf(orderFlow.Start(p.t.Context(), p.db, input, &o)))
 }
 
 // request does one thing, mostly to one of the latest flows.
@@ -142,6 +172,8 @@ func (p *flowPlay) request(worker *occurrence.Worker) {
 	case n < 11:
 		result, hasEnded, err := ref.Result(ctx, p.db)
 		p.note("result of %s: %q, %t, %v", ref.ID(), result, hasEnded, err)
+		status, err := orderStatus.Read(ctx, p.db, ref)
+		p.note("status of %s: %q, %v", ref.ID(), status, err)
 	default:
 		p.work(worker)
 	}
@@ -196,11 +228,12 @@ func (p *flowPlay) noteHistories() {
 		require.NoError(p.t, err)
 		p.note("head of %s: %s", job.IdempotencyID, jsonOf(p.t, history.Head))
 		p.note("signals: %s", jsonOf(p.t, history.Signals))
-		for _, step := range history.Steps {
+		p.note("round %s with the input %s and the status %s", jsonOf(p.t, history.Round), history.Input, jsonOf(p.t, history.Status))
+		for _, step := range history.AllSteps() {
 			if step.Child != nil {
 				step.Child.Number = 0 // each store chooses its own
 			}
-			p.note("step %q at %v: %s", step.Name, step.At, jsonOf(p.t, step))
+			p.note("step %q at %v: %s", step.Key(), step.At, jsonOf(p.t, step))
 		}
 	}
 }

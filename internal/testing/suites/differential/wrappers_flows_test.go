@@ -22,6 +22,8 @@ var (
 	orderFlow  = flow.Define[string, string]("order", flow.Options{})
 	partFlow   = flow.Define[string, string]("part", flow.Options{})
 	paidSignal = flow.NewSignal[string]("paid")
+
+	orderStatus = flow.NewStatus[string]()
 )
 
 // anyTx is the transaction of an [anyDatabase].
@@ -116,7 +118,7 @@ func TestFlowsRunBehindWrappers(t *testing.T) {
 	})
 }
 
-// runFlowsBehind completes one flow with each kind of step, and cancels another.
+// runFlowsBehind completes one flow with each kind of step, and cancels another. Both make those steps in their third round.
 func runFlowsBehind(t *testing.T, name string, db occurrence.Recorder, transactions anyDatabase) {
 	var effects []string
 	have := func(effect string) (string, error) {
@@ -124,13 +126,21 @@ func runFlowsBehind(t *testing.T, name string, db occurrence.Recorder, transacti
 		return effect, nil
 	}
 	worker := newQuietWorker(db)
-	orderFlow.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+	orderFlow.Handle(worker, func(f *flow.Run, input string) (string, error) {
+		orderStatus.Set(f, input)
+		if input != "last" {
+			next, _ := flow.NewSignal[string]("after "+input).AwaitOnly(f, "next", 0)
+			return orderFlow.Continue(f, next)
+		}
 		_, _ = flow.Tx(f, transactions, "reserve", func(context.Context, anyTx) (string, error) { return have("stock") })
 		refund := flow.Undo(func(context.Context, string, string) error { return errorOf(have("refund")) }, nil)
 		_, _ = flow.Call(f, "card", func(context.Context, string) (string, error) { return have("charge") }, nil, refund)
 		child, _ := partFlow.StartChild(f, "pack", "box")
 		_, _ = child.Wait(f, "packed")
-		return paidSignal.Await(f, "payment", 0)
+		_ = flow.SleepUntil(f, "opening", time.Unix(1, 0))
+		var payment string
+		_, err := flow.First(f, "payment", paidSignal.Into(&payment), flow.After(time.Hour))
+		return payment, err
 	})
 	partFlow.Handle(worker, func(f *flow.Run, box string) (string, error) {
 		return flow.Step(f, "fold", func(context.Context, string) (string, error) { return have(box) })
@@ -138,7 +148,12 @@ func runFlowsBehind(t *testing.T, name string, db occurrence.Recorder, transacti
 	start := func() flow.Ref[string] {
 		ref, err := orderFlow.Start(t.Context(), db, "lamp", nil)
 		require.NoError(t, err, name)
+		require.NoError(t, flow.NewSignal[string]("after lamp").Send(t.Context(), db, ref, "second"), name)
+		require.NoError(t, flow.NewSignal[string]("after second").Send(t.Context(), db, ref, "last"), name)
 		runDue(t, worker)
+		status, err := orderStatus.Read(t.Context(), db, ref)
+		require.NoError(t, err, name)
+		assert.Equal(t, "last", status, name)
 		return ref
 	}
 	paid := start()
@@ -247,6 +262,7 @@ func TestWrapperThatHidesFlowsIsNamedWithTheRemedy(t *testing.T) {
 		paidSignal.Send(t.Context(), hiding, ref, "paid"),
 		ref.Cancel(t.Context(), hiding, "no longer wanted"),
 		errorOf(waitFor(t, ref, hiding)),
+		errorOf(orderStatus.Read(t.Context(), hiding, ref)),
 	} {
 		require.ErrorIs(t, err, countersign.ErrRefused)
 		assert.Regexp(t, `hidingWrapper.*store\.Wrapper`, err.Error())
