@@ -29,8 +29,8 @@ var onRAMDisk = []string{"-tmpfs"}
 
 // allParts are in the order in which they run.
 var allParts = []part{
-	lifePart, messagesPart, oncePart, jobsPart, limitsPart, remotePart, flowsPart, outboxPart, ownersPart, growthPart, claimsPart, consolePart, schemasPart,
-	telemetryPart, brokersPart, buildPart, failoverPart, countsPart, heapPart, shardsPart,
+	lifePart, messagesPart, oncePart, jobsPart, limitsPart, remotePart, flowsPart, roundsPart, replayPart, outboxPart, ownersPart, growthPart,
+	claimsPart, consolePart, schemasPart, telemetryPart, brokersPart, buildPart, failoverPart, countsPart, roundsSizePart, heapPart, shardsPart,
 }
 
 // chooseParts returns the parts that are named, or whose group is. Without names, it returns all.
