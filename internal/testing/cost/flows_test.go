@@ -5,12 +5,14 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -68,6 +70,39 @@ func BenchmarkReadsOfChildren(b *testing.B) {
 			}
 		})
 	}
+}
+
+func TestWaitDoesNotLookWhileItsProcessRunsTheFlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		backend := memory.New()
+		defer func() { require.NoError(t, backend.Close()) }()
+		db := &meteredDB{Driver: engine.DriverOf(backend.Store), onlyTable: "occurrence_ids"} // a look begins there
+		s := db.newProcess()
+		worker := occurrence.NewWorker(s, countersign.DefaultScope(), occurrence.WorkerOptions{})
+		parentFlow.Handle(worker, func(f *flow.Run, steps int) (int, error) {
+			for i := range steps {
+				time.Sleep(20 * time.Millisecond)
+				if err := makeStep(f, strconv.Itoa(i), i); err != nil {
+					return 0, err
+				}
+			}
+			return steps, nil
+		})
+		ctx, stop := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		running.Go(func() { _ = worker.Run(ctx) })
+		defer running.Wait()
+		defer stop()
+		run := func(steps int) {
+			ref, err := parentFlow.Start(t.Context(), s, steps, nil)
+			require.NoError(t, err)
+			got, err := ref.Wait(t.Context(), s)
+			require.NoError(t, err)
+			require.Equal(t, steps, got)
+		}
+		assert.NotZero(t, db.costOf(func() { run(1) }).rows, "nothing shows yet that this process has a worker")
+		assert.Zero(t, db.costOf(func() { run(10) }).rows)
+	})
 }
 
 // addWaitingFlows starts n flows, and runs each until it waits: for a signal without or with a timeout, or for the end of a sleep.

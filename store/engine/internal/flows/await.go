@@ -19,7 +19,8 @@ import (
 var phaseOfJob = table.With(schema.OccurrenceAt, table.Show("queue_key number phase"))
 
 const (
-	// headStart is how long a flow that this process has started gets to end in this process, before anybody looks at it.
+	// headStart is how long a flow that this process has started gets to end in this process, before anybody looks at it. It
+	// begins again with each step that this process stores. Otherwise the waiters of a busy process would add to its load.
 	headStart = 50 * time.Millisecond
 	// shortestGap is the least time between two looks at a flow.
 	shortestGap = 5 * time.Millisecond
@@ -41,11 +42,7 @@ func (s *flowStore) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore
 	defer leave()
 	h.Shared.Signals.Wake(jobqueue.HurryNotice(flow.Scope.EventStore))
 	began := time.Now()
-	var early time.Duration
-	if local.hasWorker && !local.startedAt.IsZero() {
-		early = headStart - began.Sub(local.startedAt)
-	}
-	for pause := early; ; {
+	for pause := s.ends.headStartLeft(w.id); ; {
 		var every time.Duration
 		err := wait.Look(ctx, func() (err error) {
 			every, err = h.DB.Watch(ctx, h.Shared.Heard) // fails in a transaction, which would keep the flow from ending
@@ -56,6 +53,9 @@ func (s *flowStore) AwaitEnd(ctx context.Context, flow flowstore.Ref) (flowstore
 		}
 		if end := local.await(ctx, nil, pause); end != nil {
 			return *end, nil
+		}
+		if pause = s.ends.headStartLeft(w.id); pause > 0 && ctx.Err() == nil {
+			continue
 		}
 		lookedAt := time.Now()
 		end, err := w.lookAndListen(ctx, h, local, every)

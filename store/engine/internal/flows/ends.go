@@ -26,7 +26,7 @@ type Ends struct {
 
 type startedFlow struct {
 	hash uint64
-	at   time.Time
+	at   time.Time // of its start, or of the last step that this process has stored
 }
 
 const startedPlaces = 1024
@@ -50,6 +50,27 @@ func (e *Ends) NoteStart(job string) {
 	*place = startedFlow{hash, time.Now()}
 }
 
+// noteStep follows a write of a worker in this process that goes on with the flow.
+func (e *Ends) noteStep(job string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if place, hash := e.placeOf(job); place.hash == hash {
+		place.at = time.Now()
+	}
+}
+
+// headStartLeft returns how long it is too early to look at a flow.
+func (e *Ends) headStartLeft(job string) time.Duration {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	place, hash := e.placeOf(job)
+	hasWorker := time.Since(e.lastEnd) < time.Second // this process has just ended a flow, so it may well end this one
+	if place.hash != hash || !hasWorker {
+		return 0
+	}
+	return headStart - time.Since(place.at)
+}
+
 // noteEnd follows the commit of a flow's end.
 func (e *Ends) noteEnd(job string, end flowstore.End) {
 	e.mu.Lock()
@@ -67,19 +88,13 @@ func (e *Ends) noteEnd(job string, end flowstore.End) {
 // A waiter gets the end of a flow, if a worker of this process commits it.
 type waiter struct {
 	ended chan flowstore.End
-
-	startedAt time.Time // zero unless this process has just started the flow
-	hasWorker bool      // this process has just ended a flow, so it may well end this one
 }
 
 // listen returns a waiter. The caller must call leave when it stops waiting.
 func (e *Ends) listen(job string) (w waiter, leave func()) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	w = waiter{ended: make(chan flowstore.End, 1), hasWorker: time.Since(e.lastEnd) < time.Second}
-	if place, hash := e.placeOf(job); place.hash == hash {
-		w.startedAt = place.at
-	}
+	w = waiter{ended: make(chan flowstore.End, 1)}
 	if e.waiters == nil {
 		e.waiters = map[string][]chan flowstore.End{}
 	}

@@ -43,6 +43,9 @@ func (s *flowStore) Update(ctx context.Context, req flowstore.Update) (flowstore
 	if err := s.execute(ctx, r); err != nil {
 		return flowstore.Updated{}, err
 	}
+	if req.Release == nil {
+		s.ends.noteStep(req.Lease.ID)
+	}
 	if u.stored != nil {
 		u.result.Step = *u.stored
 	}
