@@ -65,7 +65,6 @@ var commands = []command{
 		own: (*call).isRecord, min: 1, most: 1, run: printStory, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.BoolVar(&o.payload, "payload", false, "print payloads and answers, which can have personal data")
-			f.BoolVar(&o.whole, "whole", false, "like -payload, but also print long ones in full")
 			f.IntVar(&o.limit, "limit", 200, "of what has happened, print the last so many")
 		},
 	},

@@ -49,7 +49,7 @@ func TestSignalIsSentOnce(t *testing.T) {
 	assert.Contains(t, s.run(1, "signal -name plan -value 1 -reason late"+subject), "it has completed")
 }
 
-func TestLargeValueComesFromTheInputAndIsCut(t *testing.T) {
+func TestLargeValueComesFromTheInputAndIsShownOnRequest(t *testing.T) {
 	s, app, subject := newSubscriptions(t)
 	const send = "signal -name plan -value - -reason large"
 	assert.Contains(t, s.run(2, send+subject), "is empty")
@@ -59,10 +59,8 @@ func TestLargeValueComesFromTheInputAndIsCut(t *testing.T) {
 	s.input = `"` + strings.Repeat("x", 1<<20-10) + "\"\n"
 	s.run(0, send+subject)
 	app.Work(t)
-	out := s.run(0, "show -payload"+subject)
-	assert.Contains(t, out, "bytes: see -whole")
-	assert.Less(t, len(out), 20_000)
-	assert.Greater(t, len(s.run(0, "show -whole"+subject)), 1<<20)
+	assert.Less(t, len(s.run(0, "show"+subject)), 20_000)
+	assert.Greater(t, len(s.run(0, "show -payload"+subject)), 1<<20)
 }
 
 func TestDismissSaysThatItDeletes(t *testing.T) {

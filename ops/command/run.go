@@ -48,7 +48,7 @@ type options struct {
 	done             bool
 	round            int
 	withoutUndo      bool
-	payload, whole   bool
+	payload          bool
 	keys, keysTables string
 	replace          bool
 	shard, backfill  bool

@@ -15,7 +15,6 @@ import (
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
-	c.payload = c.payload || c.whole
 	s, err := c.storyToShow(ctx, c.args[0])
 	if err != nil {
 		return false, err
@@ -59,7 +58,7 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 			detail = strings.TrimPrefix(detail+": "+firstLine(e.Error), ": ")
 		}
 		if len(e.Payload) > 0 {
-			detail = strings.TrimSpace(detail + " " + c.valueText(e.Payload))
+			detail = strings.TrimSpace(detail + " " + string(e.Payload))
 		}
 		t.row(e.At.UTC().Format("2006-01-02 15:04:05.000"), cmp.Or(numbers[e.Subject], string(e.Subject)), e.What, e.By, detail)
 	}
@@ -110,16 +109,6 @@ func removePayloads(s ops.Story) {
 		s.Flows[n].Input = nil
 		s.Flows[n].Status = nil
 	}
-}
-
-// maxValueBytes is how much of each payload show prints without -whole.
-const maxValueBytes = 2_000
-
-func (c *call) valueText(value []byte) string {
-	if c.whole || len(value) <= maxValueBytes {
-		return string(value)
-	}
-	return fmt.Sprintf("%s… (%d bytes: see -whole)", strings.ToValidUTF8(string(value[:maxValueBytes]), ""), len(value))
 }
 
 // printState prints how a record is, with its error and its note.

@@ -51,7 +51,7 @@ func (c *call) printFlow(number string, f ops.FlowProgress) error {
 
 // printValue prints a line for a value, which is empty without -payload.
 func (c *call) printValue(label string, value []byte) {
-	fmt.Fprintf(c.out, "%s: %s\n", label, clean(cmp.Or(c.valueText(value), "see -payload")))
+	fmt.Fprintf(c.out, "%s: %s\n", label, clean(cmp.Or(string(value), "see -payload")))
 }
 
 func (c *call) printEndedRounds(f ops.FlowProgress) error {
