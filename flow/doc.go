@@ -1,6 +1,6 @@
-// Package flow runs work of several steps, such as a checkout or a subscription, so that no effect happens twice and a failure undoes
-// what was done. Start with [Define], [Flow.Handle] and [Flow.Start]. The guide is docs/guides/flows.md, and docs/reference/flows.md has
-// the rare cases.
+// Package flow runs work of several steps, such as a checkout, so that no effect happens twice and a failure undoes what was done.
+//
+// Start with [Define], [Flow.Handle] and [Flow.Start], and build the handler from steps:
 //
 //	var Checkout = flow.Define[Order, Label]("checkout", flow.Options{})
 //
@@ -13,6 +13,8 @@
 //	})
 //
 //	ref, err := Checkout.Start(ctx, tx, order, nil)
+//
+// The guide is docs/guides/flows.md.
 //
 // A flow is a job whose handler runs again from its first line after each wait, retry or crash. Each step stores its outcome, a result or
 // a final error, before the handler sees it. Later runs get the stored outcome, so they take the same branches.
