@@ -76,7 +76,7 @@ func openShop(ctx context.Context) shop {
 		handler.Close()
 		server.Close()
 		db.Close()
-		os.RemoveAll(folder)
+		_ = os.RemoveAll(folder)
 	}}
 }
 

@@ -99,7 +99,8 @@ func TestMistakesInTokensNameTheirLineAndNoToken(t *testing.T) {
 
 func TestTokensOfTheReferenceAreValid(t *testing.T) {
 	t.Parallel()
-	file := blocksOf(t, "docs/reference/remote.md", "json")[0]
+	blocks := blocksOf(t, "docs/reference/remote.md", "json")
+	file := blocks[len(blocks)-1]
 	_, err := parseTokens([]byte(file))
 	require.Error(t, err, "a copy must not have tokens that everybody knows")
 	file = strings.Replace(strings.Replace(file, "…", token, 1), "…", otherToken, 1)

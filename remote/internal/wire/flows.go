@@ -140,10 +140,10 @@ func EncodeFlowResult(end *facade.FlowEnd) *pb.FlowResult {
 func DecodeFlowResult(m *pb.FlowResult) (*facade.FlowEnd, error) {
 	var d decoder
 	end := &facade.FlowEnd{State: facade.FlowState(d.required("state", m.GetState()))}
-	switch {
-	case end.State == flowUnfinished:
+	switch end.State {
+	case flowUnfinished:
 		end = nil
-	case end.State == facade.FlowCompleted:
+	case facade.FlowCompleted:
 		end.Result = decodeJSON(m.GetResult())
 	default:
 		end.Failure = &facade.FlowFailure{Text: m.GetError(), Names: m.GetErrorNames()}
