@@ -158,11 +158,15 @@ test-browser: ## run the operator's drill in headless Chromium, which CHROMIUM c
 # Python 3 and Node.js must be installed. The packages go into the user's cache.
 PYTHON ?= python3
 VENV   := $(dir $(BIN))venv
+# The files that must pass the linter and the type checker.
+CHECKED_PYTHON := remote/examples/python/scorer.py
 
 .PHONY: test-languages
 test-languages: ## run the examples of remote in Python and JavaScript against the server's command
 	@'$(VENV)/bin/python' -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear '$(VENV)'
 	@'$(VENV)/bin/python' -m pip install -q --disable-pip-version-check -r remote/cmd/countersign-server/testdata/requirements.txt
+	@'$(VENV)/bin/python' -m ruff check -q --no-cache $(CHECKED_PYTHON)
+	@'$(VENV)/bin/python' -m mypy --strict --follow-imports=skip --cache-dir=/dev/null --no-error-summary $(CHECKED_PYTHON)
 	@COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -parallel 4 -run '^TestLanguages' ./cmd/countersign-server ./examples
 
 .PHONY: console-picture
