@@ -12,7 +12,7 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// A find is one query: for all rows that are looked up by one field, or for one range that has
+// A find is one query: for all rows that are looked up by one field, or for ranges that have
 // a limit.
 type find struct {
 	collection *mongo.Collection
@@ -50,13 +50,14 @@ func (s *Store) plan(reads []*driver.Read) []*find {
 	together, size := map[way]*find{}, map[way]int{}
 	for n, r := range reads {
 		by := way{s.collectionOf(r.Table), fieldOf(r.Query)}
-		for i := range r.LookUps.Len() {
-			given := r.LookUps.Row(i)
-			at := placeOf(r.Table, given[:r.Equal]...)
-			one := span{lookUp{n, i}, at, beyond(at)}
-			if r.After > 0 {
-				one.low = beyond(placeOf(r.Table, given...))
+		if spans := ascendingSpans(n, r); spans != nil {
+			for window := range slices.Chunk(spans, widestWindow) {
+				finds = append(finds, &find{collection: by.collection, field: by.field, spans: window, order: 1})
 			}
+			continue
+		}
+		for i := range r.LookUps.Len() {
+			one, at := spanOf(r, lookUp{n, i})
 			if r.Limit > 0 && !r.Single() || r.MaxBytes > 0 && !r.Single() {
 				f := &find{collection: by.collection, field: by.field, spans: []span{one}, limit: r.Limit, order: 1}
 				if r.Descending {
@@ -80,6 +81,33 @@ func (s *Store) plan(reads []*driver.Read) []*find {
 		}
 	}
 	return finds
+}
+
+// spanOf returns the span of a look-up, and the place of its Equal columns.
+func spanOf(r *driver.Read, l lookUp) (one span, at string) {
+	given := r.LookUps.Row(l.of)
+	at = placeOf(r.Table, given[:r.Equal]...)
+	one = span{l, at, beyond(at)}
+	if r.After > 0 {
+		one.low = beyond(placeOf(r.Table, given...))
+	}
+	return one, at
+}
+
+// ascendingSpans returns the spans of a read whose only limit is MaxBytes, if its result has the order of the index. Then they can share a
+// query, which ends at that size. Otherwise it returns nil.
+func ascendingSpans(n int, r *driver.Read) (spans []span) {
+	if r.MaxBytes == 0 || r.Limit > 0 || r.Descending || r.Merged || r.Lock || r.LookUps.Len() < 2 {
+		return nil
+	}
+	for i := range r.LookUps.Len() {
+		one, _ := spanOf(r, lookUp{n, i})
+		spans = append(spans, one)
+	}
+	if hasOverlap(spans) {
+		return nil
+	}
+	return spans
 }
 
 // filter returns the query's filter.
@@ -135,8 +163,9 @@ func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) e
 	if err != nil {
 		return err
 	}
+	sizes := make([]int, len(reads))
 	for _, f := range finds {
-		if err := s.findSome(ctx, f, reads, rows); err != nil {
+		if err := s.findUnlessCut(ctx, f, reads, rows, sizes); err != nil {
 			return err
 		}
 	}
@@ -170,6 +199,23 @@ func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) e
 		}
 	}
 	return nil
+}
+
+// findUnlessCut leaves out a query if earlier ones have found all that the MaxBytes of its read allows. sizes counts that for each read.
+func (s *Store) findUnlessCut(ctx context.Context, f *find, reads []*driver.Read, rows [][]found, sizes []int) error {
+	if f.order == 0 {
+		return s.findSome(ctx, f, reads, rows)
+	}
+	n := f.spans[0].read
+	if r := reads[n]; r.MaxBytes > 0 && !r.Merged && sizes[n] > r.MaxBytes {
+		return nil
+	}
+	before := len(rows[n])
+	err := s.findSome(ctx, f, reads, rows)
+	for _, row := range rows[n][before:] {
+		sizes[n] += row.size
+	}
+	return err
 }
 
 // afterEqual returns the place of a row behind the columns that its look-up gives.
