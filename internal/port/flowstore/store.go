@@ -88,6 +88,11 @@ type Ref struct {
 // Job returns the id of the flow's job.
 func (r Ref) Job() string { return occurrence.ID(r.Scope, jobstep.FlowTrigger(r.Name), r.ID) }
 
+// ChildOf returns the child that a step has started. parent is the id of the job that has the step.
+func ChildOf(scope countersign.Scope, parent string, step Step) Ref {
+	return Ref{Scope: scope, Name: step.Of, ID: jobstep.ChildID(parent, step.Key())}
+}
+
 // Check returns the first error in the reference.
 func (r Ref) Check() error {
 	if err := CheckName(r.Name); err != nil {

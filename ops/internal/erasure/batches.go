@@ -39,7 +39,7 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 	}
 	for _, key := range keys {
 		_, step, _ := jobstep.Parse(key.Effect)
-		if step != p.query.ID && (p.query.WholeID || strings.Trim(p.query.ID, "0123456789") == "") { // many steps are numbered
+		if _, name := flowstore.ParseStepKey(step); !p.namesStep(name) {
 			continue
 		}
 		place := occurrence.ReadOccurrence{Scope: jobstep.Scope(key.Namespace), ID: key.Occurrence}
@@ -57,18 +57,30 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 		if err != nil {
 			return err
 		}
-		if hasResult(whole, step) {
-			p.addBatch(n, nil, "One of its steps is named after the id.", fmt.Sprintf(obstacleStep, place.ID))
+		if history, damage := flowstore.Decode(whole.Receipts); damage != nil || hasResult(whole, history, step) {
+			p.addBatch(n, nil, "One of its steps is named after the id.", fmt.Sprintf(obstacleStep, adviceFor(whole, history), place.ID))
 		}
 	}
 	return nil
 }
 
-// hasResult reports whether a job keeps a result or an error of a step.
-func hasResult(job occurrence.Occurrence, step string) bool {
-	history, damage := flowstore.Decode(job.Receipts)
-	isKept := func(s flowstore.Step) bool { return s.Name == step && (hasContent(s.Outcome) || s.LastError != "") }
-	return damage != nil || slices.ContainsFunc(history.Steps, isKept) || hasContent(&flowstore.Outcome{Result: jobstep.ByName(job.Receipts)[step].Result})
+func (p *planner) namesStep(name string) bool {
+	isNumber := strings.Trim(p.query.ID, "0123456789") == "" // many steps are numbered
+	return name == p.query.ID || (!p.query.WholeID && !isNumber && inspect.HasPart(name, p.query.ID))
+}
+
+// adviceFor says until when a job keeps the outcomes of its steps.
+func adviceFor(job occurrence.Occurrence, history flowstore.History) string {
+	if history.Round.IsLater() && !record.HasEnded(job) {
+		return adviceOfRounds
+	}
+	return adviceOfSteps
+}
+
+// hasResult reports whether a job keeps a result or an error of the step with a key.
+func hasResult(job occurrence.Occurrence, history flowstore.History, step string) bool {
+	isKept := func(s flowstore.Step) bool { return s.Key() == step && (hasContent(s.Outcome) || s.LastError != "") }
+	return slices.ContainsFunc(history.AllSteps(), isKept) || hasContent(&flowstore.Outcome{Result: jobstep.ByName(job.Receipts)[step].Result})
 }
 
 // addBatch adds a job that the walk has not taken. above is the taken record that leads to it, or nil.
@@ -99,7 +111,7 @@ func (p *planner) checkParent(ctx context.Context, child *node) error {
 	if !child.isTaken || !child.isFlow() {
 		return nil
 	}
-	id, stepName, isChild := jobstep.ParseChildID(child.job.IdempotencyID)
+	id, key, isChild := jobstep.ParseChildID(child.job.IdempotencyID)
 	if !isChild {
 		return nil
 	}
@@ -117,15 +129,19 @@ func (p *planner) checkParent(ctx context.Context, child *node) error {
 	}
 	history, damage := flowstore.Decode(whole.Receipts)
 	var outcome *flowstore.Outcome
-	if at := slices.IndexFunc(history.Steps, func(s flowstore.Step) bool { return s.Name == stepName }); at >= 0 {
-		outcome = history.Steps[at].Outcome
+	for _, step := range history.AllSteps() {
+		if step.Key() == key {
+			outcome = step.Outcome
+		}
 	}
-	isAwaited := !record.HasEnded(whole) && (outcome == nil || !record.HasEnded(child.job.Occurrence))
+	round, _ := flowstore.ParseStepKey(key)
+	hasRoundEnded := record.HasEnded(whole) || round < history.Round.Number
+	isAwaited := !hasRoundEnded && (outcome == nil || !record.HasEnded(child.job.Occurrence))
 	if isAwaited && child.obstacle == "" {
 		child.obstacle = fmt.Sprintf(obstacleAwaited, parent.subject)
 	}
 	if damage != nil || hasContent(outcome) {
-		p.addBatch(parent, child, fmt.Sprintf("It is the parent of %s.", child.subject), fmt.Sprintf(obstacleParent, id))
+		p.addBatch(parent, child, fmt.Sprintf("It is the parent of %s.", child.subject), fmt.Sprintf(obstacleParent, adviceFor(whole, history), id))
 	}
 	return nil
 }

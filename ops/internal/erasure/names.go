@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -72,6 +73,7 @@ func namesOfJob(job inspect.ErasableJob) []string {
 	case job.Schedule != "":
 		return []string{job.Schedule, job.LimitKey}
 	case isChild:
+		_, step = flowstore.ParseStepKey(step)
 		return []string{parent, step, job.UniqueKey, job.OrderKey, job.LimitKey}
 	}
 	return []string{job.IdempotencyID, job.UniqueKey, job.OrderKey, job.LimitKey}

@@ -21,8 +21,15 @@ import (
 func (p *planner) findFamilies() timeline {
 	var lifetimes []sendingTime
 	for _, n := range p.order {
-		if n.job != nil && !n.job.FamilyUntil.IsZero() && !n.isKept {
-			lifetimes = append(lifetimes, sendingTime{from: n.job.RecordedAt, until: n.job.FamilyUntil, sender: n})
+		if n.job == nil || n.isKept {
+			continue
+		}
+		until := n.job.FamilyUntil
+		if n.hasLostChildren && n.until.After(until) { // the row notes only those that were deleted after the flow's end
+			until = n.until
+		}
+		if !until.IsZero() {
+			lifetimes = append(lifetimes, sendingTime{from: n.job.RecordedAt, until: until, sender: n})
 		}
 	}
 	return newTimeline(lifetimes)

@@ -85,6 +85,8 @@ type node struct {
 	letters     deadletter.Reviews // of a delivery
 	limitKey    inspect.LimitKey   // of a job or a schedule
 
+	hasLostChildren bool // the history of this flow shows that retention has deleted one
+
 	// The walk sets these.
 	standing         standing
 	isTaken          bool

@@ -409,7 +409,7 @@ func (p *planner) findBelowJob(ctx context.Context, n *node) error {
 	if _, err := p.addNamed(ctx, job.ID); err != nil {
 		return err
 	}
-	var places []occurrence.ReadOccurrence
+	var places, children []occurrence.ReadOccurrence
 	if !job.GivenUpAt.IsZero() {
 		places = append(places, record.GiveUpOf(job))
 	}
@@ -425,22 +425,28 @@ func (p *planner) findBelowJob(ctx context.Context, n *node) error {
 			n.stepTimes = append(n.stepTimes, r.RecordedAt)
 		}
 		if n.isFlow() {
-			places = append(places, childrenOf(whole)...)
+			children, n.hasLostChildren = childrenOf(whole)
 		}
 	}
-	return p.addJobs(ctx, places)
+	if err := p.addJobs(ctx, slices.Concat(places, children)); err != nil {
+		return err
+	}
+	isDeleted := func(child occurrence.ReadOccurrence) bool { return p.nodes[record.JobSubject(child.ID)] == nil }
+	n.hasLostChildren = n.hasLostChildren || slices.ContainsFunc(children, isDeleted)
+	return nil
 }
 
-// childrenOf returns the children that the history of a flow names. If it is damaged, the store's erasure searches for the others.
-func childrenOf(flow occurrence.Occurrence) (children []occurrence.ReadOccurrence) {
+// childrenOf returns the children that the history of a flow names, and whether it has had others. If it is damaged, the store's erasure
+// searches for those that are stored.
+func childrenOf(flow occurrence.Occurrence) (children []occurrence.ReadOccurrence, hasHadOthers bool) {
 	history, _ := flowstore.Decode(flow.Receipts)
-	for _, step := range history.Steps {
+	for _, step := range history.AllSteps() {
+		hasHadOthers = hasHadOthers || step.HasDeletedChildren
 		if step.Child != nil {
-			child := flowstore.Ref{Scope: flow.Scope, Name: step.Of, ID: jobstep.ChildID(flow.ID, step.Name)}
-			children = append(children, occurrence.ReadOccurrence{Scope: flow.Scope, ID: child.Job()})
+			children = append(children, occurrence.ReadOccurrence{Scope: flow.Scope, ID: flowstore.ChildOf(flow.Scope, flow.ID, step).Job()})
 		}
 	}
-	return children
+	return children, hasHadOthers
 }
 
 func (p *planner) addCallsInDoubt(ctx context.Context, job occurrence.Occurrence) error {

@@ -34,10 +34,12 @@ const (
 const (
 	obstacleIncludes = "Its erasure includes %s, which can't be erased now."
 	obstacleAwaited  = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
-	obstacleParent   = "It keeps a copy of its child's result, and can have worked for others too. Once it has finished, wait until retention deletes its steps, " +
-		"or erase it with all its children: erase the id %s."
-	obstacleStep = "It keeps the result of a step or a child that is named after the id, and can have worked for others too. Once it has finished, " +
-		"wait until retention deletes its steps, or erase it with all its children: erase the id %s."
+	obstacleParent   = "It keeps a copy of its child's result, and can have worked for others too. %s, or erase it with all its children: erase the id %s."
+	obstacleStep     = "It keeps the result of a step or a child that is named after the id, and can have worked for others too. " +
+		"%s, or erase it with all its children: erase the id %s."
+
+	adviceOfSteps  = "Once it has finished, wait until retention deletes its steps"
+	adviceOfRounds = "Wait until the round after that step's has ended and retention has run"
 )
 
 const whyOtherTenant = "It belongs to another tenant."

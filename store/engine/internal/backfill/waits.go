@@ -25,10 +25,7 @@ import (
 // waitColumns are what this file needs, beside the key, the trigger and the phase.
 const waitColumns = "idempotency_id attempt epoch failed last_error recorded_at not_before due_at acts"
 
-var (
-	stepKeysOf = table.With(schema.EffectReceiptsOf, table.Show("event_store namespace occurrence effect"))
-	stepAt     = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
-)
+var stepAt = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
 
 // withWaitFacts returns the row of a job with the reason of its wait and the time of its first failure, and whether one was missing.
 // steps are those of [readSteps].
@@ -53,30 +50,28 @@ func withWaitFacts(row schema.OccurrenceRow, steps []receipt.Receipt, now time.T
 // readSteps returns the sleeps and calls of those jobs that lack a reason. The results of steps can be large, so it reads the keys first.
 func readSteps(ctx context.Context, r driver.Reader, scopes map[int64]countersign.Scope, jobs []schema.OccurrenceRow) (map[jobqueue.JobKey][]receipt.Receipt, error) {
 	byID := map[string]jobqueue.JobKey{}
-	keys := table.Find(stepKeysOf)
+	var keys []receipt.Key
 	for _, job := range jobs {
 		if scope, hasQueue := scopes[job.Queue]; hasQueue && lacksReason(job) {
 			id := occurrence.ID(scope, job.Trigger, job.IdempotencyID)
 			byID[id] = jobqueue.KeyOf(job)
-			keys.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: id}})
+			keys = append(keys, receipt.Key{Namespace: jobstep.Namespace(scope), Occurrence: id})
 		}
 	}
 	if len(byID) == 0 {
 		return nil, nil
 	}
-	if err := r.Read(ctx, &keys.Read); err != nil {
-		return nil, err
-	}
 	found := table.Find(stepAt)
-	for step := range keys.Each {
+	err := jobqueue.ReceiptKeys.Each(ctx, r, jobqueue.ReceiptsOf(keys), func(step receipt.Receipt) bool {
 		if kind, _, _ := jobstep.Parse(step.Key.Effect); kind == jobstep.Sleep || kind == jobstep.Call {
 			found.Add(step)
 		}
+		return true
+	})
+	if err != nil || found.LookUps.Len() == 0 {
+		return nil, err
 	}
-	if found.LookUps.Len() == 0 {
-		return nil, nil
-	}
-	err := r.Read(ctx, &found.Read)
+	err = r.Read(ctx, &found.Read)
 	steps := map[jobqueue.JobKey][]receipt.Receipt{}
 	for step := range found.Each {
 		job := byID[step.Key.Occurrence]

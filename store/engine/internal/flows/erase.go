@@ -33,6 +33,8 @@ type Member struct {
 	ID       string // of its job
 	Number   uint64
 	Receipts int // how many it had when it had ended
+
+	HasLostChildren bool // its history says that it had a child which retention has deleted
 }
 
 // A Family finds a flow and all its descendants, for an erasure, and the children of flows, for pruning.
@@ -48,6 +50,7 @@ type Family struct {
 // Find returns the family of a flow, each member before its children. All of them have ended by then.
 func (f Family) Find(ctx context.Context, root Member) ([]Member, error) {
 	var all []Member
+	var above generation
 	for next := []Member{root}; len(next) > 0; {
 		g := generation{unlinked: map[string]bool{}}
 		for some := range slices.Chunk(next, flowsAtOnce) {
@@ -58,18 +61,27 @@ func (f Family) Find(ctx context.Context, root Member) ([]Member, error) {
 		if err := f.search(ctx, &g); err != nil {
 			return nil, err
 		}
+		above.markLosses(all[len(all)-len(above.members):], g.members)
 		all = append(all, g.members...)
-		next = g.children
-		slices.SortFunc(next, func(a, b Member) int { return cmp.Compare(a.Number, b.Number) }) // the order of locking
+		above = g
+		next = slices.SortedFunc(slices.Values(g.children), compareNumbers) // the order of locking
 	}
 	return all, nil
 }
 
-// FindChildren returns the numbers of the children that some flows have started, by the ids of those flows, which must have ended. It
+func compareNumbers(a, b Member) int { return cmp.Compare(a.Number, b.Number) }
+
+// Children are those that a flow has started, and still names.
+type Children struct {
+	Numbers      []uint64
+	HasLostOther bool // retention has deleted another one, and its step
+}
+
+// FindChildren returns the children that some flows have started, by the ids of those flows, which must have ended. It
 // leaves out the last flows once it has found enough children. Each of the others has an entry.
-func (f Family) FindChildren(ctx context.Context, parents []Member, enough int) (map[string][]uint64, error) {
-	parents = slices.SortedFunc(slices.Values(parents), func(a, b Member) int { return cmp.Compare(a.Number, b.Number) })
-	children := map[string][]uint64{}
+func (f Family) FindChildren(ctx context.Context, parents []Member, enough int) (map[string]Children, error) {
+	parents = slices.SortedFunc(slices.Values(parents), compareNumbers)
+	children := map[string]Children{}
 	g := generation{unlinked: map[string]bool{}}
 	for some := range slices.Chunk(parents, flowsAtOnce) {
 		if len(g.children) >= enough {
@@ -79,14 +91,19 @@ func (f Family) FindChildren(ctx context.Context, parents []Member, enough int) 
 			return nil, err
 		}
 		for _, m := range some {
-			children[m.ID] = nil
+			children[m.ID] = Children{}
 		}
 	}
 	if err := f.search(ctx, &g); err != nil {
 		return nil, err
 	}
+	for _, m := range g.members {
+		children[m.ID] = Children{HasLostOther: m.HasLostChildren}
+	}
 	for i, parent := range g.parents {
-		children[parent] = append(children[parent], g.children[i].Number)
+		known := children[parent]
+		known.Numbers = append(known.Numbers, g.children[i].Number)
+		children[parent] = known
 	}
 	return children, nil
 }
@@ -104,58 +121,99 @@ type generation struct {
 	until    time.Time
 }
 
+// markLosses marks those of the generation's members that have a child which is not among the stored ones.
+func (g *generation) markLosses(members, stored []Member) {
+	isStored := map[string]bool{}
+	for _, child := range stored {
+		isStored[child.ID] = true
+	}
+	hasLost := map[string]bool{}
+	for i, child := range g.children {
+		hasLost[g.parents[i]] = hasLost[g.parents[i]] || !isStored[child.ID]
+	}
+	for i, m := range members {
+		members[i].HasLostChildren = m.HasLostChildren || hasLost[m.ID]
+	}
+}
+
+// A lineage is what the receipts of a member say about its children.
+type lineage struct {
+	receipts           int
+	children           []Member
+	isUnreadable       bool // a step is erased or damaged
+	hasDeletedChildren bool
+}
+
+func (l *lineage) add(scope countersign.Scope, r receipt.Receipt) {
+	l.receipts++
+	kind, _, _ := jobstep.Parse(r.Key.Effect)
+	if kind != jobstep.FlowStep {
+		return
+	}
+	step, err := flowstore.DecodeStep(r)
+	l.isUnreadable = l.isUnreadable || err != nil
+	l.hasDeletedChildren = l.hasDeletedChildren || step.HasDeletedChildren
+	if step.Child != nil {
+		l.children = append(l.children, Member{ID: flowstore.ChildOf(scope, r.Key.Occurrence, step).Job(), Number: step.Child.Number})
+	}
+}
+
 // read stops some members, and adds them to their generation. It leaves out those whose namespace was dropped.
 func (f Family) read(ctx context.Context, members []Member, g *generation) error {
-	jobs := table.Find(endOfJob)
-	receipts := table.Find(schema.EffectReceiptsOf)
+	var keys []receipt.Key
+	lineages := map[string]*lineage{}
 	for _, m := range members {
-		jobs.Add(schema.OccurrenceRowAt(f.Queue, m.Number))
-		receipts.Add(historyOf(f.Scope, m.ID))
+		keys = append(keys, historyOf(f.Scope, m.ID).Key)
+		lineages[m.ID] = &lineage{}
 	}
-	// One read sees one state, so the history of a job that is not pruned is whole.
-	if err := f.DB.Read(ctx, &jobs.Read, &receipts.Read); err != nil {
-		return err
-	}
+	// Each page comes with the jobs. Pruning marks a job before it deletes a step, so a history is whole unless the last page shows that.
 	rows := map[Member]schema.OccurrenceRow{}
-	for row := range jobs.Each {
-		rows[Member{ID: row.ToItem(f.Scope).ID, Number: row.Number}] = row
-	}
-	var existing, unfinished []Member
-	for _, m := range members {
-		row, exists := rows[m]
-		if !exists {
-			continue
+	for ranges := jobqueue.ReceiptsOf(keys); len(ranges) > 0; {
+		jobs := table.Find(endOfJob)
+		for _, m := range members {
+			jobs.Add(schema.OccurrenceRowAt(f.Queue, m.Number))
 		}
-		existing = append(existing, m)
-		if row.Phase == schema.Quarantined || slices.Contains(jobqueue.Unfinished, row.Phase) {
-			unfinished = append(unfinished, m)
-		}
-	}
-	if len(unfinished) > 0 && f.Stop != nil {
-		if err := f.Stop(ctx, unfinished); err != nil {
+		page, rest, err := jobqueue.WholeReceipts.ReadPage(ctx, f.DB, ranges, &jobs.Read)
+		if err != nil {
 			return err
 		}
-		return f.read(ctx, existing, g)
+		clear(rows)
+		var unfinished []Member
+		for row := range jobs.Each {
+			m := Member{ID: row.ToItem(f.Scope).ID, Number: row.Number}
+			rows[m] = row
+			if slices.Contains(members, m) && (row.Phase == schema.Quarantined || slices.Contains(jobqueue.Unfinished, row.Phase)) {
+				unfinished = append(unfinished, m)
+			}
+		}
+		if len(unfinished) > 0 && f.Stop != nil {
+			if err := f.Stop(ctx, unfinished); err != nil {
+				return err
+			}
+			return f.read(ctx, members, g)
+		}
+		for _, r := range page {
+			lineages[r.Key.Occurrence].add(f.Scope, r)
+		}
+		ranges = rest
 	}
-	histories := map[string][]receipt.Receipt{}
-	for r := range receipts.Each {
-		histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
-	}
-	for _, m := range existing {
-		g.add(f.Scope, m, rows[m], histories[m.ID])
+	for _, m := range members {
+		if row, exists := rows[m]; exists {
+			g.add(m, row, lineages[m.ID])
+		}
 	}
 	return nil
 }
 
 // add adds a member that has ended, and the children that its history names.
-func (g *generation) add(scope countersign.Scope, m Member, job schema.OccurrenceRow, receipts []receipt.Receipt) {
-	m.Receipts = len(receipts)
+func (g *generation) add(m Member, job schema.OccurrenceRow, l *lineage) {
+	m.Receipts = l.receipts
+	m.HasLostChildren = l.hasDeletedChildren
 	g.members = append(g.members, m)
 	if job.Epoch == 0 { // it has never run
 		return
 	}
-	history, damage := flowstore.Decode(receipts)
-	if damage != nil || history.IsErased || job.Phase > schema.Pruned {
+	if l.isUnreadable || job.Phase > schema.Pruned {
 		g.unlinked[m.ID] = true
 		g.first = cmp.Or(g.first, m.Number) // the members come in the order of their numbers
 		if job.EndedAt.After(g.until) {
@@ -163,11 +221,8 @@ func (g *generation) add(scope countersign.Scope, m Member, job schema.Occurrenc
 		}
 		return
 	}
-	for _, step := range history.AllSteps() {
-		if step.Child != nil {
-			child := flowstore.Ref{Scope: scope, Name: step.Of, ID: jobstep.ChildID(m.ID, step.Key())}
-			g.addChild(m.ID, Member{ID: child.Job(), Number: step.Child.Number})
-		}
+	for _, child := range l.children {
+		g.addChild(m.ID, child)
 	}
 }
 

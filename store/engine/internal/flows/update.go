@@ -134,7 +134,7 @@ func (u *update) needsHead() bool {
 }
 
 func childOf(parent *openFlow, step flowstore.Step) flowstore.Ref {
-	return flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, step.Key())}
+	return flowstore.ChildOf(parent.scope, parent.id, step)
 }
 
 func (u *update) decide(b *batch) error {

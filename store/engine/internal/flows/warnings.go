@@ -14,6 +14,11 @@ func WarningEntry(job queuerules.Item) receipt.Receipt {
 	return receipt.Receipt{Key: flowstore.ListOfWarnings.Key(job.Scope, job.Trigger, job.Number, job.ID)}
 }
 
+// ListEntries returns the keys of all entries that a flow can have in lists.
+func ListEntries(job queuerules.Item) []receipt.Receipt {
+	return []receipt.Receipt{UnreadEntry(job), WarningEntry(job)}
+}
+
 // warning needs the flow's round.
 func (f *openFlow) warning() flowstore.Warning {
 	return flowstore.Warning{

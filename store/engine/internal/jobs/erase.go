@@ -183,16 +183,19 @@ func eraseReceipts(ctx context.Context, tx driver.Tx, receipts []receipt.Receipt
 	}
 	emptied := table.Put(schema.EffectReceiptTable)
 	for _, r := range receipts {
-		if isErased(r) {
-			continue
+		if !isErased(r) {
+			emptied.Add(erasedReceipt(r))
 		}
-		if len(r.Reasons) > 0 {
-			r.Reasons = erasedReasons
-		}
-		r.Response = nil
-		emptied.Add(r)
 	}
 	return emptied.Write, nil
+}
+
+func erasedReceipt(r receipt.Receipt) receipt.Receipt {
+	if len(r.Reasons) > 0 {
+		r.Reasons = erasedReasons
+	}
+	r.Response = nil
+	return r
 }
 
 // isErased reports whether a receipt has no content.

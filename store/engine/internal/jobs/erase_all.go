@@ -57,15 +57,20 @@ func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error 
 			jobs = slices.DeleteFunc(jobs, func(job storedJob) bool {
 				return job.row.EndedAt.IsZero() || job.row.IsStopping() && job.row.At > now.UnixMicro()
 			})
-			ids := make([]string, len(jobs))
-			for i, job := range jobs {
-				ids[i] = job.row.ToItem(e.req.Scope).ID
-			}
-			steps, err := queryJobReceipts(ctx, tx, receiptKeysOf, e.req.Scope, ids)
+			ranges, err := e.rangesOf(ctx, tx, jobs)
 			if err != nil {
 				return false, err
 			}
-			steps = slices.DeleteFunc(steps, func(r receipt.Receipt) bool { return !jobstep.IsStep(r.Key) })
+			var steps []receipt.Receipt
+			err = jobqueue.ReceiptKeys.Each(ctx, tx, ranges, func(r receipt.Receipt) bool {
+				if jobstep.IsStep(r.Key) {
+					steps = append(steps, r)
+				}
+				return len(steps) <= e.mostReceipts()
+			})
+			if err != nil {
+				return false, err
+			}
 			hasMore = len(steps) > e.mostReceipts()
 			steps = steps[:min(len(steps), e.mostReceipts())]
 			if err := jobqueue.DeleteCalls(ctx, tx, steps); err != nil {
@@ -86,7 +91,7 @@ func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error 
 func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []storedJob) error {
 	rows := table.Delete(schema.OccurrenceTable)
 	ids := table.Delete(schema.IDTable)
-	unlisted := table.Delete(schema.EffectReceiptTable)
+	var entries []receipt.Receipt
 	keys := table.Find(jobqueue.LockUniqueKey)
 	isAsked := map[schema.UniqueKeyRow]bool{}
 	isDeleted := map[uint64]bool{}
@@ -95,7 +100,7 @@ func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []store
 		ids.Add(job.id)
 		isDeleted[job.row.Number] = true
 		if jobstep.IsFlow(job.row.Trigger) {
-			unlisted.Add(flows.UnreadEntry(job.row.ToItem(e.req.Scope)))
+			entries = append(entries, flows.ListEntries(job.row.ToItem(e.req.Scope))...)
 		}
 		if key := (schema.UniqueKeyRow{Queue: e.queue, Trigger: job.row.Trigger, Key: job.row.UniqueKey}); key.Key != "" && !isAsked[key] {
 			isAsked[key] = true
@@ -111,5 +116,5 @@ func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []store
 			freed.Add(key)
 		}
 	}
-	return tx.Write(ctx, freed.Write, ids.Write, rows.Write, unlisted.Write)
+	return tx.Write(ctx, freed.Write, ids.Write, rows.Write, table.Delete(schema.EffectReceiptTable, entries...).Write)
 }

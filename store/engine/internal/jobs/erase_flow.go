@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -21,6 +22,7 @@ import (
 const (
 	flowsErasedAtOnce    = 100
 	receiptsErasedAtOnce = 2_000 // unless the database has a limit of its own
+	bytesErasedAtOnce    = 32 << 20
 )
 
 // A flowErasure erases a flow and its descendants. They can be too many for one transaction, so it has these steps:
@@ -139,29 +141,28 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 	return nil
 }
 
-// erase erases some members that have ended. The last transaction finds no further receipt to empty, and erases their jobs.
+// erase erases some members that have ended. Each transaction goes on where the one before has stopped. The last one looks at all receipts
+// again, finds no further one to empty, and erases their jobs.
 func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
-	for hasMore := true; hasMore; {
-		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
-			ids := make([]string, len(jobs))
-			for i, job := range jobs {
-				ids[i] = job.row.ToItem(e.req.Scope).ID
+	var rest, next jobqueue.ReceiptRanges
+	for hasMore := true; hasMore; rest = next {
+		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (_ bool, err error) {
+			ranges := rest
+			if len(rest) == 0 {
+				if ranges, err = e.rangesOf(ctx, tx, jobs); err != nil {
+					return false, err
+				}
 			}
-			receipts, err := readJobReceipts(ctx, tx, e.req.Scope, ids...)
-			if err != nil {
+			var emptied int
+			if emptied, next, err = e.emptyReceipts(ctx, tx, ranges); err != nil {
 				return false, err
 			}
-			receipts = slices.DeleteFunc(receipts, isErased)
-			hasMore = len(receipts) > e.mostReceipts() && !e.req.DryRun.IsSet()
-			emptied, err := eraseReceipts(ctx, tx, receipts[:min(len(receipts), e.mostReceipts())])
-			if err != nil {
-				return false, err
-			}
-			if err := tx.Write(ctx, emptied); err != nil || hasMore {
-				return true, err
+			hasMore = len(rest)+len(next) > 0 && !e.req.DryRun.IsSet()
+			if err := noteLostChildren(ctx, tx, members, jobs); err != nil || hasMore {
+				return emptied > 0, err
 			}
 			hasErased, err := e.eraseJobs(ctx, tx, jobs, now)
-			return hasErased || emptied.Len() > 0, err
+			return hasErased || emptied > 0, err
 		})
 		if err != nil {
 			return err
@@ -170,11 +171,63 @@ func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
 	return nil
 }
 
+func (e *flowErasure) rangesOf(ctx context.Context, tx driver.Tx, jobs []storedJob) (jobqueue.ReceiptRanges, error) {
+	ids := make([]string, len(jobs))
+	for i, job := range jobs {
+		ids[i] = job.row.ToItem(e.req.Scope).ID
+	}
+	return rangesOfJobs(ctx, tx, e.req.Scope, ids)
+}
+
+// emptyReceipts empties as many receipts as fit into a transaction, and returns the ranges in which more have content.
+func (e *flowErasure) emptyReceipts(ctx context.Context, tx driver.Tx, ranges jobqueue.ReceiptRanges) (count int, rest jobqueue.ReceiptRanges, err error) {
+	var found []receipt.Receipt
+	size := 0
+	err = jobqueue.WholeReceipts.Each(ctx, tx, ranges, func(r receipt.Receipt) bool {
+		switch {
+		case isErased(r):
+		case len(found) == e.mostReceipts() || size > bytesErasedAtOnce:
+			rest = ranges.After(found[len(found)-1].Key)
+			return false
+		default:
+			size += len(r.Response)
+			found = append(found, erasedReceipt(r))
+		}
+		return true
+	})
+	if err != nil {
+		return 0, nil, err
+	}
+	if err := jobqueue.DeleteCalls(ctx, tx, found); err != nil {
+		return 0, nil, err
+	}
+	return len(found), rest, tx.Write(ctx, table.Put(schema.EffectReceiptTable, found...).Write)
+}
+
+// noteLostChildren keeps in the rows of jobs what only their histories have said: see prune_children.go. It also changes the jobs.
+func noteLostChildren(ctx context.Context, tx driver.Tx, members []flows.Member, jobs []storedJob) error {
+	noted := table.Update(schema.OccurrenceTable, noteFamily)
+	for i := range jobs {
+		row := &jobs[i].row
+		if !slices.ContainsFunc(members, func(m flows.Member) bool { return m.Number == row.Number && m.HasLostChildren }) {
+			continue
+		}
+		if acts, isChanged := actsWithFamily(*row, row.EndedAt.UnixMicro()); isChanged {
+			row.Acts = acts
+			noted.Add(*row)
+		}
+	}
+	if noted.Rows.Len() == 0 {
+		return nil
+	}
+	return tx.Write(ctx, noted.Write)
+}
+
 // eraseJobs erases the rows of jobs that have ended, and reports whether any of them had something left.
 func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
 	rows := table.Put(schema.OccurrenceTable)
 	ids := table.Put(schema.IDTable)
-	unlisted := table.Delete(schema.EffectReceiptTable)
+	var entries []receipt.Receipt
 	for _, job := range jobs {
 		item := job.row.ToItem(e.req.Scope)
 		if item.ID == e.req.ID {
@@ -189,9 +242,9 @@ func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []stored
 		}
 		rows.Add(row)
 		ids.Add(job.erasedID())
-		unlisted.Add(flows.UnreadEntry(item))
+		entries = append(entries, flows.ListEntries(item)...)
 	}
-	return rows.Rows.Len() > 0, tx.Write(ctx, rows.Write, ids.Write, unlisted.Write)
+	return rows.Rows.Len() > 0, tx.Write(ctx, rows.Write, ids.Write, table.Delete(schema.EffectReceiptTable, entries...).Write)
 }
 
 // A jobsChange changes locked jobs, and reports whether it has written anything.

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -140,7 +141,7 @@ func (p *pruner) failure(err error) error {
 
 // runBatches runs transactions until no job is left. Each tries twice as many jobs as the last one has finished, so that it reads few
 // steps for which it has no room.
-func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, children map[string][]uint64) error {
+func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, children map[string]flows.Children) error {
 	for size := table.PageRows; len(rows) > 0; {
 		some := rows[:min(size, table.PageRows, len(rows))]
 		var b *pruneBatch
@@ -156,7 +157,7 @@ func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, ch
 		}
 		p.deleted += b.deletions
 		rows = slices.Concat(b.left, rows[len(some):])
-		size = 2 * max(1, len(some)-len(b.left))
+		size = max(1, 2*(len(some)-len(b.left)))
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ type pruneBatch struct {
 	*pruner
 	tx       driver.Tx
 	queue    int64
-	children map[string][]uint64 // see [families]
+	children map[string]flows.Children // see [families]
 
 	lostChildren map[string]lostChildren // by the ids of parents whose rows don't reflect the loss yet
 
@@ -49,7 +49,7 @@ type endedJob struct {
 	idRow schema.IDRow
 	steps []receipt.Receipt // the keys of those that are deleted now
 
-	hasMoreSteps   bool
+	hasMoreSteps   bool // or can have, if it has none in steps
 	hasEffects     bool
 	hasCallInDoubt bool
 	isIDFree       bool
@@ -70,6 +70,9 @@ func (j *endedJob) isErased() bool { return j.isPruned() && j.idRow.Sum == [32]b
 
 // hasRecords reports whether something other than jobs stays under the job's id.
 func (j *endedJob) hasRecords() bool { return j.hasMoreSteps || j.hasEffects || j.hasCallInDoubt }
+
+// mayHaveEffects is also true if not all of the job's receipts were read.
+func (j *endedJob) mayHaveEffects() bool { return j.hasEffects || j.hasMoreSteps }
 
 func (j *endedJob) canBeDeleted() bool {
 	if !j.row.GivenUpAt.IsZero() && (j.compensation == nil || j.compensation.hasRecords()) {
@@ -102,7 +105,7 @@ func (b *pruneBatch) run(ctx context.Context, rows []schema.OccurrenceRow) error
 // load reads the ids and the receipts of those locked jobs that can be pruned.
 func (b *pruneBatch) load(ctx context.Context, rows []schema.OccurrenceRow) ([]*endedJob, error) {
 	ids := table.Find(jobqueue.NumberByID)
-	receipts := table.Find(receiptKeysOf)
+	var histories []receipt.Key
 	var jobs []*endedJob
 	byID := make(map[string]*endedJob, len(rows))
 	byNumber := make(map[uint64]*endedJob, len(rows))
@@ -116,22 +119,17 @@ func (b *pruneBatch) load(ctx context.Context, rows []schema.OccurrenceRow) ([]*
 		byID[j.id] = j
 		byNumber[row.Number] = j
 		ids.Add(j.idRow)
-		receipts.Add(receipt.Receipt{Key: receipt.Key{Namespace: jobstep.Namespace(b.scope), Occurrence: j.id}})
+		histories = append(histories, receipt.Key{Namespace: jobstep.Namespace(b.scope), Occurrence: j.id})
 	}
 	if len(jobs) == 0 {
 		return nil, nil
 	}
-	if err := b.tx.Read(ctx, &ids.Read, &receipts.Read); err != nil {
+	if err := b.readSteps(ctx, byID, jobqueue.ReceiptsOf(histories), &ids.Read); err != nil {
 		return nil, err
 	}
 	for id := range ids.Each {
 		if j := byNumber[id.Number]; j != nil {
 			j.idRow = id
-		}
-	}
-	for r := range receipts.Each {
-		if j := byID[r.Key.Occurrence]; j != nil {
-			j.addReceipt(r)
 		}
 	}
 	return jobs, nil
@@ -141,15 +139,28 @@ func (b *pruneBatch) lookUpID(id string) schema.IDRow {
 	return schema.IDRow{Queue: b.queue, ID: schema.IDOf(id)}
 }
 
-func (j *endedJob) addReceipt(r receipt.Receipt) {
-	switch {
-	case !jobstep.IsStep(r.Key):
-		j.hasEffects = true
-	case len(j.steps) < mostStepsDeleted:
-		j.steps = append(j.steps, r)
-	default:
-		j.hasMoreSteps = true
-	}
+// readSteps gives the jobs the keys of as many steps as a transaction deletes. A job gets only a part of its steps if they alone are too many.
+func (b *pruneBatch) readSteps(ctx context.Context, jobs map[string]*endedJob, ranges jobqueue.ReceiptRanges, beside *driver.Read) error {
+	steps := 0
+	return jobqueue.ReceiptKeys.Each(ctx, b.tx, ranges, func(r receipt.Receipt) bool {
+		j := jobs[r.Key.Occurrence]
+		switch {
+		case !jobstep.IsStep(r.Key):
+			j.hasEffects = true
+		case steps < mostStepsDeleted:
+			steps++
+			j.steps = append(j.steps, r)
+		default:
+			if len(j.steps) < steps {
+				j.steps = nil
+			}
+			for _, unread := range ranges.After(r.Key) {
+				jobs[unread.Occurrence].hasMoreSteps = true
+			}
+			return false
+		}
+		return true
+	}, beside)
 }
 
 func (j *endedJob) hasStep(kind jobstep.Kind) bool {
@@ -159,20 +170,16 @@ func (j *endedJob) hasStep(kind jobstep.Kind) bool {
 	})
 }
 
-// leaveSurplus returns the first jobs whose steps fit into the transaction. Those of one job always do.
-func (b *pruneBatch) leaveSurplus(jobs []*endedJob) []*endedJob {
-	steps := 0
-	for i, j := range jobs {
-		steps += len(j.steps)
-		if steps <= mostStepsDeleted {
-			continue
+// leaveSurplus returns the jobs for whose steps the transaction has room.
+func (b *pruneBatch) leaveSurplus(jobs []*endedJob) (fitting []*endedJob) {
+	for _, j := range jobs {
+		if j.hasMoreSteps && len(j.steps) == 0 {
+			b.left = append(b.left, j.row)
+		} else {
+			fitting = append(fitting, j)
 		}
-		for _, surplus := range jobs[i:] {
-			b.left = append(b.left, surplus.row)
-		}
-		return jobs[:i]
 	}
-	return jobs
+	return fitting
 }
 
 func (b *pruneBatch) pruneJobs(ctx context.Context, jobs []*endedJob) error {
@@ -204,7 +211,10 @@ func (b *pruneBatch) deleteKeysAndSteps(ctx context.Context, jobs []*endedJob) e
 			withKey = append(withKey, j.row)
 		}
 		steps = append(steps, j.steps...)
-		if j.hasMoreSteps || j.hasStep(jobstep.FlowSignal) {
+		switch { // the sweep of steps finds the warning that release 1d212f7b can leave of another flow
+		case j.hasMoreSteps, j.hasStep(jobstep.FlowRound):
+			steps = append(steps, flows.ListEntries(j.row.ToItem(b.scope))...)
+		case j.hasStep(jobstep.FlowSignal):
 			steps = append(steps, flows.UnreadEntry(j.row.ToItem(b.scope)))
 		}
 	}
@@ -223,6 +233,9 @@ func (b *pruneBatch) decide(jobs []*endedJob) {
 	for _, j := range jobs {
 		j.storedChildren = max(0, j.storedChildren-b.lostChildren[j.id].count)
 		j.familyUntil = b.lostChildren[j.id].until
+		if b.children[j.id].HasLostOther {
+			j.familyUntil = max(j.familyUntil, j.row.EndedAt.UnixMicro())
+		}
 		delete(b.lostChildren, j.id)
 		if !j.canBeDeleted() {
 			continue

@@ -21,7 +21,8 @@ import (
 //     under the lock of that row.
 //
 // The transaction that deletes a child also notes in the parent's row until when the child ran. An erasure of the parent needs that to
-// list what the child may have caused.
+// list what the child may have caused. A child with a generated id can be deleted while its parent runs. Then only the parent's history
+// shows the loss, so pruning and erasure note it in the row before they take that history.
 //
 // A flow that was erased, or that an older release has pruned, can lack the count. It is not deleted until a sweep has searched for its
 // children. Release 1d212f7b deletes only children with generated ids, and then lowers the count too.
@@ -57,9 +58,9 @@ func lacksCount(row schema.OccurrenceRow) bool {
 // are found outside of a transaction.
 type families struct {
 	jobs           []schema.OccurrenceRow
-	children       map[string][]uint64    // the numbers of those that were still stored, by the id of the parent
-	prunedChildren []schema.OccurrenceRow // those that may have waited only for their parent
-	left           []schema.OccurrenceRow // the flows whose children were not looked for
+	children       map[string]flows.Children // those that were still stored, by the id of the parent
+	prunedChildren []schema.OccurrenceRow    // those that may have waited only for their parent
+	left           []schema.OccurrenceRow    // the flows whose children were not looked for
 }
 
 func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) (families, error) {
@@ -75,7 +76,7 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 	if err != nil {
 		return families{}, err
 	}
-	found := families{jobs: make([]schema.OccurrenceRow, 0, len(rows)), children: map[string][]uint64{}}
+	found := families{jobs: make([]schema.OccurrenceRow, 0, len(rows)), children: map[string]flows.Children{}}
 	var numbers []uint64
 	for _, row := range rows {
 		if lacksCount(row) {
@@ -85,8 +86,8 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 				found.left = append(found.left, row)
 				continue
 			}
-			found.children[id] = nil
-			numbers = append(numbers, children...)
+			found.children[id] = flows.Children{}
+			numbers = append(numbers, children.Numbers...)
 		}
 		found.jobs = append(found.jobs, row)
 	}
@@ -99,15 +100,21 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 			found.addChild(child)
 		}
 	}
+	for id, stored := range found.children {
+		stored.HasLostOther = started[id].HasLostOther || len(stored.Numbers) < len(started[id].Numbers)
+		found.children[id] = stored
+	}
 	return found, nil
 }
 
 func (f *families) addChild(child schema.OccurrenceRow) {
 	parent, _ := parentOf(child)
-	if _, isWanted := f.children[parent]; !isWanted { // another job has the number now
+	stored, isWanted := f.children[parent]
+	if !isWanted { // another job has the number now
 		return
 	}
-	f.children[parent] = append(f.children[parent], child.Number)
+	stored.Numbers = append(stored.Numbers, child.Number)
+	f.children[parent] = stored
 	if child.Phase > schema.Pruned && !lacksCount(child) {
 		f.prunedChildren = append(f.prunedChildren, child)
 	}
@@ -134,7 +141,7 @@ func (b *pruneBatch) countChildren(ctx context.Context, jobs []*endedJob) error 
 		case isSearched:
 			j.isCounted = true
 			counting[j.id] = j
-			numbers = append(numbers, children...)
+			numbers = append(numbers, children.Numbers...)
 		}
 	}
 	for some := range slices.Chunk(numbers, table.PageRows) {
@@ -154,7 +161,7 @@ func (b *pruneBatch) countChildren(ctx context.Context, jobs []*endedJob) error 
 // actsWithCount returns the column acts of a job that stays.
 func (j *endedJob) actsWithCount() []byte {
 	// Release 1d212f7b would delete this flow with its last child, and leave its receipts behind.
-	mustLackCount := j.idRow.IsGenerated && j.hasEffects && lacksCount(j.row)
+	mustLackCount := j.idRow.IsGenerated && j.mayHaveEffects() && lacksCount(j.row)
 	if !canHaveChildren(j.row) || !j.isCounted || mustLackCount {
 		return j.row.Acts
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -177,11 +178,15 @@ func findEffects(ctx context.Context, db driver.Reader, scope countersign.Scope,
 	if len(ids) == 0 {
 		return hasEffects, nil
 	}
-	found, err := queryJobReceipts(ctx, db, receiptKeysOf, scope, ids)
-	for _, r := range found {
+	ranges, err := rangesOfJobs(ctx, db, scope, ids)
+	if err != nil {
+		return nil, err
+	}
+	err = jobqueue.ReceiptKeys.Each(ctx, db, ranges, func(r receipt.Receipt) bool {
 		if !jobstep.IsStep(r.Key) {
 			hasEffects[r.Key.Occurrence] = true
 		}
-	}
+		return true
+	})
 	return hasEffects, err
 }

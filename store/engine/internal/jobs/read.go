@@ -64,14 +64,24 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 	return occurrence.Occurrence{}, unknown
 }
 
-// readJobReceipts reads what was recorded under some occurrences of a queue. Those of an application can
-// have receipts in each namespace.
+// readJobReceipts reads what was recorded under some occurrences of a queue.
 func readJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Scope, ids ...string) ([]receipt.Receipt, error) {
-	return queryJobReceipts(ctx, db, schema.EffectReceiptsOf, scope, ids)
+	ranges, err := rangesOfJobs(ctx, db, scope, ids)
+	if err != nil {
+		return nil, err
+	}
+	read := table.Find(schema.EffectReceiptsOf)
+	for _, key := range ranges {
+		read.Add(receipt.Receipt{Key: key})
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.Rows(), nil
 }
 
-// queryJobReceipts is [readJobReceipts] for the columns of a query.
-func queryJobReceipts(ctx context.Context, db driver.Reader, query *table.Query[receipt.Receipt], scope countersign.Scope, ids []string) ([]receipt.Receipt, error) {
+// rangesOfJobs returns where some occurrences of a queue can have receipts. Those of an application can have some in each namespace.
+func rangesOfJobs(ctx context.Context, db driver.Reader, scope countersign.Scope, ids []string) (jobqueue.ReceiptRanges, error) {
 	namespaces := []string{scope.Namespace}
 	if scope.Application {
 		namespaces = nil
@@ -87,16 +97,13 @@ func queryJobReceipts(ctx context.Context, db driver.Reader, query *table.Query[
 			namespaces = append(namespaces, next.Row(0).Key.Namespace.Name)
 		}
 	}
-	read := table.Find(query)
-	for _, id := range ids {
-		for _, name := range namespaces {
-			read.Add(receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id}})
+	var keys []receipt.Key
+	for _, name := range namespaces {
+		for _, id := range ids {
+			keys = append(keys, receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id})
 		}
 	}
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	return read.Rows(), nil
+	return jobqueue.ReceiptsOf(keys), nil
 }
 
 // addReceipts adds their receipts to the occurrences of a queue.

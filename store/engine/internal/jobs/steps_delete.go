@@ -3,12 +3,14 @@ package jobs
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -18,32 +20,100 @@ import (
 const receiptKeyColumns = "event_store namespace occurrence effect"
 
 var (
-	receiptKeysOf  = table.With(schema.EffectReceiptsOf, table.Show(receiptKeyColumns))
 	lockReceiptKey = table.With(ReceiptByKey, table.Locked, table.Show(receiptKeyColumns))
 	namesAndPhase  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id"))
 )
 
-// DeleteOrphanedSteps deletes those of the steps whose jobs were pruned or dropped. An older release leaves them behind, and
-// also the entries in the list of flows with unread signals.
-func DeleteOrphanedSteps(ctx context.Context, db driver.Driver, steps []receipt.Receipt, unknown func(error) error) error {
-	orphans, err := findOrphans(ctx, db, steps)
-	if err != nil || len(orphans) == 0 {
+// SweepSteps looks at the keys of some steps and entries in lists of flows, which follow each other in their table. isEnd says that none
+// comes after them.
+//
+//   - It deletes those whose jobs were pruned or dropped. An older release leaves them behind, and so does an interrupted pruning.
+//   - It trims the flows that have continued: see [flows.Trim].
+func SweepSteps(ctx context.Context, q *Queues, steps []receipt.Receipt, isEnd bool, cut time.Time, unknown func(error) error) error {
+	jobs, err := readJobsOf(ctx, q.db, steps)
+	if err != nil {
 		return err
+	}
+	if err := q.pruneAgain(ctx, jobs, steps, cut); err != nil {
+		return err
+	}
+	if err := deleteOrphans(ctx, q.db, jobs.orphans(steps), unknown); err != nil {
+		return err
+	}
+	return flows.Trim(ctx, q.db, jobs.mayHaveContinued(steps, isEnd), cut, unknown)
+}
+
+func deleteOrphans(ctx context.Context, db driver.Driver, orphans []receipt.Receipt, unknown func(error) error) error {
+	if len(orphans) == 0 {
+		return nil
 	}
 	return txn.Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		held := table.Find(lockReceiptKey, orphans...) // else a new job with the same id could store one after the check
 		if err := tx.Read(ctx, &held.Read); err != nil {
 			return err
 		}
-		gone, err := findOrphans(ctx, tx, held.Rows())
+		jobs, err := readJobsOf(ctx, tx, held.Rows())
 		if err != nil {
 			return err
 		}
-		return tx.Write(ctx, table.Delete(schema.EffectReceiptTable, gone...).Write)
+		return tx.Write(ctx, table.Delete(schema.EffectReceiptTable, jobs.orphans(held.Rows())...).Write)
 	}, unknown)
 }
 
-func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt) ([]receipt.Receipt, error) {
+// pruneAgain deletes the pruned flows with generated ids that still have a round or a status. Release 1d212f7b takes those receipts for
+// effects, and keeps the job for them.
+func (q *Queues) pruneAgain(ctx context.Context, jobs jobsOfSteps, steps []receipt.Receipt, cut time.Time) error {
+	for _, r := range steps {
+		kind, _, _ := jobstep.Parse(r.Key.Effect)
+		job := jobs[r.Key.Occurrence]
+		isUnknownToOlder := kind.IsOfFlow() && kind != jobstep.FlowHead && kind != jobstep.FlowStep && kind != jobstep.FlowSignal
+		if job == nil || !isUnknownToOlder || job.row.Phase < schema.Pruned || !job.id.IsGenerated || job.isErased() {
+			continue
+		}
+		whole := findAt(job.row.Queue, []uint64{job.row.Number})
+		if err := q.db.Read(ctx, &whole.Read); err != nil {
+			return err
+		}
+		if err := newPruner(q, jobstep.Scope(r.Key.Namespace), cut.UnixMicro()).prune(ctx, whole.Rows()); err != nil {
+			return err
+		}
+		jobs[r.Key.Occurrence] = nil
+	}
+	return nil
+}
+
+// jobsOfSteps has the jobs of some receipts by their ids, with the columns of namesAndPhase. One that does not exist is nil.
+type jobsOfSteps map[string]*storedJob
+
+func (jobs jobsOfSteps) orphans(steps []receipt.Receipt) []receipt.Receipt {
+	return slices.DeleteFunc(slices.Clone(steps), func(r receipt.Receipt) bool {
+		job := jobs[jobOfReceipt(r.Key)]
+		return job != nil && job.row.Phase < schema.Pruned
+	})
+}
+
+// mayHaveContinued returns the unfinished flows that have a round among the steps. That receipt sorts after their signals and steps, so
+// the last flow can have it in the next page.
+func (jobs jobsOfSteps) mayHaveContinued(steps []receipt.Receipt, isEnd bool) (running []flows.Running) {
+	for len(steps) > 0 {
+		first := steps[0].Key
+		var keys []receipt.Key
+		hasRound := false
+		for ; len(steps) > 0 && steps[0].Key.Occurrence == first.Occurrence; steps = steps[1:] {
+			kind, _, _ := jobstep.Parse(steps[0].Key.Effect)
+			hasRound = hasRound || kind == jobstep.FlowRound
+			keys = append(keys, steps[0].Key)
+		}
+		job := jobs[first.Occurrence]
+		isCut := len(steps) == 0 && !isEnd
+		if job != nil && (hasRound || isCut) && jobstep.IsFlow(job.row.Trigger) && job.row.Phase < schema.Completed {
+			running = append(running, flows.Running{Scope: jobstep.Scope(first.Namespace), Job: jobqueue.KeyOf(job.row), Keys: keys})
+		}
+	}
+	return running
+}
+
+func readJobsOf(ctx context.Context, db driver.Reader, steps []receipt.Receipt) (jobsOfSteps, error) {
 	queues := table.Find(schema.QueueByScope)
 	keys := map[countersign.Scope]int64{}
 	for _, r := range steps {
@@ -62,11 +132,11 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 		scopes[row.Key] = row.Scope
 	}
 	ids := table.Find(jobqueue.NumberByID)
-	isKept := map[string]bool{}
+	jobs := jobsOfSteps{}
 	for _, r := range steps {
 		job := jobOfReceipt(r.Key)
-		if _, asked := isKept[job]; !asked {
-			isKept[job] = false
+		if _, asked := jobs[job]; !asked {
+			jobs[job] = nil
 			ids.Add(schema.IDRow{Queue: keys[jobstep.Scope(r.Key.Namespace)], ID: schema.IDOf(job)})
 		}
 	}
@@ -74,19 +144,21 @@ func findOrphans(ctx context.Context, db driver.Reader, steps []receipt.Receipt)
 		return nil, err
 	}
 	rows := table.Find(namesAndPhase)
+	idAt := map[jobqueue.JobKey]schema.IDRow{}
 	for id := range ids.Each {
+		idAt[jobqueue.JobKey{Queue: id.Queue, Number: id.Number}] = id
 		rows.Add(schema.OccurrenceRowAt(id.Queue, id.Number))
 	}
 	if err := db.Read(ctx, &rows.Read); err != nil {
 		return nil, err
 	}
 	for row := range rows.Each {
-		isKept[row.ToItem(scopes[row.Queue]).ID] = row.Phase < schema.Pruned
+		jobs[row.ToItem(scopes[row.Queue]).ID] = &storedJob{id: idAt[jobqueue.KeyOf(row)], row: row}
 	}
-	return slices.DeleteFunc(slices.Clone(steps), func(r receipt.Receipt) bool { return isKept[jobOfReceipt(r.Key)] }), nil
+	return jobs, nil
 }
 
-// jobOfReceipt returns the id of the job that a step or an entry in the list of flows with unread signals belongs to.
+// jobOfReceipt returns the id of the job that a step or an entry in a list of flows belongs to.
 func jobOfReceipt(key receipt.Key) string {
 	if _, job, isEntry := flowstore.ParseEntryKey(key); isEntry {
 		return job

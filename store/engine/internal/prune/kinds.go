@@ -19,7 +19,7 @@ const (
 	KindEvidence Kind = "evidence"
 )
 
-// These passes only find what others have left behind.
+// These passes find what others have left behind, and what long flows no longer need.
 const (
 	kindSteps     Kind = "steps"
 	kindLeftovers Kind = "leftovers"

@@ -13,7 +13,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// Steps and calls are deleted together with their job. These two parts find what is left over.
+// Steps and calls are deleted together with their job. These two parts find what is left over. The first one also trims the flows
+// that go on from round to round: it passes their keys anyway, so a store without such flows pays nothing for that.
 
 const receiptKey = "event_store namespace occurrence effect"
 
@@ -34,7 +35,7 @@ func (p *pruning) steps(ctx context.Context) (end bool, err error) {
 	if err != nil || len(steps) == 0 {
 		return end, err
 	}
-	return end, jobs.DeleteOrphanedSteps(ctx, p.db, steps, unknownPruning)
+	return end, jobs.SweepSteps(ctx, p.queues, steps, end, p.cut(p.policy.Jobs), unknownPruning)
 }
 
 func (p *pruning) calls(ctx context.Context) (end bool, err error) {

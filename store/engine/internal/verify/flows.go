@@ -18,6 +18,7 @@ import (
 var (
 	stateOfFlow  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id epoch"))
 	receiptByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
+	someReceipts = table.With(receiptByKey, table.MaxBytes(4<<20)) // for many look-ups
 )
 
 // flowsAtOnce is how many histories are read together.
@@ -43,54 +44,86 @@ func (c *queueCheck) noteFlow(o *schema.OccurrenceRow, id string) {
 	}
 }
 
+// history returns the key that stands for all receipts of the flow.
+func (f pendingFlow) history() receipt.Key {
+	return receipt.Key{Namespace: jobstep.Namespace(f.scope), Occurrence: f.id}
+}
+
+// isStill reports whether a row that was read again is that of the flow, and not pruned.
+func (f pendingFlow) isStill(row schema.OccurrenceRow) bool {
+	return row.ToItem(f.scope).ID == f.id && row.Phase < schema.Pruned
+}
+
 // checkFlows checks the flows that wait for it.
-func (v *verifier) checkFlows(ctx context.Context) error {
+func (v *verifier) checkFlows(ctx context.Context) (err error) {
 	pending := v.flows
 	v.flows = nil
 	for some := range slices.Chunk(pending, flowsAtOnce) {
-		if err := v.checkSomeFlows(ctx, some); err != nil {
-			return err
+		for len(some) > 0 {
+			if some, err = v.checkSomeFlows(ctx, some); err != nil {
+				return err
+			}
+			if err := v.resolveIfFull(ctx); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-// checkSomeFlows reads the jobs again together with their histories. One read sees one state, so a busy flow never looks wrong.
-func (v *verifier) checkSomeFlows(ctx context.Context, some []pendingFlow) error {
+// checkSomeFlows reads the jobs again together with their histories. One read sees one state, so a busy flow never looks wrong. It returns
+// the flows whose histories have not fitted into that read.
+func (v *verifier) checkSomeFlows(ctx context.Context, some []pendingFlow) (left []pendingFlow, err error) {
 	jobs := table.Find(stateOfFlow)
-	receipts := table.Find(schema.EffectReceiptsOf)
 	entries := table.Find(receiptByKey)
-	byKey := map[jobqueue.JobKey]pendingFlow{}
+	var keys []receipt.Key
 	for _, f := range some {
-		byKey[f.key] = f
 		jobs.Add(schema.OccurrenceRowAt(f.key.Queue, f.key.Number))
-		receipts.Add(f.receipt(jobstep.FlowHead, flowstore.HeadName))
 		entries.Add(receipt.Receipt{Key: f.unread})
+		keys = append(keys, f.history())
 	}
-	if err := v.db.Read(ctx, &jobs.Read, &receipts.Read, &entries.Read); err != nil {
-		return err
+	ranges := jobqueue.ReceiptsOf(keys)
+	page, rest, err := jobqueue.WholeReceipts.ReadPage(ctx, v.db, ranges, &jobs.Read, &entries.Read)
+	if err != nil {
+		return nil, err
 	}
 	histories := map[string][]receipt.Receipt{}
-	for r := range receipts.Each {
+	for _, r := range page {
 		histories[r.Key.Occurrence] = append(histories[r.Key.Occurrence], r)
 	}
 	listed := map[receipt.Key]*receipt.Receipt{}
 	for r := range entries.Each {
 		listed[r.Key] = &r
 	}
+	rows := map[jobqueue.JobKey]schema.OccurrenceRow{}
 	for row := range jobs.Each {
-		f := byKey[jobqueue.KeyOf(row)]
-		if job := row.ToItem(f.scope); job.ID == f.id && row.Phase < schema.Pruned {
-			v.flow(f, job, histories[f.id], listed[f.unread])
+		rows[jobqueue.KeyOf(row)] = row
+	}
+	for _, f := range some {
+		isCut := slices.ContainsFunc(rest, func(key receipt.Key) bool { return key.Occurrence == f.id })
+		switch row := rows[f.key]; {
+		case !f.isStill(row):
+		case !isCut:
+			v.flow(f, row.ToItem(f.scope), histories[f.id], listed[f.unread])
+		case f.id != page[0].Key.Occurrence:
+			left = append(left, f)
+		default: // it has filled the page alone
+			if err := v.checkLargeFlow(ctx, f); err != nil {
+				return nil, err
+			}
 		}
 	}
-	return nil
+	return left, nil
+}
+
+func describeFlow(job queuerules.Item) string {
+	name, _ := jobstep.FlowName(job.Trigger)
+	return fmt.Sprintf("flow %q with id %q", name, job.IdempotencyID)
 }
 
 // flow checks one flow. entry is its entry in the list of flows with unread signals, or nil.
 func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.Receipt, entry *receipt.Receipt) {
-	name, _ := jobstep.FlowName(job.Trigger)
-	what := fmt.Sprintf("flow %q with id %q", name, job.IdempotencyID)
+	what := describeFlow(job)
 	stored, err := decodeFlow(receipts)
 	if err != nil {
 		v.wrong(f.key.Queue, "flow_history", what, "%v", err)
@@ -103,8 +136,16 @@ func (v *verifier) flow(f pendingFlow, job queuerules.Item, receipts []receipt.R
 	if detail := checkUnread(job, stored.History, entry); detail != "" {
 		v.wrong(f.key.Queue, "flow_signals", what, "%s", detail)
 	}
-	for _, step := range stored.AllSteps() {
-		if step.Child != nil && !hasEnded(job) { // else pruning can have deleted the child
+	v.children(f, job, stored.AllSteps())
+}
+
+func (v *verifier) children(f pendingFlow, job queuerules.Item, steps []flowstore.Step) {
+	if hasEnded(job) { // pruning can have deleted them
+		return
+	}
+	what := describeFlow(job)
+	for _, step := range steps {
+		if step.Child != nil {
 			v.child(f, what, step)
 		}
 	}
@@ -118,7 +159,7 @@ func (v *verifier) child(parent pendingFlow, what string, step flowstore.Step) {
 	isAwaitable := step.Outcome == nil
 	child := parent
 	child.key.Number = step.Child.Number
-	child.id = flowstore.Ref{Scope: parent.scope, Name: step.Of, ID: jobstep.ChildID(parent.id, key)}.Job()
+	child.id = flowstore.ChildOf(parent.scope, parent.id, step).Job()
 	refer(v, stateOfFlow, schema.OccurrenceRowAt(child.key.Queue, child.key.Number), func(row *schema.OccurrenceRow) {
 		exists := row != nil && row.ToItem(child.scope).ID == child.id
 		switch {
@@ -137,14 +178,14 @@ func (v *verifier) child(parent pendingFlow, what string, step flowstore.Step) {
 // copyOfOutcome verifies that a parent has the outcome of a child that has ended by itself. The child may have ended since the parent's
 // history was read, so the step is read again after the child's head.
 func (v *verifier) copyOfOutcome(parent, child pendingFlow, what, key string) {
-	refer(v, receiptByKey, child.receipt(jobstep.FlowHead, flowstore.HeadName), func(stored *receipt.Receipt) {
+	refer(v, someReceipts, child.receipt(jobstep.FlowHead, flowstore.HeadName), func(stored *receipt.Receipt) {
 		if stored == nil {
 			return
 		}
 		if head, err := flowstore.DecodeHead(*stored); err != nil || head.End == nil { // it was erased, or ended without undoing
 			return
 		}
-		refer(v, receiptByKey, parent.receipt(jobstep.FlowStep, key), func(stored *receipt.Receipt) {
+		refer(v, someReceipts, parent.receipt(jobstep.FlowStep, key), func(stored *receipt.Receipt) {
 			if stored == nil {
 				return
 			}

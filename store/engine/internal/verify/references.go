@@ -107,7 +107,15 @@ func (v *verifier) lookUp(ctx context.Context, waiting []reference) error {
 	for i, read := range reads {
 		firstOfRead[i].index(read, rows)
 	}
+	isCut := map[*driver.Query]bool{}
+	for _, read := range reads {
+		isCut[read.Query] = read.Cut()
+	}
 	for i, r := range waiting {
+		if rows[keys[i]] == nil && isCut[r.query] { // it may exist, so it waits for the next read
+			v.references = append(v.references, r)
+			continue
+		}
 		r.check(rows[keys[i]])
 	}
 	return nil
