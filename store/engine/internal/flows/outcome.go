@@ -83,6 +83,9 @@ func (g *giveOutcome) decide(b *batch) error {
 	if isSame(step.Outcome, g.Outcome) { // the answer was lost
 		return nil
 	}
+	if f.nameOfSignal(step.Misfit) == "" { // an operator has dismissed it
+		step.Misfit = 0
+	}
 	if reason := g.reasonAgainst(f, *step); reason != "" {
 		return g.notOpen(reason)
 	}
@@ -99,6 +102,9 @@ func (g *giveOutcome) decide(b *batch) error {
 	step.At = b.now
 	step.Epoch = f.job.Epoch
 	b.putStep(f, step)
+	if outcome.Signal > 0 && f.round.IsLater() {
+		b.listOverlooked(f)
+	}
 	if step.IsPointOfNoReturn() {
 		b.passPointOfNoReturn(f)
 	}
