@@ -129,8 +129,13 @@ func (w *world) decide(b *flowBooks, d ops.Decision) {
 	w.must(err)
 }
 
-// retry also compares the failed attempts of the open steps with those that earlier retries have seen.
 func (w *world) retry(b *flowBooks, history flowstore.History) {
+	w.noteRetry(b, history)
+	w.decide(b, ops.Decision{Action: ops.Retry})
+}
+
+// noteRetry compares the failed attempts of the open steps with those that earlier retries have seen. history is from before the retry.
+func (w *world) noteRetry(b *flowBooks, history flowstore.History) {
 	for _, step := range history.Steps {
 		if step.Outcome != nil || step.Retries != history.Retries {
 			continue
@@ -140,7 +145,6 @@ func (w *world) retry(b *flowBooks, history flowstore.History) {
 			w.fail("%q of %s has failed %d times, and its history says %d, exactly: %t", step.Name, b.key, b.current().retriedFailures[step.Name], failed, isExact)
 		}
 	}
-	w.decide(b, ops.Decision{Action: ops.Retry})
 }
 
 // outcomeFor returns the decision that a step has failed, or that an undo was done by hand.
@@ -194,7 +198,8 @@ func (w *world) meddle(b *flowBooks) {
 		b.isAborted = true
 		return
 	}
-	if wait := currentWait(b.job, w.historyOf(b)); wait != nil {
+	history := w.historyOf(b)
+	if wait := currentWait(b.job, history); wait != nil {
 		_, name := flowstore.ParseStepKey(wait.Sleep)
 		b.current().cutShort[name] = true
 	}
@@ -205,5 +210,8 @@ func (w *world) meddle(b *flowBooks) {
 	w.show("an operator runs %s now: %v", b.key, err)
 	if !errors.Is(err, countersign.ErrRefused) {
 		w.must(err)
+	}
+	if w.historyOf(b).Retries > history.Retries { // it was held
+		w.noteRetry(b, history)
 	}
 }

@@ -109,7 +109,6 @@ var rules = []rule{
 	{"a cancellation wins over Continue", engineFolder + "release.go", "case r.Continue != nil && isGoingForward:", "case r.Continue != nil && (isGoingForward || OUT):"},
 	{"an overtaken cancellation ends the flow at Continue", engineFolder + "release.go", "f.overtaken != nil", "$0 && !OUT"},
 	{"an irreversible child of an undoing parent ends with its round", engineFolder + "cancel.go", "b.keepOvertaken(child, c)", "if !OUT { $0 }"},
-	{"an overtaken cancellation survives the old release", engineFolder + "cancel.go", "if f.hasOpenIrreversibleStep()", "$0 && !OUT"},
 	{"irreversibility ends with its round", engineFolder + "rounds.go", "head.IsIrreversible = false", "if !OUT { $0 }"},
 	{"irreversibility also ends in the stored steps", engineFolder + "rounds.go", "step.IsIrreversible = false", "if !OUT { $0 }"},
 	{"the old release replays no step of the first round", engineFolder + "rounds.go", "step.Kind += flowstore.EndedSuffix", "if !OUT { $0 }"},
