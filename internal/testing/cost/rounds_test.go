@@ -216,3 +216,18 @@ func (s *subscription) sizeUnderRetention(round, keptRounds int) size {
 	}
 	return s.storedSize()
 }
+
+func TestRetentionBoundsTheSizeOfAFlow(t *testing.T) {
+	const keptRounds = 3
+	early, late := 3*keptRounds, 5*keptRounds
+	if isThorough() {
+		early, late = flowstore.MostClosed+100, flowstore.MostClosed+400
+	}
+	s := newBiller(t, openMetered(t, "memory")).start()
+	first := s.sizeUnderRetention(early, keptRounds)
+	second := s.sizeUnderRetention(late, keptRounds)
+	t.Logf("%+v, then %+v", first, second)
+	closedNames := min(late, flowstore.MostClosed) - min(early, flowstore.MostClosed)
+	assert.Equal(t, first.rows+2*int64(closedNames), second.rows, "only closed names add rows, two each")
+	assert.LessOrEqual(t, second.bytes, first.bytes*101/100+500*int64(closedNames))
+}
