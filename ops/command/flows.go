@@ -209,8 +209,7 @@ func (c *call) printFirstFlows(ctx context.Context, b ops.Backlog, state occurre
 	fmt.Fprintf(c.out, "\n%s  %s\n", i.Subject, clean(i.Title))
 	i.Error, _ = errorgroup.SplitStack(i.Error) // show has the stack
 	c.printState(i)
-	i.Actions = slices.DeleteFunc(i.Actions, func(a ops.Action) bool { return a == ops.Abort }) // it is no remedy
-	c.printCommands(i, story.OpenSteps)
+	c.printCommands(i, story.OpenSteps, ops.Abort) // that is no remedy
 	if len(page.Items) > 1 {
 		fmt.Fprintf(c.out, "   also %s:\n", state)
 	}

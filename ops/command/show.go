@@ -133,9 +133,10 @@ func (c *call) printState(i ops.Item) {
 }
 
 // printCommands prints a command for each action of a record. open is nil unless the story is that of this record.
-func (c *call) printCommands(i ops.Item, open []ops.OpenStep) {
+func (c *call) printCommands(i ops.Item, open []ops.OpenStep, except ...ops.Action) {
 	for _, a := range i.Actions {
 		switch {
+		case slices.Contains(except, a):
 		case a == ops.Signal: // only a story knows the names: see [call.printSignalCommands]
 		case a != ops.GiveOutcome:
 			fmt.Fprintf(c.out, "   %s:\n     %s\n", meaningOf(i, a), c.suggest(i, a))
