@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -98,6 +99,47 @@ func TestStoryOfManyRoundsIsShortAndFindsAHeldChild(t *testing.T) {
 	all, err := ops.Show(t.Context(), s.db, s.Subject, ops.ShowOptions{Limit: -1})
 	require.NoError(t, err)
 	assert.Len(t, all.Flows[0].OlderChildren, 100)
+}
+
+func TestStoryOfManyRoundsFindsTheStuckJobOfALateRound(t *testing.T) {
+	const rounds, stuck = 130, 115
+	s := newFlowShop(t, byInput)
+	db, worker := s.db, s.worker
+	mail := occurrence.Define[int]("reminder", occurrence.JobOptions{Attempts: 1})
+	mail.Handle(worker, func(_ context.Context, n int, _ occurrence.Claimed) error {
+		if n == stuck {
+			return errors.New("no such address")
+		}
+		return nil
+	})
+	next := flow.NewSignal[bool]("next")
+	reminders := flow.Define[int, bool]("reminders", flow.Options{})
+	reminders.Handle(worker, func(f *flow.Run, n int) (bool, error) {
+		if _, err := next.Await(f, "wait", time.Hour); err != nil {
+			return false, err
+		}
+		_, err := flow.Step(f, "remind", func(ctx context.Context, _ string) (bool, error) {
+			_, err := mail.Record(ctx, db, n, &occurrence.RecordOptions{ID: fmt.Sprint("number-", n)})
+			return true, err
+		})
+		if err != nil {
+			return false, err
+		}
+		return reminders.Continue(f, n+1)
+	})
+	ref, err := reminders.Start(t.Context(), db, 1, &occurrence.RecordOptions{ID: "ann"})
+	require.NoError(t, err)
+	for range rounds {
+		s.Advance(time.Minute)
+		require.NoError(t, next.Send(t.Context(), db, ref, true))
+		_, err := worker.RunDue(t.Context())
+		require.NoError(t, err)
+	}
+
+	story := show(t, db, countersign.NewSubject(countersign.JobSubject, occurrence.ID(countersign.DefaultScope(), reminders.Trigger(), "ann")))
+	assert.Equal(t, "quarantined", story.Verdict.State)
+	assert.Less(t, len(story.Items), 20)
+	assert.True(t, slices.ContainsFunc(story.Items, func(i ops.Item) bool { return strings.HasSuffix(i.Title, fmt.Sprint("number-", rounds)) }))
 }
 
 func TestFailedChildOfAnOldRoundDoesNotLookDone(t *testing.T) {

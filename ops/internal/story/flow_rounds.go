@@ -1,9 +1,12 @@
 package story
 
 import (
+	"context"
 	"fmt"
 	"slices"
+	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -15,6 +18,7 @@ import (
 const (
 	mostStepsOfPrevious   = 40
 	mostOlderChildren     = 10
+	mostJobsOfEnded       = 10    // that they have recorded, and that have ended too
 	mostUnfinishedOfEnded = 1_000 // children that are read for the verdict
 	mostCommitsOfPrevious = 5     // before which the story looks for the jobs that they have recorded
 )
@@ -69,6 +73,44 @@ func (h *history) childrenOfEnded(shown endedRounds) (steps []flowstore.Step, is
 		}
 	}
 	return steps, isAll
+}
+
+// chooseRecorded returns those of the jobs that a flow has recorded which its story tells: first the unfinished ones, because they can
+// be stuck, and then those of the current round and the last of ended rounds.
+func (t *teller) chooseRecorded(ctx context.Context, flow countersign.Subject, places []occurrence.ReadOccurrence, roundBegan time.Time) ([]occurrence.ReadOccurrence, error) {
+	isKnown := map[string]bool{}
+	places = slices.DeleteFunc(places, func(place occurrence.ReadOccurrence) bool {
+		isRepeated := isKnown[place.ID] || t.told[record.JobSubject(place.ID)]
+		isKnown[place.ID] = true
+		return isRepeated
+	})
+	var jobs []occurrence.Occurrence
+	for some := range slices.Chunk(places, record.MostOfOneRead) {
+		found, err := t.Reader.FindJobsAt(ctx, some)
+		if err != nil {
+			return nil, err
+		}
+		for _, job := range found {
+			jobs = append(jobs, occurrence.Occurrence{Scope: job.Scope, ID: job.ID, State: job.State, RecordedAt: job.RecordedAt}) // without payloads
+		}
+	}
+	slices.SortStableFunc(jobs, func(a, b occurrence.Occurrence) int { return a.RecordedAt.Compare(b.RecordedAt) })
+	var unfinished, current, older []occurrence.ReadOccurrence
+	for _, job := range jobs {
+		place := occurrence.ReadOccurrence{Scope: job.Scope, ID: job.ID}
+		switch {
+		case !record.HasEnded(job):
+			unfinished = append(unfinished, place)
+		case !job.RecordedAt.Before(roundBegan):
+			current = append(current, place)
+		default:
+			older = append(older, place)
+		}
+	}
+	if len(older) > mostJobsOfEnded {
+		t.cut("Of the jobs that %s has recorded in earlier rounds, only the last and the unfinished ones are shown.", flow)
+	}
+	return slices.Concat(unfinished, current, lastOf(older, mostJobsOfEnded)), nil
 }
 
 func (h *history) hasRoundEnded(s flowstore.Step) bool { return s.Round < h.Round.Number }

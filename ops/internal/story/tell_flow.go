@@ -69,6 +69,9 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i record.
 		return err
 	}
 	r.commits = slices.Concat(lastOf(commitsOf(ended.previous), mostCommitsOfPrevious), commitsOf(steps))
+	if h.Round.IsLater() {
+		r.roundBegan = h.Round.BeganAt
+	}
 	t.item(i)
 	if len(h.Steps)+len(h.Signals) > 0 || h.Round.IsLater() || h.Status != nil {
 		t.story.Flows = append(t.story.Flows, h.progress(mostSteps, ended, t.payloads))

@@ -124,6 +124,7 @@ type relatives struct {
 	from, until time.Time
 	commits     []time.Time // of its steps, in their order
 	id          string      // the user's own, which its jobs often have too
+	roundBegan  time.Time   // if it is a flow in a later round
 }
 
 func (t *teller) unknown(format string, args ...any) {
@@ -280,6 +281,11 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 		return nil, nil
 	}
 	req := inspect.FindCaused{Cause: cause, From: r.from, ID: r.id, Limit: t.mostFound()}
+	hasRounds := !r.roundBegan.IsZero() && t.family == nil
+	if hasRounds {
+		req.Limit = math.MaxInt // the search returns the oldest first, and bounds its own work
+	}
+	var places []occurrence.ReadOccurrence
 	for n, until := range append([]time.Time{r.until}, r.commits...) {
 		t.used.searches++
 		if t.used.searches > maxSearches || t.WorkLeft <= 0 {
@@ -291,10 +297,7 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 		if err != nil {
 			return nil, err
 		}
-		for _, job := range found.Jobs {
-			t.NotePlace(job)
-			all = append(all, record.JobSubject(job.ID))
-		}
+		places = append(places, found.Jobs...)
 		if n > 0 {
 			req.From = until
 			continue
@@ -304,6 +307,15 @@ func (t *teller) findRecorded(ctx context.Context, cause countersign.Subject, r 
 		}
 		req.ID = ""
 		t.cut("Too many jobs were recorded while %s was handled to look at all of them. If you miss one that it has recorded, search for its id.", cause)
+	}
+	if hasRounds {
+		if places, err = t.chooseRecorded(ctx, cause, places, r.roundBegan); err != nil {
+			return nil, err
+		}
+	}
+	for _, job := range places {
+		t.NotePlace(job)
+		all = append(all, record.JobSubject(job.ID))
 	}
 	return all, nil
 }
