@@ -56,7 +56,7 @@ func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipie
 	if err := countersign.CheckIdentity("signal's id", id); err != nil {
 		return false, err
 	}
-	text, err := encodeValue(value)
+	text, err := encodeAs("signal", value)
 	if err != nil {
 		return false, err
 	}

@@ -153,3 +153,11 @@ func TestCheckFindsEachOfSeveralLargeFlows(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, held, 6)
 }
+
+func TestSignalThatIsTooLargeIsCalledASignal(t *testing.T) {
+	w := newWorld(t)
+	to := flow.Define[string, string]("any", flow.Options{}).Ref("any")
+	var limit *countersign.LimitError
+	require.ErrorAs(t, flow.NewSignal[string]("note").Send(t.Context(), w.db, to, largest+"x"), &limit)
+	require.Equal(t, "signal", limit.Field)
+}

@@ -24,7 +24,7 @@ func (Status[T]) Set(f *Run, value T) {
 	if f == nil || f.program == nil {
 		return
 	}
-	text, err := encodeValue(value)
+	text, err := encodeAs("status", value)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {

@@ -2,6 +2,7 @@ package flow
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"sync"
@@ -46,9 +47,21 @@ func decodeStored[T any](text []byte) (value T, err error) {
 	return value, nil
 }
 
-// encodeValue returns a result, a signal or a status as JSON, if it can be stored and read back.
+// encodeValue returns a result as JSON, if it can be stored and read back.
 func encodeValue[T any](value T) ([]byte, error) {
 	return jobstep.EncodeWithin(value, flowstore.MaxValueBytes)
+}
+
+// encodeAs is [encodeValue] for a signal or a status. Its errors call the value by that name.
+func encodeAs[T any](field string, value T) ([]byte, error) {
+	text, err := encodeValue(value)
+	if limit, isLimit := errors.AsType[*countersign.LimitError](err); isLimit {
+		limit.Field = field
+	}
+	if malformed, isMalformed := errors.AsType[*countersign.MalformedError](err); isMalformed {
+		malformed.Field = field
+	}
+	return text, err
 }
 
 // encodeInput returns the input of a flow as JSON, if its handler will be able to read it.
