@@ -157,7 +157,9 @@ func (s *subscriber) addReceipts(job string, count int, kind jobstep.Kind, respo
 }
 
 // pad makes the history take two reads, of which the first has the steps, and the second the head. That is where its kind sorts.
-func (s *subscriber) pad() { s.addReceipts(s.job, 5, "flow-stepz", `"`+strings.Repeat("x", 1<<20-2)+`"`) }
+func (s *subscriber) pad() {
+	s.addReceipts(s.job, 5, "flow-stepz", `"`+strings.Repeat("x", 1<<20-2)+`"`)
+}
 
 // inFourthRound returns a flow with an overlooked signal, which has position 2.
 func inFourthRound(t *testing.T) *subscriber {
