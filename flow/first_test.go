@@ -85,16 +85,37 @@ func TestFirstIgnoresWhatCameAfterItsDeadline(t *testing.T) {
 	w.requireFailure(flow.ErrTimeout)
 }
 
+// waitFor is code that waits for the first of some sources, and then rests for a day.
+func waitFor(sources ...flow.Source) handler {
+	return func(f *flow.Run, _ string) (string, error) {
+		if _, err := flow.First(f, "wait", sources...); err != nil {
+			return "", err
+		}
+		return "done", flow.Sleep(f, "rest", day)
+	}
+}
+
+func TestSignalThatADeploymentHasAddedWakesAFirst(t *testing.T) {
+	for _, old := range []flow.Source{settled.Into(nil), flow.After(30 * day)} {
+		w := newWorld(t)
+		ref := w.start()
+		w.work(w.deploy(waitFor(old)))
+		require.NoError(t, refunded.Send(t.Context(), w.db, ref, 1))
+		w.work(w.deploy(waitFor(old, refunded.Into(nil))), day)
+		w.requireResult("done")
+	}
+}
+
+func TestFirstFindsASignalThatHasComeBeforeItsDeployment(t *testing.T) {
+	w := newWorld(t)
+	require.NoError(t, refunded.Send(t.Context(), w.db, w.start(), 1))
+	w.work(w.deploy(waitFor(settled.Into(nil))), 0)
+	w.work(w.deploy(waitFor(settled.Into(nil), refunded.Into(nil))), day, day)
+	w.requireResult("done")
+}
+
 func TestFirstWhoseWinnerIsNoLongerListedDoesNotMatch(t *testing.T) {
 	w := newWorld(t)
-	waitFor := func(sources ...flow.Source) handler {
-		return func(f *flow.Run, _ string) (string, error) {
-			if _, err := flow.First(f, "wait", sources...); err != nil {
-				return "", err
-			}
-			return "done", flow.Sleep(f, "rest", day)
-		}
-	}
 	ref := w.start()
 	require.NoError(t, refunded.Send(t.Context(), w.db, ref, 1))
 	w.work(w.deploy(waitFor(settled.Into(nil), refunded.Into(nil))), 0)

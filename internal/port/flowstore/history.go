@@ -14,7 +14,6 @@ package flowstore
 
 import (
 	"encoding/json"
-	"slices"
 	"strings"
 	"time"
 
@@ -84,18 +83,17 @@ type Waiting struct {
 
 	HeldChild string `json:"held_child,omitzero"` // the key of the step of one of them that is held
 
-	// A First has 1 as Missing if it waits for a child or for several signals. Signal is the first of its Signals. Release 1d212f7b
-	// knows only that one, and drops the list when it writes the head.
+	// A First has 1 as Missing, unless it has only a time limit. Signal is the first of its signals. Release 1d212f7b knows only that
+	// one, and drops the fields below when it writes the head.
 	IsFirst  bool      `json:"first,omitzero"`
-	Signals  []string  `json:"signals,omitzero"`
 	Children int       `json:"children,omitzero"` // how many it waits for
 	Until    time.Time `json:"until,omitzero"`    // its time limit. The job can be due earlier, only to look again
 }
 
-// MayAwait reports whether a signal can end the wait. If the list of a First is lost, each one can.
+// MayAwait reports whether a signal can end the wait. Each one can end a First, to which a deployment may have added it.
 func (w Waiting) MayAwait(signal string) bool {
-	isListLost := w.Signal != "" && w.Missing > 0 && !w.IsFirst
-	return w.Signal == signal || slices.Contains(w.Signals, signal) || isListLost
+	wasFirst := w.Signal != "" && w.Missing > 0 && !w.IsFirst
+	return w.Signal == signal || w.IsFirst || wasFirst
 }
 
 // A State says how a flow has ended.

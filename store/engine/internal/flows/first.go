@@ -9,8 +9,8 @@ import (
 // waitForFirst lets a flow wait for the first of its step's sources, unless one of its children has ended since the run has read the
 // history. The caller has ruled out a signal that the run has missed.
 //
-// Release 1d212f7b wakes a flow for one name only, and can end a child without telling the parent. So a flow that waits for more than
-// one signal looks again now and then, as a parent does.
+// Release 1d212f7b wakes a flow for one name only, and can end a child without telling the parent. A deployment can also add a source
+// that has come already. So the flow looks again now and then, as a parent does.
 func (b *batch) waitForFirst(f *openFlow, r flowstore.Release, step *flowstore.Step) {
 	waiting, hasLostChild := b.markAwaited(f, r.Children)
 	if hasLostChild || waiting.Missing < len(r.Children) {
@@ -21,9 +21,8 @@ func (b *batch) waitForFirst(f *openFlow, r flowstore.Release, step *flowstore.S
 	waiting.Children = len(r.Children)
 	waiting.Until = step.Until
 	waiting.Signal = r.Signal
-	waiting.Signals = step.AwaitedSignals()
 	until := cmp.Or(step.Until, b.now.Add(longestWait))
-	if len(r.Children) > 0 || len(waiting.Signals) > 1 {
+	if len(step.Sources) > 0 {
 		waiting.Missing = 1
 		if recheck := b.nextRecheck(f); recheck.Before(until) {
 			until = recheck

@@ -102,10 +102,10 @@ func (s *send) decide(b *batch) error {
 		b.acts = append(b.acts, acts.Record(b.now, s.Operator, s.Reason, "signal", countersign.NewSubject(countersign.JobSubject, f.id)))
 	}
 	w := f.waiting()
-	if w == nil || w.Signal == "" {
+	if w == nil {
 		return nil
 	}
-	if w.MayAwait(s.Name) || f.isFull() { // the run holds a flow whose signal can no longer be sent
+	if w.MayAwait(s.Name) || (w.Signal != "" && f.isFull()) { // the run holds a flow whose signal can no longer be sent
 		b.wake(f)
 	}
 	return nil

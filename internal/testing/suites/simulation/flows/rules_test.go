@@ -98,10 +98,10 @@ var rules = []rule{
 	{"a failed child wins with its error", "flow/first.go", "if stored.Failure != nil {", "if stored.Failure != nil && !OUT {"},
 	{"the deadline of a First is fixed when it begins", "flow/first.go", "if !w.isStored()", "$0 || OUT && !w.ends.deadline.IsZero()"},
 	{"SleepUntil waits until its time", "flow/sleep.go", "s.Until = limit.deadline", "if !OUT || s.Kind != flowstore.KindSleep { $0 }"},
-	{"each signal of a First wakes it", engineFolder + "first.go", "waiting.Signals = step.AwaitedSignals()", "if !OUT { $0 }"},
+	{"each signal of a First wakes it", portFolder + "history.go", "|| w.IsFirst", "$0 && !OUT"},
 	{"no First begins to wait beside the end of its child", engineFolder + "first.go", "waiting.Missing < len(r.Children)", "$0 && !OUT"},
 	{"a First looks again, for a sender that wakes one name", engineFolder + "first.go", "recheck.Before(until)", "$0 && !OUT"},
-	{"each signal wakes a First whose list was dropped", portFolder + "history.go", "|| isListLost", "$0 && !OUT"},
+	{"each signal wakes a First whose mark was dropped", portFolder + "history.go", "|| wasFirst", "$0 && !OUT"},
 
 	// Rounds.
 	{"Continue does nothing after a suspension", "flow/continue.go", `if err := f.enter("Continue")`, "if OUT && f.live != nil && !f.hasUnasked() && !f.mustUndo() && f.verdict != nil && !f.verdict.IsHeld { f.overrule() }; $0"},
