@@ -46,9 +46,15 @@ func (f *Run) size() flowstore.Size {
 	return f.sizeOf(f.count+f.head.Signals-f.round.Spent, f.tally.stepBytes+max(f.tally.signalBytes, f.head.SignalBytes))
 }
 
+// spareSteps is how many steps beyond its limits a round can have of [Since]. That guards the Continue which frees a full round.
+const spareSteps = 100
+
 // checkRoom holds the flow if its round has no room for a new step.
 func (s *step) checkRoom() error {
 	f := s.run
+	if s.Kind == flowstore.KindSince && f.count < flowstore.MaxEntries+spareSteps {
+		return nil
+	}
 	entries := f.count
 	if !f.round.IsLater() {
 		entries += f.head.Signals

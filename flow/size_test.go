@@ -89,6 +89,28 @@ func TestLargeRoundWarnsOnceAndIsThenHeld(t *testing.T) {
 	require.ErrorAs(t, settled.Send(t.Context(), w.db, ref, "yes"), &full)
 }
 
+func TestContinueBehindSinceFreesAFullRound(t *testing.T) {
+	w := newWorld(t)
+	loop := func(hasRounds bool) handler {
+		return func(f *flow.Run, input string) (string, error) {
+			for i := 0; roundOf(input) == 1; i++ {
+				if hasRounds && flow.Since(f, fmt.Sprint("rounds-", i)) {
+					return nextRound(f, input)
+				}
+				if _, err := flow.Step(f, fmt.Sprint("ask-", i), returnLargest, flow.Repeatable); err != nil {
+					return "", err
+				}
+			}
+			return "freed", nil
+		}
+	}
+	w.start()
+	w.work(w.deploy(loop(false)))
+	w.requireHeld("16 MiB")
+	w.work(w.deploy(loop(true)), time.Hour, time.Second)
+	w.requireResult("freed")
+}
+
 // Release 1d212f7b allows such a flow.
 func TestFirstRoundOfSmallValuesHasNoLimitOfBytes(t *testing.T) {
 	w := newWorld(t)
