@@ -28,7 +28,7 @@ func (Status[T]) Set(f *Run, value T) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
-	case f.verdict != nil || f.isReturned:
+	case f.verdict != nil || (f.isReturned && f.undoing == ""):
 	case err != nil:
 		f.suspendLocked(mistake("its status can't be stored: %v", err))
 	default:
@@ -97,9 +97,13 @@ func (f *Run) noteStoredStatus(status *flowstore.Status) {
 	f.status.stored = status
 }
 
-// placeStatusInside precedes the function of a step.
+// placeStatusInside precedes the function of a step. That of an undo comes after all steps.
 func (s *step) placeStatusInside() {
 	s.run.mu.Lock()
 	defer s.run.mu.Unlock()
-	s.run.status.place = 2*s.Position - 1
+	position := s.Position
+	if s.isUndo() {
+		position = s.run.count + 1
+	}
+	s.run.status.place = 2*position - 1
 }

@@ -79,3 +79,29 @@ func TestCodeThatDoesNotMatchStoresNoStatus(t *testing.T) {
 	w.requireHeld("does not match")
 	w.requireStatus("old")
 }
+
+func TestUndoCanSetTheStatus(t *testing.T) {
+	w := newWorld(t)
+	isDown := true
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, _ = flow.Step(f, "reserve", w.book("reserve"), flow.UndoStep(func(context.Context, string, string) error {
+			if isDown {
+				return errors.New("down")
+			}
+			return nil
+		}))
+		_, _ = flow.Step(f, "charge", w.book("charge"), flow.UndoStep(func(context.Context, string, string) error {
+			progress.Set(f, "refunded")
+			return nil
+		}))
+		progress.Set(f, "paid")
+		return "", errDeclined
+	})
+	w.start()
+	w.work(worker)
+	w.requireStatus("refunded")
+	isDown = false
+	w.work(worker, time.Hour)
+	w.requireFailure(errDeclined)
+	w.requireStatus("refunded")
+}

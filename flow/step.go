@@ -130,10 +130,10 @@ func (s *step) admit() error {
 	if err := s.checkWorker(); err != nil {
 		return err
 	}
+	s.placeStatusInside()
 	if s.isUndo() {
 		return nil
 	}
-	s.placeStatusInside()
 	return f.storeClosings()
 }
 
