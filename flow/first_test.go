@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/stretchr/testify/require"
 )
 
@@ -123,6 +124,20 @@ func TestFirstWhoseWinnerIsNoLongerListedDoesNotMatch(t *testing.T) {
 	w.requireHeld(`was won by "refunded"`)
 	w.work(w.deploy(waitFor(refunded.Into(nil))), time.Hour)
 	w.requireResult("done")
+}
+
+func TestOutcomeOfAFirstIgnoresAMisfitThatIsNoLongerListed(t *testing.T) {
+	w := newWorld(t)
+	require.NoError(t, flow.NewSignal[string]("refunded").Send(t.Context(), w.db, w.start(), "all"))
+	w.work(w.deploy(waitFor(settled.Into(nil), refunded.Into(new(int)))), 0)
+	w.requireHeld("does not fit")
+	worker := w.deploy(waitFor(settled.Into(nil)))
+	w.work(worker, time.Hour)
+
+	outcome := flowstore.Outcome{Failure: &flowstore.Failure{Text: "declined", Names: []string{"declined"}}, Operator: "operator"}
+	require.NoError(t, w.flows().GiveOutcome(t.Context(), flowstore.GiveOutcome{Flow: theCheckout, Step: "wait", Outcome: outcome}))
+	w.work(worker)
+	w.requireFailure(errDeclined)
 }
 
 func TestMistakesWithFirstHoldTheFlow(t *testing.T) {

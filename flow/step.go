@@ -74,6 +74,7 @@ func (s *step) prepare(problem error) error {
 	if s.Outcome == nil {
 		s.HasUndo = s.HasUndo || s.undo != nil
 		s.IsIrreversible = s.IsIrreversible || s.isIrreversible
+		s.Misfit = 0 // the code may no longer wait for that signal, or it was dismissed
 	}
 	return nil
 }
