@@ -108,6 +108,7 @@ func (r *crashRun) work(w *occurrence.Worker) (all occurrence.Handled, err error
 		hooks := jobstep.WorkerOf(w)
 		hooks.Intercept = r.tracker.intercept
 		hooks.Watcher = r.tracker
+		hooks.ReadsAllRounds = true
 	}
 	for {
 		handled, err := r.tracker.guard.runDue(r, w)

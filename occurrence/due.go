@@ -132,7 +132,8 @@ func (h *Handled) addFlow(o Occurrence) {
 func (r *run) handle(ctx context.Context, t *task) (Occurrence, error) {
 	defer context.AfterFunc(ctx, func() { t.stop(errStopped) })()
 	t.work()
-	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: t.Scope, ID: t.ID, OnlyCurrentRound: port.FlagIf(jobstep.IsFlow(t.Trigger))})
+	onlyCurrent := jobstep.IsFlow(t.Trigger) && !r.readsAllRounds
+	return r.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: t.Scope, ID: t.ID, OnlyCurrentRound: port.FlagIf(onlyCurrent)})
 }
 
 // untilNextJob returns the shortest time until a rate limit allows a job, if there is such a limit. With onlyLater, limits that

@@ -47,6 +47,8 @@ type run struct {
 	logsPostponed bool     // the user has given a logger; the default one gets only what needs attention
 	renames       sync.Map // the triggers whose renamed fields were logged
 
+	readsAllRounds bool // see [jobstep.Worker]
+
 	mu    sync.Mutex
 	tasks map[*task]bool      // that are not finished yet
 	taken [extraPlace + 1]int // how many of them hold a place of each sort

@@ -205,6 +205,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 		return nil, err
 	}
 	r := &run{options: maps.Clone(w.options), logsPostponed: w.o.Logger != nil, queue: w.queue, o: w.o, handlers: maps.Clone(w.handlers), freed: make(chan struct{}, 1), tasks: map[*task]bool{}}
+	r.readsAllRounds = jobstep.WorkerOf(w).ReadsAllRounds
 	r.o.Concurrency = min(cmp.Or(w.o.Concurrency, DefaultConcurrency), MaxClaims)
 	if w.o.Concurrency == 0 {
 		r.crowding.extraPlaces = extraPlaces

@@ -63,6 +63,9 @@ type Worker struct {
 
 	// Intercept is set by package countersigntest. It stands in for each function of a flow's step, and can call it with do.
 	Intercept func(call Function, do func() error) error
+	// ReadsAllRounds is set by package countersigntest, which compares the steps of a round that has just ended. RunDue then returns
+	// all receipts of a flow.
+	ReadsAllRounds bool
 	// Watcher is set by package countersigntest, or is nil.
 	Watcher Watcher
 }
