@@ -265,6 +265,9 @@ var excusedDamages = []string{
 	// A server sets this in requests. No store returns it.
 	`\.Lease\.WithoutFlows `,
 
+	// It only saves reads. A store may return all receipts.
+	`\.OnlyCurrentRound `,
+
 	// See isOutsideTheModel in package deep.
 	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts)\b`,
 

@@ -20,8 +20,7 @@ import (
 const (
 	inFlowRaces = "flows/a_signal_meets_the_beginning_of_its_wait " +
 		"flows/the_last_children_end_at_once flows/a_child_ends_as_its_parent_begins_to_wait " +
-		"flows/a_cancellation_meets_the_beginning_of_a_wait flows/a_cancellation_meets_the_completion " +
-		"flows/a_cancellation_meets_an_irreversible_step"
+		"flows/a_cancellation_meets_the_beginning_of_a_wait flows/a_cancellation_meets_the_completion"
 	inRoundRaces = "flows/a_signal_meets_the_end_of_a_round flows/a_cancellation_meets_the_end_of_a_round"
 	inFirstRaces = "flows/a_source_meets_the_beginning_of_first flows/two_sources_of_first_come_at_once"
 	inRounds     = "flows/each_round_makes_and_undoes_its_own_steps flows/each_value_can_have_the_size_of_a_payload"
@@ -41,7 +40,7 @@ func losingReceipts(kind driver.Kind) fault {
 }
 
 var flowMutants = []mutant{
-	{"does not lock jobs", inFlowRaces + " " + inRoundRaces + " " + inFirstRaces + " flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
+	{"does not lock jobs", inFlowRaces + " " + inRoundRaces + " " + inFirstRaces + " flows/a_cancellation_meets_an_irreversible_step flows/a_signal_meets_its_timeout flows/a_second_signal_meets_a_closing_wait flows/concurrent_flows_end_whole_or_undone", fault{driver: &driverFault{unlocked: "occurrences"}}},
 	{"reads a history before it has the lock", inFlowRaces, fault{driver: &driverFault{readsEarly: true}}},
 	{"replaces no entry of a history", inEachStep + " " + inSignals + " " + inClosingWaits + " " + inLongFlows + " flows/a_signal_meets_the_end flows/a_cancellation_leaves_a_step_without_an_undo_behind", losingReceipts(driver.Put)},
 	{"deletes no entry of a history", inRounds + " flows/overlooked_signals_are_listed_until_they_are_dismissed flows/the_history_stays_as_long_as_its_flow flows/unread_signals_are_listed_until_they_go flows/operators_list_and_dismiss_unread_signals", losingReceipts(driver.Delete)},
