@@ -14,12 +14,14 @@ const (
 	FlowClosed      Kind = "flow-closed"       // a signal that an earlier round has closed
 	FlowClosedOrder Kind = "flow-closed-order" // the same, by its number
 
-	// These sort after the steps. All but the inbox have one receipt for each flow.
+	// These sort after the steps, and before the results of calls. A flow has one of each at most.
 	FlowOvertaken Kind = "overtaken"   // a cancellation that ends the flow in place of its next round
 	FlowRound     Kind = "round"       // the current round, unless that is the first
-	FlowInbox     Kind = "round-inbox" // leads to a signal of that round
 	FlowInput     Kind = "round-input" // the input of that round
 	FlowStatus    Kind = "status"      // what the handler has set last
+
+	// FlowInbox leads to a signal of a later round. It sorts last.
+	FlowInbox Kind = "to-signal"
 )
 
 const (

@@ -210,6 +210,9 @@ type Read struct {
 	// Until is nil, or has a value for each look-up. Rows with a greater value in the first After column, which is an
 	// Integer, are not needed. It is a hint for a database whose scans step over deleted rows: other drivers ignore it.
 	Until []int64
+	// Below is the same hint for a Text: rows with this or a greater value in the first After column are not needed. An empty one says
+	// nothing about its look-up.
+	Below []string
 
 	// Brief says that other requests share this transaction or wait for it. From this read on, it
 	// waits only a moment for a lock, and then fails with a [github.com/countersign/countersign/store.BusyError]. The engine

@@ -191,7 +191,7 @@ func TestVerifyAcceptsWhatAnOlderReleaseWritesInALongFlow(t *testing.T) {
 	const head = "flow/" + flowstore.HeadName
 	s := inFourthRound(t)
 	s.send(stray)
-	s.change(s.job, "round-inbox/"+flowstore.InboxKey(9), nil)
+	s.change(s.job, "to-signal/"+flowstore.InboxKey(9), nil)
 	require.Empty(t, s.violations(), "a signal without an entry in the inbox")
 	for _, missing := range []int{1, 0, -1} {
 		text := fmt.Sprintf(`{"steps":40,"signals":9,"irreversible":true,"wait":{"epoch":%d,"signal":"renewed","missing":%d}}`, s.Read(s.job).Epoch, missing)
@@ -227,7 +227,7 @@ func TestVerifyFindsDamageOfLongFlows(t *testing.T) {
 		{"flow_rounds", "is irreversible", rewrite(stepOfRound(3, "ship"), `{`, `{"irreversible":true,`)},
 		{"flow_rounds", "not deleted", move(stepOfRound(3, "ship"), stepOfRound(2, "ship"))},
 		{"flow_rounds", "does not fit its kind", rewrite(stepOfRound(2, "box"), `"child"`, `"other"`)},
-		{"flow_history", "is damaged", rewrite("round-inbox/"+flowstore.InboxKey(2), `"key":`, `"key":1,"other":`)},
+		{"flow_history", "is damaged", rewrite("to-signal/"+flowstore.InboxKey(2), `"key":`, `"key":1,"other":`)},
 		{"flow_history", "is damaged", rewrite("status/head", `"round":4`, `"round":"4"`)},
 		{"flow_steps", "last step is missing", remove(stepOfRound(4, "next"))},
 		{"flow_steps", "does not exist", rewrite(stepOfRound(4, "packed"), `"winner":{"child":"box"}`, `"winner":{"child":"ship"}`)},
@@ -236,7 +236,7 @@ func TestVerifyFindsDamageOfLongFlows(t *testing.T) {
 		{"flow_signals", "does not exist", rewrite(stepOfRound(4, "next"), `{`, `{"outcome":{"signal":2,"winner":{"signal":"quit"}},`)},
 		{"flow_signals", "as it counts", rewrite(round, `"spent":6`, `"spent":5`)},
 		{"flow_signals", "as it counts", rewrite(head, `"signals":8`, `"signals":9`)},
-		{"flow_signals", "not in its inbox", remove("round-inbox/" + flowstore.InboxKey(2))},
+		{"flow_signals", "not in its inbox", remove("to-signal/" + flowstore.InboxKey(2))},
 		{"flow_signals", "without a signal", func(s *subscriber) { s.addReceipts(s.job, 1, jobstep.FlowInbox, `{"key":"none"}`) }},
 		{"flow_signals", "could be sent again", remove(firstClosed)},
 		{"flow_signals", "never be deleted", remove("flow-closed-order/" + flowstore.InboxKey(1))},

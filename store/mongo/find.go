@@ -91,6 +91,9 @@ func spanOf(r *driver.Read, l lookUp) (one span, at string) {
 	if r.After > 0 {
 		one.low = beyond(placeOf(r.Table, given...))
 	}
+	if r.Below != nil && r.Below[l.of] != "" { // WiredTiger steps over deleted entries until it writes their page
+		one.high = placeOf(r.Table, append(slices.Clone(given[:r.Equal]), r.Below[l.of])...)
+	}
 	return one, at
 }
 

@@ -30,8 +30,9 @@ type Round struct {
 	Number  int       `json:"number"` // from 1
 	BeganAt time.Time `json:"began_at"`
 
-	Signals int `json:"signals,omitzero"` // how many had been sent when it began
-	Spent   int `json:"spent,omitzero"`   // how many of those were taken in earlier rounds, or were dismissed
+	Signals   int `json:"signals,omitzero"`     // how many had been sent when it began
+	Spent     int `json:"spent,omitzero"`       // how many of those were taken in earlier rounds, or were dismissed
+	SpentUpTo int `json:"spent_up_to,omitzero"` // the inbox has no entry up to this position
 
 	// A signal is overlooked if it has one of these names, and at most this position: the whole previous round has not waited for it.
 	Overlooked     []string   `json:"overlooked,omitzero"` // sorted

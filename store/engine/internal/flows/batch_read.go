@@ -205,7 +205,7 @@ func (b *batch) readHistories(ctx context.Context, tx driver.Tx) error {
 	var reads []*roundRead
 	for _, f := range b.flows {
 		if f.needsHistory && f.exists() {
-			reads = append(reads, &roundRead{scope: f.scope, job: f.id, round: f.round.Number})
+			reads = append(reads, &roundRead{scope: f.scope, job: f.id, round: f.round})
 		}
 	}
 	if len(reads) == 0 && len(b.laterReads) == 0 {

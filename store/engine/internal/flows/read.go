@@ -49,7 +49,7 @@ func (s *flowStore) Read(ctx context.Context, scope countersign.Scope, lease occ
 		return few.Rows(), now, nil
 	}
 	for r := range round.Each {
-		read.round = numberOfRound(r)
+		read.round = roundOf(r)
 	}
 	if err := unbounded.read(ctx, s.handle.DB, []*roundRead{read}); err != nil {
 		return nil, time.Time{}, err

@@ -3,6 +3,7 @@ package flows
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -41,11 +42,14 @@ var errTooLarge = errors.New("the histories are too large to be read together")
 //  2. For a later round, one more read gets the signals, calls and closings that this range leads to. If release 1d212f7b has sent a
 //     signal, nothing leads to it. Then that read gets all receipts of the job, until the end of the round has mended the inbox.
 //
-// The range has no end, so it also has the current round if the flow has continued since its number was read.
+// The range also has the current round if the flow has continued since its number was read.
+//
+// Each round leaves deleted results of calls and deleted entries of the inbox behind, over which a scan of MongoDB would step. So the
+// range ends before them, if the driver takes that hint. A second one begins with the first entry, and the results are looked up.
 type roundRead struct {
 	scope countersign.Scope
 	job   string
-	round int
+	round flowstore.Round
 
 	receipts []receipt.Receipt
 }
@@ -106,12 +110,12 @@ func (q roundQueries) readCurrent(ctx context.Context, db driver.Reader, scope c
 	if err := db.Read(ctx, &rounds.Read); err != nil {
 		return nil, err
 	}
-	numbers := map[string]int{}
+	found := map[string]flowstore.Round{}
 	for r := range rounds.Each {
-		numbers[r.Key.Occurrence] = numberOfRound(r)
+		found[r.Key.Occurrence] = roundOf(r)
 	}
 	for _, read := range reads {
-		read.round = numbers[read.job]
+		read.round = found[read.job]
 	}
 	if err := q.read(ctx, db, reads, beside...); err != nil {
 		return nil, err
@@ -131,19 +135,22 @@ func ReadLaterRound(ctx context.Context, db driver.Reader, scope countersign.Sco
 		return nil, err
 	}
 	for r := range round.Each {
-		read.round = numberOfRound(r)
+		read.round = roundOf(r)
 	}
-	if read.round <= 1 {
+	if !read.round.IsLater() {
 		return nil, nil
 	}
 	err := unbounded.read(ctx, db, []*roundRead{read})
 	return read.receipts, err
 }
 
-// numberOfRound returns 0 for a receipt that is erased or damaged. Then all receipts are read, and their reader finds that out.
-func numberOfRound(r receipt.Receipt) int {
-	round, _ := flowstore.DecodeAs[flowstore.Round](r)
-	return round.Number
+// roundOf returns no later round for a receipt that is erased or damaged. Then all receipts are read, and their reader finds that out.
+func roundOf(r receipt.Receipt) flowstore.Round {
+	round, err := flowstore.DecodeAs[flowstore.Round](r)
+	if err != nil {
+		return flowstore.FirstRound()
+	}
+	return round
 }
 
 func (q roundQueries) read(ctx context.Context, db driver.Reader, reads []*roundRead, beside ...*driver.Read) error {
@@ -152,8 +159,10 @@ func (q roundQueries) read(ctx context.Context, db driver.Reader, reads []*round
 	ranges := table.Find(q.ranges)
 	for _, read := range reads {
 		byJob[read.job] = read
-		if read.round > 1 {
-			ranges.Add(read.lookUp(jobstep.FlowStep, flowstore.StepKey(read.round, "")))
+		if read.round.IsLater() {
+			ranges.Add(read.lookUp(jobstep.FlowStep, flowstore.StepKey(read.round.Number, "")))
+			ranges.Add(read.lookUp(jobstep.FlowInbox, flowstore.InboxKey(read.round.SpentUpTo)))
+			ranges.Read.Below = append(ranges.Read.Below, read.lookUp(jobstep.Result, "").Key.Effect, "")
 		} else {
 			whole.Add(historyOf(read.scope, read.job))
 		}
@@ -165,9 +174,10 @@ func (q roundQueries) read(ctx context.Context, db driver.Reader, reads []*round
 	whole = table.Find(q.whole)
 	linked := table.Find(q.linked)
 	for _, read := range reads {
-		if read.round <= 1 {
+		if !read.round.IsLater() {
 			continue
 		}
+		read.dropRepeated()
 		links, isInboxWhole := read.findLinks()
 		if !isInboxWhole {
 			read.receipts = nil
@@ -200,6 +210,21 @@ func readInto(ctx context.Context, db driver.Reader, byJob map[string]*roundRead
 	return nil
 }
 
+// dropRepeated drops the second range, if the first one has not ended before it.
+func (r *roundRead) dropRepeated() {
+	for i := 1; i < len(r.receipts); i++ {
+		if r.receipts[i].Key.Effect <= r.receipts[i-1].Key.Effect {
+			r.receipts = r.receipts[:i]
+		}
+	}
+}
+
+// has reports whether the ranges have found a receipt.
+func (r *roundRead) has(lookUp receipt.Receipt) bool {
+	_, found := slices.BinarySearchFunc(r.receipts, lookUp.Key, func(stored receipt.Receipt, key receipt.Key) int { return compareKeys(stored.Key, key) })
+	return found
+}
+
 // findLinks returns the look-ups for the receipts of the round that are not in its range. It ignores damage, which their reader reports.
 func (r *roundRead) findLinks() (links []receipt.Receipt, isInboxWhole bool) {
 	var head flowstore.Head
@@ -221,9 +246,12 @@ func (r *roundRead) findLinks() (links []receipt.Receipt, isInboxWhole bool) {
 		case jobstep.FlowStep:
 			step, _ := flowstore.DecodeStep(stored)
 			switch {
-			case step.Round < r.round:
+			case step.Round < r.round.Number:
 			case step.Kind == flowstore.KindCall:
 				links = append(links, r.lookUp(jobstep.Call, key))
+				if result := r.lookUp(jobstep.Result, key); !r.has(result) {
+					links = append(links, result)
+				}
 			case step.Kind == flowstore.KindAwait && !isAwaited[step.Of]:
 				isAwaited[step.Of] = true
 				links = append(links, r.lookUp(jobstep.FlowClosing, flowstore.ClosingKey(step.Of)))

@@ -22,6 +22,10 @@ func (b *batch) continueFlow(f *openFlow, r flowstore.Release) {
 	}
 	hasTaken := b.spendSignals(f, steps)
 	next.Spent = f.head.Signals - len(f.signals)
+	next.SpentUpTo = f.head.Signals
+	for _, signal := range f.signals {
+		next.SpentUpTo = min(next.SpentUpTo, signal.Position-1)
+	}
 	next.Overlooked = overlookedNames(f.signals, steps, ended.Signals)
 	next.Closed = b.keepClosed(f, steps)
 	b.endSteps(f, steps)

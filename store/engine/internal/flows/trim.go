@@ -146,7 +146,7 @@ func findCandidates(ctx context.Context, db driver.Reader, running []Running) (c
 	}
 	numbers := map[string]int{}
 	for r := range rounds.Each {
-		numbers[r.Key.Occurrence] = numberOfRound(r)
+		numbers[r.Key.Occurrence] = roundOf(r).Number
 	}
 	for _, f := range running {
 		current := numbers[f.id()]
