@@ -24,11 +24,16 @@ func (m *TableModel) checkFound(r *driver.Read) error {
 	want, hasTies := m.Find(r)
 	got := slices.Collect(slices.Chunk(r.Found.Values, len(r.Shown())))
 	columns := r.Shown()
-	if r.Until != nil { // the same for all look-ups
+	if r.Until != nil || r.Below != nil { // the same for all look-ups
 		at := slices.Index(columns, r.Order()[r.Equal])
 		isNeedless := func(row []any) bool {
-			n, ok := row[at].(int64)
-			return ok && n > r.Until[0]
+			switch value := row[at].(type) {
+			case int64:
+				return value > r.Until[0]
+			case string:
+				return r.Below[0] != "" && value >= r.Below[0]
+			}
+			return false
 		}
 		want = slices.DeleteFunc(want, isNeedless)
 		got = slices.DeleteFunc(got, isNeedless)
@@ -158,6 +163,7 @@ func showRead(r *driver.Read) string {
 	note(r.Limit > 0, "Limit ", r.Limit)
 	note(r.MaxBytes > 0, "MaxBytes ", r.MaxBytes)
 	note(r.Until != nil, "Until ", r.Until)
+	note(r.Below != nil, "Below ", r.Below)
 	return fmt.Sprintf("a read of %s by (%s) with %s for %s", r.Table.Name, strings.Join(names, ", "), strings.Join(options, ", "), showValues(r.LookUps.Values))
 }
 

@@ -22,6 +22,7 @@ type readKind struct {
 	locks      bool
 	durable    bool
 
+	hasBelow bool
 	// MaxBytes is the size of so many rows, less bytesShort.
 	rowsInBytes, bytesShort int
 }
@@ -46,6 +47,7 @@ var readKinds = []readKind{
 	{cause: "a row that reaches Query.MaxBytes exactly does not end a read, and only returned columns count", rowsInBytes: 2, reordered: true},
 	{cause: "Query.MaxBytes counts the rows of a Merged read in their merged order", rowsInBytes: 2, merged: true, after: 1},
 	{cause: "Read.Until may leave out only rows with a greater value", hasUntil: true, after: 1},
+	{cause: "Read.Below may leave out only rows with that or a greater value", hasBelow: true, after: 1},
 	{cause: "a Durable query must find the same rows as any other", durable: true},
 	{cause: "a query with Lock must find the same rows as one without", locks: true},
 	{cause: "a query with Lock must follow After and Limit", locks: true, after: 1, limit: 2},
@@ -59,7 +61,7 @@ func (k readKind) read(m *TableModel, x *driver.Index, equal int, random *rand.R
 	switch {
 	case needsRange && len(rest) == 0, k.merged && equal == 0:
 		return nil
-	case k.hasUntil && t.Columns[rest[0]].Type != driver.Integer:
+	case k.hasUntil && t.Columns[rest[0]].Type != driver.Integer, k.hasBelow && t.Columns[rest[0]].Type != driver.Text:
 		return nil
 	}
 	q := &driver.Query{Table: t, Index: x, Equal: equal, After: min(k.after, len(rest)), Descending: k.descending, Merged: k.merged, Lock: k.locks, Durable: k.durable}
@@ -85,6 +87,13 @@ func (k readKind) read(m *TableModel, x *driver.Index, equal int, random *rand.R
 	r.Limit = k.limit
 	if k.hasUntil {
 		r.Until = slices.Repeat([]int64{1}, len(lookUps))
+	}
+	if k.hasBelow {
+		var below string
+		if rows, _ := m.Find(r); len(rows) > 0 {
+			below, _ = rows[len(rows)/2][rest[0]].(string)
+		}
+		r.Below = slices.Repeat([]string{below}, len(lookUps))
 	}
 	if k.rowsInBytes > 0 {
 		rows, _ := m.Find(r)
