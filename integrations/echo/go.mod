@@ -3,7 +3,7 @@ module github.com/countersign/countersign/integrations/echo
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229180330-396d1634d1b3
+	github.com/countersign/countersign v0.0.0-20261229181940-d06e7f12d7dd
 	github.com/go-chi/chi/v5 v5.5.0
 	github.com/labstack/echo/v4 v4.16.0
 	github.com/labstack/echo/v5 v5.4.7
