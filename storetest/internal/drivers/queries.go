@@ -89,11 +89,10 @@ func (k readKind) read(m *TableModel, x *driver.Index, equal int, random *rand.R
 		r.Until = slices.Repeat([]int64{1}, len(lookUps))
 	}
 	if k.hasBelow {
-		var below string
-		if rows, _ := m.Find(r); len(rows) > 0 {
-			below, _ = rows[len(rows)/2][rest[0]].(string)
+		for i := range lookUps { // so that all three common values are in play
+			r.LookUps.Row(i)[equal] = "A"
 		}
-		r.Below = slices.Repeat([]string{below}, len(lookUps))
+		r.Below = slices.Repeat([]string{"ab"}, len(lookUps))
 	}
 	if k.rowsInBytes > 0 {
 		rows, _ := m.Find(r)
