@@ -32,10 +32,10 @@ var withoutRace = map[string]string{
 
 	// These make one request after another on many rows. Smaller tests of the same code have the detector.
 	"cmd/countersign": "^Test(EraseByIDSaysWhatRemainsUntilNoTableHasTheData|WhatIsFoundAndErasedIsGone)$",
-	"flow":            "^Test(FlowAtItsLimit|TimeoutFiresIfTheLimit|FlowHasALimitOfEntries)",
+	"flow":            "^Test(FlowAtItsLimit|TimeoutFiresIfTheLimit|FlowHasALimitOfEntries|LargeRound|ContinueBehindSince|FirstRoundOfSmall|BacklogOfSignals|CheckFindsEachOfSeveral)",
 	"ops/command":     "^TestListOfARareError",
 	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
-	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|CostOf|SnapshotBehind)",
+	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves)",
 
 	// These spend their time in other processes, or have tests only for other make targets.
 	"bench":                               allTests,
