@@ -162,7 +162,7 @@ func (q roundQueries) read(ctx context.Context, db driver.Reader, reads []*round
 		if read.round.IsLater() {
 			ranges.Add(read.lookUp(jobstep.FlowStep, flowstore.StepKey(read.round.Number, "")))
 			ranges.Add(read.lookUp(jobstep.FlowInbox, flowstore.InboxKey(read.round.SpentUpTo)))
-			ranges.Read.Below = append(ranges.Read.Below, read.lookUp(jobstep.Result, "").Key.Effect, "")
+			ranges.Below = append(ranges.Below, read.lookUp(jobstep.Result, "").Key.Effect, "")
 		} else {
 			whole.Add(historyOf(read.scope, read.job))
 		}

@@ -54,7 +54,7 @@ func (d *deleteRound) askAgain(b *batch) {
 	after := cmp.Or(d.cursor, flowstore.StepKey(f.round.Number-1, ""))
 	d.page = table.Find(pageOfSteps, receipt.Receipt{Key: f.key(jobstep.FlowStep, after)})
 	d.page.Limit = stepsDeletedAtOnce
-	d.page.Read.Below = []string{f.key(jobstep.FlowHead, "").Effect}
+	d.page.Below = []string{f.key(jobstep.FlowHead, "").Effect}
 	d.expired = table.Find(receiptByKey)
 	if d.cursor == "" {
 		for number := max(f.round.ClosedBefore-flowstore.MostClosed, 0) + 1; number <= f.round.Closed-flowstore.MostClosed; number++ {
