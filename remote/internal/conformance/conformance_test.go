@@ -153,6 +153,9 @@ func runCases(t *testing.T, s setup, cases []storetest.Case, want least) {
 	if selected < len(cases) { // by the flag -run
 		return
 	}
+	if want.hasEachMethod {
+		runBeyondTheSuite(t, s.protocol, &all)
+	}
 	counts := all.counts()
 	total := 0
 	for _, n := range counts {
@@ -164,18 +167,9 @@ func runCases(t *testing.T, s setup, cases []storetest.Case, want least) {
 	if want.hasEachMethod {
 		for i := range methods.Len() {
 			name := string(methods.Get(i).Name())
-			if !isOutsideTheSuite[name] {
+			if name != "RecordOccurrence" { // the Go client sends each record as a batch
 				assert.Positive(t, counts[name], name)
 			}
 		}
 	}
-}
-
-// isOutsideTheSuite has the methods that the suite need not call. The tests of the client and the server have them.
-var isOutsideTheSuite = map[string]bool{
-	"RecordOccurrence": true, // the Go client sends each record as a batch
-	"ListLeases":       true, // it follows only a claim that was cut off, which depends on timing
-
-	// The cases of flows need a worker with access to the database.
-	"SignalFlow": true, "CancelFlow": true, "GetFlowStatus": true, "GetFlowResult": true,
 }

@@ -28,7 +28,7 @@ import (
 
 var (
 	methods   = (&pb.Scope{}).ProtoReflect().Descriptor().ParentFile().Services().ByName("Store").Methods()
-	allRights = []remote.Right{remote.Record, remote.Work, remote.Define, remote.Append, remote.Read, remote.Register, remote.Operate}
+	allRights = []remote.Right{remote.Record, remote.Work, remote.Define, remote.Append, remote.Read, remote.Register, remote.Operate, remote.SignalFlows, remote.CancelFlows, remote.ReadFlows}
 	quiet     = slog.New(slog.DiscardHandler)
 )
 
