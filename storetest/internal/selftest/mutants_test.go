@@ -30,6 +30,7 @@ var hangingMutants = []string{
 	"leaves a goroutine behind when it is closed",
 	"leaves a file open when it is closed",
 	"waits for the server whatever the context says",
+	"has a harness that kills nothing",
 }
 
 // The cases that find most mutants.

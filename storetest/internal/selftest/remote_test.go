@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -134,6 +135,7 @@ type wireFault struct {
 	forgets    bool // a request inside a transaction was lost, and its body goes on: "committed"
 	settles    bool // the results of a transaction are settled before its outcome is known
 	elsewhere  bool // an unknown outcome is of another request
+	isLate     bool // no fault: the pool takes a while to notice that an idle connection has ended
 }
 
 // client gives a broken store's handle the functions with which it reaches the server.
@@ -171,8 +173,18 @@ func (c *client) idle(ctx context.Context, t suite.T) error {
 		return nil //nolint:nilerr // it tries again with the first request
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	go func() { _, _ = conn.Read(make([]byte, 1)) }()
+	go func() {
+		if c.fault.isLate {
+			time.Sleep(300 * time.Millisecond)
+		}
+		_, _ = conn.Read(make([]byte, 1))
+	}()
 	return nil
+}
+
+// On a busy machine, the goroutine that watches an idle connection may not run until all requests are answered.
+func TestKillThatIsNoticedLateCounts(t *testing.T) {
+	caseNamed(t, "kill/acknowledged_requests_survive_the_server").Run(t, fault{wire: wireFault{isLate: true}}.harness())
 }
 
 // call runs a request in a transaction of its own.

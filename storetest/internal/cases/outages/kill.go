@@ -9,6 +9,7 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -48,7 +49,8 @@ func killBetweenRequests(t suite.T, h suite.Harness) {
 	}
 }
 
-// checkKill kills the server, and checks that Kill really does: a connection to it must end.
+// checkKill kills the server, and checks that Kill really does: a connection to it must end. A request may
+// take a new connection, so that only a goroutine of the handle's pool meets that end, at any later time.
 func checkKill(s *session.Session) {
 	s.Helper()
 	var ended atomic.Bool
@@ -64,9 +66,10 @@ func checkKill(s *session.Session) {
 		reads := s.Model.ReadsFor(s.Met)
 		read = reads[len(reads)-1]
 	}
-	for range 3 { // the handle may have closed its idle connections just before
-		_ = session.Ask(s.Context(), hd, read)
-		ended.Store(false)
+	_ = session.Ask(s.Context(), hd, read)
+	ended.Store(false) // what has ended before the first kill says nothing about it
+	// The handle may have closed its idle connections just before a kill. Each request gives it another.
+	for range 3 {
 		if err := s.DB.Harness.Kill(s.Context(), hd.Backend); err != nil {
 			s.Fatalf("Harness.Kill: %v", err)
 		}
@@ -75,7 +78,12 @@ func checkKill(s *session.Session) {
 			return
 		}
 	}
-	s.Errorf("Harness.Kill killed no server: no connection to it has ended")
+	for begin := time.Now(); !ended.Load(); time.Sleep(time.Millisecond) {
+		if s.Context().Err() != nil || time.Since(begin) > suite.Patience(s) {
+			s.Errorf("Harness.Kill killed no server: no connection to it has ended")
+			return
+		}
+	}
 }
 
 // watchedConn is a connection that remembers whether the other side has ended it.
