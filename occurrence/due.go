@@ -40,8 +40,8 @@ type Backlog struct {
 }
 
 // RunDue handles everything that is due now, and returns: one occurrence after another, in the caller's
-// goroutine, with the handlers and options of the worker. Schedules tick first. What the handlers record is
-// handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
+// goroutine, with the handlers and options of the worker. Schedules tick first, and [WorkerOptions].TakeNewJobs takes
+// its rows. What the handlers record is handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
 // for example by cron.
 //
 // A rate limit or a throttled [Limit] can hold due jobs back. RunDue reports them in [Handled].Left, and waits for them if you set
@@ -59,10 +59,8 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	end := r.begin(ctx)
 	defer end()
 	defer r.recovery.Finish(ctx, r.o.Logger)
-	if schedules, ok := port.As[Schedules](w.queue); ok {
-		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
-			return all, err
-		}
+	if err := r.recordDue(ctx); err != nil {
+		return all, err
 	}
 	r.claim.Max, r.claim.Wait = 1, 0
 	hasLookedAgain := false

@@ -10,7 +10,7 @@ import (
 )
 
 // GiveUpTrigger returns the trigger of the jobs that compensate for those of another one: see [Job.OnGiveUp].
-func GiveUpTrigger(trigger string) string { return trigger + ":give-up" }
+func GiveUpTrigger(trigger string) string { return trigger + jobstep.GiveUpSuffix }
 
 // OnGiveUp sets the handler that compensates for a quarantined job. The worker needs a handler for the
 // job itself, too.

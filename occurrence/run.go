@@ -40,6 +40,8 @@ type run struct {
 	recovery *runner.Recovery // of claims with an unknown outcome
 	watching sync.WaitGroup   // for cancellations, and for the goroutines of a store in another process
 
+	newJobs port.NewJobs // nil unless the worker takes them
+
 	pace      pace
 	gathering gathering
 	crowding  crowding

@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -49,6 +48,10 @@ type WorkerOptions struct {
 	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit or a throttled [Limit] holds
 	// back. With 0, it returns as soon as no job can begin. [Worker.Run] ignores it.
 	RateLimitWait time.Duration
+
+	// TakeNewJobs makes the worker turn the rows of the table new_jobs into jobs, of all kinds and queues. Other programs and database
+	// triggers insert them by SQL: see docs/reference/new-jobs.md. Any number of workers can have it, and each looks every 250 ms.
+	TakeNewJobs bool
 
 	Middleware []func(Handler) Handler // the first one is called first
 	Logger     *slog.Logger            // for failed attempts, quarantines and errors of the database; nil is [slog.Default]
@@ -205,6 +208,12 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 		return nil, err
 	}
 	r := &run{options: maps.Clone(w.options), logsPostponed: w.o.Logger != nil, queue: w.queue, o: w.o, handlers: maps.Clone(w.handlers), freed: make(chan struct{}, 1), tasks: map[*task]bool{}}
+	if w.o.TakeNewJobs {
+		r.newJobs, err = runner.NewJobsOf(w.queue)
+		if err != nil {
+			return nil, err
+		}
+	}
 	r.readsAllRounds = jobstep.WorkerOf(w).ReadsAllRounds
 	r.o.Concurrency = min(cmp.Or(w.o.Concurrency, DefaultConcurrency), MaxClaims)
 	if w.o.Concurrency == 0 {
@@ -262,13 +271,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	defer leave()
 	end := r.begin(ctx)
 	defer end()
-	if schedules, ok := port.As[Schedules](w.queue); ok {
-		ticking, cancel := context.WithCancel(ctx)
-		var ticks sync.WaitGroup
-		ticks.Go(func() { r.tick(ticking, schedules) })
-		defer ticks.Wait()
-		defer cancel()
-	}
+	defer r.startRecording(ctx)()
 	err = runner.Poll(ctx, r.claimSome, func(err error) {
 		r.o.Logger.WarnContext(ctx, "worker: claiming again", "error", err)
 	})

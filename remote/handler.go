@@ -40,6 +40,10 @@ type Options struct {
 	// limits a caller's observers, of which there are at most 64, and its waits for flows, of which there are at most 1,000. Further
 	// ones get a retryable error.
 	MaxStreams int
+
+	// TakeNewJobs makes the handler turn the rows of the table new_jobs into jobs until [Handler.Close], as
+	// [occurrence.WorkerOptions].TakeNewJobs does for a worker.
+	TakeNewJobs bool
 }
 
 // A Handler serves a store over gRPC, gRPC-Web and the Connect protocol, whose calls are POST requests with JSON. It is safe for
@@ -50,7 +54,10 @@ type Options struct {
 //
 // All calls of a handler share a fixed budget of memory, of which renewals and settlements have their own part. A call for which there
 // is no room gets a retryable error.
-type Handler struct{ server *server.Server }
+type Handler struct {
+	server *server.Server
+	taker  *taker // nil without Options.TakeNewJobs
+}
 
 // NewHandler returns the handler of a store, and the pattern to register it with in a [http.ServeMux]. Any number of handlers, in any
 // number of processes, can serve one store.
@@ -69,8 +76,15 @@ func NewHandler(db Store, o Options) (path string, h *Handler, err error) {
 		caller, err := o.Authenticate(r)
 		return caller.internal(), err
 	}
-	s := server.New(db, server.Options{Authenticate: authenticate, Logger: o.Logger, MaxStreams: o.MaxStreams})
-	return server.Path, &Handler{server: s}, nil
+	h = &Handler{}
+	if o.TakeNewJobs {
+		h.taker, err = startTaker(db, o.Logger)
+		if err != nil {
+			return "", nil, err
+		}
+	}
+	h.server = server.New(db, server.Options{Authenticate: authenticate, Logger: o.Logger, MaxStreams: o.MaxStreams})
+	return server.Path, h, nil
 }
 
 func isNilStore(db Store) bool {
@@ -90,10 +104,12 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // Close ends all streams and waiting claims, and returns when the handler's own goroutines have ended. Workers keep their leases. Other
 // calls that are under way finish, and later ones get a retryable error. It does not close the store.
 //
-// You need it only to stop the handler before its [http.Server]. You can call it again, and the error is always nil.
+// You need it only with [Options].TakeNewJobs, or to stop the handler before its [http.Server].
+// You can call it again, and the error is always nil.
 func (h *Handler) Close() error {
 	if h != nil && h.server != nil {
 		h.server.Close()
+		h.taker.stop()
 	}
 	return nil
 }

@@ -82,6 +82,16 @@ func TickSchedules(ctx context.Context, s occurrence.Schedules, scope countersig
 	runner.TickSchedules(ctx, s, scope, cmp.Or(log, slog.Default()))
 }
 
+// NewJobsTaker returns a function that turns the rows of the table new_jobs into jobs, until its context ends or the store is closed.
+// If db has no such table, the error is a [*countersign.MalformedError].
+func NewJobsTaker(db any, log *slog.Logger) (take func(context.Context), _ error) {
+	table, err := runner.NewJobsOf(db)
+	if err != nil {
+		return nil, err
+	}
+	return func(ctx context.Context) { runner.KeepTakingNewJobs(ctx, table, cmp.Or(log, slog.Default())) }, nil
+}
+
 // WithTrace returns a context whose jobs are stored with the trace of a remote caller, also if the store has no telemetry. stored is
 // the text of the caller's own [countersign.Telemetry], and goes before the headers. The store's next operation continues the trace.
 // Malformed arguments are ignored.
@@ -152,13 +162,7 @@ func IsFlow(trigger string) bool { return jobstep.IsFlow(trigger) }
 
 // CheckRecord returns a [*countersign.MalformedError] for a record that would take the place of a job that the store records itself.
 func CheckRecord(r occurrence.Record) error {
-	if _, _, isChild := jobstep.ParseChildID(r.IdempotencyID); isChild {
-		return &countersign.MalformedError{Field: "idempotency id", Reason: "is that of a flow's child: choose another one"}
-	}
-	if strings.HasSuffix(r.Trigger, occurrence.GiveUpTrigger("")) {
-		return &countersign.MalformedError{Field: "trigger", Reason: "is that of compensations, which only the store records: choose another name"}
-	}
-	return nil
+	return jobstep.CheckRecordable(r.Trigger, r.IdempotencyID)
 }
 
 // CheckEffect returns a [*countersign.MalformedError] for a receipt that would pass for a step of a job, or for the history of a flow.

@@ -31,7 +31,8 @@ var (
 	_ flowstore.Port = (*storePort)(nil)
 	_ flowstore.Port = (*txPort)(nil)
 
-	_ port.Setup = (*storePort)(nil)
+	_ port.Setup   = (*storePort)(nil)
+	_ port.NewJobs = (*storePort)(nil)
 )
 
 // carrier keeps the embedded field unexported.
@@ -67,6 +68,11 @@ func (p *storePort) FinishBackfill(ctx context.Context) error {
 
 // RepeatBackfill implements [port.Setup].
 func (p *storePort) RepeatBackfill(ctx context.Context) error { return backfill.Run(ctx, p.db) }
+
+// TakeNewJobs implements [port.NewJobs].
+func (p *storePort) TakeNewJobs(ctx context.Context) (port.Taken, error) {
+	return jobs.TakeNewJobs(ctx, p.queues, ledger.KeepIn)
+}
 
 // A txPort is the port of a [Tx].
 type txPort struct {

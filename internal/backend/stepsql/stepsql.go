@@ -15,7 +15,7 @@ func ForOldSQLite(step string) string {
 	return strings.ReplaceAll(step, "unixepoch('subsec')", "strftime('%s', 'now')")
 }
 
-var createStatement = regexp.MustCompile(`(?m)^(CREATE (?:TABLE|INDEX|UNIQUE INDEX|VIEW)) (?:IF NOT EXISTS )?`)
+var createStatement = regexp.MustCompile(`(?m)^(CREATE (?:TABLE|INDEX|UNIQUE INDEX|VIEW|TRIGGER)) (?:IF NOT EXISTS )?`)
 
 var addColumnStatement = regexp.MustCompile(`(?m)^ALTER TABLE (\w+) ADD COLUMN (\w+) .*;$`)
 
@@ -23,7 +23,7 @@ var addColumnStatement = regexp.MustCompile(`(?m)^ALTER TABLE (\w+) ADD COLUMN (
 const ColumnsQuery = `SELECT coalesce(group_concat(t.name || '.' || c.name, ' '), '')
 FROM (SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0) t, pragma_table_info(t.name) c`
 
-// KeepExisting makes a SQLite step keep the tables, columns, indexes and views that exist already. columns is the result
+// KeepExisting makes a SQLite step keep the tables, columns, indexes, views and triggers that exist already. columns is the result
 // of [ColumnsQuery]. Each ADD COLUMN must be one line.
 //
 // It is for a half-applied schema, whose table of versions exists and is empty. That is what a

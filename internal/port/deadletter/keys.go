@@ -10,6 +10,9 @@ import (
 
 // The results of this file's functions are stored format.
 
+// NewJobs stands in the place of a handler's name in the letter of a row of the table new_jobs.
+const NewJobs = "countersign.new_jobs"
+
 // ShortID returns an id of a broker or a sender as a key of the ledger has it.
 func ShortID(id string) string {
 	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {

@@ -36,6 +36,7 @@ type config struct {
 	database, tables string
 	keys, keysTables string
 	create           bool
+	newJobs          bool
 
 	keep, keepJobIDs period
 	pruneInterval    period
@@ -53,6 +54,7 @@ func (c *config) flags() *flag.FlagSet {
 	f := flag.NewFlagSet("countersign-server", flag.ContinueOnError)
 	f.SetOutput(io.Discard) // its messages can quote a password
 	f.BoolVar(&c.create, "create", false, "create the store if it is missing, and update its tables")
+	f.BoolVar(&c.newJobs, "new-jobs", true, "turn the rows that programs insert into the table new_jobs into jobs")
 	f.StringVar(&c.tables, "tables", "", "the `name` of the schema of the tables on Postgres, or the prefix of their names elsewhere")
 	f.StringVar(&c.keys, "keys", "", "the `database` that has the keys of personal data (default $COUNTERSIGN_KEYS)")
 	f.StringVar(&c.keysTables, "keys-tables", "", "the `name` that -tables would be for the database of -keys")

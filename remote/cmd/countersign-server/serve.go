@@ -53,7 +53,7 @@ func serve(ctx context.Context, c config, p process) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, closeStores()) }()
-	path, handler, err := remote.NewHandler(db, remote.Options{Authenticate: access.authenticate, Logger: log, MaxStreams: c.maxStreams})
+	path, handler, err := remote.NewHandler(db, remote.Options{Authenticate: access.authenticate, Logger: log, MaxStreams: c.maxStreams, TakeNewJobs: c.newJobs})
 	if err != nil {
 		return err
 	}

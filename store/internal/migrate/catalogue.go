@@ -15,6 +15,7 @@ type Catalogue struct {
 	TablePrefix string
 	IndexPrefix string
 	TypeNames   map[driver.Type]string
+	AnyType     string // the name of a type that keeps values of all types as they are, if there is one
 
 	// UsesIndexNames says that the backend's statements name their indexes. Otherwise an equal
 	// index of any name will do.
@@ -80,7 +81,7 @@ func (c *Catalogue) compareColumns(table *driver.Table) (problems []string) {
 		switch {
 		case at < 0:
 			problems = append(problems, fmt.Sprintf("the column %s of %s is missing", want.Name, name))
-		case found[at].Type != c.TypeNames[want.Type]:
+		case found[at].Type != c.TypeNames[want.Type] && (c.AnyType == "" || found[at].Type != c.AnyType):
 			problems = append(problems, fmt.Sprintf("the column %s of %s has the type %s, not %s", want.Name, name, found[at].Type, c.TypeNames[want.Type]))
 		}
 	}

@@ -44,6 +44,7 @@ func (s *Store) checkTables(ctx context.Context, sess session, version int) erro
 		TablePrefix:    s.options.Prefix,
 		IndexPrefix:    s.options.Prefix,
 		TypeNames:      typeNames,
+		AnyType:        "ANY",
 		UsesIndexNames: true,
 		Columns:        map[string][]migrate.Column{},
 		Indexes:        map[string][]migrate.Index{},

@@ -41,7 +41,7 @@ func (l letters) KeepLetter(ctx context.Context, letter deadletter.Letter) (stri
 	if err := checkOrigin(letter.Origin); err != nil {
 		return "", err
 	}
-	w := letterWrite{Letter: letter, id: letterID(letter.Content), envelope: encodeEnvelope(letter.Content)}
+	w := newLetterWrite(letter)
 	for isWhole := false; !isWhole; {
 		err := l.change(ctx, letter.Key, func(ctx context.Context, tx driver.Tx) (err error) {
 			isWhole, err = w.next(ctx, tx)
@@ -52,6 +52,15 @@ func (l letters) KeepLetter(ctx context.Context, letter deadletter.Letter) (stri
 		}
 	}
 	return w.id, nil
+}
+
+// KeepIn stores a whole letter in the transaction of another request.
+func KeepIn(ctx context.Context, tx driver.Tx, letter deadletter.Letter) (err error) {
+	w := newLetterWrite(letter)
+	for isWhole := false; !isWhole && err == nil; {
+		isWhole, err = w.next(ctx, tx)
+	}
+	return err
 }
 
 func checkOrigin(o deadletter.Origin) error {
@@ -75,6 +84,10 @@ type letterWrite struct {
 	deadletter.Letter
 	id       string
 	envelope []byte
+}
+
+func newLetterWrite(l deadletter.Letter) letterWrite {
+	return letterWrite{Letter: l, id: letterID(l.Content), envelope: encodeEnvelope(l.Content)}
 }
 
 // next writes the row of the letter and some of the parts that it lacks. The envelope goes with the end of the body, because

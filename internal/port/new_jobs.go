@@ -1,0 +1,20 @@
+package port
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/port/deadletter"
+)
+
+// NewJobs is the part of a store's port for the table new_jobs, into which other programs insert. The port of a transaction lacks it.
+type NewJobs interface {
+	// TakeNewJobs turns the first rows into jobs, of whatever queue, and deletes them in the same commit. It can be repeated after
+	// any error, and any number of processes can call it.
+	TakeNewJobs(ctx context.Context) (Taken, error)
+}
+
+// Taken is the result of [NewJobs].TakeNewJobs.
+type Taken struct {
+	Refused []deadletter.Letter // what was kept of the rows that could not become jobs
+	HasMore bool                // there may be more rows than it has read
+}

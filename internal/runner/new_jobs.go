@@ -1,0 +1,65 @@
+package runner
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+)
+
+const (
+	newJobsPause      = 250 * time.Millisecond // between two looks at the table
+	newJobsErrorPause = time.Second
+)
+
+// NewJobsOf returns the table new_jobs of a store, or an error that names the option which needs it.
+func NewJobsOf(db any) (port.NewJobs, error) {
+	table, ok := port.Of(db).(port.NewJobs)
+	if !ok {
+		const reason = "needs a backend, or a wrapper that embeds one: leave it out with a remote client, whose server takes the rows"
+		return nil, &countersign.MalformedError{Field: "option TakeNewJobs", Reason: reason}
+	}
+	return table, nil
+}
+
+// KeepTakingNewJobs turns the rows of new_jobs into jobs, until ctx ends or the store is closed.
+func KeepTakingNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) {
+	var logged string // a failure that lasts is logged once
+	for {
+		err := TakeNewJobs(ctx, table, log)
+		if ctx.Err() != nil || errors.Is(err, countersign.ErrClosed) {
+			return
+		}
+		pause, failure := newJobsPause, ""
+		if err != nil {
+			pause, failure = newJobsErrorPause, err.Error()
+		}
+		if failure != "" && failure != logged {
+			log.WarnContext(ctx, "worker: the rows of new_jobs could not be taken", "error", err)
+		}
+		logged = failure
+		if Sleep(ctx, pause) != nil {
+			return
+		}
+	}
+}
+
+// TakeNewJobs turns the rows that new_jobs has now into jobs.
+func TakeNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) error {
+	for {
+		taken, err := table.TakeNewJobs(ctx)
+		if err != nil {
+			return err
+		}
+		for _, letter := range taken.Refused {
+			log.ErrorContext(ctx, "worker: a row of new_jobs is no job, and was kept as a dead letter",
+				"kind", letter.Content.Subject, "id", letter.MessageID, "key", letter.Key, "error", letter.Reason)
+		}
+		if !taken.HasMore {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,40 @@
+package occurrence
+
+import (
+	"context"
+	"sync"
+
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// A worker also records jobs: the ticks of schedules, and the rows of the table new_jobs.
+
+// startRecording does so beside the claims, until ctx ends or stop is called.
+func (r *run) startRecording(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var recording sync.WaitGroup
+	if schedules, ok := port.As[Schedules](r.queue); ok {
+		recording.Go(func() { runner.TickSchedules(ctx, schedules, r.claim.Scope, r.o.Logger) })
+	}
+	if r.newJobs != nil {
+		recording.Go(func() { runner.KeepTakingNewJobs(ctx, r.newJobs, r.o.Logger) })
+	}
+	return func() {
+		cancel()
+		recording.Wait()
+	}
+}
+
+// recordDue does so once.
+func (r *run) recordDue(ctx context.Context) error {
+	if schedules, ok := port.As[Schedules](r.queue); ok {
+		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
+			return err
+		}
+	}
+	if r.newJobs == nil {
+		return nil
+	}
+	return runner.TakeNewJobs(ctx, r.newJobs, r.o.Logger)
+}
