@@ -1,0 +1,87 @@
+import { check, milliseconds, name } from "./check.js";
+
+/** One attempt at a job. */
+export interface Job<Payload = unknown> {
+  /** The parsed JSON. The type is your promise, and nothing checks it. An integer that a number would round is a bigint. */
+  readonly payload: Payload;
+  /** The job's id in the store, which is the same in each attempt. */
+  readonly id: string;
+  /** The idempotency key to send to other systems. Unlike `id`, it differs between two databases. */
+  readonly globalId: string;
+  /** The `id` with which the job was recorded. */
+  readonly idempotencyId: string;
+  readonly kind: string;
+  /** 1 for the first. */
+  readonly attempt: number;
+  readonly tenant: string;
+  readonly eventStore: string;
+  readonly orderKey: string;
+  readonly limitKey: string;
+  readonly recordedAt: Date;
+}
+
+/**
+ * Does a job. If it returns, the job is completed, even if the signal was aborted. If it throws, the job is tried again.
+ * The signal is aborted at the timeout, after a cancellation, when the worker stops, and when it may lose the job.
+ */
+export type Handler<Payload = unknown> = (job: Job<Payload>, context: { readonly signal: AbortSignal }) => unknown;
+
+/** The options of a job kind. All but `timeoutMs` are stored, and hold for all workers together. */
+export interface JobOptions {
+  /** After so many failed attempts, the job is quarantined. The default is 10. */
+  attempts?: number | undefined;
+  /** How many jobs of the kind can run at the same time in a queue. The default is 32. */
+  concurrency?: number | undefined;
+  /** When the handler's signal is aborted. The default is that of the worker. */
+  timeoutMs?: number | undefined;
+  rateLimit?: RateLimit | undefined;
+  /** Limits that the kind shares with others. Without the option, those that are stored hold. An empty list removes them. */
+  limits?: readonly Limit[] | undefined;
+}
+
+/** Lets `count` jobs begin in each period. */
+export interface RateLimit {
+  count: number;
+  periodMs: number;
+  /** How many can begin at once after a pause. By default, they are spread over the period. */
+  burst?: number | undefined;
+}
+
+/** A named limit, which counts the jobs of all kinds that list it. It needs a concurrency, a rate limit or both. */
+export interface Limit {
+  name: string;
+  concurrency?: number | undefined;
+  rateLimit?: RateLimit | undefined;
+  /** Counts the jobs of each `limitKey` apart. */
+  perKey?: boolean | undefined;
+}
+
+/** Throw it if no retry can succeed. The job is quarantined at once. */
+export class Never extends Error {
+  override name = "Never";
+}
+
+/** Throw it if it is too early. The job waits, and the attempt does not count. */
+export class NotYet extends Error {
+  override name = "NotYet";
+  readonly delayMs: number;
+
+  constructor(delayMs: number, options?: ErrorOptions) {
+    super(`the job waits for ${delayMs} ms`, options);
+    this.delayMs = typeof delayMs === "number" ? Math.max(delayMs, 1) : delayMs; // a time that was computed can have just passed
+    check("delayMs", this.delayMs, milliseconds(1));
+  }
+}
+
+/** Throw it after an answer such as 429. It is like {@link NotYet}, and also pauses a named limit, or this job's key in it. */
+export class Throttled extends NotYet {
+  override name = "Throttled";
+  readonly limit: string;
+
+  /** The delay is at least a second and at most an hour. `NaN`, as from a missing Retry-After, is a second. */
+  constructor(limit: Limit | string, delayMs: number, options?: ErrorOptions) {
+    super(Math.min(Math.max(delayMs || 0, 1_000), 3_600_000), options);
+    this.limit = typeof limit === "object" ? limit.name : limit;
+    check("the limit's name", this.limit, name);
+  }
+}

@@ -1,0 +1,74 @@
+import { durationFromMs } from "@bufbuild/protobuf/wkt";
+import { callTimeoutMs, having } from "./connection.js";
+import { isTransient } from "./errors.js";
+import type { Settings } from "./settings.js";
+import { Alarm, now } from "./time.js";
+
+/**
+ * Renews a lease until it is closed or refused. That goes on after it has run out, since it is the worker's until another one
+ * claims the job. Its time counts from before each request, so this process sees its end before the store does.
+ */
+export class Lease {
+  #isKept = true;
+  #error: unknown;
+  readonly #renewal = new Alarm(() => {
+    this.#expiry.set(this.#trustedUntil);
+    this.renew().catch(() => undefined); // it tries again by itself
+  });
+  readonly #expiry = new Alarm(() => {
+    this.onEnd("the lease could not be renewed in time", this.#error);
+  });
+
+  constructor(
+    private readonly settings: Settings,
+    private readonly token: string,
+    private confirmedAt: number,
+    private readonly onEnd: (reason: string, cause: unknown) => void,
+  ) {
+    this.#renewal.set(confirmedAt + settings.leaseMs / 3);
+  }
+
+  /** An eighth is kept back for handlers that need a moment to return, and for clocks of different speeds. */
+  get #trustedUntil(): number {
+    return this.confirmedAt + (this.settings.leaseMs * 7) / 8;
+  }
+
+  /** Whether enough of it is left to begin a handler. */
+  get isFresh(): boolean {
+    return now() < this.confirmedAt + this.settings.leaseMs / 2;
+  }
+
+  /** Whether a claim could take the job over: the lease has run out, or a server may have ended it before the term began. */
+  isAtRisk(termBeganAt: number, time: number): boolean {
+    return this.#isKept && (this.confirmedAt < termBeganAt || time >= this.#trustedUntil);
+  }
+
+  /** Rejects if it is not known afterwards whether the worker has the lease. */
+  async renew(signal?: AbortSignal): Promise<void> {
+    const { connection, leaseMs } = this.settings;
+    const request = { lease: this.token, length: durationFromMs(leaseMs) };
+    const limits = { signal, timeoutMs: Math.min(Math.max(leaseMs / 4, 250), callTimeoutMs) };
+    const askedAt = now();
+    try {
+      await connection.call((store, o) => having("state", store.renewOccurrenceLease(request, o)), limits);
+      this.confirmedAt = Math.max(this.confirmedAt, askedAt);
+      this.#expiry.set(Infinity);
+      if (this.#isKept) this.#renewal.set(this.confirmedAt + leaseMs / 3);
+    } catch (error) {
+      if (!this.#isKept) return;
+      if (isTransient(error)) {
+        this.#error = error;
+        this.#renewal.set(now() + Math.min(leaseMs / 20, 1_000));
+        throw error;
+      }
+      this.close();
+      this.onEnd("the lease is lost", error);
+    }
+  }
+
+  close(): void {
+    this.#isKept = false;
+    this.#renewal.set(Infinity);
+    this.#expiry.set(Infinity);
+  }
+}

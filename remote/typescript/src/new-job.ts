@@ -1,0 +1,45 @@
+import { check, date, integer, milliseconds, name, type Rules, text } from "./check.js";
+import { malformed } from "./errors.js";
+
+/** The options of a new job or flow, whether you record it by a call or by SQL. */
+export interface NewJobOptions {
+  /** Your id, such as `order-42`. The same kind and id are the same job. The default is a random one. */
+  id?: string | undefined;
+  /** How long the job waits, by the database's clock. */
+  delayMs?: number | undefined;
+  /** An alternative to `delayMs`. */
+  runAt?: Date | undefined;
+  /** Higher ones run first. */
+  priority?: number | undefined;
+  /** Jobs of one kind with the same key run one after another, in the order of recording. */
+  orderKey?: string | undefined;
+  /** While a job of the kind with this key waits for its first attempt, this one is its duplicate. */
+  uniqueKey?: string | undefined;
+  /** The job's key in a named limit per key, such as the host that it calls. */
+  limitKey?: string | undefined;
+  tenant?: string | undefined;
+  eventStore?: string | undefined;
+}
+
+export const newJobRules: Rules<NewJobOptions> = {
+  id: text,
+  delayMs: milliseconds(0),
+  runAt: date,
+  priority: integer(-1_000_000, 1_000_000),
+  orderKey: text,
+  uniqueKey: text,
+  limitKey: text,
+  tenant: text,
+  eventStore: text,
+};
+
+export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): void {
+  check("the kind", kind, name);
+  if (delayMs && runAt) throw malformed("a job can have delayMs or runAt, but not both");
+}
+
+/** The kind of the job that starts a flow. */
+export function kindOfFlow(flow: string): string {
+  check("the flow's name", flow, name);
+  return `countersign.flow:${flow}`;
+}

@@ -1,0 +1,49 @@
+import { having } from "./connection.js";
+import { isTransient } from "./errors.js";
+import type { Settings } from "./settings.js";
+import type { Task } from "./task.js";
+import { now } from "./time.js";
+
+const doubtMs = 90_000; // for which a claim can still lease jobs after its caller has got an error
+
+/**
+ * Gives back the jobs that a claim with an unknown outcome has leased. Each would otherwise wait for its lease, and lose an attempt.
+ * The lost claim can still be on its way, so the looks go on for a while, with growing pauses.
+ */
+export class Recovery {
+  /** When the next look is due. It is infinite if no claim is in doubt. */
+  dueAt = Infinity;
+  #until = 0;
+  #pauseMs = 0;
+
+  constructor(
+    private readonly settings: Settings,
+    private readonly tasks: ReadonlySet<Task>,
+  ) {}
+
+  noteLostClaim(): void {
+    this.dueAt = now();
+    this.#until = now() + doubtMs;
+    this.#pauseMs = 100;
+  }
+
+  /** Call it only between two claims, or it could release a job that is on its way to a handler. After an error, it stays due. */
+  async look(signal: AbortSignal): Promise<void> {
+    const { connection, scope, worker, leaseMs } = this.settings;
+    const limits = { signal, timeoutMs: 5_000 };
+    const known = new Set([...this.tasks].map(({ job }) => `${job.id}/${job.epoch}`));
+    const isLast = now() >= this.#until;
+    const listed = await connection.call((store, o) => store.listLeases({ scope, worker }, o), limits).catch(ignoreRefusal);
+    const lost = listed?.jobs.filter(({ id, epoch }) => !known.has(`${id}/${epoch}`)) ?? [];
+    const release = (lease: string) => connection.call((store, o) => having("state", store.releaseOccurrence({ lease }, o)), limits);
+    await Promise.all(lost.map(({ lease }) => release(lease).catch(ignoreRefusal)));
+    this.dueAt = isLast || !listed ? Infinity : now() + this.#pauseMs;
+    this.#pauseMs = Math.min(2 * this.#pauseMs, leaseMs / 3, 10_000);
+  }
+}
+
+/** A refusal means that the server can't list leases, or that the job was taken over or cancelled. */
+function ignoreRefusal(error: unknown): undefined {
+  if (isTransient(error)) throw error;
+  return undefined;
+}

@@ -1,0 +1,90 @@
+import * as http from "node:http";
+import * as http2 from "node:http2";
+import * as https from "node:https";
+import type { SecureContextOptions } from "node:tls";
+import type { Transport } from "@connectrpc/connect";
+import { createConnectTransport } from "@connectrpc/connect-node";
+
+/** Balancers usually close an idle connection after a minute, and a request can cross that. */
+const idleMs = 50_000;
+
+/** A pool of connections to one URL. An idle one does not keep the process alive. */
+export interface Sockets {
+  readonly transport: Transport;
+  /** Lets later calls use new connections, because the old ones may have died without a reset. */
+  distrust(): void;
+  /** Closes all connections, which fails their calls. A later call connects again. */
+  close(): void;
+}
+
+type Settings = Pick<Parameters<typeof createConnectTransport>[0], "baseUrl" | "interceptors" | "acceptCompression">;
+
+export function http1Sockets(settings: Settings, tls: SecureContextOptions | undefined): Sockets {
+  const { Agent } = settings.baseUrl.startsWith("https:") ? https : http;
+  const agent = new Agent({ ...tls, keepAlive: true, timeout: idleMs });
+  return {
+    transport: createConnectTransport({ ...settings, httpVersion: "1.1", nodeOptions: { agent } }),
+    distrust() {
+      for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
+    },
+    close() {
+      agent.destroy();
+    },
+  };
+}
+
+/** Connect's own manager of sessions can't leave a suspect session without failing the other calls on it, so this replaces it. */
+export function http2Sockets(settings: Settings, tls: SecureContextOptions | undefined): Sockets {
+  const authority = new URL(settings.baseUrl).origin;
+  const openStreams = new Map<http2.ClientHttp2Session, number>();
+  let current: http2.ClientHttp2Session | undefined;
+
+  function connect(): http2.ClientHttp2Session {
+    const session = http2.connect(authority, tls);
+    openStreams.set(session, 0);
+    session.on("error", () => undefined); // its streams get the error too
+    session.on("close", () => openStreams.delete(session));
+    session.setTimeout(idleMs, () => {
+      if (openStreams.get(session) === 0) session.destroy();
+    });
+    return session;
+  }
+
+  function countStreams(session: http2.ClientHttp2Session, change: number): void {
+    if (session.destroyed) return;
+    const count = (openStreams.get(session) ?? 0) + change;
+    openStreams.set(session, count);
+    if (count > 0) session.ref();
+    else if (session === current) session.unref();
+    else session.destroy();
+  }
+
+  function distrust(): void {
+    const suspect = current;
+    current = undefined;
+    if (suspect) countStreams(suspect, 0);
+  }
+
+  function request(method: string, path: string, headers: http2.OutgoingHttpHeaders): Promise<http2.ClientHttp2Stream> {
+    if (!current || current.closed || current.destroyed) current = connect(); // Node closes a session after a GOAWAY
+    const session = current;
+    const stream = session.request({ ...headers, ":method": method, ":path": path });
+    let hasResponse = false;
+    countStreams(session, 1);
+    stream.once("response", () => (hasResponse = true));
+    stream.once("close", () => {
+      if (!hasResponse && session === current) distrust();
+      countStreams(session, -1);
+    });
+    return Promise.resolve(stream);
+  }
+
+  const sessionManager = { authority, request, notifyResponseByteRead: () => undefined };
+  return {
+    transport: createConnectTransport({ ...settings, httpVersion: "2", sessionManager }),
+    distrust,
+    close() {
+      for (const session of openStreams.keys()) session.destroy();
+    },
+  };
+}
