@@ -1,0 +1,86 @@
+"""What a handler gets, what it can raise, and the limits of its kind."""
+
+import threading
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Any, Generic
+
+from typing_extensions import TypeVar
+
+from ._values import Seconds, count, duration, seconds, text
+from .v1 import store_pb as pb
+
+Payload_co = TypeVar("Payload_co", covariant=True, default=Any)
+
+
+@dataclass(frozen=True)
+class Job(Generic[Payload_co]):
+    """One attempt at a job. To test a handler, call it with `Job(payload)`."""
+
+    payload: Payload_co = field(repr=False)
+    """The decoded JSON. `Job[MyTypedDict]` gives it a type, which is not checked at run time."""
+    _: KW_ONLY
+    kind: str = ""
+    id: str = ""
+    """The store's id, which is the same in each attempt."""
+    idempotency_id: str = ""
+    """The id with which the job was recorded."""
+    global_id: str = ""
+    """The idempotency key to send to other systems."""
+    attempt: int = 1
+    tenant: str = "default"
+    order_key: str = ""
+    limit_key: str = ""
+    stopped: threading.Event = field(default_factory=threading.Event, repr=False)
+    """Is set when the handler must stop. A handler that has seen it set does not complete its job by returning."""
+
+
+class Never(Exception):
+    """Raise it if trying again can't help. The job is quarantined at once."""
+
+
+class NotYet(Exception):
+    """Raise it if it is too early. The job waits for the delay, and the attempt does not count."""
+
+    def __init__(self, delay: Seconds) -> None:
+        super().__init__(delay)
+        self.delay = seconds("delay", delay)
+
+
+@dataclass(frozen=True)
+class RateLimit:
+    """Lets `count` jobs begin in each period. `burst` of them can begin at once after a pause."""
+
+    count: int
+    period: Seconds
+    burst: int = 0
+
+
+@dataclass(frozen=True)
+class Limit:
+    """A named limit, which counts the jobs of all kinds that list it, over all workers. With `per_key`, it does so for each limit key."""
+
+    name: str
+    _: KW_ONLY
+    concurrency: int = 0
+    rate_limit: RateLimit | None = None
+    per_key: bool = False
+
+
+class Throttled(Exception):
+    """Raise it after an answer such as 429. It is like `NotYet`, and also pauses the limit, or this job's key in a limit per key."""
+
+    def __init__(self, limit: Limit | str, delay: Seconds) -> None:
+        super().__init__(limit, delay)
+        self.limit = text("limit", limit.name if isinstance(limit, Limit) else limit, is_required=True)
+        self.delay = seconds("delay", delay)
+
+
+def encode_rate(rate: RateLimit | None) -> pb.RateLimit | None:
+    if rate is None:
+        return None
+    return pb.RateLimit(count=count("count", rate.count), period=duration("period", rate.period), burst=count("burst", rate.burst, 0))
+
+
+def encode_limit(limit: Limit) -> pb.LimitDefinition:
+    concurrency = count("concurrency", limit.concurrency, 0)
+    return pb.LimitDefinition(name=limit.name, concurrency=concurrency, rate_limit=encode_rate(limit.rate_limit), per_key=limit.per_key)
