@@ -40,8 +40,8 @@ type Backlog struct {
 }
 
 // RunDue handles everything that is due now, and returns: one occurrence after another, in the caller's
-// goroutine, with the handlers and options of the worker. Schedules tick first, and [WorkerOptions].TakeNewJobs takes
-// its rows. What the handlers record is handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
+// goroutine, with the handlers and options of the worker. Schedules tick first. What the handlers record is
+// handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
 // for example by cron.
 //
 // A rate limit or a throttled [Limit] can hold due jobs back. RunDue reports them in [Handled].Left, and waits for them if you set
@@ -55,12 +55,17 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	if err != nil {
 		return all, err
 	}
+	if len(r.handlers) == 0 {
+		return all, r.takeNewJobs(ctx)
+	}
 	began := time.Now()
 	end := r.begin(ctx)
 	defer end()
 	defer r.recovery.Finish(ctx, r.o.Logger)
-	if err := r.recordDue(ctx); err != nil {
-		return all, err
+	if schedules, ok := port.As[Schedules](w.queue); ok {
+		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
+			return all, err
+		}
 	}
 	r.claim.Max, r.claim.Wait = 1, 0
 	hasLookedAgain := false
@@ -94,6 +99,9 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 // handleDue handles occurrences until a claim finds none, adds them to all, and returns their number.
 func (r *run) handleDue(ctx context.Context, all *Handled) (attempts int, err error) {
 	for ; ; attempts++ {
+		if err := r.takeNewJobs(ctx); err != nil { // each time, because a handler can have inserted some
+			return attempts, err
+		}
 		claimed, _, err := r.claimTasks(ctx, r.claim, ordinaryPlace)
 		if len(claimed) == 0 {
 			return attempts, err

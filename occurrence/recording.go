@@ -18,7 +18,7 @@ func (r *run) startRecording(ctx context.Context) (stop func()) {
 		recording.Go(func() { runner.TickSchedules(ctx, schedules, r.claim.Scope, r.o.Logger) })
 	}
 	if r.newJobs != nil {
-		recording.Go(func() { runner.KeepTakingNewJobs(ctx, r.newJobs, r.o.Logger) })
+		recording.Go(func() { _ = runner.KeepTakingNewJobs(ctx, r.newJobs, r.o.Logger) }) // the claims end for the same reasons
 	}
 	return func() {
 		cancel()
@@ -26,13 +26,8 @@ func (r *run) startRecording(ctx context.Context) (stop func()) {
 	}
 }
 
-// recordDue does so once.
-func (r *run) recordDue(ctx context.Context) error {
-	if schedules, ok := port.As[Schedules](r.queue); ok {
-		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
-			return err
-		}
-	}
+// takeNewJobs takes the rows that are there now, if the worker has that option.
+func (r *run) takeNewJobs(ctx context.Context) error {
 	if r.newJobs == nil {
 		return nil
 	}

@@ -51,6 +51,7 @@ type WorkerOptions struct {
 
 	// TakeNewJobs makes the worker turn the rows of the table new_jobs into jobs, of all kinds and queues. Other programs and database
 	// triggers insert them by SQL: see docs/reference/new-jobs.md. Any number of workers can have it, and each looks every 250 ms.
+	// With this option, a worker needs no handler.
 	TakeNewJobs bool
 
 	Middleware []func(Handler) Handler // the first one is called first
@@ -196,7 +197,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	case w.err != nil || jobstep.WorkerOf(w).Err != nil:
 		return nil, errors.Join(w.err, jobstep.WorkerOf(w).Err)
-	case len(w.handlers) == 0:
+	case len(w.handlers) == 0 && !w.o.TakeNewJobs:
 		return nil, jobstep.ErrNoHandlers
 	case w.o.Lease > 0 && w.o.Lease < shortestLease:
 		return nil, &countersign.MalformedError{Field: "worker's lease", Reason: "is shorter than " + shortestLease.String()}
@@ -266,6 +267,9 @@ func (w *Worker) Run(ctx context.Context) error {
 	r, err := w.prepare(ctx)
 	if err != nil {
 		return err
+	}
+	if len(r.handlers) == 0 {
+		return runner.KeepTakingNewJobs(ctx, r.newJobs, r.o.Logger)
 	}
 	leave := runner.Report(ctx, w.queue, port.Duty{Kind: port.JobDuty, Scope: r.claim.Scope, Names: r.claim.Triggers}, r.claim.Worker)
 	defer leave()

@@ -89,7 +89,7 @@ func NewJobsTaker(db any, log *slog.Logger) (take func(context.Context), _ error
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context) { runner.KeepTakingNewJobs(ctx, table, cmp.Or(log, slog.Default())) }, nil
+	return func(ctx context.Context) { _ = runner.KeepTakingNewJobs(ctx, table, cmp.Or(log, slog.Default())) }, nil
 }
 
 // WithTrace returns a context whose jobs are stored with the trace of a remote caller, also if the store has no telemetry. stored is

@@ -25,13 +25,16 @@ func NewJobsOf(db any) (port.NewJobs, error) {
 	return table, nil
 }
 
-// KeepTakingNewJobs turns the rows of new_jobs into jobs, until ctx ends or the store is closed.
-func KeepTakingNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) {
+// KeepTakingNewJobs turns the rows of new_jobs into jobs, until ctx ends or the store is closed. Its error says which.
+func KeepTakingNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) error {
 	var logged string // a failure that lasts is logged once
 	for {
 		err := TakeNewJobs(ctx, table, log)
-		if ctx.Err() != nil || errors.Is(err, countersign.ErrClosed) {
-			return
+		if ctx.Err() != nil {
+			return countersign.ContextError(ctx)
+		}
+		if errors.Is(err, countersign.ErrClosed) {
+			return err
 		}
 		pause, failure := newJobsPause, ""
 		if err != nil {
@@ -41,8 +44,8 @@ func KeepTakingNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger
 			log.WarnContext(ctx, "worker: the rows of new_jobs could not be taken", "error", err)
 		}
 		logged = failure
-		if Sleep(ctx, pause) != nil {
-			return
+		if err := Sleep(ctx, pause); err != nil {
+			return err
 		}
 	}
 }
