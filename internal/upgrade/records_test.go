@@ -108,6 +108,7 @@ func (f *filling) secondPart() {
 	f.flows()
 	f.turns()
 	f.namedLimits()
+	f.newJob()
 }
 
 func (f *filling) commit(c durable.Commit) {

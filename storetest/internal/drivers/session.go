@@ -100,12 +100,14 @@ func (s *driverSession) newSerial() int {
 	return s.serial
 }
 
-// emptyModels returns a model of each table. It deletes the rows that a new database can have: see [engine.Initialise].
+// emptyModels returns a model of each table but [newJobsTable]. It deletes the rows that a new database can have: see [engine.Initialise].
 func (s *driverSession) emptyModels() (models []*TableModel) {
 	s.Helper()
 	s.write(RowWrite(driver.Delete, EngineTable("store"), []any{"id"}, []any{"backfill"}))
 	for _, t := range engine.Tables() {
-		models = append(models, NewTableModel(t))
+		if t.Name != newJobsTable {
+			models = append(models, NewTableModel(t))
+		}
 	}
 	return models
 }

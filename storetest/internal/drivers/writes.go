@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign/store/driver"
 )
@@ -122,6 +123,33 @@ func (s *driverSession) writeEachTable() {
 			}
 		}
 	}
+	s.writeNewJobs()
+}
+
+// newJobsTable takes rows from other programs, so a backend may check them, and refuse to change them. The engine only inserts
+// valid ones, and deletes them.
+const newJobsTable = "new_jobs"
+
+// writeNewJobs does to [newJobsTable] what the engine does.
+func (s *driverSession) writeNewJobs() {
+	s.suspect("the table new_jobs is missing, a column of it is too short, or it changes the rows that the engine inserts")
+	t := EngineTable(newJobsTable)
+	longest, shortest := serialRow(t, 0), serialRow(t, 1)
+	for i, c := range t.Columns {
+		if c.Type == driver.Text { // in quotes, because the payload is JSON
+			longest[i] = `"` + strings.Repeat("x", c.MaxBytes-2) + `"`
+			shortest[i] = "1"
+		}
+		if c.Optional && c.Name != "inserted_at" {
+			shortest[i] = nil
+		}
+	}
+	shortest[0] = int64(-1)
+	m := NewTableModel(t)
+	s.store(m, RowWrite(driver.Insert, t, longest, shortest))
+	s.compareTable(m)
+	s.store(m, RowWrite(driver.Delete, t, longest))
+	s.compareTable(m)
 }
 
 // deleteFromEachTable calls DeleteAll with each beginning of a key, the longest first.
