@@ -47,9 +47,9 @@ func sqliteScript(prefix string, state schemaState) (string, error) {
 	return note + chainStatements(setWAL+"BEGIN IMMEDIATE;\n"+script) + "COMMIT;\n", nil
 }
 
-// statementEnd matches a semicolon with the space and comments after it. It also matches comments
-// and strings, so that their semicolons are passed over.
-var statementEnd = regexp.MustCompile(`--.*|'[^']*'|;(?:\s|--.*)*`)
+// statementEnd matches a semicolon with the space and comments after it. It also matches comments,
+// strings and triggers, so that their semicolons are passed over.
+var statementEnd = regexp.MustCompile(`(?ms:^CREATE TRIGGER .*?^END)|--.*|'[^']*'|;(?:\s|--.*)*`)
 
 // chainStatements puts the line break after each statement into a comment.
 //

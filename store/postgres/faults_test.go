@@ -756,6 +756,7 @@ func TestNoSessionState(t *testing.T) {
 	require.NoError(t, err)
 	locks := regexp.MustCompile(`(?i)pg_(try_)?advisory_(un)?lock`)
 	settings := regexp.MustCompile("(?i)[\"`; ]SET (SESSION )?[a-z_]+ *(=|TO) ")
+	ofFunction := regexp.MustCompile(`(?m)^SET .* AS \$\$$`) // these end with its call
 	configs := regexp.MustCompile(`set_config\((?:[^()]|\([^()]*\))*\)`)
 	for _, file := range append(files, steps...) {
 		if strings.HasSuffix(file, "_test.go") {
@@ -764,7 +765,7 @@ func TestNoSessionState(t *testing.T) {
 		text, err := os.ReadFile(file)
 		require.NoError(t, err)
 		assert.False(t, locks.Match(text), file)
-		for _, found := range settings.FindAllString(string(text), -1) {
+		for _, found := range settings.FindAllString(ofFunction.ReplaceAllString(string(text), ""), -1) {
 			assert.Regexp(t, `(?i)SET (position|receipt_id|next|revision|body|from_number|waiting_at) `, found, file) // of an UPDATE
 		}
 		for _, found := range configs.FindAllString(string(text), -1) {
