@@ -1,7 +1,7 @@
 """Record and work on the jobs of a countersign store."""
 
 from ._client import AsyncClient, Client, Recorded, RecordOptions
-from ._errors import ConflictError, CountersignError, FlowFailedError, RefusedError, RetryableError, UnknownOutcomeError
+from ._errors import ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._job import Job, Limit, Never, NotYet, RateLimit, Throttled
 from ._sql import InsertOptions, insert_flow, insert_flow_async, insert_job, insert_job_async
 from ._worker import Worker
@@ -11,7 +11,7 @@ __all__ = [
     "Client",
     "ConflictError",
     "CountersignError",
-    "FlowFailedError",
+    "FlowError",
     "InsertOptions",
     "Job",
     "Limit",

@@ -54,15 +54,15 @@ class Attempt:
 
 
 class Attempts:
-    def __init__(self, link: Link, attendant: Attendant, kinds: dict[str, Kind], handlers_loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, link: Link, attendant: Attendant, kinds: dict[str, Kind], threads: Threads, handlers_loop: Mailbox) -> None:
         self._link = link
         self._attendant = attendant
         self._kinds = kinds
-        self._handlers_loop = Mailbox(handlers_loop)
+        self._threads = threads
+        self._handlers_loop = handlers_loop
         self._own_loop = Mailbox(asyncio.get_running_loop())
         self._batch: list[Attempt] = []  # completions that are not sent yet
         self._sending: asyncio.Task[None] | None = None
-        self.threads = Threads()
         self.unsettled: dict[tuple[str, int], Attempt] = {}  # by id and epoch
         self.running: set[Attempt] = set()
 
@@ -75,7 +75,7 @@ class Attempts:
             return
         self.running.add(attempt)
         attempt.call = Call(kind.handler, job, self._handlers_loop, lambda error: self._own_loop.post(lambda: self._settle(attempt, error)))
-        attempt.call.start(self.threads, len(self.running))
+        attempt.call.start(self._threads)
 
     def are_safe(self) -> bool:
         """Reports whether no lease can have ended. Otherwise a claim could take over a job that this very worker still has."""

@@ -15,7 +15,7 @@ from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast
 from protobuf import Message
 
 from ._connection import Connection, Reply
-from ._errors import FlowFailedError, RefusedError, RetryableError, UnknownOutcomeError
+from ._errors import FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._record import JobOptions, new_record
 from ._values import FLOW_PREFIX, Key, Seconds, duration, scope, seconds, text, to_json
 from .v1 import store_pb as pb
@@ -85,10 +85,9 @@ class _Calls:
         is_own_repeat = request.id_is_random and not request.unique_key
         return Recorded(reply.id, request.idempotency_id, reply.already_recorded and not is_own_repeat)
 
-    async def _start_flow(self, flow: str, input: object, **options: Unpack[RecordOptions]) -> str:
-        """Starts a flow, which a Go worker runs. Returns the id by which the other methods name it."""
-        recorded = await self._record(FLOW_PREFIX + text("flow", flow, is_required=True), input, **options)
-        return recorded.idempotency_id
+    async def _start_flow(self, flow: str, input: object, **options: Unpack[RecordOptions]) -> Recorded:
+        """Starts a flow, which a Go worker runs. The other methods name it by the result's `idempotency_id`."""
+        return await self._record(FLOW_PREFIX + text("flow", flow, is_required=True), input, **options)
 
     async def _signal_flow(
         self, flow: str, flow_id: Key, signal: str, payload: object, *, id: Key | None = None, may_be_unread: bool = False, tenant: Key = ""
@@ -106,7 +105,7 @@ class _Calls:
         await self._call(request, pb.CancelFlowResponse)
 
     async def _wait_for_flow(self, flow: str, flow_id: Key, *, timeout: Seconds | None = None, tenant: Key = "") -> Any:
-        """Returns a flow's result as decoded JSON. Raises `FlowFailedError` if it ends without one, and `TimeoutError`."""
+        """Returns a flow's result as decoded JSON. Raises `FlowError` if it ends without one, and `TimeoutError`."""
         deadline = math.inf if timeout is None else time.monotonic() + seconds("timeout", timeout)
         request = pb.GetFlowResultRequest(scope=self._scope_of(tenant), flow=flow, flow_id=text("flow_id", flow_id))
         while True:
@@ -116,7 +115,9 @@ class _Calls:
             if reply.state == "completed":
                 return json.loads(reply.result)
             if reply.state in ("failed", "cancelled"):
-                raise FlowFailedError(reply.error, reply.state, tuple(reply.error_names))
+                error = FlowError(reply.error, pb.Error(type=reply.state))
+                error.error_names = tuple(reply.error_names)
+                raise error
             if time.monotonic() >= deadline:
                 raise TimeoutError(f"the flow {flow} {flow_id} has not ended yet")
             await self._sleep(0.05)  # a server that stops answers at once

@@ -16,6 +16,7 @@ from protobuf import Message
 from ._errors import translate
 from ._origin import trace_headers
 from ._transport import StandardTransport, native_transport
+from .v1 import store_pb as pb
 from .v1.store_connect import StoreClient, StoreClientSync
 
 Reply = TypeVar("Reply", bound=Message[Any])
@@ -61,7 +62,10 @@ class Connection:
         return self._sync_stores.setdefault(os.getpid(), store)
 
     async def call(self, request: Message[Any], reply: type[Reply], timeout: float) -> Reply:
-        return await self.store.execute_unary(request=request, method=_method(request, reply), timeout_ms=int(timeout * 1000))
+        # pyqwest states no length for an empty body, and some proxies refuse such a POST.
+        headers = {"content-length": "0"} if isinstance(request, pb.ReadCapabilitiesRequest) else None
+        method = _method(request, reply)
+        return await self.store.execute_unary(request=request, method=method, headers=headers, timeout_ms=int(timeout * 1000))
 
     def call_sync(self, request: Message[Any], reply: type[Reply], timeout: float) -> Reply:
         return self.sync_store.execute_unary(request=request, method=_method(request, reply), timeout_ms=int(timeout * 1000))

@@ -31,13 +31,10 @@ class UnknownOutcomeError(CountersignError):
     """The request may have been written. If you repeat it, use the same id."""
 
 
-class FlowFailedError(Exception):
-    """A flow has ended without a result. `state` is "failed" or "cancelled", and `names` has the names of its declared errors."""
+class FlowError(CountersignError):
+    """A flow has ended without a result. `type` is "failed" or "cancelled", and `error_names` has the names of its declared errors."""
 
-    def __init__(self, message: str, state: str = "failed", names: tuple[str, ...] = ()) -> None:
-        super().__init__(message)
-        self.state = state
-        self.names = names
+    error_names: tuple[str, ...] = ()
 
 
 _KINDS = {"refused": RefusedError, "conflict": ConflictError, "retryable": RetryableError}

@@ -69,16 +69,12 @@ class Mailbox:
 class Threads:
     """A pool of daemon threads. Those of a ThreadPoolExecutor would let a stuck handler keep the process from exiting."""
 
-    def __init__(self) -> None:
+    def __init__(self, size: int) -> None:
+        self._size = size
         self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._size = 0
-
-    def submit(self, call: Callable[[], None], busy: int) -> None:
-        """`busy` is the most calls that can be unfinished, with this one."""
-        if self._size < busy:
-            self._size += 1
-            threading.Thread(target=self._serve, name=f"countersign-handler-{self._size}", daemon=True).start()
-        self._calls.put(call)
+        self.submit = self._calls.put
+        for number in range(size):  # all now: beside handlers that compute, each start would hold up the worker for long
+            threading.Thread(target=self._serve, name=f"countersign-handler-{number}", daemon=True).start()
 
     def close(self) -> None:
         for _ in range(self._size):
@@ -103,11 +99,11 @@ class Call:
         self._task: asyncio.Task[None] | None = None
         self._is_awaiting = False
 
-    def start(self, threads: Threads, busy: int) -> None:
+    def start(self, threads: Threads) -> None:
         if inspect.iscoroutinefunction(self._handler):
             self._loop.post(lambda: self._context.run(self._call, contextlib.nullcontext()))
         else:
-            threads.submit(lambda: self._context.run(self._call, _django.request()), busy)
+            threads.submit(lambda: self._context.run(self._call, _django.request()))
 
     def stop(self) -> None:
         self._stopped.set()

@@ -7,8 +7,10 @@ while it awaits a claim, so no job that a look releases can reach a handler.
 
 import asyncio
 import contextlib
+import inspect
 import math
 import secrets
+import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from dataclasses import dataclass, field
@@ -20,11 +22,13 @@ from ._attempts import MOST_IN_A_CALL, STOPPING, Attempts, Kind
 from ._attendant import Attendant
 from ._connection import Connection
 from ._errors import CountersignError, RefusedError, UnknownOutcomeError
+from ._handlers import Mailbox, Threads
 from ._link import Link, backoff, log, now
 from .v1 import store_pb as pb
 
 _LONGEST_POLL = 25.0  # proxies usually end a silent request after 30 seconds or more
 _LAST_CALL = 0.2  # how long a claim stays open after the worker has lost interest; the server may have leased jobs just then
+_STARVED_AFTER = 0.3
 _DOUBT_LASTS = 90.0
 _LAST_MOMENT = 1.0  # for handlers that were told to stop
 _LAST_CALLS = 3.0  # for the last look and the last outcomes
@@ -41,6 +45,7 @@ class Plan:
     concurrency: int
     lease: float
     attend: bool
+    define: bool
     kinds: dict[str, Kind] = field(default_factory=dict)
     stop_timeout: float = 10
     interrupt_at: float = math.inf  # when the handlers are told to stop; finite as soon as the worker stops
@@ -66,25 +71,30 @@ class Run:
             worker=f"python-{secrets.token_hex(8)}",
             lease=Duration.from_seconds(plan.lease),
             triggers=list(plan.kinds),
-            definitions={name: kind.definition for name, kind in plan.kinds.items()},
-            limits={name: kind.limits for name, kind in plan.kinds.items() if kind.limits is not None},
+            definitions={name: kind.definition for name, kind in plan.kinds.items() if plan.define},
+            limits={name: kind.limits for name, kind in plan.kinds.items() if plan.define and kind.limits is not None},
         )
         self._attendant = Attendant(self._link, plan.scope, self._claim.worker)
-        self._attempts = Attempts(self._link, self._attendant, plan.kinds, handlers_loop)
+        is_all_async = all(inspect.iscoroutinefunction(kind.handler) for kind in plan.kinds.values())
+        self._threads = Threads(0 if is_all_async else plan.concurrency)
+        self._attempts = Attempts(self._link, self._attendant, plan.kinds, self._threads, Mailbox(handlers_loop))
         self._capabilities: list[str] | None = None
         self._doubted_at = -math.inf  # when the last claim has had an unknown outcome
         self._look_at = math.inf
 
     async def run(self, stopped: Future[None]) -> None:
         """Resolves `stopped` when the worker has stopped. It then goes on keeping the leases of handlers that do not return."""
-        with contextlib.closing(self._attempts.threads):
+        with contextlib.closing(self._threads):
             try:
                 async with self._link.tasks:
                     self._link.tasks.create_task(self._tick())
                     refusal = await self._claim_until_stopped()
                     self._plan.stop(self._plan.stop_timeout)
                     await asyncio.gather(self._look_last(), self._drain())
-                    stopped.set_exception(refusal) if refusal else stopped.set_result(None)
+                    if error := refusal or self._overrun():
+                        stopped.set_exception(error)
+                    else:
+                        stopped.set_result(None)
                     if self._attempts.running:
                         await self._link.until(lambda: not self._attempts.running)
                         await self._link.until(lambda: not self._attempts.unsettled, now() + _LAST_CALLS)
@@ -96,7 +106,12 @@ class Run:
         while not self._plan.is_exiting:
             self._attempts.tick()
             self._link.changed.set()
+            began = now()
             await asyncio.sleep(min(0.1, self._plan.lease / 20))
+            if now() > began + _STARVED_AFTER and len(self._attempts.running) > 4:
+                # After each system call, this thread waits for the GIL behind all handlers that compute. With the default of 5 ms for
+                # each, it would miss the stream's messages.
+                sys.setswitchinterval(min(sys.getswitchinterval(), 0.0005))
         raise _Ended
 
     async def _claim_until_stopped(self) -> CountersignError | None:
@@ -206,5 +221,9 @@ class Run:
         await self._link.until(lambda: not attempts.running, now() + _LAST_MOMENT)
         deadline = now() + _LAST_CALLS
         await self._link.until(lambda: len(attempts.unsettled) == len(attempts.running) or now() >= max(deadline, self._plan.interrupt_at))
-        for attempt in attempts.unsettled.values():
-            log.error("the worker has stopped, but %s %s", attempt, "still runs" if attempt.call else "has no stored outcome")
+        for attempt in set(attempts.unsettled.values()) - attempts.running:
+            log.error("the worker has stopped without storing the outcome of %s, which will run again", attempt)
+
+    def _overrun(self) -> CountersignError | None:
+        names = ", ".join(map(str, self._attempts.running))
+        return CountersignError(f"the worker has stopped, but these still run: {names}", pb.Error(type="overrun")) if names else None

@@ -9,7 +9,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from typing import TypeVar
 
 from ._attempts import Kind
@@ -30,6 +30,7 @@ class Worker:
 
     `concurrency` is how many handlers run at a time in this worker. `timeout` is when a handler is told to stop. `stop_timeout` is how
     long handlers can go on after the worker was told to stop. `attend=False` is for a proxy that does not pass streams on.
+    `define=False` is for a token without that right: the kinds then keep their stored options, or else run one job at a time.
     """
 
     def __init__(
@@ -45,6 +46,7 @@ class Worker:
         timeout: Seconds = 300,
         stop_timeout: Seconds = 10,
         attend: bool = True,
+        define: bool = True,
         http2: bool = False,
         ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
@@ -58,6 +60,7 @@ class Worker:
             lease=seconds("lease", lease, 0.1, 600),  # a server shortens a longer one
             stop_timeout=seconds("stop_timeout", stop_timeout),
             attend=attend,
+            define=define,
         )
         self._timeout = seconds("timeout", timeout, 0.001)
         self._has_run = False
@@ -97,7 +100,10 @@ class Worker:
         return register
 
     def run(self) -> None:
-        """Works until SIGTERM, SIGINT or `stop`. A second signal stops the handlers at once. Raises the server's `RefusedError`."""
+        """Works until SIGTERM, SIGINT or `stop`. A second signal stops the handlers at once.
+
+        Raises the server's `RefusedError`, or a `CountersignError` of the type "overrun" if handlers have ignored the stop.
+        """
         if asyncio._get_running_loop():
             raise RuntimeError("run() would block this event loop: use `await worker.run_async()`")
         handlers_loop: Future[asyncio.AbstractEventLoop] = Future()
@@ -110,7 +116,10 @@ class Worker:
         self._check()
         threading.Thread(target=asyncio.run, args=[serve_handlers()], name="countersign-async-handlers", daemon=True).start()
         with self._stop_at(signal.SIGTERM, signal.SIGINT):
-            self._start(handlers_loop.result(), ended).result()
+            stopped = self._start(handlers_loop.result(), ended)
+            while not wait([stopped], 0.1).done:  # a signal that another thread has received does not interrupt a wait
+                pass
+            stopped.result()
 
     async def run_async(self) -> None:
         """Is `run` with the async handlers on this event loop. Cancelling it stops the worker, as does a SIGTERM that nobody handles."""

@@ -1,0 +1,352 @@
+"""What a worker makes of its handlers. remote/internal/faults has the faults of networks and servers."""
+
+import asyncio
+import functools
+import queue
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from support import HANG, TENANT_TOKEN, TOKEN, WORK_TOKEN, Proxy, Server, eventually, working
+
+import countersign
+from countersign import Job, Worker
+from countersign.v1 import store_pb as pb
+
+
+@pytest.mark.parametrize("http2", [False, True])
+def test_all_sorts_of_handlers_complete_their_jobs(server: Server, kind: str, http2: bool) -> None:
+    seen: dict[str, Job] = {}
+
+    def plain(job: Job) -> None:
+        seen[job.kind] = job
+
+    async def coroutine(job: Job) -> None:
+        await asyncio.sleep(0)
+        plain(job)
+
+    class Instance:
+        async def __call__(self, job: Job) -> None:
+            await coroutine(job)
+
+    handlers: list[Callable[[Job], object]] = [plain, coroutine, lambda job: coroutine(job), functools.partial(coroutine), Instance()]
+    worker = Worker(server.url, token=TOKEN, http2=http2)
+    for number, handler in enumerate(handlers):
+        worker.job(f"{kind}{number}")(handler)
+        server.client.record(f"{kind}{number}", {"n": number}, id="a", order_key="o", limit_key="l")
+    with working(worker):
+        stored = [server.ended(f"{kind}{number}", "a") for number in range(len(handlers))]
+    for number, occurrence in enumerate(stored):
+        job = seen[occurrence.trigger]
+        assert (occurrence.state, job.payload, job.id) == ("completed", {"n": number}, occurrence.id)
+        assert (job.idempotency_id, job.attempt, job.tenant, job.order_key, job.limit_key) == ("a", 1, "default", "o", "l")
+        assert job.global_id
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_errors_fail_the_attempt_and_spare_the_worker(server: Server, worker: Worker, kind: str, is_async: bool) -> None:
+    errors: dict[str, BaseException] = {
+        "KeyError: 'order'": KeyError("order"),
+        "SystemExit: 0": SystemExit(0),
+        "KeyboardInterrupt": KeyboardInterrupt(),
+        "CancelledError": asyncio.CancelledError(),
+        "ValueError: \\ud800": ValueError("\ud800\0" + "x" * 10_000),
+        "Unprintable": Unprintable(),
+    }
+
+    def plain(job: Job) -> None:
+        raise errors[job.payload]
+
+    async def coroutine(job: Job) -> None:
+        plain(job)
+
+    worker.job(kind, attempts=1)(coroutine if is_async else plain)
+    with working(worker):
+        for text in errors:
+            server.client.record(kind, text, id=text)
+        for text in errors:
+            job = server.ended(kind, text)
+            assert job.state == "quarantined"
+            assert text in job.last_error
+
+
+def test_a_handler_that_returns_a_generator_has_not_worked(server: Server, worker: Worker, kind: str) -> None:
+    def generate(_: Job) -> Iterator[None]:
+        yield
+
+    with pytest.raises(TypeError, match="without yield"):
+        worker.job(kind)(generate)
+    worker.job(kind, attempts=1)(lambda job: generate(job))
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert "generator" in server.ended(kind, "a").last_error
+
+
+def test_never_and_not_yet(server: Server, worker: Worker, kind: str) -> None:
+    @worker.job(kind)
+    async def handle(job: Job) -> None:
+        if job.payload == "never":
+            raise countersign.Never("no such order")
+        raise ExceptionGroup("as from a TaskGroup", [countersign.NotYet(3600)])
+
+    server.client.record(kind, "never", id="never")
+    server.client.record(kind, "later", id="later")
+    with working(worker):
+        never = server.ended(kind, "never")
+        later = server.job(kind, "later", lambda job: job.epoch and job.state == "waiting")
+    assert (never.state, never.attempt) == ("quarantined", 1)
+    assert "no such order" in never.last_error
+    assert later.attempt == 0
+    assert later.due_at and later.due_at.to_seconds() > time.time() + 3000
+
+
+def test_throttled_pauses_only_its_key(server: Server, worker: Worker, kind: str) -> None:
+    endpoint = countersign.Limit(kind, concurrency=2, rate_limit=countersign.RateLimit(1000, 1, burst=10), per_key=True)
+
+    @worker.job(kind, limits=[endpoint])
+    def handle(job: Job) -> None:
+        if job.idempotency_id == "first":
+            raise countersign.Throttled(endpoint, 3600)
+
+    server.client.record(kind, 1, id="first", limit_key="busy")
+    with working(worker):
+        assert server.job(kind, "first", lambda job: job.epoch and job.state == "waiting").attempt == 0
+        server.client.record(kind, 1, id="second", limit_key="busy")
+        server.client.record(kind, 1, id="third", limit_key="idle")
+        assert server.ended(kind, "third").state == "completed"
+    assert server.job(kind, "second").epoch == 0
+
+
+def test_a_denied_throttle_postpones_its_job(server: Server, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    limits = {kind: pb.LimitList(items=[pb.LimitDefinition(name=kind, concurrency=1)])}
+    server.client.store.claim_occurrences(pb.ClaimOccurrencesRequest(worker=kind, triggers=[kind], limits=limits))
+    worker = Worker(server.url, token=TENANT_TOKEN)
+
+    @worker.job(kind)
+    def handle(_: Job) -> None:
+        raise countersign.Throttled(kind, 3600)
+
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        server.job(kind, "a", lambda job: job.epoch and job.state == "waiting")
+    assert "could not be paused" in caplog.text
+
+
+def test_a_worker_claims_what_it_can_begin(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=TOKEN, concurrency=3)
+    all_places = threading.Barrier(4)
+    go_on = threading.Event()
+
+    @worker.job(kind)
+    def handle(job: Job) -> None:
+        if not go_on.is_set():
+            all_places.wait(HANG)
+            go_on.wait(HANG)
+
+    ids = [server.client.record(kind, 1).idempotency_id for _ in range(8)]
+    with working(worker):
+        all_places.wait(HANG)
+        assert [server.job(kind, id).state for id in ids].count("claimed") == 3
+        go_on.set()
+        assert {server.ended(kind, id).state for id in ids} == {"completed"}
+
+
+def test_a_handler_that_blocks_the_event_loop_keeps_its_lease(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=TOKEN, lease=3)
+    go_on = threading.Event()
+
+    @worker.job(kind)
+    async def handle(_: Job) -> None:
+        go_on.wait(HANG)
+
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        granted = server.job(kind, "a", lambda job: job.state == "claimed").lease_until
+        assert server.job(kind, "a", lambda job: job.lease_until != granted).epoch == 1
+        go_on.set()
+        assert server.ended(kind, "a").state == "completed"
+
+
+def test_a_timeout_fails_the_attempt(server: Server, worker: Worker, kind: str) -> None:
+    worker.job(kind + "plain", attempts=1, timeout=0.05)(lambda job: job.stopped.wait())
+    worker.job(kind + "async", attempts=1, timeout=0.05)(lambda _: asyncio.Event().wait())
+    with working(worker):
+        for name in (kind + "plain", kind + "async"):
+            server.client.record(name, 1, id="a")
+            assert "timeout" in server.ended(name, "a").last_error
+
+
+def test_a_cancellation_stops_the_handler_and_frees_the_order_key(server: Server, worker: Worker, kind: str) -> None:
+    began = threading.Event()
+
+    @worker.job(kind)
+    def handle(job: Job) -> None:
+        if job.idempotency_id == "first":
+            began.set()
+            job.stopped.wait()
+
+    first = server.client.record(kind, 1, id="first", order_key="o")
+    server.client.record(kind, 1, id="second", order_key="o")
+    with working(worker):
+        assert began.wait(HANG)
+        server.client.store.cancel_occurrence(pb.CancelOccurrenceRequest(id=first.id, reason="withdrawn"))
+        assert server.ended(kind, "second").state == "completed"
+
+
+def test_a_stop_gives_back_exactly_the_jobs_that_may_be_unfinished(server: Server, worker: Worker, kind: str) -> None:
+    began: queue.SimpleQueue[Job] = queue.SimpleQueue()
+
+    @worker.job(kind)
+    def handle(job: Job) -> None:
+        began.put(job)
+        if job.payload == "returns early":
+            while not job.stopped:
+                time.sleep(0.01)
+            return
+        threading.Event.wait(job.stopped)  # the stop comes during work that does not look at it
+        if job.payload == "raises":
+            raise OSError
+
+    @worker.job(kind + "async")
+    async def handle_async(job: Job) -> None:
+        began.put(job)
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            if job.payload == "is cancelled":
+                raise
+
+    names = {"returns early": kind, "raises": kind, "finishes": kind, "is cancelled": kind + "async", "swallows": kind + "async"}
+    for name, its_kind in names.items():
+        server.client.record(its_kind, name, id=name)
+    with working(worker):
+        for _ in names:
+            began.get(timeout=HANG)
+    outcomes = {name: ((job := server.job(its_kind, name)).state, job.attempt) for name, its_kind in names.items()}
+    assert outcomes == dict.fromkeys(names, ("waiting", 0)) | {"finishes": ("completed", 1)}
+
+
+def test_a_handler_that_ignores_the_stop_keeps_its_job(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=TOKEN, lease=3, stop_timeout=0)
+    go_on = threading.Event()
+
+    @worker.job(kind)
+    def handle(_: Job) -> None:
+        worker.stop()
+        go_on.wait(HANG)
+
+    server.client.record(kind, 1, id="a")
+    with pytest.raises(countersign.CountersignError, match="still run") as overrun:
+        worker.run()
+    assert overrun.value.type == "overrun"
+    granted = server.job(kind, "a").lease_until
+    assert server.job(kind, "a", lambda job: job.lease_until != granted).state == "claimed"
+    go_on.set()
+    assert server.ended(kind, "a").state == "completed"
+
+
+def test_run_async_uses_the_callers_loop_and_stops_when_cancelled(server: Server, kind: str) -> None:
+    async def main() -> None:
+        worker = Worker(server.url, token=TOKEN)
+        began: asyncio.Future[asyncio.AbstractEventLoop] = asyncio.Future()
+
+        @worker.job(kind)
+        async def handle(_: Job) -> None:
+            began.set_result(asyncio.get_running_loop())
+            await asyncio.sleep(0.2)
+
+        with pytest.raises(RuntimeError, match="run_async"):
+            worker.run()
+        task = asyncio.create_task(worker.run_async())
+        assert await began is asyncio.get_running_loop()
+        task.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+
+    server.client.record(kind, 1, id="a")
+    asyncio.run(main())
+    assert server.job(kind, "a").state == "completed"
+
+
+def test_tenants(server: Server, kind: str) -> None:
+    tenants: list[str] = []
+    for tenant in ("eu", "us"):
+        server.client.record(kind, 1, id="a", tenant=tenant)
+    for worker, tenant in [(Worker(server.url, token=TOKEN, tenant="us"), "us"), (Worker(server.url, token=TOKEN, all_tenants=True), "eu")]:
+        worker.job(kind)(lambda job: tenants.append(job.tenant))
+        with working(worker):
+            server.job(kind, "a", lambda job: job.state == "completed", tenant)
+    assert tenants == ["us", "eu"]
+
+
+def test_the_cause_and_the_trace_travel_along(server: Server, worker: Worker, kind: str) -> None:
+    worker.job(kind)(lambda _: server.client.record(kind + "async", 1, id="a"))
+    worker.job(kind + "async")(lambda _: countersign.AsyncClient(server.url, token=TOKEN).record(kind + "last", 1, id="a"))
+    with TracerProvider().get_tracer("test").start_as_current_span("request") as span:
+        first = server.client.record(kind, 1)
+    with working(worker):
+        last = server.job(kind + "last", "a")
+    second = server.job(kind + "async", "a")
+    assert (second.cause, last.cause) == (f"job/{first.id}", f"job/{second.id}")
+    assert trace.format_trace_id(span.get_span_context().trace_id) in last.trace
+
+
+@pytest.mark.parametrize(("token", "message"), [("wrong", "token"), (WORK_TOKEN, "define")])
+def test_a_refusal_ends_the_run(server: Server, kind: str, token: str, message: str) -> None:
+    worker = Worker(server.url, token=token)
+    worker.job(kind)(print)
+    with pytest.raises(countersign.RefusedError, match=message):
+        worker.run()
+
+
+def test_a_worker_can_do_without_the_right_to_define(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=WORK_TOKEN, define=False)
+    worker.job(kind)(lambda _: None)
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert server.ended(kind, "a").state == "completed"
+
+
+def test_a_wrong_url_is_logged(proxy: Proxy, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    proxy.faults["ReadCapabilities"] = [-404]
+    worker = Worker(proxy.url, token=TOKEN, attend=False)
+    worker.job(kind)(print)
+    with working(worker):
+        eventually(lambda: "check the URL" in caplog.text)
+
+
+def test_lost_replies_and_statuses_of_a_proxy_cost_nothing(server: Server, proxy: Proxy, kind: str) -> None:
+    proxy.faults = {"ReadCapabilities": [-401, -404], "ClaimOccurrences": [0, 403], "ListLeases": [-400], "CompleteOccurrences": [0, -401]}
+    worker = Worker(proxy.url, token=TOKEN, attend=False)
+    attempts: list[int] = []
+    worker.job(kind)(lambda job: attempts.append(job.attempt))
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        eventually(lambda: proxy.calls.count("CompleteOccurrences") == 3)
+    assert (attempts, server.job(kind, "a").state) == ([1], "completed")
+
+
+def test_mistakes_in_the_setup(worker: Worker) -> None:
+    with pytest.raises(RuntimeError, match="no handlers"):
+        worker.run()
+    with pytest.raises(TypeError, match="needs the kind"):
+        worker.job(print)  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="attempts"):
+        worker.job("kind", attempts=0)
+    with pytest.raises(ValueError, match=r"lease must be between 0\.1 and 600 seconds"):
+        Worker("http://127.0.0.1", lease=60_000)
+    worker.job("kind")(print)
+    with pytest.raises(ValueError, match="two handlers"):
+        worker.job("kind")(print)
+    worker.stop()
+    worker.run()
+    with pytest.raises(RuntimeError, match="only once"):
+        worker.run()
