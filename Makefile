@@ -35,7 +35,7 @@ BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
-TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages \
+TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python \
 	$(foreach subject,clusters postgres brokers mysql,test-$(subject) test-$(subject)-short)
 $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
@@ -155,19 +155,35 @@ BROWSERTEST = COUNTERSIGN_TEST_BROWSER='$(CHROMIUM)' $(GO) -C internal/testing/s
 test-browser: ## run the operator's drill in headless Chromium, which CHROMIUM can name
 	@$(BROWSERTEST)
 
-# Python 3 and Node.js must be installed. The packages go into the user's cache.
+.PHONY: test-languages
+test-languages: test-python ## check and test the packages and examples in other languages
+
+# Python 3.11 must be installed. The tools go into the user's cache, which clones share. So the package itself is found by its path.
 PYTHON ?= python3
 VENV   := $(dir $(BIN))venv
-# The files that must pass the linter and the type checker.
-CHECKED_PYTHON := remote/examples/python/scorer.py
+IN_VENV = PATH='$(VENV)/bin':"$$PATH" PYTHONPATH='$(CURDIR)/remote/python/src'
+RUFF    = git ls-files -z --cached --others --exclude-standard '*.py' ':!remote/python/src/countersign/v1' | xargs -0 '$(VENV)/bin/ruff'
 
-.PHONY: test-languages
-test-languages: ## run the examples of remote in Python and JavaScript against the server's command
+.PHONY: python-tools
+python-tools:
 	@'$(VENV)/bin/python' -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear '$(VENV)'
-	@'$(VENV)/bin/python' -m pip install -q --disable-pip-version-check -r remote/cmd/countersign-server/testdata/requirements.txt
-	@'$(VENV)/bin/python' -m ruff check -q --no-cache $(CHECKED_PYTHON)
-	@'$(VENV)/bin/python' -m mypy --strict --follow-imports=skip --cache-dir=/dev/null --no-error-summary $(CHECKED_PYTHON)
-	@COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -parallel 4 -run '^TestLanguages' ./cmd/countersign-server ./examples
+	@'$(VENV)/bin/python' -m pip install -q --disable-pip-version-check --no-compile -r remote/python/requirements-dev.txt
+
+.PHONY: generate-python
+generate-python: python-tools ## write the Python code for the .proto file of remote
+	@$(IN_VENV) remote/python/generate.sh remote/python/src
+
+.PHONY: test-python
+test-python: python-tools ## lint all Python files, and check, test and install the Python package
+	@$(RUFF) check -q --no-cache --config remote/python/pyproject.toml
+	@$(RUFF) format -q --diff --no-cache --config remote/python/pyproject.toml
+	@cd remote/python && '$(VENV)/bin/mypy' --no-error-summary --cache-dir '$(CURDIR)/.cache/mypy' src tests ../examples/python
+	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; $(IN_VENV) remote/python/generate.sh $$folder && \
+		diff -rq -x __pycache__ $$folder/countersign/v1 remote/python/src/countersign/v1 || { echo "run make generate-python"; exit 1; }
+	@GOBIN='$(CURDIR)/.cache/python' $(GO) -C remote install ./cmd/countersign-server
+	@$(SERVERS) -tmpfs -- env $(IN_VENV) COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/python/countersign-server' \
+		pytest -q -p no:cacheprovider remote/python
+	@$(IN_VENV) COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -run '^TestLanguages' ./examples
 
 .PHONY: console-picture
 console-picture: ## take the README's picture of the console again

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 	"time"
 
@@ -37,7 +37,10 @@ var (
 	Scored     = flow.NewSignal[Score]("scored")
 )
 
-const scorerToken = "0123456789abcdef"
+const (
+	scorerToken   = "0123456789abcdef"
+	reviewerToken = "fedcba9876543210"
+)
 
 // A shop runs the flow, and serves its store to the scorer.
 type shop struct {
@@ -66,12 +69,12 @@ func openShop(ctx context.Context) shop {
 		Name:   "scorer",
 		Scopes: []countersign.Scope{countersign.DefaultScope()},
 		Rights: []remote.Right{remote.Work, remote.Define, remote.SignalFlows},
+	}, reviewerToken: {
+		Name:   "reviewer",
+		Scopes: []countersign.Scope{countersign.DefaultScope()},
+		Rights: []remote.Right{remote.Record, remote.ReadFlows},
 	}})})
-	server := httptest.NewUnstartedServer(must(handler, err))
-	server.Config.Protocols = new(http.Protocols)
-	server.Config.Protocols.SetHTTP1(true)
-	server.Config.Protocols.SetUnencryptedHTTP2(true) // for gRPC
-	server.Start()
+	server := httptest.NewServer(must(handler, err))
 	return shop{db: db, worker: worker, server: server, close: func() {
 		handler.Close()
 		server.Close()
@@ -116,7 +119,7 @@ func Example_handOver() {
 func TestLanguagesFlowHandsWorkToPython(t *testing.T) {
 	python := os.Getenv("COUNTERSIGN_TEST_PYTHON")
 	if python == "" {
-		t.Skip("make test-languages runs the examples in Python and JavaScript")
+		t.Skip("make test-python runs the examples in Python")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // only against a hang
 	defer cancel()
@@ -131,9 +134,13 @@ func TestLanguagesFlowHandsWorkToPython(t *testing.T) {
 	require.NoError(t, withdrawn.Cancel(ctx, shop.db, "its signal comes too late"))
 	must(shop.worker.RunDue(ctx))
 
-	scorer := exec.CommandContext(ctx, python, "-B", "python/scorer.py")
-	scorer.Env = append(os.Environ(), "COUNTERSIGN_ADDRESS="+shop.server.Listener.Addr().String(), "COUNTERSIGN_TOKEN="+scorerToken, "no_grpc_proxy=127.0.0.1")
-	scorer.Stderr = t.Output()
+	script := func(token string, args ...string) *exec.Cmd {
+		cmd := exec.CommandContext(ctx, python, args...)
+		cmd.Env = append(os.Environ(), "COUNTERSIGN_URL="+shop.server.URL, "COUNTERSIGN_TOKEN="+token)
+		cmd.Stderr = t.Output()
+		return cmd
+	}
+	scorer := script(scorerToken, "python/scorer.py")
 	require.NoError(t, scorer.Start())
 	defer func() {
 		cancel()
@@ -154,4 +161,13 @@ func TestLanguagesFlowHandsWorkToPython(t *testing.T) {
 	}
 	must(shop.worker.RunDue(ctx))
 	assert.Equal(t, Score{Risk: 3}, must(wanted.Wait(ctx, shop.db)))
+
+	// Python can also start a flow, and wait for its end.
+	var working sync.WaitGroup
+	working.Go(func() { assert.ErrorIs(t, shop.worker.Run(ctx), context.Canceled) })
+	printed, err := script(reviewerToken, "python/review.py", "order-41", "order-43").Output()
+	cancel()
+	working.Wait()
+	require.NoError(t, err)
+	assert.Equal(t, "order-41 cancelled countersign.cancelled\norder-43 {'risk': 3}\n", string(printed))
 }

@@ -27,14 +27,14 @@ func blocksOf(t *testing.T, page, language string) []string {
 }
 
 // The commands run as they are written, except that the server has a free port.
-func TestCommandsOfTheGuideWork(t *testing.T) {
+func TestCommandsOfTheReferenceWork(t *testing.T) {
 	t.Parallel()
 	for _, program := range []string{"sh", "curl", "jq"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip(program, "is not installed")
 		}
 	}
-	blocks := blocksOf(t, "docs/guides/remote.md", "sh")
+	blocks := blocksOf(t, "docs/reference/remote.md", "sh")
 	command := regexp.MustCompile(`(?m)^countersign-server (.*) &$`).FindStringSubmatch(blocks[0])
 	require.NotNil(t, command)
 	s := start(t, withToken, strings.Fields(strings.Replace(command[1], "shop.db", newPath(t, "shop.db"), 1))...)
@@ -52,13 +52,9 @@ func TestCommandsOfTheGuideWork(t *testing.T) {
 
 func TestGuideQuotesTheExamples(t *testing.T) {
 	t.Parallel()
-	for language, files := range map[string][]string{"js": {producerFile}, "python": {workerFile, "../../examples/python/scorer.py"}} {
-		var source []byte
-		for _, file := range files {
-			text, err := os.ReadFile(file)
-			require.NoError(t, err)
-			source = append(source, text...)
-		}
+	for language, file := range map[string]string{"ts": "typescript/worker.mts", "python": "python/scorer.py"} {
+		source, err := os.ReadFile(root + "remote/examples/" + file)
+		require.NoError(t, err)
 		for _, block := range blocksOf(t, "docs/guides/remote.md", language) {
 			assert.Contains(t, strings.Join(strings.Fields(string(source)), " "), strings.Join(strings.Fields(block), " "))
 		}

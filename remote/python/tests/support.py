@@ -5,6 +5,7 @@ import http.client
 import http.server
 import json
 import os
+import queue
 import subprocess
 import threading
 import time
@@ -79,18 +80,18 @@ def serve(folder: Path, database: str, *flags: str, ca_file: Path | None = None)
 @contextlib.contextmanager
 def running(command: list[str], **variables: str) -> Iterator[subprocess.Popen[str]]:
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=os.environ | variables) as process:
-        guard = threading.Timer(10 * HANG, process.kill)
-        guard.start()
         try:
             yield process
         finally:
-            guard.cancel()
             process.kill()
 
 
 def read_line(process: subprocess.Popen[str]) -> str:
     assert process.stdout
-    return process.stdout.readline().strip()
+    stdout = process.stdout
+    lines: queue.SimpleQueue[str] = queue.SimpleQueue()
+    threading.Thread(target=lambda: lines.put(stdout.readline()), daemon=True).start()
+    return lines.get(timeout=3 * HANG).strip()
 
 
 @contextlib.contextmanager

@@ -1,0 +1,100 @@
+"""Installs the package as users do, and runs the code of the README, the guide and the examples."""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from support import HANG, ROOT, TOKEN, Server, read_line, running
+
+from countersign.v1 import store_pb as pb
+
+PACKAGE = ROOT / "remote/python"
+ADDRESS = "http://127.0.0.1:7411"
+
+
+def blocks(page: Path, language: str) -> list[str]:
+    return re.findall(f"```{language}\n(.*?)```", page.read_text(), re.DOTALL)
+
+
+@pytest.fixture
+def as_user(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("PYTHONPATH", raising=False)
+    for name in ("PYTHONUNBUFFERED", "PIP_QUIET", "PIP_DISABLE_PIP_VERSION_CHECK"):
+        monkeypatch.setenv(name, "1")
+    monkeypatch.setenv("PIP_NO_COMPILE", "0")  # turns it on: pip stores the value in its option "compile"
+
+
+@pytest.mark.usefixtures("as_user")
+@pytest.mark.parametrize("source", ["wheel", "git"])
+def test_the_readme_works_after_an_installation(server: Server, tmp_path: Path, source: str) -> None:
+    pip = [sys.executable, "-m", "pip"]
+    if source == "wheel":
+        subprocess.run([*pip, "wheel", "--no-deps", "-w", tmp_path, PACKAGE], check=True)
+        requirement = str(next(tmp_path.glob("countersign_client-*-py3-none-any.whl")))
+    else:
+        clone = tmp_path / "clone"  # of the files as they are now, also if they are not committed
+        shutil.copytree(PACKAGE, clone / "remote/python", ignore=shutil.ignore_patterns(".*", "__pycache__"))
+        commit = "git init -q && git add . && git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit -qm test"
+        subprocess.run(commit, shell=True, cwd=clone, check=True)
+        requirement = (
+            blocks(PACKAGE / "README.md", "sh")[0].split('"')[1].replace("https://github.com/countersign/countersign", clone.as_uri())
+        )
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
+    python = str(tmp_path / "venv/bin/python")
+    subprocess.run([*pip, "--python", python, "install", requirement], check=True)
+    assert list(tmp_path.glob("venv/lib/*/site-packages/countersign/py.typed"))
+
+    example = blocks(PACKAGE / "README.md", "python")[0].replace(ADDRESS, server.url)
+    with running([python, "-c", example], COUNTERSIGN_TOKEN=TOKEN) as process:
+        assert read_line(process) == "Hello, Ada"
+        process.terminate()
+        assert process.wait(HANG) == 0
+
+
+# The clone is this working tree, make has installed the server with the guide's command, and the server takes a free port.
+STAND_INS = """
+git() { ln -s "$ROOT" countersign; }
+go() { if [ "$1" = env ]; then echo "$PWD/go"; else mkdir -p go/bin && ln -s "$COUNTERSIGN_TEST_SERVER" go/bin/countersign-server; fi; }
+countersign-server() { "$PWD/go/bin/countersign-server" -listen 127.0.0.1:0 "$@"; }
+"""
+
+
+@pytest.mark.usefixtures("as_user")
+def test_the_guide_works(tmp_path: Path) -> None:
+    guide = ROOT / "docs/guides/python.md"
+    install, serve, run = blocks(guide, "sh")
+    programs = dict(zip(re.findall(r"Save this as `(.*?)`", guide.read_text()), blocks(guide, "python"), strict=True))
+    script = f"{STAND_INS}{install}{serve}read -r saved\n{run}"
+    variables = os.environ | {"ROOT": str(ROOT), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        ["bash", "-ec", script], cwd=tmp_path, env=variables, stdin=pipe, stdout=pipe, text=True, process_group=0
+    ) as shell:
+        try:
+            url = read_line(shell).removeprefix("listening on ")
+            for name, program in programs.items():
+                (tmp_path / name).write_text(program.replace(ADDRESS, url))
+            assert shell.stdin
+            shell.stdin.write("\n")
+            shell.stdin.flush()
+            assert read_line(shell) == "invoice for order 1"
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
+
+
+def test_the_examples_append_each_event_once(server: Server) -> None:
+    examples = ROOT / "remote/examples/python"
+    variables = {"COUNTERSIGN_URL": server.url, "COUNTERSIGN_TOKEN": TOKEN}
+    printed = subprocess.check_output([sys.executable, examples / "producer.py", "1", "2", "1"], env=os.environ | variables, text=True)
+    assert printed == "order 1: recorded\norder 2: recorded\norder 1: already recorded\n"
+    with running([sys.executable, str(examples / "worker.py")], **variables):
+        assert {server.ended("send-invoice", id).state for id in ("order-1", "order-2")} == {"completed"}
+    events = server.client.store.read_events(pb.ReadEventsRequest()).events
+    assert sorted(found.event.source for found in events if found.event) == ["order-1", "order-2"]
