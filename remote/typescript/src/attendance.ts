@@ -1,5 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { durationMs, timestampFromMs } from "@bufbuild/protobuf/wkt";
+import type { Request } from "./connection.js";
 import { type CountersignError, isShutdown, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
 import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
 import type { Settings } from "./settings.js";
@@ -41,9 +42,7 @@ export class Attendance {
   error: CountersignError | undefined;
 
   #isOpen = false;
-  readonly #termEnd = new Alarm(() => {
-    this.#endTerm();
-  });
+  readonly #termEnd = new Alarm(() => this.#endTerm());
 
   constructor(
     private readonly settings: Settings,
@@ -88,7 +87,7 @@ export class Attendance {
 
   async #findServer(signal: AbortSignal): Promise<boolean> {
     try {
-      await this.settings.connection.call((store, o) => store.readCapabilities({}, o), { signal, timeoutMs: firstMessageMs });
+      await this.settings.connection.call("readCapabilities", {}, { signal, timeoutMs: firstMessageMs });
       return true;
     } catch (error) {
       this.error = this.settings.connection.explain(error);
@@ -97,15 +96,13 @@ export class Attendance {
   }
 
   /** Reads one stream until it fails, and returns the number of its messages. */
-  async #attend(request: AttendRequest, signal: AbortSignal): Promise<number> {
+  async #attend(request: Request<"attend">, signal: AbortSignal): Promise<number> {
     const { connection, origin } = this.settings;
     const hasRelied = this.#reliesOnLeases;
     // A slow request makes all messages of its stream look late, so it is replaced. If the next one is no better, that is kept.
     const mostLagMs = this.error?.type === late ? 3_000 : 2_000;
     const stream = new AbortController();
-    const abort = () => {
-      stream.abort();
-    };
+    const abort = () => stream.abort();
     const watchdog = new Alarm(abort);
     let messages = 0;
     let sentAt = now();
@@ -168,8 +165,6 @@ export class Attendance {
     this.listener.onTermEnd(this.error ?? lateError());
   }
 }
-
-type AttendRequest = Parameters<Settings["connection"]["store"]["attend"]>[0];
 
 function lateError(): RetryableError {
   return new RetryableError("the stream's messages come too late: if a proxy holds streams back, set attend: false", late);

@@ -1,13 +1,13 @@
 import { randomUUID } from "node:crypto";
-import { durationFromMs, timestampFromDate } from "@bufbuild/protobuf/wkt";
-import type { CallOptions as ConnectOptions } from "@connectrpc/connect";
+import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { abortSignal, check, checkOptions, flag, milliseconds, name, text } from "./check.js";
-import { type CallLimits, callTimeoutMs, Connection, type ConnectionOptions, connectionRules, having, type StoreClient } from "./connection.js";
+import { type CallSettings, callTimeoutMs, Connection, type ConnectionOptions, connectionRules } from "./connection.js";
+import type { Method, Reply, Request, StoreClient } from "./connection.js";
 import { currentOrigin } from "./context.js";
 import { CountersignError, FlowError, isStray, isTransient, RefusedError, UnknownOutcomeError } from "./errors.js";
 import { checkNewJob, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
 import { decodePayload, encodePayload } from "./payload.js";
-import { backoffMs, now, sleep } from "./time.js";
+import { backoffMs, now, sleep, toDuration } from "./time.js";
 
 export interface ClientOptions extends ConnectionOptions {
   /** For how long a call is repeated while the server is away or its reply is lost. The default is 30 seconds. */
@@ -66,16 +66,16 @@ export class Client {
     const idempotencyId = id || randomUUID();
     const scope = this.#scope(options);
     const request = {
-      ...{ scope, trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), cause },
-      ...{ priority, orderKey, uniqueKey, limitKey },
-      ...(delayMs ? { delay: durationFromMs(delayMs) } : {}),
+      scope, trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), cause,
+      priority, orderKey, uniqueKey, limitKey,
+      ...(delayMs ? { delay: toDuration(delayMs) } : {}),
       ...(runAt ? { notBefore: timestampFromDate(runAt) } : {}),
     };
-    const send = () => this.#repeat((store, o) => having("id", store.recordOccurrence(request, { ...o, headers })), options);
+    const send = () => this.#repeat("recordOccurrence", request, { signal: options.signal, headers });
     const reply = await send().catch(async (error: unknown) => {
       if (!(error instanceof RefusedError && error.type === "unknown_trigger")) throw error;
       const registration = { eventStore: scope.eventStore, triggers: [{ id: kind, schema: "true" }], keepExisting: true };
-      await this.#repeat((store, o) => store.registerTriggers(registration, o), options);
+      await this.#repeat("registerTriggers", registration, options);
       return send();
     });
     return { id: reply.id, idempotencyId, alreadyRecorded: reply.alreadyRecorded };
@@ -92,7 +92,7 @@ export class Client {
     check("the signal's name", signal, name);
     const { id, mayBeUnread = false } = options;
     const request = { ...this.#flow(flow, flowId, options), signal, signalId: id || randomUUID(), payload: encodePayload(payload), mayBeUnread };
-    const { alreadySent } = await this.#repeat((store, o) => having("flowId", store.signalFlow(request, o)), options);
+    const { alreadySent } = await this.#repeat("signalFlow", request, options);
     return { alreadySent };
   }
 
@@ -100,16 +100,16 @@ export class Client {
   async cancelFlow(flow: string, flowId: string, options: FlowOptions & { reason?: string | undefined } = {}): Promise<void> {
     checkOptions(options, { ...flowRules, reason: text });
     const request = { ...this.#flow(flow, flowId, options), reason: options.reason ?? "" };
-    await this.#repeat((store, o) => having("flowId", store.cancelFlow(request, o)), options);
+    await this.#repeat("cancelFlow", request, options);
   }
 
   /** Waits until a flow has ended, and returns its result. If it has failed or was cancelled, the error is a {@link FlowError}. */
   async waitForFlow<Result = unknown>(flow: string, flowId: string, options: FlowOptions = {}): Promise<Result> {
     checkOptions(options, flowRules);
-    const request = { ...this.#flow(flow, flowId, options), wait: durationFromMs(flowWaitMs) };
-    const limits = { signal: options.signal, timeoutMs: flowWaitMs + callTimeoutMs };
+    const request = { ...this.#flow(flow, flowId, options), wait: toDuration(flowWaitMs) };
+    const settings = { signal: options.signal, timeoutMs: flowWaitMs + callTimeoutMs };
     for (;;) {
-      const end = await this.#repeat((store, o) => having("state", store.getFlowResult(request, o)), limits);
+      const end = await this.#repeat("getFlowResult", request, settings);
       if (end.state === "completed") return decodePayload(end.result || "null") as Result;
       if (end.state !== "unfinished") throw new FlowError(end.error, end.state, end.errorNames);
       await sleep(50, options.signal); // a server that stops answers at once
@@ -127,21 +127,20 @@ export class Client {
   }
 
   /** Repeats a request that is safe to repeat, until its outcome is known or the time is over. */
-  async #repeat<Reply>(send: (store: StoreClient, options: ConnectOptions) => Promise<Reply>, limits: CallLimits): Promise<Reply> {
+  async #repeat<M extends Method>(method: M, request: Request<M>, settings: CallSettings): Promise<Reply<M>> {
     let giveUpAt: number | undefined;
     let doubt: UnknownOutcomeError | undefined; // a later "nothing was written" says nothing about an earlier try
     for (let failures = 1; ; failures++) {
-      limits.signal?.throwIfAborted();
       try {
-        return await this.#connection.call(send, limits);
+        return await this.#connection.call(method, request, settings);
       } catch (error) {
-        limits.signal?.throwIfAborted();
+        settings.signal?.throwIfAborted();
         if (!isTransient(error)) throw error;
-        if (!doubt && isStray(error)) await this.#checkUrl(limits.signal);
+        if (!doubt && isStray(error)) await this.#checkUrl(settings.signal);
         if (error instanceof UnknownOutcomeError) doubt = error;
         giveUpAt ??= now() + (this.#options.retryForMs ?? 30_000);
         if (now() >= giveUpAt) throw doubt ?? error;
-        await sleep(Math.min(backoffMs(failures), giveUpAt - now()), limits.signal);
+        await sleep(Math.min(backoffMs(failures), giveUpAt - now()), settings.signal);
       }
     }
   }
@@ -149,7 +148,7 @@ export class Client {
   /** A balancer can send a 404 too, even after a commit. So the URL is wrong only if it has never worked, and a second call goes astray. */
   async #checkUrl(signal: AbortSignal | undefined): Promise<void> {
     if (this.#connection.hasWorked) return;
-    const cause = await this.#connection.call((store, o) => store.readCapabilities({}, o), { signal }).catch((error: unknown) => error);
+    const cause = await this.#connection.call("readCapabilities", {}, { signal }).catch((error: unknown) => error);
     if (cause instanceof CountersignError && isStray(cause)) {
       throw new RefusedError(`check the port and the path of ${this.#connection.url}: ${cause.message}`, "wrong_url", { cause });
     }

@@ -1,5 +1,5 @@
 import { setImmediate as nextTurn } from "node:timers/promises";
-import type { CallLimits, Connection } from "./connection.js";
+import type { CallSettings, Connection } from "./connection.js";
 import { fromDetail, UnknownOutcomeError } from "./errors.js";
 import type { Completion } from "./gen/countersign/v1/store_pb.js";
 import { Changes } from "./time.js";
@@ -15,7 +15,7 @@ export class Completions {
 
   constructor(
     private readonly connection: Connection,
-    private readonly limits: CallLimits,
+    private readonly limits: CallSettings,
   ) {}
 
   /** Tries once. */
@@ -36,7 +36,7 @@ export class Completions {
     if (this.#open?.leases === leases) this.#open = undefined;
     this.#underWay++;
     try {
-      return (await this.connection.call((store, o) => store.completeOccurrences({ leases }, o), this.limits)).results;
+      return (await this.connection.call("completeOccurrences", { leases }, this.limits)).results;
     } finally {
       this.#underWay--;
       this.#changes.notify();

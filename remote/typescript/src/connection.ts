@@ -1,10 +1,10 @@
 import type { SecureContextOptions } from "node:tls";
-import { type CallOptions, type Client, Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
+import { type Client, Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
 import { flag, object, type Rule, type Rules, text } from "./check.js";
-import { CountersignError, malformed, RetryableError, UnknownOutcomeError } from "./errors.js";
+import { CountersignError, isTransient, malformed, RetryableError, UnknownOutcomeError } from "./errors.js";
 import { Store } from "./gen/countersign/v1/store_pb.js";
 import { http1Sockets, http2Sockets, type Sockets } from "./sockets.js";
-import { now } from "./time.js";
+import { backoffMs, now, sleep } from "./time.js";
 
 export type StoreClient = Client<typeof Store>;
 
@@ -30,6 +30,28 @@ export const connectionRules: Rules<ConnectionOptions> = { url: secret, token: s
 
 /** How long a call that does not wait can take, unless it has a limit of its own. */
 export const callTimeoutMs = 10_000;
+
+/** A field that a server always sets. Without it, a proxy's empty 200 would look like a success. */
+const proofs: Partial<Record<Method, string>> = {
+  readCapabilities: "caller",
+  recordOccurrence: "id",
+  renewOccurrenceLease: "state",
+  failOccurrence: "state",
+  releaseOccurrence: "state",
+  signalFlow: "flowId",
+  cancelFlow: "flowId",
+  getFlowResult: "state",
+};
+
+export type Method = Exclude<keyof StoreClient, "attend" | "observeOccurrences">;
+export type Request<M extends keyof StoreClient> = Parameters<StoreClient[M]>[0];
+export type Reply<M extends Method> = Awaited<ReturnType<StoreClient[M]>>;
+
+export interface CallSettings {
+  timeoutMs?: number;
+  headers?: [string, string][];
+  signal?: AbortSignal | undefined;
+}
 
 /** The way to the servers behind one URL. */
 export class Connection {
@@ -58,13 +80,16 @@ export class Connection {
   }
 
   /** Sends a request once. Each error is a {@link CountersignError}. */
-  async call<Reply>(send: (store: StoreClient, options: CallOptions) => Promise<Reply>, limits: CallLimits = {}): Promise<Reply> {
-    const { signal, timeoutMs = callTimeoutMs } = limits;
+  async call<M extends Method>(method: M, request: Request<M>, settings: CallSettings): Promise<Reply<M>> {
+    const send = this.#calls[method] as (request: unknown, settings: CallSettings) => Promise<Record<string, unknown>>;
     try {
-      const reply = await send(this.#calls, { timeoutMs: Math.ceil(timeoutMs), ...(signal && { signal }) });
+      const timeoutMs = Math.ceil(settings.timeoutMs ?? callTimeoutMs);
+      const reply = await send(request, { signal: settings.signal, headers: settings.headers ?? [], timeoutMs });
+      const proof = proofs[method];
+      if (proof && !reply[proof]) throw new UnknownOutcomeError("the response is empty, so it is not from a countersign server");
       this.hasWorked = true;
       this.#refusedSince = undefined;
-      return reply;
+      return reply as Reply<M>;
     } catch (error) {
       if (error instanceof ConnectError && error.code === Code.DeadlineExceeded) this.#callSockets.distrust();
       throw this.explain(error);
@@ -86,16 +111,16 @@ export class Connection {
   }
 }
 
-export interface CallLimits {
-  signal?: AbortSignal | undefined;
-  timeoutMs?: number;
-}
-
-/** Returns a reply if it has a field that a server always sets. A proxy's empty 200 would look like a success. */
-export async function having<Reply>(field: keyof Reply, pending: Promise<Reply>): Promise<Reply> {
-  const reply = await pending;
-  if (!reply[field]) throw new UnknownOutcomeError("the response is empty, so it is not from a countersign server");
-  return reply;
+/** Calls `send` until the server has answered, or the signal is aborted. */
+export async function repeat<Result>(send: () => Promise<Result>, signal: AbortSignal): Promise<Result> {
+  for (let failures = 0; ; failures++) {
+    try {
+      return await send();
+    } catch (error) {
+      if (isTransient(error)) await sleep(backoffMs(failures, 1_000), signal);
+      if (!isTransient(error) || signal.aborted) throw error;
+    }
+  }
 }
 
 function parseUrl(given: unknown): string {

@@ -21,35 +21,35 @@ export class CountersignError extends Error {
     const [detail] = cause.findDetails(ErrorSchema);
     if (detail) return fromDetail(detail, { cause });
     // Connect also makes codes from the statuses of a proxy, which may have failed after the commit. So no code counts.
-    const { code } = (cause.cause ?? {}) as { code?: string };
-    if (code && unsentCodes.has(code)) return new RetryableError(`the server can't be reached: ${cause.rawMessage || code}`, "", { cause });
+    const code = unsentCode(cause);
+    if (code) return new RetryableError(`the server can't be reached: ${cause.rawMessage || code}`, "", { cause });
     return new UnknownOutcomeError(`no answer from a countersign server: ${cause.rawMessage}`, "", { cause });
   }
 }
 
 /** Nothing was written, and the same call would be refused again. */
 export class RefusedError extends CountersignError {
-  override name = "RefusedError";
+  override readonly name = "RefusedError";
 }
 
 /** Nothing was written. Read again, decide again, and make a new call. */
 export class ConflictError extends CountersignError {
-  override name = "ConflictError";
+  override readonly name = "ConflictError";
 }
 
 /** Nothing was written. You can make the same call later. */
 export class RetryableError extends CountersignError {
-  override name = "RetryableError";
+  override readonly name = "RetryableError";
 }
 
 /** The call may have had its effect. You can repeat it with the same id. */
 export class UnknownOutcomeError extends CountersignError {
-  override name = "UnknownOutcomeError";
+  override readonly name = "UnknownOutcomeError";
 }
 
 /** A flow has ended without a result. Its `type` is `failed` or `cancelled`. */
 export class FlowError extends CountersignError {
-  override name = "FlowError";
+  override readonly name = "FlowError";
 
   constructor(
     message: string,
@@ -61,7 +61,12 @@ export class FlowError extends CountersignError {
   }
 }
 
-const unsentCodes = new Set(["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"]);
+/** Returns Node's code for the error if that proves that no request was sent. */
+function unsentCode(error: unknown): string | undefined {
+  const { code = "", cause } = (error ?? {}) as NodeJS.ErrnoException;
+  if (["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"].includes(code)) return code;
+  return cause ? unsentCode(cause) : undefined;
+}
 
 const classes: Record<string, typeof CountersignError> = { refused: RefusedError, conflict: ConflictError, retryable: RetryableError };
 

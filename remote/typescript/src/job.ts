@@ -68,7 +68,7 @@ export class NotYet extends Error {
 
   constructor(delayMs: number, options?: ErrorOptions) {
     super(`the job waits for ${delayMs} ms`, options);
-    this.delayMs = typeof delayMs === "number" ? Math.max(delayMs, 1) : delayMs; // a time that was computed can have just passed
+    this.delayMs = Math.max(delayMs, 1); // a time that was computed can have just passed
     check("delayMs", this.delayMs, milliseconds(1));
   }
 }

@@ -1,6 +1,6 @@
-import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { check, checkOptions, flag, integer, milliseconds, name, object } from "./check.js";
 import type { Handler, JobOptions, Limit, RateLimit } from "./job.js";
+import { toDuration } from "./time.js";
 
 /** A job kind of a worker, with its part of each claim. */
 export type Kind = ReturnType<typeof defineKind>;
@@ -23,5 +23,5 @@ function encodeRate(rate: RateLimit | undefined) {
   checkOptions(rate, { count: integer(1), periodMs: milliseconds(1), burst: integer(0) });
   check("count", rate.count, integer(1));
   check("periodMs", rate.periodMs, milliseconds(1));
-  return { rateLimit: { count: rate.count, period: durationFromMs(rate.periodMs), burst: rate.burst ?? 0 } };
+  return { rateLimit: { count: rate.count, period: toDuration(rate.periodMs), burst: rate.burst ?? 0 } };
 }

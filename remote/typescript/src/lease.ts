@@ -1,8 +1,7 @@
-import { durationFromMs } from "@bufbuild/protobuf/wkt";
-import { callTimeoutMs, having } from "./connection.js";
+import { callTimeoutMs } from "./connection.js";
 import { isTransient } from "./errors.js";
 import type { Settings } from "./settings.js";
-import { Alarm, now } from "./time.js";
+import { Alarm, now, toDuration } from "./time.js";
 
 /**
  * Renews a lease until it is closed or refused. That goes on after it has run out, since it is the worker's until another one
@@ -12,12 +11,11 @@ export class Lease {
   #isKept = true;
   #error: unknown;
   readonly #renewal = new Alarm(() => {
-    this.#expiry.set(this.#trustedUntil);
+    // An eighth is kept back for handlers that need a moment to return, and for clocks of different speeds.
+    this.#expiry.set(this.confirmedAt + (this.settings.leaseMs * 7) / 8);
     this.renew().catch(() => undefined); // it tries again by itself
   });
-  readonly #expiry = new Alarm(() => {
-    this.onEnd("the lease could not be renewed in time", this.#error);
-  });
+  readonly #expiry = new Alarm(() => this.onEnd("the lease could not be renewed in time", this.#error));
 
   constructor(
     private readonly settings: Settings,
@@ -28,29 +26,24 @@ export class Lease {
     this.#renewal.set(confirmedAt + settings.leaseMs / 3);
   }
 
-  /** An eighth is kept back for handlers that need a moment to return, and for clocks of different speeds. */
-  get #trustedUntil(): number {
-    return this.confirmedAt + (this.settings.leaseMs * 7) / 8;
-  }
-
   /** Whether enough of it is left to begin a handler. */
   get isFresh(): boolean {
     return now() < this.confirmedAt + this.settings.leaseMs / 2;
   }
 
-  /** Whether a claim could take the job over: the lease has run out, or a server may have ended it before the term began. */
-  isAtRisk(termBeganAt: number, time: number): boolean {
-    return this.#isKept && (this.confirmedAt < termBeganAt || time >= this.#trustedUntil);
+  /** Whether a claim could take the job over: the lease could run out while that waits, or may have been ended before the term. */
+  isAtRisk(termBeganAt: number): boolean {
+    return this.#isKept && (this.confirmedAt < termBeganAt || !this.isFresh);
   }
 
   /** Rejects if it is not known afterwards whether the worker has the lease. */
   async renew(signal?: AbortSignal): Promise<void> {
     const { connection, leaseMs } = this.settings;
-    const request = { lease: this.token, length: durationFromMs(leaseMs) };
+    const request = { lease: this.token, length: toDuration(leaseMs) };
     const limits = { signal, timeoutMs: Math.min(Math.max(leaseMs / 4, 250), callTimeoutMs) };
     const askedAt = now();
     try {
-      await connection.call((store, o) => having("state", store.renewOccurrenceLease(request, o)), limits);
+      await connection.call("renewOccurrenceLease", request, limits);
       this.confirmedAt = Math.max(this.confirmedAt, askedAt);
       this.#expiry.set(Infinity);
       if (this.#isKept) this.#renewal.set(this.confirmedAt + leaseMs / 3);

@@ -1,4 +1,5 @@
-import { having } from "./connection.js";
+import { setMaxListeners } from "node:events";
+import { repeat } from "./connection.js";
 import { isTransient } from "./errors.js";
 import type { Settings } from "./settings.js";
 import type { Task } from "./task.js";
@@ -33,12 +34,21 @@ export class Recovery {
     const limits = { signal, timeoutMs: 5_000 };
     const known = new Set([...this.tasks].map(({ job }) => `${job.id}/${job.epoch}`));
     const isLast = now() >= this.#until;
-    const listed = await connection.call((store, o) => store.listLeases({ scope, worker }, o), limits).catch(ignoreRefusal);
+    const listed = await connection.call("listLeases", { scope, worker }, limits).catch(ignoreRefusal);
     const lost = listed?.jobs.filter(({ id, epoch }) => !known.has(`${id}/${epoch}`)) ?? [];
-    const release = (lease: string) => connection.call((store, o) => having("state", store.releaseOccurrence({ lease }, o)), limits);
-    await Promise.all(lost.map(({ lease }) => release(lease).catch(ignoreRefusal)));
+    await Promise.all(lost.map(({ lease }) => connection.call("releaseOccurrence", { lease }, limits).catch(ignoreRefusal)));
     this.dueAt = isLast || !listed ? Infinity : now() + this.#pauseMs;
     this.#pauseMs = Math.min(2 * this.#pauseMs, leaseMs / 3, 10_000);
+  }
+
+  /** The last look of a worker that claims no more. An idle one should not wait long for a server that is away. */
+  async finish(): Promise<void> {
+    if (this.dueAt === Infinity) return;
+    const signal = AbortSignal.timeout(3_000);
+    setMaxListeners(0, signal);
+    await repeat(() => this.look(signal), signal).catch((err: unknown) => {
+      this.settings.log("warn", "if a lost claim has leased jobs, they wait until their leases end", { err });
+    });
   }
 }
 

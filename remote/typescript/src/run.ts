@@ -1,15 +1,14 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { durationFromMs, durationMs } from "@bufbuild/protobuf/wkt";
+import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Attendance } from "./attendance.js";
-import { having } from "./connection.js";
 import { CountersignError, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
 import type { CancelledOccurrence, Claimed } from "./gen/countersign/v1/store_pb.js";
 import { Recovery } from "./recovery.js";
 import type { Settings } from "./settings.js";
 import { Settler } from "./settler.js";
 import { Task, type TaskHost } from "./task.js";
-import { backoffMs, Changes, now, sleep } from "./time.js";
+import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
 
 const mostJobs = 1_000; // of one claim, and of the outcomes that wait to be stored
 const claimWaitMs = 10_000;
@@ -25,7 +24,8 @@ const logEveryMs = 10_000; // while the server is away
  *
  * - A claim is sent only during a term of the {@link Attendance}, and its jobs begin only in that term.
  * - A claim must not take over one of the run's own jobs, which would cost an attempt or repeat finished work. So it comes after
- *   the look for lost jobs, and after the renewal of each lease that may have ended.
+ *   the look for lost jobs, and after the renewal of each lease that may have ended or is half over. It waits for at most a
+ *   third of a lease.
  * - Only handlers count against the concurrency. The next one does not wait for an outcome to be stored.
  */
 export class Run implements TaskHost {
@@ -39,7 +39,7 @@ export class Run implements TaskHost {
   readonly #closing = new AbortController();
   #isHurried = false;
   #hasBegun = false;
-  #capabilities: string[] | undefined;
+  #isConnected = false;
   #claim: { controller: AbortController; cancelled: CancelledOccurrence[] } | undefined; // that is under way
 
   constructor(readonly settings: Settings) {
@@ -70,7 +70,7 @@ export class Run implements TaskHost {
     this.#stopping.abort();
     this.#changes.notify();
     const claim = this.#claim;
-    if (claim) setTimeout(() => { claim.controller.abort(); }, lastCallMs).unref();
+    if (claim) setTimeout(() => claim.controller.abort(), lastCallMs).unref();
   }
 
   onHandlerEnd(task: Task): void {
@@ -83,7 +83,7 @@ export class Run implements TaskHost {
       await this.#claimUntilStopped();
     } finally {
       this.stop();
-      await Promise.all([this.#awaitHandlers(), this.#lookForLastTime()]);
+      await Promise.all([this.#awaitHandlers(), this.#recovery.finish()]);
       await this.#changes.until(() => this.#tasks.size === this.#running.size, lastTriesMs);
       if (this.#running.size === 0) await this.#close();
       else void this.#closeAfterHandlers();
@@ -116,7 +116,7 @@ export class Run implements TaskHost {
   async #step(): Promise<void> {
     const { attendance } = this;
     const { signal } = this.#stopping;
-    if (!this.#capabilities) return this.#connect();
+    if (!this.#isConnected) return this.#connect();
     if (now() >= this.#recovery.dueAt) return this.#recovery.look(signal);
     if (attendance.error instanceof RefusedError) throw attendance.error;
     const isInterrupted = () => signal.aborted || attendance.error instanceof RefusedError;
@@ -131,9 +131,8 @@ export class Run implements TaskHost {
     }
     await this.#changes.until(() => this.#room() > this.settings.concurrency / 4, roomWaitMs);
     await nextTurn(); // handlers that end together make room together
-    const time = now();
-    const termBeganAt = attendance.termBeganAt ?? time;
-    const atRisk = [...this.#tasks].filter(({ lease }) => lease.isAtRisk(termBeganAt, time));
+    const termBeganAt = attendance.termBeganAt ?? 0;
+    const atRisk = [...this.#tasks].filter(({ lease }) => lease.isAtRisk(termBeganAt));
     if (atRisk.length > 0) await Promise.all(atRisk.map(({ lease }) => lease.renew(signal)));
     else if (this.attendance.permitsClaims && !signal.aborted) await this.#claimJobs();
   }
@@ -145,12 +144,12 @@ export class Run implements TaskHost {
 
   async #connect(): Promise<void> {
     const { connection, define, attend } = this.settings;
-    const { caller, rights, capabilities } = await connection.call((store, o) => having("caller", store.readCapabilities({}, o)), this.#stopping);
+    const { caller, rights, capabilities } = await connection.call("readCapabilities", {}, { signal: this.#stopping.signal });
     if (define && rights.includes("work") && !rights.includes("define")) {
       const advice = "give it that right, or set define: false if another worker defines the job kinds";
       throw new RefusedError(`the caller ${caller} lacks the right define, without which a new job kind runs one job at a time: ${advice}`, "denied");
     }
-    this.#capabilities = capabilities;
+    this.#isConnected = true;
     if (attend && capabilities.includes("attendance")) void this.attendance.keep(capabilities.includes("recovery"), this.#closing.signal);
     else this.attendance.skip();
   }
@@ -159,11 +158,11 @@ export class Run implements TaskHost {
     const { connection, scope, worker, leaseMs, kinds, define } = this.settings;
     const defined = define ? [...kinds] : [];
     const limited = defined.flatMap(([name, { limits }]) => (limits ? [[name, { items: limits }] as const] : []));
-    const waitMs = Math.max(Math.min(this.#recovery.dueAt - now(), claimWaitMs), 1);
+    const waitMs = Math.max(Math.min(this.#recovery.dueAt - now(), claimWaitMs, leaseMs / 3), 1);
     const request = {
-      ...{ scope, worker, triggers: [...kinds.keys()], max: Math.min(this.#room(), mostJobs) },
-      lease: durationFromMs(leaseMs),
-      wait: durationFromMs(waitMs),
+      scope, worker, triggers: [...kinds.keys()], max: Math.min(this.#room(), mostJobs),
+      lease: toDuration(leaseMs),
+      wait: toDuration(waitMs),
       definitions: Object.fromEntries(defined.map(([name, kind]) => [name, kind.definition])),
       limits: Object.fromEntries(limited),
       hasBegun: this.#hasBegun && limited.length > 0,
@@ -172,7 +171,7 @@ export class Run implements TaskHost {
     const sentAt = now();
     try {
       const limits = { signal: controller.signal, timeoutMs: waitMs + claimSlackMs };
-      const { jobs, waited } = await connection.call((store, o) => store.claimOccurrences(request, o), limits);
+      const { jobs, waited } = await connection.call("claimOccurrences", request, limits);
       this.#hasBegun = true;
       const leasedAt = Math.min(sentAt + (waited ? durationMs(waited) : 0), now());
       const tasks = jobs.map((job) => new Task(this, job, leasedAt));
@@ -183,7 +182,7 @@ export class Run implements TaskHost {
         if (controller.signal.aborted) task.abort("the claim was abandoned");
       }
       for (const task of tasks) void this.#work(task);
-      if (jobs.length === 0) await sleep(Math.max(sentAt + 50 - now(), 0), this.#stopping.signal); // a server that stops answers at once
+      if (jobs.length === 0) await sleep(sentAt + 50 - now(), this.#stopping.signal); // a server that stops answers at once
     } catch (error) {
       if (error instanceof UnknownOutcomeError) this.#recovery.noteLostClaim();
       throw error;
@@ -202,22 +201,6 @@ export class Run implements TaskHost {
     await this.#changes.until(() => this.#running.size === 0 || this.#isHurried, this.settings.stopTimeoutMs);
     for (const task of this.#running) task.abort("the worker stops", { isExcused: true });
     await this.#changes.until(() => this.#running.size === 0, lastMomentMs);
-  }
-
-  async #lookForLastTime(): Promise<void> {
-    const signal = AbortSignal.timeout(3_000); // an idle worker should not wait longer for a server that is away
-    setMaxListeners(0, signal);
-    for (let failures = 0; this.#recovery.dueAt !== Infinity; failures++) {
-      try {
-        await this.#recovery.look(signal);
-        return;
-      } catch (err) {
-        await sleep(backoffMs(failures, 500), signal);
-        if (!signal.aborted) continue;
-        this.settings.log("warn", "if a lost claim has leased jobs, they wait until their leases end", { err });
-        return;
-      }
-    }
   }
 
   /** The stream and the leases must outlast a handler that still runs, or another worker would get its job. */

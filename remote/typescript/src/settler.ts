@@ -1,19 +1,18 @@
 import { inspect } from "node:util";
-import { durationFromMs } from "@bufbuild/protobuf/wkt";
 import { Completions } from "./completions.js";
-import { type CallLimits, having } from "./connection.js";
+import { type CallSettings, repeat } from "./connection.js";
 import { CountersignError, isTransient } from "./errors.js";
 import { Never, type NotYet, Throttled } from "./job.js";
 import type { Log } from "./log.js";
 import type { Settings } from "./settings.js";
-import { backoffMs, sleep } from "./time.js";
+import { toDuration } from "./time.js";
 
 /**
  * Stores the outcomes of attempts. Each method repeats its request until the server has answered, or the signal is aborted. That
  * is safe because a request names its lease, and it is useful after the lease has run out, until another worker claims the job.
  */
 export class Settler {
-  readonly #limits: CallLimits;
+  readonly #limits: CallSettings;
   readonly #completions: Completions;
 
   constructor(
@@ -25,21 +24,20 @@ export class Settler {
   }
 
   async complete(lease: string): Promise<void> {
-    await this.#repeat(() => this.#completions.complete(lease));
+    await repeat(() => this.#completions.complete(lease), this.signal);
   }
 
   async fail(lease: string, error: unknown, log: Log): Promise<void> {
     const request = { lease, error: describe(error), never: error instanceof Never };
-    const send = () => this.settings.connection.call((store, o) => having("state", store.failOccurrence(request, o)), this.#limits);
-    const { state } = await this.#repeat(send);
+    const { state } = await repeat(() => this.settings.connection.call("failOccurrence", request, this.#limits), this.signal);
     if (state === "quarantined") log("error", "a job is quarantined", { reason: request.error });
   }
 
   /** Gives a job back, so that the attempt does not count. */
   async release(lease: string, delayMs = 0, throttles = ""): Promise<string> {
-    const request = { lease, throttles, ...(delayMs > 0 && { delay: durationFromMs(delayMs) }) };
-    const send = () => this.settings.connection.call((store, o) => having("state", store.releaseOccurrence(request, o)), this.#limits);
-    return (await this.#repeat(send)).state;
+    const request = { lease, throttles, ...(delayMs > 0 && { delay: toDuration(delayMs) }) };
+    const { state } = await repeat(() => this.settings.connection.call("releaseOccurrence", request, this.#limits), this.signal);
+    return state;
   }
 
   async postpone(lease: string, kind: string, wish: NotYet, log: Log): Promise<void> {
@@ -54,17 +52,6 @@ export class Settler {
       return this.release(lease, wish.delayMs);
     });
     if (state === "quarantined") log("error", "a job is quarantined", { reason: "it was postponed too often" });
-  }
-
-  async #repeat<Reply>(send: () => Promise<Reply>): Promise<Reply> {
-    for (let failures = 0; ; failures++) {
-      try {
-        return await send();
-      } catch (error) {
-        if (isTransient(error)) await sleep(backoffMs(failures, 1_000), this.signal);
-        if (!isTransient(error) || this.signal.aborted) throw error;
-      }
-    }
   }
 }
 

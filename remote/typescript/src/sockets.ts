@@ -27,9 +27,7 @@ export function http1Sockets(settings: Settings, tls: SecureContextOptions | und
     distrust() {
       for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
     },
-    close() {
-      agent.destroy();
-    },
+    close: () => agent.destroy(),
   };
 }
 
@@ -71,9 +69,12 @@ export function http2Sockets(settings: Settings, tls: SecureContextOptions | und
     const stream = session.request({ ...headers, ":method": method, ":path": path });
     let hasResponse = false;
     countStreams(session, 1);
+    stream.on("error", () => undefined); // Connect listens a moment later
     stream.once("response", () => (hasResponse = true));
     stream.once("close", () => {
       if (!hasResponse && session === current) distrust();
+      // Node closes the streams of a destroyed session without an error, and Connect would wait until the call's timeout.
+      if (!hasResponse) stream.emit("error", new Error("the connection was closed without a response"));
       countStreams(session, -1);
     });
     return Promise.resolve(stream);

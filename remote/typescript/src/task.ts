@@ -125,7 +125,7 @@ type Outcome = "not begun" | "done" | { error: unknown };
 
 function toJob({ payload, id, globalId, idempotencyId, trigger, attempt, scope, orderKey, limitKey, recordedAt }: Claimed): Job {
   return {
-    ...{ id, globalId, idempotencyId, attempt, orderKey, limitKey },
+    id, globalId, idempotencyId, attempt, orderKey, limitKey,
     payload: decodePayload(payload),
     kind: trigger,
     tenant: scope?.namespace ?? "",

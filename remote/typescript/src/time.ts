@@ -1,4 +1,5 @@
 import { setTimeout as timeout } from "node:timers/promises";
+import { type Duration, durationFromMs } from "@bufbuild/protobuf/wkt";
 
 /** Node runs a timer at once if it is longer than this. */
 const longestTimerMs = 2 ** 31 - 1;
@@ -15,9 +16,14 @@ export function now(): number {
   return monotonic + sleptMs;
 }
 
+/** `durationFromMs` can turn a fraction into nanoseconds that are no integer, and that can't be sent. */
+export function toDuration(ms: number): Duration {
+  return durationFromMs(Math.ceil(ms));
+}
+
 /** Waits for the time, or until the signal is aborted. It never rejects. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  await timeout(ms, undefined, { signal }).catch(() => undefined);
+  await timeout(Math.max(ms, 0), undefined, { signal }).catch(() => undefined);
 }
 
 /** The pause after so many failures in a row. It is random, so that the workers of a server don't come back together. */

@@ -106,7 +106,7 @@ export class Worker {
     connection.tokenPatienceMs = 60_000;
     const facts = Object.entries({ program, version, host: hostname(), pid: String(process.pid) });
     return {
-      ...{ connection, concurrency, leaseMs, timeoutMs, stopTimeoutMs, define, attend },
+      connection, concurrency, leaseMs, timeoutMs, stopTimeoutMs, define, attend,
       scope: { eventStore: eventStore || "default", namespace: allTenants ? "" : tenant || "default" },
       worker: `${printable(program)}-${randomBytes(8).toString("hex")}`,
       origin: Object.fromEntries(facts.map(([fact, value]) => [`countersign-${fact}`, printable(value)])),
@@ -121,13 +121,9 @@ function printable(text: string): string {
 }
 
 function stopOnAbort(run: Run, signal: AbortSignal): () => void {
-  const stop = () => {
-    run.stop();
-  };
+  const stop = () => run.stop();
   signal.addEventListener("abort", stop);
-  return () => {
-    signal.removeEventListener("abort", stop);
-  };
+  return () => signal.removeEventListener("abort", stop);
 }
 
 /** The first signal stops the run, the second one aborts its handlers at once, and the third one kills the process. */
