@@ -658,7 +658,8 @@ type Record struct {
 	Replace bool `protobuf:"varint,10,opt,name=replace,proto3" json:"replace,omitempty"`
 	// Limits how long replacements can postpone the work.
 	MaxDelay *durationpb.Duration `protobuf:"bytes,11,opt,name=max_delay,json=maxDelay,proto3" json:"max_delay,omitempty"`
-	// The id is random and was made for this call, so retention may delete the job completely.
+	// The id is random and was made for this call, so retention may delete the job completely. That holds
+	// only for an id of at least 26 characters, all from the alphabet of base32: A to Z, and 2 to 7.
 	IdIsRandom bool `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
 	// Its key in a named limit per key, such as the host that it calls. The default is the name of its
 	// queue's namespace. Within a trigger, a queue and a priority, keys take turns.
