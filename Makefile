@@ -24,7 +24,9 @@ PARTS     :=
 LENGTH    :=
 export COUNTERSIGN_BENCH_LENGTH := $(LENGTH)
 # The folders of this module and of the modules inside it.
-MODULES   := $(sort $(dir $(shell find . -name go.mod -not -path './.*')))
+MODULES   := $(sort $(dir $(shell find . -name go.mod -not -path './.*' -not -path '*/node_modules/*')))
+# Some packages of npm have Go files.
+GOFILES    = $$(find . -name node_modules -prune -o -name '*.go' -not -path './.*' -print)
 # All clones share the tools in the user's cache.
 BIN       := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/countersign/bin
 
@@ -35,7 +37,7 @@ BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
-TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python \
+TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python test-typescript \
 	$(foreach subject,clusters postgres brokers mysql,test-$(subject) test-$(subject)-short)
 $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
@@ -156,7 +158,7 @@ test-browser: ## run the operator's drill in headless Chromium, which CHROMIUM c
 	@$(BROWSERTEST)
 
 .PHONY: test-languages
-test-languages: test-python ## check and test the packages and examples in other languages
+test-languages: test-python test-typescript ## check and test the packages and examples in other languages
 
 # Python 3.11 must be installed. The tools go into the user's cache, which clones share. So the package itself is found by its path.
 PYTHON ?= python3
@@ -180,10 +182,35 @@ test-python: python-tools ## lint all Python files, and check, test and install 
 	@cd remote/python && '$(VENV)/bin/mypy' --no-error-summary --cache-dir '$(CURDIR)/.cache/mypy' src tests ../examples/python
 	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; $(IN_VENV) remote/python/generate.sh $$folder && \
 		diff -rq -x __pycache__ $$folder/countersign/v1 remote/python/src/countersign/v1 || { echo "run make generate-python"; exit 1; }
-	@GOBIN='$(CURDIR)/.cache/python' $(GO) -C remote install ./cmd/countersign-server
-	@$(SERVERS) -tmpfs -- env $(IN_VENV) COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/python/countersign-server' \
+	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
+	@$(SERVERS) -tmpfs -- env $(IN_VENV) COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' \
 		pytest -q -p no:cacheprovider remote/python
 	@$(IN_VENV) COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -run '^TestLanguages' ./examples
+
+# Node.js 20 and npm must be installed.
+TYPESCRIPT := remote/typescript
+# All JavaScript and TypeScript but the console's script, which runs in a browser.
+SCRIPTS     = $(wildcard $(filter-out ops/console/%,$(shell git ls-files --cached --others --exclude-standard | grep -E '\.[cm]?[jt]s$$')))
+
+.PHONY: typescript-modules typescript-build
+typescript-modules: $(TYPESCRIPT)/node_modules/.package-lock.json
+$(TYPESCRIPT)/node_modules/.package-lock.json: $(TYPESCRIPT)/package-lock.json
+	@cd $(TYPESCRIPT) && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
+typescript-build: $(TYPESCRIPT)/dist/index.js
+$(TYPESCRIPT)/dist/index.js: $(TYPESCRIPT)/node_modules/.package-lock.json $(TYPESCRIPT)/tsconfig.json $(shell find $(TYPESCRIPT)/src)
+	@cd $(TYPESCRIPT) && npm run --silent build
+
+.PHONY: generate-typescript
+generate-typescript: typescript-modules ## write the TypeScript code for the .proto file of remote
+	@cd $(TYPESCRIPT) && npm run --silent generate
+
+.PHONY: test-typescript
+test-typescript: typescript-build ## lint all JavaScript and TypeScript, and test and install the TypeScript package
+	@cd $(TYPESCRIPT) && npm run --silent generate -- --output build/fresh && \
+		{ diff -r build/fresh/src/gen src/gen >/dev/null || { echo "run make generate-typescript"; exit 1; }; }
+	@$(TYPESCRIPT)/node_modules/.bin/eslint --config $(TYPESCRIPT)/eslint.config.mjs --max-warnings 0 --no-warn-ignored $(SCRIPTS)
+	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
+	@COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' $(SERVERS) -tmpfs -- npm --prefix $(TYPESCRIPT) test --silent
 
 .PHONY: console-picture
 console-picture: ## take the README's picture of the console again
@@ -287,7 +314,7 @@ quickstart: ## run examples/quickstart
 
 .PHONY: fmt
 fmt: ## format the code
-	gofmt -w .
+	gofmt -w $(GOFILES)
 
 .PHONY: generate
 generate: ## write the Go code for the .proto file of remote
@@ -301,7 +328,7 @@ tidy: ## tidy go.mod and go.sum
 # So it always starts here, and reaches each module through a workspace that has only that module.
 .PHONY: lint
 lint: linter compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
-	@test -z "$$(gofmt -l .)" || { gofmt -l .; echo "run make fmt"; exit 1; }
+	@test -z "$$(gofmt -l $(GOFILES))" || { gofmt -l $(GOFILES); echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
 	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; failed=; \
 	for module in $(MODULES); do \

@@ -135,6 +135,7 @@ export class Client {
         return await this.#connection.call(method, request, settings);
       } catch (error) {
         settings.signal?.throwIfAborted();
+        if (doubt && error instanceof RefusedError && ["unauthenticated", "denied"].includes(error.type)) throw doubt;
         if (!isTransient(error)) throw error;
         if (!doubt && isStray(error)) await this.#checkUrl(settings.signal);
         if (error instanceof UnknownOutcomeError) doubt = error;

@@ -9,13 +9,17 @@ import { Alarm, now, toDuration } from "./time.js";
  */
 export class Lease {
   #isKept = true;
+  #hasExpired = false;
   #error: unknown;
   readonly #renewal = new Alarm(() => {
     // An eighth is kept back for handlers that need a moment to return, and for clocks of different speeds.
-    this.#expiry.set(this.confirmedAt + (this.settings.leaseMs * 7) / 8);
+    if (!this.#hasExpired) this.#expiry.set(this.confirmedAt + (this.settings.leaseMs * 7) / 8);
     this.renew().catch(() => undefined); // it tries again by itself
   });
-  readonly #expiry = new Alarm(() => this.onEnd("the lease could not be renewed in time", this.#error));
+  readonly #expiry = new Alarm(() => {
+    this.#hasExpired = true;
+    this.onEnd("the lease could not be renewed in time", this.#error);
+  });
 
   constructor(
     private readonly settings: Settings,
@@ -45,6 +49,7 @@ export class Lease {
     try {
       await connection.call("renewOccurrenceLease", request, limits);
       this.confirmedAt = Math.max(this.confirmedAt, askedAt);
+      this.#hasExpired = false;
       this.#expiry.set(Infinity);
       if (this.#isKept) this.#renewal.set(this.confirmedAt + leaseMs / 3);
     } catch (error) {

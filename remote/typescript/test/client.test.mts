@@ -1,0 +1,113 @@
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, it } from "node:test";
+import { promisify } from "node:util";
+import { create, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
+import { timestampMs } from "@bufbuild/protobuf/wkt";
+import { Client, CountersignError, RefusedError } from "countersign-client";
+import { FlowResultSchema } from "countersign-client/proto";
+import { type Fault, startHttpProxy } from "./proxies.mjs";
+import { newKind, startProgram, startServer, temporaryFolder, token } from "./server.mjs";
+
+const { url, client, read } = await startServer();
+
+describe("a client", { concurrency: true }, () => {
+  it("records a job with its options, once", async () => {
+    const kind = newKind();
+    const options = { id: "a", priority: -3, orderKey: "o", uniqueKey: "u", limitKey: "l", tenant: "eu", delayMs: 2 ** 32 - 0.1 };
+    const first = await client.record(kind, ["x"], options);
+    assert.deepEqual(await client.record(kind, ["x"], options), { id: first.id, idempotencyId: "a", alreadyRecorded: true });
+    const job = await read(first.id, "eu");
+    assert.deepEqual([job.payload, job.priority, job.orderKey, job.uniqueKey, job.limitKey], ['["x"]', -3, "o", "u", "l"]);
+    assert(job.notBefore && job.recordedAt);
+    assert.equal(timestampMs(job.notBefore) - timestampMs(job.recordedAt), 2 ** 32);
+    await assert.rejects(client.record(kind, ["y"], options), { name: "RefusedError", type: "id_conflict" });
+  });
+
+  it("records one job although a reply is lost, whatever a proxy answers", async (t) => {
+    const kind = newKind();
+    await client.record(kind, 0, { tenant: "other" });
+    const faults: Fault[] = [
+      "lose the reply",
+      { status: 401 },
+      { status: 200, type: "application/proto" },
+      { status: 400, type: "application/json", body: '{"code": "invalid_argument"}' },
+    ];
+    const proxy = await startHttpProxy(t, url, (_, count) => faults[count - 1]);
+    const recorded = await new Client({ url: proxy.url, token }).record(kind, 1);
+    assert.equal(proxy.count("RecordOccurrence"), faults.length + 1);
+    assert(recorded.alreadyRecorded);
+  });
+
+  it("gives up, and says whether the job may exist", async (t) => {
+    const proxy = await startHttpProxy(t, url, () => ({ status: 503 }));
+    await assert.rejects(new Client({ url: proxy.url, token, retryForMs: 50 }).record("k", 1), { name: "UnknownOutcomeError", message: /HTTP 503/ });
+    const flaky = await startHttpProxy(t, url, (_, count) => (count === 1 ? "lose the reply" : undefined));
+    await assert.rejects(new Client({ url: flaky.url, token: "revoked" }).record("k", 1), { name: "UnknownOutcomeError" });
+    const gone = await startServer();
+    await gone.stop();
+    for (const http2 of [false, true]) {
+      await assert.rejects(new Client({ url: gone.url, token, http2, retryForMs: 0 }).record("k", 1), { name: "RetryableError" });
+    }
+  });
+
+  it("is refused with a wrong token or URL", async (t) => {
+    await assert.rejects(new Client({ url, token: "wrong" }).record("k", 1), { name: "RefusedError", type: "unauthenticated" });
+    const site = await startHttpProxy(t, url, () => ({ status: 404 }));
+    await assert.rejects(new Client({ url: site.url, token }).record("k", 1), { name: "RefusedError", type: "wrong_url" });
+  });
+
+  it("starts, signals and cancels a flow", async () => {
+    const { idempotencyId: id } = await client.startFlow("review", { order: 1 });
+    assert.deepEqual(await client.signalFlow("review", id, "scored", 3, { id: "s" }), { alreadySent: false });
+    assert.deepEqual(await client.signalFlow("review", id, "scored", 3, { id: "s" }), { alreadySent: true });
+    await assert.rejects(client.waitForFlow("review", id, { signal: AbortSignal.timeout(50) }), { name: "TimeoutError" });
+    await client.cancelFlow("review", id, { reason: "withdrawn" });
+    await assert.rejects(client.waitForFlow("review", "other"), { name: "RefusedError", type: "unknown_flow" });
+  });
+
+  it("waits for the end of a flow", async (t) => {
+    const results: MessageInitShape<typeof FlowResultSchema>[] = [
+      { state: "unfinished" },
+      { state: "completed", result: '{"paid": true}' },
+      { state: "failed", error: "no money", errorNames: ["declined"] },
+    ];
+    const encode = (count: number) => toBinary(FlowResultSchema, create(FlowResultSchema, results[count - 1]));
+    const proxy = await startHttpProxy(t, url, (_, count) => ({ status: 200, type: "application/proto", body: encode(count) }));
+    const waiter = new Client({ url: proxy.url, token });
+    assert.deepEqual(await waiter.waitForFlow("f", "1"), { paid: true });
+    await assert.rejects(waiter.waitForFlow("f", "2"), { name: "FlowError", type: "failed", message: "no money", errorNames: ["declined"] });
+  });
+
+  it("trusts the certificate that it is given", async () => {
+    const [cert, key] = [join(temporaryFolder(), "cert.pem"), join(temporaryFolder(), "key.pem")];
+    const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
+    await promisify(execFile)("openssl", [...request.split(" "), "-out", cert, "-keyout", key]);
+    const secure = await startServer("-tls-cert", cert, "-tls-key", key, "jobs.db");
+    for (const http2 of [false, true]) {
+      const options = { url: secure.url, token, http2 };
+      assert((await new Client({ ...options, tls: { ca: readFileSync(cert) } }).record("k", 1)).id);
+      await assert.rejects(new Client({ ...options, retryForMs: 0 }).record("k", 1), /self-signed/);
+    }
+  });
+
+  it("has the generated client, whose errors have kinds", async () => {
+    const error = await read("0".repeat(64)).catch((thrown: unknown) => CountersignError.from(thrown));
+    assert(error instanceof RefusedError);
+    assert.equal(error.type, "unknown_occurrence");
+  });
+
+  it("leaves nothing that keeps the process alive", async () => {
+    const source = `
+      import { Client } from "countersign-client";
+      for (const http2 of [false, true]) {
+        const client = new Client({ url: process.env.COUNTERSIGN_URL, token: process.env.COUNTERSIGN_TOKEN, http2 });
+        await Promise.all(Array.from({ length: 20 }, () => client.record("${newKind()}", 1)));
+        await client.store.readCapabilities({});
+      }
+      setTimeout(() => process.exit(3), 20_000).unref();`;
+    assert.deepEqual(await startProgram(source, url).ended, { code: 0, output: "" });
+  });
+});

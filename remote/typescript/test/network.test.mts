@@ -1,0 +1,108 @@
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { create, toBinary } from "@bufbuild/protobuf";
+import { ErrorSchema } from "countersign-client/proto";
+import { type Fault, startHttpProxy, startTcpProxy } from "./proxies.mjs";
+import { eventually, gate, newKind, startServer } from "./server.mjs";
+import { aborted, startWorker } from "./workers.mjs";
+
+const { url, client, reaches } = await startServer();
+
+function refusal(type: string): Fault {
+  const value = Buffer.from(toBinary(ErrorSchema, create(ErrorSchema, { kind: "refused", type }))).toString("base64");
+  return { status: 400, type: "application/json", body: JSON.stringify({ details: [{ type: ErrorSchema.typeName, value }] }) };
+}
+
+describe("a worker on a bad network", { concurrency: true }, () => {
+  const firstCallFaults: [string, Fault][] = [
+    ["ReadCapabilities", { status: 404 }],
+    ["Attend", { status: 403 }],
+    ["ClaimOccurrences", "lose the reply"],
+    ["ClaimOccurrences", { status: 401 }],
+    ["CompleteOccurrences", "lose the reply"],
+    ["CompleteOccurrences", { status: 200, type: "application/proto" }],
+    ["CompleteOccurrences", refusal("unauthenticated")],
+  ];
+  for (const [i, [faulty, fault]] of firstCallFaults.entries()) {
+    it(`runs a job once, in its first attempt, after fault ${i} in ${faulty}`, async (t) => {
+      const kind = newKind();
+      const { id } = await client.record(kind, 1);
+      const proxy = await startHttpProxy(t, url, (method, count) => (method === faulty && count === 1 ? fault : undefined));
+      const attempts: number[] = [];
+      const { stop } = startWorker(t, { url: proxy.url, leaseMs: 600_000 }, kind, (job) => attempts.push(job.attempt));
+      await reaches(id, "completed");
+      await stop();
+      assert.deepEqual(attempts, [1]);
+      assert(proxy.count(faulty) > 1);
+    });
+  }
+
+  it("does not claim a finished job again whose lease has run out", async (t) => {
+    const kind = newKind();
+    let runs = 0;
+    let isBlocked = true;
+    const isLost = (method: string) => runs > 0 && isBlocked && /Renew|Complete/.test(method);
+    const proxy = await startHttpProxy(t, url, (method) => (isLost(method) ? { status: 502 } : undefined));
+    const { id } = await client.record(kind, 1);
+    startWorker(t, { url: proxy.url, leaseMs: 600, concurrency: 1 }, kind, () => runs++);
+    await eventually(() => proxy.count("CompleteOccurrences") > 9); // their pauses outlast the lease
+    isBlocked = false;
+    await reaches(id, "completed");
+    assert.equal(runs, 1);
+  });
+
+  for (const [fault, message] of [[refusal("lease_lost"), "the lease is lost"], [{ status: 502 }, "the lease could not be renewed in time"]] as const) {
+    it(`stops a handler if ${message}`, async (t) => {
+      const kind = newKind();
+      let isArmed = false;
+      const proxy = await startHttpProxy(t, url, (method) => (isArmed && method === "RenewOccurrenceLease" ? fault : undefined));
+      const [begun, end] = [gate<AbortSignal>(), gate()];
+      await client.record(kind, 1);
+      const { logged } = startWorker(t, { url: proxy.url, leaseMs: 1_500 }, kind, (_, { signal }) => (isArmed = true, begun.open(signal), end.opened));
+      await aborted(await begun.opened);
+      await eventually(() => logged.includes(message));
+      end.open();
+    });
+  }
+
+  for (const http2 of [false, true]) {
+    it(`replaces silent connections, with http2: ${String(http2)}`, async (t) => {
+      const kind = newKind();
+      const proxy = await startTcpProxy(t, url);
+      const { logged } = startWorker(t, { url: proxy.url, http2 }, kind, () => undefined);
+      await reaches((await client.record(kind, 1)).id, "completed");
+      proxy.silence();
+      assert.equal((await reaches((await client.record(kind, 2)).id, "completed")).attempt, 1);
+      assert(!logged.includes("an attempt has failed"));
+    });
+
+    it(`stops its handlers when its stream stays broken, with http2: ${String(http2)}`, async (t) => {
+      const kind = newKind();
+      const proxy = await startTcpProxy(t, url);
+      const reason = gate<Error>();
+      let runs = 0;
+      startWorker(t, { url: proxy.url, http2 }, kind, async (_, { signal }) => {
+        if (++runs > 1) return;
+        proxy.setDown(true);
+        reason.open(await aborted(signal));
+        signal.throwIfAborted();
+      });
+      const { id } = await client.record(kind, 1);
+      assert.match((await reason.opened).message, /lost its server/);
+      proxy.setDown(false);
+      assert.equal((await reaches(id, "completed")).attempt, 1);
+    });
+
+    it(`relies on its leases after the server has stopped, with http2: ${String(http2)}`, async (t) => {
+      const server = await startServer();
+      const begun = gate<AbortSignal>();
+      startWorker(t, { url: server.url, http2 }, "k", (_, { signal }) => (begun.open(signal), aborted(signal)));
+      await server.client.record("k", 1);
+      const signal = await begun.opened;
+      await server.stop("SIGTERM");
+      await sleep(4_500); // a term would have ended by now
+      assert(!signal.aborted);
+    });
+  }
+});

@@ -1,0 +1,205 @@
+import assert from "node:assert/strict";
+import { describe, it } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { type Job, Never, NotYet, Throttled } from "countersign-client";
+import { pino } from "pino";
+import { startHttpProxy } from "./proxies.mjs";
+import { eventually, gate, newKind, startServer, workToken } from "./server.mjs";
+import { aborted, startWorker } from "./workers.mjs";
+
+const { url, client, read, reaches } = await startServer();
+
+/** Waits until a job has been claimed and waits again. */
+const returns = (id: string) =>
+  eventually(async () => {
+    const job = await read(id);
+    return job.epoch > 0n && job.state === "waiting" && job;
+  });
+
+describe("a worker", { concurrency: true }, () => {
+  for (const http2 of [false, true]) {
+    it(`works a job, with http2: ${String(http2)}`, async (t) => {
+      const kind = newKind();
+      const got = gate<Job>();
+      const { stop } = startWorker(t, { url, http2, allTenants: true, timeoutMs: 2 ** 32 }, kind, got.open);
+      const { id } = await client.record(kind, { a: [1] }, { id: "x", tenant: "eu", orderKey: "o", limitKey: "l" });
+      const { globalId, recordedAt, ...job } = await got.opened;
+      const expected = { id, kind, payload: { a: [1] }, idempotencyId: "x", attempt: 1, orderKey: "o", limitKey: "l" };
+      assert.deepEqual(job, { ...expected, tenant: "eu", eventStore: "default" });
+      assert(globalId !== "" && recordedAt.getTime() > 0);
+      await stop();
+      assert.equal((await read(id, "eu")).state, "completed");
+    });
+  }
+
+  it("claims only what it can begin, and completes in batches", async (t) => {
+    const kind = newKind();
+    const jobs = await Promise.all(Array.from({ length: 20 }, () => client.record(kind, 1)));
+    const proxy = await startHttpProxy(t, url, () => undefined);
+    const end = gate();
+    let begun = 0;
+    startWorker(t, { url: proxy.url, concurrency: 12 }, kind, () => (begun++, end.opened));
+    await eventually(() => begun === 12);
+    const states = await Promise.all(jobs.map(async ({ id }) => (await read(id)).state));
+    assert.equal(states.filter((state) => state === "claimed").length, 12);
+    end.open();
+    for (const { id } of jobs) await reaches(id, "completed");
+    assert(proxy.count("CompleteOccurrences") <= 9);
+  });
+
+  it("stores whatever a handler throws", async (t) => {
+    const unprintable = Object.defineProperty(new Error(), "message", { get: () => assert.fail() });
+    const cases: [unknown, string][] = [
+      [Object.assign(new TypeError("outer", { cause: new Error("inner") }), { token: "secret" }), "TypeError: outer: Error: inner"],
+      ["text", "text"],
+      [undefined, "undefined"],
+      [Object.create(null), "[Object: null prototype] {}"],
+      [unprintable, "an error that can't be printed"],
+    ];
+    const kind = newKind();
+    const handler = ({ payload }: Job<number>) => {
+      throw cases[payload]?.[0];
+    };
+    startWorker(t, { url }, kind, handler, { attempts: 1 });
+    for (const [i, [, text]] of cases.entries()) {
+      const { id } = await client.record(kind, i);
+      assert.equal((await reaches(id, "quarantined")).lastError, text);
+    }
+  });
+
+  it("quarantines a job after Never, and logs that with pino", async (t) => {
+    const kind = newKind();
+    const lines: string[] = [];
+    const logger = pino({}, { write: (line) => lines.push(line) });
+    const { stop } = startWorker(t, { url, logger }, kind, () => Promise.reject(new Never("gone")));
+    const { id } = await client.record(kind, 1);
+    assert.equal((await reaches(id, "quarantined")).attempt, 1);
+    await stop();
+    assert.match(lines[0] ?? "", new RegExp(`"job":"${id}".*"err":{"type":"Never".*"msg":"an attempt has failed"`));
+    assert.match(lines[1] ?? "", /a job is quarantined/);
+  });
+
+  it("counts no attempt after NotYet", async (t) => {
+    const kind = newKind();
+    const attempts: number[] = [];
+    startWorker(t, { url }, kind, (job) => {
+      if (attempts.push(job.attempt) < 3) throw new NotYet(1);
+    });
+    await reaches((await client.record(kind, 1)).id, "completed");
+    assert.deepEqual(attempts, [1, 1, 1]);
+  });
+
+  it("pauses only the key of a throttled job", async (t) => {
+    const kind = newKind();
+    const limit = { name: kind, concurrency: 1, perKey: true };
+    const handler = (job: Job) => (job.limitKey === "busy" ? Promise.reject(new Throttled(limit, 3_600_000)) : undefined);
+    startWorker(t, { url }, kind, handler, { limits: [limit] });
+    await returns((await client.record(kind, 1, { limitKey: "busy" })).id);
+    const paused = await client.record(kind, 2, { limitKey: "busy", priority: 1 });
+    await reaches((await client.record(kind, 3, { limitKey: "free" })).id, "completed");
+    assert.equal((await read(paused.id)).epoch, 0n);
+  });
+
+  it("fails an attempt at its timeout", async (t) => {
+    const kind = newKind();
+    startWorker(t, { url }, kind, async (_, { signal }) => Promise.reject(await aborted(signal)), { timeoutMs: 20, attempts: 1 });
+    assert.match((await reaches((await client.record(kind, 1)).id, "quarantined")).lastError, /^TimeoutError/);
+  });
+
+  it("renews the lease of a handler that ignores its signal, and completes its job", async (t) => {
+    const kind = newKind();
+    const proxy = await startHttpProxy(t, url, () => undefined);
+    const end = gate();
+    startWorker(t, { url: proxy.url, leaseMs: 1_500, timeoutMs: 1 }, kind, () => end.opened);
+    const { id } = await client.record(kind, 1);
+    await eventually(() => proxy.count("RenewOccurrenceLease") > 4);
+    end.open();
+    assert.equal((await reaches(id, "completed")).attempt, 1);
+  });
+
+  it("stops the handler of a cancelled job, and frees its order key", async (t) => {
+    const kind = newKind();
+    const [begun, reason] = [gate(), gate<Error>()];
+    startWorker(t, { url }, kind, async ({ payload }, { signal }) => {
+      begun.open();
+      if (payload === "first") reason.open(await aborted(signal));
+    });
+    const first = await client.record(kind, "first", { orderKey: "o" });
+    const second = await client.record(kind, "second", { orderKey: "o" });
+    await begun.opened;
+    await client.store.cancelOccurrence({ id: first.id, reason: "test" });
+    assert.match((await reason.opened).message, /cancelled/);
+    await reaches(second.id, "completed");
+  });
+
+  it("gives the cause and the trace to the jobs of a handler", async (t) => {
+    const kind = newKind();
+    const traceparent = `00-${"1".repeat(32)}-${"2".repeat(16)}-01`;
+    const child = gate<string>();
+    startWorker(t, { url }, kind, async () => {
+      await sleep(1);
+      child.open((await client.record(newKind(), 1)).id);
+    });
+    await client.store.registerTriggers({ triggers: [{ id: kind, schema: "true" }] });
+    const { id } = await client.store.recordOccurrence({ trigger: kind, idempotencyId: "a", payload: "1" }, { headers: { traceparent } });
+    const { cause, trace } = await read(await child.opened);
+    assert.deepEqual({ cause, trace }, { cause: `job/${id}`, trace: (await read(id)).trace });
+    assert.match(trace, /1{32}/);
+  });
+
+  it("ends if the server refuses it", async (t) => {
+    const handler = () => undefined;
+    await assert.rejects(startWorker(t, { url, token: "wrong" }, "k", handler).ended, { name: "RefusedError", type: "unauthenticated" });
+    await assert.rejects(startWorker(t, { url, token: workToken }, "k", handler).ended, { type: "denied", message: /define: false/ });
+    await assert.rejects(startWorker(t, { url, eventStore: "other" }, "k", handler).ended, { type: "denied" });
+  });
+
+  it("can do without the right define, and without a stream", async (t) => {
+    const kind = newKind();
+    const proxy = await startHttpProxy(t, url, () => undefined);
+    startWorker(t, { url: proxy.url, token: workToken, define: false, attend: false }, kind, () => undefined);
+    await reaches((await client.record(kind, 1)).id, "completed");
+    assert.equal(proxy.count("Attend"), 0);
+  });
+});
+
+describe("a worker that stops", { concurrency: true }, () => {
+  it("completes the jobs that end, and gives the others back", async (t) => {
+    const kind = newKind();
+    const [done, undone] = [await client.record(kind, "done"), await client.record(kind, "undone")];
+    let begun = 0;
+    const { stop } = startWorker(t, { url }, kind, async ({ payload }, { signal }) => {
+      begun++;
+      await aborted(signal);
+      if (payload === "undone") signal.throwIfAborted();
+    });
+    await eventually(() => begun === 2);
+    await stop();
+    assert.equal((await read(done.id)).state, "completed");
+    const { state, attempt } = await read(undone.id);
+    assert.deepEqual({ state, attempt }, { state: "waiting", attempt: 0 });
+  });
+
+  it("gives its handlers time, also the one that has stopped it", async (t) => {
+    const kind = newKind();
+    const { worker, ended } = startWorker(t, { url, stopTimeoutMs: 2 ** 32 }, kind, async (_, { signal }) => {
+      await worker.stop();
+      await sleep(400, undefined, { signal });
+    });
+    const { id } = await client.record(kind, 1);
+    await ended;
+    assert.equal((await read(id)).state, "completed");
+  });
+
+  it("keeps the job of a handler that still runs", async (t) => {
+    const kind = newKind();
+    const [begun, end] = [gate(), gate()];
+    const { stop } = startWorker(t, { url }, kind, () => (begun.open(), end.opened));
+    const { id } = await client.record(kind, 1, { id: "stubborn" });
+    await begun.opened;
+    await assert.rejects(stop(), { type: "overrun", message: /stubborn/ });
+    assert.equal((await read(id)).state, "claimed");
+    end.open();
+    await reaches(id, "completed");
+  });
+});
