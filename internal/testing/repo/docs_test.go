@@ -25,7 +25,7 @@ var (
 	codeSpan  = regexp.MustCompile("`([^`]+)`")
 )
 
-// repositoryPaths returns all files and folders, without the hidden folders of git and other tools.
+// repositoryPaths returns all files and folders, without the hidden folders of git and other tools, and without npm's packages.
 func repositoryPaths(t *testing.T) []string {
 	t.Helper()
 	var paths []string
@@ -33,7 +33,7 @@ func repositoryPaths(t *testing.T) []string {
 		switch {
 		case err != nil || name == ".":
 			return err
-		case entry.IsDir() && name != ".ci" && strings.HasPrefix(entry.Name(), "."):
+		case entry.IsDir() && name != ".ci" && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules"):
 			return filepath.SkipDir
 		}
 		paths = append(paths, filepath.ToSlash(name))

@@ -108,7 +108,7 @@ func TestEveryErrorIsListed(t *testing.T) {
 		switch name := entry.Name(); {
 		case err != nil:
 			return err
-		case entry.IsDir() && (name == "internal" || name == "driver" || name == "storetest" || name == "examples" || name == "bench" || name == ".cache"):
+		case entry.IsDir() && (name == "internal" || name == "driver" || name == "storetest" || name == "examples" || name == "bench" || name == ".cache" || name == "node_modules"):
 			return fs.SkipDir
 		case filepath.Ext(name) != ".go" || strings.HasSuffix(name, "_test.go"):
 			return nil

@@ -217,7 +217,7 @@ func formatBytes(n int) string {
 func TestEveryLimitIsListed(t *testing.T) {
 	t.Chdir(root)
 	limitName := regexp.MustCompile(`\.(Default|Max|Min|Longest|Shortest)[A-Z]`)
-	notForApplications := regexp.MustCompile(`^(\..+|internal|testdata|examples|storetest)$`)
+	notForApplications := regexp.MustCompile(`^(\..+|internal|testdata|examples|storetest|node_modules)$`)
 	var constants []string
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
 		switch {

@@ -20,7 +20,7 @@ func TestModulesRequireTheSameVersions(t *testing.T) {
 	firstUses := map[string]use{}
 	tree := os.DirFS(root)
 	require.NoError(t, fs.WalkDir(tree, ".", func(file string, entry fs.DirEntry, err error) error {
-		if err != nil || entry.Name() != "go.mod" || strings.HasPrefix(file, ".") {
+		if err != nil || entry.Name() != "go.mod" || strings.HasPrefix(file, ".") || strings.Contains(file, "/node_modules/") {
 			return err
 		}
 		text, err := fs.ReadFile(tree, file)

@@ -35,7 +35,7 @@ func TestLibraryHasNoSideDoors(t *testing.T) {
 		switch {
 		case err != nil:
 			return err
-		case path == "internal/testing" || (entry.IsDir() && len(path) > 1 && path[0] == '.'):
+		case path == "internal/testing" || entry.Name() == "node_modules" || (entry.IsDir() && len(path) > 1 && path[0] == '.'):
 			return filepath.SkipDir
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil

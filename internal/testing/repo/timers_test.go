@@ -17,7 +17,7 @@ func TestLibraryTakesItsTimersFromOnePlace(t *testing.T) {
 	t.Chdir(root)
 	ownTimer := regexp.MustCompile(`\btime\.(After|AfterFunc|NewTimer|NewTicker|Tick)\(`)
 	// These are programs and tools of tests, or need a network, which no bubble has.
-	exempt := regexp.MustCompile(`^(\..+|bench|brokertest|cmd|examples|internal/(testing|testservers|timer)|remote/cmd|store/(mongo|postgres)|storetest)$`)
+	exempt := regexp.MustCompile(`^(\..+|bench|brokertest|cmd|examples|internal/(testing|testservers|timer)|remote/cmd|store/(mongo|postgres)|storetest|.*/node_modules)$`)
 	err := filepath.WalkDir(".", func(path string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
