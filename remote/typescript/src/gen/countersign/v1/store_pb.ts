@@ -422,7 +422,8 @@ export type Record = Message<"countersign.v1.Record"> & {
   maxDelay?: Duration | undefined;
 
   /**
-   * The id is random and was made for this call, so retention may delete the job completely.
+   * The id is random and was made for this call, so retention may delete the job completely. That holds
+   * only for an id of at least 26 characters, all from the alphabet of base32: A to Z, and 2 to 7.
    *
    * @generated from field: bool id_is_random = 12;
    */
