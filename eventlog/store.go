@@ -60,6 +60,8 @@ type Store interface {
 	// transaction. Until that has ended, readers still find everything. What others write
 	// meanwhile is deleted, too, or it stays: then its sequences are new ones, see [Tail].
 	//
+	// It also deletes the rows of the table new_jobs that ask for jobs in that queue, and the dead letters that were made of such rows.
+	//
 	// On MongoDB, a large namespace takes several transactions, unless the call is in one of yours. No reader finds a part of a
 	// sequence or of the queue. Until the last transaction, appends and requests for receipts get a retryable error. After an
 	// [*UnknownOutcomeError], call DropNamespace again. Retention finishes the work, too.

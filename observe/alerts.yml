@@ -229,6 +229,23 @@ groups:
             `countersign list` has their subjects, and `countersign show SUBJECT` the last error of one. Correct the cause, and then run
             `countersign retry -reason WHY SUBJECT`.
 
+      - alert: CountersignNewJobsNotTaken
+        expr: max by (job) (countersign_new_jobs_oldest_age_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A row of new_jobs has waited for {{ $value | humanizeDuration }}"
+          description: >-
+            Its job is not recorded yet. If `countersign status` says that nobody takes the rows, run `countersign-server`, or a worker with the option TakeNewJobs.
+
+      - alert: CountersignNewJobsRefused
+        expr: max by (job) (countersign_new_jobs_refused) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} rows of new_jobs could not become jobs"
+          description: >-
+            `countersign list` has their subjects and errors. Correct the cause, and then run `countersign replay -reason WHY SUBJECT`.
+
       - alert: CountersignErasureUnfinished
         expr: max by (job) (countersign_erasures_oldest_age_seconds) > 600
         for: 5m

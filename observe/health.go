@@ -19,7 +19,7 @@ import (
 // moment when the work could first have run, by the store's clock. That of a job that keeps failing counts from its first failure. A
 // job that waits for a rate limit ages like any other.
 type Limits struct {
-	JobAge    time.Duration // how long a job or a schedule's tick may wait for a worker; 0 is Age, and a negative one is no limit
+	JobAge    time.Duration // how long a job, a row of new_jobs or a schedule's tick may wait for a worker; 0 is Age, and a negative one is no limit
 	EffectAge time.Duration // how long an effect or a timer may wait for its publication; 0 is Age, and a negative one is no limit
 
 	// Age is how long any other work may wait: for a projection, an observer, a delivery, a look-up, or the end of an erasure. If it is 0,
@@ -27,9 +27,9 @@ type Limits struct {
 	Age time.Duration
 
 	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
-	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, or a delivery that is in doubt or has stopped
-	// coming. It also does so for an hour after a delivery was refused or given up. Flows with unread signals or a warning are only
-	// counted.
+	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of new_jobs, or a delivery that is
+	// in doubt or has stopped coming. It also does so for an hour after a delivery was refused or given up. Flows with unread signals
+	// or a warning are only counted.
 	Stuck bool
 }
 
@@ -106,6 +106,11 @@ type waiting struct {
 	Erasures struct {
 		OldestSeconds float64 `json:"oldest_seconds"`
 	} `json:"erasures,omitzero"`
+	NewJobs struct {
+		Waiting       int     `json:"waiting"`
+		OldestSeconds float64 `json:"oldest_seconds"`
+		Refused       int     `json:"refused"`
+	} `json:"new_jobs,omitzero"`
 
 	jobAges    map[string]float64 // the seconds of the oldest job for each cause of a wait
 	hasFailure bool               // within failureShownFor
@@ -140,6 +145,9 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 
 func (h *health) check(l Limits) {
 	h.checkJobs(l.JobAge)
+	if problem, isLate := lateness("the oldest row of new_jobs", h.NewJobs.OldestSeconds, l.JobAge); isLate {
+		h.Problems = append(h.Problems, problem+": check that countersign-server or a worker with TakeNewJobs is running")
+	}
 	h.checkAge("tick of a schedule", h.Schedules.OldestSeconds, l.JobAge)
 	h.checkAge("effect", h.Effects.OldestSeconds, l.EffectAge)
 	h.checkAge("event of an observer or a projection", h.Observers.OldestSeconds, l.Age)
@@ -235,6 +243,10 @@ func (w *waiting) add(p backlog.Place, now time.Time) {
 		w.Messages.DeadLetters += p.DeadLetters
 		w.Messages.Refused += p.Refused
 		w.Messages.OldestSeconds = max(w.Messages.OldestSeconds, age)
+	case ops.NewJobsPlace:
+		w.NewJobs.Waiting += p.Waiting
+		w.NewJobs.Refused += p.Stuck
+		w.NewJobs.OldestSeconds = max(w.NewJobs.OldestSeconds, age)
 	case ops.ErasurePlace:
 		w.Erasures.OldestSeconds = max(w.Erasures.OldestSeconds, age)
 	}

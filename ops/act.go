@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/limits"
 	"github.com/countersign/countersign/ops/internal/record"
 )
@@ -43,7 +44,8 @@ var deeds = map[Action]string{
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.
 func (a Act) String() string {
 	deed := cmp.Or(deeds[Action(a.Action)], "changed it ("+a.Action+")")
-	if Action(a.Action) == Replay && record.KindOf(a.Subject) == countersign.PartitionSubject { // only a dead letter is marked first
+	isMarked := record.KindOf(a.Subject) != countersign.PartitionSubject && !inspect.IsNewJob(a.Subject) // for a consumer
+	if Action(a.Action) == Replay && !isMarked {
 		deed = "replayed it"
 	}
 	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, record.FormatTime(a.At))

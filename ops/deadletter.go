@@ -13,6 +13,9 @@ import (
 
 // A DeadLetter is a message that has left its broker without being handled. The store keeps it if its source has no other
 // dead-letter destination, and was not told to drop it. Its fields can have personal data.
+//
+// A row of the table new_jobs that could not become a job is one too. Its Subject is the kind, its Body is the payload, and its Headers
+// are the other columns.
 type DeadLetter struct {
 	ID       string    `json:"id"`       // tells the letters of one delivery subject apart
 	Delivery string    `json:"delivery"` // the broker's id of the message
@@ -58,6 +61,11 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 	if kind != countersign.DeliverySubject {
 		return nil, &countersign.MalformedError{Field: "subject", Reason: "is not a delivery"}
 	}
+	if deadletter.IsOfNewJob(names[0]) { // only these have a tenant, which a wrapper can hide
+		if isShown, err := isShownRow(ctx, db, names[0]); err != nil || !isShown {
+			return []DeadLetter{}, err
+		}
+	}
 	letters, err := (&record.View{Store: storeOf(db)}).RequireLetters(ctx)
 	if err != nil {
 		return nil, err
@@ -91,6 +99,18 @@ func ReadDeadLetters(ctx context.Context, db store.Backend, delivery countersign
 		}
 		page.After = next
 	}
+}
+
+func isShownRow(ctx context.Context, db store.Backend, key string) (bool, error) {
+	v, err := record.NewView(ctx, storeOf(db))
+	if err != nil {
+		return false, err
+	}
+	_, err = v.ReadDelivery(ctx, key)
+	if record.IsGone(err) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 func newDeadLetter(h deadletter.Head, c deadletter.Content, handledAt time.Time) DeadLetter {

@@ -38,7 +38,7 @@ type TenantErasure struct {
 // TenantRecords counts the records of a tenant, apart from its events.
 type TenantRecords struct {
 	Schedules      int `json:"schedules"`
-	Jobs           int `json:"jobs"`            // with flows, in the tenant's queue and in others
+	Jobs           int `json:"jobs"`            // with flows and rows of new_jobs, in the tenant's queue and in others
 	UnfinishedJobs int `json:"unfinished_jobs"` // of those
 	OutboxMessages int `json:"outbox_messages"`
 	UnsentMessages int `json:"unsent_messages"` // of those
@@ -50,6 +50,7 @@ type TenantRecords struct {
 //
 //  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
 //     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant.
+//     It deletes the rows of new_jobs that ask for such jobs, also those that are dead letters.
 //  2. When no handler or relay holds a lease for any of these, it erases the records outside of the namespace:
 //     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.
 //  3. It drops the namespace, with its jobs, events and observers.

@@ -15,7 +15,7 @@ const moreMatches = "more"
 // Find returns the records with this id, such as your order's number: owners, jobs, flows, schedules, messages of once.Do, deliveries with
 // their dead letters, and partitions that are stuck or have skipped an event. It also finds triggers by their name or that of their
 // flows, all jobs with a unique key (the latest first), and the unfinished jobs with an order key.
-// For a unique key, it reads all jobs of its trigger that are not pruned.
+// For a unique key, it reads all jobs of its trigger that are not pruned. Of the table new_jobs, it looks at the first 10,000 rows.
 //
 // The id must be whole: see [Search] and [Scan]. An HTTP request is found by its key alone if
 // [github.com/countersign/countersign/idempotency.Options] has no Caller; else the id is the caller in quotes, a space and the key.

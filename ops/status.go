@@ -15,7 +15,7 @@ import (
 
 // A Backlog is what waits in one place.
 type Backlog struct {
-	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule" or "erasure"
+	Kind    string    `json:"kind"`           // of a subject, as in "job"; or "schedule", "erasure" or "new_jobs"
 	Name    string    `json:"name"`           // a trigger's subject, a kind of effects, an observer, or a schedule
 	Waiting int       `json:"waiting"`        // jobs, for whatever reason they wait; owners with effects, events, or messages
 	Since   time.Time `json:"since,omitzero"` // when the oldest one could first have run, by the store's clock; zero if none could
@@ -82,7 +82,7 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 }
 
 // statusOrder keeps the triggers and schedules of a queue together.
-var statusOrder = map[string]int{TriggerPlace: 0, SchedulePlace: 0, RelayPlace: 1, ProjectionPlace: 2, ObserverPlace: 2, GatePlace: 3, ErasurePlace: 4}
+var statusOrder = map[string]int{TriggerPlace: 0, SchedulePlace: 0, RelayPlace: 1, ProjectionPlace: 2, ObserverPlace: 2, GatePlace: 3, ErasurePlace: 4, NewJobsPlace: 5}
 
 func backlogOf(p Place) Backlog {
 	b := Backlog{

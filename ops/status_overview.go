@@ -21,6 +21,7 @@ const (
 	ObserverPlace   = "observer"   // an observer that is no projection
 	GatePlace       = "gate"       // the deliveries of one OperationScope
 	ErasurePlace    = "erasure"    // an unfinished erasure
+	NewJobsPlace    = "new_jobs"   // the table new_jobs, while it has rows. Those that were refused are Stuck
 )
 
 const (
@@ -96,11 +97,11 @@ type Place struct {
 	Warned     int `json:"warned,omitzero"`     // the same of flows with an [Item].Warning
 
 	// NoListedProcess says that work is waiting or a schedule exists, and that no running process of [ReadProcesses] handles it. A
-	// process that is not listed there can still do so, such as one of an older release. It is false for gates and erasures.
+	// process that is not listed there can still do so, such as one of an older release. It is false for gates, erasures and new_jobs.
 	NoListedProcess bool `json:"no_listed_process,omitzero"`
 
 	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker
-	DeadLetters int `json:"dead_letters,omitzero"` // of a gate, the stored messages that have not been handled
+	DeadLetters int `json:"dead_letters,omitzero"` // of a gate or of new_jobs, the stored messages that have not been handled
 }
 
 // Backlog returns how much work should have been done by now: what is due, and what has failed and waits for its next attempt. It leaves

@@ -46,6 +46,7 @@ func neglectedStore(t *testing.T) observe.Store {
 	flows.Deadlock(t)
 	flows.LeaveUnread(t, "bill-1")
 	flows.Spin(t, "ann", 0, database.Advance)
+	incident.InsertRows(t, db.Store, 0, incident.Row{})
 	incident.RunRetention(t, db, retention.Policy{Answers: 1000 * time.Hour})
 	return erasingStore{db}
 }

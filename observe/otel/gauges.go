@@ -91,6 +91,13 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 					func(p ops.Place) int { return p.DeadLetters }),
 			},
 		},
+		ops.NewJobsPlace: {
+			age: age("countersign.new_jobs.oldest_age", "How long ago the oldest row of the table new_jobs was inserted."),
+			counts: []placeCount{
+				always("countersign.new_jobs.waiting", "{row}", "Rows of the table new_jobs that are not jobs yet, at most 10000.", ops.Place.Backlog),
+				always("countersign.new_jobs.refused", "{row}", "Rows of the table new_jobs that could not become jobs, and wait for an operator.", stuckOf),
+			},
+		},
 		ops.ErasurePlace: {
 			age: age("countersign.erasures.oldest_age", "How long ago the oldest unfinished erasure began."),
 		},

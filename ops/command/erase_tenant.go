@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -88,7 +89,8 @@ func (c *call) tenantToErase(ctx context.Context) (countersign.Namespace, error)
 	return tenant, c.misused("name the tenant's event store with -event-store: " + clean(strings.Join(having, ", ")))
 }
 
-// eventStoresWith also finds a namespace that has events and no queue. It returns none for a store that can't erase a tenant.
+// eventStoresWith also finds a namespace that has events or rows of new_jobs, and no queue. It returns none for a store that can't erase
+// a tenant.
 func (c *call) eventStoresWith(ctx context.Context, namespace string) ([]string, error) {
 	p, err := inspect.ReachJobs(ctx, c.db)
 	if port.IsHidden(err) {
@@ -101,7 +103,16 @@ func (c *call) eventStoresWith(ctx context.Context, namespace string) ([]string,
 	if !canScan {
 		return nil, nil
 	}
-	return reader.ListEventStoresWith(ctx, namespace)
+	stores, err := reader.ListEventStoresWith(ctx, namespace)
+	if err != nil {
+		return nil, err
+	}
+	_, err = inspect.VisitNewJobs(ctx, p, math.MaxInt, func(row inspect.NewJob) {
+		if row.Scope.Namespace == namespace && !slices.Contains(stores, row.Scope.EventStore) {
+			stores = append(stores, row.Scope.EventStore)
+		}
+	})
+	return stores, err
 }
 
 func (c *call) printTenantErasure(tenant countersign.Namespace, o ops.TenantErasure, isPreview bool) error {

@@ -16,7 +16,7 @@ const (
 
 var (
 	replayCommand = command{
-		name: "replay", args: "SUBJECT...", about: "Mark dead letters of ack.Once, so that their consumer handles them again. Their order is not kept.",
+		name: "replay", args: "SUBJECT...", about: "Mark dead letters of ack.Once, so that their consumer handles them again. Their order is not kept. A refused row of new_jobs becomes a job at once.",
 		example: `-reason "the handler is fixed" delivery/orders:order-42`,
 		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Replay), flags: selecting,
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -45,7 +46,7 @@ const objectionOfChange = "Nothing was done, because the record has changed sinc
 // actionOf returns the action of a request with its words, and whether the console offers it.
 func actionOf(r *request) (ops.Action, verb, bool) {
 	action := ops.Action(r.query.Get("action"))
-	v, offered := verbFor(recordOf(countersign.Subject(r.query.Get("subject"))).Kind, action)
+	v, offered := verbForRecord(countersign.Subject(r.query.Get("subject")), action)
 	return action, v, offered
 }
 
@@ -149,6 +150,8 @@ func doAction(r *request) (response, error) {
 		return actionResponse(r, http.StatusBadRequest, form)
 	case err != nil:
 		return response{}, err
+	case outcome.Done > 0 && inspect.IsNewJob(item.Subject): // its story has ended with its letter
+		return response{redirect: actsLink(ops.ActFilter{Record: string(item.Subject)})}, nil
 	case outcome.Done > 0:
 		if action == ops.Abort { // as the audit log has it
 			action = ops.Cancel

@@ -109,7 +109,7 @@ func actionChoices(chosen string) (choices []actionChoice) {
 		actions = append(actions, chosen)
 	}
 	for _, action := range actions {
-		choices = append(choices, actionChoice{Value: action, Label: actLabel("", action)})
+		choices = append(choices, actionChoice{Value: action, Label: actLabel(record{}, action)})
 	}
 	slices.SortFunc(choices, func(a, b actionChoice) int {
 		return cmp.Or(cmp.Compare(a.Label, b.Label), cmp.Compare(a.Value, b.Value))
@@ -119,7 +119,7 @@ func actionChoices(chosen string) (choices []actionChoice) {
 
 func auditRowOf(act ops.Act, f ops.ActFilter) auditRow {
 	rec := recordOfAct(act)
-	row := auditRow{At: act.At, Operator: act.Operator, Action: actLabel(rec.Kind, act.Action), Reason: act.Reason, Record: rec}
+	row := auditRow{At: act.At, Operator: act.Operator, Action: actLabel(rec, act.Action), Reason: act.Reason, Record: rec}
 	ofOperator, ofAction, ofRecord := f, f, f
 	ofOperator.Operator = act.Operator
 	ofAction.Action = ops.Action(act.Action)
@@ -138,7 +138,7 @@ func recordOfAct(act ops.Act) record {
 	rec.Label = cmp.Or(act.Title, rec.Label)
 	hasOwnID := rec.Kind != countersign.JobSubject && rec.Aside == "" // that of a job and of its calls is a hash
 	if act.IsGone && hasOwnID && rec.URL != "" {
-		rec.Label = kindName(rec.Kind) + " that is erased or deleted"
+		rec.Label = rec.KindName() + " that is erased or deleted"
 	}
 	return rec
 }
@@ -148,14 +148,14 @@ var otherActs = map[string]string{
 	string(ops.Erase): "Erased", string(ops.Close): "Closed", "configure": "Limits changed", string(ops.Keep): "Kept", "resolve": "Resolved",
 }
 
-// actLabel names what an operator has done with a kind of records. Applications can record actions of their own.
-func actLabel(kind, action string) string {
-	if kind == countersign.EffectSubject && action == string(ops.Run) {
+// actLabel names what an operator has done with a record. Applications can record actions of their own.
+func actLabel(r record, action string) string {
+	if r.Kind == countersign.EffectSubject && action == string(ops.Run) {
 		return sendNow.Label // a relay sends it, so "Sent" could be untrue
 	}
-	if kind == countersign.PartitionSubject && action == string(ops.Replay) {
+	if r.Kind == countersign.PartitionSubject && action == string(ops.Replay) {
 		return "Replayed" // only a dead letter is marked first
 	}
-	v, _ := verbFor(kind, ops.Action(action))
+	v, _ := verbForRecord(r.Subject, ops.Action(action))
 	return cmp.Or(v.Done, otherActs[action], sentence(action))
 }

@@ -83,7 +83,7 @@ func newBulkPage(r *request) (*bulkPage, error) {
 		return nil, err
 	}
 	action := ops.Action(cmp.Or(r.query.Get("action"), r.PostForm.Get("action"))) // the form of a list has it in its button
-	v, _ := verbFor(f.Kind, action)
+	v := verbForFilter(f, action)
 	if v.BulkLabel == "" {
 		return nil, errNoAction
 	}

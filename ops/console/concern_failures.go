@@ -38,6 +38,9 @@ func (d *diagnosis) checkStuck() error {
 		if g.Kind == ops.SchedulePlace {
 			f.Buttons = append(f.Buttons, button{Label: "See schedules", URL: listLink(g.Kind)})
 		}
+	case ops.NewJobsPlace:
+		f.Advice = "Such a row is kept as a dead letter, and its job is not recorded. Repair the cause, and then replay it."
+		err = d.addCalls(&f)
 	case ops.GatePlace:
 		err = d.addCalls(&f)
 	case ops.TriggerPlace:

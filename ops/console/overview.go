@@ -27,6 +27,7 @@ type placeKind struct {
 
 var placeKinds = []placeKind{
 	{ops.TriggerPlace, "Job kinds", "job kind", countersign.JobSubject, "job is quarantined", "jobs are quarantined", "a worker with a handler for it"},
+	{ops.NewJobsPlace, "New jobs", "table", countersign.DeliverySubject, "row was refused", "rows were refused", "countersign-server or a worker with TakeNewJobs"},
 	{ops.RelayPlace, "Outbox", "outbox", countersign.EffectSubject, "outbox message is parked", "outbox messages are parked", "a relay for this kind"},
 	{ops.GatePlace, "Calls", "calls", countersign.DeliverySubject, "call or message needs a decision", "calls or messages need a decision", "its consumer"},
 	{ops.ProjectionPlace, "Projections", "projection", countersign.PartitionSubject, "partition is quarantined", "partitions are quarantined", "the projection"},

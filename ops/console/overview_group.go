@@ -212,7 +212,7 @@ func (g *group) ListURL(state occurrence.State) string {
 	switch {
 	case g.Kind == ops.RelayPlace && state == occurrence.Waiting:
 		f.State = "pending"
-	case g.Kind == ops.TriggerPlace, g.Kind == ops.GatePlace:
+	case g.Kind == ops.TriggerPlace, g.Kind == ops.GatePlace, g.Kind == ops.NewJobsPlace:
 		f.State = state
 	case f.Kind == countersign.PartitionSubject && state == "": // its default list also has those that are tried again
 		f.State = occurrence.Quarantined

@@ -61,7 +61,7 @@ func (s operatorStore) processes(ctx context.Context) (ops.ProcessList, error) {
 func (d *diagnosis) adviseOnRunner(f *finding, p ops.Place) {
 	check := "Check that " + d.group.words.runner + " is running."
 	switch {
-	case p.Kind == ops.GatePlace || p.Kind == ops.ErasurePlace: // these don't say whether a process handles them
+	case p.Kind == ops.GatePlace || p.Kind == ops.ErasurePlace || p.Kind == ops.NewJobsPlace: // these don't say whether a process handles them
 		f.Advice += check
 		return
 	case p.NoListedProcess:

@@ -152,6 +152,14 @@ func attemptsInWords(n int, noun string, mayBeMore bool) string {
 	return count(n, noun, noun+"s")
 }
 
+// KindName returns what operators call such a record.
+func (r record) KindName() string {
+	if inspect.IsNewJob(r.Subject) {
+		return "new job"
+	}
+	return kindName(r.Kind)
+}
+
 // SinceLabel says what has happened at the time Since, unless the state tells that.
 func (r record) SinceLabel() string {
 	if r.State == "claimed" || r.State == stateAbandoned {
@@ -204,6 +212,9 @@ func recordOf(s countersign.Subject) record {
 		if job, name, isCall := jobstep.ParseCallKey(names[0]); isCall {
 			r.Label = "call " + inspect.StepLabel(name)
 			r.Aside = "of " + jobLabel(job)
+		}
+		if inspect.IsNewJob(s) {
+			r.Label = "row of new_jobs"
 		}
 	case countersign.TriggerSubject:
 		r.Label = inspect.Label(names[2])

@@ -102,7 +102,7 @@ func showStory(r *request) (response, error) {
 		isOwnAct := !e.Planned && e.Subject == data.Record.Subject && e.By == r.operator.Name
 		if isOwnAct && e.What == r.query.Get("done") { // a link alone can't claim it
 			data.Done = &e
-			data.DoneLabel = actLabel(data.Record.Kind, e.What)
+			data.DoneLabel = actLabel(data.Record, e.What)
 		}
 	}
 	return response{template: "story", title: data.Record.Label, section: listLink(data.Record.Kind), data: data}, nil
@@ -207,7 +207,7 @@ func describe(e ops.Entry, r record) (label, explanation string) {
 		return e.Detail[:end], strings.ReplaceAll(e.Detail[end+2:], "_", " ")
 	}
 	if e.Stage == "act" {
-		return actLabel(r.Kind, e.What), e.Detail
+		return actLabel(r, e.What), e.Detail
 	}
 	if rest, repeatsLabel := strings.CutPrefix(e.Detail+", ", r.Label+", "); repeatsLabel {
 		return sentence(e.What), strings.TrimSuffix(rest, ", ")

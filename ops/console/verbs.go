@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -62,7 +64,8 @@ var verbs = map[ops.Action]verb{
 	ops.Replay: {
 		Label: "Replay", Confirm: "Replay", BulkLabel: "Replay all", Done: "Marked for replay", isRemedy: true,
 		Consequence: "Its consumer handles the dead letter again, with its original id, so it has its effect once. Later messages with its order key " +
-			"may have been handled already, and several letters are replayed in no order. Repair the cause first, or it becomes a dead letter again.",
+			"may have been handled already, and several letters are replayed in no order. Repair the cause first, or it becomes a dead letter again. " +
+			"A refused row of new_jobs becomes a job at once.",
 	},
 	ops.Withdraw: {
 		Label: "Withdraw replay", Confirm: "Withdraw the replay", BulkLabel: "Withdraw all replays", Done: "Replay withdrawn",
@@ -100,6 +103,13 @@ var sendNow = verb{
 	Consequence: "The delay after its last failure ends. A relay sends it at once, and then the messages that wait behind it.",
 }
 
+// recordNow has the words for [ops.Replay] on a refused row of new_jobs.
+var recordNow = verb{
+	Label: "Replay", Confirm: "Record the job", BulkLabel: "Replay all", Done: "Replayed", isRemedy: true,
+	Consequence: "The job is recorded at once, and the dead letter is deleted. Later jobs with its order key may have run already. " +
+		"Repair the cause first, or the row is refused again.",
+}
+
 // forFlow returns the words for an action on one flow, where they depend on how far that has come.
 func (v verb) forFlow(action ops.Action, story ops.Story) verb {
 	isUnfinished := slices.Contains(story.Items[0].Actions, ops.Abort)
@@ -130,4 +140,21 @@ func verbFor(kind string, action ops.Action) (verb, bool) {
 	}
 	v, isOffered := verbs[action]
 	return v, isOffered
+}
+
+// verbForRecord is [verbFor] for one record.
+func verbForRecord(s countersign.Subject, action ops.Action) (verb, bool) {
+	if action == ops.Replay && inspect.IsNewJob(s) {
+		return recordNow, true
+	}
+	return verbFor(recordOf(s).Kind, action)
+}
+
+// verbForFilter is [verbFor] for the records of a filter.
+func verbForFilter(f ops.Filter, action ops.Action) verb {
+	if action == ops.Replay && f.Name == deadletter.NewJobs {
+		return recordNow
+	}
+	v, _ := verbFor(f.Kind, action)
+	return v
 }

@@ -22,6 +22,7 @@ import (
 //
 // From the first record until Import has succeeded, the store answers requests with a [*store.UnusableError]. After a failure or a
 // crash, call Import again: it deletes what the unfinished import has written, and starts over. If that one still runs, it fails.
+// Rows that other programs have inserted into new_jobs meanwhile stay, and come after the imported ones.
 //
 // A store that is not empty, and an export that is cut off or damaged, are a [*countersign.MalformedError]. A line of more than 32 MiB
 // is a [*countersign.LimitError], and so is a value that is longer than the MaxBytes of its [driver.Column]. Errors of r are returned as

@@ -29,10 +29,11 @@ const (
 	Observer   = "observer"
 	Gate       = "gate"
 	Erasure    = "erasure"
+	NewJobs    = "new_jobs"
 )
 
 // kinds are in the order of [Compare].
-var kinds = []string{Trigger, Schedule, Relay, Projection, Observer, Gate, Erasure}
+var kinds = []string{Trigger, Schedule, Relay, Projection, Observer, Gate, Erasure, NewJobs}
 
 // Store is what [Read] needs. It also reads schedules, deliveries and erasures, if the store or one that it wraps lists them.
 type Store interface {
@@ -140,7 +141,11 @@ func Read(ctx context.Context, s Store, o Options) (Report, error) {
 	ctx = port.WithSurvey(ctx)
 	r := &reader{store: s, options: o, report: Report{Places: []Place{}}}
 	// The effects come first, because they bring the store's time. The list of queues can lead to more stores, so it is next.
-	for _, read := range []func(context.Context) error{r.readEffects, r.listQueues, r.readGates, r.readObservers, r.readQueues, r.readWorkers, r.readErasures} {
+	// The rows of new_jobs come before the jobs that they become.
+	reads := []func(context.Context) error{
+		r.readEffects, r.listQueues, r.readGates, r.readObservers, r.readNewJobs, r.readQueues, r.readWorkers, r.readErasures,
+	}
+	for _, read := range reads {
 		if err := read(ctx); err != nil {
 			return Report{}, err
 		}

@@ -69,7 +69,8 @@ func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gate
 			page.After = next
 			var keys []string
 			for _, h := range heads {
-				if h.Key != lastKey { // the letters of a key can be on two pages
+				// The letters of a key can be on two pages. Those of new_jobs have a place of their own.
+				if h.Key != lastKey && !deadletter.IsOfNewJob(h.Key) {
 					lastKey = h.Key
 					keys = append(keys, h.Key)
 				}

@@ -36,7 +36,7 @@ type Store interface {
 	SweepLetters(ctx context.Context, p Page) (left int, next string, err error)
 
 	// EraseDelivery deletes the letters and the refused deliveries with a key, and the reason in its evidence. It reports whether
-	// the key has any record. It can fail with [ErrReplaying].
+	// the key has any record. It can fail with [ErrReplaying]. It also deletes the pending row of new_jobs with the key.
 	EraseDelivery(ctx context.Context, key string, by Operator) (found bool, err error)
 
 	// CountFailure adds a failed attempt, and returns how many the message has had. If it has an answer, that is 0.

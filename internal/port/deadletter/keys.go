@@ -13,6 +13,12 @@ import (
 // NewJobs stands in the place of a handler's name in the letter of a row of the table new_jobs.
 const NewJobs = "countersign.new_jobs"
 
+// NewJobsPrefix begins the keys of those rows.
+const NewJobsPrefix = NewJobs + ":"
+
+// IsOfNewJob reports whether a key is that of a row of new_jobs.
+func IsOfNewJob(key string) bool { return strings.HasPrefix(key, NewJobsPrefix) }
+
 // ShortID returns an id of a broker or a sender as a key of the ledger has it.
 func ShortID(id string) string {
 	if countersign.CheckIdentityWithin("", id, countersign.MaxIdentityBytes/2) == nil {

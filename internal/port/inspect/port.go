@@ -16,6 +16,7 @@ import (
 type Port interface {
 	port.Port
 	Eraser
+	NewJobs
 
 	// NewReader returns a reader for one look at the store.
 	NewReader() Reader

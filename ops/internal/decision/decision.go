@@ -162,6 +162,9 @@ func readAfter(ctx context.Context, v *record.View, d Decision) record.Item {
 	if err != nil {
 		item = record.Item{Subject: d.Subject}
 	}
+	if d.Action == record.Replay && inspect.IsNewJob(d.Subject) { // its letter is gone
+		item.State = record.StateRecorded
+	}
 	if d.Action == record.Erase { // a job's own state does not say so
 		item.State = record.StateErased
 		item.Error = ""

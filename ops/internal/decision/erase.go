@@ -15,13 +15,21 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// eraseJob erases a job, the one that compensates for it, and what their handlers have stored under their ids.
+// eraseJob erases a job, the rows of new_jobs that ask for it, the job that compensates for it, and what their handlers have stored
+// under their ids.
 func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) error {
 	eraser, ok := v.DB.(occurrence.Eraser)
 	if !ok {
 		return record.Unsupported(v.DB, "EraseOccurrence")
 	}
+	hadRows, err := eraseNewJobs(ctx, v, d, names[0])
+	if err != nil {
+		return err
+	}
 	place, err := v.RequireJob(ctx, names[0])
+	if hadRows && record.IsGone(err) {
+		return nil
+	}
 	if err != nil {
 		return err
 	}
@@ -41,6 +49,22 @@ func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) e
 	return eraseMessagesOfJob(ctx, v, d, place.ID)
 }
 
+// eraseNewJobs erases the rows that ask for a job. One that is gone may have become the job, so that must be looked for afterwards.
+func eraseNewJobs(ctx context.Context, v *record.View, d Decision, job string) (found bool, err error) {
+	all, err := v.NewJobs(ctx, true)
+	if err != nil {
+		return false, err
+	}
+	for _, row := range all.OfJob(job) {
+		err := eraseDelivery(ctx, v, d, []string{row.Key})
+		if err != nil && !record.IsGone(err) {
+			return false, err
+		}
+		found = found || err == nil
+	}
+	return found, nil
+}
+
 // limitKeyToErase returns the limit key of the job or the schedule that a decision erases, or the zero value.
 func limitKeyToErase(ctx context.Context, v *record.View, d Decision) (key inspect.LimitKey, err error) {
 	if d.Action != record.Erase || d.DryRun || v.Port == nil {
@@ -49,6 +73,9 @@ func limitKeyToErase(ctx context.Context, v *record.View, d Decision) (key inspe
 	switch kind, names, _ := d.Subject.Parse(); kind { // the decision was checked
 	case countersign.JobSubject:
 		job, err := v.ReadJobHead(ctx, names[0])
+		if record.IsGone(err) { // it can still be a row of new_jobs
+			return key, nil
+		}
 		return inspect.LimitKey{EventStore: job.Scope.EventStore, Key: job.LimitKey}, err
 	case countersign.ScheduleSubject:
 		s, err := v.ReadSchedule(ctx, record.ScopeOf(names[0], names[1]), names[2])
@@ -175,6 +202,11 @@ func eraseDelivery(ctx context.Context, v *record.View, d Decision, names []stri
 	letters, err := v.RequireLetters(ctx)
 	if err != nil {
 		return err
+	}
+	if deadletter.IsOfNewJob(names[0]) { // a wrapper can hide its tenant
+		if _, err := v.ReadDelivery(ctx, names[0]); err != nil {
+			return err
+		}
 	}
 	found, err := letters.EraseDelivery(ctx, names[0], d.operator())
 	return requireFound(v, d, found, err)

@@ -25,6 +25,9 @@ func changeMarks(ctx context.Context, v *record.View, d Decision, names []string
 		}
 		req.Seen = now.Letters.Version()
 	}
+	if d.Action == record.Replay && deadletter.IsOfNewJob(req.Key) {
+		return replayNewJob(ctx, v, d, req.Key)
+	}
 	change := letters.MarkLetters
 	if d.Action == record.Withdraw {
 		change = letters.UnmarkLetters
@@ -39,4 +42,13 @@ func changeMarks(ctx context.Context, v *record.View, d Decision, names []string
 		obstacle = deadletter.Handled
 	}
 	return v.ReplayError(subject, string(obstacle))
+}
+
+// replayNewJob records the job of a refused row. No consumer would take a mark.
+func replayNewJob(ctx context.Context, v *record.View, d Decision, key string) error {
+	found, err := v.Ledger.ReplayNewJob(ctx, key, d.operator())
+	if err == nil && !found {
+		return v.ReplayError(d.Subject, string(deadletter.NoLetter))
+	}
+	return err
 }

@@ -84,7 +84,7 @@ func (p *planner) judgeBelow(n, above *node) verdict {
 	case p.hasID(n):
 	case above.isShared():
 		return verdict{listed, link + " But that has a unique key, and so can have worked for others too."}
-	case n.job != nil && n.match == noMatch && hasOtherID(n.names, p.query.ID):
+	case (n.job != nil || n.newJob != nil) && n.match == noMatch && hasOtherID(n.names, p.query.ID):
 		return verdict{listed, link + " But it is named after another id of the same form."}
 	}
 	return verdict{taken, link}

@@ -119,7 +119,8 @@ func (p *planner) suspectLetters(ctx context.Context) (suspects []suspect, err e
 
 // whySuspect says why a dead letter is to be listed, or returns "".
 func (p *planner) whySuspect(ctx context.Context, letters deadletter.Store, head deadletter.Head) (string, error) {
-	if p.isWalked(record.DeliverySubject(head.Key)) {
+	delivery := record.DeliverySubject(head.Key)
+	if n := p.nodes[delivery]; p.isWalked(delivery) || (n != nil && n.newJob != nil && p.excludesTenant(n.tenant)) {
 		return "", nil
 	}
 	content, _, err := letters.ReadLetter(ctx, head)

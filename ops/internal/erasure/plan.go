@@ -40,6 +40,8 @@ type planner struct {
 	isCut     bool
 	isPartial bool
 
+	hasMoreNewJobs bool // than a search without a scan reads
+
 	isSendingTenant  bool // a scan has seen an outbox message of the query's tenant
 	isSendingID      bool // and one of a tenant that the id names
 	hasNamespaceOfID bool // the id names a tenant that has jobs, schedules or events
@@ -67,6 +69,7 @@ type node struct {
 	match   match
 	tenant  string
 	job     *inspect.ErasableJob // nil for the other kinds
+	newJob  *inspect.NewJob      // nil unless it is a row of new_jobs
 	sent    inspect.SentMessage  // zero for the other kinds
 	cause   countersign.Subject
 	isCause bool // it is only known as the cause of another record, and is not read
@@ -126,6 +129,8 @@ func (n *node) isFlow() bool { return n.job != nil && jobstep.IsFlow(n.job.Trigg
 // includes reports whether a record below n is a part of n, and so is never erased later.
 func (n *node) includes(below *node) bool {
 	switch {
+	case below.newJob != nil:
+		return n.job != nil && n.job.ID == below.newJob.JobID()
 	case n.kind == countersign.ScheduleSubject:
 		return below.job != nil && below.job.Schedule != ""
 	case n.kind == countersign.OwnerSubject:
@@ -161,6 +166,9 @@ func newPlanner(ctx context.Context, s record.Store, q Query, from start) (*plan
 	}
 	v.SetDepth(q.Bounded, q.Scan)
 	p := &planner{View: v, query: q, start: from, callers: callersOf(ctx), nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
+	if err := p.addNewJobs(ctx); err != nil {
+		return nil, err
+	}
 	if err := p.findRoots(ctx); err != nil {
 		return nil, err
 	}

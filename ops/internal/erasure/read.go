@@ -36,14 +36,14 @@ func readErasable(ctx context.Context, v *record.View, places []occurrence.ReadO
 	return byID, err
 }
 
-// readItems sets the items of the jobs and outbox messages among some nodes.
+// readItems sets the items of the jobs, rows of new_jobs and outbox messages among some nodes.
 func (p *planner) readItems(ctx context.Context, nodes []*node) error {
 	var jobs []occurrence.Occurrence
 	for _, n := range nodes {
 		switch {
 		case n.job != nil:
 			jobs = append(jobs, n.job.Occurrence)
-		case n.kind == countersign.EffectSubject:
+		case n.kind == countersign.EffectSubject, n.newJob != nil:
 			item, err := p.Read(ctx, n.subject)
 			if record.IsGone(err) { // the next search will not have it
 				item = record.Item{Subject: n.subject}

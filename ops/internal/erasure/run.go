@@ -181,6 +181,9 @@ func (r *run) erase(ctx context.Context, n *node) error {
 	d.Subject = n.subject
 	err := decision.CarryOut(ctx, r.View, d)
 	isUnknown := errors.Is(err, record.ErrUnknown)
+	if isUnknown && n.newJob != nil { // it can have become a job, to which only the records above it lead
+		return r.ChangedError(n.subject)
+	}
 	closed, isClosed := errors.AsType[*durable.ClosedError](err)
 	if isUnknown || (isClosed && closed.ErasedBy != "") { // retention or another operator was faster
 		return nil

@@ -262,7 +262,7 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 			}
 		}
 		// The scan has matched the id in a dead letter, which the key of its delivery need not have.
-		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall {
+		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall && n.newJob == nil {
 			n.match = max(n.match, partMatch)
 		}
 	}

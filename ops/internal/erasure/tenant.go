@@ -20,7 +20,7 @@ import (
 
 // The erasure of a tenant goes in rounds. Each begins with a new search, and takes the first of these steps that has something to do:
 //
-//  1. Stop: cancel the jobs, remove the schedules and reject the pending outbox messages. That deletes no cause.
+//  1. Stop: delete the rows of new_jobs, cancel the jobs, remove the schedules and reject the pending outbox messages.
 //  2. Wait: return if anything can still run, because that can cause further records.
 //  3. Erase the records outside of the namespace, each before the one through which the search has found it.
 //  4. Delete the tenant's jobs, and drop the namespace.
@@ -147,6 +147,9 @@ func (r *tenantRun) searchAgain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if _, err := v.NewJobs(ctx, true); err != nil { // before the view knows the queues
+		return err
+	}
 	if err := checkWholeStore(ctx, v); err != nil {
 		return err
 	}
@@ -240,6 +243,9 @@ func inSteps[T any](r *tenantRun, items []T, size int, do func([]T) error) error
 func (r *tenantRun) stop(ctx context.Context) error {
 	s := r.search
 	if err := r.begin(ctx); err != nil {
+		return err
+	}
+	if err := r.deleteNewJobs(ctx); err != nil {
 		return err
 	}
 	err := inSteps(r, s.pending, jobsOfStep, func(effects []inspect.EffectRef) error {

@@ -24,6 +24,9 @@ func (p *planner) isTenantID() bool { return p.coversID() && (p.hasNamespaceOfID
 // findNamespaceOfID reports whether the id names a namespace with records. An erased tenant can still have its empty queue, and only a
 // scan finds one that has events and no queue.
 func (p *planner) findNamespaceOfID(ctx context.Context, scopes []countersign.Scope) (isFound bool, err error) {
+	if rows, err := p.newJobsOfID(ctx); err != nil || len(rows) > 0 {
+		return err == nil, err
+	}
 	var stores []string
 	for _, scope := range scopes {
 		if scope.Namespace == p.query.ID {
@@ -57,7 +60,14 @@ func (p *planner) findWorkOfTenant(ctx context.Context) ([]Record, error) {
 	if _, canScan := p.Reader.(inspect.TenantReader); canScan && p.query.Scan && !p.hidesTenants {
 		find = p.scanWork
 	}
+	rows, err := p.newJobsOfID(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var work notes
+	for _, subject := range subjectsOf(rows) {
+		work.add(note{subject: subject, why: whyOfTenant, obstacle: obstacleOfTenant})
+	}
 	for _, scope := range scopes {
 		subjects, err := find(ctx, scope)
 		if err != nil {

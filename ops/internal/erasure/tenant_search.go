@@ -17,7 +17,7 @@ import (
 
 // A tenantSearch finds the records of a tenant. It keeps their names and no graph, and reads tables in these steps:
 //
-//  1. It takes all jobs in the tenant's queue.
+//  1. It takes all jobs in the tenant's queue, and the rows of new_jobs for it.
 //  2. It takes the outbox messages that name the tenant, and the jobs and messages without a tenant to which a taken record leads. One
 //     can lead to a record that was read before it, so this is repeated until nothing is added.
 //  3. It reads the queues of the other tenants. They show which requests have worked for others too, and whose an outbox message is
@@ -46,6 +46,9 @@ type tenantSearch struct {
 	caller            countersign.Subject // that job, if the search has met its family
 	isCalledFromQueue bool
 
+	allNewJobs []inspect.NewJob // the rows of all tenants
+
+	newJobs    []inspect.NewJob
 	schedules  []string
 	own        []inspect.JobRef
 	unfinished map[countersign.Scope][]inspect.JobRef
@@ -91,8 +94,16 @@ func searchTenant(ctx context.Context, v *record.View, tenant countersign.Namesp
 		isClean: memory.isClean, requests: map[countersign.Subject]bool{}, callers: map[countersign.Subject]bool{},
 		unfinished: map[countersign.Scope][]inspect.JobRef{}, limitKeys: map[inspect.LimitKey]bool{},
 	}
+	rows, err := v.NewJobs(ctx, true)
+	if err != nil {
+		return nil, err
+	}
+	s.allNewJobs = rows.Rows
 	maps.Copy(s.links, memory.erasedLinks)
-	for _, step := range []func(context.Context) error{s.findCaller, s.readNamespace, s.follow, s.readNeighbours, s.skipErased, s.findReceived, s.checkObservers} {
+	steps := []func(context.Context) error{
+		s.findCaller, s.noteOwnNewJobs, s.readNamespace, s.follow, s.readNeighbours, s.followToNewJobs, s.skipErased, s.findReceived, s.checkObservers,
+	}
+	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
@@ -100,7 +111,9 @@ func searchTenant(ctx context.Context, v *record.View, tenant countersign.Namesp
 	return s, nil
 }
 
-func (s *tenantSearch) hasWork() bool { return len(s.schedules)+len(s.unfinished)+len(s.pending) > 0 }
+func (s *tenantSearch) hasWork() bool {
+	return len(s.newJobs)+len(s.schedules)+len(s.unfinished)+len(s.pending) > 0
+}
 
 // isTaken reports whether the erasure takes a job or a schedule.
 func (s *tenantSearch) isTaken(subject countersign.Subject) bool {
@@ -346,6 +359,7 @@ func (s *tenantSearch) readNeighbours(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	s.noteNeighboursOfNewJobs()
 	s.hasReadNeighbours = true
 	stores, err := s.findEventStoresOfCauses(ctx)
 	if err != nil {
@@ -471,7 +485,7 @@ func (s *tenantSearch) findReceived(ctx context.Context) error {
 
 // readReceived takes a message or a delivery if it has data, and before a delivery the messages of its dead letters.
 func (s *tenantSearch) readReceived(ctx context.Context, subject countersign.Subject) error {
-	if s.isClean[subject] || s.isJudged[subject] {
+	if s.isClean[subject] || s.isJudged[subject] || inspect.IsNewJob(subject) { // a row has a tenant, and was judged by that
 		return nil
 	}
 	s.isJudged[subject] = true

@@ -50,6 +50,8 @@ func keptOfTenant() []string {
 
 func (s *tenantSearch) count() TenantRecords {
 	found := TenantRecords{Schedules: len(s.schedules), Jobs: len(s.own), UnsentMessages: len(s.pending), Messages: len(s.received)}
+	found.Jobs += len(s.newJobs)
+	found.UnfinishedJobs += len(s.newJobs)
 	for _, jobs := range s.unfinished {
 		found.UnfinishedJobs += len(jobs)
 	}

@@ -63,6 +63,7 @@ const (
 	unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
 		"A scan finds them, but an erased job may no longer lead to them."
 	unknownKeys      = "The id is a unique key, and its job kind has too many jobs to look at all of them, so older jobs with this key can be missing. A scan finds them."
+	unknownNewJobs   = "The table new_jobs has too many rows to look at all of them. A scan does."
 	unknownUnscanned = "No scan has looked for the other records of the id, or for the outbox messages that these have sent. Erase the id with a scan."
 )
 
@@ -100,6 +101,9 @@ func (p *planner) gaps() (all []string) {
 	}
 	if p.IsKeyPartial {
 		all = append(all, unknownKeys)
+	}
+	if p.hasMoreNewJobs {
+		all = append(all, unknownNewJobs)
 	}
 	if p.isUnscanned {
 		all = append(all, unknownUnscanned)
@@ -154,6 +158,9 @@ func countForeignWork(toErase []*node) (count int) {
 }
 
 func consequenceOf(n *node) (text string, endsWork bool) {
+	if n.newJob != nil {
+		return "The row of new_jobs is deleted, and never becomes a job.", true
+	}
 	switch n.kind {
 	case countersign.JobSubject:
 		return consequenceOfJob(n), !record.HasEnded(n.job.Occurrence)

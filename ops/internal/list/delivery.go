@@ -33,6 +33,9 @@ func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err
 	if f.State == "" || f.State == record.StateRefused {
 		all = append(all, refusedDeliveries(v, f))
 	}
+	if (f.State == "" || f.State == record.StateWaiting) && (f.Name == "" || f.Name == deadletter.NewJobs) && v.Port != nil {
+		all = append(all, newJobs(v, f))
+	}
 	if f.State == record.StateDeadLetter {
 		all = append(all, deadLetters(v, f))
 	}
@@ -129,6 +132,18 @@ func deadLetters(v *record.View, f Filter) part {
 		}
 		items, err := v.LetterItems(ctx, record.KeysOfLetters(heads))
 		items = slices.DeleteFunc(items, func(i record.Item) bool { return i.State == record.StateHandled })
+		return f.keep(items), next, err
+	}}
+}
+
+// newJobs lists the rows of new_jobs: without a state in the filter those that were refused, and otherwise the pending ones.
+func newJobs(v *record.View, f Filter) part {
+	return part{"delivery/new_jobs", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		rows, next, err := v.Port.ListNewJobs(ctx, inspect.ListNewJobs{Refused: f.State == "", After: after, Limit: limit})
+		if err != nil {
+			return nil, "", err
+		}
+		items, err := v.NewJobItems(ctx, rows)
 		return f.keep(items), next, err
 	}}
 }

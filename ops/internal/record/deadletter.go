@@ -79,13 +79,25 @@ func KeysOfLetters(heads []deadletter.Head) (keys []string) {
 // LetterItems returns one item for each of the keys that has letters.
 func (v *View) LetterItems(ctx context.Context, keys []string) (items []Item, err error) {
 	byKey, err := v.ReviewLetters(ctx, keys...)
+	if err != nil {
+		return nil, err
+	}
+	rows, err := v.readNewJobs(ctx, keys)
+	if err != nil {
+		return nil, err
+	}
 	for _, key := range keys {
-		if reviews := byKey[key]; reviews != nil {
+		reviews := byKey[key]
+		delete(byKey, key)
+		switch row, isRow := rows[key]; {
+		case reviews == nil:
+		case isRow:
+			items = append(items, newJobItem(row, reviews))
+		default:
 			items = append(items, letterItem(reviews))
-			delete(byKey, key)
 		}
 	}
-	return items, err
+	return v.ShownItems(ctx, items)
 }
 
 // RefusedItems returns an item for each refusal whose message is not handled, with the letters of its key.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 )
@@ -130,6 +131,9 @@ func OwnIDs(i Item) []string {
 		}
 		return names[:1]
 	case countersign.DeliverySubject:
+		if deadletter.IsOfNewJob(last) {
+			return []string{i.Title[strings.LastIndex(i.Title, " ")+1:]}
+		}
 		return []string{strings.TrimPrefix(last, GateOf(last)+":")}
 	}
 	return []string{last}

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -146,10 +147,18 @@ type Delivery struct {
 	Record  ack.Record
 	Refused []ack.RefusedDelivery
 	Letters deadletter.Reviews
+	NewJob  inspect.NewJob // zero unless it is a row of new_jobs
 }
 
 // ReadDelivery returns all that the ledger has under a key, or [ErrUnknown].
 func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err error) {
+	rows, err := v.readNewJobs(ctx, []string{key})
+	if err != nil {
+		return d, err
+	}
+	if row, isRow := rows[key]; isRow {
+		return v.readNewJobDelivery(ctx, row)
+	}
 	d.Record, err = v.DB.GetEvidence(ctx, key)
 	if err != nil {
 		return d, err

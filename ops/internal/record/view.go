@@ -61,6 +61,7 @@ type View struct {
 	IsScan   bool
 
 	outbox  outboxReader // see [View.FindSent]
+	newJobs *NewJobs     // nil until they are read
 	tenants *tenantLimit // nil until it is read
 
 	Ledger            inspect.Port // see [View.Letters]

@@ -2,6 +2,7 @@ package search
 
 import (
 	"context"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
@@ -26,6 +27,10 @@ func Scan(ctx context.Context, s record.Store, id string) ([]record.Item, error)
 	}
 	v, err := record.NewView(ctx, s)
 	if err != nil {
+		return nil, err
+	}
+	v.SetDepth(false, true)
+	if _, err := v.NewJobs(ctx, true); err != nil { // before the jobs that they become
 		return nil, err
 	}
 	scopes, err := v.Scopes(ctx)
@@ -60,10 +65,15 @@ func Scan(ctx context.Context, s record.Store, id string) ([]record.Item, error)
 			all = append(all, i)
 		}
 	}
-	return all, nil
+	rows, err := scanNewJobs(ctx, v, id, isFound)
+	return append(all, rows...), err
 }
 
 func find(ctx context.Context, v *record.View, id string) ([]record.Item, error) {
+	rows, err := findNewJobs(ctx, v, id) // before the jobs that they become
+	if err != nil {
+		return nil, err
+	}
 	all := []record.Item{}
 	findJobs := func(ctx context.Context, id string) ([]record.Item, error) { return findTriggersAndJobs(ctx, v, id) }
 	// Erasing a failing message also erases its provisional letter. So it comes after the deliveries, and all items can be erased in order.
@@ -77,7 +87,11 @@ func find(ctx context.Context, v *record.View, id string) ([]record.Item, error)
 		}
 		all = append(all, some...)
 	}
-	return all, nil
+	isFound := map[countersign.Subject]bool{} // a refused row is also found as a dead letter
+	for _, i := range all {
+		isFound[i.Subject] = true
+	}
+	return append(all, slices.DeleteFunc(rows, func(i record.Item) bool { return isFound[i.Subject] })...), nil
 }
 
 func findTriggersAndJobs(ctx context.Context, v *record.View, id string) ([]record.Item, error) {

@@ -75,10 +75,12 @@ func (s *search) addAll(ctx context.Context, text string, o Options) error {
 	if err := s.addSimilar(ctx, text); err != nil {
 		return err
 	}
-	if len(s.found.Items) == 0 {
-		s.found.Note = note
+	if len(s.found.Items) > 0 {
+		return nil
 	}
-	return nil
+	ofRows, err := noteOfNewJobs(ctx, s.View)
+	s.found.Note = strings.TrimSpace(note + " " + ofRows)
+	return err
 }
 
 // addSimilar adds the jobs of the worker with a name, and the records whose ids begin with it.

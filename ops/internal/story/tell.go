@@ -111,6 +111,9 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	if err != nil {
 		return relatives{}, err
 	}
+	if d.NewJob.Key != "" {
+		return t.tellNewJob(ctx, d)
+	}
 	if _, _, isCall := jobstep.ParseCallKey(key); isCall {
 		t.item(d.Item)
 		t.addCall(d)

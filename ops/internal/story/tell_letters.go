@@ -23,6 +23,10 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 			At: h.KeptAt, Subject: record.DeliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
 			Detail: record.Plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
 		}
+		if deadletter.IsOfNewJob(h.Key) { // nobody has delivered it
+			kept.Stage = stageJob
+			kept.By = ""
+		}
 		if h.Provisional {
 			kept.Detail += ", provisional: the broker may deliver it again"
 		}

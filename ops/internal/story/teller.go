@@ -255,6 +255,10 @@ func (t *teller) findRelated(ctx context.Context, s countersign.Subject, r relat
 	} else {
 		t.factsOf(s).isSearched = true
 	}
+	rows, err := t.findNewJobs(ctx, s, r)
+	if err != nil {
+		return nil, nil, err
+	}
 	recorded, err := t.findRecorded(ctx, s, r)
 	if err != nil {
 		return nil, nil, err
@@ -266,6 +270,7 @@ func (t *teller) findRelated(ctx context.Context, s countersign.Subject, r relat
 	if recorded, sent, err = t.keepFamily(ctx, recorded, sent); err != nil {
 		return nil, nil, err
 	}
+	recorded = append(recorded, rows...)
 	open, applied := t.splitSent(sent)
 	// The first message is the parked one, if there is any. A crowd of jobs must not keep it out.
 	if len(open) > 0 && len(t.story.Items)+len(r.others)+len(recorded) >= t.mostItems {

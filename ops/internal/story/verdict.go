@@ -181,6 +181,10 @@ func (j judge) examine(i record.Item) finding {
 	case countersign.EffectSubject:
 		v.urgency, predicate = j.judgeEffect(i)
 	case countersign.DeliverySubject:
+		if inspect.IsNewJob(i.Subject) {
+			v.urgency, predicate = judgeNewJob(i)
+			break
+		}
 		v.urgency, predicate = j.judgeDelivery(i)
 		if job, hasJob := j.find(i.Cause); hasJob && v.urgency == callInDoubt {
 			named = job
@@ -233,6 +237,9 @@ func (j judge) nameOf(i record.Item) string {
 	case countersign.DeliverySubject:
 		if _, name, isCall := jobstep.ParseCallKey(names[0]); isCall {
 			return "The call " + inspect.StepLabel(name)
+		}
+		if inspect.IsNewJob(i.Subject) {
+			return "The job " + i.Title
 		}
 		return "The message " + names[0]
 	}

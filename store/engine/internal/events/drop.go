@@ -2,6 +2,7 @@ package events
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/countersign/countersign"
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -44,16 +46,50 @@ func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (e
 	return eventlog.Dropped{}, &eventlog.UnknownOutcomeError{Op: eventlog.OpDropNamespace, Err: err}
 }
 
+// dropRecords deletes the rows of new_jobs before the queue, so that a row which becomes a job meanwhile is deleted as that.
 func (e *Events) dropRecords(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
-	large, err := e.needsSteps(ctx, ns)
+	if !e.takesSteps() {
+		return e.dropAtOnce(ctx, ns)
+	}
+	hasDeleted := false
+	err := ledger.DropNewJobs(ctx, e.db, ns.Scope(), func(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+		err := e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, body)
+		hasDeleted = hasDeleted || err == nil
+		return err
+	})
+	var dropped eventlog.Dropped
+	if err == nil {
+		dropped, err = e.dropBySize(ctx, ns)
+	}
+	if err != nil && hasDeleted && !errors.Is(err, countersign.ErrUnknownOutcome) {
+		err = &eventlog.UnknownOutcomeError{Op: eventlog.OpDropNamespace, Err: err}
+	}
+	return dropped, err
+}
+
+// takesSteps reports whether a drop may need several transactions.
+func (e *Events) takesSteps() bool { return e.maxDeletes > 0 && e.settlement == nil }
+
+func (e *Events) dropBySize(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
+	large, err := erasure.NeedsSteps(ctx, e.db, ns, e.maxDeletes)
 	if err != nil {
 		return eventlog.Dropped{}, err
 	}
 	if large {
 		return e.dropInSteps(ctx, ns)
 	}
+	return e.dropAtOnce(ctx, ns)
+}
+
+func (e *Events) dropAtOnce(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {
 	var dropped eventlog.Dropped
-	err = e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, func(ctx context.Context, tx driver.Tx) (err error) {
+	err := e.change(ctx, eventlog.OpDropNamespace, eventlog.Sequence{}, func(ctx context.Context, tx driver.Tx) (err error) {
+		if !e.takesSteps() { // else they are gone
+			inThis := func(ctx context.Context, body func(context.Context, driver.Tx) error) error { return body(ctx, tx) }
+			if err := ledger.DropNewJobs(ctx, tx, ns.Scope(), inThis); err != nil {
+				return err
+			}
+		}
 		dropped, err = drop(ctx, tx, ns)
 		return err
 	})
@@ -115,14 +151,6 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 
 func errDropUnfinished(ns countersign.Namespace) error {
 	return &store.UnavailableError{Reason: fmt.Sprintf("namespace %q is being dropped: if that was interrupted, call DropNamespace again or run retention", ns.Name)}
-}
-
-// needsSteps reports whether a namespace is too large for one transaction, or its drop has begun.
-func (e *Events) needsSteps(ctx context.Context, ns countersign.Namespace) (bool, error) {
-	if e.maxDeletes == 0 || e.settlement != nil {
-		return false, nil
-	}
-	return erasure.NeedsSteps(ctx, e.db, ns, e.maxDeletes)
 }
 
 func (e *Events) dropInSteps(ctx context.Context, ns countersign.Namespace) (eventlog.Dropped, error) {

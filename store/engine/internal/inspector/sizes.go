@@ -28,7 +28,7 @@ type recordTables struct {
 var tablesByKind = map[inspect.RecordKind]recordTables{
 	inspect.AnswerRecords: {counted: tables(&schema.AnswerTable.Table)},
 	inspect.JobRecords: {
-		counted: tables(&schema.OccurrenceTable.Table),
+		counted: tables(&schema.OccurrenceTable.Table, &schema.NewJobTable.Table),
 		parts:   tables(&schema.UniqueKeyTable.Table, &schema.LimitTable.Table, &schema.LimitedTriggerTable.Table, &schema.LimitKeyTable.Table),
 	},
 	inspect.JobIDRecords: {counted: tables(&schema.IDTable.Table)},

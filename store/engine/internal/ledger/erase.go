@@ -52,6 +52,10 @@ type deliveryErasure struct{ hasEvidence, hasErased, hasMore bool }
 
 // eraseSome erases all that a key has, except for letters beyond the first ones.
 func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, error) {
+	pending, err := deletePendingRows(ctx, tx, []string{key})
+	if err != nil {
+		return deliveryErasure{}, err
+	}
 	evidence := table.Find(lockEvidence, schema.EvidenceRow{Key: key})
 	heads := table.Find(lockLettersOfKey, deadletter.Head{Origin: deadletter.Origin{Key: key}})
 	heads.Limit = lettersDeletedAtOnce
@@ -74,7 +78,7 @@ func eraseSome(ctx context.Context, tx driver.Tx, key string) (deliveryErasure, 
 	}
 	step := deliveryErasure{
 		hasEvidence: evidence.Found.Len() > 0,
-		hasErased:   len(cleared)+heads.Found.Len()+refused > 0,
+		hasErased:   len(cleared)+heads.Found.Len()+refused+pending > 0,
 		hasMore:     heads.Found.Len() == lettersDeletedAtOnce,
 	}
 	return step, tx.Write(ctx, table.Put(schema.EvidenceTable, cleared...).Write)

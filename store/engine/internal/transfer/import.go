@@ -105,8 +105,13 @@ func fitsEmptyStore(t *driver.Table, row []any) bool {
 	return isProperty(txn.IDProperty) || isProperty(importProperty) || isProperty(backfill.Property) || isWorker(t, row)
 }
 
-// firstRecords returns the keys of the first rows that a scan finds, without the properties that an empty store can have.
-func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (driver.Rows, error) {
+// outlastsImport reports whether a row stays when an import is started again. No guard keeps other programs from committing jobs.
+func outlastsImport(t *driver.Table, row []any) bool {
+	return fitsEmptyStore(t, row) || isInsertedJob(t, row)
+}
+
+// firstRecords returns the keys of the first rows that a scan finds, without those that isLeftOut chooses.
+func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query, isLeftOut func(*driver.Table, []any) bool) (driver.Rows, error) {
 	t := scan.Table
 	keys := driver.Rows{Width: t.Key}
 	read := driver.Read{Query: scan, LookUps: driver.Rows{Width: t.Key, Values: table.Lowest(t, math.MinInt64)}, Limit: importBatchRows}
@@ -115,7 +120,7 @@ func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (dri
 	}
 	for i := range read.Found.Len() {
 		row := read.Found.Row(i)
-		if !fitsEmptyStore(t, row) {
+		if !isLeftOut(t, row) {
 			copy(keys.Add(), row)
 		}
 	}
@@ -124,7 +129,7 @@ func firstRecords(ctx context.Context, r driver.Reader, scan *driver.Query) (dri
 
 func checkEmpty(ctx context.Context, r driver.Reader) error {
 	for _, t := range schema.Tables() {
-		keys, err := firstRecords(ctx, r, table.ScanOf(t))
+		keys, err := firstRecords(ctx, r, table.ScanOf(t), fitsEmptyStore)
 		if err != nil {
 			return err
 		}
@@ -139,7 +144,7 @@ func (r *importRun) clear(ctx context.Context, t *driver.Table) error {
 	scan := table.ScanOf(t)
 	deletes := &driver.Change{Kind: driver.Delete, Table: t}
 	for {
-		keys, err := firstRecords(ctx, r.store.DB, scan)
+		keys, err := firstRecords(ctx, r.store.DB, scan, outlastsImport)
 		if err != nil || keys.Len() == 0 {
 			return err
 		}

@@ -87,6 +87,9 @@ func (e *exportReader) next() (*driver.Table, []any, error) {
 	if err != nil {
 		return nil, nil, e.malformed(err.Error())
 	}
+	if err := adaptNewJob(t, row); err != nil {
+		return nil, nil, e.malformed(err.Error())
+	}
 	if err := e.checkLengths(t, row); err != nil {
 		return nil, nil, err
 	}

@@ -1,0 +1,175 @@
+package ledger
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// This file has the reads of [inspect.NewJobs], which documents them.
+
+const newJobNames = "number kind id order_key unique_key limit_key tenant event_store cause inserted_at"
+
+var (
+	newJobsAfter       = table.With(schema.NewJobsAfter, table.Show(newJobNames))
+	newJobNumbersAfter = table.With(schema.NewJobsAfter, table.Show("number"))
+	newJobByNumber     = table.NewQuery(schema.NewJobTable, "number", "", table.Show(newJobNames))
+	letterKeysAfter    = table.With(lettersAfter, table.Show("message_key letter_id"))
+	partAt             = table.NewQuery(schema.LetterPartTable, "message_key letter_id start", "")
+)
+
+// mostRefusedCounted is as for other dead letters.
+const mostRefusedCounted = 1_000
+
+// CountNewJobs implements [inspect.NewJobs].
+func CountNewJobs(ctx context.Context, db driver.Reader) (inspect.NewJobCounts, error) {
+	first := table.Find(newJobsAfter, schema.BeforeNewJobs())
+	first.Limit = 1
+	pending := table.Find(newJobNumbersAfter, schema.BeforeNewJobs())
+	pending.Limit = occurrence.MaxCount
+	letters := table.Find(letterKeysAfter, headOfKey(deadletter.NewJobsPrefix))
+	letters.Limit = mostRefusedCounted
+	if err := db.Read(ctx, &first.Read, &pending.Read, &letters.Read); err != nil {
+		return inspect.NewJobCounts{}, err
+	}
+	counts := inspect.NewJobCounts{Pending: pending.Found.Len(), Refused: len(onlyOfNewJobs(letters.Rows()))}
+	counts.IsCut = counts.Pending == pending.Limit || counts.Refused == letters.Limit
+	for row := range first.Each {
+		counts.First = newJobOf(row.Key(), row)
+	}
+	return counts, nil
+}
+
+func onlyOfNewJobs(heads []deadletter.Head) []deadletter.Head {
+	return slices.DeleteFunc(heads, func(h deadletter.Head) bool { return !deadletter.IsOfNewJob(h.Key) })
+}
+
+func newJobOf(key string, r schema.NewJobRow) inspect.NewJob {
+	return inspect.NewJob{
+		Key: key, Scope: r.Scope(), Kind: r.Kind, ID: r.ID, UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey,
+		Cause: countersign.Subject(r.Cause), InsertedAt: r.InsertedAt,
+	}
+}
+
+var errNewJobsCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
+
+// ListNewJobs implements [inspect.NewJobs]. Its cursor is the last key.
+func ListNewJobs(ctx context.Context, db driver.Reader, req inspect.ListNewJobs) (rows []inspect.NewJob, next string, err error) {
+	if req.Refused {
+		return listRefusedRows(ctx, db, req)
+	}
+	after := schema.BeforeNewJobs()
+	if req.After != "" {
+		number, isKey := schema.NumberOfNewJob(req.After)
+		if !isKey {
+			return nil, "", errNewJobsCursor
+		}
+		after.Number = number
+	}
+	found := table.Find(newJobsAfter, after)
+	found.Limit = req.Limit
+	if err := db.Read(ctx, &found.Read); err != nil {
+		return nil, "", err
+	}
+	for row := range found.Each {
+		rows = append(rows, newJobOf(row.Key(), row))
+	}
+	if len(rows) == req.Limit {
+		next = rows[len(rows)-1].Key
+	}
+	return rows, next, nil
+}
+
+func listRefusedRows(ctx context.Context, db driver.Reader, req inspect.ListNewJobs) (rows []inspect.NewJob, next string, err error) {
+	after := headOfKey(deadletter.NewJobsPrefix)
+	if req.After != "" {
+		if _, isKey := schema.NumberOfNewJob(req.After); !isKey {
+			return nil, "", errNewJobsCursor
+		}
+		after.Key = req.After
+		after.ID = strings.Repeat("f", schema.LetterIDBytes) // so that the one letter of this key is not found again
+	}
+	found := table.Find(lettersAfter, after)
+	found.Limit = req.Limit
+	if err := db.Read(ctx, &found.Read); err != nil {
+		return nil, "", err
+	}
+	heads := onlyOfNewJobs(found.Rows())
+	if len(heads) == req.Limit {
+		next = heads[len(heads)-1].Key
+	}
+	rows, err = readRefusedRows(ctx, db, heads)
+	return rows, next, err
+}
+
+// readRefusedRows returns the rows that some letters were made of. It reads only their envelopes: that of a row is one part, which
+// begins where the body ends. It leaves out a letter that was deleted meanwhile, or that Verify reports as damaged.
+func readRefusedRows(ctx context.Context, db driver.Reader, heads []deadletter.Head) (rows []inspect.NewJob, _ error) {
+	if len(heads) == 0 {
+		return nil, nil
+	}
+	envelopes := table.Find(partAt)
+	byKey := map[string]deadletter.Head{}
+	for _, h := range heads {
+		envelopes.Add(schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: h.BodySize})
+		byKey[h.Key] = h
+	}
+	if err := db.Read(ctx, &envelopes.Read); err != nil {
+		return nil, err
+	}
+	for part := range envelopes.Each {
+		if content, damage := decodeContent(nil, part.Bytes); damage == nil {
+			row := newJobOf(part.Key, schema.NewJobOfLetter(byKey[part.Key].Origin, content))
+			row.IsRefused = true
+			rows = append(rows, row)
+		}
+	}
+	return rows, nil
+}
+
+// ReadNewJobs implements [inspect.NewJobs].
+func ReadNewJobs(ctx context.Context, db driver.Reader, keys []string) (map[string]inspect.NewJob, error) {
+	pending, err := readPendingRows(ctx, db, newJobByNumber, keys)
+	if err != nil {
+		return nil, err
+	}
+	heads, err := readLettersOfKeys(ctx, db, keys)
+	if err != nil {
+		return nil, err
+	}
+	refused, err := readRefusedRows(ctx, db, onlyOfNewJobs(heads))
+	byKey := map[string]inspect.NewJob{}
+	for _, row := range pending {
+		byKey[row.Key()] = newJobOf(row.Key(), row)
+	}
+	for _, row := range refused {
+		byKey[row.Key] = row
+	}
+	return byKey, err
+}
+
+// readPendingRows ignores the keys of other records. It compares whole keys, because a letter from an import can have the number of
+// another row.
+func readPendingRows(ctx context.Context, db driver.Reader, q *table.Query[schema.NewJobRow], keys []string) ([]schema.NewJobRow, error) {
+	found := newLookUps(q, func(number int64) schema.NewJobRow { return schema.NewJobRow{Number: number} })
+	for _, key := range keys {
+		if number, isKey := schema.NumberOfNewJob(key); isKey {
+			found.add(number)
+		}
+	}
+	if len(found.isAsked) == 0 {
+		return nil, nil
+	}
+	if err := db.Read(ctx, &found.found.Read); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(found.found.Rows(), func(row schema.NewJobRow) bool { return !slices.Contains(keys, row.Key()) }), nil
+}
