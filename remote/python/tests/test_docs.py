@@ -27,7 +27,7 @@ def as_user(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("PYTHONPATH", raising=False)
     for name in ("PYTHONUNBUFFERED", "PIP_QUIET", "PIP_DISABLE_PIP_VERSION_CHECK"):
         monkeypatch.setenv(name, "1")
-    monkeypatch.setenv("PIP_NO_COMPILE", "0")  # turns it on: pip stores the value in its option "compile"
+    monkeypatch.setenv("PIP_COMPILE", "0")
 
 
 @pytest.mark.usefixtures("as_user")

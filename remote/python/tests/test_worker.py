@@ -3,14 +3,16 @@
 import asyncio
 import functools
 import queue
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
-from support import HANG, TENANT_TOKEN, TOKEN, WORK_TOKEN, Proxy, Server, eventually, working
+from support import HANG, TENANT_TOKEN, TOKEN, WORK_TOKEN, Proxy, Server, eventually, serve, working
 
 import countersign
 from countersign import Job, Worker
@@ -175,6 +177,24 @@ def test_a_handler_that_blocks_the_event_loop_keeps_its_lease(server: Server, ki
         assert server.ended(kind, "a").state == "completed"
 
 
+def test_handlers_that_compute_make_the_worker_share_the_gil_more_often(server: Server, worker: Worker, kind: str) -> None:
+    usual = sys.getswitchinterval()
+
+    @worker.job(kind)
+    def compute(job: Job) -> None:
+        while sys.getswitchinterval() > usual and not job.stopped:
+            pass
+
+    ids = [server.client.record(kind, 1).idempotency_id for _ in range(8)]
+    sys.setswitchinterval(0.05)  # so that a few handlers are like many
+    try:
+        with working(worker):
+            assert {server.ended(kind, id).state for id in ids} == {"completed"}
+        assert sys.getswitchinterval() < usual
+    finally:
+        sys.setswitchinterval(usual)
+
+
 def test_a_timeout_fails_the_attempt(server: Server, worker: Worker, kind: str) -> None:
     worker.job(kind + "plain", attempts=1, timeout=0.05)(lambda job: job.stopped.wait())
     worker.job(kind + "async", attempts=1, timeout=0.05)(lambda _: asyncio.Event().wait())
@@ -182,6 +202,20 @@ def test_a_timeout_fails_the_attempt(server: Server, worker: Worker, kind: str) 
         for name in (kind + "plain", kind + "async"):
             server.client.record(name, 1, id="a")
             assert "timeout" in server.ended(name, "a").last_error
+
+
+def test_a_stop_is_not_lost_in_the_handlers_own_cancellation(server: Server, worker: Worker, kind: str) -> None:
+    @worker.job(kind, attempts=1, timeout=0.2)
+    async def handle(_: Job) -> None:
+        async with asyncio.timeout(0):
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.Event().wait()  # a cleanup that hangs
+
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert "timeout" in server.ended(kind, "a").last_error
 
 
 def test_a_cancellation_stops_the_handler_and_frees_the_order_key(server: Server, worker: Worker, kind: str) -> None:
@@ -305,6 +339,20 @@ def test_a_refusal_ends_the_run(server: Server, kind: str, token: str, message: 
     worker.job(kind)(print)
     with pytest.raises(countersign.RefusedError, match=message):
         worker.run()
+
+
+def test_a_token_that_has_worked_can_be_refused_for_a_while(tmp_path: Path, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    with serve(tmp_path, str(tmp_path / "shop.db")) as server:
+        tokens = tmp_path / "tokens.json"
+        usual = tokens.read_text()
+        worker = Worker(server.url, token=TENANT_TOKEN, lease=2)
+        worker.job(kind)(lambda _: None)
+        with working(worker):
+            server.ended(kind, server.client.record(kind, 1).idempotency_id)
+            tokens.write_text(usual.replace(TENANT_TOKEN, "0123456789abcdef-new"))
+            eventually(lambda: "could not claim jobs" in caplog.text)
+            tokens.write_text(usual)
+            assert server.ended(kind, server.client.record(kind, 1).idempotency_id).state == "completed"
 
 
 def test_a_worker_can_do_without_the_right_to_define(server: Server, kind: str) -> None:

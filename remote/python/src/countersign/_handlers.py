@@ -148,9 +148,10 @@ class Call:
     async def _await(self, result: Awaitable[object]) -> None:
         try:
             async with _django.async_request():
+                if inspect.iscoroutine(result) and self._stopped.is_set():
+                    result.close()
+                    raise Interrupted
                 self._is_awaiting = True
-                if threading.Event.is_set(self._stopped):  # `stop` has found nothing to cancel
-                    self._cancel()
                 try:
                     await result
                 finally:
@@ -161,7 +162,7 @@ class Call:
             self._end(None)
 
     def _cancel(self) -> None:
-        if self._task and self._is_awaiting and not self._task.cancelling():
+        if self._task and self._is_awaiting:
             self._stopped.is_seen = True
             self._task.cancel()
 

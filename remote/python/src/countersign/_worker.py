@@ -5,6 +5,7 @@ import atexit
 import contextlib
 import contextvars
 import inspect
+import itertools
 import os
 import signal
 import threading
@@ -176,13 +177,15 @@ class Worker:
     @contextlib.contextmanager
     def _stop_at(self, *numbers: signal.Signals) -> Iterator[None]:
         pid = os.getpid()
+        signals = itertools.count()
 
         def stop_all(number: int, _frame: object) -> None:
             if os.getpid() != pid:  # a handler has forked, and multiprocessing ends its processes with SIGTERM
                 signal.signal(number, signal.SIG_DFL)
                 signal.raise_signal(number)
+            is_first = next(signals) == 0
             for plan in list(_running):
-                plan.stop(0 if plan.is_stopping() else plan.stop_timeout)
+                plan.stop(plan.stop_timeout if is_first else 0)
 
         _running.append(self._plan)
         is_main = threading.current_thread() is threading.main_thread()
