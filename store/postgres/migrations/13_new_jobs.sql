@@ -92,20 +92,24 @@ BEGIN
   ELSIF length(structure) > 1024 AND jsonb_path_exists(document, 'strict $.**{512} ? (@.type() == "array" || @.type() == "object")') THEN
     broken := 'payload_has_at_most_512_levels';
     reason := 'its payload is nested too deeply';
+  ELSIF length(structure) > 200000 AND jsonb_array_length(jsonb_path_query_array(document, 'strict $.**.type()')) > 200000 THEN
+    broken := 'payload_has_at_most_200000_values';
+    reason := 'its payload has too many values for a schema to be applied';
   ELSIF structure ~ '[0-9.]{16}|[0-9][eE]' AND EXISTS (
     SELECT FROM regexp_matches(structure, '-?[0-9][0-9.eE+-]*', 'g') AS found (tokens), CAST(tokens[1] AS numeric) AS value
     WHERE CASE
       WHEN value = 0 OR tokens[1] !~ '[.eE]' AND value BETWEEN -9223372036854775808 AND 18446744073709551615 THEN false
       WHEN abs(value) NOT BETWEEN 5e-324 AND 1.7976931348623157e308 THEN true
-      -- A float becomes a text with its shortest digits, and a numeric with 15. Only the second is 1e23 again.
-      ELSE value NOT IN (value::float8::text::numeric, value::float8::numeric)
+      WHEN value = tokens[1]::float8::text::numeric THEN false
+      -- Other languages print a float with fewer digits than Postgres if those are halfway to the next float, as in 1e23.
+      ELSE length(btrim(replace(value::text, '.', ''), '-0')) >= length(btrim(replace(tokens[1]::float8::text::numeric::text, '.', ''), '-0'))
     END
   ) THEN
     broken := 'payload_has_exact_numbers';
     reason := 'its payload has a number that a 64-bit float would change: round it, or write it as a string';
   -- Each member has one colon outside of strings, and jsonb keeps one member of each name.
-  ELSIF length(structure) - length(replace(structure, ':', '')) <>
-    (SELECT length(kept) - length(replace(kept, ':', '')) FROM regexp_replace(document::text, json_string, '', 'g') AS kept) THEN
+  ELSIF structure LIKE '%:%:%' AND length(structure) - length(replace(structure, ':', '')) <>
+    jsonb_array_length(jsonb_path_query_array(document, 'strict $.** ? (@.type() == "object").*.type()')) THEN
     broken := 'payload_has_unique_names';
     reason := 'an object in its payload has a name twice';
   END IF;
@@ -121,6 +125,12 @@ END $$;
 CREATE TRIGGER prepare_new_job BEFORE INSERT OR UPDATE ON {s}.new_jobs FOR EACH ROW EXECUTE FUNCTION {s}.prepare_new_job();
 -- Also in a session that has turned triggers off, as bulk loads do.
 ALTER TABLE {s}.new_jobs ENABLE ALWAYS TRIGGER prepare_new_job;
+
+-- This has no effect until somebody enables row-level security to restrict the roles that insert. Without it, that would hide all
+-- rows from workers and operators, in silence.
+CREATE POLICY store ON {s}.new_jobs
+  USING ((SELECT pg_catalog.has_table_privilege('{s}.occurrences'::pg_catalog.regclass, 'SELECT')))
+  WITH CHECK ((SELECT pg_catalog.has_table_privilege('{s}.occurrences'::pg_catalog.regclass, 'INSERT')));
 
 -- The new table gets the privileges of occurrences, because the application may have another role than the migration.
 DO $$

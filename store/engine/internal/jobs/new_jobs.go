@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonschema"
+	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -31,7 +33,7 @@ const (
 
 var (
 	firstNewJobs = table.With(schema.NewJobsAfter, table.MaxBytes(newJobBytesAtOnce))
-	lockNewJob   = table.NewQuery(schema.NewJobTable, "number", "", table.Show("number"), table.Locked)
+	lockNewJob   = table.NewQuery(schema.NewJobTable, "number", "", table.Show("number inserted_at"), table.Locked)
 )
 
 // A KeepLetter stores a whole dead letter in a transaction.
@@ -128,6 +130,7 @@ var errMalformedRow = errors.New("the row is malformed")
 func (q *Queues) requestOf(ctx context.Context, row schema.NewJobRow) (*queueRequest, error) {
 	scope := row.Scope()
 	record := row.Record()
+	record.Payload = jsonvalue.ShortenFloats(record.Payload) // the database may have printed them itself
 	if row.ID == "" {
 		record.IdempotencyID = rand.Text()
 	}
@@ -164,7 +167,8 @@ func (q *Queues) compiledOrNew(ctx context.Context, eventStore, id string) (map[
 	return q.reloadTriggers(ctx, eventStore, []string{id})
 }
 
-// lockNewJobs returns those whose rows are still there. The others were taken or erased meanwhile.
+// lockNewJobs returns those whose rows are still there. The others were taken or erased meanwhile. It also compares their times,
+// because a number comes again after TRUNCATE with RESTART IDENTITY, or if a program sets it.
 func lockNewJobs(ctx context.Context, tx driver.Tx, all []newJob) ([]newJob, error) {
 	found := table.Find(lockNewJob)
 	for _, j := range all {
@@ -173,11 +177,14 @@ func lockNewJobs(ctx context.Context, tx driver.Tx, all []newJob) ([]newJob, err
 	if err := tx.Read(ctx, &found.Read); err != nil {
 		return nil, err
 	}
-	exists := map[int64]bool{}
+	insertedAt := map[int64]time.Time{}
 	for row := range found.Each {
-		exists[row.Number] = true
+		insertedAt[row.Number] = row.InsertedAt
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(j newJob) bool { return !exists[j.row.Number] }), nil
+	return slices.DeleteFunc(slices.Clone(all), func(j newJob) bool {
+		at, exists := insertedAt[j.row.Number]
+		return !exists || !at.Equal(j.row.InsertedAt)
+	}), nil
 }
 
 // replaceRows deletes locked rows, and writes a job or a dead letter for each. It returns the letters.

@@ -18,13 +18,24 @@ CREATE TABLE {p}new_jobs (
   tracestate  ANY,
   number      INTEGER PRIMARY KEY AUTOINCREMENT, -- the order of the rows. The store sets it
   inserted_at INTEGER, -- the store sets it. Unix time in µs
-  due_at      INTEGER -- the store sets it from run_at or delay. Unix time in µs
+  due_at      INTEGER, -- the store sets it from run_at or delay. Unix time in µs
+  CONSTRAINT inserted_at_is_set_by_the_store CHECK (inserted_at IS NULL OR (
+    typeof(kind) = 'text' AND typeof(payload) = 'text' AND typeof(coalesce(priority, 0)) = 'integer'
+    AND typeof(coalesce(id, '')) = 'text' AND typeof(coalesce(cause, '')) = 'text'
+    AND typeof(coalesce(order_key, '')) = 'text' AND typeof(coalesce(unique_key, '')) = 'text' AND typeof(coalesce(limit_key, '')) = 'text'
+    AND typeof(coalesce(tenant, '')) = 'text' AND typeof(coalesce(event_store, '')) = 'text'
+    AND typeof(coalesce(traceparent, '')) = 'text' AND typeof(coalesce(tracestate, '')) = 'text'
+  ))
 ) STRICT;
 
 -- The checks are no constraints, because the caller's OR IGNORE would skip such a row in silence, also in a trigger of the caller's.
--- A row that has inserted_at is a copy of one that was checked, as from an import.
+-- A row that has inserted_at is a copy of one that was checked, as from an import. The constraint above makes sure that the store can
+-- read it, because it would otherwise hold up all rows.
 --
--- x = CAST(x AS NUMERIC) holds for a number, and for a text that is one. GLOB reads bytes that are not UTF-8 as U+FFFD, and instr doesn't.
+-- x = CAST(x AS NUMERIC) holds for a number, and for a text that is one.
+--
+-- SQLite has no test for UTF-8. But GLOB reads a stray byte as one of U+0080 to U+00BF, and half a surrogate pair or a lone first byte
+-- as U+FFFD, as it does U+FFFE and U+FFFF. So the tests replace the proper forms of those characters, and look for any that are left.
 CREATE TRIGGER {p}new_jobs_check BEFORE INSERT ON {p}new_jobs WHEN NEW.inserted_at IS NULL
 BEGIN
   SELECT CASE
@@ -73,29 +84,37 @@ BEGIN
   WHERE CASE typeof(name)
     WHEN 'blob' THEN 1
     WHEN 'real' THEN name <> round(name) OR abs(name) > 9007199254740991
-    WHEN 'text' THEN instr(CAST(name AS BLOB), x'00') OR name GLOB '*' || char(65533) || '*' AND NOT instr(name, char(65533))
+    WHEN 'text' THEN instr(CAST(name AS BLOB), x'00')
+      OR replace(replace(replace(replace(name, char(65533), '.'), char(65534), '.'), char(65535), '.'), x'c2', x'c3')
+        GLOB '*[' || char(128, 45, 191, 65533) || ']*'
   END;
 
   -- A blob is the bytes of a JSON text, or else JSONB, which only a newer SQLite makes and reads.
   SELECT CASE
-    WHEN document IS NULL OR NOT json_valid(document) OR instr(CAST(document AS BLOB), x'00')
-      THEN RAISE(ABORT, 'new_jobs refuses the row, payload_is_json: its payload must be one JSON value')
     WHEN length(CAST(document AS BLOB)) > 1048576
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_at_most_1_mib: it is too large')
+    WHEN document IS NULL OR NOT json_valid(document) OR instr(CAST(document AS BLOB), x'00')
+      THEN RAISE(ABORT, 'new_jobs refuses the row, payload_is_json: its payload must be one JSON value, of at most 512 levels')
+    -- The paths of json_tree would take quadratic time. So this adds the levels that 512 lack to the parser's limit, which is 1000,
+    -- or 2000 before SQLite 3.42.
+    WHEN length(document) > 1024 AND (
+      SELECT json_valid(replace(levels, '0', '[') || '1' || replace(levels, '0', ']'))
+        AND NOT json_valid(replace(levels, '0', '[') || document || replace(levels, '0', ']'))
+      FROM (SELECT printf('%0*d', iif(json_valid(printf('%.2000c%.2000c', '[', ']')), 2000, 1000) - 512, 0) AS levels)
+    )
+      THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_at_most_512_levels: its payload is nested too deeply')
+    WHEN length(document) > 400000 AND (SELECT count(*) FROM json_tree(document)) > 200000
+      THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_at_most_200000_values: its payload has too many values for a schema to be applied')
     WHEN EXISTS (
-      SELECT 1 FROM (SELECT coalesce(key, '') || coalesce(atom, '') AS texts FROM json_tree(document))
-      WHERE texts GLOB '*' || char(65533) || '*' AND NOT instr(texts, char(65533))
+      SELECT 1 FROM (SELECT coalesce(key, '') || ' ' || coalesce(atom, '') AS texts FROM json_tree(replace(document, '\u0000', '\ue000')))
+      WHERE replace(replace(replace(replace(texts, char(65533), '.'), char(65534), '.'), char(65535), '.'), x'c2', x'c3')
+        GLOB '*[' || char(128, 45, 191, 65533) || ']*'
     )
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_is_unicode: its payload has half a surrogate pair, or is not UTF-8')
     WHEN EXISTS (
       SELECT 1 FROM json_tree(replace(document, '\u0000', '\ue000')) WHERE typeof(key) = 'text' GROUP BY parent, key HAVING count(*) > 1
     )
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_unique_names: an object in its payload has a name twice')
-    WHEN length(document) > 1024 AND EXISTS (
-      SELECT 1 FROM json_tree(document)
-      WHERE type IN ('array', 'object') AND length(fullkey) - length(replace(replace(fullkey, '.', ''), '[', '')) >= 512
-    )
-      THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_at_most_512_levels: its payload is nested too deeply')
     -- SQLite shows numbers only after rounding them. So this splits the text at its quotes, and every other piece at its punctuation.
     WHEN (document GLOB '*' || replace(hex(zeroblob(9)), '0', '[0-9.]') || '*' OR document GLOB '*[0-9][eE]*') AND EXISTS (
       SELECT 1
@@ -105,7 +124,8 @@ BEGIN
         WHEN token.atom NOT GLOB '*[.eE]*' AND typeof(json_extract(token.atom, '$')) = 'integer' THEN 0
         WHEN token.atom NOT GLOB '*[.eE-]*' AND (length(token.atom), token.atom) <= (20, '18446744073709551615') THEN 0
         ELSE abs(CAST(token.atom AS REAL)) = 9e999
-          OR length(trim(replace(substr(token.atom, 1, instr(lower(token.atom) || 'e', 'e') - 1), '.', ''), '-0')) > 17
+          OR length(trim(replace(substr(token.atom, 1, instr(lower(token.atom) || 'e', 'e') - 1), '.', ''), '-0'))
+            > iif(CAST(token.atom AS REAL) = 0, 0, 17)
       END
     )
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_exact_numbers: its payload has a number that a 64-bit float would change: round it, or write it as a string')
