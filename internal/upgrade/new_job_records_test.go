@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -16,17 +17,12 @@ import (
 // newJob leaves a row in new_jobs that no worker has taken. It goes through the driver, because MongoDB has no SQL.
 func (f *filling) newJob() {
 	now := f.clock.Now()
-	values := map[string]any{
+	insert := backendtest.InsertNewJobs(now, backendtest.NewJobRow{
 		"number": int64(-1), "kind": "invoice", "payload": `{"order": 7}`, "id": "order-7", "priority": int64(3),
 		"order_key": "ann", "unique_key": "order-7", "limit_key": "printer", "tenant": "eu", "event_store": "with rows",
 		"cause": string(countersign.CauseOf(f.ctx)), "traceparent": tracing{}.Trace(f.ctx), "tracestate": "shop=1",
-		"inserted_at": now.UnixMicro(), "due_at": now.Add(time.Hour).UnixMicro(),
-	}
-	table := tableOf("new_jobs")
-	insert := driver.Write{Change: &driver.Change{Kind: driver.Insert, Table: table}, Rows: driver.Rows{Width: len(table.Columns)}}
-	for _, c := range table.Columns {
-		insert.Values = append(insert.Values, values[c.Name])
-	}
+		"due_at": now.Add(time.Hour).UnixMicro(),
+	})
 	err := engine.DriverOf(processes.EngineOf(f.db)).Transact(f.ctx, func(ctx context.Context, tx driver.Tx) error {
 		return tx.Write(ctx, insert)
 	})

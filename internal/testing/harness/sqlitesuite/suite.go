@@ -31,6 +31,10 @@ const patience = time.Minute
 func Run(t *testing.T, d Driver) {
 	RunTransactions(t, d)
 	t.Run("values come back unchanged", d.readValues)
+	t.Run("new_jobs", func(t *testing.T) {
+		db := d.migrated(t)
+		backendtest.NewJobs{Store: newStore(t, db, patience), SQL: db, Name: sqlitedb.DefaultPrefix + "new_jobs"}.Run(t)
+	})
 	t.Run("storetest", func(t *testing.T) {
 		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
 			storetest.RunGroups(t, d.harness(), "transactions", "once", "rows")

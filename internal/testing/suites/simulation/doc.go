@@ -14,6 +14,9 @@
 //
 // Another one in 32 erases a tenant whose jobs, flows and outbox messages keep causing others, beside a neighbour who must lose nothing.
 //
+// A third one in 32 has programs that commit rows to new_jobs late, and several workers that take them. Each committed row must
+// become exactly one job or dead letter, and the jobs of a transaction must run in its order.
+//
 // A seed decides what happens, and time is virtual. So a seed that fails can be run again:
 //
 //	make simulate SEEDS=100000

@@ -159,6 +159,9 @@ func (n *network) Read(ctx context.Context, reads ...*driver.Read) error {
 		if n.world.fault == overlooksMessages && n.isSpared && r.Table.Name == "outbox" {
 			r.Found.Values = nil
 		}
+		if r.Table.Name == "new_jobs" {
+			narrowNewJobs(r, n.world.fault)
+		}
 	}
 	return err
 }
@@ -239,7 +242,7 @@ func (w *world) checkCommit() {
 	switch {
 	case w.hasLimits():
 		w.checkLimits()
-	case !w.hasTenants():
+	case w.historyOfItsOwn() == nil:
 		w.checkJobs()
 		w.checkTypedJobs()
 	}
@@ -264,7 +267,7 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 }
 
 // lostTables are the tables that a fault does not write.
-var lostTables = map[fault]string{losesEffects: "outbox", forgetsJobs: "occurrence_ids", forgetsKeys: "unique_keys"}
+var lostTables = map[fault]string{losesEffects: "outbox", forgetsJobs: "occurrence_ids", forgetsKeys: "unique_keys", keepsNewJobs: "new_jobs"}
 
 func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 	err := t.Tx.Read(ctx, reads...)

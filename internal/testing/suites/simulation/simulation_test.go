@@ -33,6 +33,7 @@ var (
 
 	onlyLimits  = flag.Bool("limits", false, "leave out the seeds without named limits")
 	onlyTenants = flag.Bool("tenants", false, "leave out the seeds without the erasure of a tenant")
+	onlyNewJobs = flag.Bool("new-jobs", false, "leave out the seeds without rows in new_jobs")
 )
 
 // A fault is planted in the engine or the database, to see that the simulation finds it.
@@ -63,12 +64,14 @@ const (
 	forgetsWorkers     fault = "the row of a worker is not found"
 	forgetsPlaces      fault = "the keys of named limits are not found"
 	overlooksMessages  fault = "the erasure of a tenant does not find the outbox"
+	keepsNewJobs       fault = "the rows of new jobs are not deleted"
+	reordersNewJobs    fault = "the rows of new jobs are taken backwards"
 )
 
 var faults = []fault{
 	unknownIsRetryable, unknownIsSuccess, repeatsUnknown, believesGuesses, overwrites, forgetsRecords, forgetsReceipts, losesEffects, losesMoves,
 	ignoresFence, ignoresEpoch, usesOwnClock, losesLeaseCount, forgetsJobs, forgetsKeys, forgetsTokens, losesSteps, forgetsCalls, reordersMessages,
-	forgetsStreams, forgetsWorkers, forgetsPlaces, overlooksMessages,
+	forgetsStreams, forgetsWorkers, forgetsPlaces, overlooksMessages, keepsNewJobs, reordersNewJobs,
 }
 
 const (
@@ -105,7 +108,7 @@ func TestSimulation(t *testing.T) {
 			t.Run("", func(t *testing.T) {
 				t.Parallel()
 				for n := *after + first + 1; n <= *after+*seeds && !t.Failed(); n += uint64(runtime.GOMAXPROCS(0)) {
-					if *onlyLimits && !isSeedOfLimits(n) || *onlyTenants && !isSeedOfTenants(n) {
+					if *onlyLimits && !isSeedOfLimits(n) || *onlyTenants && !isSeedOfTenants(n) || *onlyNewJobs && !isSeedOfNewJobs(n) {
 						continue
 					}
 					wrong, made := simulate(t, n, none, nil)
@@ -136,9 +139,10 @@ func TestPlantedFaultsAreFound(t *testing.T) {
 	}
 }
 
-// mostSteps is how many steps a history can have. It needs some hundreds, or with a service, jumps of the clock, limits or tenants some thousands.
+// mostSteps is how many steps a history can have. It needs some hundreds, or with a service, jumps of the clock, limits, tenants or new jobs
+// some thousands.
 func (w *world) mostSteps() int64 {
-	if w.serves() || w.hasJumps() || w.hasLimits() || w.hasTenants() {
+	if w.serves() || w.hasJumps() || w.historyOfItsOwn() != nil {
 		return 20_000
 	}
 	return 5_000
@@ -194,11 +198,7 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 		}
 		w.time.offset.Store((int64(seed%3) - 1) * int64(10*time.Minute)) // behind the processes, the same, or ahead
 		w.db = memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: w.clock()})
-		if w.hasLimits() || w.hasTenants() {
-			run := w.runLimits
-			if w.hasTenants() {
-				run = w.runTenants
-			}
+		if run := w.historyOfItsOwn(); run != nil {
 			run(t.Context())
 			w.showExport(t.Context())
 			wrong, steps = w.wrong, w.steps.Load()
@@ -242,6 +242,19 @@ func simulate(t *testing.T, seed uint64, f fault, show func(string)) (wrong stri
 		w.showExport(t.Context())
 	})
 	return wrong, steps
+}
+
+// historyOfItsOwn returns what runs in place of the usual processes, or nil.
+func (w *world) historyOfItsOwn() func(context.Context) {
+	switch {
+	case w.hasLimits():
+		return w.runLimits
+	case w.hasTenants():
+		return w.runTenants
+	case w.hasNewJobs():
+		return w.runNewJobs
+	}
+	return nil
 }
 
 // runProcesses starts each process again after its death, until giveUp is called.
