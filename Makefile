@@ -43,8 +43,6 @@ $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
 # The linter needs more memory than that limit.
 lint linter: export GOGC ?= 300
-# Its findings name the files of the clone that it has seen first. In another clone it could not apply their nolint comments.
-lint: export GOLANGCI_LINT_CACHE := $(CURDIR)/.cache/lint
 
 .DEFAULT_GOAL := help
 
@@ -324,16 +322,28 @@ generate: ## write the Go code for the .proto file of remote
 tidy: ## tidy go.mod and go.sum
 	@for module in $(MODULES); do (cd $$module && $(GO) mod tidy) || exit 1; done
 
-# The linter analyses all that a package imports, and has a cache for each go.mod that it starts beside.
-# So it always starts here, and reaches each module through a workspace that has only that module.
 .PHONY: lint
 lint: linter compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l $(GOFILES))" || { gofmt -l $(GOFILES); echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
-	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; failed=; \
+	@mkdir -p '$(LINTING)' && $(if $(FLOCK),$(FLOCK) '$(LINTING)/lock') $(MAKE) --no-print-directory lint-modules
+
+# The linter analyses all that a package imports, which takes minutes, so clones share its cache. Its findings
+# there name files, from which it reads the nolint comments. So clones take turns to copy their source to one place.
+FLOCK   := $(shell command -v flock)
+LINTING := $(if $(FLOCK),$(dir $(BIN))lint,$(CURDIR)/.cache/lint)
+
+# The linter has a cache for each go.mod that it starts beside. So it always starts in the top folder,
+# and reaches each module through a workspace that has only that module.
+.PHONY: lint-modules
+lint-modules: export GOLANGCI_LINT_CACHE := $(LINTING)/cache
+lint-modules:
+	@rm -rf '$(LINTING)/source' && mkdir -p '$(LINTING)/source'
+	@tar -cf - --exclude .git --exclude .cache --exclude node_modules . | tar -xf - -C '$(LINTING)/source'
+	@cd '$(LINTING)/source' || exit 1; folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; failed=; \
 	for module in $(MODULES); do \
 		echo "lint $$module"; \
-		rm -f $$folder/go.work && GOWORK=$$folder/go.work $(GO) work init $(CURDIR)/$$module && \
+		rm -f $$folder/go.work && GOWORK=$$folder/go.work $(GO) work init "$$PWD/$$module" && \
 		GOWORK=$$folder/go.work $(BIN)/golangci-lint-$(GOLANGCI) run $$module... && \
 		$(GO) -C $$module mod tidy -diff || failed="$$failed $$module"; \
 	done; \
