@@ -1,4 +1,4 @@
-//go:build cgo
+//go:build cgo && !race
 
 package csgorm_test
 
@@ -7,4 +7,5 @@ import (
 	"gorm.io/driver/sqlite"
 )
 
+// A build with the race detector leaves this driver out, because compiling its C code again takes minutes.
 func init() { setups["mattn"] = setup{kind: acceptance.SQLite, dialect: sqlite.Open} }

@@ -21,21 +21,25 @@ var withoutRace = map[string]string{
 	"internal/testing/cost": allTests,
 
 	// These have no concurrent code.
-	"ack/rules":               allTests,
-	"conformance":             allTests,
-	"durable/rules":           allTests,
-	"eventlog/rules":          allTests,
-	"receipt/rules":           allTests,
-	"internal/cron":           allTests,
-	"internal/testing/compat": allTests,
-	"internal/testing/repo":   allTests,
+	"ack/rules":                          allTests,
+	"conformance":                        allTests,
+	"durable/rules":                      allTests,
+	"eventlog/rules":                     allTests,
+	"receipt/rules":                      allTests,
+	"internal/cron":                      allTests,
+	"internal/testing/compat":            allTests,
+	"internal/testing/compat/wireformat": allTests,
+	"internal/testing/repo":              allTests,
 
 	// These make one request after another on many rows. Smaller tests of the same code have the detector.
-	"cmd/countersign": "^Test(EraseByIDSaysWhatRemainsUntilNoTableHasTheData|WhatIsFoundAndErasedIsGone)$",
+	"cmd/countersign": "^Test(Erase|WhatIsFound|OperatorsType|Status|Cancel|Scan|OutboxMessage|UnfinishedJob|JSON|DryRuns|ActionsOnAll|HalfApplied|Import)",
+	"countersigntest": "^Test(FlowThatContinuesForEver|FlowThatNeedsAPerson|RunFlowsForAllows)",
 	"flow":            "^Test(FlowAtItsLimit|TimeoutFiresIfTheLimit|FlowHasALimitOfEntries|LargeRound|ContinueBehindSince|FirstRoundOfSmall|BacklogOfSignals|CheckFindsEachOfSeveral)",
+	"ops":             "^Test(SignalsThatCannotBeSent|ErasureFindsTheRest|JobsOfAllTenants|StatusWarnsOfALargeRound|OldestJobIsFound|OneErasureTakesAll|OldStepsAreFound|StoryOfManyRounds)",
 	"ops/command":     "^TestListOfARareError",
-	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
-	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves)",
+	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|EveryRouteChecks|EveryLinkLeads|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
+	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|VerifyFindsDamage|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves)",
+	"store/memory":    "^TestConformance$/^(results|values)$",
 
 	// These spend their time in other processes, or have tests only for other make targets.
 	"bench":                               allTests,
@@ -58,12 +62,17 @@ var withoutRace = map[string]string{
 	"observe/checks":                      allTests,
 	"observe/checks/traces":               allTests,
 	"once":                                "^TestKilled",
-	"relay":                               "^TestKilled",
 	"remote/internal/chaos":               allTests,
 
 	// The first spends its time in other processes, the next two in many hours of idle polls, and the others in thousands of jobs
 	// that only the worker's pace decides on. The other tests of gathering run with the detector.
 	"occurrence": "^Test(Killed|JobHasItsOwnTimeoutAndBackoff|FunctionThatCannotBeginCostsNoAttempt|PausesDoNotSlow|BusyWorkerAllowsFor)",
+
+	// The first spends its time in other processes, and the others in many hours of polls.
+	"relay": "^Test(Killed|TroubledKindsDelayNoOthers|BrokerCanBeAwayForADay)",
+
+	// A build with the detector lacks this driver. The same tests have the detector with two other drivers.
+	"integrations/gorm": "./^mattn",
 
 	// The detector finds a race in watermill-nats 2.1.3: its subscriber closes a channel without waiting
 	// for the goroutines that send on it. TestSource runs the same cases with the detector.
@@ -74,6 +83,7 @@ var withoutRace = map[string]string{
 	"internal/testing/suites/differential":           "^Test(StoresHoldTheSame$|MongoErasesManyRecords|BadExportsAreCheap|ErasureTakesAllOf|NumbersAgree|ReasonsAgree)",
 	"internal/testing/suites/simulation":             "^Test(Simulation|SeedIsReproduced|PlantedFaultsAreFound|MissingGuardsAreFound|MissingRulesAreFound)$",
 	"internal/testing/suites/simulation/flows":       "^Test(Simulation|SeedIsReproduced|MissingRulesAreFound)$",
+	"internal/testing/suites/wrongclock":             allTests,
 	"internal/testing/suites/sqlitedrivers/beside":   allTests,
 	"internal/testing/suites/sqlitedrivers/glebarez": allTests,
 	"internal/testing/suites/sqlitedrivers/mattn":    allTests,
