@@ -106,13 +106,13 @@ func moduleOf(tree, name string) string {
 	return moduleOf(tree, folder)
 }
 
-// copyFiles copies the chosen files of a tree, and returns their names. It leaves out hidden folders.
+// copyFiles copies the chosen files of a tree, and returns their names. It leaves out hidden folders and npm's packages.
 func copyFiles(t *testing.T, to, from string, isChosen func(name string) bool) (names []string) {
 	require.NoError(t, fs.WalkDir(os.DirFS(from), ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && name != "." && strings.HasPrefix(entry.Name(), "."):
+		case entry.IsDir() && name != "." && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules"):
 			return fs.SkipDir
 		case entry.IsDir():
 			return os.MkdirAll(filepath.Join(to, name), 0o750)

@@ -17,6 +17,9 @@ import (
 
 const rootModule = "github.com/countersign/countersign"
 
+// unoptimised is a flag for the builds of HEAD's version of the library, which nothing else shares. It saves a third of their time.
+const unoptimised = "-gcflags='" + rootModule + "/...=-dwarf=false -N -l'"
+
 func TestModulesInstall(t *testing.T) {
 	root, err := release.Root(t.Context())
 	require.NoError(t, err)
@@ -54,10 +57,10 @@ func readmeCommands(t *testing.T, root, clone string) string {
 func checkInstallation(t *testing.T, user *machine, modules map[string][]string, commit string) {
 	shop := user.newModule(t)
 	require.NoError(t, os.CopyFS(shop, os.DirFS("testdata/shop")))
-	out := user.run(t, shop, "go get "+rootModule+"@latest && go mod tidy && go run .")
+	out := user.run(t, shop, "go get "+rootModule+"@latest && go mod tidy && go run "+unoptimised+" .")
 	require.Equal(t, "9 left\n9 left\ninvoice for a book\n", out)
 
-	user.run(t, shop, `GOBIN="$PWD" go install `+rootModule+"/cmd/countersign@latest")
+	user.run(t, shop, `GOBIN="$PWD" go install `+unoptimised+" "+rootModule+"/cmd/countersign@latest")
 	require.Contains(t, user.run(t, shop, "./countersign version"), commit)
 	require.Contains(t, user.run(t, shop, "./countersign find shop.db order-1"), "completed")
 
