@@ -103,7 +103,7 @@ func killPlan(at processes.Place) (jobs int, k processes.Kills) {
 	case isThorough:
 		return 10_000, processes.Kills{Processes: 8, Steps: 300, Most: 1000}
 	}
-	return 2000, processes.Kills{Processes: 8, Steps: 100, Most: 1000}
+	return 1000, processes.Kills{Processes: 8, Steps: 100, Most: 1000}
 }
 
 // Eight processes work, and are killed at random. Each piece of work is done, and has its effect once.

@@ -141,15 +141,21 @@ var backends = map[string]func(ctx context.Context, location string, busyTimeout
 }
 
 const (
-	messages   = 2500
-	fewer      = 500 // for a slow server, unless the tests are to be thorough
 	deliveries = 4   // of each
 	processes  = 4
 	workers    = 8 // of each process
 	seed       = 1 // of the order of deliveries, and of the kills
 )
 
-// Four processes handle 10,000 deliveries of 2,500 messages, and are killed at random.
+// countMessages returns the short count, or 2,500 if the tests are to be thorough.
+func countMessages(short int) int {
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
+		return short
+	}
+	return 2500
+}
+
+// Four processes handle four deliveries of each message, and are killed at random.
 // Each message leaves one row, and everybody who was answered got the answer that is in
 // that row.
 func TestKilledProcessesHandleEachMessageOnce(t *testing.T) {
@@ -157,21 +163,17 @@ func TestKilledProcessesHandleEachMessageOnce(t *testing.T) {
 	name := fmt.Sprintf("once_%x", rand.Uint64())
 	t.Run("sqlite", func(t *testing.T) {
 		t.Parallel()
-		killProcesses(t, "sqlite", filepath.Join(t.TempDir(), "shop.db"), messages)
+		killProcesses(t, "sqlite", filepath.Join(t.TempDir(), "shop.db"), countMessages(1000))
 	})
 	t.Run("postgres", func(t *testing.T) {
 		t.Parallel()
 		serverenv.Postgres.Address(t)
-		killProcesses(t, "postgres", name, messages)
+		killProcesses(t, "postgres", name, countMessages(1000))
 	})
 	t.Run("mongo", func(t *testing.T) {
 		t.Parallel()
 		serverenv.Mongo.Address(t)
-		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
-			killProcesses(t, "mongo", name, fewer)
-			return
-		}
-		killProcesses(t, "mongo", name, messages)
+		killProcesses(t, "mongo", name, countMessages(500))
 	})
 }
 

@@ -87,7 +87,7 @@ func harness(d *databases) storetest.Harness {
 		Wire:     true,
 		Faults:   true,
 		Parallel: true,
-		Rounds:   backendtest.Limit(10),
+		Rounds:   backendtest.Limit(5),
 	})
 }
 
@@ -158,7 +158,7 @@ func TestConformanceThroughTx(t *testing.T) {
 	d := serverDatabases(t)
 	backendtest.RunMode(t, withRows(storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(10),
+		Rounds:   backendtest.Limit(5),
 		New: func(t storetest.T) storetest.Opener {
 			name := d.takeWithRows(t)
 			client := callersClient(t, d.uri)

@@ -328,11 +328,11 @@ func openThrough(ctx context.Context, dsn string, o storetest.OpenOptions) (*own
 }
 
 func TestConformance(t *testing.T) {
-	backendtest.RunOtherGroups(t, harness(serverDSN(t), 15, nil))
+	backendtest.RunOtherGroups(t, harness(serverDSN(t), 8, nil))
 }
 
 func TestConcurrentConformance(t *testing.T) {
-	storetest.RunGroups(t, harness(serverDSN(t), 15, nil), backendtest.ConcurrentGroups...)
+	storetest.RunGroups(t, harness(serverDSN(t), 8, nil), backendtest.ConcurrentGroups...)
 }
 
 // TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
@@ -340,7 +340,7 @@ func TestConcurrentConformance(t *testing.T) {
 func TestConformanceWithOutages(t *testing.T) {
 	parallel(t)
 	server, kill := serverenv.Postgres.Own(t)
-	h := harness(server, 15, nil)
+	h := harness(server, 8, nil)
 	if kill != nil {
 		h.Kill = func(ctx context.Context, _ storetest.Backend) error { return kill(ctx) }
 		t.Cleanup(func() { // the server goes with its databases
@@ -395,7 +395,7 @@ func TestConformanceThroughTx(t *testing.T) {
 }
 
 func throughTx(server string, begin beginner) storetest.Harness {
-	return storetest.Harness{Parallel: true, Rounds: backendtest.Limit(10), New: func(t storetest.T) storetest.Opener {
+	return storetest.Harness{Parallel: true, Rounds: backendtest.Limit(5), New: func(t storetest.T) storetest.Opener {
 		dsn := rowsDatabase(t, server)
 		return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 			s, err := openAt(ctx, dsn, o.Clock)

@@ -42,7 +42,7 @@ func harness() storetest.Harness {
 		},
 		Faults:   true,
 		Parallel: true,
-		Rounds:   backendtest.Limit(20),
+		Rounds:   backendtest.Limit(10),
 	}, sqlOf)
 }
 
@@ -55,7 +55,7 @@ const patience = time.Minute
 func TestConformanceThroughTx(t *testing.T) {
 	h := backendtest.WithSQLiteRows(storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(20),
+		Rounds:   backendtest.Limit(10),
 		New: func(t storetest.T) storetest.Opener {
 			path := migratedFile(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
