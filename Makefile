@@ -70,6 +70,12 @@ race: test-tools ## run the tests of concurrent code under the race detector
 test-all: test-tools ## run the five stages above; a test that has the race detector runs only with it
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) $(MODULES)
 
+# This part of test-releases needs no server and has no time limits, so .ci/run gives it the processor time that other stages leave.
+.PHONY: test-install
+test-install: export GOGC ?= 1000
+test-install:
+	@$(GO) test -count 1 -timeout 60m ./internal/testing/release/install
+
 # With these two, .ci/run compiles while it downloads.
 .PHONY: compile install-servers
 compile:
