@@ -31,7 +31,7 @@ var withoutRace = map[string]string{
 	"internal/testing/compat/wireformat": allTests,
 	"internal/testing/repo":              allTests,
 
-	// These make one request after another on many rows. Smaller tests of the same code have the detector.
+	// These make one request after another, many of them or on many rows. Smaller tests of the same code have the detector.
 	"cmd/countersign": "^Test(Erase|WhatIsFound|OperatorsType|Status|Cancel|Scan|OutboxMessage|UnfinishedJob|JSON|DryRuns|ActionsOnAll|HalfApplied|Import)",
 	"countersigntest": "^Test(FlowThatContinuesForEver|FlowThatNeedsAPerson|RunFlowsForAllows)",
 	"flow":            "^Test(FlowAtItsLimit|TimeoutFiresIfTheLimit|FlowHasALimitOfEntries|LargeRound|ContinueBehindSince|FirstRoundOfSmall|BacklogOfSignals|CheckFindsEachOfSeveral)",
