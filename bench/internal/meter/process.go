@@ -61,6 +61,12 @@ func readProcess(pid int) (process, error) {
 	}, nil
 }
 
+// ProcessTime returns the processor time of a living process, without that of its children.
+func ProcessTime(pid int) (time.Duration, error) {
+	p, err := readProcess(pid)
+	return p.own, err
+}
+
 // ServerTime returns the processor time of a process and of its children, living or ended. It fails unless the process runs the
 // program, because a server in a container or on another machine reports an id that means something else here.
 func ServerTime(program string, pid int) (time.Duration, error) {

@@ -11,6 +11,7 @@ type part struct {
 	name    string
 	group   group
 	servers []string // flags of testservers; without any, it starts Postgres and MongoDB on the disk
+	install string   // a script that installs other programs which the part runs
 	runs    []run
 	tables  []table
 	// isAlwaysLong says that it has no tiny size. A smoke test runs it only if it is named.
@@ -29,8 +30,9 @@ var onRAMDisk = []string{"-tmpfs"}
 
 // allParts are in the order in which they run.
 var allParts = []part{
-	lifePart, messagesPart, oncePart, jobsPart, limitsPart, remotePart, flowsPart, roundsPart, replayPart, outboxPart, ownersPart, growthPart,
-	claimsPart, consolePart, schemasPart, telemetryPart, brokersPart, buildPart, failoverPart, countsPart, roundsSizePart, heapPart, shardsPart,
+	lifePart, messagesPart, oncePart, jobsPart, limitsPart, remotePart, languagesPart, flowsPart, roundsPart, replayPart, outboxPart,
+	ownersPart, growthPart, claimsPart, consolePart, schemasPart, telemetryPart, brokersPart, buildPart, failoverPart, countsPart,
+	roundsSizePart, heapPart, shardsPart,
 }
 
 // chooseParts returns the parts that are named, or whose group is. Without names, it returns all.

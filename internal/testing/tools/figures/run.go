@@ -53,6 +53,21 @@ func build(ctx context.Context, folder string, command ...string) error {
 	return nil
 }
 
+// installPrograms runs a part's script. That is no step of buildBinaries, so a machine that lacks Python can measure the other parts.
+func installPrograms(ctx context.Context, p part) error {
+	if p.install == "" {
+		return nil
+	}
+	fmt.Println("running", p.install)
+	cmd := exec.CommandContext(ctx, p.install)
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	if err := cmd.Run(); err != nil {
+		return fmt.Errorf("%s: %w", p.install, err)
+	}
+	return nil
+}
+
 // runWithServers lets testservers start new servers, and run this program again with -here. It shows the output, and keeps it in a file.
 func runWithServers(ctx context.Context, p part, outputFile string) error {
 	servers, err := binaryOf(serversFolder)
