@@ -38,7 +38,7 @@ export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
 TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python test-typescript \
-	$(foreach subject,clusters postgres brokers mysql,test-$(subject) test-$(subject)-short)
+	$(foreach subject,clusters postgres brokers mysql faults,test-$(subject) test-$(subject)-short)
 $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
 # The linter needs more memory than that limit.
@@ -216,6 +216,17 @@ test-typescript: typescript-build ## lint all JavaScript and TypeScript, and tes
 	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
 	@COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' $(SERVERS) -tmpfs -- npm --prefix $(TYPESCRIPT) test --silent
 
+# nginx must be installed too. Each of the many workers would compile Python's modules again if it could not keep them.
+NGINX ?= /usr/sbin/nginx
+FAULTS = env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX='$(CURDIR)/.cache/pycache' PYTHONPATH='$(CURDIR)/remote/python/src' \
+	$(GO) -C remote test -count 1 -timeout 60m -run '$(value RUN)' ./internal/faults -python '$(VENV)/bin/python' -nginx '$(NGINX)'
+
+.PHONY: test-faults test-faults-short
+test-faults: python-tools typescript-build ## drive the workers of all languages through each fault, on both versions of HTTP and on Postgres
+	@$(SERVERS) -tmpfs -- $(FAULTS) -form full
+test-faults-short: python-tools typescript-build ## do so through each kind of fault, on SQLite
+	@$(FAULTS) -form short
+
 .PHONY: console-picture
 console-picture: ## take the README's picture of the console again
 	@$(BROWSERTEST) -run '^TestPictureOfTheReadme$$' -picture '$(CURDIR)/docs/console.png'
@@ -237,6 +248,7 @@ thorough: ## run all tests at full size: every mode of every driver, 10000 rando
 	@$(MAKE) --no-print-directory test-postgres
 	@$(MAKE) --no-print-directory test-mysql
 	@$(MAKE) --no-print-directory test-brokers
+	@$(MAKE) --no-print-directory test-faults
 	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/suites/shards
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=20000x

@@ -63,6 +63,7 @@ var withoutRace = map[string]string{
 	"observe/checks/traces":               allTests,
 	"once":                                "^TestKilled",
 	"remote/internal/chaos":               allTests,
+	"remote/internal/faults":              allTests,
 
 	// The first spends its time in other processes, the next two in many hours of idle polls, and the others in thousands of jobs
 	// that only the worker's pace decides on. The other tests of gathering run with the detector.

@@ -1,0 +1,2 @@
+// Package cluster runs countersign-server and other programs as processes, for the tests in chaos and faults.
+package cluster
