@@ -3,7 +3,6 @@
 package chaos
 
 import (
-	"context"
 	"errors"
 	"io"
 	"log/slog"
@@ -13,31 +12,22 @@ import (
 	"net/http/httptest"
 	"net/http/httputil"
 	"path"
-	"strings"
 	"sync"
 )
 
 var errLost = errors.New("the reply is lost")
 
-// A balancer sends each call to one of two servers, at random. It can lose replies, and break a worker's Attend stream.
-// Callers send their names as tokens, and the balancer replaces those with the servers' token.
+// A balancer sends each call to one of two servers, at random. It can lose replies.
 type balancer struct {
 	front      *httptest.Server
 	transports map[int]*http.Transport // by the major version of HTTP
 
 	mu        sync.Mutex
 	random    *rand.Rand
-	servers   [2]string          // their addresses; empty while one is down
-	loseOneIn int                // of the replies; 0 loses none
-	lost      map[string]int     // replies, by method
-	replies   [2]int             // by server
-	streams   map[string]*stream // the last Attend of each worker that a server has answered
-	preferred map[string]int     // the server for a worker's next Attend
-}
-
-type stream struct {
-	server int
-	cut    context.CancelFunc
+	servers   [2]string      // their addresses; empty while one is down
+	loseOneIn int            // of the replies; 0 loses none
+	lost      map[string]int // replies, by method
+	replies   [2]int         // by server
 }
 
 func startBalancer(seed uint64) *balancer {
@@ -49,8 +39,6 @@ func startBalancer(seed uint64) *balancer {
 		transports: map[int]*http.Transport{1: {MaxIdleConnsPerHost: 100}, 2: {Protocols: &cleartextHTTP2}},
 		random:     rand.New(rand.NewPCG(seed, 1)),
 		lost:       map[string]int{},
-		streams:    map[string]*stream{},
-		preferred:  map[string]int{},
 	}
 	b.front = httptest.NewUnstartedServer(b)
 	b.front.Config.Protocols = &both
@@ -69,11 +57,8 @@ func (b *balancer) stop() {
 }
 
 func (b *balancer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	caller := strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer ")
 	method := path.Base(r.URL.Path)
-	route := b.choose(caller, method)
-	ctx, cut := context.WithCancel(r.Context())
-	defer cut()
+	route := b.choose(method)
 	proxy := httputil.ReverseProxy{
 		Transport:     b.transports[r.ProtoMajor],
 		FlushInterval: -1,
@@ -81,13 +66,12 @@ func (b *balancer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Rewrite: func(p *httputil.ProxyRequest) {
 			p.Out.URL.Scheme = "http"
 			p.Out.URL.Host = route.address
-			p.Out.Header.Set("Authorization", "Bearer "+serverToken)
 		},
 		ModifyResponse: func(reply *http.Response) error {
 			if route.isLost {
 				_, _ = io.Copy(io.Discard, reply.Body) // so the server has finished
 			}
-			return b.noteReply(route, caller, method, cut)
+			return b.noteReply(route, method)
 		},
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, _ error) {
 			if route.status == 0 {
@@ -96,7 +80,7 @@ func (b *balancer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			w.WriteHeader(route.status)
 		},
 	}
-	proxy.ServeHTTP(w, r.WithContext(ctx))
+	proxy.ServeHTTP(w, r)
 }
 
 // A route says what becomes of one call.
@@ -107,13 +91,10 @@ type route struct {
 	status  int // what the caller gets instead of a reply; 0 breaks the call off
 }
 
-func (b *balancer) choose(caller, method string) route {
+func (b *balancer) choose(method string) route {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	server := b.random.IntN(len(b.servers))
-	if preferred, ok := b.preferred[caller]; ok && method == "Attend" {
-		server = preferred
-	}
 	if b.servers[server] == "" {
 		server = 1 - server
 	}
@@ -126,16 +107,13 @@ func (b *balancer) choose(caller, method string) route {
 	}
 }
 
-func (b *balancer) noteReply(r route, caller, method string, cut context.CancelFunc) error {
+func (b *balancer) noteReply(r route, method string) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.replies[r.server]++
 	if r.isLost {
 		b.lost[method]++
 		return errLost
-	}
-	if method == "Attend" {
-		b.streams[caller] = &stream{r.server, cut}
 	}
 	return nil
 }
@@ -156,23 +134,4 @@ func (b *balancer) counts() (lost map[string]int, replies [2]int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return maps.Clone(b.lost), b.replies
-}
-
-// serverOf returns the server that has last answered a worker's Attend.
-func (b *balancer) serverOf(worker string) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if s := b.streams[worker]; s != nil {
-		return s.server
-	}
-	return -1
-}
-
-// move breaks a worker's stream, and sends its next one to the other server.
-func (b *balancer) move(worker string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	s := b.streams[worker]
-	b.preferred[worker] = 1 - s.server
-	s.cut()
 }

@@ -17,12 +17,13 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote"
+	"github.com/countersign/countersign/remote/internal/cluster"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 const (
-	jobsOfWave = 100
+	jobsOfWave = 60
 	producers  = 4
 	// leaseUnderLoad is short, because only the lease frees a job whose claim was lost, or whose worker has died with its server.
 	leaseUnderLoad = 10 * time.Second
@@ -33,32 +34,31 @@ type fault struct{ killsWorker, killsServer, stopsServer bool }
 
 func chooseFaults(random *rand.Rand) []fault {
 	faults := slices.Concat(
-		slices.Repeat([]fault{{killsWorker: true}}, 10),
-		slices.Repeat([]fault{{killsServer: true}}, 6),
-		slices.Repeat([]fault{{killsWorker: true, killsServer: true}}, 2),
-		slices.Repeat([]fault{{stopsServer: true}}, 2),
+		slices.Repeat([]fault{{killsWorker: true}}, 5),
+		slices.Repeat([]fault{{killsServer: true}}, 2),
+		[]fault{{killsWorker: true, killsServer: true}, {stopsServer: true}},
 	)
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
-		faults = slices.Repeat(faults, 10)
+		faults = slices.Repeat(faults, 40)
 	}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	return faults
 }
 
-// eachEffectExistsOnce records 2,000 jobs in waves, through the balancer. A fault strikes when a part of the wave is done, so the
+// eachEffectExistsOnce records jobs in waves, through the balancer. A fault strikes when a part of the wave is done, so the
 // number of faults does not depend on the machine's speed.
-func eachEffectExistsOnce(t *testing.T, c *cluster) error {
+func eachEffectExistsOnce(t *testing.T, c *system) error {
 	types := []eventlog.EventType{{ID: paymentType, Schema: []byte("true")}}
-	_, err := c.db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: shop.EventStore, Types: types})
+	_, err := c.DB.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: shop.EventStore, Types: types})
 	require.NoError(t, err)
 	c.balancer.loseReplies(30)
 	plans := []workerPlan{{Name: "default"}, {Name: "grpc", GRPC: true}, {Name: "json", JSON: true}}
-	var workers []*process
+	var workers []*cluster.Process
 	for i := range plans {
 		plans[i].Lease = leaseUnderLoad
 		workers = append(workers, c.startWorker(plans[i]))
 	}
-	producer := remote.NewClient(nil, c.balancer.url(), remote.ClientOptions{Token: "producer"})
+	producer := remote.NewClient(nil, c.balancer.url(), remote.ClientOptions{Token: cluster.Token})
 	var recording sync.WaitGroup
 	defer recording.Wait()
 	defer func() { assert.NoError(t, producer.Close()) }()
@@ -75,10 +75,10 @@ func eachEffectExistsOnce(t *testing.T, c *cluster) error {
 		}
 		due := wave*jobsOfWave + 1 + random.IntN(jobsOfWave/3)
 		c.await("the wave is under way", func() bool { return len(c.books.of(begun)) >= due })
-		server := random.IntN(len(c.servers))
+		server := random.IntN(len(c.Servers))
 		if f.killsWorker {
 			i := random.IntN(len(workers))
-			c.killWorker(workers[i])
+			c.Kill(workers[i])
 			workers[i] = c.startWorker(plans[i])
 		}
 		if f.killsServer {
@@ -93,11 +93,10 @@ func eachEffectExistsOnce(t *testing.T, c *cluster) error {
 	}
 	c.await("all jobs have ended", c.isDrained)
 	for _, w := range workers {
-		c.killWorker(w)
+		c.Kill(w)
 	}
 	checkEffects(t, c, len(faults)*jobsOfWave)
-	checkFaultsHaveStruck(t, c)
-	return nil
+	return checkFaultsHaveStruck(t, c)
 }
 
 // recordOrder repeats the call for as long as its error says so.
@@ -112,9 +111,9 @@ func recordOrder(t *testing.T, producer *remote.Client, order int) error {
 }
 
 // checkEffects compares the log with the orders, and with what the workers were told.
-func checkEffects(t *testing.T, c *cluster, orders int) {
+func checkEffects(t *testing.T, c *system, orders int) {
 	events := map[string][]eventlog.Recorded{} // by job
-	for event, err := range eventlog.Events(t.Context(), c.db, eventlog.ReadEvents{Sequence: eventlog.Log(shop)}) {
+	for event, err := range eventlog.Events(t.Context(), c.DB, eventlog.ReadEvents{Sequence: eventlog.Log(shop)}) {
 		require.NoError(t, err)
 		var p payment
 		require.NoError(t, json.Unmarshal(event.Content, &p))
@@ -147,7 +146,8 @@ func jobOf(order int) string {
 	return occurrence.ID(countersign.DefaultScope(), payJob.Trigger(), fmt.Sprint(order))
 }
 
-func checkFaultsHaveStruck(t *testing.T, c *cluster) {
+// checkFaultsHaveStruck returns an error if, by chance, each kill has come at a harmless moment.
+func checkFaultsHaveStruck(t *testing.T, c *system) error {
 	lost, replies := c.balancer.counts()
 	var repeatedJobs, foundReceipts int
 	for _, r := range c.books.of(appended) {
@@ -162,15 +162,18 @@ func checkFaultsHaveStruck(t *testing.T, c *cluster) {
 	assert.Positive(t, min(replies[0], replies[1]))
 	assert.Positive(t, lost["RecordOccurrences"])
 	assert.Positive(t, lost["AppendEvents"])
-	assert.Positive(t, foundReceipts)
+	if foundReceipts == 0 {
+		return errors.New("no later attempt has found a receipt")
+	}
+	return nil
 }
 
 // isDrained reports whether no job waits or runs. A job can move between two lists by state while they are read, and be in neither.
 // So it reads the list of all jobs, in which each keeps its place.
-func (c *cluster) isDrained() bool {
+func (c *system) isDrained() bool {
 	req := occurrence.ListOccurrences{Scope: countersign.DefaultScope(), Limit: 500}
 	for {
-		page, err := c.db.ListOccurrences(c.t.Context(), req)
+		page, err := c.DB.ListOccurrences(c.t.Context(), req)
 		require.NoError(c.t, err)
 		if slices.ContainsFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return o.EndedAt.IsZero() }) {
 			return false

@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"syscall"
 	"time"
@@ -16,6 +15,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/remote"
+	"github.com/countersign/countersign/remote/internal/cluster"
 )
 
 // workerVariable has the plan of a worker's process, as JSON.
@@ -30,21 +30,18 @@ type workerPlan struct {
 
 // A report is a line that a worker prints.
 type report struct {
-	Kind       reportKind
-	Worker     string
-	Job        string
-	Epoch      uint64
-	LeaseUntil time.Time // as the store has granted it
-	Cause      string    // of a stop
-	Receipt    receipt.Receipt
-	WasThere   bool // the receipt is that of an earlier call
+	Kind     reportKind
+	Worker   string
+	Job      string
+	Epoch    uint64
+	Receipt  receipt.Receipt
+	WasThere bool // the receipt is that of an earlier call
 }
 
 type reportKind string
 
 const (
 	begun    reportKind = "begun"
-	stopped  reportKind = "stopped"
 	appended reportKind = "appended"
 )
 
@@ -59,8 +56,6 @@ var (
 
 	// The jobs of killed workers count against the concurrency until they are taken over.
 	payJob = occurrence.Define[int]("pay", occurrence.JobOptions{Concurrency: 1_000})
-	// holdJob runs until its handler is stopped.
-	holdJob = occurrence.Define[int]("hold", occurrence.JobOptions{Timeout: time.Hour})
 	// riskyJob kills its process if its payload is true.
 	riskyJob = occurrence.Define[bool]("risky", occurrence.JobOptions{Attempts: attemptsOfDeadly})
 )
@@ -84,14 +79,9 @@ func runWorker(text string) error {
 	if err := json.Unmarshal([]byte(text), &plan); err != nil {
 		return err
 	}
-	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin)
-		os.Exit(1)
-	}()
-	p := workerProcess{plan.Name, remote.NewClient(nil, plan.URL, remote.ClientOptions{Token: plan.Name, GRPC: plan.GRPC, JSON: plan.JSON})}
+	p := workerProcess{plan.Name, remote.NewClient(nil, plan.URL, remote.ClientOptions{Token: cluster.Token, GRPC: plan.GRPC, JSON: plan.JSON})}
 	worker := occurrence.NewWorker(p.client, countersign.DefaultScope(), occurrence.WorkerOptions{ID: plan.Name, Concurrency: 8, Lease: plan.Lease})
 	payJob.Handle(worker, p.pay)
-	holdJob.Handle(worker, p.hold)
 	riskyJob.Handle(worker, p.risk)
 	return worker.Run(context.Background())
 }
@@ -100,7 +90,6 @@ func (p workerProcess) report(job occurrence.Claimed, r report) {
 	r.Worker = p.name
 	r.Job = job.ID
 	r.Epoch = job.Epoch
-	r.LeaseUntil = job.LeaseUntil
 	if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
 		panic(err)
 	}
@@ -124,13 +113,6 @@ func (p workerProcess) pay(ctx context.Context, order int, job occurrence.Claime
 	p.report(job, report{Kind: appended, Receipt: result.Receipt, WasThere: result.AlreadyRecorded})
 	time.Sleep(50 * time.Millisecond) // so that kills come between the effect and the completion
 	return nil
-}
-
-func (p workerProcess) hold(ctx context.Context, _ int, job occurrence.Claimed) error {
-	p.report(job, report{Kind: begun})
-	<-ctx.Done()
-	p.report(job, report{Kind: stopped, Cause: context.Cause(ctx).Error()})
-	return ctx.Err()
 }
 
 // risk lets a harmless job take longer than a deadly one, so it dies whenever the two run together.
