@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 type language struct {
 	name    string
 	command []string
-	isGRPC  bool // it only speaks HTTP/2
+	isGRPC  bool
 }
 
 var goWorker = language{name: "go", command: os.Args[:1]}
@@ -59,8 +59,7 @@ func chooseCells(t *testing.T) (cells []cell) {
 			for _, version := range []int{1, 2} {
 				for _, database := range processes.Kinds {
 					c := cell{row: r, language: l, httpVersion: version, database: database}
-					isPossible := version == 2 || (!c.has(onlyHTTP2) && !l.isGRPC)
-					if isPossible && isChosen(c) {
+					if c.isPossible() && isChosen(c) {
 						cells = append(cells, c)
 					}
 				}
@@ -75,6 +74,13 @@ func chooseCells(t *testing.T) (cells []cell) {
 
 func (c cell) has(t tag) bool { return c.row.tags&t != 0 }
 
+func (c cell) isPossible() bool {
+	if c.language.isGRPC {
+		return c.httpVersion == 2 && (!c.has(needsNginx) || c.has(overGRPC))
+	}
+	return c.httpVersion == 2 || !c.has(onlyHTTP2)
+}
+
 func (c cell) isInPlainTest() bool {
 	if c.has(overGRPC) {
 		return c.has(eachDatabase) && c.language.isGRPC
@@ -83,7 +89,7 @@ func (c cell) isInPlainTest() bool {
 }
 
 func (c cell) isInShortForm() bool {
-	isVariant := c.language.isGRPC || c.language.name == "asyncio"
+	isVariant := (c.language.isGRPC && !c.has(overGRPC)) || c.language.name == "asyncio"
 	return !isVariant && !c.has(onlyFull) && c.database == "sqlite" && (c.httpVersion == 1 || c.has(alsoHTTP2|onlyHTTP2))
 }
 

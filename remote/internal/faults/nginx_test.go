@@ -93,7 +93,7 @@ func (n nginx) accessLog() string {
 func rollingRestart(pass passing) func(*trial) {
 	return func(r *trial) {
 		n := r.startNginx(pass)
-		r.startWorker(plan{URL: n.url, GRPC: pass == grpcPass, Lease: 60})
+		r.startWorker(plan{URL: n.url, Lease: 60})
 		r.hold("long", "short")
 
 		r.StopServer(0)

@@ -28,8 +28,8 @@ const (
 	onlyHTTP2                    // in any form
 	onlyFull                     // not in the short form
 	eachDatabase                 // with the Go worker on all databases, without a form
-	overGRPC                     // there, it speaks gRPC
-	needsNginx                   // it has no use for a database other than SQLite
+	overGRPC                     // with gRPC, also outside of the full form
+	needsNginx                   // it has no use for a database other than SQLite, and passes gRPC on only with overGRPC
 )
 
 var (
@@ -43,7 +43,7 @@ var (
 // The table has the longest rows first, so that they start first.
 var table = []row{
 	{"rolling_restart_behind_proxy_pass", rollingRestart(proxyPass), needsNginx | alsoHTTP2},
-	{"rolling_restart_behind_grpc_pass", rollingRestart(grpcPass), needsNginx | onlyHTTP2},
+	{"rolling_restart_behind_grpc_pass", rollingRestart(grpcPass), needsNginx | onlyHTTP2 | overGRPC},
 	{"nginx_retires_a_connection", retiredConnection, needsNginx | onlyHTTP2 | onlyFull},
 	{"worker_moves_between_servers", movedWorker, eachDatabase | overGRPC},
 

@@ -143,7 +143,7 @@ func (r *trial) startWorker(p plan) *cluster.Process {
 	p.Name = cmp.Or(p.Name, "worker")
 	p.URL = cmp.Or(p.URL, r.proxy.front.URL)
 	p.HTTP2 = r.httpVersion == 2
-	p.GRPC = p.GRPC || r.language.isGRPC
+	p.GRPC = r.language.isGRPC
 	p.JSON = p.JSON && !p.GRPC
 	p.Mistake = r.mistake
 	return r.start(r.language, p)
