@@ -66,15 +66,14 @@ class Server:
 
 
 @contextlib.contextmanager
-def serve(folder: Path, database: str, *flags: str, ca_file: Path | None = None) -> Iterator[Server]:
+def serve(folder: Path, database: str, *flags: str) -> Iterator[Server]:
     tokens = folder / "tokens.json"
     tokens.write_text(json.dumps({"callers": _CALLERS}))
     tokens.chmod(0o600)
     command = [os.environ["COUNTERSIGN_TEST_SERVER"], "-create", "-listen", "127.0.0.1:0", "-keep", "forever", "-tokens", str(tokens)]
     with running([*command, *flags, database]) as process:
         url = read_line(process).removeprefix("listening on ")
-        with countersign.Client(url, token=TOKEN, ca_file=ca_file) as client:
-            yield Server(url, database, process, client)
+        yield Server(url, database, process, countersign.Client(url, token=TOKEN))
 
 
 @contextlib.contextmanager

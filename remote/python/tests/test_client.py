@@ -1,18 +1,16 @@
 import asyncio
-import dataclasses
-import enum
+import gc
 import json
 import math
 import pickle
+import re
 import socket
 import subprocess
 import sys
 import threading
-from datetime import UTC, date, datetime, timedelta, timezone
-from decimal import Decimal
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
-from uuid import UUID
 
 import pytest
 from support import HANG, TOKEN, Proxy, Server, serve, working
@@ -29,7 +27,12 @@ def test_an_id_makes_a_job_unique(server: Server, kind: str) -> None:
         server.client.record(kind, {"order": 43}, id=42)
     assert refusal.value.type == "id_conflict"
     assert pickle.loads(pickle.dumps(refusal.value)).type == "id_conflict"
-    assert server.client.record(kind, 1).id != server.client.record(kind, 1).id
+
+
+def test_random_ids_have_the_form_that_retention_deletes(server: Server, kind: str) -> None:
+    first, second = (server.client.record(kind, 1).idempotency_id for _ in range(2))
+    assert first != second
+    assert re.fullmatch("[A-Z2-7]{26}", first)
 
 
 def test_options_reach_the_store(server: Server, kind: str) -> None:
@@ -39,30 +42,16 @@ def test_options_reach_the_store(server: Server, kind: str) -> None:
     assert job.not_before
     assert (job.not_before.to_datetime(), job.priority, job.order_key, job.unique_key, job.limit_key) == (due, -3, "o", "u", "7")
 
-    countersign.Client(server.url, token=TOKEN, tenant="eu").record(kind, 2, id="b", unique_key="u", replace=True, delay=timedelta(hours=1))
-    assert server.job(kind, "a", tenant="eu").state == "cancelled"
+    countersign.Client(server.url, token=TOKEN, tenant="eu").record(kind, 2, id="b", delay=timedelta(hours=1))
     job = server.job(kind, "b", tenant="eu")
     assert job.not_before and job.recorded_at
     assert job.not_before.to_seconds() - job.recorded_at.to_seconds() == pytest.approx(3600)
 
 
-class Colour(enum.Enum):
-    RED = "red"
-
-
-@dataclasses.dataclass
-class Order:
-    at: datetime
-    rest: tuple[object, ...]
-
-
-def test_payloads_of_usual_types(server: Server, kind: str) -> None:
-    rest = (date(2030, 1, 2), UUID(int=1), Decimal("0.10"), Colour.RED, 2**63 - 1, "grüß 🙂", None)
-    server.client.record(kind, Order(datetime(2030, 1, 2, 3, tzinfo=UTC), rest), id="a")
-    assert json.loads(server.job(kind, "a").payload) == {
-        "at": "2030-01-02T03:00:00+00:00",
-        "rest": ["2030-01-02", str(UUID(int=1)), "0.10", "red", 2**63 - 1, "grüß 🙂", None],
-    }
+def test_payloads_are_stored_exactly(server: Server, kind: str) -> None:
+    payload = [2**63 - 1, 0.1, "grüß 🙂", None]
+    server.client.record(kind, payload, id="a")
+    assert json.loads(server.job(kind, "a").payload) == payload
     with pytest.raises(countersign.RefusedError, match="number"):  # other languages would read another one
         server.client.record(kind, 2**64 + 1)
 
@@ -73,18 +62,17 @@ NAIVE = datetime(2030, 1, 1)  # noqa: DTZ001
 @pytest.mark.parametrize(
     ("payload", "options", "message"),
     [
-        (math.nan, {}, "can't be stored as JSON"),
+        (math.nan, {}, "not JSON compliant"),
         ("\ud800", {}, "surrogates"),
-        ({1, 2}, {}, "the type set"),
-        ([NAIVE], {}, "no time zone"),
-        (1, {"run_at": NAIVE}, "run_at has no time zone"),
+        ({1, 2}, {}, "type set"),
+        ([NAIVE], {}, "type datetime"),
+        (1, {"run_at": NAIVE}, "with a time zone"),
         (1, {"run_at": 5}, "must be a datetime"),
-        (1, {"run_at": datetime.now(UTC), "delay": 1}, "not both"),
-        (1, {"delay": "5m"}, "a timedelta or a number of seconds"),
-        (1, {"delay": -1}, "delay must be between"),
-        (1, {"delay": math.nan}, "delay must be between"),
+        (1, {"delay": "5m"}, "a timedelta or a number"),
+        (1, {"delay": -1}, "between 0 and"),
+        (1, {"delay": math.nan}, "between 0 and"),
         (1, {"id": 1.5}, "id must be a str"),
-        (1, {"priority": 2**40}, "priority must be between"),
+        (1, {"priority": 2**40}, "priority must be an int between"),
         (1, {"dealy": 1}, "unknown option 'dealy'"),
     ],
 )
@@ -94,9 +82,14 @@ def test_bad_input_is_refused_before_a_call(proxy: Proxy, payload: object, optio
     assert not proxy.calls
 
 
+def test_a_name_of_the_wrong_type_is_not_taken_for_a_failure_of_the_network(proxy: Proxy) -> None:
+    with pytest.raises(TypeError):
+        countersign.Client(proxy.url).cancel_flow(42, "a")  # type: ignore[arg-type]
+
+
 @pytest.mark.parametrize("url", ["", "127.0.0.1:7411", "postgres://127.0.0.1/shop", "http://user:secret@127.0.0.1", "http://127.0.0.1:x"])
 def test_a_bad_url_is_refused(url: str) -> None:
-    with pytest.raises(ValueError, match=r"URL|Port") as refusal:
+    with pytest.raises(ValueError, match=r"URL|parse") as refusal:
         countersign.Client(url)
     assert "secret" not in str(refusal.value)
 
@@ -126,7 +119,7 @@ def test_an_unknown_outcome_is_not_hidden_by_a_later_refusal(proxy: Proxy) -> No
 
 def test_a_wrong_url_is_named(server: Server, proxy: Proxy) -> None:
     proxy.faults["RecordOccurrence"] = [-404]
-    with pytest.raises(countersign.UnknownOutcomeError, match="check the URL"):
+    with pytest.raises(countersign.UnknownOutcomeError, match=r"no countersign server has answered.*Not Found"):
         countersign.Client(proxy.url, token=TOKEN, retry_for=0).record("kind", 1)
     with pytest.raises(countersign.RefusedError, match="/wrong/"):
         countersign.Client(server.url + "/wrong", token=TOKEN, retry_for=0).record("kind", 1)
@@ -163,24 +156,25 @@ def test_flows(server: Server, kind: str) -> None:
     assert refusal.value.type == "unknown_flow"
 
 
-@pytest.mark.parametrize("http2", [False, True])
-def test_the_async_client_can_be_cancelled(server: Server, kind: str, http2: bool) -> None:
+def test_the_async_client_can_be_cancelled(server: Server, kind: str) -> None:
     async def main() -> None:
-        async with countersign.AsyncClient(server.url, token=TOKEN, http2=http2) as client:
-            await client.start_flow(kind, None, id="a")
-            with pytest.raises(TimeoutError) as timeout:
-                await asyncio.wait_for(client.wait_for_flow(kind, "a"), 0.05)
-            assert isinstance(timeout.value.__cause__, asyncio.CancelledError)
+        client = countersign.AsyncClient(server.url, token=TOKEN)
+        await client.start_flow(kind, None, id="a")
+        with pytest.raises(TimeoutError) as timeout:
+            await asyncio.wait_for(client.wait_for_flow(kind, "a"), 0.05)
+        assert isinstance(timeout.value.__cause__, asyncio.CancelledError)
 
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("http2", [False, True])
-def test_the_generated_client_has_streams(server: Server, kind: str, http2: bool) -> None:
-    client = countersign.Client(server.url, token=TOKEN, http2=http2)
+@pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")  # the socket of the stream is left to the collector
+def test_the_generated_client_has_streams(server: Server, kind: str) -> None:
+    client = server.client
     job = client.record(kind, 1, tenant=kind)
     snapshots = client.store.observe_occurrences(pb.ObserveOccurrencesRequest(scope=pb.Scope(event_store="default", namespace=kind)))
     assert [found.id for found in next(snapshots).occurrences] == [job.id]
+    del snapshots
+    gc.collect()
 
 
 FORK = """
@@ -209,20 +203,21 @@ def test_a_forked_process_can_record_and_never_hangs(server: Server, kind: str) 
     assert server.find(kind, "child") and server.find(kind, "parent")
 
 
-def test_tls_and_a_restart(tmp_path: Path, kind: str) -> None:
+def test_tls_and_a_restart(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate, key = tmp_path / "cert.pem", tmp_path / "key.pem"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
     leaf = ["-addext", "basicConstraints=critical,CA:FALSE", "-out", str(certificate), "-keyout", str(key)]
     subprocess.run([*command.split(), *leaf], check=True, capture_output=True)
     arguments = [str(tmp_path / "shop.db"), "-tls-cert", str(certificate), "-tls-key", str(key)]
-    with serve(tmp_path, *arguments, ca_file=certificate) as server:
-        with pytest.raises(countersign.RetryableError, match="certificate"):
+    with serve(tmp_path, *arguments) as server:
+        with pytest.raises(countersign.CountersignError, match="certificate"):
             countersign.Client(server.url, token=TOKEN, retry_for=0).record(kind, 1)
-        client = countersign.Client(server.url, token=TOKEN, ca_file=certificate, retry_for=0)
+        monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
+        client = countersign.Client(server.url, token=TOKEN, retry_for=0)
         client.record(kind, 1)
     with serve(tmp_path, *arguments, "-listen", server.url.removeprefix("https://")):
         client.record(kind, 2)  # its idle connection is dead
-        worker = countersign.Worker(server.url, token=TOKEN, ca_file=certificate)
+        worker = countersign.Worker(server.url, token=TOKEN)
         worked = threading.Event()
         worker.job(kind)(lambda _: worked.set())
         with working(worker):

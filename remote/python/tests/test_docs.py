@@ -7,6 +7,7 @@ import shutil
 import signal
 import subprocess
 import sys
+import venv
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ from support import HANG, ROOT, TOKEN, Server, read_line, running
 from countersign.v1 import store_pb as pb
 
 PACKAGE = ROOT / "remote/python"
+PIP = [sys.executable, "-m", "pip"]
 ADDRESS = "http://127.0.0.1:7411"
 
 
@@ -30,31 +32,34 @@ def as_user(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PIP_COMPILE", "0")
 
 
-@pytest.mark.usefixtures("as_user")
-@pytest.mark.parametrize("source", ["wheel", "git"])
-def test_the_readme_works_after_an_installation(server: Server, tmp_path: Path, source: str) -> None:
-    pip = [sys.executable, "-m", "pip"]
-    if source == "wheel":
-        subprocess.run([*pip, "wheel", "--no-deps", "-w", tmp_path, PACKAGE], check=True)
-        requirement = str(next(tmp_path.glob("countersign_client-*-py3-none-any.whl")))
-    else:
-        clone = tmp_path / "clone"  # of the files as they are now, also if they are not committed
-        shutil.copytree(PACKAGE, clone / "remote/python", ignore=shutil.ignore_patterns(".*", "__pycache__"))
-        commit = "git init -q && git add . && git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit -qm test"
-        subprocess.run(commit, shell=True, cwd=clone, check=True)
-        requirement = (
-            blocks(PACKAGE / "README.md", "sh")[0].split('"')[1].replace("https://github.com/countersign/countersign", clone.as_uri())
-        )
-    subprocess.run([sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv"], check=True)
-    python = str(tmp_path / "venv/bin/python")
-    subprocess.run([*pip, "--python", python, "install", requirement], check=True)
-    assert list(tmp_path.glob("venv/lib/*/site-packages/countersign/py.typed"))
-
+def run_readme(server: Server, python: str, **variables: str) -> None:
     example = blocks(PACKAGE / "README.md", "python")[0].replace(ADDRESS, server.url)
-    with running([python, "-c", example], COUNTERSIGN_TOKEN=TOKEN) as process:
+    with running([python, "-c", example], COUNTERSIGN_TOKEN=TOKEN, **variables) as process:
         assert read_line(process) == "Hello, Ada"
         process.terminate()
         assert process.wait(HANG) == 0
+
+
+@pytest.mark.usefixtures("as_user")
+def test_a_wheel_brings_all_that_the_readme_needs(server: Server, tmp_path: Path) -> None:
+    subprocess.run([*PIP, "wheel", "--no-deps", "--no-build-isolation", "-w", tmp_path, PACKAGE], check=True)
+    venv.create(tmp_path / "venv", symlinks=True)
+    python = str(tmp_path / "venv/bin/python")
+    subprocess.run([*PIP, "--python", python, "install", *tmp_path.glob("countersign_client-*-py3-none-any.whl")], check=True)
+    assert list(tmp_path.glob("venv/lib/*/site-packages/countersign/py.typed"))
+    run_readme(server, python)
+
+
+@pytest.mark.usefixtures("as_user")
+def test_the_readme_works_from_a_git_url(server: Server, tmp_path: Path) -> None:
+    clone = tmp_path / "clone"  # of the files as they are now, also if they are not committed
+    shutil.copytree(PACKAGE, clone / "remote/python", ignore=shutil.ignore_patterns(".*", "__pycache__"))
+    commit = "git init -q && git add . && git -c user.name=test -c user.email=test@example.com -c commit.gpgsign=false commit -qm test"
+    subprocess.run(commit, shell=True, cwd=clone, check=True)
+    url = blocks(PACKAGE / "README.md", "sh")[0].split('"')[1].replace("https://github.com/countersign/countersign", clone.as_uri())
+    subprocess.run([*PIP, "install", "--no-deps", "--target", tmp_path / "site", url], check=True)
+    assert (tmp_path / "site/countersign/__init__.py").exists()
+    run_readme(server, sys.executable, PYTHONPATH=str(tmp_path / "site"))
 
 
 # The clone is this working tree, make has installed the server with the guide's command, and the server takes a free port.
@@ -62,6 +67,12 @@ STAND_INS = """
 git() { ln -s "$ROOT" countersign; }
 go() { if [ "$1" = env ]; then echo "$PWD/go"; else mkdir -p go/bin && ln -s "$COUNTERSIGN_TEST_SERVER" go/bin/countersign-server; fi; }
 countersign-server() { "$PWD/go/bin/countersign-server" -listen 127.0.0.1:0 "$@"; }
+"""
+# To save time, the dependencies are those of the tests.
+if not os.getenv("COUNTERSIGN_TEST_THOROUGH"):
+    STAND_INS += """
+python3() { mkdir -p .venv/bin && echo 'export PYTHONPATH=.venv/site' >.venv/bin/activate; }
+pip() { python -m pip "$@" --no-deps --no-build-isolation --target .venv/site; }
 """
 
 

@@ -146,14 +146,13 @@ def test_sqlalchemy_async(store: Server, kind: str, sort: str) -> None:
     check(store, kind, lambda kind, options: asyncio.run(transact(kind, options)))
 
 
-@pytest.mark.parametrize("with_cursor", [False, True])
-def test_django(store: Server, django_aliases: dict[str, str], kind: str, with_cursor: bool) -> None:
+def test_django(store: Server, django_aliases: dict[str, str], kind: str) -> None:
     alias = django_aliases[store.url]
     connection = django.db.connection if alias == "default" else django.db.connections[alias]
 
     def transact(kind: str, options: countersign.InsertOptions) -> None:
-        with django.db.transaction.atomic(using=alias), connection.cursor() as cursor:
-            insert(cursor if with_cursor else connection, kind, options)
+        with django.db.transaction.atomic(using=alias):
+            insert(connection, kind, options)
 
     check(store, kind, transact)
 

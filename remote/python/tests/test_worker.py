@@ -38,13 +38,13 @@ def test_all_sorts_of_handlers_complete_their_jobs(server: Server, kind: str, ht
     worker = Worker(server.url, token=TOKEN, http2=http2)
     for number, handler in enumerate(handlers):
         worker.job(f"{kind}{number}")(handler)
-        server.client.record(f"{kind}{number}", {"n": number}, id="a", order_key="o", limit_key="l")
+        server.client.record(f"{kind}{number}", {"n": number}, id="a")
     with working(worker):
         stored = [server.ended(f"{kind}{number}", "a") for number in range(len(handlers))]
     for number, occurrence in enumerate(stored):
         job = seen[occurrence.trigger]
         assert (occurrence.state, job.payload, job.id) == ("completed", {"n": number}, occurrence.id)
-        assert (job.idempotency_id, job.attempt, job.tenant, job.order_key, job.limit_key) == ("a", 1, "default", "o", "l")
+        assert (job.idempotency_id, job.attempt, job.tenant) == ("a", 1, "default")
         assert job.global_id
 
 
@@ -355,24 +355,16 @@ def test_a_token_that_has_worked_can_be_refused_for_a_while(tmp_path: Path, kind
             assert server.ended(kind, server.client.record(kind, 1).idempotency_id).state == "completed"
 
 
-def test_a_worker_can_do_without_the_right_to_define(server: Server, kind: str) -> None:
-    worker = Worker(server.url, token=WORK_TOKEN, define=False)
-    worker.job(kind)(lambda _: None)
-    server.client.record(kind, 1, id="a")
-    with working(worker):
-        assert server.ended(kind, "a").state == "completed"
-
-
 def test_a_wrong_url_is_logged(proxy: Proxy, kind: str, caplog: pytest.LogCaptureFixture) -> None:
-    proxy.faults["ReadCapabilities"] = [-404]
-    worker = Worker(proxy.url, token=TOKEN, attend=False)
+    proxy.faults["ReadCapabilities"] = [-404] * 1000
+    worker = Worker(proxy.url, token=TOKEN)
     worker.job(kind)(print)
     with working(worker):
-        eventually(lambda: "check the URL" in caplog.text)
+        eventually(lambda: "no countersign server has answered" in caplog.text)
 
 
 def test_lost_replies_and_statuses_of_a_proxy_cost_nothing(server: Server, proxy: Proxy, kind: str) -> None:
-    proxy.faults = {"ReadCapabilities": [-401, -404], "ClaimOccurrences": [0, 403], "ListLeases": [-400], "CompleteOccurrences": [0, -401]}
+    proxy.faults = {"ClaimOccurrences": [-401, -404, 0, 403], "ListLeases": [-400], "CompleteOccurrences": [0, -401]}
     worker = Worker(proxy.url, token=TOKEN, attend=False)
     attempts: list[int] = []
     worker.job(kind)(lambda job: attempts.append(job.attempt))
@@ -383,16 +375,16 @@ def test_lost_replies_and_statuses_of_a_proxy_cost_nothing(server: Server, proxy
 
 
 def test_mistakes_in_the_setup(worker: Worker) -> None:
-    with pytest.raises(RuntimeError, match="no handlers"):
+    with pytest.raises(RuntimeError, match="needs a handler"):
         worker.run()
-    with pytest.raises(TypeError, match="needs the kind"):
+    with pytest.raises(TypeError, match="the kind in @worker"):
         worker.job(print)  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="attempts"):
         worker.job("kind", attempts=0)
-    with pytest.raises(ValueError, match=r"lease must be between 0\.1 and 600 seconds"):
+    with pytest.raises(ValueError, match=r"lease must be .* between 0\.1 and 600 seconds"):
         Worker("http://127.0.0.1", lease=60_000)
     worker.job("kind")(print)
-    with pytest.raises(ValueError, match="two handlers"):
+    with pytest.raises(RuntimeError, match="exactly one handler"):
         worker.job("kind")(print)
     worker.stop()
     worker.run()

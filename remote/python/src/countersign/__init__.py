@@ -1,32 +1,15 @@
 """Record and work on the jobs of a countersign store."""
 
-from ._client import AsyncClient, Client, Recorded, RecordOptions
+from ._client import AsyncClient, Client, Recorded
 from ._errors import ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._job import Job, Limit, Never, NotYet, RateLimit, Throttled
+from ._record import JobOptions
 from ._sql import InsertOptions, insert_flow, insert_flow_async, insert_job, insert_job_async
 from ._worker import Worker
 
-__all__ = [
-    "AsyncClient",
-    "Client",
-    "ConflictError",
-    "CountersignError",
-    "FlowError",
-    "InsertOptions",
-    "Job",
-    "Limit",
-    "Never",
-    "NotYet",
-    "RateLimit",
-    "RecordOptions",
-    "Recorded",
-    "RefusedError",
-    "RetryableError",
-    "Throttled",
-    "UnknownOutcomeError",
-    "Worker",
-    "insert_flow",
-    "insert_flow_async",
-    "insert_job",
-    "insert_job_async",
-]
+__all__ = [  # noqa: RUF022
+    "AsyncClient", "Client", "JobOptions", "Recorded",
+    "ConflictError", "CountersignError", "FlowError", "RefusedError", "RetryableError", "UnknownOutcomeError",
+    "Job", "Limit", "Never", "NotYet", "RateLimit", "Throttled", "Worker",
+    "InsertOptions", "insert_flow", "insert_flow_async", "insert_job", "insert_job_async",
+]  # fmt: skip

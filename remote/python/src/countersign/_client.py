@@ -1,44 +1,32 @@
 """The clients, which record jobs and use flows."""
 
 import asyncio
+import base64
 import functools
 import json
 import math
-import os
-import random
 import secrets
 import time
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack, cast
+from typing import Any, Concatenate, NamedTuple, ParamSpec, TypeVar, Unpack, cast
 
-from protobuf import Message
+from protobuf.wkt import Duration
 
-from ._connection import Connection, Reply
+from ._connection import LONGEST_WAIT, Connection, Reply, Request
 from ._errors import FlowError, RefusedError, RetryableError, UnknownOutcomeError
-from ._record import JobOptions, new_record
-from ._values import FLOW_PREFIX, Key, Seconds, duration, scope, seconds, text, to_json
+from ._link import backoff
+from ._record import FLOW_PREFIX, JobOptions, new_record
+from ._values import Key, Seconds, scope, seconds, text, to_json
 from .v1 import store_pb as pb
 from .v1.store_connect import StoreClient, StoreClientSync
 
 _CALL_TIMEOUT = 10.0
-_LONGEST_WAIT = 25.0  # proxies usually end a silent request after 30 seconds or more
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
 
-class RecordOptions(JobOptions, total=False):
-    """The options of `Client.record` and `Client.start_flow`."""
-
-    replace: bool
-    """Cancels the waiting job with the `unique_key`, and records this one. With a delay, that debounces."""
-    max_delay: Seconds | None
-    """Limits how long replacements can postpone the work."""
-
-
-@dataclass(frozen=True)
-class Recorded:
+class Recorded(NamedTuple):
     """A job that is durable. The two ids are those of `Job`."""
 
     id: str
@@ -49,30 +37,17 @@ class Recorded:
 class _Calls:
     """The logic of both clients. Only `_send` and `_sleep` wait, so the plain client can run it without an event loop."""
 
-    def __init__(
-        self,
-        url: str,
-        *,
-        token: str | None = None,
-        tenant: Key | None = None,
-        event_store: str | None = None,
-        retry_for: Seconds = 20,
-        http2: bool = False,
-        ca_file: str | os.PathLike[str] | None = None,
-    ) -> None:
-        self._connection = Connection(url, token, http2, ca_file)
+    def __init__(self, url: str, *, token: str | None = None, tenant: Key = None, event_store: str = "", retry_for: Seconds = 20) -> None:
+        self._connection = Connection(url, token)
         self._scope = scope(tenant, event_store)
         self._retry_for = seconds("retry_for", retry_for)
 
-    async def _record(self, kind: str, payload: object, **options: Unpack[RecordOptions]) -> Recorded:
+    async def _record(self, kind: str, payload: object, **options: Unpack[JobOptions]) -> Recorded:
         """Records a job. A kind that is new is registered, and then accepts any payload."""
-        request = new_record(kind, payload, options, RecordOptions.__optional_keys__)
+        request = new_record(kind, payload, options, JobOptions.__optional_keys__)
         request.scope = self._scope_of(options.get("tenant"), options.get("event_store"))
-        request.replace = options.get("replace", False)
-        request.max_delay = duration("max_delay", options.get("max_delay"))
-        if not request.idempotency_id:
-            request.idempotency_id = secrets.token_hex(16)
-            request.id_is_random = True
+        request.id_is_random = not request.idempotency_id
+        request.idempotency_id = request.idempotency_id or _random_id()
         try:
             reply = await self._call(request, pb.RecordOccurrenceResponse)
         except RefusedError as error:
@@ -85,32 +60,29 @@ class _Calls:
         is_own_repeat = request.id_is_random and not request.unique_key
         return Recorded(reply.id, request.idempotency_id, reply.already_recorded and not is_own_repeat)
 
-    async def _start_flow(self, flow: str, input: object, **options: Unpack[RecordOptions]) -> Recorded:
+    async def _start_flow(self, flow: str, input: object, **options: Unpack[JobOptions]) -> Recorded:
         """Starts a flow, which a Go worker runs. The other methods name it by the result's `idempotency_id`."""
-        return await self._record(FLOW_PREFIX + text("flow", flow, is_required=True), input, **options)
+        return await self._record(FLOW_PREFIX + flow, input, **options)
 
-    async def _signal_flow(
-        self, flow: str, flow_id: Key, signal: str, payload: object, *, id: Key | None = None, may_be_unread: bool = False, tenant: Key = ""
-    ) -> None:
+    async def _signal_flow(self, flow: str, flow_id: Key, signal: str, payload: object, *, id: Key = None, tenant: Key = None) -> None:
         """Sends a signal. The same signal and id are sent only once, so in a handler, pass `job.id`."""
         request = pb.SignalFlowRequest(scope=self._scope_of(tenant), flow=flow, flow_id=text("flow_id", flow_id), signal=signal)
-        request.signal_id = text("id", id) or secrets.token_hex(16)
+        request.signal_id = text("id", id) or _random_id()
         request.payload = to_json(payload)
-        request.may_be_unread = may_be_unread
         await self._call(request, pb.SignalFlowResponse)
 
-    async def _cancel_flow(self, flow: str, flow_id: Key, *, reason: str = "", tenant: Key = "") -> None:
+    async def _cancel_flow(self, flow: str, flow_id: Key, *, reason: str = "", tenant: Key = None) -> None:
         """Makes a flow undo its steps, and does not wait for that."""
         request = pb.CancelFlowRequest(scope=self._scope_of(tenant), flow=flow, flow_id=text("flow_id", flow_id), reason=reason)
         await self._call(request, pb.CancelFlowResponse)
 
-    async def _wait_for_flow(self, flow: str, flow_id: Key, *, timeout: Seconds | None = None, tenant: Key = "") -> Any:
+    async def _wait_for_flow(self, flow: str, flow_id: Key, *, timeout: Seconds | None = None, tenant: Key = None) -> Any:
         """Returns a flow's result as decoded JSON. Raises `FlowError` if it ends without one, and `TimeoutError`."""
         deadline = math.inf if timeout is None else time.monotonic() + seconds("timeout", timeout)
         request = pb.GetFlowResultRequest(scope=self._scope_of(tenant), flow=flow, flow_id=text("flow_id", flow_id))
         while True:
-            wait = min(max(deadline - time.monotonic(), 0), _LONGEST_WAIT)
-            request.wait = duration("wait", wait)
+            wait = min(max(deadline - time.monotonic(), 0), LONGEST_WAIT)
+            request.wait = Duration.from_seconds(wait)
             reply = await self._call(request, pb.FlowResult, wait, deadline)
             if reply.state == "completed":
                 return json.loads(reply.result)
@@ -122,57 +94,37 @@ class _Calls:
                 raise TimeoutError(f"the flow {flow} {flow_id} has not ended yet")
             await self._sleep(0.05)  # a server that stops answers at once
 
-    def _scope_of(self, tenant: Key | None, event_store: str | None = None) -> pb.Scope:
+    def _scope_of(self, tenant: Key, event_store: str | None = None) -> pb.Scope:
         return scope(text("tenant", tenant) or self._scope.namespace, event_store or self._scope.event_store)
 
-    async def _call(self, request: Message[Any], reply: type[Reply], wait: float = 0, deadline: float = math.inf) -> Reply:
+    async def _call(self, request: Request, reply: type[Reply], wait: float = 0, deadline: float = math.inf) -> Reply:
         """Repeats a request for `retry_for`. Once a try may have been written, no later error claims that nothing was."""
+        request.to_binary()  # connectrpc would report a value of the wrong type as a failure of the network
         deadline = min(deadline, time.monotonic() + wait + self._retry_for)
         doubt: UnknownOutcomeError | None = None
-        pause = 0.05
+        failures = 0
         while True:
             try:
                 return await self._send(request, reply, wait + _CALL_TIMEOUT)
             except RefusedError as error:
-                if doubt and error.type in ("unauthenticated", "denied"):
-                    raise doubt from error
-                raise
+                raise doubt if doubt and error.type in ("unauthenticated", "denied") else error from None
             except (RetryableError, UnknownOutcomeError) as error:
                 doubt = error if isinstance(error, UnknownOutcomeError) else doubt
-                if time.monotonic() + pause > deadline:
+                if time.monotonic() >= deadline:
                     raise doubt or error from None
-            await self._sleep(random.uniform(pause / 2, pause))
-            pause = min(2 * pause, 2)
+            failures += 1
+            await self._sleep(backoff(failures))
 
-    async def _send(self, request: Message[Any], reply: type[Reply], timeout: float) -> Reply:
+    async def _send(self, request: Request, reply: type[Reply], timeout: float) -> Reply:
         return await self._connection.call(request, reply, timeout)
 
     async def _sleep(self, pause: float) -> None:
         await asyncio.sleep(pause)
 
 
-class AsyncClient(_Calls):
-    """`Client` for asyncio."""
-
-    record = _Calls._record
-    start_flow = _Calls._start_flow
-    signal_flow = _Calls._signal_flow
-    cancel_flow = _Calls._cancel_flow
-    wait_for_flow = _Calls._wait_for_flow
-
-    @property
-    def store(self) -> StoreClient:
-        """The generated client, for all other calls. It repeats nothing."""
-        return self._connection.store
-
-    async def aclose(self) -> None:
-        self._connection.reset()
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        await self.aclose()
+def _random_id() -> str:
+    """Only an id of this form lets retention delete its job completely."""
+    return base64.b32encode(secrets.token_bytes(20)).decode()[:26]
 
 
 def _blocking(method: Callable[Concatenate[_Calls, _P], Coroutine[None, None, _T]]) -> Callable[Concatenate[_Calls, _P], _T]:
@@ -201,17 +153,23 @@ class Client(_Calls):
         """The generated client, for all other calls. It repeats nothing."""
         return self._connection.sync_store
 
-    def close(self) -> None:
-        self._connection.reset()
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    async def _send(self, request: Message[Any], reply: type[Reply], timeout: float) -> Reply:
+    async def _send(self, request: Request, reply: type[Reply], timeout: float) -> Reply:
         return self._connection.call_sync(request, reply, timeout)
 
     async def _sleep(self, pause: float) -> None:
         time.sleep(pause)  # noqa: ASYNC251
+
+
+class AsyncClient(_Calls):
+    """`Client` for asyncio."""
+
+    record = _Calls._record
+    start_flow = _Calls._start_flow
+    signal_flow = _Calls._signal_flow
+    cancel_flow = _Calls._cancel_flow
+    wait_for_flow = _Calls._wait_for_flow
+
+    @property
+    def store(self) -> StoreClient:
+        """The generated client, for all other calls. It repeats nothing."""
+        return self._connection.store

@@ -6,19 +6,23 @@ import contextvars
 import inspect
 import json
 import queue
+import sys
 import threading
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
+from typing import NamedTuple
 
-from opentelemetry import trace
-
-from . import _django
-from ._job import Job, NotYet, Throttled
-from ._origin import enter_job
+from ._job import Job
+from ._record import enter_job
 from .v1 import store_pb as pb
 
-Handler: TypeAlias = Callable[[Job], object]
+Handler = Callable[[Job], object]
+
+
+class Kind(NamedTuple):
+    handler: Handler
+    timeout: float
+    is_async: bool
 
 
 class Interrupted(Exception):
@@ -31,18 +35,13 @@ class _StopEvent(threading.Event):
     is_seen = False
 
     def is_set(self) -> bool:
-        return self._note(super().is_set())
+        self.is_seen = self.is_seen or super().is_set()
+        return self.is_seen
 
     def wait(self, timeout: float | None = None) -> bool:
-        return self._note(super().wait(timeout))
+        return super().wait(timeout) and self.is_set()
 
-    def __bool__(self) -> bool:
-        return self.is_set()  # otherwise `if job.stopped:` would always be true
-
-    def _note(self, is_set: bool) -> bool:
-        if is_set:
-            self.is_seen = True
-        return is_set
+    __bool__ = is_set  # otherwise `if job.stopped:` would always be true
 
 
 class Mailbox:
@@ -66,113 +65,92 @@ class Mailbox:
             self._calls.popleft()()
 
 
-class Threads:
-    """A pool of daemon threads. Those of a ThreadPoolExecutor would let a stuck handler keep the process from exiting."""
+class Handlers:
+    """Its threads are daemons. Those of a ThreadPoolExecutor would let a stuck handler keep the process from exiting."""
 
-    def __init__(self, size: int) -> None:
-        self._size = size
-        self._calls: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self.submit = self._calls.put
-        for number in range(size):  # all now: beside handlers that compute, each start would hold up the worker for long
+    def __init__(self, kinds: dict[str, Kind], concurrency: int, loop: asyncio.AbstractEventLoop) -> None:
+        self.kinds = kinds
+        self.loop = Mailbox(loop)
+        self.threads: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
+        self._size = 0 if all(kind.is_async for kind in kinds.values()) else concurrency
+        for number in range(self._size):  # all now: beside handlers that compute, each start would hold up the worker for long
             threading.Thread(target=self._serve, name=f"countersign-handler-{number}", daemon=True).start()
 
     def close(self) -> None:
         for _ in range(self._size):
-            self._calls.put(None)
+            self.threads.put(None)
 
     def _serve(self) -> None:
-        while call := self._calls.get():
+        while call := self.threads.get():
+            _close_old_django_connections()
             call()
+            _close_old_django_connections()
 
 
 class Call:
-    """One call of a handler, in a context of its own. `report` gets its error or None, exactly once and in any thread."""
+    """Starts a handler in a context of its own. `report` gets its error or None, exactly once and in any thread."""
 
-    def __init__(self, handler: Handler, claimed: pb.Claimed, loop: Mailbox, report: Callable[[BaseException | None], None]) -> None:
-        self._handler = handler
-        self._claimed = claimed
-        self._loop = loop
+    def __init__(self, handlers: Handlers, job: pb.Claimed, report: Callable[[BaseException | None], None]) -> None:
+        self._loop = handlers.loop
         self._report = report
-        self._context = contextvars.copy_context()
         self._stopped = _StopEvent()
-        self._span: trace.Span = trace.INVALID_SPAN
         self._task: asyncio.Task[None] | None = None
         self._is_awaiting = False
-
-    def start(self, threads: Threads) -> None:
-        if inspect.iscoroutinefunction(self._handler):
-            self._loop.post(lambda: self._context.run(self._call, contextlib.nullcontext()))
-        else:
-            threads.submit(lambda: self._context.run(self._call, _django.request()))
+        kind = handlers.kinds[job.trigger]
+        context = contextvars.copy_context()
+        submit = handlers.loop.post if kind.is_async else handlers.threads.put
+        submit(lambda: context.run(self._call, kind.handler, job))
 
     def stop(self) -> None:
         self._stopped.set()
         self._loop.post(self._cancel)
 
-    def _call(self, surroundings: contextlib.AbstractContextManager[None]) -> None:
+    def _call(self, handler: Handler, job: pb.Claimed) -> None:
         try:
             if self._stopped.is_set():
                 raise Interrupted
-            self._span = enter_job(self._claimed)
-            with surroundings:
-                result = self._handler(self._decode())
+            enter_job(job)
+            tenant = job.scope.namespace if job.scope else ""
+            payload = json.loads(job.payload)
+            result = handler(Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, self._stopped))
             if inspect.isgenerator(result) or inspect.isasyncgen(result):
                 raise TypeError("the handler has returned a generator, whose code has not run")
         except BaseException as error:  # also SystemExit, which must not end the worker
-            self._end(error)
-            return
-        if inspect.isawaitable(result):
-            context = contextvars.copy_context()
-            self._loop.post(lambda: self._start_task(result, context))
-        else:
-            self._end(None)
+            return self._end(error)
+        if not inspect.isawaitable(result):
+            return self._end(None)
+        context = contextvars.copy_context()
+        self._loop.post(lambda: context.run(self._start_task, result))
 
-    def _decode(self) -> Job:
-        job = self._claimed
-        return Job(
-            json.loads(job.payload),
-            kind=job.trigger,
-            id=job.id,
-            idempotency_id=job.idempotency_id,
-            global_id=job.global_id,
-            attempt=job.attempt,
-            tenant=job.scope.namespace if job.scope else "",
-            order_key=job.order_key,
-            limit_key=job.limit_key,
-            stopped=self._stopped,
-        )
-
-    def _start_task(self, result: Awaitable[object], context: contextvars.Context) -> None:
-        self._task = asyncio.create_task(self._await(result), name=f"countersign {self._claimed.trigger}", context=context)
+    def _start_task(self, result: Awaitable[object]) -> None:
+        self._task = asyncio.create_task(self._await(result))
 
     async def _await(self, result: Awaitable[object]) -> None:
         try:
-            async with _django.async_request():
-                if inspect.iscoroutine(result) and self._stopped.is_set():
-                    result.close()
-                    raise Interrupted
-                self._is_awaiting = True
-                try:
-                    await result
-                finally:
-                    self._is_awaiting = False
+            if "django.db" in sys.modules:  # its async queries share one thread
+                await sys.modules["asgiref.sync"].sync_to_async(_close_old_django_connections)()
+            if inspect.iscoroutine(result) and self._stopped.is_set():
+                result.close()
+                raise Interrupted
+            self._is_awaiting = True
+            await result
         except BaseException as error:
-            self._end(error)
-        else:
-            self._end(None)
+            return self._end(error)
+        self._end(None)
 
     def _cancel(self) -> None:
-        if self._task and self._is_awaiting:
+        if self._task and self._is_awaiting and self._task.cancel():
             self._stopped.is_seen = True
-            self._task.cancel()
 
     def _end(self, error: BaseException | None) -> None:
         while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:  # from a TaskGroup
             error = error.exceptions[0]
         is_cancelled = isinstance(error, asyncio.CancelledError) and self._task is not None and self._task.cancelling() > 0
-        if is_cancelled or (error is None and self._stopped.is_seen):
-            error = Interrupted()
-        if error is not None and not isinstance(error, Interrupted | NotYet | Throttled):
-            self._span.set_status(trace.StatusCode.ERROR, type(error).__name__)
-        self._span.end()
-        self._report(error)
+        self._report(Interrupted() if is_cancelled or (error is None and self._stopped.is_seen) else error)
+
+
+def _close_old_django_connections() -> None:
+    """Treats a job as Django treats a request. Otherwise a broken connection would fail every later job of its thread."""
+    if "django.db" in sys.modules:
+        with contextlib.suppress(Exception):  # as when Django has no settings
+            sys.modules["django.db"].close_old_connections()

@@ -4,9 +4,10 @@ import threading
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Generic
 
+from protobuf.wkt import Duration
 from typing_extensions import TypeVar
 
-from ._values import Seconds, count, duration, seconds, text
+from ._values import Seconds, count, seconds, text
 from .v1 import store_pb as pb
 
 Payload_co = TypeVar("Payload_co", covariant=True, default=Any)
@@ -18,7 +19,6 @@ class Job(Generic[Payload_co]):
 
     payload: Payload_co = field(repr=False)
     """The decoded JSON. `Job[MyTypedDict]` gives it a type, which is not checked at run time."""
-    _: KW_ONLY
     kind: str = ""
     id: str = ""
     """The store's id, which is the same in each attempt."""
@@ -28,8 +28,6 @@ class Job(Generic[Payload_co]):
     """The idempotency key to send to other systems."""
     attempt: int = 1
     tenant: str = "default"
-    order_key: str = ""
-    limit_key: str = ""
     stopped: threading.Event = field(default_factory=threading.Event, repr=False)
     """Is set when the handler must stop. A handler that has seen it set does not complete its job by returning."""
 
@@ -71,14 +69,15 @@ class Throttled(Exception):
 
     def __init__(self, limit: Limit | str, delay: Seconds) -> None:
         super().__init__(limit, delay)
-        self.limit = text("limit", limit.name if isinstance(limit, Limit) else limit, is_required=True)
+        self.limit = text("limit", limit.name if isinstance(limit, Limit) else limit)
         self.delay = seconds("delay", delay)
 
 
 def encode_rate(rate: RateLimit | None) -> pb.RateLimit | None:
     if rate is None:
         return None
-    return pb.RateLimit(count=count("count", rate.count), period=duration("period", rate.period), burst=count("burst", rate.burst, 0))
+    period = Duration.from_seconds(seconds("period", rate.period))
+    return pb.RateLimit(count=count("count", rate.count), period=period, burst=count("burst", rate.burst, 0))
 
 
 def encode_limit(limit: Limit) -> pb.LimitDefinition:

@@ -1,64 +1,72 @@
-"""What the parts of a running worker share: its connection, its clock, its tasks, and a way to wait for each other."""
+"""What the parts of a worker share: its connection, its clock, its tasks, its stop, and a way to wait for each other."""
 
 import asyncio
-import functools
 import logging
 import math
 import random
-import time
 from collections.abc import Callable
-from typing import Any
+from time import monotonic as now
 
-from protobuf import Message
-
-from ._connection import Connection, Reply
+from ._connection import Connection, Reply, Request
 from ._errors import CountersignError, RefusedError
 
 log = logging.getLogger("countersign")
 
 _TOKEN_PATIENCE = 60.0
 
-# Linux's monotonic clock stands still while the machine sleeps, but leases run on.
-now: Callable[[], float] = functools.partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
-
 
 def backoff(failures: int, longest: float = 2) -> float:
-    """Returns a random pause, so that the workers of a server don't come back together."""
+    """Returns a random pause, so that the callers of a server don't come back together."""
     return random.uniform(0.25, 1) * min(0.025 * 2.0 ** min(failures, 10), longest)
 
 
 class Link:
-    """Belongs to the worker's own event loop."""
+    """Belongs to the worker's own event loop, but any thread and a signal handler can call `stop`."""
 
-    def __init__(self, connection: Connection, lease: float) -> None:
+    def __init__(self, connection: Connection, lease: float, stop_timeout: float) -> None:
         self.connection = connection
         self.lease = lease
         self.call_timeout = max(lease / 4, 5)
         self.tasks = asyncio.TaskGroup()
         self.changed = asyncio.Event()  # is also set at each tick, so a condition can depend on the time and on other threads
-        self._refusal_counts_at: float | None = -math.inf  # None while the token works
+        self.interrupt_at = math.inf  # when the handlers are told to stop; finite as soon as the worker stops
+        self.is_exiting = False  # the process is about to end
+        self.refusal: CountersignError | None = None  # that has stopped the worker
+        self._stop_timeout = stop_timeout
+        self._refusal_counts_at = -math.inf  # infinite while the token works
         self._warned_at: dict[str, float] = {}
 
-    async def until(self, condition: Callable[[], object], deadline: float = math.inf) -> None:
+    def stop(self, *, at_once: bool = False) -> None:
+        self.interrupt_at = min(self.interrupt_at, now() + (0 if at_once else self._stop_timeout))
+
+    def is_stopping(self) -> bool:
+        return self.interrupt_at < math.inf
+
+    async def until(self, condition: Callable[[], object], timeout: float = math.inf) -> None:
+        deadline = now() + timeout
         while not condition() and now() < deadline:
             self.changed.clear()
             await self.changed.wait()
 
-    async def call(self, request: Message[Any], reply: type[Reply], timeout: float | None = None) -> Reply:
+    async def call(self, request: Request, reply: type[Reply], timeout: float | None = None) -> Reply:
         answer = await self.connection.call(request, reply, timeout or self.call_timeout)
-        self._refusal_counts_at = None
+        self._refusal_counts_at = math.inf
         return answer
 
-    def is_final(self, error: CountersignError) -> bool:
-        """While a token is replaced, one server can lag behind the others. So a token that has worked is tried for another minute."""
-        if error.type != "unauthenticated":
-            return isinstance(error, RefusedError)
-        if self._refusal_counts_at is None:
-            self._refusal_counts_at = now() + _TOKEN_PATIENCE
-        return now() >= self._refusal_counts_at
+    def is_final(self, error: CountersignError, action: str) -> bool:
+        """Reports whether a repeat is useless, and otherwise logs the error, at most every ten seconds.
 
-    def warn(self, what: str, error: Exception) -> None:
-        """Logs a failure that will be repeated, at most every ten seconds."""
-        if now() >= self._warned_at.get(what, -math.inf) + 10:
-            self._warned_at[what] = now()
-            log.warning("%s, and tries again: %s", what, error)
+        While a token is replaced, one server can lag behind the others. So a token that has worked is tried for another minute.
+        """
+        if error.type == "unauthenticated":
+            self._refusal_counts_at = min(self._refusal_counts_at, now() + _TOKEN_PATIENCE)
+        is_final = now() >= self._refusal_counts_at if error.type == "unauthenticated" else isinstance(error, RefusedError)
+        if not is_final and now() >= self._warned_at.get(action, -math.inf) + 10:
+            self._warned_at[action] = now()
+            log.warning("the worker could not %s, and tries again: %s", action, error)
+        return is_final
+
+    def stop_if_final(self, error: CountersignError, action: str) -> None:
+        if self.is_final(error, action):
+            self.refusal = error
+            self.stop()

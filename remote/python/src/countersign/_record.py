@@ -1,30 +1,39 @@
-"""The options of a new job, whether it is recorded by a call or by SQL."""
+"""A new job with its options, its cause and its trace, whether it is recorded by a call or by SQL."""
 
+from contextvars import ContextVar
 from datetime import datetime
 from typing import TypedDict
 
-from protobuf.wkt import Timestamp
+from opentelemetry import context
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+from protobuf.wkt import Duration, Timestamp
 
-from ._origin import cause
-from ._values import Key, Seconds, aware, count, duration, scope, text, to_json
+from ._values import Key, Seconds, count, scope, seconds, text, to_json
 from .v1 import store_pb as pb
+
+FLOW_PREFIX = "countersign.flow:"
+
+_cause = ContextVar("countersign.cause", default="")
+_propagator = TraceContextTextMapPropagator()
 
 
 class JobOptions(TypedDict, total=False):
-    id: Key | None
+    """The options of a new job or flow."""
+
+    id: Key
     """The same kind and id are the same job, for ever. Without one, each call records a new job."""
     delay: Seconds | None
     run_at: datetime | None
     """An alternative to `delay`. It needs a time zone."""
     priority: int
     """Higher ones are claimed first."""
-    order_key: Key | None
+    order_key: Key
     """Jobs with the same kind and key run one after another."""
-    unique_key: Key | None
+    unique_key: Key
     """While a job with the same kind and key waits for its first attempt, this one is its duplicate."""
-    limit_key: Key | None
+    limit_key: Key
     """The job's key in a limit per key."""
-    tenant: Key | None
+    tenant: Key
     event_store: str | None
 
 
@@ -33,18 +42,30 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
         raise TypeError(f"unknown option {min(unknown)!r}: the options are {', '.join(sorted(known))}")
     delay = options.get("delay")
     run_at = options.get("run_at")
-    if delay is not None and run_at is not None:
-        raise ValueError("a job can have a delay or run_at, but not both")
+    if run_at is not None and (not isinstance(run_at, datetime) or run_at.utcoffset() is None):
+        raise ValueError(f"run_at must be a datetime with a time zone, as from datetime.now(UTC), not {run_at!r}")
     return pb.RecordOccurrenceRequest(
-        trigger=text("kind", kind, is_required=True),
+        trigger=text("kind", kind),
         payload=to_json(payload),
         idempotency_id=text("id", options.get("id")),
-        delay=duration("delay", delay),
-        not_before=None if run_at is None else Timestamp.from_datetime(aware("run_at", run_at)),
+        delay=None if delay is None else Duration.from_seconds(seconds("delay", delay)),
+        not_before=None if run_at is None else Timestamp.from_datetime(run_at),
         priority=count("priority", options.get("priority", 0), -1_000_000, 1_000_000),
         order_key=text("order_key", options.get("order_key")),
         unique_key=text("unique_key", options.get("unique_key")),
         limit_key=text("limit_key", options.get("limit_key")),
         scope=scope(options.get("tenant"), options.get("event_store")),
-        cause=cause.get(),
+        cause=_cause.get(),
     )
+
+
+def trace_headers() -> dict[str, str]:
+    headers: dict[str, str] = {}
+    _propagator.inject(headers)
+    return headers
+
+
+def enter_job(job: pb.Claimed) -> None:
+    """Continues a job's trace in the current context, which must be its own, and makes it the cause of new jobs."""
+    _cause.set(f"job/{job.id}")
+    context.attach(_propagator.extract({"traceparent": job.traceparent, "tracestate": job.tracestate}, context.Context()))

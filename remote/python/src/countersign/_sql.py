@@ -7,9 +7,8 @@ import re
 import sys
 from typing import Any, Unpack
 
-from ._origin import trace_headers
-from ._record import JobOptions, new_record
-from ._values import FLOW_PREFIX, text
+from ._record import FLOW_PREFIX, JobOptions, new_record, trace_headers
+from ._values import text
 
 # Drivers disagree on how they send these types, so each gets text.
 _POSTGRES_CASTS = {"run_at": "CAST(CAST({} AS text) AS timestamptz)", "delay": "CAST(CAST({} AS text) AS interval)"}
@@ -27,13 +26,11 @@ class InsertOptions(JobOptions, total=False):
 def insert_job(connection: object, kind: str, payload: object, **options: Unpack[InsertOptions]) -> None:
     """Inserts a job that exists exactly if your transaction commits. It commits nothing, and raises your driver's errors.
 
-    `connection` is a connection or cursor of psycopg 3, sqlite3 or Django, or a Session or Connection of SQLAlchemy.
+    `connection` is a connection or cursor of psycopg 3 or sqlite3, Django's connection, or a Session or Connection of SQLAlchemy.
     """
     target: Any = connection
     if _is(target, "sqlalchemy.orm", "Session", "scoped_session"):
         target = target.connection()
-    elif _is(target, "django.db.backends.utils", "CursorWrapper"):
-        target = target.db
     elif _is(target, "psycopg", "Cursor", "ServerCursor") or _is(target, "sqlite3", "Cursor"):
         target = target.connection  # the caller's cursor keeps its results
 
@@ -61,8 +58,7 @@ async def insert_job_async(connection: object, kind: str, payload: object, **opt
         target = target.connection
 
     if _is(target, "sqlalchemy.ext.asyncio", "AsyncConnection"):
-        statement, values = _insert(target.dialect.name, ":{}", kind, payload, options)
-        await target.execute(sys.modules["sqlalchemy"].text(statement), values)
+        await target.run_sync(insert_job, kind, payload, **options)
     elif _is(target, "psycopg", "AsyncConnection"):
         async with sys.modules["psycopg"].AsyncCursor(target) as cursor:
             await cursor.execute(*_insert("postgresql", "%({})s", kind, payload, options))
@@ -72,12 +68,12 @@ async def insert_job_async(connection: object, kind: str, payload: object, **opt
 
 def insert_flow(connection: object, flow: str, input: object, **options: Unpack[InsertOptions]) -> None:
     """`insert_job` for the start of a flow. Give it an id if you want to signal it or wait for it."""
-    insert_job(connection, FLOW_PREFIX + text("flow", flow, is_required=True), input, **options)
+    insert_job(connection, FLOW_PREFIX + flow, input, **options)
 
 
 async def insert_flow_async(connection: object, flow: str, input: object, **options: Unpack[InsertOptions]) -> None:
     """`insert_job_async` for the start of a flow."""
-    await insert_job_async(connection, FLOW_PREFIX + text("flow", flow, is_required=True), input, **options)
+    await insert_job_async(connection, FLOW_PREFIX + flow, input, **options)
 
 
 def _is(value: object, module: str, *classes: str) -> bool:
@@ -86,7 +82,7 @@ def _is(value: object, module: str, *classes: str) -> bool:
 
 def _unsupported(connection: object) -> TypeError:
     return TypeError(
-        f"can't insert a job with this {type(connection).__name__}: pass the connection, cursor or session of your transaction, from "
+        f"can't insert a job with this {type(connection).__name__}: pass the connection or session of your transaction, from "
         "psycopg 3, SQLAlchemy, Django or sqlite3, and not an engine or a pool. An async one needs `await insert_job_async(...)`, "
         "and any other needs `insert_job(...)`"
     )

@@ -3,27 +3,31 @@
 import asyncio
 import atexit
 import contextlib
-import contextvars
+import functools
 import inspect
 import itertools
 import os
+import secrets
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, wait
 from typing import TypeVar
 
-from ._attempts import Kind
+from protobuf.wkt import Duration
+
 from ._connection import Connection
-from ._handlers import Handler
+from ._errors import CountersignError
+from ._handlers import Handler, Handlers, Kind
 from ._job import Limit, RateLimit, encode_limit, encode_rate
-from ._run import Plan, Run
+from ._link import Link, log
+from ._run import Run
 from ._values import Key, Seconds, count, scope, seconds, text
 from .v1 import store_pb as pb
 
 _H = TypeVar("_H", bound=Handler)
 
-_running: list[Plan] = []  # a signal stops all workers of the process
+_running: list[Link] = []  # a signal stops all workers of the process
 
 
 class Worker:
@@ -31,7 +35,6 @@ class Worker:
 
     `concurrency` is how many handlers run at a time in this worker. `timeout` is when a handler is told to stop. `stop_timeout` is how
     long handlers can go on after the worker was told to stop. `attend=False` is for a proxy that does not pass streams on.
-    `define=False` is for a token without that right: the kinds then keep their stored options, or else run one job at a time.
     """
 
     def __init__(
@@ -39,32 +42,26 @@ class Worker:
         url: str,
         *,
         token: str | None = None,
-        tenant: Key | None = None,
+        tenant: Key = None,
         all_tenants: bool = False,
-        event_store: str | None = None,
+        event_store: str = "",
         concurrency: int = 32,
         lease: Seconds = 60,
         timeout: Seconds = 300,
         stop_timeout: Seconds = 10,
         attend: bool = True,
-        define: bool = True,
         http2: bool = False,
-        ca_file: str | os.PathLike[str] | None = None,
     ) -> None:
         if all_tenants and tenant is not None:
             raise ValueError("a worker can have a tenant or all_tenants, but not both")
-        queue = scope(tenant, event_store)
-        self._plan = Plan(
-            connection=Connection(url, token, http2, ca_file),
-            scope=pb.Scope(event_store=queue.event_store) if all_tenants else queue,
-            concurrency=count("concurrency", concurrency),
-            lease=seconds("lease", lease, 0.1, 600),  # a server shortens a longer one
-            stop_timeout=seconds("stop_timeout", stop_timeout),
-            attend=attend,
-            define=define,
-        )
-        self._timeout = seconds("timeout", timeout, 0.001)
-        self._has_run = False
+        lease = seconds("lease", lease, 0.1, 600)  # a server shortens a longer one
+        queue = pb.Scope(event_store=event_store or "default") if all_tenants else scope(tenant, event_store)
+        self._claim = pb.ClaimOccurrencesRequest(scope=queue, lease=Duration.from_seconds(lease))
+        self._link = Link(Connection(url, token, http2=http2), lease, seconds("stop_timeout", stop_timeout))
+        self._kinds: dict[str, Kind] = {}
+        self._concurrency = count("concurrency", concurrency)
+        self._timeout = timeout
+        self._attend = attend
 
     def job(
         self,
@@ -80,22 +77,21 @@ class Worker:
 
         All options but `timeout` hold for all workers together. Without `limits`, the kind keeps its stored ones, and `[]` removes them.
         """
-        if callable(kind):
-            raise TypeError('the decorator needs the kind, as in @worker.job("send-invoice")')
-        name = text("kind", kind, is_required=True)
-        own_timeout = self._timeout if timeout is None else seconds("timeout", timeout, 0.001)
+        name = text('the kind in @worker.job("kind")', kind)
+        own_timeout = seconds("timeout", self._timeout if timeout is None else timeout, 0.001)
         definition = pb.Definition(attempts=count("attempts", attempts), concurrency=count("concurrency", concurrency))
         definition.rate_limit = encode_rate(rate_limit)
-        named_limits = None if limits is None else pb.LimitList(items=[encode_limit(limit) for limit in limits])
 
         def register(handler: _H) -> _H:
-            if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler) or not callable(handler):
+            if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
                 raise TypeError(f"the handler of {name!r} must be a function without yield")
-            if name in self._plan.kinds:
-                raise ValueError(f"the kind {name!r} has two handlers")
-            if self._has_run:
-                raise RuntimeError(f"the handler of {name!r} must be added before the worker runs")
-            self._plan.kinds[name] = Kind(handler, own_timeout, definition, named_limits)
+            if name in self._kinds or self._claim.worker:
+                raise RuntimeError(f"the kind {name!r} needs exactly one handler, before the worker runs")
+            self._kinds[name] = Kind(handler, own_timeout, inspect.iscoroutinefunction(handler))
+            self._claim.triggers.append(name)
+            self._claim.definitions[name] = definition
+            if limits is not None:
+                self._claim.limits[name] = pb.LimitList(items=[encode_limit(limit) for limit in limits])
             return handler
 
         return register
@@ -107,75 +103,54 @@ class Worker:
         """
         if asyncio._get_running_loop():
             raise RuntimeError("run() would block this event loop: use `await worker.run_async()`")
-        handlers_loop: Future[asyncio.AbstractEventLoop] = Future()
-        ended: Future[None] = Future()
-
-        async def serve_handlers() -> None:
-            handlers_loop.set_result(asyncio.get_running_loop())
-            await asyncio.wrap_future(ended)
-
-        self._check()
-        threading.Thread(target=asyncio.run, args=[serve_handlers()], name="countersign-async-handlers", daemon=True).start()
-        with self._stop_at(signal.SIGTERM, signal.SIGINT):
-            stopped = self._start(handlers_loop.result(), ended)
-            while not wait([stopped], 0.1).done:  # a signal that another thread has received does not interrupt a wait
-                pass
-            stopped.result()
+        stopped = self._start(_background_loop())
+        with self._stop_at([signal.SIGTERM, signal.SIGINT]):
+            while not stopped.done():
+                wait([stopped], 0.1)  # a signal that another thread has received does not interrupt a wait
+        if error := stopped.result():
+            raise error
 
     async def run_async(self) -> None:
         """Is `run` with the async handlers on this event loop. Cancelling it stops the worker, as does a SIGTERM that nobody handles."""
-        self._check()
-        with self._stop_at(*([signal.SIGTERM] if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL else [])):
-            stopped = asyncio.wrap_future(self._start(asyncio.get_running_loop(), Future()))
+        stopped = asyncio.wrap_future(self._start(asyncio.get_running_loop()))
+        with self._stop_at([signal.SIGTERM] if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL else []):
             try:
                 await asyncio.shield(stopped)
-            except asyncio.CancelledError:
-                self.stop()
-                await asyncio.shield(stopped)
-                raise
             finally:
-                self._plan.stop(0)  # after a second cancellation
+                self.stop()
+                if error := await asyncio.shield(stopped):
+                    raise error
 
     def stop(self) -> None:
         """Makes the worker claim no more, and returns at once. Any thread can call it, also a handler, and also before `run`."""
-        self._plan.stop(self._plan.stop_timeout)
+        self._link.stop()
 
-    def _check(self) -> None:
-        if not self._plan.kinds:
-            raise RuntimeError("the worker has no handlers: add one with @worker.job(kind)")
-        if self._has_run:
-            raise RuntimeError("a worker runs only once")
-        self._has_run = True
-
-    def _start(self, handlers_loop: asyncio.AbstractEventLoop, ended: Future[None]) -> Future[None]:
-        stopped: Future[None] = Future()
+    def _start(self, handlers_loop: asyncio.AbstractEventLoop) -> Future[CountersignError | None]:
+        if not self._kinds or self._claim.worker:
+            raise RuntimeError("a worker needs a handler from @worker.job, and runs only once")
+        self._claim.worker = f"python-{secrets.token_hex(8)}"
+        log.info("the worker %s claims %s from %s", self._claim.worker, ", ".join(self._kinds), self._link.connection.url)
+        stopped: Future[CountersignError | None] = Future()
 
         async def run() -> None:
-            await Run(self._plan, handlers_loop).run(stopped)
-
-        def serve() -> None:
             try:
-                asyncio.run(run())
-            except BaseException as error:
-                if stopped.done():
-                    raise
-                stopped.set_exception(error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error)
-            finally:
-                atexit.unregister(end)
-                self._plan.connection.reset()
-                ended.set_result(None)
+                with contextlib.closing(Handlers(self._kinds, self._concurrency, handlers_loop)) as handlers:
+                    await Run(self._link, self._claim, self._concurrency, handlers).run(stopped, attend=self._attend)
+            except Exception as error:
+                stopped.set_exception(error)
+            atexit.unregister(end)
 
         def end() -> None:  # pyqwest's threads must not call into an interpreter that shuts down
-            self._plan.is_exiting = True
+            self._link.is_exiting = True
             thread.join(1)
 
-        thread = threading.Thread(target=contextvars.copy_context().run, args=[serve], name="countersign-worker", daemon=True)
+        thread = threading.Thread(target=asyncio.run, args=[run()], name="countersign-worker", daemon=True)
         atexit.register(end)
         thread.start()
         return stopped
 
     @contextlib.contextmanager
-    def _stop_at(self, *numbers: signal.Signals) -> Iterator[None]:
+    def _stop_at(self, numbers: list[signal.Signals]) -> Iterator[None]:
         pid = os.getpid()
         signals = itertools.count()
 
@@ -183,17 +158,25 @@ class Worker:
             if os.getpid() != pid:  # a handler has forked, and multiprocessing ends its processes with SIGTERM
                 signal.signal(number, signal.SIG_DFL)
                 signal.raise_signal(number)
-            is_first = next(signals) == 0
-            for plan in list(_running):
-                plan.stop(plan.stop_timeout if is_first else 0)
+            is_repeated = next(signals) > 0
+            for link in list(_running):
+                link.stop(at_once=is_repeated)
 
-        _running.append(self._plan)
+        _running.append(self._link)
         is_main = threading.current_thread() is threading.main_thread()
         previous = {number: signal.signal(number, stop_all) for number in numbers if is_main}
         try:
             yield
         finally:
-            self.stop()  # also if another signal's handler has raised an exception
-            _running.remove(self._plan)
+            self._link.stop(at_once=True)  # after a second cancellation, or an exception from another signal's handler
+            _running.remove(self._link)
             for number, handler in previous.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
+                signal.signal(number, handler or signal.SIG_DFL)
+
+
+@functools.cache
+def _background_loop() -> asyncio.AbstractEventLoop:
+    """Runs the async handlers of `Worker.run`. On the main thread, one that blocks would keep the process from exiting."""
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, name="countersign-async-handlers", daemon=True).start()
+    return loop

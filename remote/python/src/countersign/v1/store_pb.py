@@ -507,7 +507,8 @@ class Record(Message[_RecordFields]):
             optional google.protobuf.Duration max_delay = 11;
             ```
         id_is_random:
-            The id is random and was made for this call, so retention may delete the job completely.
+            The id is random and was made for this call, so retention may delete the job completely. That holds
+            only for an id of at least 26 characters, all from the alphabet of base32: A to Z, and 2 to 7.
 
             ```proto
             bool id_is_random = 12;
