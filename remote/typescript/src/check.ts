@@ -4,9 +4,6 @@ import { malformed } from "./errors.js";
 /** What a value must be, in words and as a test. */
 export type Rule = readonly [description: string, test: (value: unknown) => boolean];
 
-/** A rule for each option, so that the compiler notices one that is missing. */
-export type Rules<Options> = Record<keyof Options, Rule>;
-
 const centuryMs = 100 * 365 * 24 * 3_600_000;
 
 export function integer(least: number, most = 2 ** 31 - 1): Rule {
@@ -22,6 +19,7 @@ export const text: Rule = ["a string without lone surrogates", (v) => typeof v =
 export const name: Rule = ["a string that is not empty, without lone surrogates", (v) => v !== "" && text[1](v)];
 export const flag: Rule = ["true or false", (v) => typeof v === "boolean"];
 export const object: Rule = ["an object", (v) => typeof v === "object" && v !== null];
+export const func: Rule = ["a function", (v) => typeof v === "function"];
 export const abortSignal: Rule = ["an AbortSignal", (v) => v instanceof AbortSignal];
 export const date: Rule = ["a valid Date", (v) => v instanceof Date && !Number.isNaN(v.getTime())];
 
@@ -30,7 +28,7 @@ export function check(what: string, value: unknown, [description, test]: Rule): 
 }
 
 /** Refuses unknown options too. Otherwise `delay` instead of `delayMs` would run a job at once. */
-export function checkOptions<Options extends object>(options: Options, rules: Rules<Options>): void {
+export function checkOptions<Options extends object>(options: Options, rules: Record<keyof Options, Rule>): void {
   check("the options", options, object);
   for (const [key, value] of Object.entries(options)) {
     if (!Object.hasOwn(rules, key)) throw malformed(`there is no option ${key}: the options are ${Object.keys(rules).join(", ")}`);

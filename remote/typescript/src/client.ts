@@ -1,7 +1,7 @@
-import { randomUUID } from "node:crypto";
+import { randomBytes } from "node:crypto";
 import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { abortSignal, check, checkOptions, flag, milliseconds, name, text } from "./check.js";
-import { type CallSettings, callTimeoutMs, Connection, type ConnectionOptions, connectionRules } from "./connection.js";
+import { type CallSettings, Connection, type ConnectionOptions, connectionRules } from "./connection.js";
 import type { Method, Reply, Request, StoreClient } from "./connection.js";
 import { currentOrigin } from "./context.js";
 import { CountersignError, FlowError, isStray, isTransient, RefusedError, UnknownOutcomeError } from "./errors.js";
@@ -14,16 +14,14 @@ export interface ClientOptions extends ConnectionOptions {
   retryForMs?: number | undefined;
 }
 
-export interface CallOptions {
+export interface CallOptions extends Pick<ConnectionOptions, "tenant" | "eventStore"> {
   /** Ends the call with the signal's reason. The call may have had its effect by then. */
   signal?: AbortSignal | undefined;
 }
 
 export interface RecordOptions extends NewJobOptions, CallOptions {}
 
-export interface FlowOptions extends CallOptions, Pick<NewJobOptions, "tenant" | "eventStore"> {}
-
-export interface SignalOptions extends FlowOptions {
+export interface SignalOptions extends CallOptions {
   /** Your id. The flow gets a signal with the same name and id only once. The default is a random one. */
   id?: string | undefined;
   /** The flow need not take the signal. Otherwise an operator is told if it is left unread. */
@@ -39,8 +37,11 @@ export interface Recorded {
   alreadyRecorded: boolean;
 }
 
-const flowRules = { signal: abortSignal, tenant: text, eventStore: text };
+const callRules = { signal: abortSignal, tenant: text, eventStore: text };
 const flowWaitMs = 20_000; // proxies usually end a silent request after 30 seconds or more
+
+/** Retention deletes a job completely only if its random id has this form. */
+const randomId = () => Array.from(randomBytes(26), (byte) => "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"[byte % 32]).join("");
 
 /** Records jobs and uses flows. Make one for your process. It needs no closing, because idle connections don't keep Node alive. */
 export class Client {
@@ -48,6 +49,7 @@ export class Client {
   readonly store: StoreClient;
   readonly #connection: Connection;
   readonly #options: ClientOptions;
+  #hasWorked = false;
 
   constructor(options: ClientOptions) {
     checkOptions(options, { ...connectionRules, retryForMs: milliseconds(0) });
@@ -58,24 +60,20 @@ export class Client {
 
   /** Records a job, which is durable when the promise resolves. An unknown kind is registered. */
   async record(kind: string, payload: unknown, options: RecordOptions = {}): Promise<Recorded> {
-    checkOptions(options, { ...newJobRules, ...flowRules });
+    checkOptions(options, { ...newJobRules, ...callRules });
     checkNewJob(kind, options);
-    const { id, delayMs, runAt, priority = 0, orderKey = "", uniqueKey = "", limitKey = "" } = options;
+    const { id, delayMs, runAt, priority = 0, orderKey = "", uniqueKey = "", limitKey = "", signal } = options;
     const { cause, ...trace } = currentOrigin();
     const headers = Object.entries(trace).filter(([, value]) => value);
-    const idempotencyId = id || randomUUID();
+    const idempotencyId = id || randomId();
     const scope = this.#scope(options);
-    const request = {
-      scope, trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), cause,
-      priority, orderKey, uniqueKey, limitKey,
-      ...(delayMs ? { delay: toDuration(delayMs) } : {}),
-      ...(runAt ? { notBefore: timestampFromDate(runAt) } : {}),
-    };
-    const send = () => this.#repeat("recordOccurrence", request, { signal: options.signal, headers });
+    const due = runAt ? { notBefore: timestampFromDate(runAt) } : { delay: toDuration(delayMs ?? 0) };
+    const job = { trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), priority, orderKey, uniqueKey, limitKey };
+    const send = () => this.#repeat("recordOccurrence", { ...job, ...due, scope, cause }, { signal, headers });
     const reply = await send().catch(async (error: unknown) => {
       if (!(error instanceof RefusedError && error.type === "unknown_trigger")) throw error;
-      const registration = { eventStore: scope.eventStore, triggers: [{ id: kind, schema: "true" }], keepExisting: true };
-      await this.#repeat("registerTriggers", registration, options);
+      const triggers = [{ id: kind, schema: "true" }];
+      await this.#repeat("registerTriggers", { eventStore: scope.eventStore, triggers, keepExisting: true }, options);
       return send();
     });
     return { id: reply.id, idempotencyId, alreadyRecorded: reply.alreadyRecorded };
@@ -87,40 +85,37 @@ export class Client {
   }
 
   /** Sends a signal to a flow, which keeps it until it waits for it. */
-  async signalFlow(flow: string, flowId: string, signal: string, payload: unknown, options: SignalOptions = {}): Promise<{ alreadySent: boolean }> {
-    checkOptions(options, { ...flowRules, id: text, mayBeUnread: flag });
+  async signalFlow(flow: string, flowId: string, signal: string, payload: unknown, options: SignalOptions = {}) {
+    checkOptions(options, { ...callRules, id: text, mayBeUnread: flag });
     check("the signal's name", signal, name);
-    const { id, mayBeUnread = false } = options;
-    const request = { ...this.#flow(flow, flowId, options), signal, signalId: id || randomUUID(), payload: encodePayload(payload), mayBeUnread };
-    const { alreadySent } = await this.#repeat("signalFlow", request, options);
+    const content = { signal, signalId: options.id || randomId(), payload: encodePayload(payload), mayBeUnread: options.mayBeUnread ?? false };
+    const { alreadySent } = await this.#repeat("signalFlow", { ...this.#flow(flow, flowId, options), ...content }, options);
     return { alreadySent };
   }
 
   /** Makes a flow undo its steps and end. It does not wait for that. */
-  async cancelFlow(flow: string, flowId: string, options: FlowOptions & { reason?: string | undefined } = {}): Promise<void> {
-    checkOptions(options, { ...flowRules, reason: text });
-    const request = { ...this.#flow(flow, flowId, options), reason: options.reason ?? "" };
-    await this.#repeat("cancelFlow", request, options);
+  async cancelFlow(flow: string, flowId: string, options: CallOptions & { reason?: string | undefined } = {}): Promise<void> {
+    checkOptions(options, { ...callRules, reason: text });
+    await this.#repeat("cancelFlow", { ...this.#flow(flow, flowId, options), reason: options.reason ?? "" }, options);
   }
 
   /** Waits until a flow has ended, and returns its result. If it has failed or was cancelled, the error is a {@link FlowError}. */
-  async waitForFlow<Result = unknown>(flow: string, flowId: string, options: FlowOptions = {}): Promise<Result> {
-    checkOptions(options, flowRules);
+  async waitForFlow<Result = unknown>(flow: string, flowId: string, options: CallOptions = {}): Promise<Result> {
+    checkOptions(options, callRules);
     const request = { ...this.#flow(flow, flowId, options), wait: toDuration(flowWaitMs) };
-    const settings = { signal: options.signal, timeoutMs: flowWaitMs + callTimeoutMs };
     for (;;) {
-      const end = await this.#repeat("getFlowResult", request, settings);
+      const end = await this.#repeat("getFlowResult", request, { signal: options.signal, timeoutMs: flowWaitMs + 5_000 });
       if (end.state === "completed") return decodePayload(end.result || "null") as Result;
       if (end.state !== "unfinished") throw new FlowError(end.error, end.state, end.errorNames);
       await sleep(50, options.signal); // a server that stops answers at once
     }
   }
 
-  #scope({ tenant, eventStore }: FlowOptions): { namespace: string; eventStore: string } {
+  #scope({ tenant, eventStore }: CallOptions) {
     return { namespace: tenant || this.#options.tenant || "default", eventStore: eventStore || this.#options.eventStore || "default" };
   }
 
-  #flow(flow: string, flowId: string, options: FlowOptions) {
+  #flow(flow: string, flowId: string, options: CallOptions) {
     check("the flow's name", flow, name);
     check("the flow's id", flowId, name);
     return { scope: this.#scope(options), flow, flowId };
@@ -132,26 +127,20 @@ export class Client {
     let doubt: UnknownOutcomeError | undefined; // a later "nothing was written" says nothing about an earlier try
     for (let failures = 1; ; failures++) {
       try {
-        return await this.#connection.call(method, request, settings);
-      } catch (error) {
+        const reply = await this.#connection.call(method, request, { timeoutMs: 10_000, ...settings });
+        this.#hasWorked = true;
+        return reply;
+      } catch (thrown) {
         settings.signal?.throwIfAborted();
-        if (doubt && error instanceof RefusedError && ["unauthenticated", "denied"].includes(error.type)) throw doubt;
-        if (!isTransient(error)) throw error;
-        if (!doubt && isStray(error)) await this.#checkUrl(settings.signal);
+        const error = CountersignError.from(thrown);
+        if (!isTransient(error)) throw ["unauthenticated", "denied"].includes(error.type) ? (doubt ?? error) : error;
+        // A balancer can send a 404 too. So only a URL that has never worked is taken for a wrong one, and not at the first try.
+        if (!this.#hasWorked && failures > 4 && isStray(error)) throw new UnknownOutcomeError(`check the url: ${error.message}`, "wrong_url");
         if (error instanceof UnknownOutcomeError) doubt = error;
         giveUpAt ??= now() + (this.#options.retryForMs ?? 30_000);
         if (now() >= giveUpAt) throw doubt ?? error;
         await sleep(Math.min(backoffMs(failures), giveUpAt - now()), settings.signal);
       }
-    }
-  }
-
-  /** A balancer can send a 404 too, even after a commit. So the URL is wrong only if it has never worked, and a second call goes astray. */
-  async #checkUrl(signal: AbortSignal | undefined): Promise<void> {
-    if (this.#connection.hasWorked) return;
-    const cause = await this.#connection.call("readCapabilities", {}, { signal }).catch((error: unknown) => error);
-    if (cause instanceof CountersignError && isStray(cause)) {
-      throw new RefusedError(`check the port and the path of ${this.#connection.url}: ${cause.message}`, "wrong_url", { cause });
     }
   }
 }

@@ -3,14 +3,8 @@ import { type Error as Detail, ErrorSchema } from "./gen/countersign/v1/store_pb
 
 /** The base of this package's errors. Its subclass says whether anything was written, and what to do next. */
 export class CountersignError extends Error {
-  override name = "CountersignError";
-
-  constructor(
-    message: string,
-    /** What exactly is wrong, such as `id_conflict` or `too_late`. It can be empty. */
-    readonly type = "",
-    options?: ErrorOptions,
-  ) {
+  /** @param type What exactly is wrong, such as `id_conflict` or `too_late`. It can be empty. */
+  constructor(message: string, readonly type = "", options?: ErrorOptions) {
     super(message, options);
   }
 
@@ -21,8 +15,7 @@ export class CountersignError extends Error {
     const [detail] = cause.findDetails(ErrorSchema);
     if (detail) return fromDetail(detail, { cause });
     // Connect also makes codes from the statuses of a proxy, which may have failed after the commit. So no code counts.
-    const code = unsentCode(cause);
-    if (code) return new RetryableError(`the server can't be reached: ${cause.rawMessage || code}`, "", { cause });
+    if (isUnsent(cause)) return new RetryableError(`the server can't be reached: ${cause.message}`, "", { cause });
     return new UnknownOutcomeError(`no answer from a countersign server: ${cause.rawMessage}`, "", { cause });
   }
 }
@@ -51,21 +44,15 @@ export class UnknownOutcomeError extends CountersignError {
 export class FlowError extends CountersignError {
   override readonly name = "FlowError";
 
-  constructor(
-    message: string,
-    type: string,
-    /** The names of the errors that the flow's code has declared. */
-    readonly errorNames: readonly string[],
-  ) {
+  /** @param errorNames The names of the errors that the flow's code has declared. */
+  constructor(message: string, type: string, readonly errorNames: readonly string[]) {
     super(message, type);
   }
 }
 
-/** Returns Node's code for the error if that proves that no request was sent. */
-function unsentCode(error: unknown): string | undefined {
-  const { code = "", cause } = (error ?? {}) as NodeJS.ErrnoException;
-  if (["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"].includes(code)) return code;
-  return cause ? unsentCode(cause) : undefined;
+function isUnsent(error: unknown): boolean {
+  const { code = "", cause } = error as NodeJS.ErrnoException;
+  return ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN"].includes(code) || (Boolean(cause) && isUnsent(cause));
 }
 
 const classes: Record<string, typeof CountersignError> = { refused: RefusedError, conflict: ConflictError, retryable: RetryableError };
@@ -74,14 +61,10 @@ export function fromDetail(detail: Detail, options?: ErrorOptions): CountersignE
   return new (classes[detail.kind] ?? UnknownOutcomeError)(detail.message, detail.type, options);
 }
 
-export function malformed(message: string): RefusedError {
-  return new RefusedError(message, "malformed");
-}
+export const malformed = (message: string) => new RefusedError(message, "malformed");
 
 /** Reports whether the same request may succeed later. */
-export function isTransient(error: unknown): error is RetryableError | UnknownOutcomeError {
-  return error instanceof RetryableError || error instanceof UnknownOutcomeError;
-}
+export const isTransient = (error: unknown) => error instanceof RetryableError || error instanceof UnknownOutcomeError;
 
 /** Reports whether a server has said that it stops. */
 export function isShutdown(error: CountersignError): boolean {

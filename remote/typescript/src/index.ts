@@ -1,12 +1,5 @@
-export { Client } from "./client.js";
-export type { CallOptions, ClientOptions, FlowOptions, RecordOptions, Recorded, SignalOptions } from "./client.js";
-export type { ConnectionOptions } from "./connection.js";
+export { type CallOptions, Client, type ClientOptions, type Recorded, type RecordOptions, type SignalOptions } from "./client.js";
 export { ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
-export { Never, NotYet, Throttled } from "./job.js";
-export type { Handler, Job, JobOptions, Limit, RateLimit } from "./job.js";
-export type { Logger } from "./log.js";
-export type { NewJobOptions } from "./new-job.js";
-export { insertFlow, insertJob } from "./sql.js";
-export type { InsertOptions, SqlConnection } from "./sql.js";
-export { Worker } from "./worker.js";
-export type { WorkerOptions } from "./worker.js";
+export { type Handler, type Job, type JobOptions, type Limit, Never, NotYet, type RateLimit, Throttled } from "./job.js";
+export { insertFlow, insertJob, type InsertOptions, type SqlConnection } from "./sql.js";
+export { type Logger, Worker, type WorkerOptions } from "./worker.js";

@@ -14,10 +14,8 @@ export interface Job<Payload = unknown> {
   /** 1 for the first. */
   readonly attempt: number;
   readonly tenant: string;
-  readonly eventStore: string;
   readonly orderKey: string;
   readonly limitKey: string;
-  readonly recordedAt: Date;
 }
 
 /**
@@ -64,24 +62,21 @@ export class Never extends Error {
 /** Throw it if it is too early. The job waits, and the attempt does not count. */
 export class NotYet extends Error {
   override name = "NotYet";
-  readonly delayMs: number;
 
-  constructor(delayMs: number, options?: ErrorOptions) {
+  /** A delay that was computed can have just passed, so it may be negative. */
+  constructor(readonly delayMs: number, options?: ErrorOptions) {
     super(`the job waits for ${delayMs} ms`, options);
-    this.delayMs = Math.max(delayMs, 1); // a time that was computed can have just passed
-    check("delayMs", this.delayMs, milliseconds(1));
+    check("delayMs", Math.max(delayMs, 0), milliseconds(0));
   }
 }
 
 /** Throw it after an answer such as 429. It is like {@link NotYet}, and also pauses a named limit, or this job's key in it. */
 export class Throttled extends NotYet {
   override name = "Throttled";
-  readonly limit: string;
 
   /** The delay is at least a second and at most an hour. `NaN`, as from a missing Retry-After, is a second. */
-  constructor(limit: Limit | string, delayMs: number, options?: ErrorOptions) {
+  constructor(readonly limit: string, delayMs: number, options?: ErrorOptions) {
     super(Math.min(Math.max(delayMs || 0, 1_000), 3_600_000), options);
-    this.limit = typeof limit === "object" ? limit.name : limit;
-    check("the limit's name", this.limit, name);
+    check("the limit's name", limit, name);
   }
 }

@@ -1,6 +1,5 @@
-import { callTimeoutMs } from "./connection.js";
 import { isTransient } from "./errors.js";
-import type { Settings } from "./settings.js";
+import type { Settings } from "./run.js";
 import { Alarm, now, toDuration } from "./time.js";
 
 /**
@@ -9,49 +8,43 @@ import { Alarm, now, toDuration } from "./time.js";
  */
 export class Lease {
   #isKept = true;
-  #hasExpired = false;
+  #confirmedAt = 0;
   #error: unknown;
-  readonly #renewal = new Alarm(() => {
-    // An eighth is kept back for handlers that need a moment to return, and for clocks of different speeds.
-    if (!this.#hasExpired) this.#expiry.set(this.confirmedAt + (this.settings.leaseMs * 7) / 8);
-    this.renew().catch(() => undefined); // it tries again by itself
-  });
-  readonly #expiry = new Alarm(() => {
-    this.#hasExpired = true;
-    this.onEnd("the lease could not be renewed in time", this.#error);
-  });
+  readonly #renewal = new Alarm(() => void this.renew().catch(() => undefined)); // it tries again by itself
+  readonly #expiry = new Alarm(() => this.onEnd("the lease could not be renewed in time", this.#error));
 
   constructor(
     private readonly settings: Settings,
     private readonly token: string,
-    private confirmedAt: number,
     private readonly onEnd: (reason: string, cause: unknown) => void,
-  ) {
-    this.#renewal.set(confirmedAt + settings.leaseMs / 3);
-  }
+  ) {}
 
   /** Whether enough of it is left to begin a handler. */
   get isFresh(): boolean {
-    return now() < this.confirmedAt + this.settings.leaseMs / 2;
+    return now() < this.#confirmedAt + this.settings.leaseMs / 2;
   }
 
   /** Whether a claim could take the job over: the lease could run out while that waits, or may have been ended before the term. */
   isAtRisk(termBeganAt: number): boolean {
-    return this.#isKept && (this.confirmedAt < termBeganAt || !this.isFresh);
+    return this.#isKept && (this.#confirmedAt < termBeganAt || !this.isFresh);
+  }
+
+  /** Says that the store has granted the lease, no earlier than at this time. */
+  confirm(time: number): void {
+    this.#confirmedAt = Math.max(this.#confirmedAt, time);
+    this.#renewal.set(this.#confirmedAt + this.settings.leaseMs / 3);
+    // An eighth is kept back for handlers that need a moment to return, and for clocks of different speeds.
+    this.#expiry.set(this.#confirmedAt + (this.settings.leaseMs * 7) / 8);
   }
 
   /** Rejects if it is not known afterwards whether the worker has the lease. */
   async renew(signal?: AbortSignal): Promise<void> {
     const { connection, leaseMs } = this.settings;
-    const request = { lease: this.token, length: toDuration(leaseMs) };
-    const limits = { signal, timeoutMs: Math.min(Math.max(leaseMs / 4, 250), callTimeoutMs) };
+    const timeoutMs = Math.min(Math.max(leaseMs / 4, 250), 10_000);
     const askedAt = now();
     try {
-      await connection.call("renewOccurrenceLease", request, limits);
-      this.confirmedAt = Math.max(this.confirmedAt, askedAt);
-      this.#hasExpired = false;
-      this.#expiry.set(Infinity);
-      if (this.#isKept) this.#renewal.set(this.confirmedAt + leaseMs / 3);
+      await connection.call("renewOccurrenceLease", { lease: this.token, length: toDuration(leaseMs) }, { signal, timeoutMs });
+      if (this.#isKept) this.confirm(askedAt);
     } catch (error) {
       if (!this.#isKept) return;
       if (isTransient(error)) {

@@ -1,4 +1,4 @@
-import { check, date, integer, milliseconds, name, type Rules, text } from "./check.js";
+import { check, date, integer, milliseconds, name, text } from "./check.js";
 import { malformed } from "./errors.js";
 
 /** The options of a new job or flow, whether you record it by a call or by SQL. */
@@ -21,17 +21,8 @@ export interface NewJobOptions {
   eventStore?: string | undefined;
 }
 
-export const newJobRules: Rules<NewJobOptions> = {
-  id: text,
-  delayMs: milliseconds(0),
-  runAt: date,
-  priority: integer(-1_000_000, 1_000_000),
-  orderKey: text,
-  uniqueKey: text,
-  limitKey: text,
-  tenant: text,
-  eventStore: text,
-};
+const keyRules = { id: text, orderKey: text, uniqueKey: text, limitKey: text, tenant: text, eventStore: text };
+export const newJobRules = { ...keyRules, delayMs: milliseconds(0), runAt: date, priority: integer(-1_000_000, 1_000_000) };
 
 export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): void {
   check("the kind", kind, name);

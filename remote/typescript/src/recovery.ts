@@ -1,8 +1,7 @@
 import { setMaxListeners } from "node:events";
 import { repeat } from "./connection.js";
 import { isTransient } from "./errors.js";
-import type { Settings } from "./settings.js";
-import type { Task } from "./task.js";
+import type { Run } from "./run.js";
 import { now } from "./time.js";
 
 const doubtMs = 90_000; // for which a claim can still lease jobs after its caller has got an error
@@ -17,10 +16,7 @@ export class Recovery {
   #until = 0;
   #pauseMs = 0;
 
-  constructor(
-    private readonly settings: Settings,
-    private readonly tasks: ReadonlySet<Task>,
-  ) {}
+  constructor(private readonly run: Run) {}
 
   noteLostClaim(): void {
     this.dueAt = now();
@@ -30,13 +26,12 @@ export class Recovery {
 
   /** Call it only between two claims, or it could release a job that is on its way to a handler. After an error, it stays due. */
   async look(signal: AbortSignal): Promise<void> {
-    const { connection, scope, worker, leaseMs } = this.settings;
-    const limits = { signal, timeoutMs: 5_000 };
-    const known = new Set([...this.tasks].map(({ job }) => `${job.id}/${job.epoch}`));
+    const { connection, scope, worker, leaseMs } = this.run.settings;
+    const known = new Set([...this.run.tasks].map(({ job }) => `${job.id}/${job.epoch}`));
     const isLast = now() >= this.#until;
-    const listed = await connection.call("listLeases", { scope, worker }, limits).catch(ignoreRefusal);
+    const listed = await connection.call("listLeases", { scope, worker }, { signal }).catch(ignoreRefusal);
     const lost = listed?.jobs.filter(({ id, epoch }) => !known.has(`${id}/${epoch}`)) ?? [];
-    await Promise.all(lost.map(({ lease }) => connection.call("releaseOccurrence", { lease }, limits).catch(ignoreRefusal)));
+    await Promise.all(lost.map(({ lease }) => connection.call("releaseOccurrence", { lease }, { signal }).catch(ignoreRefusal)));
     this.dueAt = isLast || !listed ? Infinity : now() + this.#pauseMs;
     this.#pauseMs = Math.min(2 * this.#pauseMs, leaseMs / 3, 10_000);
   }
@@ -47,7 +42,7 @@ export class Recovery {
     const signal = AbortSignal.timeout(3_000);
     setMaxListeners(0, signal);
     await repeat(() => this.look(signal), signal).catch((err: unknown) => {
-      this.settings.log("warn", "if a lost claim has leased jobs, they wait until their leases end", { err });
+      this.run.settings.log("warn", "if a lost claim has leased jobs, they wait until their leases end", { err });
     });
   }
 }

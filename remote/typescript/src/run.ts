@@ -2,22 +2,30 @@ import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Attendance } from "./attendance.js";
+import type { Connection } from "./connection.js";
 import { CountersignError, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
-import type { CancelledOccurrence, Claimed } from "./gen/countersign/v1/store_pb.js";
+import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
+import type { Kind } from "./kind.js";
 import { Recovery } from "./recovery.js";
-import type { Settings } from "./settings.js";
 import { Settler } from "./settler.js";
-import { Task, type TaskHost } from "./task.js";
+import { Task } from "./task.js";
 import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
 
 const mostJobs = 1_000; // of one claim, and of the outcomes that wait to be stored
 const claimWaitMs = 10_000;
-const claimSlackMs = 5_000; // after which a claim's connection counts as dead
-const roomWaitMs = 10; // for which a busy worker waits until it has room for more than a few jobs
-const lastCallMs = 200; // for which a claim stays open after a stop, since the server may just have leased jobs
-const lastMomentMs = 1_000; // for handlers to return after a stop has aborted their signals
-const lastTriesMs = 6_000; // for the last requests, which outlasts one that gets no reply
-const logEveryMs = 10_000; // while the server is away
+const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlasts one request that gets no reply
+
+/** A worker's options with their defaults, and what it derives from them for one run. */
+export interface Settings extends Record<"concurrency" | "leaseMs" | "timeoutMs" | "stopTimeoutMs", number>, Record<"define" | "attend", boolean> {
+  connection: Connection;
+  scope: { eventStore: string; namespace: string };
+  /** The name under which the run claims. No other run has it. */
+  worker: string;
+  /** The headers that tell operators where the worker runs. */
+  origin: Record<string, string>;
+  kinds: ReadonlyMap<string, Kind>;
+  log: (level: "warn" | "error", message: string, fields: Record<string, unknown>) => void;
+}
 
 /**
  * One call of `Worker.run`. It sends one claim at a time, for as many jobs as it can begin, and gives each job a {@link Task}.
@@ -28,195 +36,129 @@ const logEveryMs = 10_000; // while the server is away
  *   third of a lease.
  * - Only handlers count against the concurrency. The next one does not wait for an outcome to be stored.
  */
-export class Run implements TaskHost {
-  readonly attendance: Attendance;
+export class Run {
+  readonly tasks = new Set<Task>();
+  /** The tasks whose handlers have not returned. */
+  readonly running = new Set<Task>();
+  readonly changes = new Changes();
+  readonly attendance = new Attendance(this);
   readonly settler: Settler;
-  readonly #recovery: Recovery;
-  readonly #tasks = new Set<Task>();
-  readonly #running = new Set<Task>(); // those whose handlers have not returned
-  readonly #changes = new Changes();
-  readonly #stopping = new AbortController();
+  readonly #recovery = new Recovery(this);
   readonly #closing = new AbortController();
-  #isHurried = false;
   #hasBegun = false;
-  #isConnected = false;
-  #claim: { controller: AbortController; cancelled: CancelledOccurrence[] } | undefined; // that is under way
+  #claim = new AbortController();
+  /** Since the last claim was sent, whose response can still have these jobs. */
+  #cancelled: CancelledOccurrence[] = [];
 
-  constructor(readonly settings: Settings) {
-    setMaxListeners(0, this.#stopping.signal, this.#closing.signal); // each call adds one while it lasts
-    this.settler = new Settler(settings, this.#closing.signal);
-    this.#recovery = new Recovery(settings, this.#tasks);
-    this.attendance = new Attendance(settings, {
-      onChange: this.#changes.notify,
-      onCancelled: (cancelled) => {
-        this.#claim?.cancelled.push(cancelled); // its response can have the job
-        for (const task of this.#running) if (isSameJob(task.job, cancelled)) task.cancel();
-      },
-      onTermEnd: (err) => {
-        if (this.#running.size > 0) settings.log("warn", "the worker has lost its server, and stops its handlers", { err });
-        for (const task of this.#running) task.abort("the worker has lost its server", { isExcused: true });
-        this.#claim?.controller.abort();
-      },
+  constructor(readonly settings: Settings, readonly stopping: AbortSignal) {
+    setMaxListeners(0, stopping, this.#closing.signal); // each call adds one while it lasts
+    this.settler = new Settler(settings.connection, this.#closing.signal);
+    stopping.addEventListener("abort", () => {
+      this.changes.notify();
+      setTimeout(() => this.#claim.abort(), 200).unref(); // the server may just have leased jobs
     });
   }
 
-  get isStopping(): boolean {
-    return this.#stopping.signal.aborted;
+  onCancelled(job: CancelledOccurrence): void {
+    this.#cancelled.push(job);
+    const task = [...this.running].findLast((task) => task.job.id === job.id && task.job.scope?.namespace === job.scope?.namespace);
+    task?.abort("cancellation", "the job was cancelled");
   }
 
-  /** Claims no more. With `isHurried`, the handlers get no more time to finish. */
-  stop(isHurried = false): void {
-    this.#isHurried ||= isHurried;
-    this.#stopping.abort();
-    this.#changes.notify();
-    const claim = this.#claim;
-    if (claim) setTimeout(() => claim.controller.abort(), lastCallMs).unref();
-  }
-
-  onHandlerEnd(task: Task): void {
-    this.#running.delete(task);
-    this.#changes.notify();
+  onTermEnd(err: CountersignError): void {
+    if (this.running.size > 0) this.settings.log("warn", "the worker has lost its server, and stops its handlers", { err });
+    for (const task of this.running) task.abort("stop", "the worker has lost its server");
+    this.#claim.abort();
   }
 
   async work(): Promise<void> {
+    if (this.settings.attend) void this.attendance.keep(this.#closing.signal);
+    else this.attendance.termBeganAt = now();
     try {
       await this.#claimUntilStopped();
     } finally {
-      this.stop();
-      await Promise.all([this.#awaitHandlers(), this.#recovery.finish()]);
-      await this.#changes.until(() => this.#tasks.size === this.#running.size, lastTriesMs);
-      if (this.#running.size === 0) await this.#close();
-      else void this.#closeAfterHandlers();
+      await Promise.all([this.#stopHandlers(), this.#recovery.finish()]);
+      const closed = this.#close();
+      if (this.running.size === 0) await closed;
     }
-    if (this.#running.size > 0) {
-      const jobs = [...this.#running].map(({ job }) => `${job.trigger} ${job.idempotencyId}`);
-      throw new CountersignError(`the worker has stopped, but these handlers ignore their signals: ${jobs.join(", ")}`, "overrun");
-    }
+    const stuck = [...this.running].map(({ job }) => `${job.trigger} ${job.idempotencyId}`).join(", ");
+    if (stuck) throw new CountersignError(`the worker has stopped, but these handlers ignore their signals: ${stuck}`, "overrun");
   }
 
   async #claimUntilStopped(): Promise<void> {
-    let failures = 0;
-    let loggedAt = -Infinity;
-    while (!this.isStopping) {
+    const isStopping = () => this.stopping.aborted;
+    for (let failures = 0; !isStopping(); ) {
       try {
         await this.#step();
         failures = 0;
       } catch (err) {
         if (!isTransient(err)) throw err;
-        if (!this.#stopping.signal.aborted && now() - loggedAt >= logEveryMs) {
-          this.settings.log("warn", "the worker can't claim jobs, and keeps trying", { url: this.settings.connection.url, err });
-          loggedAt = now();
-        }
-        await sleep(backoffMs(failures++, 1_000), this.#stopping.signal);
+        if (failures % 10 === 0 && !isStopping()) this.settings.log("warn", "the worker can't claim jobs, and keeps trying", { err });
+        await sleep(backoffMs(failures++), this.stopping);
       }
     }
   }
 
   /** Does the first thing that a claim has to wait for, or else claims. */
   async #step(): Promise<void> {
-    const { attendance } = this;
-    const { signal } = this.#stopping;
-    if (!this.#isConnected) return this.#connect();
-    if (now() >= this.#recovery.dueAt) return this.#recovery.look(signal);
-    if (attendance.error instanceof RefusedError) throw attendance.error;
-    const isInterrupted = () => signal.aborted || attendance.error instanceof RefusedError;
-    const untilLookMs = this.#recovery.dueAt - now();
-    if (!attendance.permitsClaims) {
-      if (await this.#changes.until(() => attendance.permitsClaims || isInterrupted(), Math.min(untilLookMs, 2_000))) return;
-      throw attendance.error ?? new RetryableError("the stream has no message yet");
-    }
-    if (this.#room() <= 0) {
-      await this.#changes.until(() => this.#room() > 0 || isInterrupted(), untilLookMs);
-      return;
-    }
-    await this.#changes.until(() => this.#room() > this.settings.concurrency / 4, roomWaitMs);
-    await nextTurn(); // handlers that end together make room together
-    const termBeganAt = attendance.termBeganAt ?? 0;
-    const atRisk = [...this.#tasks].filter(({ lease }) => lease.isAtRisk(termBeganAt));
-    if (atRisk.length > 0) await Promise.all(atRisk.map(({ lease }) => lease.renew(signal)));
-    else if (this.attendance.permitsClaims && !signal.aborted) await this.#claimJobs();
-  }
-
-  #room(): number {
+    const { attendance, stopping } = this;
     const { concurrency } = this.settings;
-    return Math.min(concurrency - this.#running.size, concurrency + mostJobs - this.#tasks.size);
+    const room = () => Math.min(concurrency - this.running.size, concurrency + mostJobs - this.tasks.size, mostJobs);
+    const isAttended = () => attendance.isTrusted && !attendance.error;
+    const isOver = () => stopping.aborted || attendance.error instanceof RefusedError;
+    if (now() >= this.#recovery.dueAt) return this.#recovery.look(stopping);
+    await this.changes.until(() => isOver() || (isAttended() && room() > 0), Math.min(this.#recovery.dueAt - now(), patienceMs));
+    await nextTurn(); // handlers that end together make room together
+    if (!isAttended() && !stopping.aborted) throw attendance.error ?? new RetryableError("the stream has no message yet");
+    if (isOver() || room() <= 0 || now() >= this.#recovery.dueAt) return;
+    const atRisk = [...this.tasks].filter(({ lease }) => lease.isAtRisk(attendance.termBeganAt ?? 0));
+    if (atRisk.length > 0) await Promise.all(atRisk.map(({ lease }) => lease.renew(stopping)));
+    else await this.#claimJobs(room());
   }
 
-  async #connect(): Promise<void> {
-    const { connection, define, attend } = this.settings;
-    const { caller, rights, capabilities } = await connection.call("readCapabilities", {}, { signal: this.#stopping.signal });
-    if (define && rights.includes("work") && !rights.includes("define")) {
-      const advice = "give it that right, or set define: false if another worker defines the job kinds";
-      throw new RefusedError(`the caller ${caller} lacks the right define, without which a new job kind runs one job at a time: ${advice}`, "denied");
-    }
-    this.#isConnected = true;
-    if (attend && capabilities.includes("attendance")) void this.attendance.keep(capabilities.includes("recovery"), this.#closing.signal);
-    else this.attendance.skip();
-  }
-
-  async #claimJobs(): Promise<void> {
+  async #claimJobs(max: number): Promise<void> {
     const { connection, scope, worker, leaseMs, kinds, define } = this.settings;
     const defined = define ? [...kinds] : [];
-    const limited = defined.flatMap(([name, { limits }]) => (limits ? [[name, { items: limits }] as const] : []));
+    const definitions = Object.fromEntries(defined.map(([name, kind]) => [name, kind.definition]));
+    const limits = Object.fromEntries(defined.flatMap(([name, { limits: items }]) => (items ? [[name, { items }]] : [])));
     const waitMs = Math.max(Math.min(this.#recovery.dueAt - now(), claimWaitMs, leaseMs / 3), 1);
-    const request = {
-      scope, worker, triggers: [...kinds.keys()], max: Math.min(this.#room(), mostJobs),
-      lease: toDuration(leaseMs),
-      wait: toDuration(waitMs),
-      definitions: Object.fromEntries(defined.map(([name, kind]) => [name, kind.definition])),
-      limits: Object.fromEntries(limited),
-      hasBegun: this.#hasBegun && limited.length > 0,
-    };
-    const { controller, cancelled } = (this.#claim = { controller: new AbortController(), cancelled: [] as CancelledOccurrence[] });
+    const what = { scope, triggers: [...kinds.keys()], definitions, limits, hasBegun: this.#hasBegun };
+    const request = { ...what, worker, max, lease: toDuration(leaseMs), wait: toDuration(waitMs) };
+    this.#claim = new AbortController();
+    this.#cancelled = [];
+    const { signal } = this.#claim;
     const sentAt = now();
-    try {
-      const limits = { signal: controller.signal, timeoutMs: waitMs + claimSlackMs };
-      const { jobs, waited } = await connection.call("claimOccurrences", request, limits);
-      this.#hasBegun = true;
-      const leasedAt = Math.min(sentAt + (waited ? durationMs(waited) : 0), now());
-      const tasks = jobs.map((job) => new Task(this, job, leasedAt));
-      for (const task of tasks) {
-        this.#tasks.add(task);
-        this.#running.add(task);
-        if (cancelled.some((other) => isSameJob(task.job, other))) task.cancel();
-        if (controller.signal.aborted) task.abort("the claim was abandoned");
-      }
-      for (const task of tasks) void this.#work(task);
-      if (jobs.length === 0) await sleep(sentAt + 50 - now(), this.#stopping.signal); // a server that stops answers at once
-    } catch (error) {
+    const reply = await connection.call("claimOccurrences", request, { signal, timeoutMs: waitMs + 5_000 }).catch((error: unknown) => {
       if (error instanceof UnknownOutcomeError) this.#recovery.noteLostClaim();
-      throw error;
-    } finally {
-      this.#claim = undefined;
+      const lacksDefine = error instanceof RefusedError && error.type === "denied" && /\bdefine\b/.test(error.message);
+      throw lacksDefine ? new RefusedError(`${error.message}; or set define: false if another worker defines the kinds`, error.type) : error;
+    });
+    this.#hasBegun = true;
+    const leasedAt = Math.min(sentAt + (reply.waited ? durationMs(reply.waited) : 0), now());
+    const tasks = reply.jobs.map((job) => new Task(this, job, leasedAt));
+    for (const task of tasks) {
+      this.tasks.add(task);
+      this.running.add(task);
+      if (signal.aborted) task.abort("stop", "the claim was abandoned");
     }
+    for (const job of this.#cancelled.splice(0)) this.onCancelled(job);
+    for (const task of tasks) void task.work();
+    if (tasks.length === 0) await sleep(sentAt + 50 - now(), this.stopping); // a server that stops answers at once
   }
 
-  async #work(task: Task): Promise<void> {
-    await task.work();
-    this.#tasks.delete(task);
-    this.#changes.notify();
-  }
-
-  async #awaitHandlers(): Promise<void> {
-    await this.#changes.until(() => this.#running.size === 0 || this.#isHurried, this.settings.stopTimeoutMs);
-    for (const task of this.#running) task.abort("the worker stops", { isExcused: true });
-    await this.#changes.until(() => this.#running.size === 0, lastMomentMs);
+  async #stopHandlers(): Promise<void> {
+    await this.changes.until(() => this.running.size === 0, this.settings.stopTimeoutMs);
+    for (const task of this.running) task.abort("stop", "the worker stops");
+    await this.changes.until(() => this.running.size === 0, 1_000);
+    if (this.running.size > 0) await this.changes.until(() => this.tasks.size === this.running.size, patienceMs);
   }
 
   /** The stream and the leases must outlast a handler that still runs, or another worker would get its job. */
-  async #closeAfterHandlers(): Promise<void> {
-    await this.#changes.until(() => this.#running.size === 0, Infinity);
-    await this.#changes.until(() => this.#tasks.size === 0, lastTriesMs);
-    await this.#close();
-  }
-
   async #close(): Promise<void> {
+    await this.changes.until(() => this.running.size === 0, Infinity);
+    await this.changes.until(() => this.tasks.size === 0, patienceMs);
     this.#closing.abort();
-    await this.#changes.until(() => this.#tasks.size === 0, lastMomentMs); // they log what was not stored
-    this.settings.connection.close();
+    this.settings.connection.sockets.close();
+    await this.changes.until(() => this.tasks.size === 0, patienceMs); // they log what was not stored
   }
-}
-
-function isSameJob(job: Claimed, other: CancelledOccurrence): boolean {
-  return job.id === other.id && job.scope?.namespace === other.scope?.namespace;
 }

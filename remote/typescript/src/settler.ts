@@ -1,57 +1,64 @@
 import { inspect } from "node:util";
-import { Completions } from "./completions.js";
-import { type CallSettings, repeat } from "./connection.js";
-import { CountersignError, isTransient } from "./errors.js";
+import { type Connection, repeat, type Request } from "./connection.js";
+import { fromDetail, RefusedError, UnknownOutcomeError } from "./errors.js";
+import type { CompleteOccurrencesResponse } from "./gen/countersign/v1/store_pb.js";
 import { Never, type NotYet, Throttled } from "./job.js";
-import type { Log } from "./log.js";
-import type { Settings } from "./settings.js";
-import { toDuration } from "./time.js";
+import { sleep, toDuration } from "./time.js";
+
+const mostLeases = 1_000; // of one call
+const gatherMs = 1; // for which a completion waits for others
 
 /**
  * Stores the outcomes of attempts. Each method repeats its request until the server has answered, or the signal is aborted. That
  * is safe because a request names its lease, and it is useful after the lease has run out, until another worker claims the job.
+ * Each returns the job's new state.
  */
 export class Settler {
-  readonly #limits: CallSettings;
-  readonly #completions: Completions;
+  #batch: { leases: string[]; reply: Promise<CompleteOccurrencesResponse> } | undefined; // that more jobs can join
 
-  constructor(
-    private readonly settings: Settings,
-    private readonly signal: AbortSignal,
-  ) {
-    this.#limits = { signal, timeoutMs: 5_000 };
-    this.#completions = new Completions(settings.connection, this.#limits);
+  constructor(private readonly connection: Connection, private readonly signal: AbortSignal) {}
+
+  /** Jobs that end together share a call, so the batches grow with the load. */
+  complete(lease: string): Promise<string> {
+    return repeat(async () => {
+      if (!this.#batch || this.#batch.leases.length === mostLeases) {
+        const leases: string[] = [];
+        this.#batch = { leases, reply: this.#sendSoon(leases) };
+      }
+      const place = this.#batch.leases.push(lease) - 1;
+      const result = (await this.#batch.reply).results[place];
+      if (result?.settled) return result.settled.state;
+      throw result?.error ? fromDetail(result.error) : new UnknownOutcomeError("the response has no result for the job");
+    }, this.signal);
   }
 
-  async complete(lease: string): Promise<void> {
-    await repeat(() => this.#completions.complete(lease), this.signal);
-  }
-
-  async fail(lease: string, error: unknown, log: Log): Promise<void> {
-    const request = { lease, error: describe(error), never: error instanceof Never };
-    const { state } = await repeat(() => this.settings.connection.call("failOccurrence", request, this.#limits), this.signal);
-    if (state === "quarantined") log("error", "a job is quarantined", { reason: request.error });
+  fail(lease: string, error: unknown): Promise<string> {
+    return this.#send("failOccurrence", { lease, error: describe(error), never: error instanceof Never });
   }
 
   /** Gives a job back, so that the attempt does not count. */
-  async release(lease: string, delayMs = 0, throttles = ""): Promise<string> {
-    const request = { lease, throttles, ...(delayMs > 0 && { delay: toDuration(delayMs) }) };
-    const { state } = await repeat(() => this.settings.connection.call("releaseOccurrence", request, this.#limits), this.signal);
+  release(lease: string): Promise<string> {
+    return this.#send("releaseOccurrence", { lease });
+  }
+
+  /** If the caller may not pause the limit, only the job waits. Operators then see the refusal as its last error. */
+  postpone(lease: string, wish: NotYet): Promise<string> {
+    const request = { lease, delay: toDuration(Math.max(wish.delayMs, 1)) };
+    return this.#send("releaseOccurrence", { ...request, throttles: wish instanceof Throttled ? wish.limit : "" }).catch((error: unknown) => {
+      if (!(error instanceof RefusedError) || error.type === "lease_lost") throw error;
+      return this.#send("releaseOccurrence", { ...request, failure: error.message });
+    });
+  }
+
+  async #send(method: "failOccurrence" | "releaseOccurrence", request: Request<typeof method>): Promise<string> {
+    const { state } = await repeat(() => this.connection.call(method, request, { signal: this.signal }), this.signal);
     return state;
   }
 
-  async postpone(lease: string, kind: string, wish: NotYet, log: Log): Promise<void> {
-    let limit = wish instanceof Throttled ? wish.limit : "";
-    if (limit && this.settings.kinds.get(kind)?.limits?.every(({ name }) => name !== limit)) {
-      log("error", "only this job waits, because its kind does not list the limit", { limit });
-      limit = "";
-    }
-    const state = await this.release(lease, wish.delayMs, limit).catch((error: unknown) => {
-      if (!limit || isTransient(error) || CountersignError.from(error).type === "lease_lost") throw error;
-      log("warn", "only this job waits, because the limit could not be paused", { limit, err: error });
-      return this.release(lease, wish.delayMs);
-    });
-    if (state === "quarantined") log("error", "a job is quarantined", { reason: "it was postponed too often" });
+  async #sendSoon(leases: string[]): Promise<CompleteOccurrencesResponse> {
+    await sleep(gatherMs);
+    if (this.#batch?.leases === leases) this.#batch = undefined;
+    return this.connection.call("completeOccurrences", { leases }, { signal: this.signal });
   }
 }
 

@@ -1,9 +1,8 @@
 import * as http from "node:http";
 import * as http2 from "node:http2";
 import * as https from "node:https";
-import type { SecureContextOptions } from "node:tls";
 import type { Transport } from "@connectrpc/connect";
-import { createConnectTransport } from "@connectrpc/connect-node";
+import { type ConnectTransportOptions, createConnectTransport } from "@connectrpc/connect-node";
 
 /** Balancers usually close an idle connection after a minute, and a request can cross that. */
 const idleMs = 50_000;
@@ -17,75 +16,57 @@ export interface Sockets {
   close(): void;
 }
 
-type Settings = Pick<Parameters<typeof createConnectTransport>[0], "baseUrl" | "interceptors" | "acceptCompression">;
+type Settings = Pick<ConnectTransportOptions, "baseUrl" | "interceptors" | "acceptCompression">;
 
-export function http1Sockets(settings: Settings, tls: SecureContextOptions | undefined): Sockets {
+export function http1Sockets(settings: Settings): Sockets {
   const { Agent } = settings.baseUrl.startsWith("https:") ? https : http;
-  const agent = new Agent({ ...tls, keepAlive: true, timeout: idleMs });
+  const agent = new Agent({ keepAlive: true, timeout: idleMs });
   return {
     transport: createConnectTransport({ ...settings, httpVersion: "1.1", nodeOptions: { agent } }),
-    distrust() {
-      for (const socket of Object.values(agent.freeSockets).flat()) socket?.destroy();
-    },
+    distrust: () => Object.values(agent.freeSockets).flat().forEach((socket) => socket?.destroy()),
     close: () => agent.destroy(),
   };
 }
 
 /** Connect's own manager of sessions can't leave a suspect session without failing the other calls on it, so this replaces it. */
-export function http2Sockets(settings: Settings, tls: SecureContextOptions | undefined): Sockets {
+export function http2Sockets(settings: Settings): Sockets {
   const authority = new URL(settings.baseUrl).origin;
   const openStreams = new Map<http2.ClientHttp2Session, number>();
   let current: http2.ClientHttp2Session | undefined;
 
   function connect(): http2.ClientHttp2Session {
-    const session = http2.connect(authority, tls);
-    openStreams.set(session, 0);
+    const session = http2.connect(authority);
     session.on("error", () => undefined); // its streams get the error too
     session.on("close", () => openStreams.delete(session));
-    session.setTimeout(idleMs, () => {
-      if (openStreams.get(session) === 0) session.destroy();
-    });
+    session.setTimeout(idleMs, () => session.close());
     return session;
   }
 
   function countStreams(session: http2.ClientHttp2Session, change: number): void {
-    if (session.destroyed) return;
     const count = (openStreams.get(session) ?? 0) + change;
-    openStreams.set(session, count);
+    if (!session.destroyed) openStreams.set(session, count);
     if (count > 0) session.ref();
-    else if (session === current) session.unref();
-    else session.destroy();
-  }
-
-  function distrust(): void {
-    const suspect = current;
-    current = undefined;
-    if (suspect) countStreams(suspect, 0);
+    else session.unref();
   }
 
   function request(method: string, path: string, headers: http2.OutgoingHttpHeaders): Promise<http2.ClientHttp2Stream> {
     if (!current || current.closed || current.destroyed) current = connect(); // Node closes a session after a GOAWAY
     const session = current;
     const stream = session.request({ ...headers, ":method": method, ":path": path });
-    let hasResponse = false;
+    // Node closes the streams of a destroyed session without an error, and Connect would wait until the call's timeout.
+    const fail = () => stream.emit("error", new Error("the connection was closed without a response"));
     countStreams(session, 1);
     stream.on("error", () => undefined); // Connect listens a moment later
-    stream.once("response", () => (hasResponse = true));
-    stream.once("close", () => {
-      if (!hasResponse && session === current) distrust();
-      // Node closes the streams of a destroyed session without an error, and Connect would wait until the call's timeout.
-      if (!hasResponse) stream.emit("error", new Error("the connection was closed without a response"));
-      countStreams(session, -1);
-    });
+    stream.on("close", () => countStreams(session, -1));
+    stream.on("close", fail);
+    stream.on("response", () => stream.off("close", fail));
     return Promise.resolve(stream);
   }
 
   const sessionManager = { authority, request, notifyResponseByteRead: () => undefined };
   return {
     transport: createConnectTransport({ ...settings, httpVersion: "2", sessionManager }),
-    distrust,
-    close() {
-      for (const session of openStreams.keys()) session.destroy();
-    },
+    distrust: () => current?.close(), // its open streams go on
+    close: () => openStreams.forEach((_, session) => session.destroy()),
   };
 }

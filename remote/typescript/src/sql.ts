@@ -1,4 +1,4 @@
-import { checkOptions, name } from "./check.js";
+import { check, checkOptions, func, name } from "./check.js";
 import { currentOrigin } from "./context.js";
 import { malformed } from "./errors.js";
 import { checkNewJob, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
@@ -6,7 +6,7 @@ import { encodePayload } from "./payload.js";
 
 /** A `Client` or `PoolClient` of the package `pg`. */
 export interface SqlConnection {
-  query(text: string, values: unknown[]): Promise<unknown>;
+  query: (text: string, values: unknown[]) => Promise<unknown>;
   /** Only a `Pool` has this. It would insert the job on another connection, outside of your transaction. */
   totalCount?: never;
 }
@@ -18,7 +18,8 @@ export interface InsertOptions extends NewJobOptions {
 
 /** Records a job on your own Postgres connection, so that it exists exactly if your transaction commits. */
 export async function insertJob(connection: SqlConnection, kind: string, payload: unknown, options: InsertOptions = {}): Promise<void> {
-  checkConnection(connection);
+  check("the connection's method query", (connection as Partial<SqlConnection> | undefined)?.query, func);
+  if ("totalCount" in connection) throw malformed("a Pool would insert the job outside of your transaction: pass a client of it");
   checkOptions(options, { ...newJobRules, schema: name });
   checkNewJob(kind, options);
   const row = {
@@ -46,11 +47,4 @@ export async function insertJob(connection: SqlConnection, kind: string, payload
 /** Starts a flow in the same way. Give it an `id` if you want to signal it, cancel it or wait for it. */
 export async function insertFlow(connection: SqlConnection, flow: string, input: unknown, options?: InsertOptions): Promise<void> {
   await insertJob(connection, kindOfFlow(flow), input, options);
-}
-
-function checkConnection(connection: Partial<Record<keyof SqlConnection, unknown>> | undefined): void {
-  if (typeof connection?.query !== "function") throw malformed("the connection must be a Client or a PoolClient of pg");
-  if (connection.totalCount !== undefined) {
-    throw malformed("a Pool would insert the job outside of your transaction: pass the client that pool.connect() has returned");
-  }
 }

@@ -1,16 +1,16 @@
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 import { basename } from "node:path";
-import { abortSignal, check, checkOptions, flag, integer, milliseconds, name, type Rules } from "./check.js";
+import { abortSignal, check, checkOptions, flag, func, integer, milliseconds, name, object } from "./check.js";
 import { Connection, type ConnectionOptions, connectionRules } from "./connection.js";
-import { isInHandler } from "./context.js";
+import { currentJob } from "./context.js";
 import { malformed } from "./errors.js";
 import type { Handler, JobOptions } from "./job.js";
-import { defineKind, type Kind } from "./kinds.js";
-import { type Logger, loggerRule, logTo } from "./log.js";
-import { Run } from "./run.js";
-import type { Settings } from "./settings.js";
-import { now } from "./time.js";
+import { defineKind, type Kind } from "./kind.js";
+import { Run, type Settings } from "./run.js";
+
+/** Gets what needs attention. `console` and pino fit. The field `err` has the error, if there is one. */
+export type Logger = Record<"warn" | "error", (fields: Record<string, unknown>, message: string) => void>;
 
 export interface WorkerOptions extends ConnectionOptions {
   /** How many handlers this worker runs at the same time. The default is 32. Each kind has a limit for all workers, too. */
@@ -27,36 +27,23 @@ export interface WorkerOptions extends ConnectionOptions {
   define?: boolean | undefined;
   /** `false` opens no stream, for a proxy that holds streams back. The jobs of a killed worker then wait for their leases. */
   attend?: boolean | undefined;
-  /** The name that operators see for all replicas. The default is that of the program's file. */
-  program?: string | undefined;
-  /** The version of your program that operators see. */
-  version?: string | undefined;
   /** The default is `console`. */
   logger?: Logger | undefined;
 }
 
-const workerRules: Rules<WorkerOptions> = {
-  ...connectionRules,
-  concurrency: integer(1),
-  leaseMs: milliseconds(100, 600_000), // a server grants no more
-  timeoutMs: milliseconds(1),
-  stopTimeoutMs: milliseconds(0),
-  allTenants: flag,
-  define: flag,
-  attend: flag,
-  program: name,
-  version: name,
-  logger: loggerRule,
-};
+const timeRules = { leaseMs: milliseconds(100, 600_000), timeoutMs: milliseconds(1), stopTimeoutMs: milliseconds(0) };
+const workerRules = { ...connectionRules, ...timeRules, concurrency: integer(1), allTenants: flag, define: flag, attend: flag, logger: object };
 
 /** Claims jobs, and calls their handlers. */
 export class Worker {
   readonly #options: WorkerOptions;
   readonly #kinds = new Map<string, Kind>();
-  #current: { run: Run; ended: Promise<unknown> } | undefined;
+  #stopping = new AbortController();
+  #work: Promise<void> | undefined;
 
   constructor(options: WorkerOptions) {
     checkOptions(options, workerRules);
+    for (const level of ["warn", "error"] as const) check(`logger.${level}`, (options.logger ?? console)[level], func);
     if (options.allTenants && options.tenant) throw malformed("a worker can have tenant or allTenants, but not both");
     new Connection(options); // refuses a bad url or token here, and connects to nothing
     this.#options = { ...options };
@@ -65,12 +52,11 @@ export class Worker {
   /** Sets the handler of a job kind. Call it before {@link run}. */
   job<Payload = unknown>(kind: string, handler: Handler<Payload>, options: JobOptions = {}): this {
     check("the kind", kind, name);
-    if (this.#current) throw malformed(`the handler of ${kind} comes too late: set it before run()`);
+    if (this.#work) throw malformed(`the handler of ${kind} comes too late: set it before run()`);
     if (this.#kinds.has(kind)) throw malformed(`the kind ${kind} has two handlers`);
-    const defined = defineKind(handler as Handler, options);
     const isStored = options.attempts ?? options.concurrency ?? options.rateLimit ?? options.limits;
     if (isStored && this.#options.define === false) throw malformed(`with define: false, the kind ${kind} can have no option but timeoutMs`);
-    this.#kinds.set(kind, defined);
+    this.#kinds.set(kind, defineKind(handler as Handler, options));
     return this;
   }
 
@@ -80,62 +66,54 @@ export class Worker {
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkOptions(options, { signal: abortSignal });
-    if (this.#current) throw malformed("the worker is running already");
+    if (this.#work) throw malformed("the worker is running already");
     if (this.#kinds.size === 0) throw malformed("the worker has no handler: call job() before run()");
     if (options.signal?.aborted) return;
-    const run = new Run(this.#settings());
-    const stopListening = options.signal ? stopOnAbort(run, options.signal) : stopOnProcessSignals(run);
-    const work = run.work().finally(() => {
+    const stopping = new AbortController();
+    const stop = () => stopping.abort();
+    const stopListening = () => process.off("SIGTERM", onSignal).off("SIGINT", onSignal);
+    const onSignal = (): void => {
+      stop();
+      setTimeout(stopListening, 100).unref(); // a second signal kills the process, but not the copy that npm makes of a Ctrl-C
+    };
+    options.signal?.addEventListener("abort", stop);
+    if (!options.signal) process.on("SIGTERM", onSignal).on("SIGINT", onSignal);
+    this.#stopping = stopping;
+    this.#work = new Run(this.#settings(), stopping.signal).work();
+    await this.#work.finally(() => {
+      this.#work = undefined;
+      options.signal?.removeEventListener("abort", stop);
       stopListening();
-      this.#current = undefined;
     });
-    this.#current = { run, ended: Promise.allSettled([work]) };
-    await work;
   }
 
   /** Stops as after SIGTERM. It resolves when {@link run} has ended, or at once in a handler, for which `run` waits. */
   async stop(): Promise<void> {
-    this.#current?.run.stop();
-    if (!isInHandler()) await this.#current?.ended;
+    this.#stopping.abort();
+    if (!currentJob.getStore()) await Promise.allSettled([this.#work]);
   }
 
   #settings(): Settings {
     const { concurrency = 32, leaseMs = 60_000, timeoutMs = 300_000, stopTimeoutMs = 10_000, define = true, attend = true } = this.#options;
-    const { tenant, allTenants, eventStore, program = basename(process.argv[1] ?? "node"), version = "", logger = console } = this.#options;
-    const connection = new Connection(this.#options);
-    connection.tokenPatienceMs = 60_000;
-    const facts = Object.entries({ program, version, host: hostname(), pid: String(process.pid) });
+    const { tenant, allTenants, eventStore, logger = console } = this.#options;
+    const program = printable(basename(process.argv[1] ?? "node"));
     return {
-      connection, concurrency, leaseMs, timeoutMs, stopTimeoutMs, define, attend,
+      concurrency, leaseMs, timeoutMs, stopTimeoutMs, define, attend,
+      connection: new Connection(this.#options),
       scope: { eventStore: eventStore || "default", namespace: allTenants ? "" : tenant || "default" },
-      worker: `${printable(program)}-${randomBytes(8).toString("hex")}`,
-      origin: Object.fromEntries(facts.map(([fact, value]) => [`countersign-${fact}`, printable(value)])),
+      worker: `${program}-${randomBytes(8).toString("hex")}`,
+      origin: { "countersign-program": program, "countersign-host": printable(hostname()), "countersign-pid": String(process.pid) },
       kinds: new Map(this.#kinds),
-      log: logTo(logger),
+      log: (level, message, fields) => {
+        try {
+          if (logger === console) console[level](`countersign: ${message}`, fields);
+          else logger[level](fields, message);
+        } catch {
+          // A logger that fails must not keep a job from being settled.
+        }
+      },
     };
   }
 }
 
-function printable(text: string): string {
-  return text.replace(/[^ -~]/g, "?").slice(0, 128);
-}
-
-function stopOnAbort(run: Run, signal: AbortSignal): () => void {
-  const stop = () => run.stop();
-  signal.addEventListener("abort", stop);
-  return () => signal.removeEventListener("abort", stop);
-}
-
-/** The first signal stops the run, the second one aborts its handlers at once, and the third one kills the process. */
-function stopOnProcessSignals(run: Run): () => void {
-  let firstAt: number | undefined;
-  const stop = () => {
-    firstAt ??= now();
-    const isSecond = now() - firstAt > 100; // npm passes on a Ctrl-C that the terminal has sent too
-    if (isSecond) stopListening();
-    run.stop(isSecond);
-  };
-  const stopListening = () => void process.off("SIGTERM", stop).off("SIGINT", stop);
-  process.on("SIGTERM", stop).on("SIGINT", stop);
-  return stopListening;
-}
+const printable = (text: string) => text.replace(/[^ -~]/g, "?");

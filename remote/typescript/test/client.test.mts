@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import { promisify } from "node:util";
@@ -39,6 +38,7 @@ describe("a client", { concurrency: true }, () => {
     const recorded = await new Client({ url: proxy.url, token }).record(kind, 1);
     assert.equal(proxy.count("RecordOccurrence"), faults.length + 1);
     assert(recorded.alreadyRecorded);
+    assert.match(recorded.idempotencyId, /^[A-Z2-7]{26}$/); // or retention would keep it for ever
   });
 
   it("gives up, and says whether the job may exist", async (t) => {
@@ -56,7 +56,7 @@ describe("a client", { concurrency: true }, () => {
   it("is refused with a wrong token or URL", async (t) => {
     await assert.rejects(new Client({ url, token: "wrong" }).record("k", 1), { name: "RefusedError", type: "unauthenticated" });
     const site = await startHttpProxy(t, url, () => ({ status: 404 }));
-    await assert.rejects(new Client({ url: site.url, token }).record("k", 1), { name: "RefusedError", type: "wrong_url" });
+    await assert.rejects(new Client({ url: site.url, token }).record("k", 1), { type: "wrong_url", message: /HTTP 404/ });
   });
 
   it("starts, signals and cancels a flow", async () => {
@@ -81,15 +81,20 @@ describe("a client", { concurrency: true }, () => {
     await assert.rejects(waiter.waitForFlow("f", "2"), { name: "FlowError", type: "failed", message: "no money", errorNames: ["declined"] });
   });
 
-  it("trusts the certificate that it is given", async () => {
+  it("speaks TLS, and checks the certificate", async () => {
     const [cert, key] = [join(temporaryFolder(), "cert.pem"), join(temporaryFolder(), "key.pem")];
     const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1";
     await promisify(execFile)("openssl", [...request.split(" "), "-out", cert, "-keyout", key]);
     const secure = await startServer("-tls-cert", cert, "-tls-key", key, "jobs.db");
+    const source = `
+      import { Client } from "countersign-client";
+      for (const http2 of [false, true]) {
+        const client = new Client({ url: process.env.COUNTERSIGN_URL, token: process.env.COUNTERSIGN_TOKEN, http2 });
+        await client.record("k", 1);
+      }`;
+    assert.deepEqual(await startProgram(source, secure.url, { NODE_EXTRA_CA_CERTS: cert }).ended, { code: 0, output: "" });
     for (const http2 of [false, true]) {
-      const options = { url: secure.url, token, http2 };
-      assert((await new Client({ ...options, tls: { ca: readFileSync(cert) } }).record("k", 1)).id);
-      await assert.rejects(new Client({ ...options, retryForMs: 0 }).record("k", 1), /self-signed/);
+      await assert.rejects(new Client({ url: secure.url, token, http2, retryForMs: 0 }).record("k", 1), /self-signed/);
     }
   });
 

@@ -16,13 +16,11 @@ function refusal(type: string): Fault {
 
 describe("a worker on a bad network", { concurrency: true }, () => {
   const firstCallFaults: [string, Fault][] = [
-    ["ReadCapabilities", { status: 404 }],
-    ["Attend", { status: 403 }],
+    ["Attend", { status: 404 }],
     ["ClaimOccurrences", "lose the reply"],
     ["ClaimOccurrences", { status: 401 }],
     ["CompleteOccurrences", "lose the reply"],
     ["CompleteOccurrences", { status: 200, type: "application/proto" }],
-    ["CompleteOccurrences", refusal("unauthenticated")],
   ];
   for (const [i, [faulty, fault]] of firstCallFaults.entries()) {
     it(`runs a job once, in its first attempt, after fault ${i} in ${faulty}`, async (t) => {

@@ -1,6 +1,5 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { newKind, startProgram, startServer } from "./server.mjs";
 
 const { url, client, read, reaches } = await startServer();
@@ -35,18 +34,17 @@ describe("a worker's process", { concurrency: true }, () => {
     });
   }
 
-  it("stops its handlers at a second signal", async () => {
+  it("dies at a second signal", async () => {
     const kind = newKind();
-    const { id } = await client.record(kind, 1);
-    const body = 'process.once("SIGINT", () => console.log("signalled")); console.log("begun"); await sleep(1e6, 0, { signal });';
+    await client.record(kind, 1);
+    const body = 'console.log("begun"); while (process.listenerCount("SIGTERM") > 0) await sleep(10); console.log("signalled"); await sleep(1e6);';
     const program = startWorkerProcess(kind, { stopTimeoutMs: 1e6 }, body);
     await program.prints("begun");
     program.child.kill("SIGINT");
     await program.prints("signalled");
-    await sleep(200); // or it would count as the same signal
     program.child.kill("SIGTERM");
-    assert.equal((await program.ended).code, 0);
-    assert.equal((await read(id)).state, "waiting");
+    await program.ended;
+    assert.equal(program.child.signalCode, "SIGTERM");
   });
 
   it("keeps its jobs while the event loop is blocked for less than the lease", async () => {
@@ -86,11 +84,10 @@ describe("a worker's process", { concurrency: true }, () => {
       const client = new Client(server);
       const outer = await trace.getTracer("test").startActiveSpan("outer", async (span) => (await client.record("${kind}", 1), span.spanContext()));`;
     const body = `
-      const span = trace.getActiveSpan();
-      const child = await client.record("${newKind()}", 1);
+      const [span, child] = await trace.getTracer("test").startActiveSpan("inner", async (span) => [span, await client.record("${newKind()}", 1)]);
       const stored = await client.store.getOccurrence({ id: child.id });
-      console.log(span.name, span.parentSpanContext.spanId === outer.spanId, stored.trace.includes(outer.traceId + "-" + span.spanContext().spanId));
+      console.log(span.parentSpanContext.spanId === outer.spanId, stored.trace.includes(outer.traceId + "-" + span.spanContext().spanId));
       await worker.stop();`;
-    assert.deepEqual(await startWorkerProcess(kind, {}, body, before).ended, { code: 0, output: `process ${kind} true true\n` });
+    assert.deepEqual(await startWorkerProcess(kind, {}, body, before).ended, { code: 0, output: "true true\n" });
   });
 });

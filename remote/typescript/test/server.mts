@@ -80,12 +80,12 @@ export function gate<T = void>(): { opened: Promise<T>; open: (value: T) => void
 }
 
 /** Runs an ES module in a process of its own, in which the package can be imported. */
-export function startProgram(source: string, url: string) {
-  return startNode(["--input-type=module", "--eval", source], url, import.meta.dirname);
+export function startProgram(source: string, url: string, env = {}) {
+  return startNode(["--input-type=module", "--eval", source], url, import.meta.dirname, env);
 }
 
-export function startNode(args: string[], url: string, cwd: string) {
-  const child = spawn(process.execPath, args, { cwd, env: { COUNTERSIGN_URL: url, COUNTERSIGN_TOKEN: token } });
+export function startNode(args: string[], url: string, cwd: string, env = {}) {
+  const child = spawn(process.execPath, args, { cwd, env: { ...env, COUNTERSIGN_URL: url, COUNTERSIGN_TOKEN: token } });
   let output = "";
   for (const stream of [child.stdout, child.stderr]) stream.on("data", (data) => (output += String(data)));
   process.once("exit", () => child.kill("SIGKILL"));

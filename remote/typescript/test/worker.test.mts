@@ -23,10 +23,10 @@ describe("a worker", { concurrency: true }, () => {
       const got = gate<Job>();
       const { stop } = startWorker(t, { url, http2, allTenants: true, timeoutMs: 2 ** 32 }, kind, got.open);
       const { id } = await client.record(kind, { a: [1] }, { id: "x", tenant: "eu", orderKey: "o", limitKey: "l" });
-      const { globalId, recordedAt, ...job } = await got.opened;
+      const { globalId, ...job } = await got.opened;
       const expected = { id, kind, payload: { a: [1] }, idempotencyId: "x", attempt: 1, orderKey: "o", limitKey: "l" };
-      assert.deepEqual(job, { ...expected, tenant: "eu", eventStore: "default" });
-      assert(globalId !== "" && recordedAt.getTime() > 0);
+      assert.deepEqual(job, { ...expected, tenant: "eu" });
+      assert.notEqual(globalId, "");
       await stop();
       assert.equal((await read(id, "eu")).state, "completed");
     });
@@ -92,7 +92,7 @@ describe("a worker", { concurrency: true }, () => {
   it("pauses only the key of a throttled job", async (t) => {
     const kind = newKind();
     const limit = { name: kind, concurrency: 1, perKey: true };
-    const handler = (job: Job) => (job.limitKey === "busy" ? Promise.reject(new Throttled(limit, 3_600_000)) : undefined);
+    const handler = (job: Job) => (job.limitKey === "busy" ? Promise.reject(new Throttled(limit.name, 3_600_000)) : undefined);
     startWorker(t, { url }, kind, handler, { limits: [limit] });
     await returns((await client.record(kind, 1, { limitKey: "busy" })).id);
     const paused = await client.record(kind, 2, { limitKey: "busy", priority: 1 });

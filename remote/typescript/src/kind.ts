@@ -1,27 +1,27 @@
-import { check, checkOptions, flag, integer, milliseconds, name, object } from "./check.js";
+import { check, checkOptions, flag, func, integer, milliseconds, name, object, type Rule } from "./check.js";
 import type { Handler, JobOptions, Limit, RateLimit } from "./job.js";
 import { toDuration } from "./time.js";
 
 /** A job kind of a worker, with its part of each claim. */
 export type Kind = ReturnType<typeof defineKind>;
 
+const list: Rule = ["an array", Array.isArray];
+
 export function defineKind(handler: Handler, options: JobOptions) {
-  check("the handler", handler, ["a function", (v) => typeof v === "function"]);
-  checkOptions(options, { attempts: integer(1), concurrency: integer(1), timeoutMs: milliseconds(1), rateLimit: object, limits: ["an array", Array.isArray] });
+  check("the handler", handler, func);
+  checkOptions(options, { attempts: integer(1), concurrency: integer(1), timeoutMs: milliseconds(1), rateLimit: object, limits: list });
   const { attempts = 0, concurrency = 0, timeoutMs, rateLimit, limits } = options; // 0 is the server's default
   return { handler, timeoutMs, definition: { attempts, concurrency, ...encodeRate(rateLimit) }, limits: limits?.map(encodeLimit) };
 }
 
 function encodeLimit(limit: Limit) {
   checkOptions(limit, { name, concurrency: integer(1, 10_000), rateLimit: object, perKey: flag });
-  check("the limit's name", limit.name, name);
   return { name: limit.name, concurrency: limit.concurrency ?? 0, perKey: limit.perKey ?? false, ...encodeRate(limit.rateLimit) };
 }
 
 function encodeRate(rate: RateLimit | undefined) {
   if (!rate) return {};
   checkOptions(rate, { count: integer(1), periodMs: milliseconds(1), burst: integer(0) });
-  check("count", rate.count, integer(1));
   check("periodMs", rate.periodMs, milliseconds(1));
   return { rateLimit: { count: rate.count, period: toDuration(rate.periodMs), burst: rate.burst ?? 0 } };
 }
