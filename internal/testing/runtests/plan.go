@@ -101,7 +101,7 @@ var withoutRace = map[string]string{
 // core is idle at the end.
 var longest = []string{
 	"store/mongo", "store/postgres", "occurrence", "store/sqlite", "storetest/internal/selftest", "internal/upgrade", "relay",
-	"remote/internal/chaos", "remote/internal/conformance",
+	"remote/internal/chaos", "remote/internal/conformance", "remote/internal/faults",
 	"internal/testing/release/install", "internal/testing/suites/tutorial", "internal/testing/suites/differential", "once", "internal/testing/cost",
 	"cmd/countersign", "internal/testing/suites/simulation", "examples/quickstart", "internal/testing/release/conversion",
 	"store/engine", "store/memory", "internal/testservers", "eventlog", "examples/tenants", "examples/shop", "ops/console",
