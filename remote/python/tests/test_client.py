@@ -161,7 +161,7 @@ def test_the_async_client_can_be_cancelled(server: Server, kind: str) -> None:
         client = countersign.AsyncClient(server.url, token=TOKEN)
         await client.start_flow(kind, None, id="a")
         with pytest.raises(TimeoutError) as timeout:
-            await asyncio.wait_for(client.wait_for_flow(kind, "a"), 0.05)
+            await asyncio.wait_for(client.wait_for_flow(kind, "a", timeout=HANG), 0.05)
         assert isinstance(timeout.value.__cause__, asyncio.CancelledError)
 
     asyncio.run(main())
