@@ -141,7 +141,7 @@ var backends = map[string]func(ctx context.Context, location string, busyTimeout
 }
 
 const (
-	deliveries = 4   // of each
+	deliveries = 4 // of each
 	processes  = 4
 	workers    = 8 // of each process
 	seed       = 1 // of the order of deliveries, and of the kills
