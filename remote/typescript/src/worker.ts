@@ -43,7 +43,7 @@ export class Worker {
 
   constructor(options: WorkerOptions) {
     checkOptions(options, workerRules);
-    for (const level of ["warn", "error"] as const) check(`logger.${level}`, (options.logger ?? console)[level], func);
+    if (options.logger) for (const level of ["warn", "error"] as const) check(`logger.${level}`, options.logger[level], func);
     if (options.allTenants && options.tenant) throw malformed("a worker can have tenant or allTenants, but not both");
     new Connection(options); // refuses a bad url or token here, and connects to nothing
     this.#options = { ...options };
