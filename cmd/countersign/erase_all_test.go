@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -56,6 +57,7 @@ func TestWhatIsFoundAndErasedIsGone(t *testing.T) {
 		s.plantMessages()
 		s.plantOwners()
 		s.plantPartitions()
+		incident.InsertRows(s, port.Of(s.db).Engine().(engine.Store), 0, incident.Row{"id": customer, "payload": `"` + marker + `"`})
 		marked := s.markedTables()
 		for _, table := range engine.Tables() {
 			_, isUnmarked := unmarkedTables[table.Name]

@@ -252,3 +252,17 @@ func TestRowsOfNewJobsAreImportedBeforeLaterOnes(t *testing.T) {
 		}
 	})
 }
+
+// The database does not learn of imported numbers, and would give the same ones again.
+func TestRowsThatSQLInsertsFollowTheImportedOnes(t *testing.T) {
+	t.Parallel()
+	source := memory.New().Store
+	incident.InsertRows(t, source, 0, incident.Row{"id": "a", "number": int64(1)}, incident.Row{"id": "b", "number": int64(2)})
+	for name, c := range consoles(t) {
+		require.NoError(t, engine.Import(t.Context(), port.Of(c.db).Engine().(engine.Store), strings.NewReader(exportOf(t, source))), name)
+		_, inserted := c.query(t, "INSERT INTO "+c.tables+"new_jobs (kind, id, payload) VALUES ('mail', 'c', '1') RETURNING number")
+		assert.Equal(t, [][]string{{"1"}}, inserted, name)
+		names, _ := listRows(t, c.db)
+		assert.Equal(t, []string{"default mail a pending", "default mail b pending", "default mail c pending"}, names, name)
+	}
+}
