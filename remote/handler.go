@@ -6,6 +6,7 @@ import (
 	"reflect"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/remote/internal/server"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -54,10 +55,7 @@ type Options struct {
 //
 // All calls of a handler share a fixed budget of memory, of which renewals and settlements have their own part. A call for which there
 // is no room gets a retryable error.
-type Handler struct {
-	server *server.Server
-	taker  *taker // nil without Options.TakeNewJobs
-}
+type Handler struct{ server *server.Server }
 
 // NewHandler returns the handler of a store, and the pattern to register it with in a [http.ServeMux]. Any number of handlers, in any
 // number of processes, can serve one store.
@@ -76,15 +74,14 @@ func NewHandler(db Store, o Options) (path string, h *Handler, err error) {
 		caller, err := o.Authenticate(r)
 		return caller.internal(), err
 	}
-	h = &Handler{}
+	options := server.Options{Authenticate: authenticate, Logger: o.Logger, MaxStreams: o.MaxStreams}
 	if o.TakeNewJobs {
-		h.taker, err = startTaker(db, o.Logger)
+		options.NewJobs, err = facade.NewJobsOf(db)
 		if err != nil {
 			return "", nil, err
 		}
 	}
-	h.server = server.New(db, server.Options{Authenticate: authenticate, Logger: o.Logger, MaxStreams: o.MaxStreams})
-	return server.Path, h, nil
+	return server.Path, &Handler{server: server.New(db, options)}, nil
 }
 
 func isNilStore(db Store) bool {
@@ -109,7 +106,6 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (h *Handler) Close() error {
 	if h != nil && h.server != nil {
 		h.server.Close()
-		h.taker.stop()
 	}
 	return nil
 }

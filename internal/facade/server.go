@@ -82,16 +82,6 @@ func TickSchedules(ctx context.Context, s occurrence.Schedules, scope countersig
 	runner.TickSchedules(ctx, s, scope, cmp.Or(log, slog.Default()))
 }
 
-// NewJobsTaker returns a function that turns the rows of the table new_jobs into jobs, until its context ends or the store is closed.
-// If db has no such table, the error is a [*countersign.MalformedError].
-func NewJobsTaker(db any, log *slog.Logger) (take func(context.Context), _ error) {
-	table, err := runner.NewJobsOf(db)
-	if err != nil {
-		return nil, err
-	}
-	return func(ctx context.Context) { _ = runner.KeepTakingNewJobs(ctx, table, cmp.Or(log, slog.Default())) }, nil
-}
-
 // WithTrace returns a context whose jobs are stored with the trace of a remote caller, also if the store has no telemetry. stored is
 // the text of the caller's own [countersign.Telemetry], and goes before the headers. The store's next operation continues the trace.
 // Malformed arguments are ignored.

@@ -36,17 +36,17 @@ var methods = map[string]method{
 	"FailOccurrence":       {occurrences, settles, anyOf(Work), unary((*call).fail)},
 	"ReleaseOccurrence":    {occurrences, settles, anyOf(Work), unary((*call).release)},
 
-	"GetOccurrence":              {occurrences, reads, anyOf(Read, Work, Operate), unary((*call).getOccurrence)},
+	"GetOccurrence":              {occurrences, reads, anyOf(Read, Work, Operate), unary(withNewJobs((*call).getOccurrence))},
 	"ObserveOccurrences":         {operations, observes, anyOf(Read, Work, Operate), sending((*call).observe)},
 	"RetryQuarantinedOccurrence": {operations, ordinary, anyOf(Operate), unary((*call).retry)},
-	"CancelOccurrence":           {operations, ordinary, anyOf(Operate), unary((*call).cancelOccurrence)},
+	"CancelOccurrence":           {operations, ordinary, anyOf(Operate), unary(withNewJobs((*call).cancelOccurrence))},
 
 	"ConfigureLimitKey": {limitConfiguration, ordinary, anyOf(Define), unary((*call).configureLimitKey)},
 
-	"SignalFlow":    {flows, ordinary, anyOf(SignalFlows), unary((*call).signalFlow)},
-	"CancelFlow":    {flows, ordinary, anyOf(CancelFlows), unary((*call).cancelFlow)},
-	"GetFlowStatus": {flows, reads, anyOf(ReadFlows), unary((*call).getFlowStatus)},
-	"GetFlowResult": {flows, observes, anyOf(ReadFlows), unary((*call).getFlowResult)},
+	"SignalFlow":    {flows, ordinary, anyOf(SignalFlows), unary(withNewJobs((*call).signalFlow))},
+	"CancelFlow":    {flows, ordinary, anyOf(CancelFlows), unary(withNewJobs((*call).cancelFlow))},
+	"GetFlowStatus": {flows, reads, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowStatus))},
+	"GetFlowResult": {flows, observes, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowResult))},
 
 	"RegisterEventTypes": {events, ordinary, anyOf(Register), unary((*call).registerEventTypes)},
 	"AppendEvents":       {events, ordinary, anyOf(Append, Work), unary((*call).appendEvents)}, // only Append, without a receipt

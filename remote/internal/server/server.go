@@ -12,8 +12,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/remote/internal/wire"
+	"golang.org/x/sync/semaphore"
 )
 
 // Options are those of remote.NewHandler, which has checked them.
@@ -21,15 +23,18 @@ type Options struct {
 	Authenticate func(*http.Request) (Caller, error)
 	Logger       *slog.Logger
 	MaxStreams   int
+	NewJobs      *facade.NewJobs // nil unless the server takes them
 }
 
-// A Server serves one store. It has no goroutines until it gets calls.
+// A Server serves one store. It has no goroutines until it gets calls, except one that takes new jobs.
 type Server struct {
 	db           backend
 	authenticate func(*http.Request) (Caller, error)
 	log          *slog.Logger
 	routes       routes
 	memory       budgets
+	newJobs      *facade.NewJobs
+	takingNow    *semaphore.Weighted // one call at a time holds rows of new_jobs in memory
 
 	streams  streamCounts
 	hosts    sync.Map // of *http.Server to *host
@@ -52,9 +57,14 @@ func New(db Store, o Options) *Server {
 		log:          cmp.Or(o.Logger, slog.Default()),
 		routes:       newRoutes(),
 		memory:       newBudgets(),
+		newJobs:      o.NewJobs,
+		takingNow:    semaphore.NewWeighted(1),
 		streams:      streamCounts{limit: cmp.Or(o.MaxStreams, defaultMaxStreams)},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	if s.newJobs != nil {
+		s.spawn(func() { s.newJobs.KeepTaking(s.ctx, s.log) })
+	}
 	return s
 }
 
