@@ -45,6 +45,7 @@ export class Run {
   readonly settler: Settler;
   readonly #recovery = new Recovery(this);
   readonly #closing = new AbortController();
+  #isConnected = false;
   #hasBegun = false;
   #claim = new AbortController();
   /** Since the last claim was sent, whose response can still have these jobs. */
@@ -72,8 +73,6 @@ export class Run {
   }
 
   async work(): Promise<void> {
-    if (this.settings.attend) void this.attendance.keep(this.#closing.signal);
-    else this.attendance.termBeganAt = now();
     try {
       await this.#claimUntilStopped();
     } finally {
@@ -106,6 +105,7 @@ export class Run {
     const room = () => Math.min(concurrency - this.running.size, concurrency + mostJobs - this.tasks.size, mostJobs);
     const isAttended = () => attendance.isTrusted && !attendance.error;
     const isOver = () => stopping.aborted || attendance.error instanceof RefusedError;
+    if (!this.#isConnected) return this.#connect();
     if (now() >= this.#recovery.dueAt) return this.#recovery.look(stopping);
     await this.changes.until(() => isOver() || (isAttended() && room() > 0), Math.min(this.#recovery.dueAt - now(), patienceMs));
     await nextTurn(); // handlers that end together make room together
@@ -114,6 +114,17 @@ export class Run {
     const atRisk = [...this.tasks].filter(({ lease }) => lease.isAtRisk(attendance.termBeganAt ?? 0));
     if (atRisk.length > 0) await Promise.all(atRisk.map(({ lease }) => lease.renew(stopping)));
     else await this.#claimJobs(room());
+  }
+
+  async #connect(): Promise<void> {
+    const { connection, define, attend } = this.settings;
+    const { caller, rights } = await connection.call("readCapabilities", {}, { signal: this.stopping });
+    if (define && rights.includes("work") && !rights.includes("define")) {
+      throw new RefusedError(`${caller} lacks the right define: grant it, or set define: false if another worker defines the kinds`, "denied");
+    }
+    this.#isConnected = true;
+    if (attend) void this.attendance.keep(this.#closing.signal);
+    else this.attendance.termBeganAt = now();
   }
 
   async #claimJobs(max: number): Promise<void> {
@@ -130,8 +141,7 @@ export class Run {
     const sentAt = now();
     const reply = await connection.call("claimOccurrences", request, { signal, timeoutMs: waitMs + 5_000 }).catch((error: unknown) => {
       if (error instanceof UnknownOutcomeError) this.#recovery.noteLostClaim();
-      const lacksDefine = error instanceof RefusedError && error.type === "denied" && /\bdefine\b/.test(error.message);
-      throw lacksDefine ? new RefusedError(`${error.message}; or set define: false if another worker defines the kinds`, error.type) : error;
+      throw error;
     });
     this.#hasBegun = true;
     const leasedAt = Math.min(sentAt + (reply.waited ? durationMs(reply.waited) : 0), now());

@@ -16,7 +16,8 @@ function refusal(type: string): Fault {
 
 describe("a worker on a bad network", { concurrency: true }, () => {
   const firstCallFaults: [string, Fault][] = [
-    ["Attend", { status: 404 }],
+    ["ReadCapabilities", { status: 404 }],
+    ["Attend", { status: 403 }],
     ["ClaimOccurrences", "lose the reply"],
     ["ClaimOccurrences", { status: 401 }],
     ["CompleteOccurrences", "lose the reply"],
