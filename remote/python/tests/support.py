@@ -126,6 +126,7 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.faults: dict[str, list[int]] = {}
         self.calls: list[str] = []
+        self.headers: dict[str, dict[str, str]] = {}  # of each method's last call
 
     def handle_error(self, request: object, client_address: object) -> None:
         """A worker that stops leaves during its claim."""
@@ -137,6 +138,7 @@ class _Forwarder(http.server.BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         method = self.path.rpartition("/")[2]
         self.server.calls.append(method)
+        self.server.headers[method] = dict(self.headers)
         body = self.rfile.read(int(self.headers["content-length"]))
         faults = self.server.faults.get(method)
         fault = faults.pop(0) if faults else None

@@ -2,7 +2,9 @@
 
 import asyncio
 import functools
+import os
 import queue
+import socket
 import sys
 import threading
 import time
@@ -90,6 +92,37 @@ def test_a_handler_that_returns_a_generator_has_not_worked(server: Server, worke
     server.client.record(kind, 1, id="a")
     with working(worker):
         assert "generator" in server.ended(kind, "a").last_error
+
+
+@pytest.mark.parametrize("sort", ["plain", "async", "not awaited"])
+def test_a_forgotten_raise_or_await_does_not_complete_the_job(server: Server, worker: Worker, kind: str, sort: str) -> None:
+    def refuse(_: Job) -> object:
+        return countersign.Never("no such order")
+
+    async def refuse_async(job: Job) -> object:
+        return refuse(job)
+
+    async def delegate(job: Job) -> object:
+        return refuse_async(job)
+
+    handlers: dict[str, Callable[[Job], object]] = {"plain": refuse, "async": refuse_async, "not awaited": delegate}
+    worker.job(kind)(handlers[sort])
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        job = server.ended(kind, "a")
+    assert job.state == "quarantined"
+    assert "no such order" in job.last_error
+
+
+def test_operators_are_told_where_a_worker_runs(proxy: Proxy, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "argv", ["/srv/büro.py"])
+    proxy.faults["Attend"] = [-502] * 1000
+    worker = Worker(proxy.url, token=TOKEN)
+    worker.job(kind)(print)
+    with working(worker):
+        headers = eventually(lambda: proxy.headers.get("Attend"))
+    origin = [headers.get(f"countersign-{name}") for name in ("program", "host", "pid")]
+    assert origin == ["b%C3%BCro.py", socket.gethostname(), str(os.getpid())]
 
 
 def test_never_and_not_yet(server: Server, worker: Worker, kind: str) -> None:

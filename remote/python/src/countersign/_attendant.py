@@ -14,9 +14,13 @@ the stream broke. A stream whose request was slow would look late for good, so i
 
 import asyncio
 import math
+import os
 import secrets
+import socket
+import sys
 import time
 from time import monotonic as now
+from urllib.parse import quote
 
 from protobuf.wkt import Timestamp
 
@@ -84,9 +88,11 @@ class Attendant:
         most_lag = _TRUST - 1 if self._is_late else _TRUST - _SILENCE  # if the next stream is no better, it is kept while it is of use
         sent = now()
         age = 0.0
+        origin = {"program": os.path.basename(sys.argv[0]), "host": socket.gethostname(), "pid": str(os.getpid())}  # for operators
+        headers = {f"countersign-{name}": quote(os.fsencode(value)) for name, value in origin.items()}
         try:
             async with asyncio.timeout(_FIRST_MESSAGE_TIMEOUT) as watchdog:
-                async for message in self._link.connection.store.attend(request):
+                async for message in self._link.connection.store.attend(request, headers=headers):
                     watchdog.reschedule(asyncio.get_running_loop().time() + _SILENCE)
                     passed = (message.age.to_seconds() if message.age else 0) - age
                     age += passed

@@ -9,10 +9,10 @@ import queue
 import sys
 import threading
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import NamedTuple
 
-from ._job import Job
+from ._job import Job, Never, NotYet, Throttled
 from ._record import enter_job
 from .v1 import store_pb as pb
 
@@ -113,8 +113,7 @@ class Call:
             tenant = job.scope.namespace if job.scope else ""
             payload = json.loads(job.payload)
             result = handler(Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, self._stopped))
-            if inspect.isgenerator(result) or inspect.isasyncgen(result):
-                raise TypeError("the handler has returned a generator, whose code has not run")
+            _check_result(result)
         except BaseException as error:  # also SystemExit, which must not end the worker
             return self._end(error)
         if not inspect.isawaitable(result):
@@ -122,10 +121,10 @@ class Call:
         context = contextvars.copy_context()
         self._loop.post(lambda: context.run(self._start_task, result))
 
-    def _start_task(self, result: Awaitable[object]) -> None:
+    def _start_task(self, result: object) -> None:
         self._task = asyncio.create_task(self._await(result))
 
-    async def _await(self, result: Awaitable[object]) -> None:
+    async def _await(self, result: object) -> None:
         try:
             if "django.db" in sys.modules:  # its async queries share one thread
                 await sys.modules["asgiref.sync"].sync_to_async(_close_old_django_connections)()
@@ -133,7 +132,9 @@ class Call:
                 result.close()
                 raise Interrupted
             self._is_awaiting = True
-            await result
+            while inspect.isawaitable(result):  # also after `return send(job)`, whose work would otherwise be lost
+                result = await result
+            _check_result(result)
         except BaseException as error:
             return self._end(error)
         self._end(None)
@@ -147,6 +148,13 @@ class Call:
             error = error.exceptions[0]
         is_cancelled = isinstance(error, asyncio.CancelledError) and self._task is not None and self._task.cancelling() > 0
         self._report(Interrupted() if is_cancelled or (error is None and self._stopped.is_seen) else error)
+
+
+def _check_result(result: object) -> None:
+    if isinstance(result, Never | NotYet | Throttled):  # as a handler in Go would say it
+        raise result
+    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the handler has returned a generator, whose code has not run")
 
 
 def _close_old_django_connections() -> None:
