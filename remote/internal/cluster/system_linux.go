@@ -10,8 +10,9 @@ import (
 )
 
 // endWithParent keeps a process from outliving a test that crashes. After SIGKILL, nginx would leave its children behind.
+// A frozen process needs a group of its own: the kernel sends SIGHUP to an orphaned group that has one.
 func endWithParent(cmd *exec.Cmd) {
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 }
 
 // ReserveAddress returns a loopback address that the kernel gives to nobody else until the test ends. So while its server is down,

@@ -21,8 +21,8 @@ import (
 var nginxSite string
 
 // nginxFrame has the settings of Debian's nginx.conf that concern a proxy. The others keep nginx in the foreground and in its folder.
+// It has one process, as Debian's has on one core. Each further one would have its own list of failed servers, and could hide the gap.
 const nginxFrame = `daemon off;
-worker_processes auto;
 pid nginx.pid;
 error_log stderr;
 events { worker_connections 768; }
