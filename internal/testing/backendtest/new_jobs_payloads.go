@@ -39,6 +39,7 @@ func Payloads() []string {
 		nested(`{"a.b[":`, "}", jsonvalue.MaxDepth), nested(`{"a":`, "}", jsonvalue.MaxDepth+1),
 		strings.Repeat("[", jsonvalue.MaxDepth+1) + strings.Repeat("]", jsonvalue.MaxDepth+1),
 		`{"` + strings.Repeat(".[", 1000) + `": [[]]}`,
+		`{"\u0000": 1, "\uffff": 2, "\ue000": 3}`,
 	}
 	for _, parts := range [][]string{someScalars, someStrings, someMistakes} {
 		all = append(all, parts...)

@@ -84,7 +84,7 @@ BEGIN
 
   due := coalesce(NEW.run_at, clock + NEW.delay);
   -- The cast refuses what is not JSON, and half a surrogate pair. A job can have a NUL in a string, and jsonb can't.
-  document := replace(NEW.payload, E'\\u0000', E'\\uFFFF');
+  document := replace(NEW.payload, E'\\u0000', E'\\uFFFF in place of NUL');
   structure := regexp_replace(NEW.payload, json_string, '', 'g');
   IF due NOT BETWEEN '0001-01-02 00:00+00' AND '9999-12-31 23:59:59+00' THEN
     broken := 'time_is_in_the_years_1_to_9999';

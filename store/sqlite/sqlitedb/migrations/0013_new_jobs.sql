@@ -106,13 +106,13 @@ BEGIN
     WHEN length(document) > 400000 AND (SELECT count(*) FROM json_tree(document)) > 200000
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_at_most_200000_values: its payload has too many values for a schema to be applied')
     WHEN EXISTS (
-      SELECT 1 FROM (SELECT coalesce(key, '') || ' ' || coalesce(atom, '') AS texts FROM json_tree(replace(document, '\u0000', '\ue000')))
+      SELECT 1 FROM (SELECT coalesce(key, '') || ' ' || coalesce(atom, '') AS texts FROM json_tree(replace(document, '\u0000', '\ue000 in place of NUL')))
       WHERE replace(replace(replace(replace(texts, char(65533), '.'), char(65534), '.'), char(65535), '.'), x'c2', x'c3')
         GLOB '*[' || char(128, 45, 191, 65533) || ']*'
     )
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_is_unicode: its payload has half a surrogate pair, or is not UTF-8')
     WHEN EXISTS (
-      SELECT 1 FROM json_tree(replace(document, '\u0000', '\ue000')) WHERE typeof(key) = 'text' GROUP BY parent, key HAVING count(*) > 1
+      SELECT 1 FROM json_tree(replace(document, '\u0000', '\ue000 in place of NUL')) WHERE typeof(key) = 'text' GROUP BY parent, key HAVING count(*) > 1
     )
       THEN RAISE(ABORT, 'new_jobs refuses the row, payload_has_unique_names: an object in its payload has a name twice')
     -- SQLite shows numbers only after rounding them. So this splits the text at its quotes, and every other piece at its punctuation.
