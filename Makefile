@@ -249,9 +249,15 @@ thorough: ## run all tests at full size: every mode of every driver, 10000 rando
 	@$(MAKE) --no-print-directory test-mysql
 	@$(MAKE) --no-print-directory test-brokers
 	@$(MAKE) --no-print-directory test-faults
+	@$(MAKE) --no-print-directory race-long
 	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/suites/shards
 	@$(MAKE) --no-print-directory chaos
 	@$(MAKE) --no-print-directory fuzz FUZZTIME=20000x
+
+.PHONY: race-long
+race-long: MATCH := ^(cmd/countersign|countersigntest|ops|ops/console|relay|store/engine|store/memory|internal/testing/suites/wrongclock)$$
+race-long: ## run long tests of these folders under the race detector, for which make test-all lacks the time
+	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race rest -timeout 0 ./
 
 .PHONY: chaos
 chaos: ## run MESSAGES messages (100000) through the faults of three MongoDB nodes and of shards, and print how long failovers take

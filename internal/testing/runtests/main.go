@@ -47,7 +47,7 @@ func main() {
 	flag.TextVar(&opts.match, "match", regexp.MustCompile(""), "test only the folders that match this `regexp`")
 	flag.TextVar(&opts.omit, "omit", regexp.MustCompile("^$"), "leave out the folders that match this `regexp`")
 	flag.StringVar(&opts.tests, "run", "", "run only the tests that match this `regexp`, as go test does")
-	flag.Var(&opts.race, "race", "planned, only (leave out the other tests) or off (run all tests without the detector)")
+	flag.Var(&opts.race, "race", "planned, only (leave out the other tests), rest (only those, with the detector) or off (run all tests without the detector)")
 	// Tests often wait for a server, so there are more jobs than cores. The limit saves Postgres's connections.
 	flag.IntVar(&opts.jobs, "jobs", min(runtime.GOMAXPROCS(0)+2, 8), "how many packages are tested at a time")
 	flag.DurationVar(&opts.timeout, "timeout", 90*time.Minute, "when a package counts as hanging, or 0 for never")
@@ -71,7 +71,7 @@ func run(ctx context.Context, out io.Writer, opts options) error {
 		opts.noDetector = checkRaceDetector(ctx)
 	}
 	if opts.noDetector != nil {
-		if opts.race == raceOnly {
+		if opts.race != raceAsPlanned {
 			return opts.noDetector
 		}
 		opts.race = raceOff

@@ -117,14 +117,15 @@ type raceMode string
 const (
 	raceAsPlanned raceMode = "planned"
 	raceOnly      raceMode = "only"
+	raceRest      raceMode = "rest"
 	raceOff       raceMode = "off"
 )
 
 func (m *raceMode) String() string { return string(*m) }
 
 func (m *raceMode) Set(value string) error {
-	if !slices.Contains([]raceMode{raceAsPlanned, raceOnly, raceOff}, raceMode(value)) {
-		return errors.New("must be planned, only or off")
+	if !slices.Contains([]raceMode{raceAsPlanned, raceOnly, raceRest, raceOff}, raceMode(value)) {
+		return errors.New("must be planned, only, rest or off")
 	}
 	*m = raceMode(value)
 	return nil
@@ -143,6 +144,12 @@ func planJobs(packages []testPackage, s stage, mode raceMode) []job {
 			continue
 		}
 		pattern := withoutRace[p.folder]
+		if mode == raceRest {
+			if pattern != "" {
+				jobs = append(jobs, job{testPackage: p, filter: filter{run: pattern}, hasRace: true})
+			}
+			continue
+		}
 		if !p.hasTests {
 			pattern = allTests
 		}

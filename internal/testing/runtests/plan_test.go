@@ -26,6 +26,7 @@ func TestJobsOfAPackageAreComplements(t *testing.T) {
 			{plain, filter{run: allTests}, false},
 		},
 		raceOnly: {{split, filter{skip: longBackendTests}, true}, {unlisted, filter{}, true}},
+		raceRest: {{split, filter{run: longBackendTests}, true}, {plain, filter{run: allTests}, true}},
 		raceOff:  {{split, filter{}, false}, {unlisted, filter{}, false}, {plain, filter{}, false}},
 	} {
 		assert.Equal(t, want, planJobs([]testPackage{unlisted, plain, split}, allStages, mode), mode)

@@ -414,6 +414,10 @@ def test_mistakes_in_the_setup(worker: Worker) -> None:
         worker.job(print)  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="attempts"):
         worker.job("kind", attempts=0)
+    with pytest.raises(TypeError, match="rate_limit must be a RateLimit"):
+        worker.job("kind", rate_limit=10)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="limits must be a list of Limit"):
+        worker.job("limited", limits=["mail"])(print)  # type: ignore[list-item]
     with pytest.raises(ValueError, match=r"lease must be .* between 0\.1 and 600 seconds"):
         Worker("http://127.0.0.1", lease=60_000)
     worker.job("kind")(print)

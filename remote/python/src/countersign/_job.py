@@ -76,10 +76,14 @@ class Throttled(Exception):
 def encode_rate(rate: RateLimit | None) -> pb.RateLimit | None:
     if rate is None:
         return None
+    if not isinstance(rate, RateLimit):
+        raise TypeError(f"rate_limit must be a RateLimit(count, period), not {rate!r}")
     period = Duration.from_seconds(seconds("period", rate.period))
     return pb.RateLimit(count=count("count", rate.count), period=period, burst=count("burst", rate.burst, 0))
 
 
 def encode_limit(limit: Limit) -> pb.LimitDefinition:
+    if not isinstance(limit, Limit):
+        raise TypeError(f"limits must be a list of Limit, and has {limit!r}")
     concurrency = count("concurrency", limit.concurrency, 0)
     return pb.LimitDefinition(name=limit.name, concurrency=concurrency, rate_limit=encode_rate(limit.rate_limit), per_key=limit.per_key)
