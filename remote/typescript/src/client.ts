@@ -10,7 +10,7 @@ import { decodePayload, encodePayload } from "./payload.js";
 import { backoffMs, now, sleep, toDuration } from "./time.js";
 
 export interface ClientOptions extends ConnectionOptions {
-  /** For how long a call is repeated while the server is away or its reply is lost. The default is 30 seconds. */
+  /** For how long a call is repeated while the server is away or its reply is lost. The default is 20 seconds. */
   retryForMs?: number | undefined;
 }
 
@@ -137,7 +137,7 @@ export class Client {
         // A balancer can send a 404 too. So only a URL that has never worked is taken for a wrong one, and not at the first try.
         if (!this.#hasWorked && failures > 4 && isStray(error)) throw new UnknownOutcomeError(`check the url: ${error.message}`, "wrong_url");
         if (error instanceof UnknownOutcomeError) doubt = error;
-        giveUpAt ??= now() + (this.#options.retryForMs ?? 30_000);
+        giveUpAt ??= now() + (this.#options.retryForMs ?? 20_000);
         if (now() >= giveUpAt) throw doubt ?? error;
         await sleep(Math.min(backoffMs(failures), giveUpAt - now()), settings.signal);
       }

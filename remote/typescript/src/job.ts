@@ -66,7 +66,7 @@ export class NotYet extends Error {
   /** A delay that was computed can have just passed, so it may be negative. */
   constructor(readonly delayMs: number, options?: ErrorOptions) {
     super(`the job waits for ${delayMs} ms`, options);
-    check("delayMs", Math.max(delayMs, 0), milliseconds(0));
+    check("delayMs", delayMs < 0 ? 0 : delayMs, milliseconds(0));
   }
 }
 

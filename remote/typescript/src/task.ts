@@ -1,4 +1,5 @@
 import { setMaxListeners } from "node:events";
+import { types } from "node:util";
 import { runInJob } from "./context.js";
 import type { Claimed } from "./gen/countersign/v1/store_pb.js";
 import { type Job, Never, NotYet } from "./job.js";
@@ -75,8 +76,9 @@ export class Task {
     this.#timeout.set(now() + (kind.timeoutMs ?? settings.timeoutMs));
     setMaxListeners(0, signal); // a handler may pass it to any number of calls
     try {
-      await runInJob(this.job, () => kind.handler(toJob(this.job), { signal }));
-      return "done";
+      const result = await runInJob(this.job, () => kind.handler(toJob(this.job), { signal }));
+      if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, whose code has not run");
+      return result instanceof Never || result instanceof NotYet ? { error: result } : "done"; // Go's handlers return these
     } catch (error) {
       return { error };
     }

@@ -12,6 +12,8 @@ import { Client } from "countersign-client";
 export const token = "a".repeat(32);
 /** Has only the right work. */
 export const workToken = "w".repeat(32);
+/** Has all rights, but only for the tenant eu. */
+export const tenantToken = "t".repeat(32);
 
 const scopes = [{ eventStore: "default" }];
 const rights = ["record", "work", "define", "read", "register", "operate", "signal-flows", "cancel-flows", "read-flows"];
@@ -30,6 +32,7 @@ export async function startServer(...args: string[]) {
   const callers = [
     { name: "tests", token, scopes, rights },
     { name: "only-work", token: workToken, scopes, rights: ["work"] },
+    { name: "eu", token: tenantToken, scopes: [{ eventStore: "default", namespace: "eu" }], rights },
   ];
   writeFileSync(join(folder, "tokens.json"), JSON.stringify({ callers }));
   const flags = ["-create", "-keep", "forever", "-listen", "127.0.0.1:0", "-tokens", "tokens.json"];

@@ -18,7 +18,6 @@ describe("a payload", () => {
       [[undefined], /Undefined at "0"/],
       [{ total: NaN }, /NaN at "total"/],
       [-Infinity, /Infinity/],
-      [{ id: 1n }, /BigInt at "id"/],
       [{ a: { b: new Map() } }, /Map at "b"/],
       [new Set([1]), /Set/],
       [{ f: () => 1 }, /Function/],
@@ -43,6 +42,12 @@ describe("a payload", () => {
   it("keeps the integers of other languages", () => {
     const json = '[9007199254740993, -18446744073709551615, 9007199254740991, "\\"9007199254740993", 0.9007199254740993, 1e30]';
     assert.deepEqual(decodePayload(json), [9007199254740993n, -18446744073709551615n, 9007199254740991, '"9007199254740993', 0.9007199254740993, 1e30]);
+  });
+
+  it("can be passed on with those integers", () => {
+    for (const json of ["9007199254740993", '{"id":-9007199254740993,"ids":[18446744073709551615,"9007199254740993"]}']) {
+      assert.equal(encodePayload(decodePayload(json)), json);
+    }
   });
 });
 
@@ -80,6 +85,7 @@ describe("a mistake is refused", () => {
 
   it("in a delay, unless it was computed", () => {
     assert.throws(() => new NotYet(NaN), refusal(/delayMs/));
+    assert.throws(() => new NotYet(new Date() as unknown as number), refusal(/delayMs/));
     assert.doesNotThrow(() => new NotYet(-5));
     assert.equal(new Throttled("api", NaN).delayMs, 1_000);
   });

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { type Job, Never, NotYet, Throttled } from "countersign-client";
 import { pino } from "pino";
 import { startHttpProxy } from "./proxies.mjs";
-import { eventually, gate, newKind, startServer, workToken } from "./server.mjs";
+import { eventually, gate, newKind, startServer, tenantToken, workToken } from "./server.mjs";
 import { aborted, startWorker } from "./workers.mjs";
 
 const { url, client, read, reaches } = await startServer();
@@ -65,6 +65,23 @@ describe("a worker", { concurrency: true }, () => {
       const { id } = await client.record(kind, i);
       assert.equal((await reaches(id, "quarantined")).lastError, text);
     }
+  });
+
+  it("does not complete a job whose handler has evidently not done it", async (t) => {
+    const cases: [unknown, RegExp][] = [
+      [new Never("gone"), /gone/],
+      [(function* () { yield 1; })(), /generator/],
+      [(async function* () { yield await Promise.resolve(1); })(), /generator/],
+    ];
+    const kind = newKind();
+    startWorker(t, { url }, kind, ({ payload }: Job<number>) => cases[payload]?.[0] ?? new NotYet(60_000), { attempts: 1 });
+    const hasEnded = async (id: string) => !["waiting", "claimed"].includes((await read(id)).state);
+    for (const [i, [, text]] of cases.entries()) {
+      const { id } = await client.record(kind, i);
+      await eventually(() => hasEnded(id));
+      assert.match((await read(id)).lastError, text);
+    }
+    await returns((await client.record(kind, -1)).id);
   });
 
   it("quarantines a job after Never, and logs that with pino", async (t) => {
@@ -152,6 +169,8 @@ describe("a worker", { concurrency: true }, () => {
     await assert.rejects(startWorker(t, { url, token: "wrong" }, "k", handler).ended, { name: "RefusedError", type: "unauthenticated" });
     await assert.rejects(startWorker(t, { url, token: workToken }, "k", handler).ended, { type: "denied", message: /define: false/ });
     await assert.rejects(startWorker(t, { url, eventStore: "other" }, "k", handler).ended, { type: "denied" });
+    const ofTenant = startWorker(t, { url, token: tenantToken, tenant: "eu" }, "k", handler, { limits: [{ name: "new", concurrency: 1 }] });
+    await assert.rejects(ofTenant.ended, { type: "denied", message: /add it at the server$/ }); // define: false would not help
   });
 
   it("can do without the right define, and without a stream", async (t) => {
