@@ -101,6 +101,27 @@ func answerWithRow(t *testing.T, db *memory.Store) countersign.Subject {
 	return message
 }
 
+func TestRowsOfOneTenantAreListedAndCounted(t *testing.T) {
+	db := memory.New()
+	incident.RefuseRows(t, db.Store, incident.Row{"tenant": "eu", "id": "refused"}, incident.Row{"tenant": "us", "id": "refused"})
+	incident.InsertRows(t, db.Store, 0, incident.Row{"tenant": "eu", "id": "pending"}, incident.Row{"tenant": "us", "id": "pending"})
+	for title, filters := range map[string][]ops.Filter{
+		"mail refused": {{Tenant: "eu"}, {Tenant: "eu", Kind: countersign.DeliverySubject, State: "dead_letter"}},
+		"mail pending": {{Tenant: "eu", Kind: countersign.DeliverySubject, State: "waiting"}},
+	} {
+		for _, f := range filters {
+			items := listAll(t, db, f)
+			require.Len(t, items, 1, f)
+			assert.Equal(t, title, items[0].Title)
+			assert.Equal(t, "eu", items[0].Tenant)
+			counts, err := ops.Count(t.Context(), db, f)
+			require.NoError(t, err)
+			assert.Contains(t, counts, ops.StateCount{State: string(f.State), Count: 1})
+		}
+	}
+	assert.Empty(t, listAll(t, db, ops.Filter{Tenant: "eu", Kind: countersign.DeliverySubject, State: "refused"}))
+}
+
 func TestWhatHasCausedAPendingRowIsNotDone(t *testing.T) {
 	db := memory.New()
 	message := answerWithRow(t, db)

@@ -50,10 +50,6 @@ func ByState(ctx context.Context, s record.Store, f list.Filter) ([]Sum, error) 
 		if f.Kind != "" && f.Kind != k.kind {
 			continue
 		}
-		if f.Tenant != "" && !list.HasTenant(k.kind) {
-			sums.begin(states...)
-			continue
-		}
 		if err := k.count(ctx, v, f, sums); err != nil {
 			return nil, err
 		}

@@ -12,7 +12,16 @@ import (
 	"github.com/countersign/countersign/ops/internal/record"
 )
 
+const placeOfNewJobs = "delivery/new_jobs"
+
 func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err error) {
+	hasRows := (f.Name == "" || f.Name == deadletter.NewJobs) && v.Port != nil
+	if f.Tenant != "" { // only the rows of new_jobs have one
+		if hasRows && (f.State == "" || f.State == record.StateWaiting || f.State == record.StateDeadLetter) {
+			all = append(all, newJobs(v, f))
+		}
+		return all, nil
+	}
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
 		if f.State == "" || string(f.State) == string(state) {
 			all = append(all, deliveriesIn(v, f, state, isLeftAlone))
@@ -33,7 +42,7 @@ func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err
 	if f.State == "" || f.State == record.StateRefused {
 		all = append(all, refusedDeliveries(v, f))
 	}
-	if (f.State == "" || f.State == record.StateWaiting) && (f.Name == "" || f.Name == deadletter.NewJobs) && v.Port != nil {
+	if hasRows && (f.State == "" || f.State == record.StateWaiting) {
 		all = append(all, newJobs(v, f))
 	}
 	if f.State == record.StateDeadLetter {
@@ -136,10 +145,10 @@ func deadLetters(v *record.View, f Filter) part {
 	}}
 }
 
-// newJobs lists the rows of new_jobs: without a state in the filter those that were refused, and otherwise the pending ones.
+// newJobs lists the rows of new_jobs: the pending ones as "waiting", and otherwise those that were refused.
 func newJobs(v *record.View, f Filter) part {
-	return part{"delivery/new_jobs", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
-		rows, next, err := v.Port.ListNewJobs(ctx, inspect.ListNewJobs{Refused: f.State == "", After: after, Limit: limit})
+	return part{placeOfNewJobs, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+		rows, next, err := v.Port.ListNewJobs(ctx, inspect.ListNewJobs{Refused: f.State != record.StateWaiting, After: after, Limit: limit})
 		if err != nil {
 			return nil, "", err
 		}

@@ -15,19 +15,18 @@ import (
 
 // A lister makes the parts of the list of one kind.
 type lister struct {
-	kind      string
-	hasTenant bool
-	parts     func(ctx context.Context, v *record.View, f Filter) ([]part, error)
+	kind  string
+	parts func(ctx context.Context, v *record.View, f Filter) ([]part, error)
 }
 
 // listers are in the order of a list of all kinds.
 var listers = []lister{
-	{countersign.JobSubject, true, jobParts},
-	{countersign.EffectSubject, true, effectParts},
-	{countersign.PartitionSubject, true, partitionParts},
-	{countersign.DeliverySubject, false, deliveryParts},
-	{countersign.ScheduleSubject, true, scheduleParts},
-	{countersign.TriggerSubject, true, triggerParts},
+	{countersign.JobSubject, jobParts},
+	{countersign.EffectSubject, effectParts},
+	{countersign.PartitionSubject, partitionParts},
+	{countersign.DeliverySubject, deliveryParts},
+	{countersign.ScheduleSubject, scheduleParts},
+	{countersign.TriggerSubject, triggerParts},
 }
 
 var statesOfKinds = map[string][]string{
@@ -65,11 +64,6 @@ func isUnfinishedState(state occurrence.State) bool {
 
 // States returns the values of [Filter].State for a kind of subjects, or nil if there is no list of that kind.
 func States(kind string) []string { return slices.Clone(statesOfKinds[kind]) }
-
-// HasTenant reports whether the records of a kind belong to tenants.
-func HasTenant(kind string) bool {
-	return slices.ContainsFunc(listers, func(k lister) bool { return k.kind == kind && k.hasTenant })
-}
 
 // Begin gives a filter its default kind and checks it. It returns the context and the view with which to read its records.
 func Begin(ctx context.Context, s record.Store, f *Filter) (context.Context, *record.View, error) {
@@ -125,7 +119,7 @@ func Visit(ctx context.Context, v *record.View, kind string, f Filter, limit int
 
 func partsOf(ctx context.Context, v *record.View, f Filter) (all []part, err error) {
 	for _, k := range listers {
-		if (f.Kind != "" && f.Kind != k.kind) || (f.Tenant != "" && !k.hasTenant) {
+		if f.Kind != "" && f.Kind != k.kind {
 			continue
 		}
 		some, err := k.parts(ctx, v, f)

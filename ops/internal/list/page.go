@@ -33,7 +33,8 @@ func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []
 	page = []record.Item{}
 	for _, p := range parts {
 		mostReads := p.mostReads(queues)
-		mayPassOver := f.mayPassOver() || (f.Tenant != "" && p.place == countersign.EffectSubject) // no index has the tenants of the outbox
+		hasNoIndexOfTenants := p.place == countersign.EffectSubject || p.place == placeOfNewJobs
+		mayPassOver := f.mayPassOver() || (f.Tenant != "" && hasNoIndexOfTenants)
 		for reads := 0; reads == 0 || after != ""; reads++ {
 			hasReadEnough := reads >= mostReads && (mayPassOver || len(page) > 0)
 			if len(page) == f.Limit || hasReadEnough {
