@@ -20,7 +20,7 @@ type Outcome = "not begun" | "done" | { error: unknown };
  *
  * - The lease is renewed all that time.
  * - Nothing can end a handler, so {@link abort} only asks it to. The job is not given back before the handler has returned.
- * - A handler that returns has done its work, whatever has happened meanwhile.
+ * - A handler that returns has done its work, whatever has happened meanwhile, unless it has seen `signal.aborted` to be true.
  * - An attempt does not count if the handler has not begun, or throws after the worker has stopped it for reasons of its own.
  */
 export class Task {
@@ -75,8 +75,10 @@ export class Task {
     if (!kind || isCalledOff()) return "not begun";
     this.#timeout.set(now() + (kind.timeoutMs ?? settings.timeoutMs));
     setMaxListeners(0, signal); // a handler may pass it to any number of calls
+    const hasSeenAbort = watchAborted(signal);
     try {
       const result = await runInJob(this.job, () => kind.handler(toJob(this.job), { signal }));
+      if (hasSeenAbort() && !(result instanceof Error)) throw signal.reason;
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, whose code has not run");
       return result instanceof Never || result instanceof NotYet ? { error: result } : "done"; // Go's handlers return these
     } catch (error) {
@@ -100,6 +102,13 @@ export class Task {
     const { id, trigger, idempotencyId, attempt } = this.job;
     this.run.settings.log(level, message, { job: id, kind: trigger, idempotencyId, attempt, ...fields });
   };
+}
+
+/** A loop such as `while (!signal.aborted)` returns with half of its work undone, and nothing else tells that from its normal end. */
+function watchAborted(signal: AbortSignal): () => boolean {
+  let isSeen = false;
+  Object.defineProperty(signal, "aborted", { get: () => (isSeen = Reflect.get(AbortSignal.prototype, "aborted", signal)) });
+  return () => isSeen;
 }
 
 function toJob({ payload, id, globalId, idempotencyId, trigger, attempt, scope, orderKey, limitKey }: Claimed): Job {

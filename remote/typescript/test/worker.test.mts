@@ -199,6 +199,20 @@ describe("a worker that stops", { concurrency: true }, () => {
     assert.deepEqual({ state, attempt }, { state: "waiting", attempt: 0 });
   });
 
+  it("gives back the job of a handler that has seen the stop and returned", async (t) => {
+    const kind = newKind();
+    const begun = gate();
+    const { stop } = startWorker(t, { url, stopTimeoutMs: 0 }, kind, async (_, { signal }) => {
+      begun.open();
+      while (!signal.aborted) await sleep(5);
+    });
+    const { id } = await client.record(kind, 1);
+    await begun.opened;
+    await stop();
+    const { state, attempt } = await read(id);
+    assert.deepEqual({ state, attempt }, { state: "waiting", attempt: 0 });
+  });
+
   it("gives its handlers time, also the one that has stopped it", async (t) => {
     const kind = newKind();
     const { worker, ended } = startWorker(t, { url, stopTimeoutMs: 2 ** 32 }, kind, async (_, { signal }) => {
