@@ -78,7 +78,9 @@ func TestNoRowOutlivesAnErasureByBecomingAJob(t *testing.T) {
 					incident.Row{"cause": string(parents[0].Subject), "payload": secret, "kind": "text"})
 				interrupted := &interruptedDriver{Driver: engine.DriverOf(db), left: at, interrupt: func() { incident.TakeRows(t, db) }}
 				erasing := engine.New(interrupted, engine.Options{BusyTimeout: time.Minute})
-				require.True(t, erase(t, db, erasing) || erase(t, db, erasing), at)
+				if isComplete := erase(t, db, erasing); !isComplete {
+					require.True(t, erase(t, db, erasing), at)
+				}
 
 				var export bytes.Buffer
 				require.NoError(t, engine.Export(t.Context(), db, &export))
