@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229191120-c1f2ab0ab945
+	github.com/countersign/countersign v0.0.0-20261229212933-b664036503ae
 	go.etcd.io/bbolt v1.4.3
 )
 
