@@ -228,6 +228,16 @@ def test_handlers_that_compute_make_the_worker_share_the_gil_more_often(server: 
         sys.setswitchinterval(usual)
 
 
+def test_quick_handlers_of_a_claim_share_a_completion(server: Server, proxy: Proxy, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("countersign._attempts._QUICK", HANG)
+    worker = Worker(proxy.url, token=TOKEN, attend=False)
+    worker.job(kind)(lambda job: time.sleep(job.payload))
+    ids = [server.client.record(kind, seconds).idempotency_id for seconds in (0, 0.02, 0.04)]
+    with working(worker):
+        assert {server.ended(kind, id).state for id in ids} == {"completed"}
+    assert proxy.calls.count("CompleteOccurrences") == 1
+
+
 def test_a_timeout_fails_the_attempt(server: Server, worker: Worker, kind: str) -> None:
     worker.job(kind + "plain", attempts=1, timeout=0.05)(lambda job: job.stopped.wait())
     worker.job(kind + "async", attempts=1, timeout=0.05)(lambda _: asyncio.Event().wait())

@@ -5,6 +5,7 @@ a stop keeps its job and its place. A settlement is repeated until a server answ
 """
 
 import asyncio
+import contextlib
 import traceback
 from dataclasses import dataclass
 from time import monotonic as now
@@ -19,6 +20,7 @@ from ._link import Link, backoff, log
 from .v1 import store_pb as pb
 
 MOST_IN_A_CALL = 1000
+_QUICK = 0.005  # for how long the handlers of a claim are awaited together
 _OVERTAKE_AFTER = 0.05  # a slow batch of completions holds up the next one only so long
 
 _TIMEOUT = "its timeout has passed"
@@ -47,10 +49,20 @@ class Attempts:
         self._mailbox = Mailbox(asyncio.get_running_loop())
         self._batch: list[Attempt] = []  # completions that are not sent yet
         self._sending: asyncio.Task[None] | None = None
+        self._are_gathered = asyncio.Event()
         self.unsettled: set[Attempt] = set()
         self.running: dict[Attempt, Call] = {}
 
-    def begin(self, job: pb.Claimed, term: int, granted_at: float) -> None:
+    async def begin(self, jobs: list[pb.Claimed], term: int, granted_at: float) -> None:
+        """Waits a moment for quick handlers. Otherwise the first to return would get a completion and a claim of its own."""
+        attempts = [self._begin(job, term, granted_at) for job in jobs]
+        self._are_gathered.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_QUICK):
+                await self._link.until(lambda: self.running.keys().isdisjoint(attempts))
+        self._are_gathered.set()
+
+    def _begin(self, job: pb.Claimed, term: int, granted_at: float) -> Attempt:
         attempt = Attempt(job, term, granted_at, now() + self._handlers.kinds[job.trigger].timeout)
         self.unsettled.add(attempt)
         if self._link.is_stopping() or self._reason_to_stop(attempt) or now() > granted_at + self._link.lease / 2:
@@ -58,6 +70,7 @@ class Attempts:
             self._settle(attempt, Interrupted())
         else:
             self.running[attempt] = Call(self._handlers, job, lambda error: self._mailbox.post(lambda: self._settle(attempt, error)))
+        return attempt
 
     def are_safe(self) -> bool:
         """Reports whether no lease can have ended. Otherwise a claim could take over a job that this very worker still has."""
@@ -119,6 +132,7 @@ class Attempts:
 
     async def _complete(self, batch: list[Attempt], before: asyncio.Task[None] | None) -> None:
         """Waits for the batch before it. So a lone completion is not delayed, and the batches grow with the load."""
+        await self._are_gathered.wait()
         if before and not before.done():
             await asyncio.wait([before], timeout=_OVERTAKE_AFTER)
         if self._batch is batch:

@@ -118,8 +118,7 @@ class Run:
         reply = claiming.result()
         self._claim.has_begun = bool(self._claim.limits)
         granted_at = min(sent_at + (reply.waited.to_seconds() if reply.waited else 0), now())
-        for job in reply.jobs:
-            self._attempts.begin(job, term, granted_at)
+        await self._attempts.begin(reply.jobs, term, granted_at)
         if not reply.jobs and now() < sent_at + wait:
             await asyncio.sleep(0.05)  # a server that stops answers at once
 
