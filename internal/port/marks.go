@@ -25,6 +25,8 @@ type Marks struct {
 	Renewal Lease
 	// Waits learns whether the requests of a handler have waited in vain for the store.
 	Waits *Waits
+	// Burst counts the requests that have begun together with this one, and are not queued for a commit yet.
+	Burst *atomic.Int64
 
 	// ForHandler is for a transaction that the library begins for one message or job. A sharded store gives it no snapshot of all
 	// shards, whose cost would grow with their number.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -53,7 +54,7 @@ func (c *call) completeAll(ctx context.Context, m *pb.CompleteOccurrencesRequest
 		}
 		reqs = append(reqs, req)
 	}
-	ctx = facade.WithoutFlows(ctx)
+	ctx = runner.WithBurst(facade.WithoutFlows(ctx), len(reqs))
 	results := make([]*pb.Completion, len(reqs))
 	errs := concurrently(len(reqs), func(i int) error {
 		settled, err := c.db.CompleteOccurrence(ctx, reqs[i])
