@@ -18,7 +18,7 @@ async function work(localQueueSize) {
   const worker = {
     connectionString: database,
     concurrentJobs: concurrency,
-    maxPoolSize: concurrency + 2, // as its documentation recommends
+    maxPoolSize: 10, // its default. On two cores, that is faster than the recommended concurrency + 2
     logger,
     ...(localQueueSize === undefined ? {} : batching),
   };
