@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229212933-b664036503ae
+	github.com/countersign/countersign v0.0.0-20261229214646-e96b0f5c5e1d
 	go.etcd.io/bbolt v1.4.3
 )
 
