@@ -60,7 +60,8 @@ type Handler struct{ server *server.Server }
 // NewHandler returns the handler of a store, and the pattern to register it with in a [http.ServeMux]. Any number of handlers, in any
 // number of processes, can serve one store.
 //
-// If db or Authenticate is nil, or MaxStreams is negative, the error is a [*countersign.MalformedError].
+// If db or Authenticate is nil, or MaxStreams is negative, the error is a [*countersign.MalformedError]. The same holds for
+// TakeNewJobs with a db that neither is a backend nor embeds one.
 func NewHandler(db Store, o Options) (path string, h *Handler, err error) {
 	switch {
 	case isNilStore(db):
