@@ -23,7 +23,7 @@ var (
 	pagePath      = regexp.MustCompile(`docs/[\w/]+\.md`)
 	unresolved    = regexp.MustCompile(`\[\*?[\w./]+\]`)
 	qualifiedName = regexp.MustCompile(`(?:^|[^\w.])([a-z]+)\.([A-Z]\w*)`)
-	releaseName   = regexp.MustCompile(`\b(72a88a7|1c69713|8df8771|1d212f7b)\b`)
+	releaseName   = regexp.MustCompile(`\b(72a88a7|1c69713|8df8771|1d212f7b|6918a618)\b`)
 )
 
 // A publicPackage is the documentation of a package that users can import, in any module.
