@@ -22,13 +22,17 @@ type Job[Payload any] struct {
 	keyOf   func(Payload) string // of [Job.WithLimitKey], or nil
 }
 
+// Unlimited is the [JobOptions].Concurrency of a job kind whose throughput grows with its workers. Each worker still runs at most
+// [WorkerOptions].Concurrency jobs. It is the greatest limit that can be set, so it also fits [Definition] and [ConfigureTrigger].
+const Unlimited = greatestLimit
+
 // JobOptions are the settings of a [Job]. The zero value is useful.
 //
 // Workers store Concurrency, Attempts and RateLimit when they claim, in each queue. If you change one with
 // [Configure] for a tenant, that holds until it is reset. In other queues, it holds until its value in the code changes.
 type JobOptions struct {
 	// Concurrency is how many of these jobs can run at the same time in one queue, over all workers. 0 is
-	// DefaultConcurrency. Each worker has a limit of its own, too: see [WorkerOptions].
+	// DefaultConcurrency, which more workers don't raise: use [Unlimited] for that. Each worker has a limit of its own, too: see [WorkerOptions].
 	Concurrency int
 	Attempts    int           // after so many have failed without a new result of a step, the job is quarantined; 0 is DefaultAttemptLimit
 	Timeout     time.Duration // of an attempt; 0 is that of the worker
