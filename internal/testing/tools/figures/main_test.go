@@ -35,7 +35,7 @@ func copyOfDocs(t *testing.T) string {
 func TestChartAndLinesBehindFollowThePage(t *testing.T) {
 	docs := copyOfDocs(t)
 	require.NoError(t, updateDocs(docs, nil, nil))
-	for _, name := range []string{pageFile, chartFile} {
+	for _, name := range []string{pageFile, chartFile, fleetChartFile} {
 		assert.Equal(t, readFile(t, docsFolder, name), readFile(t, docs, name), "run go run ./internal/testing/tools/figures -draw")
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// The layout, in pixels. A picture has two rows of four panels.
+// The layout, in pixels. A picture has room for two rows of four panels.
 const (
 	pictureWidth = 800
 	margin       = 16
