@@ -127,7 +127,7 @@ test-postgres: ## run all tests of store/postgres, also those of failover, on Po
 		$(SERVERS) -tmpfs -postgres $$version -clusters -- $(GO) test -count 1 -parallel 4 -timeout 20m -run '^TestCluster' ./store/postgres || status=1; \
 	done; exit $$status
 
-POSTGRES_SHORT := ^Test(Statements.*|Plans.*|VacuumSettings.*|SchemaVersions|StoresOfAPool.*|HandlerThatEnds.*|OnceOnSQL|ConformanceThroughTx|PermanentErrors.*)$$
+POSTGRES_SHORT := ^Test(Statements.*|Plans.*|VacuumSettings.*|StepsTakeTheirLocksFirst|BlockedMigration.*|SchemaVersions|StoresOfAPool.*|HandlerThatEnds.*|OnceOnSQL|ConformanceThroughTx|PermanentErrors.*)$$
 
 .PHONY: test-postgres-short
 test-postgres-short: ## do so only for the tests of statements, plans and connections
@@ -236,7 +236,7 @@ SLOW := ^Test(MutantsAreKilled|Crash.*|Killed.*|Paused.*|GoodStore.*|Conformance
 
 .PHONY: quick
 quick: ## run the fast tests that need no server
-	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(release/(conversion|install)|suites/differential|runtests)|testservers))$$')
+	@env -u COUNTERSIGN_TEST_POSTGRES_DSN -u COUNTERSIGN_TEST_MONGO_URI $(GO) test -skip '$(SLOW)' $$($(GO) list ./... | grep -vE '/(store/(mongo|postgres)|internal/(testing/(release/(conversion|install|traffic)|suites/differential|runtests)|testservers))$$')
 
 .PHONY: race-here
 race-here:

@@ -3,11 +3,15 @@ package main
 import (
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 )
+
+// scriptLockTimeout is how long the Postgres script tries to get its locks.
+const scriptLockTimeout = time.Minute
 
 // postgresScript returns the steps after a version, as one transaction.
 func postgresScript(schema string, version int) (string, error) {
@@ -15,13 +19,16 @@ func postgresScript(schema string, version int) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	script := "BEGIN;\n"
+	script := ""
 	for _, step := range steps {
 		if step.Version > version {
 			script += stepsql.GuardCreateSchema(step.SQL)
 		}
 	}
-	return script + "COMMIT;\n", nil
+	if version > 0 {
+		script = stepsql.WithLocksFirst(script, schema, scriptLockTimeout)
+	}
+	return "BEGIN;\n" + script + "COMMIT;\n", nil
 }
 
 // sqliteScript returns the steps that a file lacks, as one transaction.

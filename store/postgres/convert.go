@@ -86,11 +86,15 @@ func (s *Store) tryConversion(ctx context.Context, conn *pgxpool.Conn) error {
 	return script(ctx, conn, "COMMIT")
 }
 
+// conversionAttempts is how often a conversion can wait for a lock within the busy timeout. Whoever uses a table that it waits for waits
+// behind it. So it must give up, and let them go on, before their own timeout ends.
+const conversionAttempts = 4
+
 func (s *Store) replaceFirstTables(ctx context.Context, conn *pgxpool.Conn) error {
 	schema := s.options.Schema
 	tables := append(firstformat.Tables(), "schema_versions")
 	list := func(prefix string) string { return inSchema(prefix+strings.Join(tables, ", "+prefix), schema) }
-	lock := fmt.Sprintf("SET LOCAL lock_timeout = %d; LOCK TABLE %s", lockMilliseconds(s.options.BusyTimeout/turnsOfMigration), list("{s}."))
+	lock := fmt.Sprintf("SET LOCAL lock_timeout = %d; LOCK TABLE %s", lockMilliseconds(s.options.BusyTimeout/conversionAttempts), list("{s}."))
 	if err := script(ctx, conn, lock); err != nil {
 		return err
 	}

@@ -14,34 +14,47 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// migrate runs the steps that are missing, in one transaction under a lock, so
-// that many processes may do it at once.
-func (s *Store) migrate(caller context.Context) error {
+// migrate runs the steps that are missing, and checks the tables. Many processes may do it at once.
+func (s *Store) migrate(ctx context.Context) error {
+	steps, err := MigrationsInSchema(s.options.Schema)
+	for isCurrent := false; err == nil && !isCurrent; {
+		isCurrent, err = s.advanceSchema(ctx, steps)
+	}
+	return err
+}
+
+// errOtherMigration says that another transaction has the [migrationLock].
+var errOtherMigration = errors.New("another process is migrating the tables")
+
+// advanceSchema returns when this process or another one has committed the next step. If none is missing, it checks the tables.
+//
+// It polls for the migration lock. Behind a pooler, processes that waited in the server would take the application's connections.
+func (s *Store) advanceSchema(caller context.Context, steps []Migration) (isCurrent bool, _ error) {
 	ctx, cancel := s.bounded(caller)
 	defer cancel()
-	steps, err := MigrationsInSchema(s.options.Schema)
-	if err != nil {
-		return err
-	}
 	conn, err := s.acquireFirst(ctx)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer s.release(conn)
 	found, err := s.schemaVersion(ctx, conn)
 	if err != nil {
-		return s.migrateError(caller, err)
+		return false, s.migrateError(caller, err)
 	}
 	if found.Found >= found.Known {
-		return s.migrateError(caller, s.checkTables(ctx, conn, found.Found))
+		return true, s.migrateError(caller, s.checkTables(ctx, conn, found.Found))
 	}
-	for started := time.Now(); ; time.Sleep(rand.N(10 * time.Millisecond)) {
-		err = s.runSteps(ctx, conn, steps)
-		if err != nil {
-			rollback(conn.Conn())
-		}
-		if !isConflict(err) && !isLockTimeout(err) || time.Since(started) >= s.options.BusyTimeout || ctx.Err() != nil {
-			return s.migrateError(caller, err)
+	for started := time.Now(); ; time.Sleep(rand.N(200 * time.Millisecond)) {
+		waited := time.Since(started)
+		err := s.tryStep(ctx, conn, steps, found.Found, s.options.BusyTimeout-waited)
+		rollback(conn.Conn())
+		switch {
+		case errors.Is(err, errOtherMigration):
+			if waited >= max(answerTimeout, s.options.BusyTimeout) {
+				return false, &store.BusyError{Waited: waited, Err: err}
+			}
+		case !isConflict(err) || waited >= s.options.BusyTimeout:
+			return false, s.migrateError(caller, err)
 		}
 	}
 }
@@ -76,44 +89,44 @@ func (s *Store) acquireFirst(ctx context.Context) (*pgxpool.Conn, error) {
 // silentAtStart is why a new store gets no connection in time. A database that has scaled to zero can need half a minute.
 const silentAtStart = "the server does not answer (check its address, and if it resumes from a pause, raise Options.BusyTimeout and connect_timeout)"
 
-// turnsOfMigration is how often a migration can wait for a lock within the busy timeout. Whoever uses a table that it waits for waits
-// behind it. So it must give up, and let them go on, before their own timeout ends.
-const turnsOfMigration = 4
+// beginStep makes the server end the transaction of a frozen process, so that another one can migrate.
+const beginStep = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = '20s'"
 
-func (s *Store) runSteps(ctx context.Context, conn *pgxpool.Conn, steps []Migration) error {
-	begin := fmt.Sprintf("BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = %d; ", lockMilliseconds(s.options.BusyTimeout/turnsOfMigration)) +
-		migrationLock(s.options.Schema)
-	if err := script(ctx, conn, begin); err != nil {
+// tryStep commits the step after a version, unless another process has done so. It waits for tables for at most lockWait.
+// The caller rolls back what it leaves open.
+func (s *Store) tryStep(ctx context.Context, conn *pgxpool.Conn, steps []Migration, version int, lockWait time.Duration) error {
+	if err := script(ctx, conn, fmt.Sprintf(beginStep, lockMilliseconds(s.options.BusyTimeout))); err != nil {
 		return err
 	}
-	found, err := s.schemaVersion(ctx, conn) // what those before us have left
+	var hasLock, hasSchema bool
+	err := conn.QueryRow(ctx, `SELECT pg_catalog.pg_try_advisory_xact_lock($1::bigint), EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = $2::text)`,
+		migrationKey(s.options.Schema), s.options.Schema).Scan(&hasLock, &hasSchema)
 	if err != nil {
 		return err
 	}
-	for _, step := range steps[min(found.Found, len(steps)):] {
-		if err := s.runStep(ctx, conn, step); err != nil {
-			return fmt.Errorf("migration %d: %w", step.Version, err)
-		}
-	}
-	if found.Found > 0 { // otherwise this transaction has made every table
-		if err := s.checkTables(ctx, conn, max(found.Found, found.Known)); err != nil {
-			return err
-		}
-	}
-	return script(ctx, conn, "COMMIT")
-}
-
-// runStep runs a step. It needs the right to create schemas only if the schema is missing.
-func (s *Store) runStep(ctx context.Context, conn *pgxpool.Conn, step Migration) error {
-	var hasSchema bool
-	err := conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_catalog.pg_namespace WHERE nspname = $1::text)`, s.options.Schema).Scan(&hasSchema)
-	if err != nil {
+	found, err := s.schemaVersion(ctx, conn)
+	if err != nil || found.Found != version {
 		return err
 	}
-	if hasSchema {
-		return script(ctx, conn, stepsql.WithoutCreateSchema(step.SQL))
+	if !hasLock {
+		return errOtherMigration
 	}
-	return script(ctx, conn, step.SQL)
+	sql := steps[version].SQL
+	if version > 0 {
+		sql = stepsql.WithLocksFirst(sql, s.options.Schema, lockWait)
+	} else { // nobody uses the tables yet, so create all or none
+		for _, step := range steps[1:] {
+			sql += step.SQL
+		}
+	}
+	if hasSchema { // the role may lack the right to create schemas
+		sql = stepsql.WithoutCreateSchema(sql)
+	}
+	// With COMMIT in the same message, no table stays locked while the server waits for this process.
+	if err := script(ctx, conn, sql+"COMMIT"); err != nil {
+		return fmt.Errorf("migrating from schema version %d: %w", version, err)
+	}
+	return nil
 }
 
 // script runs several statements.

@@ -38,7 +38,8 @@ var oldestLibrary = map[int]int{1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 1, 8: 7, 
 // encoding must be UTF8.
 //
 // The first step needs the right to create schemas, even if its schema exists. [Migrate] and the
-// SQL that "countersign migrate -dry-run" prints don't.
+// SQL that "countersign migrate -dry-run" prints don't. Prefer those for a database that is in use:
+// they take their locks first, while these steps can deadlock with your transactions.
 func Migrations() []Migration {
 	steps, err := MigrationsInSchema(DefaultSchema)
 	if err != nil {
@@ -86,12 +87,16 @@ const schemaRow = `
 INSERT INTO {s}.schema_versions (version, oldest_library) VALUES (%d, %d);
 `
 
-// migrationLock is held until the end of the migrating transaction. Its number
-// is made of the schema's name, so that schemas do not wait for each other.
+// migrationLock is held until the end of the migrating transaction.
 func migrationLock(schema string) string {
+	return fmt.Sprintf("SELECT pg_catalog.pg_advisory_xact_lock(%d)", migrationKey(schema))
+}
+
+// migrationKey is made of the schema's name, so that schemas do not wait for each other.
+func migrationKey(schema string) int64 {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte("countersign/" + schema)) // never fails
-	return fmt.Sprintf("SELECT pg_catalog.pg_advisory_xact_lock(%d)", int64(h.Sum64()))
+	return int64(h.Sum64())
 }
 
 // inSchema puts the schema's name in place of {s}. It is quoted, since it may be

@@ -56,6 +56,7 @@ var withoutRace = map[string]string{
 	"internal/testing/suites/endtoend":    allTests,
 	"internal/testing/release/conversion": allTests,
 	"internal/testing/release/install":    allTests,
+	"internal/testing/release/traffic":    allTests,
 	"internal/testing/suites/shards":      allTests,
 	"internal/testing/suites/tutorial":    allTests,
 	"internal/upgrade":                    allTests,

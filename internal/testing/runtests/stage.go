@@ -38,6 +38,7 @@ var outsideCore = map[string]share{
 
 	"internal/testing/release/conversion": {releases, allTests},
 	"internal/testing/release/install":    {releases, allTests},
+	"internal/testing/release/traffic":    {releases, allTests},
 	"internal/upgrade":                    {releases, allTests},
 }
 
