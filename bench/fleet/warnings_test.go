@@ -10,7 +10,7 @@ import (
 // A warningLog is a [slog.Handler] that counts warnings and errors.
 type warningLog struct {
 	mu     sync.Mutex
-	counts map[string]int // by message and error
+	errors map[string][]string // by message, one for each line of the log
 }
 
 func (l *warningLog) Enabled(_ context.Context, level slog.Level) bool {
@@ -20,29 +20,29 @@ func (l *warningLog) WithAttrs([]slog.Attr) slog.Handler { return l }
 func (l *warningLog) WithGroup(string) slog.Handler      { return l }
 
 func (l *warningLog) Handle(_ context.Context, record slog.Record) error {
-	text := record.Message
+	text := ""
 	for attr := range record.Attrs {
 		if attr.Key == "error" {
-			text += ": " + attr.Value.String()
+			text = attr.Value.String()
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.counts == nil {
-		l.counts = map[string]int{}
+	if l.errors == nil {
+		l.errors = map[string][]string{}
 	}
-	l.counts[text]++
+	l.errors[record.Message] = append(l.errors[record.Message], text)
 	return nil
 }
 
-// report logs each distinct warning, and reports the total.
+// report logs each message with its first error, and reports the total.
 func (l *warningLog) report(b *testing.B) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	total := 0
-	for text, count := range l.counts {
-		b.Logf("%d times: %s", count, text)
-		total += count
+	for message, texts := range l.errors {
+		b.Logf("%d times: %s: %s", len(texts), message, texts[0])
+		total += len(texts)
 	}
 	b.ReportMetric(float64(total), "warnings")
 }
