@@ -36,7 +36,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 	if claimed, err := r.claimOffered(ctx, req); err != nil || len(claimed) > 0 {
 		return claimed, 0, err
 	}
-	for limit := 4*req.Owners + 16; ; {
+	for limit := r.contention.pageSize(req.Owners); ; {
 		due, err := r.findDue(ctx, req, limit)
 		if err != nil {
 			return nil, 0, err
@@ -66,6 +66,7 @@ func (r *Relays) claim(ctx context.Context, req relay.ClaimEffects) (claimed []r
 		} else {
 			reportParks(ctx, c.parks)
 			noteSkipped(r, c, found)
+			r.contention.note(due.hasMore && c.hasCollided(found))
 		}
 		if _, busy := errors.AsType[*store.BusyError](err); busy && req.Wait > 0 {
 			c.held = len(found)

@@ -43,6 +43,7 @@ type Relays struct {
 	clock      clockRepair
 	kinds      kindScanner
 	shortcut   shortcut
+	contention contention
 
 	advanceBackfill func(context.Context) // see [txn.Handle.AdvanceBackfill]
 }
