@@ -20,7 +20,7 @@ func BenchmarkFrozen(b *testing.B) {
 }
 
 func measureFrozen(f *fleet) {
-	const trials = 4
+	const trials = 8
 	f.warmUp(f.producer)
 	var worst time.Duration
 	gaveUp := 0.0
