@@ -36,6 +36,10 @@ type Lane struct {
 	// Turn of its lanes.
 	Queue int64
 	Turn  uint64
+
+	// KindTurn is for the triggers of a queue that share a named limit. Lanes with different values are served round-robin within
+	// their queue, the least first.
+	KindTurn uint64
 }
 
 // An Allowance is the room of a named limit, or of one of its keys.
@@ -103,13 +107,15 @@ type Candidate struct {
 	IsCompensation bool
 
 	LimitKey string
-	// Rank orders it in place of Number, unless it is 0. Keys take turns by exchanging the numbers of their candidates.
+	// Rank orders it in place of Number, unless it is 0. A requeued item ranks by its due time, and keys take turns by
+	// exchanging the ranks of their candidates.
 	Rank uint64
 }
 
 // Compare orders candidates as they are claimed.
 func (c Candidate) Compare(other Candidate) int {
-	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.class(), other.class()), cmp.Compare(c.position(), other.position()))
+	return cmp.Or(cmp.Compare(other.Priority, c.Priority), cmp.Compare(c.class(), other.class()),
+		cmp.Compare(c.position(), other.position()), cmp.Compare(c.Number, other.Number))
 }
 
 func (c Candidate) position() uint64 { return cmp.Or(c.Rank, c.Number) }
@@ -136,21 +142,21 @@ func WithDefaults(s occurrence.Settings) occurrence.Settings {
 }
 
 // DecideClaim picks at most so many occurrences, by priority. Within a priority the queues take turns, with one
-// occurrence each, and the occurrences of a queue go in the order in which they were recorded. It passes over what its
+// occurrence each, and the occurrences of a queue go in the order of [Candidate.Compare], but see [Lane].KindTurn.
+// It passes over what its
 // trigger, its named limits or its order key do not allow now. If it quarantines one with an order key, it stops, because the next one with
 // that key must be looked up: carry out the picks, and call it again. If all lanes are in one queue, pass the last pick as after.
 func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 	queues := candidatesByQueue(lanes, after)
 	for len(queues) > 0 {
 		// One round: each queue with the highest priority goes on until it has a pick.
-		priority := slices.MaxFunc(queues, func(a, b []Pick) int { return cmp.Compare(a[0].Priority, b[0].Priority) })[0].Priority
-		for i := range queues {
-			for isServed := false; !isServed && len(queues[i]) > 0 && queues[i][0].Priority == priority; {
+		priority := slices.MaxFunc(queues, func(a, b *rotation) int { return cmp.Compare(a.priority(), b.priority()) }).priority()
+		for _, queue := range queues {
+			for isServed := false; !isServed && !queue.isEmpty() && queue.priority() == priority; {
 				if most == 0 {
 					return picks
 				}
-				c := queues[i][0]
-				queues[i] = queues[i][1:]
+				c := queue.pop(priority)
 				c.Quarantine = !c.Lane.isPaused() && c.Attempt >= c.Lane.Settings.AttemptLimit
 				switch {
 				case c.Quarantine && c.OrderKey != "":
@@ -161,12 +167,13 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 					c.Lane.take(c.Candidate)
 					c.Lane.takeNamed(c.Candidate)
 					picks = append(picks, c)
+					queue.sendToBack(c.Lane)
 					most--
 					isServed = true
 				}
 			}
 		}
-		queues = slices.DeleteFunc(queues, func(rest []Pick) bool { return len(rest) == 0 })
+		queues = slices.DeleteFunc(queues, (*rotation).isEmpty)
 	}
 	return picks
 }
@@ -175,33 +182,6 @@ func DecideClaim(lanes []*Lane, most int, after *Candidate) (picks []Pick) {
 func (l *Lane) allows(c Candidate) bool {
 	waitsForKey := c.OrderKey != "" && (l.isKeyLive(c.OrderKey) || l.FirstOf[c.OrderKey] != c.Number)
 	return l.HasRoomFor(c.LimitKey) && !waitsForKey && (l.Admit == nil || l.Admit(c))
-}
-
-// candidatesByQueue returns the sorted candidates of each queue that has any, in the order of the queues' turns.
-func candidatesByQueue(lanes []*Lane, after *Candidate) (queues [][]Pick) {
-	turns := map[int64]uint64{}
-	candidates := map[int64][]Pick{}
-	for _, l := range lanes {
-		turns[l.Queue] = max(turns[l.Queue], l.Turn)
-		all := slices.Grow(candidates[l.Queue], len(l.Candidates))
-		for _, c := range l.Candidates {
-			if after == nil || c.Compare(*after) > 0 {
-				all = append(all, Pick{Candidate: c, Lane: l})
-			}
-		}
-		candidates[l.Queue] = all
-	}
-	for _, all := range candidates {
-		if len(all) > 0 {
-			slices.SortFunc(all, func(a, b Pick) int { return a.Compare(b.Candidate) })
-			queues = append(queues, all)
-		}
-	}
-	slices.SortFunc(queues, func(a, b []Pick) int {
-		x, y := a[0].Lane.Queue, b[0].Lane.Queue
-		return cmp.Or(cmp.Compare(turns[x], turns[y]), cmp.Compare(x, y))
-	})
-	return queues
 }
 
 // Claim leases an item that was picked to a worker.
@@ -217,6 +197,7 @@ func Claim(i Item, r occurrence.ClaimOccurrences, now time.Time) Item {
 	i.Failed = false
 	i.HasPlaces = false
 	i.IsVoided = false
+	i.IsRequeued = false
 	return i
 }
 

@@ -37,6 +37,10 @@ type Item struct {
 	// HasPlaces says that its latest claim has counted against named limits, so others can wait for the end of that attempt. IsVoided
 	// says that its lease was taken away by [Void]. Both are stored only while the item is in progress.
 	HasPlaces, IsVoided bool
+
+	// IsRequeued says that the item waits because its handler has asked for that: it was postponed or throttled, or is a flow between
+	// two runs. It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
+	IsRequeued bool
 }
 
 // Public returns the item as users see it.
@@ -69,6 +73,7 @@ func (i *Item) end(state occurrence.State, now time.Time) {
 	i.State, i.DueAt, i.LeaseUntil, i.EndedAt = state, time.Time{}, time.Time{}, now
 	i.ClaimedAt = time.Time{}
 	i.FirstRecordedAt = time.Time{}
+	i.IsRequeued = false
 	i.HeldSince = time.Time{}
 	if state != occurrence.Quarantined {
 		i.FailingSince = time.Time{}

@@ -152,6 +152,7 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 		i.Postponed++
 	}
 	if r.Delay > 0 || r.Until.After(now) { // its handler has asked for the wait. A worker that stops asks for none
+		i.IsRequeued = true
 		i.FailingSince = time.Time{}
 	}
 	i.Attempt--

@@ -30,6 +30,7 @@ type work struct {
 	Last      string // the worker that has claimed it last
 	failed    bool   // the last thing that was said of its claim is that it has failed
 	postponed int
+	requeued  bool // its last claim has ended with a postponement
 	pruned    bool
 	heldUntil time.Time // the end of the lease under which it was cancelled, unless it was given back
 }
@@ -223,7 +224,15 @@ func (m *Model) record(scope countersign.Scope, r occurrence.Record) occurrence.
 	return occurrence.Recorded{ID: id}
 }
 
-// claimWork looks through everything that is due, by priority and in the order in which it was recorded.
+// queuedAt puts a postponed occurrence behind all that were recorded until it was due.
+func (w *work) queuedAt() time.Time {
+	if w.requeued {
+		return w.DueAt.Add(time.Nanosecond)
+	}
+	return w.RecordedAt
+}
+
+// claimWork looks through everything that is due, by priority and in the order in which it was queued.
 func (m *Model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 	type place struct {
 		queue *queue
@@ -238,7 +247,10 @@ func (m *Model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 			}
 		}
 	}
-	slices.SortStableFunc(due, func(a, b place) int { return b.queue.items[b.i].Priority - a.queue.items[a.i].Priority })
+	slices.SortStableFunc(due, func(a, b place) int {
+		x, y := &a.queue.items[a.i], &b.queue.items[b.i]
+		return cmp.Or(y.Priority-x.Priority, x.queuedAt().Compare(y.queuedAt()))
+	})
 	claimed := []occurrence.Claimed{}
 	for _, p := range due {
 		w, settings := &p.queue.items[p.i], p.queue.settings[p.queue.items[p.i].Trigger]
@@ -253,6 +265,7 @@ func (m *Model) claimWork(r occurrence.ClaimOccurrences) []occurrence.Claimed {
 			w.end(occurrence.Quarantined, m.Now())
 		case p.queue.allows(w, p.i, settings, m.Now()):
 			w.claim(r, m.Now())
+			w.requeued = false
 			claimed = append(claimed, occurrence.Claimed{
 				Scope: w.Scope, Lease: occurrence.Lease{ID: w.ID, Epoch: w.Epoch, Worker: r.Worker}, OrderKey: w.OrderKey, Trigger: w.Trigger, IdempotencyID: w.IdempotencyID, Kind: w.Kind, Payload: w.Payload,
 				Revision: w.Revision, Attempt: w.Attempt, RecordedAt: w.RecordedAt, NotBefore: w.NotBefore, LeaseUntil: w.LeaseUntil,
@@ -335,6 +348,7 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 			return false, &occurrence.NotQuarantinedError{ID: w.ID, State: w.State}
 		}
 		w.Attempt, w.failed, w.postponed, w.RetriedBy = 0, false, 0, occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
+		w.requeued = false
 		w.wait(now)
 		return false, nil
 	}
@@ -374,6 +388,7 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 		w.wait(now.Add(r.Delay))
 		if r.Delay > 0 {
 			w.postponed++
+			w.requeued = true
 		}
 	case occurrence.FailOccurrence:
 		w.failed, w.LastError = true, strings.ReplaceAll(strings.ToValidUTF8(fail.Error, ""), "\x00", " ")
@@ -473,7 +488,7 @@ func (m *Model) textOfQueues() string {
 		if q := m.queues[scope]; q != nil {
 			b.WriteString(deep.Text(q.settings))
 			for _, w := range q.items {
-				fmt.Fprintln(&b, deep.Text(w.Occurrence), w.Last, w.failed, w.postponed, w.pruned, w.heldUntil.UnixMicro())
+				fmt.Fprintln(&b, deep.Text(w.Occurrence), w.Last, w.failed, w.postponed, w.requeued, w.pruned, w.heldUntil.UnixMicro())
 			}
 		}
 	}

@@ -111,7 +111,7 @@ func (b backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 				waitsOfKeys = append(waitsOfKeys, wait)
 			}
 		}
-		hasRoom := len(k.open) > 0 || k.hasOpenPlain
+		hasRoom := len(k.open) > 0 || len(k.openPlain) > 0
 		switch {
 		case len(waitsOfKeys) > 0 && !hasRoom:
 			waits[k.trigger.Key()] = slices.Min(waitsOfKeys)
@@ -131,24 +131,13 @@ func (b backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 
 // scanForOneKey scans the triggers that have a limit per key, each until a key has room.
 func (s *search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (scans []*keyScan, _ error) {
-	heads := table.Find(firstInPhase)
-	heads.Limit = 1
-	rows := map[schema.QueueTriggerKey]schema.QueueTriggerRow{}
-	for _, t := range triggers {
-		if len(limitsPerKey(s.book, t.Trigger)) > 0 {
-			heads.Add(lowerBounds(nil).lookUp(t, schema.Ready))
-			rows[t.Key()] = t
-		}
-	}
-	if err := s.claimer.handle.DB.Read(ctx, &heads.Read); err != nil {
+	view.Triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return len(limitsPerKey(s.book, t.Trigger)) == 0 })
+	due, err := findDue(ctx, s.claimer.handle.DB, view, now)
+	if err != nil {
 		return nil, err
 	}
-	for head := range heads.Each {
-		if head.IsBlocked() {
-			continue
-		}
-		t := &dueTrigger{QueueTriggerRow: rows[head.QueueTrigger()], scope: view.Scopes[head.Queue], firstReady: head}
-		k := newKeyScan(t, s.state.rotationOf(t.Key()), 1)
+	for _, t := range due {
+		k := newKeyScan(&t, s.state.rotationOf(t.Key()), 1)
 		k.mayPass = math.MaxInt
 		scans = append(scans, k)
 	}
@@ -220,8 +209,8 @@ func withDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueT
 	heads.Limit = 1
 	var none lowerBounds
 	for _, t := range triggers {
-		heads.Add(none.lookUp(t, schema.Ready))
-		heads.Add(none.lookUp(t, schema.Delayed))
+		heads.Add(none.lookUp(t, none.firstSection()))
+		heads.Add(none.lookUp(t, schema.DelayedSection))
 	}
 	if err := db.Read(ctx, &heads.Read); err != nil {
 		return nil, err

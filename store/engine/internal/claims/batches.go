@@ -69,7 +69,7 @@ func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
 func (c *claim) outsideLanes() (lanes []*queuerules.Lane) {
 	for _, t := range c.outside {
 		settings := occurrence.Settings{AttemptLimit: 1, LiveLeases: 1}
-		lanes = append(lanes, &queuerules.Lane{Queue: c.queueForRule(t.key), Turn: t.turn, Settings: settings, Candidates: []queuerules.Candidate{t.head}})
+		lanes = append(lanes, &queuerules.Lane{Queue: c.queueForRule(t.key), Turn: t.turn, KindTurn: t.kindTurn, Settings: settings, Candidates: []queuerules.Candidate{t.head}})
 	}
 	return lanes
 }

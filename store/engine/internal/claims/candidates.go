@@ -21,23 +21,16 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	compensated := c.findCompensated()
 	limited := c.findLimitedTriggers()
 	reads := []*driver.Read{&locked.Read, &compensated.Read, &limited.Read} // the locks come first, so the windows show the last holder's leases
-	windows := map[int]*table.Read[schema.OccurrenceRow]{}                  // by size, because a read has one limit
+	var windows windowReads
 	for _, t := range c.triggers {
 		locked.Add(t.QueueTriggerRow)
-		for _, phase := range t.phases {
-			size := t.windowIn(phase)
-			if windows[size] == nil {
-				windows[size] = table.Find(dueAfter)
-				windows[size].Limit = size
-				reads = append(reads, &windows[size].Read)
-			}
-			windows[size].Add(t.startOfWindow(phase))
+		for _, section := range t.sections {
+			windows.of(dueAfter, section, t.windowIn(section)).Add(t.startOfWindow(section))
 		}
 	}
+	reads = append(reads, windows.reads()...)
 	slotWindows := c.findSlotWindows()
-	for _, read := range slotWindows {
-		reads = append(reads, &read.Read)
-	}
+	reads = append(reads, slotWindows.reads()...)
 	expected := c.findExpectedLimits()
 	reads = append(reads, expected.Reads()...)
 	isolation := c.findIsolation()
@@ -75,9 +68,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 		return !isLocked[t] || (t.compensated != nil && !isLocked[t.compensated])
 	})
 	c.shareLimits()
-	for _, read := range windows {
-		c.addCandidates(read)
-	}
+	c.addCandidates(windows)
 	if err := c.addSlotCandidates(ctx, tx, slotWindows); err != nil {
 		return err
 	}
@@ -103,10 +94,10 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	return c.readIsolation(ctx, tx, isolation)
 }
 
-// startOfWindow returns the look-up for the window of a phase. That of the ready jobs leaves out the slots.
-func (t *claimTrigger) startOfWindow(phase schema.Phase) schema.OccurrenceRow {
-	row := t.bounds.lookUp(t.QueueTriggerRow, phase)
-	if phase == schema.Ready {
+// startOfWindow returns the look-up for the window of a section. That of the ready jobs leaves out the slots.
+func (t *claimTrigger) startOfWindow(section schema.Section) schema.OccurrenceRow {
+	row := t.bounds.lookUp(t.QueueTriggerRow, section)
+	if section == schema.ReadySection {
 		row.At = max(row.At, int64(schema.LastSlot))
 	}
 	return row
@@ -120,7 +111,7 @@ func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
 	c.lastTurn = max(c.lastTurn, row.Turn)
 	t.firstWaiting = map[string]uint64{}
 	t.entries = map[uint64]schema.DueIndexEntry{}
-	t.truncated = map[schema.Phase]queuerules.Candidate{}
+	t.truncated = map[schema.Section]queuerules.Candidate{}
 	t.deepSlots = nil
 	t.keyTurns = schema.DecodeKeyTurns(row.KeyTurns)
 	tokens, untilToken := row.Bucket().Tokens(c.now)
@@ -134,28 +125,28 @@ func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
 		Admit:    func(candidate queuerules.Candidate) bool { return c.admit(t, candidate) },
 		Tokens:   tokens,
 	}
+	if t.kindTurn != 0 {
+		t.lane.KindTurn = max(t.kindTurn, row.Turn)
+	}
 	if untilToken > 0 {
 		c.retryAfter = min(c.retryAfter, untilToken)
 	}
 }
 
 // addCandidates adds the due jobs in some windows to the lanes of their triggers.
-func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
-	type windowKey struct {
-		trigger *claimTrigger
-		phase   schema.Phase
-	}
-	found := map[windowKey]int{}
-	for row := range read.Each {
-		t := c.trigger(row.QueueTrigger())
-		if t == nil || !row.IsDue(c.now) {
-			continue
-		}
-		candidate := t.addCandidate(row)
-		key := windowKey{t, row.Phase}
-		found[key]++
-		if found[key] == read.Limit {
-			t.truncated[row.Phase] = candidate
+func (c *claim) addCandidates(windows windowReads) {
+	for _, read := range windows {
+		found := map[*claimTrigger]int{}
+		for row := range read.Each {
+			t := c.trigger(row.QueueTrigger())
+			if t == nil || row.Section() != read.section || !row.IsDue(c.now) {
+				continue
+			}
+			candidate := t.addCandidate(row)
+			found[t]++
+			if found[t] == read.Limit {
+				t.truncated[read.section] = candidate
+			}
 		}
 	}
 }
@@ -163,6 +154,7 @@ func (c *claim) addCandidates(read *table.Read[schema.OccurrenceRow]) {
 // addCandidate adds a due job to the lane, unless the claim has skipped it.
 func (t *claimTrigger) addCandidate(row schema.OccurrenceRow) queuerules.Candidate {
 	candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, LimitKey: row.LimitKey}
+	candidate.Rank = row.RequeuedRank()
 	candidate.Attempt = row.CountedAttempts()
 	candidate.IsCompensation = t.compensated != nil
 	if !t.skipped[row.Number] {

@@ -106,7 +106,7 @@ func (r compensationReads) add(t *claimTrigger, countsLeases bool, keys []string
 		return
 	}
 	if countsLeases {
-		r.leases.Add(lowerBounds(nil).lookUp(own, schema.Leased))
+		r.leases.Add(lowerBounds(nil).lookUp(own, schema.LeasedSection))
 	}
 	r.cancelled.Add(own.StoppingAt(now))
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -30,12 +31,18 @@ type listedTrigger struct {
 	key     schema.QueueTriggerKey
 	limits  string               // of its line
 	head    queuerules.Candidate // no due job comes before it; it has no order key and no attempts
-	isTimed bool                 // a delayed job or an ended lease is due, or a job in a slot: these are not in the order of claims
+	served  uint64               // its stored turn, if it has limits and that is known
+	isTimed bool                 // it has a due job that is delayed, requeued, in a slot or has lost its lease: these are not in the order of their numbers
 }
 
 func (t listedTrigger) line() line { return line{t.key.Queue, t.limits} }
 
+// waitsSince orders the triggers of a line.
+func (t listedTrigger) waitsSince() uint64 { return max(t.served, t.head.Rank, t.head.Number) }
+
 func compareTriggers(a, b listedTrigger) int {
+	a.head.Rank = a.waitsSince()
+	b.head.Rank = b.waitsSince()
 	return cmp.Or(a.head.Compare(b.head), a.key.Compare(b.key))
 }
 
@@ -47,7 +54,20 @@ type listedQueue struct {
 }
 
 // turn is since when the queue waits: since it was served last, or since its first job was recorded.
-func (q *listedQueue) turn() uint64 { return max(q.served, q.triggers[0].head.Number) }
+func (q *listedQueue) turn() uint64 { return max(q.served, q.triggers[0].waitsSince()) }
+
+// rivalOf returns the first trigger of another kind that waits for the same named limits.
+func (q *listedQueue) rivalOf(t listedTrigger) (rival listedTrigger, ok bool) {
+	if q.key.limits == "" {
+		return rival, false
+	}
+	for _, other := range q.triggers {
+		if limits.KindOf(other.key.Trigger) != limits.KindOf(t.key.Trigger) {
+			return other, true
+		}
+	}
+	return rival, false
+}
 
 func (q *listedQueue) priority() int { return q.triggers[0].head.Priority }
 
@@ -96,8 +116,11 @@ func (l *dueList) setLocked(t listedTrigger) {
 	})
 }
 
-// set adds a trigger, or corrects its entry.
-func (l *dueList) set(t listedTrigger) {
+// set adds a trigger, or corrects its entry. served is the turn in its row.
+func (l *dueList) set(t listedTrigger, served uint64) {
+	if t.limits != "" {
+		t.served = served
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.setLocked(t)
@@ -107,7 +130,9 @@ func (l *dueList) set(t listedTrigger) {
 func (l *dueList) offer(t listedTrigger) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if old, ok := l.triggers[t.key]; !ok || compareTriggers(t, old) < 0 {
+	old, ok := l.triggers[t.key]
+	t.served = old.served
+	if !ok || compareTriggers(t, old) < 0 {
 		l.setLocked(t)
 	}
 }
@@ -162,14 +187,30 @@ type standing struct {
 	lastTurn uint64 // no other queue has a later one
 	rival    int    // the highest priority that another line has, or math.MinInt
 
-	hasOtherQueues bool // not only other lines of the same one
+	kindTurn  uint64 // see [listedTrigger.waitsSince]; 0 unless its line has limits and another kind
+	rivalKind int    // the highest priority of such a kind, or math.MinInt
+
+	linesRotate bool // see [dueList.rotates]
+}
+
+// rotates reports whether several queues wait, or several kinds for one named limit. The caller holds mu.
+func (l *dueList) rotates() bool {
+	for i, q := range l.queues {
+		_, hasRival := q.rivalOf(q.triggers[0])
+		competes := func(other *listedQueue) bool {
+			return other.key.queue != q.key.queue || q.key.sharesLimitWith(other.key)
+		}
+		if hasRival || slices.ContainsFunc(l.queues[:i], competes) {
+			return true
+		}
+	}
+	return false
 }
 
 // rank appends the first n triggers of the queue at an index. The caller holds mu.
 func (l *dueList) rank(ranked []rankedTrigger, index, n int) []rankedTrigger {
 	q := l.queues[index]
-	s := standing{turn: q.turn(), lastTurn: l.lastTurn, rival: math.MinInt}
-	s.hasOtherQueues = slices.ContainsFunc(l.queues, func(other *listedQueue) bool { return other.key.queue != q.key.queue })
+	s := standing{turn: q.turn(), lastTurn: l.lastTurn, rival: math.MinInt, rivalKind: math.MinInt, linesRotate: l.rotates()}
 	switch {
 	case index > 0:
 		s.rival = l.queues[0].priority()
@@ -181,7 +222,12 @@ func (l *dueList) rank(ranked []rankedTrigger, index, n int) []rankedTrigger {
 		if i > 0 && t.head.Priority != q.triggers[i-1].head.Priority {
 			round = 0
 		}
-		ranked = append(ranked, rankedTrigger{t, s, round})
+		next := rankedTrigger{t, s, round}
+		if rival, ok := q.rivalOf(t); ok && !t.head.IsCompensation {
+			next.kindTurn = t.waitsSince()
+			next.rivalKind = rival.head.Priority
+		}
+		ranked = append(ranked, next)
 		round++
 	}
 	return ranked

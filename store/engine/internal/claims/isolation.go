@@ -153,9 +153,9 @@ func (c *claim) workerHasJobs(ctx context.Context, tx driver.Tx) (bool, error) {
 	}
 	leased := table.Find(holdersOfLease)
 	stopping := table.Find(jobqueue.StoppingOfTrigger)
-	live := lowerBounds{schema.Leased: {at: c.now.UnixMicro()}}
+	live := lowerBounds{schema.LeasedSection: {at: c.now.UnixMicro()}}
 	for _, t := range view.Triggers {
-		leased.Add(live.lookUp(t, schema.Leased))
+		leased.Add(live.lookUp(t, schema.LeasedSection))
 		stopping.Add(t.StoppingAt(c.now))
 	}
 	if err := tx.Read(ctx, &leased.Read, &stopping.Read); err != nil {

@@ -231,8 +231,10 @@ func newKeyScan(t *dueTrigger, rotation *keyRotation, want int) *keyScan {
 	k := &keyScan{trigger: t, rotation: rotation, want: want, mayPass: maxFullKeys, jobsPerKey: 1}
 	k.turns = schema.DecodeKeyTurns(t.KeyTurns)
 	k.rest = rangesOf(k.turns)
-	if !t.firstReady.IsInSlot() {
-		k.firstPlain = t.firstReady
+	for _, job := range []schema.OccurrenceRow{t.firstRequeued, t.firstReady} {
+		if job.Number != 0 && !job.IsInSlot() {
+			k.plain = append(k.plain, job)
+		}
 	}
 	return k
 }

@@ -63,13 +63,13 @@ type keyScan struct {
 	isChecked  bool                   // step 2 has been done once
 
 	// Its results.
-	open         []schema.OccurrenceRow // the first job of each slot whose key has room. With isEnough, the last is the last in turn
-	mostRoom     int                    // of these keys
-	full         []*limits.Use
-	firstPlain   schema.OccurrenceRow // the first ready job that is in no slot, or zero
-	hasOpenPlain bool
-	isEnough     bool // it has ended because it has all keys that it wants, and more can follow
-	isFruitless  bool // no job of these slots can begin, for reasons of their own
+	open        []schema.OccurrenceRow // the first job of each slot whose key has room. With isEnough, the last is the last in turn
+	mostRoom    int                    // of these keys
+	full        []*limits.Use
+	plain       []schema.OccurrenceRow // the first ready job of each section that is in no slot
+	openPlain   []schema.OccurrenceRow // those of them that have room
+	isEnough    bool                   // it has ended because it has all keys that it wants, and more can follow
+	isFruitless bool                   // no job of these slots can begin, for reasons of their own
 }
 
 // A slotPage has all slots with ready jobs in a range.
@@ -259,7 +259,7 @@ func readSlotPages(ctx context.Context, db driver.Reader, scans []*keyScan, need
 	}
 	plain.each(func(k *keyScan, _ schema.Slot, jobs []schema.OccurrenceRow) {
 		if len(jobs) > 0 && !jobs[0].IsBlocked() {
-			k.firstPlain = jobs[0]
+			k.plain = append(k.plain, jobs[0])
 		}
 	})
 	for size, read := range pages {
@@ -300,11 +300,7 @@ func (k *keyScan) toCheck() []schema.OccurrenceRow {
 	if k.isChecked {
 		return k.unchecked
 	}
-	jobs := slices.Concat(k.unchecked, k.extra)
-	if k.firstPlain.Number != 0 {
-		jobs = append(jobs, k.firstPlain)
-	}
-	return jobs
+	return slices.Concat(k.unchecked, k.extra, k.plain)
 }
 
 func (k *keyScan) keysOf(job schema.OccurrenceRow) (keys []limits.Key) {
@@ -343,9 +339,11 @@ func (k *keyScan) check(use useOf, now time.Time) (hasEnded bool) {
 			k.mayPass--
 		}
 	}
-	if !k.isChecked && k.firstPlain.Number != 0 {
-		isOutOfSlot := k.firstPlain.LimitKey != "" // a claim moves it, and so gets to those behind it
-		k.hasOpenPlain = isOutOfSlot || k.hasRoom(use, k.firstPlain, now)
+	for _, job := range k.plain {
+		isOutOfSlot := job.LimitKey != "" // a claim moves it, and so gets to those behind it
+		if !k.isChecked && (isOutOfSlot || k.hasRoom(use, job, now)) {
+			k.openPlain = append(k.openPlain, job)
+		}
 	}
 	k.pages = slices.DeleteFunc(k.pages, func(p slotPage) bool {
 		return len(k.rest) > 0 && len(k.pages) > maxFullKeys && p.last <= k.rest[0].after

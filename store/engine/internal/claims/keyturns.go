@@ -55,43 +55,43 @@ func (t *claimTrigger) depth(most int) int {
 // canUseScan reports whether the first job of each key is all that a round needs. The scan has read those, and a job is taken only if
 // it has not changed since. Its extra jobs only stand for their slots.
 func (t *claimTrigger) canUseScan() bool {
-	needsWindow := func(job schema.OccurrenceRow) bool { return job.OrderKey != "" || job.Priority > t.lowestScanned() }
+	needsWindow := func(job schema.OccurrenceRow) bool {
+		return job.OrderKey != "" || isRequeued(job) || job.Priority > t.lowestScanned()
+	}
 	return !t.hasReadSlots && t.hasMoreKeys() && len(t.scan.extra) == 0 &&
 		bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, needsWindow)
 }
 
 // findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.
-func (c *claim) findSlotWindows() (bySize map[int]*table.Read[schema.OccurrenceRow]) {
+func (c *claim) findSlotWindows() (windows windowReads) {
 	for _, t := range c.triggers {
 		if len(t.slots) == 0 || t.canUseScan() || t.hasSlotWindows {
 			continue
 		}
 		t.hasSlotWindows = true
-		size := t.depth(c.request.Max)
-		if bySize[size] == nil {
-			txn.Put(&bySize, size, table.Find(jobsInSlot))
-			bySize[size].Limit = size
-		}
+		read := windows.of(jobsInSlot, schema.ReadySection, t.depth(c.request.Max))
 		lookUp := t.In(schema.Ready)
 		for _, slot := range t.slots {
 			lookUp.At = int64(slot)
-			bySize[size].Add(lookUp)
+			read.Add(lookUp)
 		}
 	}
-	return bySize
+	return windows
 }
 
 // addSlotCandidates is [claim.addCandidates] for the slots. windows were read with the locks. If these show that another claim has served
 // a trigger's keys since the scan, its windows are read now.
-func (c *claim) addSlotCandidates(ctx context.Context, tx driver.Reader, windows map[int]*table.Read[schema.OccurrenceRow]) error {
-	for _, read := range c.findSlotWindows() {
-		if err := tx.Read(ctx, &read.Read); err != nil {
+func (c *claim) addSlotCandidates(ctx context.Context, tx driver.Reader, windows windowReads) error {
+	if more := c.findSlotWindows(); more != nil {
+		if err := tx.Read(ctx, more.reads()...); err != nil {
 			return err
 		}
-		c.addSlotWindows(read)
+		windows = append(windows, more...)
 	}
 	for _, read := range windows {
-		c.addSlotWindows(read)
+		if err := c.addSlotWindows(ctx, tx, read); err != nil {
+			return err
+		}
 	}
 	for _, t := range c.triggers {
 		if t.canUseScan() && !t.hasSlotWindows {
@@ -105,24 +105,31 @@ func (c *claim) addSlotCandidates(ctx context.Context, tx driver.Reader, windows
 	return nil
 }
 
-func (c *claim) addSlotWindows(read *table.Read[schema.OccurrenceRow]) {
-	var last schema.OccurrenceRow
-	inSlot := 0
+func (c *claim) addSlotWindows(ctx context.Context, tx driver.Reader, read windowRead) error {
+	var windows []*slotWindow
 	for row := range read.Each {
-		if row.At != last.At || row.QueueTrigger() != last.QueueTrigger() {
-			inSlot = 0
-		}
-		last = row
-		inSlot++
-		t := c.trigger(row.QueueTrigger())
-		if t == nil {
+		if c.trigger(row.QueueTrigger()) == nil {
 			continue
 		}
-		candidate := t.addCandidate(row)
-		if inSlot == read.Limit {
-			t.deepSlots = append(t.deepSlots, candidate)
+		if len(windows) == 0 || windows[len(windows)-1].key != slotKeyOf(row) {
+			windows = append(windows, &slotWindow{key: slotKeyOf(row)})
+		}
+		last := windows[len(windows)-1]
+		last.jobs = append(last.jobs, row)
+	}
+	if err := c.orders.sortWindows(ctx, tx, windows, read.Limit); err != nil {
+		return err
+	}
+	for _, w := range windows {
+		t := c.trigger(w.key.trigger)
+		for i, job := range w.jobs {
+			candidate := t.addCandidate(job)
+			if i+1 == read.Limit {
+				t.deepSlots = append(t.deepSlots, candidate)
+			}
 		}
 	}
+	return nil
 }
 
 func (t *claimTrigger) slotOf(c queuerules.Candidate) schema.Slot {
@@ -130,7 +137,7 @@ func (t *claimTrigger) slotOf(c queuerules.Candidate) schema.Slot {
 }
 
 // rankByKey lets the keys of a trigger take turns within each priority. Jobs without a key have one turn together, and those with an
-// ended lease go first. The candidates exchange their numbers as ranks, so the trigger keeps its standing among the others.
+// ended lease go first. The candidates exchange their ranks, so the trigger keeps its standing among the others.
 func (t *claimTrigger) rankByKey() {
 	candidates := t.lane.Candidates
 	t.hasKeys = slices.ContainsFunc(candidates, func(c queuerules.Candidate) bool { return c.LimitKey != "" })
@@ -159,16 +166,19 @@ func (t *claimTrigger) rankByKey() {
 	})
 	ranks := make(map[uint64]uint64, len(turns))
 	for i, next := range turns {
-		next.Rank = candidates[i].Number
+		next.Rank = cmp.Or(candidates[i].Rank, candidates[i].Number)
+		if i > 0 && candidates[i-1].Priority == next.Priority { // requeued jobs can have the same rank
+			next.Rank = max(next.Rank, candidates[i-1].Rank+1)
+		}
 		ranks[next.Number] = next.Rank
 		candidates[i] = next.Candidate
 	}
 	for i := range t.deepSlots {
 		t.deepSlots[i].Rank = ranks[t.deepSlots[i].Number]
 	}
-	for phase, last := range t.truncated {
+	for section, last := range t.truncated {
 		last.Rank = ranks[last.Number]
-		t.truncated[phase] = last
+		t.truncated[section] = last
 	}
 }
 
@@ -198,13 +208,13 @@ func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) (isOutranked bool)
 		return len(picks) > 0 && picks[len(picks)-1].Priority < last.Priority && slices.ContainsFunc(picks, isPicked)
 	}
 	isLimited := len(t.lane.Limits) > 0 || len(t.lane.KeyLimits) > 0
-	for _, phase := range []schema.Phase{schema.Ready, schema.Delayed} {
-		switch last, ok := t.truncated[phase]; {
+	for _, section := range []schema.Section{schema.RequeuedSection, schema.ReadySection, schema.DelayedSection} {
+		switch last, ok := t.truncated[section]; {
 		case !ok || !isLimited:
 		case isAbovePicks(last):
 			isOutranked = true
 		case t.lane.HasRoom() && !t.lane.HasRoomFor(last.LimitKey):
-			delete(t.truncated, phase)
+			delete(t.truncated, section)
 		}
 	}
 	for _, last := range t.deepSlots {
@@ -217,8 +227,8 @@ func (t *claimTrigger) noteDeepSlots(picks []queuerules.Pick) (isOutranked bool)
 		} else if !t.lane.HasRoomFor(last.LimitKey) {
 			continue
 		}
-		if other, ok := t.truncated[schema.Ready]; !ok || last.Compare(other) < 0 {
-			t.truncated[schema.Ready] = last
+		if other, ok := t.truncated[schema.ReadySection]; !ok || last.Compare(other) < 0 {
+			t.truncated[schema.ReadySection] = last
 		}
 	}
 	return isOutranked

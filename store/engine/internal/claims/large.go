@@ -174,7 +174,11 @@ func (s *search) probeListed(ctx context.Context, triggers []listedTrigger) erro
 	if err != nil {
 		return err
 	}
-	s.noteProbe(view, p, now)
+	heads, err := completeHeads(ctx, db, p.heads, p.shortcut)
+	if err != nil {
+		return err
+	}
+	s.noteProbe(view, p, heads, now)
 	if err := s.applyLimits(ctx, view.Triggers, now); err != nil {
 		return err
 	}
@@ -189,7 +193,7 @@ func (s *search) probeListed(ctx context.Context, triggers []listedTrigger) erro
 	if sc.isOpen() || !isFirst {
 		return nil
 	}
-	return s.tryShortcut(ctx, view, p, took, now)
+	return s.tryShortcut(ctx, view, heads, took, now)
 }
 
 func (s *search) scanTimers(ctx context.Context) error {
@@ -258,7 +262,7 @@ func noteClaim(s *scopeState, c *claim) {
 		large.list.noteServed(lineOf(c.seen, t.Key()), t.Turn)
 		if next, ok := t.firstLeft(); ok {
 			next.limits = c.seen.NamesOf(t.Trigger)
-			large.list.set(next)
+			large.list.set(next, t.Turn)
 		}
 	}
 }
@@ -271,10 +275,9 @@ func (t *claimTrigger) firstLeft() (first listedTrigger, ok bool) {
 		if !isLeft {
 			continue
 		}
-		first.isTimed = first.isTimed || entry.Phase != schema.Ready || entry.IsInSlot()
-		c.Rank = 0
+		first.isTimed = first.isTimed || entry.Phase != schema.Ready || entry.IsInSlot() || c.Rank != 0
 		if !ok || c.Compare(first.head) < 0 {
-			first.head = queuerules.Candidate{Number: c.Number, Priority: c.Priority, IsCompensation: c.IsCompensation}
+			first.head = queuerules.Candidate{Number: c.Number, Rank: c.Rank, Priority: c.Priority, IsCompensation: c.IsCompensation}
 			ok = true
 		}
 	}

@@ -27,6 +27,7 @@ type claim struct {
 	request occurrence.ClaimOccurrences // Max is at least 1
 	claimant
 	isolation remoteIsolation
+	orders    *slotOrders
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger
@@ -77,7 +78,7 @@ type claimTrigger struct {
 	// the leases, including those of compensations and of cancelled jobs that may still run.
 	dueTrigger
 
-	// window is how many jobs a round reads in each phase. It only grows, from firstWindow on.
+	// window is how many jobs a round reads in each section. It only grows, from firstWindow on.
 	window, firstWindow int
 	// slots get windows too, and servedSlots have got a lease.
 	slots       []schema.Slot
@@ -99,8 +100,8 @@ type claimTrigger struct {
 	lane queuerules.Lane
 	// entries has the entry in the due index of each candidate in lane, by number. A job is taken only if it still has that entry.
 	entries map[uint64]schema.DueIndexEntry
-	// truncated has the last job of each phase whose window is full of due jobs. Only these phases can have more.
-	truncated map[schema.Phase]queuerules.Candidate
+	// truncated has the last job of each section whose window is full of due jobs. Only these sections can have more.
+	truncated map[schema.Section]queuerules.Candidate
 	// deepSlots has the last job of each slot whose window is full.
 	deepSlots []queuerules.Candidate
 	// isOutranked is the result of noteDeepSlots.
@@ -162,6 +163,7 @@ func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurren
 	var read *table.Read[schema.LimitedTriggerRow]
 	begin = func() *claim {
 		c := newClaim(req, who, b)
+		c.orders = &cl.stateOf(req.Scope).orders
 		c.book = limits.NewBookWith(&cl.cache.limits, req.Scope.EventStore)
 		if read != nil {
 			c.findLimitedTriggers()

@@ -31,7 +31,7 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Reader) error {
 		if t.Leases > 0 && t.Leases+c.mostPicks(t) >= t.lane.Settings.LiveLeases {
 			t.Leases = 0
 			t.lane.Live = 0
-			leases.Add(t.bounds.lookUp(t.QueueTriggerRow, schema.Leased))
+			leases.Add(t.bounds.lookUp(t.QueueTriggerRow, schema.LeasedSection))
 			counted[t] = true
 		}
 		keys := t.orderKeys()

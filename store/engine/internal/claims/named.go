@@ -38,7 +38,7 @@ func (c *claim) findExpectedLimits() limits.Pending {
 			if limits.KindOf(t.Trigger) != kind {
 				continue
 			}
-			if len(t.phases) > 0 {
+			if len(t.sections) > 0 {
 				keys = append(keys, t.scope.Namespace)
 			}
 			if t.scan != nil {

@@ -154,13 +154,14 @@ func (s *search) noteScan(scan *keyScan, now time.Time) {
 	for _, u := range scan.full {
 		s.noteNoRoom(u, now)
 	}
-	if !scan.hasOpenPlain && !slices.Contains(t.phases, schema.Delayed) {
-		t.phases = slices.DeleteFunc(slices.Clone(t.phases), func(p schema.Phase) bool { return p == schema.Ready })
+	if !slices.Contains(t.sections, schema.DelayedSection) {
+		t.dropSection(schema.RequeuedSection)
+		t.dropSection(schema.ReadySection)
 	}
-	firsts := slices.Concat(scan.open, t.firstTimed)
-	if scan.hasOpenPlain {
-		firsts = append(firsts, scan.firstPlain)
+	for _, job := range scan.openPlain {
+		t.addSections(job.Section())
 	}
+	firsts := slices.Concat(scan.open, scan.openPlain, t.firstTimed)
 	if len(firsts) == 0 {
 		s.setAside(t.Key())
 		return
@@ -172,5 +173,5 @@ func (s *search) noteScan(scan *keyScan, now time.Time) {
 	if timer, ok := s.timers[t.Key()]; ok && len(t.firstTimed) > 0 {
 		keepFirst(entries, timer)
 	}
-	s.list.set(entries[t.Key()])
+	s.list.set(entries[t.Key()], t.Turn)
 }

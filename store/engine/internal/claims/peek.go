@@ -14,7 +14,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 // A peek is steps 3 and 4 of a claim, without locks and writes. It finds the job that a claim would take first from each trigger.
@@ -57,7 +56,8 @@ func Peek(ctx context.Context, db driver.Reader, scope countersign.Scope, now ti
 		p.rows[row.Key()] = row
 		p.request.Definitions[row.Trigger] = row.Definition()
 	}
-	due, err := p.findDue(ctx, db, view.Triggers)
+	view.Triggers = slices.DeleteFunc(view.Triggers, func(t schema.QueueTriggerRow) bool { return !t.OwnSettings().Paused.At.IsZero() })
+	due, err := findDue(ctx, db, view, now)
 	for window := firstPeek; err == nil && len(due) > 0; window *= windowGrowth {
 		due, err = p.round(ctx, db, due, window)
 	}
@@ -102,45 +102,19 @@ func (p *peek) doubtLimited(ctx context.Context, db driver.Reader) error {
 	return nil
 }
 
-// findDue returns the triggers that have due jobs, and are not paused.
-func (p *peek) findDue(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow) (due []dueTrigger, _ error) {
-	triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return !t.OwnSettings().Paused.At.IsZero() })
-	read := findHeads(triggers, shortcut{})
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
-	for row := range read.Each {
-		heads[row.QueueTrigger()] = append(heads[row.QueueTrigger()], row)
-	}
-	for _, row := range triggers {
-		t := dueTrigger{QueueTriggerRow: row, scope: p.request.Scope}
-		for _, head := range heads[row.Key()] {
-			if head.IsDue(p.now) {
-				t.phases = append(t.phases, head.Phase)
-			}
-		}
-		if t.phases != nil {
-			due = append(due, t)
-		}
-	}
-	return due, nil
-}
-
 // round looks at a window of each trigger, and returns the triggers that need a wider one.
 func (p *peek) round(ctx context.Context, db driver.Reader, due []dueTrigger, window int) (open []dueTrigger, _ error) {
 	c := newClaim(p.request, claimant{}, batch{triggers: due})
 	c.now = p.now
-	windows := table.Find(dueAfter)
-	windows.Limit = window
+	var windows windowReads
 	for _, t := range c.triggers {
 		c.resetTrigger(t, p.rows[t.Key()])
-		for _, phase := range t.phases {
-			windows.Add(t.bounds.lookUp(t.QueueTriggerRow, phase))
+		for _, section := range t.sections {
+			windows.of(dueAfter, section, window).Add(t.bounds.lookUp(t.QueueTriggerRow, section))
 		}
 	}
 	c.shareLimits()
-	if err := db.Read(ctx, &windows.Read); err != nil {
+	if err := db.Read(ctx, windows.reads()...); err != nil {
 		return nil, err
 	}
 	c.addCandidates(windows)

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
 // If the database has partitions, a claim takes the jobs of one queue. Its search costs reads for each queue that is due. So
@@ -31,7 +31,7 @@ func (cl *Claimer) keepPending(req occurrence.ClaimOccurrences, state *scopeStat
 	}
 	for _, b := range queues {
 		for i := range b.triggers { // more can be due by then
-			b.triggers[i].phases = jobqueue.Unfinished
+			b.triggers[i].addSections(schema.ReadySection, schema.DelayedSection, schema.LeasedSection)
 			b.triggers[i].bounds = nil
 		}
 	}

@@ -1,6 +1,7 @@
 package claims
 
 import (
+	"context"
 	"math"
 	"slices"
 	"time"
@@ -10,36 +11,59 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key"))
+var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at"))
 
 // A dueTrigger is a trigger in a queue that had something to claim when it was probed.
 type dueTrigger struct {
 	schema.QueueTriggerRow
-	scope  countersign.Scope // of its queue
-	phases []schema.Phase    // a claim reads candidates only from these
-	bounds lowerBounds       // where it begins to read in each phase; nil unless the probe took a shortcut
+	scope    countersign.Scope // of its queue
+	sections []schema.Section  // a claim reads candidates only from these
+	bounds   lowerBounds       // where it begins to read in each phase; nil unless the probe took a shortcut
 
 	// These are for named limits and keys.
 	firstReady    schema.OccurrenceRow   // zero if there is none that is due
-	firstTimed    []schema.OccurrenceRow // the due one of each other phase
+	firstRequeued schema.OccurrenceRow   // likewise
+	firstTimed    []schema.OccurrenceRow // the due one of each other section
 	mayQuarantine bool                   // so a claim is worth while without room
 	scan          *keyScan               // nil unless it has jobs in slots, or a limit per key
 
 	standing // of its queue; zero until the trigger is in a batch
 }
 
-// setHeads takes the first job of each phase that has a due one, in the order of the phases.
+// setHeads takes the first job of each section that has a due one.
 func (t *dueTrigger) setHeads(heads []schema.OccurrenceRow) {
-	t.firstTimed = heads
-	if len(heads) > 0 && heads[0].Phase == schema.Ready {
-		t.firstReady = heads[0]
-		t.firstTimed = heads[1:]
+	for _, head := range heads {
+		t.addSections(head.Section())
+		switch head.Section() {
+		case schema.RequeuedSection:
+			t.firstRequeued = head
+		case schema.ReadySection:
+			t.firstReady = head
+		default:
+			t.firstTimed = append(t.firstTimed, head)
+		}
+		if head.Phase == schema.Delayed { // another claim can move it
+			head.SetReady(t.scope.EventStore, false)
+			t.addSections(head.Section())
+		}
 	}
+}
+
+// addSections leaves the copies of the trigger as they are, and so does dropSection.
+func (t *dueTrigger) addSections(more ...schema.Section) {
+	t.sections = slices.Concat(t.sections, more)
+	slices.Sort(t.sections)
+	t.sections = slices.Compact(t.sections)
+}
+
+func (t *dueTrigger) dropSection(section schema.Section) {
+	t.sections = slices.DeleteFunc(slices.Clone(t.sections), func(s schema.Section) bool { return s == section })
 }
 
 func wantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
@@ -66,20 +90,64 @@ type probe struct {
 	shortcut shortcut // that it takes, or zero
 }
 
-// findHeads returns the read for the first job of some triggers in each unfinished phase.
+// findHeads returns the read for the first job of some triggers in each unfinished phase. Pass it to completeHeads.
 func findHeads(triggers []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.OccurrenceRow] {
 	heads := table.Find(firstInPhase)
 	heads.Limit = 1
 	for _, t := range triggers {
 		bounds := sc.bounds[t.Key()]
-		for _, phase := range jobqueue.Unfinished {
-			// Finished jobs leave entries among the live leases, which no bound can skip. So ended leases wait for a full probe.
-			if bounds == nil || phase != schema.Leased {
-				heads.Add(bounds.lookUp(t, phase))
-			}
+		heads.Add(bounds.lookUp(t, bounds.firstSection()))
+		heads.Add(bounds.lookUp(t, schema.DelayedSection))
+		// Finished jobs leave entries among the live leases, which no bound can skip. So ended leases wait for a full probe.
+		if bounds == nil {
+			heads.Add(bounds.lookUp(t, schema.LeasedSection))
 		}
 	}
 	return heads
+}
+
+// completeHeads returns the first job of each section. Only triggers with requeued jobs pay for a second read, which looks behind those.
+func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[schema.OccurrenceRow], sc shortcut) ([]schema.OccurrenceRow, error) {
+	heads := found.Rows()
+	hidden := table.Find(firstInPhase)
+	hidden.Limit = 1
+	for _, head := range heads {
+		if head.Section() == schema.RequeuedSection {
+			t := schema.QueueTriggerRow{Queue: head.Queue, Trigger: head.Trigger}
+			hidden.Add(sc.bounds[t.Key()].lookUp(t, schema.ReadySection))
+		}
+	}
+	if hidden.LookUps.Len() == 0 {
+		return heads, nil
+	}
+	err := db.Read(ctx, &hidden.Read)
+	return append(heads, hidden.Rows()...), err
+}
+
+// findDue returns the triggers of a view that have due jobs, whatever their limits.
+func findDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time.Time) (due []dueTrigger, _ error) {
+	read := findHeads(view.Triggers, shortcut{})
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	found, err := completeHeads(ctx, db, read, shortcut{})
+	if err != nil {
+		return nil, err
+	}
+	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	for _, row := range found {
+		if row.IsDue(now) {
+			heads[row.QueueTrigger()] = append(heads[row.QueueTrigger()], row)
+		}
+	}
+	for _, row := range view.Triggers {
+		if heads[row.Key()] != nil {
+			t := dueTrigger{QueueTriggerRow: row, scope: view.Scopes[row.Queue]}
+			t.setHeads(heads[row.Key()])
+			due = append(due, t)
+		}
+	}
+	return due, nil
 }
 
 func (s *search) newProbe(view jobqueue.View, sc shortcut) probe {
@@ -99,17 +167,15 @@ func (s *search) newProbe(view jobqueue.View, sc shortcut) probe {
 }
 
 // noteProbe corrects the list by the results of a probe: only the triggers that are worth a transaction stay. It also lowers s.next.
-func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
+func (s *search) noteProbe(view jobqueue.View, p probe, found []schema.OccurrenceRow, now time.Time) {
 	entries := map[schema.QueueTriggerKey]listedTrigger{}
-	phases := map[schema.QueueTriggerKey][]schema.Phase{}
 	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	live := map[schema.QueueTriggerKey]int{}
 	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
-	for row := range p.heads.Each {
+	for _, row := range found {
 		key := row.QueueTrigger()
 		switch {
 		case row.IsDue(now):
-			phases[key] = append(phases[key], row.Phase)
 			heads[key] = append(heads[key], row)
 			attempts[key] = max(attempts[key], row.CountedAttempts())
 			keepFirst(entries, s.entryOf(row))
@@ -125,28 +191,25 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 	}
 	for _, t := range view.Triggers {
 		key := t.Key()
-		if phases[key] == nil {
+		if heads[key] == nil {
 			continue
 		}
 		if timer, ok := s.timers[key]; ok && entries[key].isTimed { // the first by time need not be the first by priority
 			keepFirst(entries, timer)
 		}
-		if slices.Contains(phases[key], schema.Delayed) && !slices.Contains(phases[key], schema.Ready) {
-			phases[key] = append(phases[key], schema.Ready) // another claim can move the jobs there
-		}
+		due := &dueTrigger{QueueTriggerRow: t, scope: view.Scopes[t.Queue], bounds: p.shortcut.bounds[key]}
+		due.setHeads(heads[key])
 		tokens, untilToken := t.Bucket().Tokens(now)
 		if untilToken > 0 {
 			s.next = min(s.next, untilToken)
 		}
 		lane := queuerules.Lane{Settings: settingsOf(t), Live: live[key], Tokens: tokens}
 		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
-		mayBeExhausted := attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(phases[key], schema.Leased)
-		mayQuarantine := (mayBeExhausted || t.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
+		due.mayQuarantine = attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(due.sections, schema.LeasedSection)
+		mayQuarantine := (due.mayQuarantine || t.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
 		if s.ignoresLimits || lane.HasRoom() || mayQuarantine || lacksDefinition(t, s.request) { // a new definition can raise the limits
-			due := &dueTrigger{QueueTriggerRow: t, scope: view.Scopes[t.Queue], phases: phases[key], bounds: p.shortcut.bounds[key], mayQuarantine: mayBeExhausted}
-			due.setHeads(heads[key])
 			s.probed[key] = due
-			s.list.set(entries[key])
+			s.list.set(entries[key], t.Turn)
 		} else {
 			s.obstacles.noteFull(jobhost.Limit{Scope: view.Scopes[t.Queue], Trigger: t.Trigger}, untilToken)
 			s.setAside(key)
@@ -158,8 +221,8 @@ func (s *search) noteProbe(view jobqueue.View, p probe, now time.Time) {
 // entryOf returns the entry of a trigger whose first due job is this one.
 func (s *search) entryOf(job schema.OccurrenceRow) listedTrigger {
 	key := job.QueueTrigger()
-	head := queuerules.Candidate{Number: job.Number, Priority: job.Priority, IsCompensation: compensates(s.request, key)}
-	return listedTrigger{key: key, limits: s.seen.NamesOf(key.Trigger), head: head, isTimed: job.Phase != schema.Ready || job.IsInSlot()}
+	head := queuerules.Candidate{Number: job.Number, Rank: job.RequeuedRank(), Priority: job.Priority, IsCompensation: compensates(s.request, key)}
+	return listedTrigger{key: key, limits: s.seen.NamesOf(key.Trigger), head: head, isTimed: job.Section() != schema.ReadySection || job.IsInSlot()}
 }
 
 // keepFirst merges an entry into that of the same trigger.

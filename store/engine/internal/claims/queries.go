@@ -6,7 +6,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-const candidateColumns = "queue_key number trigger_id phase at attempt priority order_key acts limit_key"
+const candidateColumns = "queue_key number trigger_id phase at attempt priority order_key acts limit_key due_at"
 
 var (
 	dueAfter          = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show(candidateColumns))

@@ -139,11 +139,15 @@ func (s *search) begin(ctx context.Context) error {
 		return s.beginLarge(ctx, view, now)
 	}
 	s.list = &dueList{}
-	s.noteProbe(view, p, now)
+	heads, err := completeHeads(ctx, s.claimer.handle.DB, p.heads, p.shortcut)
+	if err != nil {
+		return err
+	}
+	s.noteProbe(view, p, heads, now)
 	if err := s.applyLimits(ctx, view.Triggers, now); err != nil || s.shortcut.isOpen() {
 		return err
 	}
-	return s.tryShortcut(ctx, view, p, took, now)
+	return s.tryShortcut(ctx, view, heads, took, now)
 }
 
 // setAside takes a trigger out of the list that has due jobs, but can't give one now.

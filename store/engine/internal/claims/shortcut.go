@@ -2,7 +2,6 @@ package claims
 
 import (
 	"context"
-	"math"
 	"slices"
 	"time"
 
@@ -36,18 +35,27 @@ type duePosition struct {
 	number uint64
 }
 
-// lowerBounds say after which position the scans of a trigger begin in each phase. Without a bound, they read the whole phase.
-type lowerBounds map[schema.Phase]duePosition
+// lowerBounds say after which position the scans of a trigger begin in each section. Without a bound, they read all of it.
+type lowerBounds map[schema.Section]duePosition
 
 // lookUp returns the look-up for the jobs after the bound.
-func (b lowerBounds) lookUp(t schema.QueueTriggerRow, phase schema.Phase) schema.OccurrenceRow {
-	row := t.In(phase)
-	row.At = math.MinInt64
-	if bound, ok := b[phase]; ok {
+func (b lowerBounds) lookUp(t schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
+	row := t.In(section.Phase())
+	row.At = section.Start()
+	if bound, ok := b[section]; ok {
 		row.At = bound.at
 		row.Number = bound.number
 	}
 	return row
+}
+
+// firstSection returns where a probe looks for the first ready job.
+func (b lowerBounds) firstSection() schema.Section {
+	_, hadRequeued := b[schema.RequeuedSection]
+	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
+		return schema.ReadySection
+	}
+	return schema.RequeuedSection
 }
 
 // lowerBoundsOf returns the lower bounds of a trigger whose first jobs were these. Leases that are written later end later, so no
@@ -55,15 +63,15 @@ func (b lowerBounds) lookUp(t schema.QueueTriggerRow, phase schema.Phase) schema
 func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) lowerBounds {
 	recently := now.Add(-renewalGrace)
 	b := lowerBounds{
-		schema.Ready:   {number: schema.NumberAt(recently)},
-		schema.Delayed: {at: recently.UnixMicro()},
-		schema.Leased:  {at: recently.UnixMicro()},
+		schema.ReadySection:   {number: schema.NumberAt(recently)},
+		schema.DelayedSection: {at: recently.UnixMicro()},
+		schema.LeasedSection:  {at: recently.UnixMicro()},
 	}
 	for _, row := range heads {
 		if row.IsInSlot() { // a new key can have any slot
-			delete(b, schema.Ready)
+			delete(b, schema.ReadySection)
 		} else if row.IsDue(now) && (row.Phase == schema.Ready || row.At <= recently.UnixMicro()) {
-			b[row.Phase] = duePosition{row.At, row.Number - 1}
+			b[row.Section()] = duePosition{row.At, row.Number - 1}
 		}
 	}
 	return b
@@ -82,7 +90,7 @@ func (sc shortcut) forListed(triggers []listedTrigger) shortcut {
 	for _, t := range triggers {
 		if !t.isTimed {
 			bounds := lowerBoundsOf(nil, sc.storeTime)
-			bounds[schema.Ready] = duePosition{-int64(t.head.Priority), max(t.head.Number, 1) - 1}
+			bounds[schema.ReadySection] = duePosition{-int64(t.head.Priority), max(t.head.Number, 1) - 1}
 			sc.bounds[t.key] = bounds
 		}
 	}
@@ -124,7 +132,7 @@ func (t *probeTimes) areSlowerThan(other time.Duration) bool {
 }
 
 // tryShortcut follows a full probe, and opens a shortcut for the next claims if that pays.
-func (s *search) tryShortcut(ctx context.Context, view jobqueue.View, full probe, took time.Duration, now time.Time) error {
+func (s *search) tryShortcut(ctx context.Context, view jobqueue.View, heads []schema.OccurrenceRow, took time.Duration, now time.Time) error {
 	var times probeTimes
 	s.state.updateHints(s.request.Triggers, func(h *claimHints) {
 		h.shortcut = shortcut{}
@@ -134,7 +142,7 @@ func (s *search) tryShortcut(ctx context.Context, view jobqueue.View, full probe
 	if !times.areSlowerThan(times.fastest) {
 		return nil
 	}
-	sc := newShortcut(view, full.heads.Rows(), now)
+	sc := newShortcut(view, heads, now)
 	trial := s.newProbe(view, sc)
 	began := time.Now()
 	if err := s.claimer.handle.DB.Read(ctx, &trial.heads.Read); err != nil {

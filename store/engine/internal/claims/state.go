@@ -17,11 +17,12 @@ import (
 
 // A scopeState is what a process remembers between its polls of one scope. Losing it costs time, and no work.
 type scopeState struct {
-	scope countersign.Scope
-	view  *jobqueue.ViewCache
-	times timeSweep   // has its own lock
-	busy  busyJobs    // has its own lock
-	clock clockRepair // has its own locks
+	scope  countersign.Scope
+	view   *jobqueue.ViewCache
+	times  timeSweep   // has its own lock
+	busy   busyJobs    // has its own lock
+	orders slotOrders  // has its own lock
+	clock  clockRepair // has its own locks
 
 	jobBytes       atomic.Int64 // see [remoteWorker]
 	claimsWithRoom atomic.Int64 // see named_search.go

@@ -64,8 +64,8 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			}
 			quarantined = append(quarantined, row)
 			c.book.Release(jobqueue.KeyOf(row))
-			c.mustSearchAgain = c.mustSearchAgain || t.hasKeys // its slot can have others, and its successor can be in any
-			t.phases = jobqueue.Unfinished                     // its successor becomes ready
+			c.mustSearchAgain = c.mustSearchAgain || t.hasKeys         // its slot can have others, and its successor can be in any
+			t.addSections(schema.RequeuedSection, schema.ReadySection) // its successor becomes ready
 		default:
 			leased := queuerules.Claim(row.ToItem(t.scope), c.request, c.now)
 			c.book.Release(jobqueue.KeyOf(row))

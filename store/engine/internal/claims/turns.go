@@ -3,6 +3,7 @@ package claims
 import (
 	"cmp"
 	"slices"
+	"strings"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/limits"
@@ -20,6 +21,7 @@ import (
 
 // A line is the triggers of a queue that have the same named limits. It is what has a turn, so without limits that is the queue. With one
 // turn for all its kinds, a queue that keeps getting other jobs would always be the last to ask for a scarce limit, and never get it.
+// Within a line that has limits, the kinds are served round-robin by the same stored turns.
 type line struct {
 	queue  int64
 	limits string // see [limits.Seen.NamesOf]
@@ -29,12 +31,18 @@ func lineOf(seen limits.Seen, key schema.QueueTriggerKey) line {
 	return line{key.Queue, seen.NamesOf(key.Trigger)}
 }
 
+// sharesLimitWith reports whether two lines have a limit in common.
+func (l line) sharesLimitWith(other line) bool {
+	names := strings.Split(other.limits, "\x00")
+	return l.limits != "" && slices.ContainsFunc(strings.Split(l.limits, "\x00"), func(name string) bool { return slices.Contains(names, name) })
+}
+
 func (l line) compare(other line) int {
 	return cmp.Or(cmp.Compare(l.queue, other.queue), cmp.Compare(l.limits, other.limits))
 }
 
 // findLines returns the lines of the claim's triggers and of those outside, ascending. It returns nil if the rule can go by their queues.
-// That includes a lone queue, whose jobs keep the order of their recording.
+// That includes a lone queue, whose jobs keep the order of their recording unless its kinds share a limit.
 func (c *claim) findLines() (lines []line) {
 	if c.seen.IsEmpty() {
 		return nil
@@ -46,7 +54,8 @@ func (c *claim) findLines() (lines []line) {
 		lines = append(lines, lineOf(c.seen, t.key))
 	}
 	slices.SortFunc(lines, line.compare)
-	if lines[0].queue == lines[len(lines)-1].queue {
+	sharesLimits := slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.linesRotate })
+	if lines[0].queue == lines[len(lines)-1].queue && !sharesLimits {
 		return nil
 	}
 	return slices.Compact(lines)
@@ -63,7 +72,7 @@ func (c *claim) queueForRule(key schema.QueueTriggerKey) int64 {
 
 // useTurn sends the line of a trigger to the back, because it has got a job.
 func (c *claim) useTurn(t *claimTrigger, priority int) {
-	if priority <= t.rival && t.hasOtherQueues {
+	if t.linesRotate && priority <= max(t.rival, t.rivalKind) {
 		c.lastTurn = max(c.lastTurn+1, schema.NumberAt(c.now)) // the clock can stand still, or be set back
 		t.Turn = c.lastTurn
 	}
@@ -75,6 +84,7 @@ func (c *claim) hasSeveralQueues() bool {
 
 // A reach says how far the picks of a round have come in each queue, at the priority of the last pick.
 type reach struct {
+	picks  []queuerules.Pick
 	final  queuerules.Pick
 	turns  map[int64]uint64               // by queue, as the rule has seen them
 	counts map[int64]int                  // of the picks with that priority
@@ -85,7 +95,7 @@ func (c *claim) reachOf(picks []queuerules.Pick) (r reach) {
 	if len(picks) == 0 {
 		return r
 	}
-	r = reach{picks[len(picks)-1], map[int64]uint64{}, map[int64]int{}, map[int64]queuerules.Candidate{}}
+	r = reach{picks, picks[len(picks)-1], map[int64]uint64{}, map[int64]int{}, map[int64]queuerules.Candidate{}}
 	r.turns[r.final.Lane.Queue] = r.final.Lane.Turn
 	for _, t := range c.triggers {
 		r.turns[t.lane.Queue] = max(r.turns[t.lane.Queue], t.lane.Turn)

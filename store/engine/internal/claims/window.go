@@ -2,6 +2,7 @@ package claims
 
 import (
 	"context"
+	"slices"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -10,7 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A window is how many jobs of a trigger a claim reads in each phase.
+// A window is how many jobs of a trigger a claim reads in each section.
 const (
 	firstWindow  = 100     // or request.Max if that is more; the triggers of a batch share it
 	leastWindow  = 3       // of each of them
@@ -26,12 +27,41 @@ func shareOfWindow(most, triggers int) int {
 	return min(max(share, leastWindow), max(firstWindow, most))
 }
 
-// windowIn returns the window of a phase. Ended leases are ordered by time and can't be moved, so a small one would hide priorities.
-func (t *claimTrigger) windowIn(phase schema.Phase) int {
-	if phase == schema.Leased {
+// windowIn returns the window of a section. Ended leases are ordered by time and can't be moved, so a small one would hide priorities.
+func (t *claimTrigger) windowIn(section schema.Section) int {
+	if section == schema.LeasedSection {
 		return max(t.window, firstWindow)
 	}
 	return t.window
+}
+
+// A windowRead reads the windows of one size in one section.
+type windowRead struct {
+	*table.Read[schema.OccurrenceRow]
+	section schema.Section
+}
+
+// windowReads are those of a round.
+type windowReads []windowRead
+
+// of returns the read for a window, which it adds if there is none yet.
+func (all *windowReads) of(q *table.Query[schema.OccurrenceRow], section schema.Section, size int) windowRead {
+	for _, read := range *all {
+		if read.Query == &q.Query && read.section == section && read.Limit == size {
+			return read
+		}
+	}
+	read := windowRead{table.Find(q), section}
+	read.Limit = size
+	*all = append(*all, read)
+	return read
+}
+
+func (all windowReads) reads() (reads []*driver.Read) {
+	for _, read := range all {
+		reads = append(reads, &read.Read.Read)
+	}
+	return reads
 }
 
 // maxMoved is how many delayed jobs of a trigger a claim moves to the ready ones.
@@ -66,9 +96,7 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 		truncated += min(len(t.truncated), 1)
 	}
 	for _, t := range c.triggers {
-		// Ready jobs are read in the order of picking. So the unread ones can beat the last pick only if the last one read does.
-		last, hasMoreReady := t.truncated[schema.Ready]
-		mayHaveBetter := !hasEnough || (hasMoreReady && reach.goesBeyond(t.lane.Queue, last))
+		mayHaveBetter := !hasEnough || t.mayHideAPick(schema.ReadySection, reach) || t.mayHideAPick(schema.RequeuedSection, reach)
 		needsMore := len(t.truncated) > 0 && (t.lane.HasRoom() || t.isOutranked) && mayHaveBetter
 		isRestOfBacklog := c.blocked > 0 && len(t.truncated) == 0 // it fits into the window, but each claim would read it
 		if !needsMore && !isRestOfBacklog {
@@ -94,8 +122,17 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 	return mustReread, nil
 }
 
+// mayHideAPick is for a section that is read in the order of picking. Its unread jobs can beat the last pick only if the last one read does.
+func (t *claimTrigger) mayHideAPick(section schema.Section, r reach) bool {
+	last, hasMore := t.truncated[section]
+	if hasMore && t.kindTurn != 0 && last.Priority == r.final.Priority { // its age says nothing about the turns of the other kinds
+		return last != r.final.Candidate && (t.waitsForOrderKey(last) || slices.Contains(r.picks, queuerules.Pick{Candidate: last, Lane: &t.lane}))
+	}
+	return hasMore && r.goesBeyond(t.lane.Queue, last)
+}
+
 func (t *claimTrigger) hasMoreDelayed() bool {
-	_, isTruncated := t.truncated[schema.Delayed]
+	_, isTruncated := t.truncated[schema.DelayedSection]
 	return isTruncated
 }
 
@@ -108,13 +145,14 @@ func (c *claim) moveDelayed(ctx context.Context, tx driver.Tx) error {
 	for _, t := range c.triggers {
 		if t.hasMoreDelayed() {
 			due.Add(t.In(schema.Delayed))
-			t.phases = jobqueue.Unfinished
+			t.addSections(schema.RequeuedSection, schema.ReadySection)
 		}
 	}
 	if err := tx.Read(ctx, &due.Read); err != nil {
 		return err
 	}
-	locked := table.Find(jobqueue.LockEntryIfFree, due.Rows()...)
+	isLater := func(row schema.OccurrenceRow) bool { return !row.IsDue(c.now) }
+	locked := table.Find(jobqueue.LockEntryIfFree, slices.DeleteFunc(due.Rows(), isLater)...)
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return err
 	}

@@ -91,6 +91,7 @@ func (b *batch) noteSize(f *openFlow, r flowstore.Release, step *flowstore.Step)
 func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Release) {
 	released, _ := queuerules.DecideRelease(f.job, occurrence.ReleaseOccurrence{Lease: leaseOf(f.job), Until: until}, 0, b.now) // it holds
 	job := released.Item
+	job.IsRequeued = true
 	job.LastError = repeat.ErrorText(r.Error, occurrence.MaxErrorBytes)
 	job.FailingSince = time.Time{}
 	if r.Error != "" {

@@ -96,7 +96,7 @@ func (in *inspector) readyWithLimitKey(ctx context.Context, first []schema.Occur
 	isAsked := map[slot]bool{}
 	read := table.Find(keysInSlot)
 	for _, row := range first {
-		if !row.IsInSlot() {
+		if !row.IsInSlot() && (row.Phase != schema.Ready || row.Section() != schema.RequeuedSection) { // these can hide the slots
 			continue
 		}
 		for _, priority := range []int{row.ReadyPriority(), 0} {

@@ -12,6 +12,7 @@ import (
 
 // Ready jobs with a limit key are ordered by a hash of it, so the oldest one can be anywhere among them. The count reads them anyway,
 // and notes the oldest. If it is cut, a few more reads step from key to key, so that one long line does not hide all that come after it.
+// Requeued jobs come before the slots, and count as one of them.
 
 // mostSlotSteps is how many such reads there are. The second half of them step from priority to priority.
 const mostSlotSteps = 2 * mostPriorities
@@ -27,10 +28,10 @@ type slotCounts struct {
 // addReady notes a ready job. They must come in the order of the due index.
 func (c *slotCounts) addReady(row *schema.OccurrenceRow) {
 	c.lastSlot = 0
-	if !row.IsInSlot() {
+	if schema.Slot(row.At) >= schema.LastSlot {
 		return
 	}
-	c.lastSlot = schema.Slot(row.At)
+	c.lastSlot = schema.Slot(max(row.At, schema.LastRequeued))
 	c.oldestInSlots = append(c.oldestInSlots, waitingJob{number: row.Number, since: dueTime(*row)})
 	if len(c.oldestInSlots) == 4*largestSample {
 		c.keepOldest(largestSample)

@@ -19,7 +19,7 @@ import (
 //     running job does not count, because its handler's transaction would fail.
 //   - A transaction that ends a job locks the next ready one, and unblocks it.
 
-var lockSuccessor = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "number", table.Locked, table.Show("queue_key number trigger_id phase at priority order_key limit_key"))
+var lockSuccessor = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "number", table.Locked, table.Show("queue_key number trigger_id phase at priority order_key limit_key due_at acts"))
 
 var setPriority = table.Setting(&schema.OccurrenceTable.Table, "priority")
 

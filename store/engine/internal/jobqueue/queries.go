@@ -32,7 +32,7 @@ var (
 	// What a claim must know of an occurrence before it chooses: not the payload.
 	DueIndex        = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "", table.Show("queue_key number trigger_id phase at attempt priority order_key"))
 	FirstOfOrder    = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id order_key phase", "", table.Show("queue_key number trigger_id order_key phase at"))
-	LockEntryIfFree = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.SkipLocked, table.Show("queue_key number trigger_id phase at priority order_key event_store wake_at limit_key"))
+	LockEntryIfFree = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Locked, table.SkipLocked, table.Show("queue_key number trigger_id phase at priority order_key event_store wake_at limit_key due_at acts"))
 	MoveEntry       = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key event_store wake_at")
 )
 

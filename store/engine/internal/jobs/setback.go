@@ -30,6 +30,7 @@ func decideRelease(i queuerules.Item, req occurrence.ReleaseOccurrence, setback 
 	failed.Item.Attempt = d.Item.Attempt
 	failed.Item.Postponed = d.Item.Postponed
 	failed.Item.DueAt = d.Item.DueAt
+	failed.Item.IsRequeued = d.Item.IsRequeued
 	d.Item = failed.Item
 	return d, err
 }

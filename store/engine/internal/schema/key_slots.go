@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// The ready jobs of a trigger are in three sections of the due index, by their column at:
+// The [ReadySection] of a trigger has three parts, by their column at:
 //
 //  1. Jobs with a limit key. at is a Slot: the priority, and then a hash of the key. So the jobs of a key and a priority are next to
 //     each other in the order of their recording, and a claim skips them all in one step.
@@ -17,7 +17,7 @@ import (
 //  3. Blocked jobs: see [OccurrenceRow.IsBlocked].
 //
 // This needs no index of its own, so jobs without a key pay nothing. It can't be out of date either. Release 1d212f7b takes the first
-// section for ordinary ready jobs. If it writes such a job, that lands in the second section, where claims still see its key.
+// part for ordinary ready jobs. If it writes such a job, that lands in the second part, where claims still see its key.
 //
 // Two keys of a queue share a slot with a chance of one in 2^38. They are still counted apart, but their jobs wait in one line.
 
@@ -28,7 +28,7 @@ const (
 	hashBits = 38 // more would make a slot longer than the 18 digits of a page's cursor
 	hashes   = 1 << hashBits
 
-	// LastSlot is after all slots, and before the second section.
+	// LastSlot is after all slots, and before the second part.
 	LastSlot Slot = -hashes
 )
 
@@ -52,20 +52,27 @@ func (s Slot) Last() Slot { return s | (hashes - 1) }
 // Priority returns that of the slot's jobs.
 func (s Slot) Priority() int { return int(-s.First()/hashes) - occurrence.MaxPriority - 2 }
 
-// IsInSlot reports whether the job is in the first section. It needs the columns phase and at.
-func (r *OccurrenceRow) IsInSlot() bool { return r.Phase == Ready && Slot(r.At) < LastSlot }
+// IsInSlot reports whether the job is in the first part. It needs the columns phase and at.
+func (r *OccurrenceRow) IsInSlot() bool { return r.Phase == Ready && isSlot(r.At) }
 
-// readyAt returns the column at of a ready job that is not blocked.
-func (r *OccurrenceRow) readyAt() int64 {
-	if r.LimitKey == "" {
-		return -int64(r.Priority)
+func isSlot(at int64) bool { return at > LastRequeued && Slot(at) < LastSlot }
+
+// ReadyAt returns the column at of a ready job that is not blocked. It needs the columns priority, limit_key, due_at and acts.
+func (r *OccurrenceRow) ReadyAt() int64 {
+	switch {
+	case r.LimitKey != "":
+		return int64(SlotOf(r.Queue, r.Priority, r.LimitKey))
+	case r.DecodeActs().IsRequeued:
+		return r.requeuedAt()
 	}
-	return int64(SlotOf(r.Queue, r.Priority, r.LimitKey))
+	return -int64(r.Priority)
 }
 
-// ReadyPriority returns the priority that the column at gives a ready job.
+// ReadyPriority returns the priority that the column at gives a ready job. For a requeued one, it needs the column priority.
 func (r *OccurrenceRow) ReadyPriority() int {
 	switch {
+	case r.Section() == RequeuedSection:
+		return r.Priority
 	case r.IsInSlot():
 		return Slot(r.At).Priority()
 	case r.IsBlocked():

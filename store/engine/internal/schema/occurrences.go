@@ -40,7 +40,7 @@ type (
 
 // The phases of an occurrence. at is what its occurrences are ordered by.
 const (
-	Ready       Phase = 1  // at is the negative priority, but see key_slots.go
+	Ready       Phase = 1  // at is the negative priority, but see sections.go and key_slots.go
 	Delayed     Phase = 2  // at is the time when it is due
 	Leased      Phase = 3  // at is the time when the lease ends
 	Completed   Phase = 4  // at is the time when it ended, also for the next ones
@@ -121,7 +121,6 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 		r.At = i.DueAt.UnixMicro()
 		if !i.DueAt.After(now) {
 			r.Phase = Ready
-			r.At = r.readyAt()
 		}
 	case occurrence.InProgress:
 		r.Phase = Leased
@@ -143,6 +142,7 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 	done.FirstRecordedAt = i.FirstRecordedAt
 	done.Wait = jobwait.Wait(i.WaitReason)
 	done.EarlierAttempts = i.EarlierAttempts
+	done.IsRequeued = i.IsRequeued && i.State == occurrence.Waiting
 	if r.Phase == Leased && !i.ClaimedAt.IsZero() {
 		done.ClaimedAt = i.ClaimedAt.UnixMicro()
 	}
@@ -155,6 +155,9 @@ func NewOccurrenceRow(queue int64, i queuerules.Item, now time.Time) OccurrenceR
 		done.Failures = i.Failures
 	}
 	r.Acts = done.encode()
+	if r.Phase == Ready {
+		r.At = r.ReadyAt()
+	}
 	r.SetWake(i.Scope.EventStore)
 	return r
 }
@@ -202,6 +205,7 @@ func (r OccurrenceRow) ToItem(scope countersign.Scope) queuerules.Item {
 		}
 		if i.State == occurrence.Waiting {
 			i.WaitsFor = known.WaitsFor
+			i.IsRequeued = known.IsRequeued
 			i.WaitReason = string(known.Wait)
 			i.FirstRecordedAt = known.FirstRecordedAt
 		}
@@ -229,10 +233,10 @@ const BlockedOffset = 1 << 40
 // It comes after all other ready jobs in the due index.
 func (r *OccurrenceRow) IsBlocked() bool { return r.Phase == Ready && r.At > BlockedOffset/2 }
 
-// SetReady makes a waiting job ready, and says whether it is blocked. It needs the columns priority and limit_key.
+// SetReady makes a waiting job ready, and says whether it is blocked. It needs the columns of [OccurrenceRow.ReadyAt].
 func (r *OccurrenceRow) SetReady(eventStore string, isBlocked bool) {
 	r.Phase = Ready
-	r.At = r.readyAt()
+	r.At = r.ReadyAt()
 	if isBlocked {
 		r.At = BlockedOffset - int64(r.Priority)
 	}
@@ -263,7 +267,7 @@ func (r *OccurrenceRow) Entry() DueIndexEntry {
 }
 
 // IsInSlot is [OccurrenceRow.IsInSlot].
-func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && Slot(e.at) < LastSlot }
+func (e DueIndexEntry) IsInSlot() bool { return e.Phase == Ready && isSlot(e.at) }
 
 // QueueTrigger returns the key of the row's trigger.
 func (r *OccurrenceRow) QueueTrigger() QueueTriggerKey { return QueueTriggerKey{r.Queue, r.Trigger} }

@@ -253,8 +253,10 @@ func checkState(o *schema.OccurrenceRow) (rule, detail string) {
 func isInPlace(o *schema.OccurrenceRow) bool {
 	switch o.Phase {
 	case schema.Ready:
-		isInOtherSlot := o.IsInSlot() && (o.LimitKey == "" || schema.Slot(o.At) != schema.SlotOf(o.Queue, o.Priority, o.LimitKey))
-		return o.ReadyPriority() == o.Priority && !isInOtherSlot
+		if schema.Slot(o.At) < schema.LastSlot {
+			return o.At == o.ReadyAt()
+		}
+		return o.ReadyPriority() == o.Priority
 	case schema.Delayed:
 		return o.At == o.DueAt.UnixMicro()
 	case schema.Leased:

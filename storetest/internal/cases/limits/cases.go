@@ -27,6 +27,9 @@ var Cases = []suite.Case{
 	{Group: "limits", Name: "backlog_of_a_full_key_holds_up_no_others", Needs: needJobs, Run: passBacklogs},
 	{Group: "limits", Name: "free_key_is_found_among_many", Needs: needJobs, Run: searchManyKeys},
 	{Group: "limits", Name: "free_place_is_found_among_many_queues", Needs: needJobs, Run: searchManyQueues},
+	{Group: "limits", Name: "kinds_that_share_a_limit_are_served_round_robin", Needs: needJobs, Run: rotateKinds},
+	{Group: "limits", Name: "throttled_job_goes_behind_the_others", Needs: needJobs, Run: requeueThrottled},
+	{Group: "limits", Name: "postponed_jobs_return_in_the_order_of_their_due_times", Needs: needJobs, Run: requeueMany},
 
 	{Group: "limits", Name: "stored_limits_bind_all_claims", Needs: needJobs, Run: bindAllClaims},
 	{Group: "limits", Name: "newest_worker_decides", Needs: needJobs, Run: followNewestWorker},
