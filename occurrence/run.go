@@ -116,6 +116,12 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 	}
 	hurry, leave := r.link.ListenForHurry() // before the claim, which may just miss the job that others wait for
 	defer leave()
+	slots := jobhost.Slots{Total: r.o.Concurrency}
+	if port.IsUnwrapped(r.queue) {
+		slots.Free = r.freeSlots
+	}
+	r.link.SetSlots(slots)
+	defer r.link.SetSlots(jobhost.Slots{})
 	began := time.Now()
 	claimed, report, err := r.claimTasks(ctx, r.claim, ordinaryPlace)
 	r.crowding.afterOrdinaryClaim(len(claimed) >= r.claim.Max, began)
@@ -141,9 +147,7 @@ func startTasks(ctx context.Context, claimed []*task) {
 func (r *run) awaitRoom(ctx context.Context) (shutOut []string, ok bool) {
 	var gathered <-chan struct{}
 	for few := r.o.Concurrency / 4; len(shutOut) == 0; {
-		r.mu.Lock()
-		r.claim.Max = min(r.o.Concurrency-r.taken[ordinaryPlace], mostSettled+r.o.Concurrency-len(r.tasks))
-		r.mu.Unlock()
+		r.claim.Max = r.freeSlots()
 		if r.claim.Max > few {
 			return nil, true
 		}
@@ -168,6 +172,13 @@ func (r *run) awaitRoom(ctx context.Context) (shutOut []string, ok bool) {
 		}
 	}
 	return shutOut, true
+}
+
+// freeSlots returns how many jobs an ordinary claim can take.
+func (r *run) freeSlots() int {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return min(r.o.Concurrency-r.taken[ordinaryPlace], mostSettled+r.o.Concurrency-len(r.tasks))
 }
 
 // signalRoom wakes claimSome, because there may be room for more tasks.

@@ -86,3 +86,6 @@ func canHoldStore(t reflect.Type, seen map[reflect.Type]bool) bool {
 		return false
 	}
 }
+
+// IsUnwrapped reports whether db is one of our backends itself.
+func IsUnwrapped(db any) bool { return Carried(db) != nil && isBackend(typeOf(db)) }

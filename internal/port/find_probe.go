@@ -42,8 +42,8 @@ func Reach(ctx context.Context, db any, call Call, send func(ctx context.Context
 // ReachForWrite is [Reach] for a user's write that has no public method. It leaves the call out only for a backend, because a wrapper
 // needs no field to lead its calls to the transaction of their context.
 func ReachForWrite(ctx context.Context, db any, call Call, send func(ctx context.Context) error) (Port, error) {
-	if p := Carried(db); p != nil && isBackend(typeOf(db)) {
-		return p, nil
+	if IsUnwrapped(db) {
+		return Carried(db), nil
 	}
 	ports, err := sendProbe(ctx, call, send)
 	if err != nil {

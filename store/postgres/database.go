@@ -248,7 +248,7 @@ func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpoo
 
 // within carries out a transaction on the connection.
 func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, body func(context.Context, driver.Tx) error) error {
-	g := &guesser{transaction: t, conn: conn, begin: []*statement{{text: beginReadCommitted}, ownSettings(wait)}}
+	g := &guesser{transaction: t, conn: conn, wait: wait, begin: beginOwn(wait, answerTimeout)}
 	err := body(ctx, g)
 	switch {
 	case g.done:
@@ -267,6 +267,9 @@ func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait
 	}
 	for _, st := range t.queued {
 		st.planning = anyPlan // the transaction has all settings
+	}
+	if g.ownRow != nil {
+		return s.commitUnlockingEarly(ctx, conn, t.queued, g.ownRow, t.told)
 	}
 	return s.commit(ctx, conn, append(g.begin, t.queued...), completeWAL, t.told)
 }
@@ -299,6 +302,9 @@ type guesser struct {
 	conn  *pgx.Conn
 	begin []*statement // nil after they were sent
 	done  bool         // a guess was right, and everything is committed
+
+	wait   time.Duration // for a lock
+	ownRow *driver.Read  // of [guesser.UnlockEarly], or nil
 }
 
 func (g *guesser) first() {
@@ -462,16 +468,16 @@ func lockTimeout(d time.Duration) *statement {
 	return &statement{text: fmt.Sprintf("SET LOCAL lock_timeout = %d", lockMilliseconds(d))}
 }
 
-// ownSettings begins a transaction that runs no statement of a user. It is one statement, because each costs the server more than
+// beginOwn begins a transaction that runs no statement of a user. Its settings are one statement, because each costs the server more than
 // all these calls.
 //
-// It bounds the waits for locks, and makes the server end the transaction if our process is frozen or cut off. Otherwise its
-// locks would stay. The transactions of InTx have no such limit.
-func ownSettings(wait time.Duration) *statement {
-	return &statement{text: setOwnSettings, args: []any{
+// It bounds the waits for locks, and makes the server end the transaction if our process is frozen or cut off for longer than idle.
+// Otherwise its locks would stay. The transactions of InTx have no such limit.
+func beginOwn(wait, idle time.Duration) []*statement {
+	return []*statement{{text: beginReadCommitted}, {text: setOwnSettings, args: []any{
 		strconv.FormatInt(lockMilliseconds(wait), 10),
-		strconv.FormatInt(lockMilliseconds(answerTimeout), 10),
-	}}
+		strconv.FormatInt(lockMilliseconds(idle), 10),
+	}}}
 }
 
 var setOwnSettings = "SELECT " + plannerSettings[allSettings].set + ", pg_catalog.set_config('lock_timeout', $1::text, true)" +
@@ -531,9 +537,15 @@ func (s *Store) commitSeparately(ctx context.Context, conn *pgx.Conn, statements
 func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*statement, state *sessionState) error {
 	end := &statement{text: "COMMIT"}
 	err := pgxSession{conn}.run(ctx, append(statements, end)...)
-	switch {
-	case end.tag == "COMMIT": // whatever became of the connection after that
+	if end.tag == "COMMIT" { // whatever became of the connection after that
 		return s.confirm(ctx, conn, *state) // a batch does not show whether the wait for a standby was cancelled
+	}
+	return failedCommit(conn, end, err)
+}
+
+// failedCommit returns the error of a batch whose COMMIT, which is end, was not confirmed.
+func failedCommit(conn *pgx.Conn, end *statement, err error) error {
+	switch {
 	case end.tag != "":
 		return errRolledBack
 	case surelyNotCommitted(err):

@@ -28,6 +28,8 @@ type transaction struct {
 	locked   bool      // it has locked rows
 	missed   bool      // it has reserved a name, or found no row to lock
 	polls    bool      // it has passed over locked rows
+
+	estimatesTime bool // Now goes on from the server's last answer, and locks don't ask for a new one
 }
 
 // run sends what is queued and then the statements, in one round trip.
@@ -62,7 +64,7 @@ func (t *transaction) Now(ctx context.Context) (time.Time, error) {
 	if t.store.options.Clock != nil {
 		return t.store.options.Clock.Now(), nil
 	}
-	if t.now.IsZero() {
+	if t.now.IsZero() || t.estimatesTime {
 		var known bool
 		if t.now, known = t.store.time.Now(); !known {
 			err := t.askTime(ctx)
@@ -107,7 +109,7 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 		before, after := t.body.beforeLock(r)
 		statements = append(append(append(statements, before...), t.store.texts.find(r)), after...)
 	}
-	if len(locks) > 0 && t.store.options.Clock == nil {
+	if len(locks) > 0 && t.store.options.Clock == nil && !t.estimatesTime {
 		statements = append(statements, t.store.askTime(&t.now))
 	}
 	if len(rest) > 0 {
@@ -131,7 +133,7 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 // sortLookUps puts the look-ups of a lock in order, so that two transactions that lock the
 // same rows do not wait for each other.
 func sortLookUps(r *driver.Read) {
-	if r.LookUps.Len() < 2 {
+	if r.LookUps.Len() < 2 || isBounded(r) {
 		return
 	}
 	rows := make([][]any, r.LookUps.Len())
@@ -142,6 +144,9 @@ func sortLookUps(r *driver.Read) {
 	r.LookUps.Values = slices.Concat(rows...)
 }
 
+// isBounded reports whether a read obeys its Until. One that waits for locks does not, because its look-ups are sorted.
+func isBounded(r *driver.Read) bool { return r.Until != nil && (!r.Lock || r.Skip) }
+
 // find returns the statement that fills in what the reads find.
 func (t *texts) find(reads ...*driver.Read) *statement {
 	shapes := make([]shape, 0, maxShapes) // stays on the stack
@@ -151,7 +156,7 @@ func (t *texts) find(reads ...*driver.Read) *statement {
 		shapes = append(shapes, shapeOf(r.Query, r.LookUps))
 		shapes[i].top = r.Limit == 1
 		args = lists(args, r.Table, r.Order()[:r.Equal+r.After], r.LookUps, shapes[i])
-		shapes[i].bounded = r.Until != nil && !r.Lock // the look-ups of a lock are sorted
+		shapes[i].bounded = isBounded(r)
 		if shapes[i].bounded {
 			args = append(args, boundsOf(r))
 		}
@@ -281,8 +286,7 @@ func (t *transaction) Notify(text string) {
 // Reserve implements [driver.Tx]. It takes an advisory lock, whose number is a hash of the
 // name. Two names with one number would only wait for each other.
 func (t *transaction) Reserve(_ context.Context, name string) error {
-	sum := sha256.Sum256([]byte(t.store.options.Schema + "\x00" + name))
-	number := int64(binary.BigEndian.Uint64(sum[:])) //nolint:gosec // any bits will do
+	number := t.store.lockNumberOf(name)
 	t.missed = true
 	if t.body == nil {
 		t.queued = append(t.queued, &statement{text: "SELECT pg_catalog.pg_advisory_xact_lock($1::bigint)", args: []any{number}})
@@ -292,4 +296,9 @@ func (t *transaction) Reserve(_ context.Context, name string) error {
 		t.queued = append(t.queued, try)
 	}
 	return nil
+}
+
+func (s *Store) lockNumberOf(name string) int64 {
+	sum := sha256.Sum256([]byte(s.options.Schema + "\x00" + name))
+	return int64(binary.BigEndian.Uint64(sum[:])) //nolint:gosec // any bits will do
 }

@@ -92,13 +92,18 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, state sessionState)
 	if !state.hasStandby {
 		return nil
 	}
+	return s.flushWAL(ctx, conn, state.server)
+}
+
+// flushWAL returns nil when all that is visible on a server is as durable as a commit. Otherwise the error is an [*unknownError].
+func (s *Store) flushWAL(ctx context.Context, conn *pgx.Conn, server serverID) error {
 	ctx, cancel := patient(ctx)
 	defer cancel()
 	if _, err := conn.Exec(ctx, beginReadCommitted); err != nil {
 		return unconfirmed(err.Error())
 	}
-	script := fmt.Sprintf("%s WHERE %s = %d; COMMIT", writeWAL, selectServerID, state.server)
-	tags, err := s.commitOnStandby(ctx, conn, state.server, script)
+	script := fmt.Sprintf("%s WHERE %s = %d; COMMIT", writeWAL, selectServerID, server)
+	tags, err := s.commitOnStandby(ctx, conn, server, script)
 	switch {
 	case isUnknown(err):
 		return err

@@ -47,6 +47,8 @@ type shape struct {
 	top     bool      // only the first row is wanted
 	bounded bool      // each look-up has one more value: see [driver.Read].Until
 	role    role      // or 0
+
+	increments bool // an update adds to the first column that it sets
 }
 
 // table returns that of a query or a change.
@@ -249,9 +251,9 @@ func (b *builder) scanKey(t *driver.Table, lock bool, filters ...string) string 
 
 // isUnchanged returns the condition that the row x has the values of the list. COALESCE keeps the planner from estimating each
 // column: it would expect a long search for such a row, and plan every call anew.
-func isUnchanged(t *driver.Table) string {
+func isUnchanged(t *driver.Table, columns []int) string {
 	all := []string{"true"}
-	for c := t.Key; c < len(t.Columns); c++ {
+	for _, c := range columns {
 		all = append(all, fmt.Sprintf("x.%s IS NOT DISTINCT FROM w.c%d", t.Columns[c].Name, c))
 	}
 	return "COALESCE(" + strings.Join(all, " AND ") + ", false)"
@@ -407,7 +409,7 @@ func (t *texts) guesses(shapes []shape) *text {
 				count = fmt.Sprintf("pg_catalog.cardinality($%d::%s[])", first, typeNames[table.Columns[0].Type])
 			}
 			parts = append(parts, fmt.Sprintf("s%d AS (SELECT 1 FROM (%s) w CROSS JOIN LATERAL (SELECT 1 FROM %s) o)",
-				i, list, b.scanKey(table.Table, table.lock, isUnchanged(table.Table))))
+				i, list, b.scanKey(table.Table, table.lock, isUnchanged(table.Table, table.All()[table.Key:]))))
 			held = append(held, fmt.Sprintf("(SELECT pg_catalog.count(*) FROM s%d) = %s", i, count))
 		}
 		end := "SELECT 1::bigint"
@@ -446,7 +448,7 @@ func (b *builder) change(s shape, condition string) string {
 	end := ""
 	switch c.Kind {
 	case driver.Put:
-		end = onConflict(t, t.All()[t.Key:])
+		end = onConflict(t, t.All()[t.Key:], false)
 	case driver.Update:
 		values := make([]string, len(t.Columns))
 		for i, column := range t.Columns {
@@ -455,12 +457,12 @@ func (b *builder) change(s shape, condition string) string {
 		for i, column := range c.Given() {
 			values[column] = fmt.Sprintf("w.c%d", i)
 		}
-		list, end = fmt.Sprintf("SELECT %s FROM (%s) w", strings.Join(values, ", "), list), onConflict(t, c.Set)
+		list, end = fmt.Sprintf("SELECT %s FROM (%s) w", strings.Join(values, ", "), list), onConflict(t, c.Set, s.increments)
 	}
 	return fmt.Sprintf("INSERT INTO %s (%s) %s%s%s", table, names(t, t.All(), ""), list, where, end)
 }
 
-func onConflict(t *driver.Table, set []int) string {
+func onConflict(t *driver.Table, set []int, increments bool) string {
 	key := names(t, t.PrimaryKey(), "")
 	if len(set) == 0 {
 		return fmt.Sprintf(" ON CONFLICT (%s) DO NOTHING", key)
@@ -468,6 +470,9 @@ func onConflict(t *driver.Table, set []int) string {
 	all := make([]string, len(set))
 	for i, c := range set {
 		all[i] = t.Columns[c].Name + " = excluded." + t.Columns[c].Name
+	}
+	if increments {
+		all[0] += " + " + t.Name + "." + t.Columns[set[0]].Name
 	}
 	return fmt.Sprintf(" ON CONFLICT (%s) DO UPDATE SET %s", key, strings.Join(all, ", "))
 }

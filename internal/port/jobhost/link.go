@@ -44,6 +44,7 @@ type Link struct {
 	leases   Leases                 // of the last claim
 	guards   []Guard                // of the current claim
 	report   *Report                // of the current claim, or nil
+	slots    Slots                  // of the current claim
 	hurry    Listen                 // of the last claim, or nil
 }
 

@@ -22,6 +22,8 @@ type batch struct {
 	outside  []rankedTrigger // those that come next
 	// leftOut is the highest priority of the queues that were left out because they can be on other servers, or math.MinInt.
 	leftOut int
+	// isOneOfMany says that the scope is large, and has due triggers for further batches.
+	isOneOfMany bool
 	// These are those of the search.
 	fullKinds   []string
 	seen        limits.Seen
@@ -60,6 +62,7 @@ func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
 			b.outside = append(b.outside, t)
 		}
 	}
+	b.isOneOfMany = s.large != nil && len(b.outside) > 0
 	slices.SortFunc(b.triggers, func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) })
 	return b
 }

@@ -44,40 +44,19 @@ var (
 type busyJobs struct {
 	mu       sync.Mutex
 	skipped  map[schema.QueueTriggerKey][]uint64 // by the last claim of each trigger
+	missed   map[schema.QueueTriggerKey][]uint64 // see noteMissed
 	patience time.Duration                       // of the next wait, unless it is less than firstPatience
 	nextAt   time.Time                           // no wait begins before it
 }
 
-// runClaim runs the transaction of a claim, and returns the attempt that has committed. begin returns a new attempt.
-func runClaim(ctx context.Context, b *busyJobs, db driver.Driver, begin func() *claim) (*claim, error) {
-	c := begin()
-	isUsed := false
-	body := func(ctx context.Context, tx driver.Tx) error {
-		if isUsed {
-			c = begin()
-		}
-		isUsed = true
-		if err := c.execute(ctx, tx); err != nil {
-			return err
-		}
-		if err := c.storeLimits(ctx, tx); err != nil {
-			return err
-		}
-		return c.storeIsolation(ctx, tx)
-	}
-	hasRun := false
-	var err error
+// transact runs the transaction of a claim, and lets it wait for a busy job first if that is due.
+func (b *busyJobs) transact(ctx context.Context, db driver.Driver, c *claim, body func(context.Context, driver.Tx) error) error {
 	if job, patience := chooseBusyJob(b, c); patience > 0 {
-		hasRun, err = b.runAfterWait(ctx, db, job, patience, body)
+		if hasRun, err := b.runAfterWait(ctx, db, job, patience, body); hasRun {
+			return err
+		}
 	}
-	if !hasRun {
-		err = jobqueue.Change(ctx, db, "claim", body)
-	}
-	if err != nil {
-		return nil, err
-	}
-	noteSkipped(b, c)
-	return c, nil
+	return jobqueue.Change(ctx, db, "claim", body)
 }
 
 // chooseBusyJob returns a random job for the claim to wait for, and for how long. The time is 0 if it is not to wait.
@@ -158,15 +137,31 @@ func lockBusyJob(ctx context.Context, tx driver.Tx, job jobqueue.JobKey) error {
 func noteSkipped(b *busyJobs, c *claim) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if len(b.skipped) > maxBusyTriggers {
+	if len(b.skipped)+len(b.missed) > maxBusyTriggers {
 		clear(b.skipped)
+		clear(b.missed)
 	}
 	for _, t := range c.triggers {
+		b.noteMissed(c, t)
 		if len(t.skipped) == 0 {
 			delete(b.skipped, t.Key())
 			continue
 		}
 		txn.Put(&b.skipped, t.Key(), slices.Collect(maps.Keys(t.skipped)))
 		c.retryAfter = min(c.retryAfter, max(time.Until(b.nextAt), busyPause))
+	}
+}
+
+// noteMissed is for a claim with lockAtCommit, which passes over locked jobs without seeing them. If it has missed the first job that the
+// search has found, another claim has mostly taken that. So a job counts as skipped only if it was missed twice in a row. It needs b.mu.
+func (b *busyJobs) noteMissed(c *claim, t *claimTrigger) {
+	before := b.missed[t.Key()]
+	delete(b.missed, t.Key())
+	for _, number := range t.missed {
+		txn.Put(&b.missed, t.Key(), t.missed)
+		c.retryAfter = min(c.retryAfter, shortestPause)
+		if slices.Contains(before, number) {
+			t.skipped[number] = true
+		}
 	}
 }

@@ -43,16 +43,9 @@ func (c *claim) takeInParts(ctx context.Context, tx driver.Tx, picks []queuerule
 
 // sizeOfPart returns one job more than is likely to fit, because that one ends the claim.
 func (c *claim) sizeOfPart() int {
-	expected := cmp.Or(int(c.remote.jobBytes.Load()), occurrence.MaxPayloadBytes)
+	expected := cmp.Or(int(c.history.jobBytes.Load()), occurrence.MaxPayloadBytes)
 	room := max(c.remote.maxBytes-c.bytes, 0)
 	return min(room/expected+1, largestPart)
-}
-
-// noteSizes takes the rows of a part. w can be nil.
-func (w *remoteWorker) noteSizes(rows driver.Rows) {
-	if w != nil && rows.Len() > 0 {
-		w.jobBytes.Store(int64(driver.BytesOf(rows.Values...) / rows.Len()))
-	}
 }
 
 // reserveBytes counts a job that is about to be leased, and reports whether it fits. The first one always does.

@@ -3,6 +3,7 @@ package claims
 import (
 	"context"
 	"slices"
+	"time"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -14,7 +15,7 @@ import (
 // readCandidates begins a round. It locks the triggers, drops those that it can't lock, and fills the lanes of the others.
 func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	lock := jobqueue.LockQueueTrigger
-	if c.request.Wait > 0 { // a caller that can wait tries again later, and keeps no connection meanwhile
+	if c.skipsLocks() {
 		lock = lockTriggerIfFree
 	}
 	locked := table.Find(lock)
@@ -37,8 +38,23 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if isolation != nil {
 		reads = append(reads, &isolation.Read)
 	}
+	var prefetch windowReads
+	var counts leaseReads
+	isQueued := c.locking == lockInQueue && c.locked == nil
+	if isQueued {
+		prefetch = c.findPrefetch()
+		counts = c.findLeases(c.isNearLimit)
+		reads = slices.Concat(reads, prefetch.reads(), counts.reads())
+	}
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
+	}
+	c.notePrefetched(prefetch)
+	if isQueued { // the wait can be longer than a lease
+		c.began = time.Now()
+		if err := c.readTime(ctx, tx); err != nil {
+			return err
+		}
 	}
 
 	isLocked := map[*claimTrigger]bool{}
@@ -88,7 +104,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	for _, t := range c.triggers {
 		t.rankByKey()
 	}
-	if err := c.readLimits(ctx, tx); err != nil {
+	if err := c.readLimits(ctx, tx, counts); err != nil {
 		return err
 	}
 	return c.readIsolation(ctx, tx, isolation)
@@ -124,6 +140,9 @@ func (c *claim) resetTrigger(t *claimTrigger, row schema.QueueTriggerRow) {
 		FirstOf:  map[string]uint64{},
 		Admit:    func(candidate queuerules.Candidate) bool { return c.admit(t, candidate) },
 		Tokens:   tokens,
+	}
+	if row.IsUnlimited() {
+		t.lane.Live = 0
 	}
 	if t.kindTurn != 0 {
 		t.lane.KindTurn = max(t.kindTurn, row.Turn)

@@ -102,7 +102,7 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	}
 	who := claimant{rounds: &keyRounds{}}
 	if marks.RemoteBytes > 0 {
-		who.remote = cl.newRemoteWorker(req, marks.RemoteBytes)
+		who.remote = newRemoteWorker(req, marks.RemoteBytes)
 		who.remote.isIsolated = !marks.NoIsolation
 		if req.Wait > 0 && !cl.handle.Joined {
 			return cl.claimShared(ctx, req, who.remote)
@@ -175,6 +175,9 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 	state := cl.stateOf(req.Scope)
 	began := time.Now()
 	who.rounds.beginStep()
+	if slots := who.link.Slots(); slots.Free != nil && cl.handle.Remote { // the transaction counts them again when it has its locks
+		req.Max = min(max(slots.Free(), state.history.expectedJobs()), slots.Total)
+	}
 	if req.Wait > 0 { // the call can last for long
 		if err := cl.defineLimits(ctx, req); err != nil {
 			return nil, 0, err
@@ -234,6 +237,7 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 			return nil, 0, err
 		}
 		if len(batches) == 0 {
+			state.warnings.warn(port.MarksOf(ctx).Logger, req, max(who.link.Slots().Total, req.Max), search.full)
 			return nil, search.next, locked
 		}
 		c, err := leaseBatch(ctx, cl, req, who, batches[0])
@@ -247,6 +251,7 @@ func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences
 			return nil, 0, err
 		case len(c.claimed) > 0:
 			noteClaim(state, c)
+			cl.handle.Shared.FoundWork(jobqueue.Notice(req.Scope.EventStore))
 			cl.keepPending(req, state, batches[1:])
 			search.obstacles.add(c)
 			who.link.SetReport(c.report(search.obstacles, len(batches) > 1 || locked != nil))

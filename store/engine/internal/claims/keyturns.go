@@ -64,8 +64,9 @@ func (t *claimTrigger) canUseScan() bool {
 
 // findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.
 func (c *claim) findSlotWindows() (windows windowReads) {
+	willWait := c.locking == lockInQueue && c.locked == nil // so others can take the jobs of the scan
 	for _, t := range c.triggers {
-		if len(t.slots) == 0 || t.canUseScan() || t.hasSlotWindows {
+		if len(t.slots) == 0 || (t.canUseScan() && !willWait) || t.hasSlotWindows {
 			continue
 		}
 		t.hasSlotWindows = true
@@ -117,7 +118,7 @@ func (c *claim) addSlotWindows(ctx context.Context, tx driver.Reader, read windo
 		last := windows[len(windows)-1]
 		last.jobs = append(last.jobs, row)
 	}
-	if err := c.orders.sortWindows(ctx, tx, windows, read.Limit); err != nil {
+	if err := c.history.orders.sortWindows(ctx, tx, windows, read.Limit); err != nil {
 		return err
 	}
 	for _, w := range windows {
@@ -130,6 +131,30 @@ func (c *claim) addSlotWindows(ctx context.Context, tx driver.Reader, read windo
 		}
 	}
 	return nil
+}
+
+// hasOutdatedKeys reports whether the claims before this one in the queue have emptied the slots of its scan, although there are more.
+func (c *claim) hasOutdatedKeys(t *claimTrigger) bool {
+	wasServed := !bytes.Equal(t.KeyTurns, t.searched.KeyTurns)
+	return c.locking == lockInQueue && wasServed && t.hasMoreKeys() && t.lane.HasRoom() && len(t.lane.Candidates) < len(t.slots)/4
+}
+
+// rescanKeys finds the next keys under the locks. Outside of them, the same would happen again.
+func (c *claim) rescanKeys(ctx context.Context, tx driver.Reader) error {
+	var scans []*keyScan
+	for _, t := range c.triggers {
+		if c.hasOutdatedKeys(t) {
+			*t.scan = *newKeyScan(new(t.dueTrigger), t.scan.rotation, t.scan.want)
+			t.scan.keysBefore = t.scan.want
+			t.hasReadSlots = false
+			scans = append(scans, t.scan)
+		}
+	}
+	err := scanKeys(ctx, tx, c.book, scans, c.now)
+	for _, t := range c.triggers {
+		t.slots = openSlots(t.scan)
+	}
+	return err
 }
 
 func (t *claimTrigger) slotOf(c queuerules.Candidate) schema.Slot {

@@ -12,11 +12,13 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 // maxRepicks is how often a claim picks again because others have locked its picks.
@@ -27,7 +29,10 @@ type claim struct {
 	request occurrence.ClaimOccurrences // Max is at least 1
 	claimant
 	isolation remoteIsolation
-	orders    *slotOrders
+	history   *history
+
+	locking locking
+	server  contended.Tx // is used unless locking is lockIfFree
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger
@@ -37,6 +42,7 @@ type claim struct {
 	fullKinds   []string
 	seen        limits.Seen
 	expectsRoom bool
+	isOneOfMany bool
 	// lines is nil unless some queues have to be divided by their named limits.
 	lines []line
 	// book has the named limits of the triggers, and allowances the room of their keys in the current round.
@@ -55,6 +61,10 @@ type claim struct {
 	now time.Time
 	// claimed are the leases that were written, at most request.Max. They count only after the commit.
 	claimed []occurrence.Claimed
+	// lastLeased is the key of the last one.
+	lastLeased jobqueue.JobKey
+	// locked has the whole rows that the current round has locked. It is nil before the first.
+	locked map[jobqueue.JobKey]schema.OccurrenceRow
 	// fragile are some of them: see [jobhost.Report].
 	fragile map[jobhost.Job]bool
 	// bytes is the size of all, and isFull says that the next job did not fit. Only a remote worker has such a limit.
@@ -77,6 +87,8 @@ type claimTrigger struct {
 	// The row is that of the search at first, and the locked one from the first round on. Its Leases stays an upper bound of
 	// the leases, including those of compensations and of cancelled jobs that may still run.
 	dueTrigger
+	// searched is the row as the search has found it.
+	searched schema.QueueTriggerRow
 
 	// window is how many jobs a round reads in each section. It only grows, from firstWindow on.
 	window, firstWindow int
@@ -90,6 +102,8 @@ type claimTrigger struct {
 	wasRefused bool
 	// skipped has the numbers of the jobs that another transaction has locked or changed. They are no candidates.
 	skipped map[uint64]bool
+	// missed has the first jobs of the search that a claim with lockAtCommit could not lock.
+	missed []uint64
 	// compensated is the trigger whose jobs this one compensates for, and compensating is the reverse. Either is nil if the claim
 	// does not have that trigger. After readCandidates, a compensated trigger is locked too: see compensations.go.
 	compensated, compensating *claimTrigger
@@ -130,7 +144,7 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 		if err != nil {
 			return nil, err
 		}
-		c, err := runClaim(ctx, &cl.stateOf(req.Scope).busy, cl.handle.DB, begin)
+		c, err := runClaim(ctx, cl.handle.DB, begin)
 		if errors.Is(err, errIsolationChanged) {
 			continue
 		}
@@ -141,6 +155,9 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 			cl.handle.Changed(jobqueue.Notice(req.Scope.EventStore))
 		}
 		noteKeys(c)
+		if len(c.claimed) > 0 {
+			c.history.lastJobs.Store(int64(len(c.claimed)))
+		}
 		if !c.book.IsEmpty() {
 			cl.cache.unusedKeys.NoteTaken(len(c.claimed))
 		}
@@ -155,6 +172,58 @@ func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrence
 	}
 }
 
+// runClaim runs the transaction of a claim, and returns the attempt that has committed. begin returns a new attempt. If a [locking]
+// fails, it goes on with a more modest one.
+func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*claim, error) {
+	c := begin()
+	best := lockAtCommit
+	if c.history.isBypassing.Load() {
+		best = lockIfFree
+	}
+	isUsed := false
+	body := func(ctx context.Context, tx driver.Tx) error {
+		if isUsed {
+			c = begin()
+		}
+		isUsed = true
+		c.chooseLocking(tx, best)
+		best = min(best, lockInQueue) // a repetition can't trust the rows of the search
+		return c.run(ctx, tx)
+	}
+	for {
+		err := c.history.busy.transact(ctx, db, c, body)
+		_, isBusy := errors.AsType[*store.BusyError](err)
+		switch {
+		case err == nil:
+			noteSkipped(&c.history.busy, c)
+			c.history.isBypassing.Store(best == lockIfFree && c.isContended && len(c.claimed) > 0)
+			return c, nil
+		case isBusy && c.locking == lockInQueue:
+			best = lockIfFree
+		case isBusy && c.locking == lockAtCommit, errors.Is(err, errNeedsLock):
+		default:
+			return nil, err
+		}
+		c = begin()
+		isUsed = false
+	}
+}
+
+// run is the body of the transaction.
+func (c *claim) run(ctx context.Context, tx driver.Tx) error {
+	if err := c.execute(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.storeLimits(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.storeIsolation(ctx, tx); err != nil {
+		return err
+	}
+	c.prepareCommit()
+	return nil
+}
+
 // prepareClaim returns the function that makes each attempt of a claim.
 //
 // If the database has partitions, it reads which limits the triggers have, so that a claim without any stays on one server. A claim
@@ -163,7 +232,7 @@ func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurren
 	var read *table.Read[schema.LimitedTriggerRow]
 	begin = func() *claim {
 		c := newClaim(req, who, b)
-		c.orders = &cl.stateOf(req.Scope).orders
+		c.history = &cl.stateOf(req.Scope).history
 		c.book = limits.NewBookWith(&cl.cache.limits, req.Scope.EventStore)
 		if read != nil {
 			c.findLimitedTriggers()
@@ -179,7 +248,7 @@ func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurren
 }
 
 func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
-	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, seen: b.seen, expectsRoom: b.expectsRoom, retryAfter: time.Hour}
+	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, seen: b.seen, expectsRoom: b.expectsRoom, isOneOfMany: b.isOneOfMany, retryAfter: time.Hour}
 	window := shareOfWindow(req.Max, len(b.triggers))
 	for _, due := range b.triggers {
 		c.triggers = append(c.triggers, newClaimTrigger(due, window))
@@ -191,7 +260,7 @@ func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
 }
 
 func newClaimTrigger(due dueTrigger, window int) *claimTrigger {
-	return &claimTrigger{dueTrigger: due, window: window, firstWindow: window, slots: openSlots(due.scan), skipped: map[uint64]bool{}}
+	return &claimTrigger{dueTrigger: due, searched: due.QueueTriggerRow, window: window, firstWindow: window, slots: openSlots(due.scan), skipped: map[uint64]bool{}}
 }
 
 // trigger returns nil if the claim does not have the trigger.
@@ -202,7 +271,7 @@ func (c *claim) trigger(key schema.QueueTriggerKey) *claimTrigger {
 	return nil
 }
 
-// execute is the body of the transaction. It works in rounds: read, pick, and take the picks. Mostly one round is enough.
+// execute leases the jobs. It works in rounds: read, pick, and take the picks. Mostly one round is enough.
 //
 // The rounds end, because each further one follows progress that has a limit. Delayed jobs are moved once, a window grows up to
 // maxWindow, blocking stops at maxBlocked, and there are maxRepicks repicks. Any other round has quarantined a job.
@@ -212,18 +281,30 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 	repicks := 0
 	for isFirst := true; len(c.claimed) < c.request.Max; isFirst = false {
 		// Read. A later round sees what the earlier ones have written.
-		now, err := tx.Now(ctx)
-		if err != nil {
+		if err := c.readTime(ctx, tx); err != nil {
 			return err
 		}
-		c.now = eventrules.Microseconds(now)
-		if err := c.readCandidates(ctx, tx); err != nil {
+		read := c.readCandidates
+		if c.locking == lockAtCommit {
+			read = c.lockCandidates
+		}
+		if err := read(ctx, tx); err != nil {
 			return err
+		}
+		if isFirst {
+			c.countFreeSlots()
 		}
 
 		// Delayed jobs are ordered by time, so a full window of them can hide a higher priority.
 		if isFirst && slices.ContainsFunc(c.triggers, (*claimTrigger).hasMoreDelayed) {
 			if err := c.moveDelayed(ctx, tx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		if isFirst && slices.ContainsFunc(c.triggers, c.hasOutdatedKeys) {
+			if err := c.rescanKeys(ctx, tx); err != nil {
 				return err
 			}
 			continue
@@ -264,6 +345,13 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
+// countFreeSlots follows the wait for the locks. Until then, Max allows for the slots that can become free meanwhile.
+func (c *claim) countFreeSlots() {
+	if free := c.link.Slots().Free; free != nil {
+		c.request.Max = min(c.request.Max, free())
+	}
+}
+
 // hasRanks reports whether the order of the candidates can change from round to round.
 func (c *claim) hasRanks() bool {
 	return slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.hasKeys })
@@ -279,4 +367,10 @@ func (c *claim) pick(after *queuerules.Candidate) []queuerules.Pick {
 	lanes = append(lanes, c.outsideLanes()...)
 	c.withdrawUnclaimed()
 	return queuerules.DecideClaim(lanes, c.request.Max-len(c.claimed), after)
+}
+
+func (c *claim) readTime(ctx context.Context, tx driver.Tx) error {
+	now, err := tx.Now(ctx)
+	c.now = eventrules.Microseconds(now)
+	return err
 }

@@ -14,48 +14,78 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// readLimits reads what can keep a candidate from being claimed: the first jobs of its order key, the leases of its trigger, and the
-// cancelled jobs that may still run.
+// leaseReads find what can keep a candidate from being claimed: the first jobs of its order key, the leases of its trigger, and the
+// cancelled jobs that may still run. The zero value has none.
 //
-// Leases are counted only if the claim could use up the room that the trigger's bound leaves. Otherwise the bound stands in for the count.
 // The read of the leases has no limit: ended leases that were skipped count too, and MongoDB then finds the cancelled jobs with the
 // same query.
-func (c *claim) readLimits(ctx context.Context, tx driver.Reader) error {
-	leases := table.Find(leasesAfter)
-	firsts := table.Find(jobqueue.FirstOfOrder)
-	firsts.Limit = 1
-	cancelled := table.Find(jobqueue.StoppingOfTrigger)
-	compensations := findCompensations()
-	counted := map[*claimTrigger]bool{}
+type leaseReads struct {
+	leases, firsts, cancelled *table.Read[schema.OccurrenceRow]
+	compensations             compensationReads
+	counted                   map[*claimTrigger]bool // has each trigger, and says whether its leases are read
+}
+
+func (c *claim) findLeases(isCounted func(*claimTrigger) bool) leaseReads {
+	r := leaseReads{
+		leases:        table.Find(leasesAfter),
+		firsts:        table.Find(jobqueue.FirstOfOrder),
+		cancelled:     table.Find(jobqueue.StoppingOfTrigger),
+		compensations: findCompensations(),
+		counted:       map[*claimTrigger]bool{},
+	}
+	r.firsts.Limit = 1
 	for _, t := range c.triggers {
-		if t.Leases > 0 && t.Leases+c.mostPicks(t) >= t.lane.Settings.LiveLeases {
-			t.Leases = 0
-			t.lane.Live = 0
-			leases.Add(t.bounds.lookUp(t.QueueTriggerRow, schema.LeasedSection))
-			counted[t] = true
+		r.counted[t] = isCounted(t)
+		if r.counted[t] {
+			r.leases.Add(t.bounds.lookUp(t.QueueTriggerRow, schema.LeasedSection))
 		}
 		keys := t.orderKeys()
-		jobqueue.AddOrderKeys(firsts, t.QueueTriggerRow, keys)
-		if counted[t] || len(keys) > 0 {
-			cancelled.Add(t.StoppingAt(c.now))
-			compensations.add(t, counted[t], keys, c.now)
+		jobqueue.AddOrderKeys(r.firsts, t.QueueTriggerRow, keys)
+		if r.counted[t] || len(keys) > 0 {
+			r.cancelled.Add(t.StoppingAt(c.now))
+			r.compensations.add(t, r.counted[t], keys, c.now)
 		}
 	}
-	reads := append([]*driver.Read{&leases.Read, &firsts.Read, &cancelled.Read}, compensations.reads()...)
-	if err := tx.Read(ctx, reads...); err != nil {
-		return err
+	return r
+}
+
+func (r leaseReads) reads() []*driver.Read {
+	return append([]*driver.Read{&r.leases.Read, &r.firsts.Read, &r.cancelled.Read}, r.compensations.reads()...)
+}
+
+// mustCount reports whether the claim could use up the room that a trigger's bound leaves. Otherwise the bound stands in for the count.
+func (c *claim) mustCount(t *claimTrigger) bool {
+	return !t.IsUnlimited() && t.Leases > 0 && t.Leases+c.mostPicks(t) >= t.lane.Settings.LiveLeases
+}
+
+// readLimits tells the lanes what holds their candidates back. It needs no round trip if r, which was read with the locks, is enough.
+func (c *claim) readLimits(ctx context.Context, tx driver.Reader, r leaseReads) error {
+	needsMore := func(t *claimTrigger) bool {
+		return (c.mustCount(t) && !r.counted[t]) || len(t.orderKeys()) > 0 || t.Defined != t.searched.Defined
 	}
-	for row := range cancelled.Each {
+	if r.counted == nil || len(r.counted) != len(c.triggers) || slices.ContainsFunc(c.triggers, needsMore) {
+		r = c.findLeases(c.mustCount)
+		if err := tx.Read(ctx, r.reads()...); err != nil {
+			return err
+		}
+	}
+	for _, t := range c.triggers {
+		if r.counted[t] {
+			t.Leases = 0
+			t.lane.Live = 0
+		}
+	}
+	for row := range r.cancelled.Each {
 		t := c.trigger(row.QueueTrigger())
-		c.countCancelled(t, row, counted[t])
+		c.countCancelled(t, row, r.counted[t])
 	}
-	for row := range leases.Each {
+	for row := range r.leases.Each {
 		c.countLease(c.trigger(row.QueueTrigger()), row)
 	}
-	for row := range firsts.Each {
+	for row := range r.firsts.Each {
 		c.trigger(row.QueueTrigger()).addFirstOfKey(row, c.now)
 	}
-	c.countCompensations(compensations, counted)
+	c.countCompensations(r.compensations, r.counted)
 	return nil
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"slices"
 
-	eventrules "github.com/countersign/countersign/eventlog/rules"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/limits"
@@ -28,12 +27,13 @@ func (c *claim) findLimitedTriggers() *table.Read[schema.LimitedTriggerRow] {
 }
 
 // findExpectedLimits returns the reads that lock the limits which the triggers had when the process last saw them. They follow the locks
-// of the triggers in the same round trip. A claim that may find them full first looks at its candidates instead.
+// of the triggers in the same round trip. A claim that may find them full first looks at its candidates instead,
+// unless it has waited in their queue.
 func (c *claim) findExpectedLimits() limits.Pending {
-	if !c.expectsRoom {
+	if !c.expectsRoom && c.locking != lockInQueue {
 		return limits.Pending{}
 	}
-	return c.book.FindExpected(c.request.Wait > 0, func(kind string) (keys []string) {
+	return c.book.FindExpected(c.skipsLocks(), func(kind string) (keys []string) {
 		for _, t := range c.triggers {
 			if limits.KindOf(t.Trigger) != kind {
 				continue
@@ -56,7 +56,7 @@ func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
 	if c.book.IsEmpty() || !slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return len(t.lane.Candidates) > 0 }) {
 		return nil
 	}
-	if err := c.book.Lock(ctx, tx, c.request.Wait > 0, c.keysOf); err != nil {
+	if err := c.book.Lock(ctx, tx, c.skipsLocks(), c.keysOf); err != nil {
 		return err
 	}
 	for _, t := range c.triggers {
@@ -72,12 +72,10 @@ func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
 // catchUpWithLocks reads the time again in a claim that may have waited for a limit. A user's transaction can hold that for long. The
 // claims behind it would otherwise use the tokens of the times when they came, and start their jobs all at once.
 func (c *claim) catchUpWithLocks(ctx context.Context, tx driver.Tx) error {
-	if c.book.IsEmpty() || c.request.Wait > 0 {
+	if c.book.IsEmpty() || c.skipsLocks() {
 		return nil
 	}
-	now, err := tx.Now(ctx)
-	c.now = eventrules.Microseconds(now)
-	return err
+	return c.readTime(ctx, tx)
 }
 
 func (t *claimTrigger) dropCandidates() {

@@ -118,7 +118,7 @@ func (p *peek) round(ctx context.Context, db driver.Reader, due []dueTrigger, wi
 		return nil, err
 	}
 	c.addCandidates(windows)
-	if err := c.readLimits(ctx, db); err != nil {
+	if err := c.readLimits(ctx, db, leaseReads{}); err != nil {
 		return nil, err
 	}
 	var guesses []peeked

@@ -17,7 +17,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at"))
+var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
 
 // A dueTrigger is a trigger in a queue that had something to claim when it was probed.
 type dueTrigger struct {
@@ -55,6 +55,12 @@ func (t *dueTrigger) setHeads(heads []schema.OccurrenceRow) {
 	}
 }
 
+// heads returns what setHeads was given.
+func (t *dueTrigger) heads() []schema.OccurrenceRow {
+	heads := append([]schema.OccurrenceRow{t.firstRequeued, t.firstReady}, t.firstTimed...)
+	return slices.DeleteFunc(heads, func(job schema.OccurrenceRow) bool { return job.Number == 0 })
+}
+
 // addSections leaves the copies of the trigger as they are, and so does dropSection.
 func (t *dueTrigger) addSections(more ...schema.Section) {
 	t.sections = slices.Concat(t.sections, more)
@@ -80,6 +86,12 @@ func settingsOf(t schema.QueueTriggerRow) occurrence.Settings {
 		settings.AttemptLimit = math.MaxInt
 	}
 	return settings
+}
+
+// A fullTrigger has due jobs that wait for its concurrency.
+type fullTrigger struct {
+	schema.QueueTriggerRow
+	ownLeases int // of the worker that searches
 }
 
 // A probe is the reads that tell whether triggers are due.
@@ -158,7 +170,7 @@ func (s *search) newProbe(view jobqueue.View, sc shortcut) probe {
 	for _, t := range wanted {
 		// A worker that polls a trigger at its limit needs no transaction to learn that.
 		limit := queuerules.WithDefaults(t.Settings).LiveLeases
-		if s.request.Wait > 0 && t.Leases >= limit && sc.bounds == nil {
+		if s.request.Wait > 0 && t.Leases >= limit && !t.IsUnlimited() && sc.bounds == nil {
 			p.leases.Limit = max(p.leases.Limit, limit)
 			p.leases.Add(t.In(schema.Leased))
 		}
@@ -171,6 +183,7 @@ func (s *search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 	entries := map[schema.QueueTriggerKey]listedTrigger{}
 	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
 	live := map[schema.QueueTriggerKey]int{}
+	own := map[schema.QueueTriggerKey]int{}
 	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
 	for _, row := range found {
 		key := row.QueueTrigger()
@@ -187,6 +200,9 @@ func (s *search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 	for row := range p.leases.Each {
 		if row.At > now.UnixMicro() {
 			live[row.QueueTrigger()]++
+		}
+		if row.Worker == s.request.Worker {
+			own[row.QueueTrigger()]++
 		}
 	}
 	for _, t := range view.Triggers {
@@ -213,6 +229,9 @@ func (s *search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 		} else {
 			s.obstacles.noteFull(jobhost.Limit{Scope: view.Scopes[t.Queue], Trigger: t.Trigger}, untilToken)
 			s.setAside(key)
+			if lane.Live >= lane.Settings.LiveLeases && lane.Settings.Paused.At.IsZero() {
+				s.full = append(s.full, fullTrigger{t, own[key]})
+			}
 		}
 	}
 	s.noteTurns(view.Triggers)

@@ -1,8 +1,6 @@
 package claims
 
 import (
-	"sync/atomic"
-
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
@@ -12,8 +10,6 @@ import (
 // its polls with the others that wait (waiting.go, lookout.go).
 type remoteWorker struct {
 	maxBytes int // of the jobs that the call returns
-	// jobBytes is the mean size of the rows that a claim for any remote worker has last locked in the scope, or 0.
-	jobBytes *atomic.Int64
 
 	isIsolated bool   // false if its name does not stand for one process
 	property   string // the name of its row
@@ -21,10 +17,9 @@ type remoteWorker struct {
 	wasRefused bool
 }
 
-func (cl *Claimer) newRemoteWorker(req occurrence.ClaimOccurrences, maxBytes int) *remoteWorker {
+func newRemoteWorker(req occurrence.ClaimOccurrences, maxBytes int) *remoteWorker {
 	return &remoteWorker{
 		maxBytes: maxBytes,
-		jobBytes: &cl.stateOf(req.Scope).jobBytes,
 		property: schema.WorkerProperty(req.Scope, req.Worker),
 	}
 }

@@ -44,6 +44,8 @@ type search struct {
 	timers map[schema.QueueTriggerKey]listedTrigger
 	// stalled are the first triggers that were set aside.
 	stalled []listedTrigger
+	// full are the triggers that probes have found at their concurrency.
+	full []fullTrigger
 	// obstacles are for the report to the worker.
 	obstacles obstacles
 	// batchSize is how many triggers a batch needs. It grows if they turn out to be too few.

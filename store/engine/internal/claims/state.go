@@ -17,14 +17,13 @@ import (
 
 // A scopeState is what a process remembers between its polls of one scope. Losing it costs time, and no work.
 type scopeState struct {
-	scope  countersign.Scope
-	view   *jobqueue.ViewCache
-	times  timeSweep   // has its own lock
-	busy   busyJobs    // has its own lock
-	orders slotOrders  // has its own lock
-	clock  clockRepair // has its own locks
+	scope    countersign.Scope
+	view     *jobqueue.ViewCache
+	times    timeSweep       // has its own lock
+	history  history         // has its own locks
+	warnings defaultWarnings // has its own lock
+	clock    clockRepair     // has its own locks
 
-	jobBytes       atomic.Int64 // see [remoteWorker]
 	claimsWithRoom atomic.Int64 // see named_search.go
 
 	mu sync.Mutex // guards the other fields, and is never held during a read

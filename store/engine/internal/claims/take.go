@@ -21,29 +21,25 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 	}
 	locked := table.Find(lockJobIfFree)
 	for _, p := range picks {
-		locked.Add(schema.OccurrenceRowAt(byLane[p.Lane].Queue, p.Number))
+		job := schema.OccurrenceRowAt(byLane[p.Lane].Queue, p.Number)
+		if _, isLocked := c.locked[jobqueue.KeyOf(job)]; !isLocked {
+			locked.Add(job)
+		}
 	}
 	if err := tx.Read(ctx, &locked.Read); err != nil {
 		return false, err
 	}
-	c.remote.noteSizes(locked.Found)
-	found := make(map[jobqueue.JobKey]int, len(picks))
-	for i := range locked.Found.Len() {
-		found[jobqueue.KeyOf(locked.Row(i))] = i
-	}
+	c.noteLocked(locked)
 
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
-	table.Grow(&moved.Write, len(found))
-	c.claimed = slices.Grow(c.claimed, len(found))
+	table.Grow(&moved.Write, len(picks))
+	c.claimed = slices.Grow(c.claimed, len(picks))
 	newLeases := map[*claimTrigger]int{}
 	var quarantined []schema.OccurrenceRow
 	var failed []jobqueue.FailedJob
 	for _, p := range picks {
 		t := byLane[p.Lane]
-		var row schema.OccurrenceRow // stays zero if the job is locked or gone, and then matches no entry
-		if i, ok := found[jobqueue.JobKey{Queue: t.Queue, Number: p.Number}]; ok {
-			row = locked.Row(i)
-		}
+		row := c.locked[jobqueue.JobKey{Queue: t.Queue, Number: p.Number}] // zero if another has locked it or it is gone, which matches no entry
 		isSkipped := row.Entry() != t.entries[p.Number]
 		isExhausted := p.Quarantine || !row.GivenUpAt.IsZero() // older releases let an operator retry a job that was given up
 		if !isSkipped && !isExhausted && !c.reserveBytes(t, &row) {
@@ -72,6 +68,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			leased.HasPlaces = c.book.Take(t.Queue, leased, c.now)
 			moved.Add(schema.NewOccurrenceRow(t.Queue, leased, c.now))
 			c.claimed = append(c.claimed, claimedOf(leased))
+			c.lastLeased = jobqueue.KeyOf(row)
 			if c.isIsolated() {
 				c.noteLease(schema.JobLease{Queue: t.Queue, Number: p.Number, Epoch: leased.Epoch}, t.riskOf(p.Candidate))
 			}
@@ -104,8 +101,12 @@ func (c *claim) chargeTriggers(newLeases map[*claimTrigger]int) (counts, rates d
 	limited := table.Update(schema.QueueTriggerTable, setLeasesAndRate)
 	for _, t := range c.triggers {
 		t.Leases += newLeases[t]
+		if t.IsUnlimited() {
+			t.Leases = occurrence.Unlimited
+		}
 		switch {
 		case newLeases[t] == 0: // the stored bound still holds
+		case c.locking == lockAtCommit: // see assumptions
 		case t.RateLimit.Count > 0:
 			t.RateAt = t.Bucket().Take(newLeases[t], c.now)
 			limited.Add(t.QueueTriggerRow)

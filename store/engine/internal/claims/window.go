@@ -89,6 +89,9 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 	if hasEnough {
 		widest = largeWindow
 	}
+	if c.locking == lockAtCommit { // all its candidates can run
+		widest = c.request.Max
+	}
 	reach := c.reachOf(picks)
 	truncated := 0
 	for _, t := range c.triggers {

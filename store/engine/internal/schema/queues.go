@@ -102,6 +102,10 @@ func (r QueueTriggerRow) StoppingAt(now time.Time) OccurrenceRow {
 	return row
 }
 
+// IsUnlimited reports whether claims need not count the trigger's leases. They store [occurrence.Unlimited] as its Leases instead, so that
+// every release counts them as soon as it has a limit again.
+func (r QueueTriggerRow) IsUnlimited() bool { return r.LiveLeases == occurrence.Unlimited }
+
 // Bucket returns the state of the trigger's rate limit.
 func (r QueueTriggerRow) Bucket() queuerules.Bucket {
 	return queuerules.Bucket{Limit: r.RateLimit, FullAt: r.RateAt}

@@ -2,6 +2,7 @@ package schema
 
 import (
 	"math"
+	"time"
 
 	"github.com/countersign/countersign/occurrence"
 )
@@ -26,6 +27,17 @@ func (s Section) Start() int64 {
 		return LastRequeued
 	}
 	return math.MinInt64
+}
+
+// LastDue returns the greatest value of the column at that a due job of the section can have.
+func (s Section) LastDue(now time.Time) int64 {
+	switch s {
+	case RequeuedSection:
+		return LastRequeued
+	case ReadySection:
+		return occurrence.MaxPriority
+	}
+	return now.UnixMicro()
 }
 
 // Section returns where an unfinished job is. It needs the columns phase and at.

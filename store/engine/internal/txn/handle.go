@@ -59,8 +59,9 @@ func (h *Handle) Waiting() int {
 
 // Shared is common to all handles of a process on one database. The zero value is ready for use.
 type Shared struct {
-	Signals Signals
-	Claims  turns.Turns // lets those who look for the same work go one at a time
+	Signals   Signals
+	cooldowns cooldowns
+	Claims    turns.Turns // lets those who look for the same work go one at a time
 
 	mu sync.Mutex
 	id string // of the store, or "" until it was read

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"strings"
 	"sync"
 )
 
@@ -90,6 +91,10 @@ func (n *Notices) Take() map[string]bool {
 func (s *Shared) Heard(notice string) {
 	if notice == "" { // some may have been missed
 		s.Signals.WakeAll()
+		return
+	}
+	if strings.HasPrefix(notice, WorkNotice) {
+		s.cooldowns.hear(&s.Signals, notice)
 		return
 	}
 	s.Signals.Wake(notice)

@@ -1,0 +1,49 @@
+// Package contended lets a transaction hold a row that all processes need for as short a time as possible. Claims use it for the row of
+// a job kind. No guarantee depends on it: on a driver without it, they lock that row as usual, and poll while it is taken.
+package contended
+
+import (
+	"time"
+
+	"github.com/countersign/countersign/store/driver"
+)
+
+// MaxQueues is the greatest number of names for [Tx.Enqueue]. A server has room for a limited number of locks.
+const MaxQueues = 32
+
+// A Tx is a [driver.Tx] of the store's own, on a server that can skip locked rows at no cost. Its reads that lock and skip obey
+// [driver.Read].Until.
+//
+// After Enqueue or Require, a row that stays locked for more than a moment fails the transaction with a
+// [github.com/countersign/countersign/store.BusyError]. Its holder can be anybody, and may keep it for long.
+type Tx interface {
+	// LimitIdleTime makes the server roll the transaction back if it hears nothing from this process for so long. The driver then
+	// runs the body again. Call it before the first read.
+	LimitIdleTime(time.Duration)
+
+	// Enqueue makes the next read wait until all transactions have ended that have asked for one of the names earlier. Row locks are
+	// not fair in this way. From then on, Now returns the time of its call.
+	Enqueue(names []string)
+
+	// Require lets the transaction commit only if a condition holds. Otherwise the driver runs the body again. It locks the rows in
+	// the round trip of the commit, so call it last.
+	Require(Condition)
+
+	// UnlockEarly releases the locks before the commit is on disk. Transact still returns only when it is durable, but others can read
+	// the writes before that. own must lock, and skip, a row that the transaction has written and that few others want.
+	UnlockEarly(own *driver.Read)
+}
+
+// A Condition is what a transaction has assumed of rows that it has not locked, and what it writes to them.
+type Condition struct {
+	// Counter is an update whose first column is a number. Rows has whole rows of its table, in the order of their keys, each followed
+	// by the least and the greatest value that this number may have.
+	Counter *driver.Change
+	Rows    driver.Rows
+	// Unchanged are the columns that must still be as in Rows. They are always the same for a Counter.
+	Unchanged []int
+	// Absent must find nothing once the rows are locked. It finds at most one row for each look-up.
+	Absent *driver.Read
+	// Increments are written with Counter, except that the number is added to the stored one. There need not be any.
+	Increments driver.Rows
+}
