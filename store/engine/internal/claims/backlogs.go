@@ -17,20 +17,18 @@ import (
 
 // backlogs implements [jobhost.Backlogs] for the scope and the triggers of a claim.
 type backlogs struct {
-	claimer *Claimer
+	source
 	request occurrence.ClaimOccurrences
 }
 
 // Find implements [jobhost.Backlogs]. Like a claim, it reads no idle trigger of a large scope.
 func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
-	cl := b.claimer
-	state := cl.stateOf(b.request.Scope)
-	view, err := state.view.ReadSmall(ctx, cl.handle.DB, func(jobqueue.View) []*driver.Read { return nil })
+	view, err := b.state.view.ReadSmall(ctx, b.handle.DB, func(jobqueue.View) []*driver.Read { return nil })
 	if err != nil {
 		return nil, err
 	}
 	if view.IsLarge() {
-		view, err = b.readDueTriggers(ctx, state, view)
+		view, err = b.readDueTriggers(ctx, view)
 		if err != nil {
 			return nil, err
 		}
@@ -41,19 +39,19 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 			triggers = append(triggers, row)
 		}
 	}
-	now, err := cl.handle.DB.Now(ctx)
+	now, err := b.handle.DB.Now(ctx)
 	if err != nil {
 		return nil, err
 	}
-	triggers, err = withDueJobs(ctx, cl.handle.DB, triggers, now)
+	triggers, err = withDueJobs(ctx, b.handle.DB, triggers, now)
 	if err != nil {
 		return nil, err
 	}
-	counts, err := inspector.CountDueJobs(ctx, cl.handle.DB, triggers, now)
+	counts, err := inspector.CountDueJobs(ctx, b.handle.DB, triggers, now)
 	if err != nil {
 		return nil, err
 	}
-	compensated, err := readCompensated(ctx, cl.handle.DB, triggers)
+	compensated, err := readCompensated(ctx, b.handle.DB, triggers)
 	if err != nil {
 		return nil, err
 	}
@@ -86,12 +84,12 @@ func (b backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 // readNamedWaits returns how long it takes until the rates and pauses of named limits let the next job of each trigger begin. It leaves
 // out the triggers that have neither.
 func (b backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]time.Duration, error) {
-	seen := b.claimer.cache.limits.Of(b.request.Scope.EventStore)
+	seen := b.limits.Of(b.request.Scope.EventStore)
 	triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return !seen.Has(t.Trigger) })
 	if len(triggers) == 0 {
 		return nil, nil
 	}
-	s := newSearch(b.claimer, b.request, b.claimer.stateOf(b.request.Scope), nil)
+	s := newSearch(b.source, b.request, nil)
 	var names []string
 	for _, t := range triggers {
 		names = append(names, t.Trigger)
@@ -132,7 +130,7 @@ func (b backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 // scanForOneKey scans the triggers that have a limit per key, each until a key has room.
 func (s *search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (scans []*keyScan, _ error) {
 	view.Triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return len(limitsPerKey(s.book, t.Trigger)) == 0 })
-	due, err := findDue(ctx, s.claimer.handle.DB, view, now)
+	due, err := findDue(ctx, s.handle.DB, view, now)
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +139,7 @@ func (s *search) scanForOneKey(ctx context.Context, view jobqueue.View, triggers
 		k.mayPass = math.MaxInt
 		scans = append(scans, k)
 	}
-	return scans, scanKeys(ctx, s.claimer.handle.DB, s.book, scans, now)
+	return scans, scanKeys(ctx, s.handle.DB, s.book, scans, now)
 }
 
 // HasJobs implements [jobhost.JobFinder].
@@ -149,7 +147,7 @@ func (b backlogs) HasJobs(ctx context.Context, triggers []string) (bool, error) 
 	req := b.request
 	req.Triggers = triggers
 	req.Max = 1
-	search := newSearch(b.claimer, req, b.claimer.stateOf(req.Scope), &keyRounds{})
+	search := newSearch(b.source, req, &keyRounds{})
 	defer search.restoreStalled()
 	batches, err := search.nextBatches(ctx)
 	return len(batches) > 0, err
@@ -177,14 +175,14 @@ func readCompensated(ctx context.Context, db driver.Reader, triggers []schema.Qu
 }
 
 // readDueTriggers returns the triggers of a large scope that the wake index has due jobs of.
-func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large jobqueue.View) (jobqueue.View, error) {
-	now, err := b.claimer.handle.DB.Now(ctx)
+func (b backlogs) readDueTriggers(ctx context.Context, large jobqueue.View) (jobqueue.View, error) {
+	now, err := b.handle.DB.Now(ctx)
 	if err != nil {
 		return jobqueue.View{}, err
 	}
 	var keys []schema.QueueTriggerKey
 	filter := newTriggerFilter(b.request, large.OnlyQueue(b.request.Scope))
-	scan := newWakeScan(b.claimer.handle.DB, filter, &state.largeScopeOf(b.request.Triggers, nil).stops, firstReady, now)
+	scan := newWakeScan(b.handle.DB, filter, &b.state.largeScopeOf(b.request.Triggers, nil).stops, firstReady, now)
 	for scan.hasMoreTimers || scan.hasMoreReady() {
 		var jobs []schema.OccurrenceRow
 		if scan.hasMoreTimers {
@@ -200,7 +198,7 @@ func (b backlogs) readDueTriggers(ctx context.Context, state *scopeState, large 
 		}
 	}
 	slices.SortFunc(keys, schema.QueueTriggerKey.Compare)
-	return jobqueue.ReadView(ctx, b.claimer.handle.DB, b.request.Scope, slices.Compact(keys))
+	return jobqueue.ReadView(ctx, b.handle.DB, b.request.Scope, slices.Compact(keys))
 }
 
 // withDueJobs leaves out the triggers whose waiting jobs are all for later, so that those are not counted.

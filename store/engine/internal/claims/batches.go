@@ -4,8 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/countersign/countersign/occurrence"
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 )
 
@@ -36,7 +34,7 @@ func (s *search) rankTriggers() [][]rankedTrigger {
 	if s.large == nil {
 		n = s.list.len()
 	}
-	if s.claimer.handle.Partition != nil {
+	if s.handle.Partition != nil {
 		return s.list.firstByQueue(queuesPerSearch, n)
 	}
 	if ranked := s.list.first(n); len(ranked) > 0 {
@@ -49,7 +47,7 @@ func (s *search) rankTriggers() [][]rankedTrigger {
 // time, because nothing tells their highest priority.
 func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
 	b := batch{leftOut: math.MinInt, fullKinds: s.fullKinds, seen: s.seen, expectsRoom: s.expectsRoom}
-	if s.claimer.handle.Partition != nil {
+	if s.handle.Partition != nil {
 		b.leftOut = ranked[0].rival
 	}
 	for i, t := range ranked {
@@ -65,37 +63,4 @@ func (s *search) newBatch(ranked []rankedTrigger, turnsBefore uint64) batch {
 	b.isOneOfMany = s.large != nil && len(b.outside) > 0
 	slices.SortFunc(b.triggers, func(a, b dueTrigger) int { return a.Key().Compare(b.Key()) })
 	return b
-}
-
-// outsideLanes returns a lane for each trigger outside the batch, with its head as the only candidate. So the rule itself tells
-// whether the batch is enough: it picks none of these.
-func (c *claim) outsideLanes() (lanes []*queuerules.Lane) {
-	for _, t := range c.outside {
-		settings := occurrence.Settings{AttemptLimit: 1, LiveLeases: 1}
-		lanes = append(lanes, &queuerules.Lane{Queue: c.queueForRule(t.key), Turn: t.turn, KindTurn: t.kindTurn, Settings: settings, Candidates: []queuerules.Candidate{t.head}})
-	}
-	return lanes
-}
-
-// keepInBatch returns the picks that the claim can take although its batch lacks some triggers.
-func (c *claim) keepInBatch(picks []queuerules.Pick) []queuerules.Pick {
-	if len(picks) > 0 {
-		// The higher priority of a queue that was left out comes first. But the first pick stays, because that queue may have no room.
-		least := min(c.leftOut, picks[0].Priority)
-		if i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < least }); i >= 0 {
-			picks = picks[:i]
-		}
-	}
-	isOutside := func(p queuerules.Pick) bool { return p.Lane.Admit == nil } // the lanes of the batch all ask the worker
-	first := slices.IndexFunc(picks, isOutside)
-	if first < 0 {
-		return picks
-	}
-	c.needsMoreTriggers = true
-	// If an earlier round has written leases, the claim ends with fewer than it could have. So it does if it has used up a named limit,
-	// because the triggers outside may all wait for that one, or if its own have more keys.
-	if len(c.claimed) > 0 || c.hasUsedUpLimit() || slices.ContainsFunc(c.triggers, (*claimTrigger).hasMoreKeys) {
-		return picks[:first]
-	}
-	return slices.DeleteFunc(picks[:first], func(p queuerules.Pick) bool { return !p.Quarantine })
 }

@@ -3,22 +3,15 @@ package claims
 import (
 	"context"
 	"errors"
-	"math/rand/v2"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
-
-// busyPause is about how long a worker waits while another one claims from the same trigger. The
-// pauses grow if that takes long.
-const busyPause = 5 * time.Millisecond
 
 // A Claimer carries out the claims of one handle. Don't copy it after its first use.
 //
@@ -105,13 +98,13 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 		who.remote = newRemoteWorker(req, marks.RemoteBytes)
 		who.remote.isIsolated = !marks.NoIsolation
 		if req.Wait > 0 && !cl.handle.Joined {
-			return cl.claimShared(ctx, req, who.remote)
+			return cl.waiting.claim(ctx, cl.handle, cl, req, who.remote)
 		}
-		marks.Link.OfferBacklogs(backlogs{cl, req})
+		marks.Link.OfferBacklogs(backlogs{source: cl.SourceOf(req.Scope), request: req})
 	} else {
 		cl.host.OnRoom(cl.handle.Shared.Signals.WakeAll)
 		who.link = marks.Link.Connect(&cl.host, cancellations{cl, req})
-		who.link.OfferBacklogs(backlogs{cl, req})
+		who.link.OfferBacklogs(backlogs{source: cl.SourceOf(req.Scope), request: req})
 		who.link.OfferHurry(func() (<-chan struct{}, func()) {
 			return cl.handle.Shared.Signals.Listen(jobqueue.HurryNotice(req.Scope.EventStore))
 		})
@@ -119,20 +112,13 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	var pauses lockPauses
 	return txn.UntilFound(ctx, cl.handle.DB, cl.handle.Shared, jobqueue.Notice(req.Scope.EventStore), req.Wait, func() ([]occurrence.Claimed, time.Duration, error) {
 		claimed, next, err := txn.InTurn(ctx, cl.handle.Shared, turnOf(req.Scope), req.Wait, cl.handle.Settlement != nil,
-			func() ([]occurrence.Claimed, time.Duration, error) { return cl.poll(ctx, req, who) })
+			func() ([]occurrence.Claimed, time.Duration, error) { return cl.Poll(ctx, req, who) })
 		if len(claimed) == 0 {
 			who.link.Withdraw(nil)
 		}
 		next, err = pauses.after(next, err)
 		return claimed, next, err
 	})
-}
-
-// A claimant is the worker that a call is for. At most one of link and remote is set.
-type claimant struct {
-	link   *jobhost.Link // to a worker of this process
-	remote *remoteWorker
-	rounds *keyRounds
 }
 
 func (cl *Claimer) defineLimits(ctx context.Context, req occurrence.ClaimOccurrences) error {
@@ -147,37 +133,12 @@ func (cl *Claimer) sweepKeys(ctx context.Context, eventStore string, now time.Ti
 	return cl.cache.unusedKeys.Step(ctx, cl.handle.DB, eventStore, now)
 }
 
-// turnOf returns the name of the lock that lets the claims of a process poll a scope one after another.
-func turnOf(scope countersign.Scope) string { return scope.EventStore + "\x00" + scope.Namespace }
-
-// lockPauses spaces the polls of a claim that keeps meeting the locks of other workers.
-type lockPauses struct{ waited time.Duration }
-
-// after takes the results of a poll, and turns errTriggerLocked into a short pause.
-func (p *lockPauses) after(next time.Duration, err error) (time.Duration, error) {
-	if !errors.Is(err, errTriggerLocked) {
-		p.waited = 0
-		return next, err
-	}
-	// No notice tells that a lock was released. The jitter keeps the workers from coming back together.
-	jittered := busyPause/2 + time.Duration(rand.Uint32())%busyPause
-	next = min(next, txn.IdlePause, max(p.waited/4, jittered))
-	p.waited += next
-	return next, nil
-}
-
-// errTriggerLocked says that a poll found nothing, because others have locked a trigger or its first jobs, or the store is busy.
-var errTriggerLocked = errors.New("engine: the trigger is locked")
-
-// poll leases due jobs, without waiting for any. If it finds none, next is how long it takes until there can be one. The error is
+// Poll leases due jobs, without waiting for any. If it finds none, next is how long it takes until there can be one. The error is
 // errTriggerLocked if it is worth trying again soon.
-func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, who claimant) (claimed []occurrence.Claimed, next time.Duration, err error) {
+func (cl *Claimer) Poll(ctx context.Context, req occurrence.ClaimOccurrences, who claimant) (claimed []occurrence.Claimed, next time.Duration, err error) {
 	state := cl.stateOf(req.Scope)
 	began := time.Now()
 	who.rounds.beginStep()
-	if slots := who.link.Slots(); slots.Free != nil && cl.handle.Remote { // the transaction counts them again when it has its locks
-		req.Max = min(max(slots.Free(), state.history.expectedJobs()), slots.Total)
-	}
 	if req.Wait > 0 { // the call can last for long
 		if err := cl.defineLimits(ctx, req); err != nil {
 			return nil, 0, err
@@ -189,8 +150,9 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 	if _, err := cl.repairTimes(ctx, state); err != nil {
 		return nil, 0, err
 	}
+	jobs := leaser{source: cl.SourceOf(req.Scope), history: &state.history, unusedKeys: &cl.cache.unusedKeys}
 	for {
-		claimed, next, err = cl.claimDue(ctx, req, who, state)
+		claimed, next, err = jobs.claimDue(ctx, req, who)
 		hasFailed := err != nil && !errors.Is(err, errTriggerLocked)
 		if len(claimed) > 0 || hasFailed {
 			return claimed, next, err
@@ -221,53 +183,14 @@ func (cl *Claimer) poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 	}
 }
 
-// claimDue searches, and runs one transaction for each batch of due triggers until one of them has leased jobs. Its results are those
-// of poll.
-func (cl *Claimer) claimDue(ctx context.Context, req occurrence.ClaimOccurrences, who claimant, state *scopeState) ([]occurrence.Claimed, time.Duration, error) {
-	if claimed, err := cl.claimPending(ctx, req, who, state); len(claimed) > 0 || err != nil {
-		return claimed, time.Hour, err
+// Sweep implements [longpoll.Poller].
+func (cl *Claimer) Sweep(ctx context.Context, req occurrence.ClaimOccurrences) (mustPoll bool, err error) {
+	if err := cl.defineLimits(ctx, req); err != nil {
+		return false, err
 	}
-	search := newSearch(cl, req, state, who.rounds)
-	search.mayExpectRoom = true
-	defer search.restoreStalled()
-	var locked error
-	for {
-		batches, err := search.nextBatches(ctx)
-		if err != nil {
-			return nil, 0, err
-		}
-		if len(batches) == 0 {
-			state.warnings.warn(port.MarksOf(ctx).Logger, req, max(who.link.Slots().Total, req.Max), search.full)
-			return nil, search.next, locked
-		}
-		c, err := leaseBatch(ctx, cl, req, who, batches[0])
-		if err == nil {
-			noteRoom(state, c, search.obstacles.full[jobhost.NamedLimits])
-		}
-		switch {
-		case canWaitOut(req, err):
-			return nil, search.next, errTriggerLocked
-		case err != nil:
-			return nil, 0, err
-		case len(c.claimed) > 0:
-			noteClaim(state, c)
-			cl.handle.Shared.FoundWork(jobqueue.Notice(req.Scope.EventStore))
-			cl.keepPending(req, state, batches[1:])
-			search.obstacles.add(c)
-			who.link.SetReport(c.report(search.obstacles, len(batches) > 1 || locked != nil))
-			return c.claimed, search.next, nil
-		case c.hasGivenUp, c.mustSearchAgain: // a compensation or another job is due, where the search may have passed
-			search.restart()
-			continue
-		case c.isContended:
-			locked = errTriggerLocked
-		}
-		search.noteEmptyClaim(batches[0], c)
+	hasCompensations, err := cl.sweepGiveUps(ctx, req, cl.stateOf(req.Scope), false)
+	if err != nil || hasCompensations {
+		return hasCompensations, err
 	}
-}
-
-// canWaitOut reports whether err only says that the store is busy, and the request has time for another poll.
-func canWaitOut(req occurrence.ClaimOccurrences, err error) bool {
-	_, isBusy := errors.AsType[*store.BusyError](err)
-	return isBusy && req.Wait > 0
+	return cl.sweepDefinitions(ctx, req)
 }

@@ -23,6 +23,9 @@ var (
 	setTimes   = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key due_at ended_at event_store wake_at")
 )
 
+// timesPage is how many entries of the wake index a step reads.
+const timesPage = 512
+
 // longestOwnWait is the longest lease, and the longest delay that the store chooses by itself.
 const longestOwnWait = max(occurrence.MaxLease, occurrence.LongestRetry)
 
@@ -128,7 +131,7 @@ func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.T
 		from = beforeLateTimes(state.scope, now)
 	}
 	page := table.Find(timesAfter, from)
-	page.Limit = repairPage
+	page.Limit = timesPage
 	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
 		return err
 	}
@@ -137,7 +140,7 @@ func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.T
 		s.last = row
 	}
 	s.pace = jobqueue.PaceAfter(began, now)
-	if page.Found.Len() < repairPage {
+	if page.Found.Len() < timesPage {
 		s.last = schema.OccurrenceRow{}
 		s.pace.Pause = betweenTimeRounds
 	}
@@ -165,7 +168,7 @@ func (cl *Claimer) repairTimes(ctx context.Context, state *scopeState) (hasWork 
 		r.last = beforeLateTimes(state.scope, now)
 	}
 	page := table.Find(timesAfter, r.last)
-	page.Limit = repairPage
+	page.Limit = timesPage
 	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
 		return false, err
 	}
@@ -181,7 +184,7 @@ func (cl *Claimer) repairTimes(ctx context.Context, state *scopeState) (hasWork 
 		return false, err
 	}
 	r.last = last
-	hasMore := page.Found.Len() == repairPage
+	hasMore := page.Found.Len() == timesPage
 	if !hasMore {
 		r.watch.Done(since)
 		r.since = time.Time{}

@@ -4,7 +4,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -20,12 +19,6 @@ import (
 //
 // A claim of the compensated trigger alone needs no second lock, because no compensation can be leased meanwhile. The transaction
 // that quarantines a job records its compensation. The claim reads jobs first and compensations afterwards, so it sees one of the two.
-
-// compensates reports whether a claim takes the jobs of a trigger as compensations.
-func compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bool {
-	compensated := jobqueue.CompensatedKey(key)
-	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
-}
 
 // addCompensated joins each trigger of compensations with its compensated one. If that has nothing due, it is added for its limits.
 func (c *claim) addCompensated() {

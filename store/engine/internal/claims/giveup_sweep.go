@@ -3,6 +3,7 @@ package claims
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
@@ -37,6 +39,26 @@ type giveUpSweep struct {
 	isFirstRoundDone bool
 }
 
+// giveUpSweeps has a sweep for each list of triggers. The zero value has none.
+type giveUpSweeps struct {
+	mu         sync.Mutex
+	byTriggers map[string]*giveUpSweep
+}
+
+// of returns the sweep of some triggers. A new one takes its first step before the first claim, which could take the next job of an order key.
+func (all *giveUpSweeps) of(triggers []string) *giveUpSweep {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	name := strings.Join(triggers, "\x00")
+	if all.byTriggers[name] == nil {
+		if len(all.byTriggers) >= jobqueue.MaxScopes {
+			clear(all.byTriggers)
+		}
+		txn.Put(&all.byTriggers, name, &giveUpSweep{})
+	}
+	return all.byTriggers[name]
+}
+
 // sweepGiveUps carries out a step if one is due. It reports whether the claim must search again before it returns nothing.
 func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, state *scopeState, isIdle bool) (searchAgain bool, err error) {
 	var triggers []string
@@ -49,13 +71,7 @@ func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurre
 		return false, nil
 	}
 	slices.Sort(triggers)
-	var s *giveUpSweep
-	state.updateHints(triggers, func(h *claimHints) { // not req.Triggers: a claim for fewer of them must not begin another sweep
-		if h.giveUps == nil {
-			h.giveUps = &giveUpSweep{} // its first step comes before the first claim, which could take the next job of an order key
-		}
-		s = h.giveUps
-	})
+	s := state.giveUps.of(triggers) // not req.Triggers: a claim for fewer of them must not begin another sweep
 	if !s.mu.TryLock() {
 		return false, nil
 	}

@@ -7,8 +7,9 @@ import (
 // A history is what the transactions of a scope's claims pass on to each other. Losing it costs time, and no work. It is safe for
 // concurrent use, and the zero value is empty.
 type history struct {
-	busy   busyJobs
-	orders slotOrders
+	busy     busyJobs
+	orders   slotOrders
+	warnings defaultWarnings
 
 	jobBytes atomic.Int64 // the mean size of the jobs that were locked last, or 0
 	lastJobs atomic.Int64 // how many the last successful claim has leased

@@ -1,12 +1,10 @@
 package claims
 
 import (
-	"maps"
 	"slices"
 	"sync"
 	"time"
 
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -41,7 +39,7 @@ const (
 // maxRotations bounds the triggers whose rotations a scope remembers.
 const maxRotations = 10_000
 
-func (s *scopeState) rotationOf(key schema.QueueTriggerKey) *keyRotation {
+func (s *searchState) rotationOf(key schema.QueueTriggerKey) *keyRotation {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.rotations[key] == nil {
@@ -109,18 +107,11 @@ func (k *keyScan) toCarry() []schema.OccurrenceRow {
 	return open[:min(len(open), mostCarried)]
 }
 
+// hasExtraKeys reports whether the scan has also looked at keys that are out of turn.
+func (k *keyScan) hasExtraKeys() bool { return len(k.extra) > 0 }
+
 // forgetIdleSlots follows a claim that has read the open slots. Later scans need not carry those that had no job to give.
-func (t *claimTrigger) forgetIdleSlots() {
-	k := t.scan
-	if len(k.extra) == 0 || t.wasRefused {
-		return
-	}
-	hasJobs := maps.Clone(t.servedSlots)
-	for _, job := range t.lane.Candidates {
-		if !t.waitsForOrderKey(job) {
-			txn.Put(&hasJobs, t.slotOf(job), true)
-		}
-	}
+func (k *keyScan) forgetIdleSlots(hasJobs map[schema.Slot]bool) {
 	isIdle := func(job schema.OccurrenceRow) bool { return !hasJobs[slotOf(job)] && k.hasOpen(slotOf(job)) }
 	k.rotation.mu.Lock()
 	defer k.rotation.mu.Unlock()
@@ -128,53 +119,39 @@ func (t *claimTrigger) forgetIdleSlots() {
 	k.rotation.open = slices.DeleteFunc(k.rotation.open, isIdle)
 }
 
-// noteKeys follows a committed claim.
-func noteKeys(c *claim) {
-	for _, t := range c.triggers {
-		k := t.scan
-		if k == nil {
-			continue
-		}
-		t.forgetIdleSlots()
-		served := slices.DeleteFunc(slices.Clone(k.open), func(job schema.OccurrenceRow) bool { return !t.servedSlots[slotOf(job)] })
-		hadChance := t.lane.HasRoom() && !t.wasRefused && len(c.claimed) < c.request.Max && !c.needsMoreTriggers && !c.isFull
-		switch {
-		case len(served) > 0:
-			k.rotation.mu.Lock()
-			k.rotation.served = served
-			k.rotation.leastWanted = 0
-			k.rotation.mu.Unlock()
-			if k.isEnough { // the trigger's row says where to go on
-				k.rotation.resumeAt(nil)
-			}
-		case t.slotsWaitForOrderKeys(): // also if other jobs have filled the claim, as they may do each time
-			k.isFruitless = true
-			if k.want >= mostWanted { // until then, the next scan begins at the highest priority, and gets further
-				k.rotation.resumeAt(k.rest)
-			}
-			k.rotation.wantAtLeast(2 * len(k.open))
-		case hadChance:
-			k.isFruitless = true
-		}
+// noteServed takes the open slots from which a claim has leased jobs.
+func (k *keyScan) noteServed(served []schema.OccurrenceRow) {
+	k.rotation.mu.Lock()
+	defer k.rotation.mu.Unlock()
+	k.rotation.served = served
+	k.rotation.leastWanted = 0
+	if k.isEnough { // the trigger's row says where to go on
+		k.rotation.resume = nil
 	}
 }
 
-// slotsWaitForOrderKeys reports whether the claim has left candidates in slots, and all of them wait for another job of their order key.
-func (t *claimTrigger) slotsWaitForOrderKeys() (allWait bool) {
-	for _, job := range t.lane.Candidates {
-		if !t.entries[job.Number].IsInSlot() {
-			continue
-		}
-		if !t.waitsForOrderKey(job) {
-			return false
-		}
-		allWait = true
+// noteBlocked says that all jobs of the open slots wait for their order keys.
+func (k *keyScan) noteBlocked() {
+	k.isFruitless = true
+	if k.want >= mostWanted { // until then, the next scan begins at the highest priority, and gets further
+		k.rotation.resumeAt(k.rest)
 	}
-	return allWait
+	k.rotation.wantAtLeast(2 * len(k.open))
 }
 
-func (t *claimTrigger) waitsForOrderKey(job queuerules.Candidate) bool {
-	return job.OrderKey != "" && (t.lane.LiveKeys[job.OrderKey] || t.lane.FirstOf[job.OrderKey] != job.Number)
+// widen lets the next scan look for twice as many keys, and reports whether that is possible.
+func (k *keyScan) widen() bool {
+	if k.want >= mostWanted {
+		return false
+	}
+	k.rotation.wantAtLeast(2 * k.want)
+	return true
+}
+
+// restart prepares the scan to run again, from the turns that a newer row of its trigger has.
+func (k *keyScan) restart(t dueTrigger) {
+	*k = *newKeyScan(&t, k.rotation, k.want)
+	k.keysBefore = k.want
 }
 
 // How long a claim that can wait pauses between the steps of a round.
@@ -200,7 +177,7 @@ type keyRound struct {
 }
 
 // newScan returns the scan of a trigger for the current step.
-func (all *keyRounds) newScan(state *scopeState, t *dueTrigger, want int) *keyScan {
+func (all *keyRounds) newScan(state *searchState, t *dueTrigger, want int) *keyScan {
 	k := newKeyScan(t, state.rotationOf(t.Key()), want)
 	k.rotation.mu.Lock()
 	defer k.rotation.mu.Unlock()

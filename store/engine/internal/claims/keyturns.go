@@ -58,7 +58,7 @@ func (t *claimTrigger) canUseScan() bool {
 	needsWindow := func(job schema.OccurrenceRow) bool {
 		return job.OrderKey != "" || isRequeued(job) || job.Priority > t.lowestScanned()
 	}
-	return !t.hasReadSlots && t.hasMoreKeys() && len(t.scan.extra) == 0 &&
+	return !t.hasReadSlots && t.hasMoreKeys() && !t.scan.hasExtraKeys() &&
 		bytes.Equal(t.KeyTurns, t.scan.trigger.KeyTurns) && !slices.ContainsFunc(t.scan.open, needsWindow)
 }
 
@@ -144,8 +144,7 @@ func (c *claim) rescanKeys(ctx context.Context, tx driver.Reader) error {
 	var scans []*keyScan
 	for _, t := range c.triggers {
 		if c.hasOutdatedKeys(t) {
-			*t.scan = *newKeyScan(new(t.dueTrigger), t.scan.rotation, t.scan.want)
-			t.scan.keysBefore = t.scan.want
+			t.scan.restart(t.dueTrigger)
 			t.hasReadSlots = false
 			scans = append(scans, t.scan)
 		}
@@ -270,7 +269,7 @@ func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
 			isOfKey := func(p queuerules.Pick) bool { return p.Lane == &t.lane && !p.Quarantine && p.LimitKey == job.LimitKey }
 			return !t.lane.HasRoomFor(job.LimitKey) && !slices.ContainsFunc(picks, isOfKey)
 		}
-		if c.expectsRoom && t.lane.HasRoom() && slices.ContainsFunc(t.scan.open, wasFull) {
+		if c.batch.expectsRoom && t.lane.HasRoom() && slices.ContainsFunc(t.scan.open, wasFull) {
 			return c.dropAllPicks()
 		}
 		i := slices.IndexFunc(picks, func(p queuerules.Pick) bool { return p.Priority < t.lowestScanned() })
@@ -278,8 +277,7 @@ func (c *claim) keepAboveUnseenKeys(picks []queuerules.Pick) []queuerules.Pick {
 		case i < 0, !t.lane.HasRoom() && !slices.ContainsFunc(picks[i:], t.sharesRoomWith):
 		case i > 0:
 			picks = picks[:i]
-		case t.scan.want < mostWanted: // none of its keys has a job to give, so a wider scan must come first
-			t.scan.rotation.wantAtLeast(2 * t.scan.want)
+		case t.scan.widen(): // none of its keys has a job to give, so a wider scan must come first
 			c.mustSearchAgain = true
 			return c.dropAllPicks()
 		}
@@ -339,4 +337,8 @@ func (c *claim) moveLeftovers(ctx context.Context, tx driver.Tx) error {
 		}
 	}
 	return tx.Write(ctx, moved.Write)
+}
+
+func (t *claimTrigger) waitsForOrderKey(job queuerules.Candidate) bool {
+	return job.OrderKey != "" && (t.lane.LiveKeys[job.OrderKey] || t.lane.FirstOf[job.OrderKey] != job.Number)
 }

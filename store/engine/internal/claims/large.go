@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -39,7 +38,7 @@ type largeScope struct {
 }
 
 // largeScopeOf returns a list for each set of kinds that named limits leave without room. So these keep their places in the others.
-func (s *scopeState) largeScopeOf(triggers, fullKinds []string) (large *largeScope) {
+func (s *searchState) largeScopeOf(triggers, fullKinds []string) (large *largeScope) {
 	s.updateHints(listName(triggers, fullKinds), func(h *claimHints) {
 		if h.large == nil {
 			h.large = &largeScope{}
@@ -85,14 +84,14 @@ func (s *search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 	}
 	filter := newTriggerFilter(s.request, view.OnlyQueue(s.request.Scope))
 	filter.fullKinds = s.fullKinds
-	s.large.scan = newWakeScan(s.claimer.handle.DB, filter, &known.stops, *from, now)
+	s.large.scan = newWakeScan(s.handle.DB, filter, &known.stops, *from, now)
 	for i := 0; i < timerRepairs && s.large.scan.hasMoreTimers; i++ {
 		if err := s.scanTimers(ctx); err != nil {
 			return err
 		}
 	}
 	stops := max(s.request.Max, leastScan)
-	if s.claimer.handle.Partition != nil {
+	if s.handle.Partition != nil {
 		stops += queuesPerSearch
 	}
 	if err := s.scanReady(ctx, stops); err != nil || !isFirst {
@@ -149,7 +148,7 @@ func (s *search) unprobed(ranked [][]rankedTrigger) (triggers []listedTrigger) {
 
 // probeListed corrects the entries of some triggers.
 func (s *search) probeListed(ctx context.Context, triggers []listedTrigger) error {
-	db := s.claimer.handle.DB
+	db := s.handle.DB
 	keys := make([]schema.QueueTriggerKey, len(triggers))
 	for i, t := range triggers {
 		keys[i] = t.key
@@ -232,6 +231,8 @@ func (s *search) offer(t listedTrigger) {
 	}
 }
 
+var turnsOfQueue = table.With(jobqueue.QueueTriggersOf, table.Show("queue_key trigger_id last_turn"))
+
 // readTurns tells a new list when its queues were served. Any of their triggers can have the latest turn, also one that is idle now.
 func (s *search) readTurns(ctx context.Context) error {
 	queues := s.list.queueKeys()
@@ -243,7 +244,7 @@ func (s *search) readTurns(ctx context.Context) error {
 		for _, key := range some {
 			read.Add(schema.QueueTriggerRow{Queue: key})
 		}
-		if err := s.claimer.handle.DB.Read(ctx, &read.Read); err != nil {
+		if err := s.handle.DB.Read(ctx, &read.Read); err != nil {
 			return err
 		}
 		s.noteTurns(read.Rows())
@@ -251,35 +252,11 @@ func (s *search) readTurns(ctx context.Context) error {
 	return nil
 }
 
-// noteClaim passes on what a committed claim has learnt: the turns that it has used, and the jobs that come next in its triggers.
-func noteClaim(s *scopeState, c *claim) {
-	s.updateHints(c.request.Triggers, func(h *claimHints) { h.times.claimed += len(c.claimed) })
-	large := s.hintsOf(listName(c.request.Triggers, c.fullKinds)).large
-	if large == nil {
-		return
+// noteClaim follows a claim that has leased so many jobs. It returns the list for it to correct, or nil in a small scope.
+func (s *searchState) noteClaim(req occurrence.ClaimOccurrences, b batch, jobs int) *dueList {
+	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
+	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
+		return &large.list
 	}
-	for _, t := range c.triggers {
-		large.list.noteServed(lineOf(c.seen, t.Key()), t.Turn)
-		if next, ok := t.firstLeft(); ok {
-			next.limits = c.seen.NamesOf(t.Trigger)
-			large.list.set(next, t.Turn)
-		}
-	}
-}
-
-// firstLeft returns the entry of a trigger after the claim, if it has a candidate left.
-func (t *claimTrigger) firstLeft() (first listedTrigger, ok bool) {
-	first.key = t.Key()
-	for _, c := range t.lane.Candidates {
-		entry, isLeft := t.entries[c.Number]
-		if !isLeft {
-			continue
-		}
-		first.isTimed = first.isTimed || entry.Phase != schema.Ready || entry.IsInSlot() || c.Rank != 0
-		if !ok || c.Compare(first.head) < 0 {
-			first.head = queuerules.Candidate{Number: c.Number, Rank: c.Rank, Priority: c.Priority, IsCompensation: c.IsCompensation}
-			ok = true
-		}
-	}
-	return first, ok
+	return nil
 }

@@ -2,22 +2,17 @@ package claims
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
-	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/internal/contended"
 )
 
@@ -36,13 +31,7 @@ type claim struct {
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger
-	// These are those of the batch.
-	outside     []rankedTrigger
-	leftOut     int
-	fullKinds   []string
-	seen        limits.Seen
-	expectsRoom bool
-	isOneOfMany bool
+	batch    batch
 	// lines is nil unless some queues have to be divided by their named limits.
 	lines []line
 	// book has the named limits of the triggers, and allowances the room of their keys in the current round.
@@ -132,83 +121,6 @@ type claimTrigger struct {
 	hadRoom bool
 }
 
-// leaseBatch leases jobs of a batch of triggers. It returns the claim that has committed. It needs more
-// than one transaction only if it finds nothing but a backlog to block, and that is too long for one.
-func leaseBatch(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrences, who claimant, b batch) (*claim, error) {
-	storeID, err := cl.handle.Shared.StoreID(ctx, cl.handle.DB, cl.handle.Settlement != nil)
-	if err != nil {
-		return nil, err
-	}
-	for {
-		begin, err := prepareClaim(ctx, cl, req, who, b)
-		if err != nil {
-			return nil, err
-		}
-		c, err := runClaim(ctx, cl.handle.DB, begin)
-		if errors.Is(err, errIsolationChanged) {
-			continue
-		}
-		if err != nil {
-			return nil, err
-		}
-		if c.hasGivenUp {
-			cl.handle.Changed(jobqueue.Notice(req.Scope.EventStore))
-		}
-		noteKeys(c)
-		if len(c.claimed) > 0 {
-			c.history.lastJobs.Store(int64(len(c.claimed)))
-		}
-		if !c.book.IsEmpty() {
-			cl.cache.unusedKeys.NoteTaken(len(c.claimed))
-		}
-		c.logQuarantines(port.MarksOf(ctx).Logger)
-		for i := range c.claimed {
-			c.claimed[i].AskedAt = c.began
-			c.claimed[i].GlobalID = jobstep.GlobalID(storeID, c.claimed[i].ID)
-		}
-		if len(c.claimed) > 0 || c.blocked < maxBlocked {
-			return c, nil
-		}
-	}
-}
-
-// runClaim runs the transaction of a claim, and returns the attempt that has committed. begin returns a new attempt. If a [locking]
-// fails, it goes on with a more modest one.
-func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*claim, error) {
-	c := begin()
-	best := lockAtCommit
-	if c.history.isBypassing.Load() {
-		best = lockIfFree
-	}
-	isUsed := false
-	body := func(ctx context.Context, tx driver.Tx) error {
-		if isUsed {
-			c = begin()
-		}
-		isUsed = true
-		c.chooseLocking(tx, best)
-		best = min(best, lockInQueue) // a repetition can't trust the rows of the search
-		return c.run(ctx, tx)
-	}
-	for {
-		err := c.history.busy.transact(ctx, db, c, body)
-		_, isBusy := errors.AsType[*store.BusyError](err)
-		switch {
-		case err == nil:
-			noteSkipped(&c.history.busy, c)
-			c.history.isBypassing.Store(best == lockIfFree && c.isContended && len(c.claimed) > 0)
-			return c, nil
-		case isBusy && c.locking == lockInQueue:
-			best = lockIfFree
-		case isBusy && c.locking == lockAtCommit, errors.Is(err, errNeedsLock):
-		default:
-			return nil, err
-		}
-		c = begin()
-		isUsed = false
-	}
-}
-
 // run is the body of the transaction.
 func (c *claim) run(ctx context.Context, tx driver.Tx) error {
 	if err := c.execute(ctx, tx); err != nil {
@@ -224,31 +136,8 @@ func (c *claim) run(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-// prepareClaim returns the function that makes each attempt of a claim.
-//
-// If the database has partitions, it reads which limits the triggers have, so that a claim without any stays on one server. A claim
-// that is under way at the moment when its kind gets its first limit can then miss that.
-func prepareClaim(ctx context.Context, cl *Claimer, req occurrence.ClaimOccurrences, who claimant, b batch) (begin func() *claim, _ error) {
-	var read *table.Read[schema.LimitedTriggerRow]
-	begin = func() *claim {
-		c := newClaim(req, who, b)
-		c.history = &cl.stateOf(req.Scope).history
-		c.book = limits.NewBookWith(&cl.cache.limits, req.Scope.EventStore)
-		if read != nil {
-			c.findLimitedTriggers()
-			c.mustSearchAgain = c.book.NoteTriggers(read)
-		}
-		return c
-	}
-	if cl.handle.Partition == nil {
-		return begin, nil
-	}
-	read = begin().findLimitedTriggers()
-	return begin, cl.handle.DB.Read(ctx, &read.Read)
-}
-
 func newClaim(req occurrence.ClaimOccurrences, who claimant, b batch) *claim {
-	c := &claim{request: req, claimant: who, outside: b.outside, leftOut: b.leftOut, fullKinds: b.fullKinds, seen: b.seen, expectsRoom: b.expectsRoom, isOneOfMany: b.isOneOfMany, retryAfter: time.Hour}
+	c := &claim{request: req, claimant: who, batch: b, retryAfter: time.Hour}
 	window := shareOfWindow(req.Max, len(b.triggers))
 	for _, due := range b.triggers {
 		c.triggers = append(c.triggers, newClaimTrigger(due, window))

@@ -14,6 +14,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+var leasesAfter = table.With(dueAfter, table.Show("queue_key number trigger_id phase at"))
+
 // leaseReads find what can keep a candidate from being claimed: the first jobs of its order key, the leases of its trigger, and the
 // cancelled jobs that may still run. The zero value has none.
 //

@@ -60,7 +60,7 @@ func (c *claim) chooseLocking(tx driver.Tx, best locking) {
 		return
 	}
 	// With many busy triggers, the batch would be outdated after a wait, and it is better to go on to the others.
-	if names := c.queueNames(); len(names) <= contended.MaxQueues && !c.isOneOfMany {
+	if names := c.queueNames(); len(names) <= contended.MaxQueues && !c.batch.isOneOfMany {
 		c.locking = lockInQueue
 		server.Enqueue(names)
 	}
@@ -68,7 +68,7 @@ func (c *claim) chooseLocking(tx driver.Tx, best locking) {
 
 // needsLock reports whether a trigger rules out lockAtCommit, as far as the search knows.
 func (c *claim) needsLock(t *claimTrigger) bool {
-	hasLimits := t.RateLimit.Count > 0 || c.seen.Has(t.Trigger) || t.compensated != nil || c.isNearLimit(t)
+	hasLimits := t.RateLimit.Count > 0 || c.batch.seen.Has(t.Trigger) || t.compensated != nil || c.isNearLimit(t)
 	hasKeys := slices.ContainsFunc(t.heads(), func(job schema.OccurrenceRow) bool { return job.OrderKey != "" || job.LimitKey != "" })
 	mustWrite := lacksDefinition(t.QueueTriggerRow, c.request) || t.LacksGuard() || (t.IsUnlimited() && t.Leases != occurrence.Unlimited)
 	return hasLimits || hasKeys || mustWrite || slices.Contains(t.sections, schema.LeasedSection)
@@ -83,11 +83,11 @@ func (c *claim) isNearLimit(t *claimTrigger) bool {
 // queueNames returns what the claim waits for: the named limits of its triggers, and the triggers that have none.
 func (c *claim) queueNames() (names []string) {
 	for _, t := range c.triggers {
-		if !c.seen.Has(t.Trigger) {
+		if !c.batch.seen.Has(t.Trigger) {
 			names = append(names, fmt.Sprintf("claim\x00%d\x00%s", t.Queue, limits.KindOf(t.Trigger)))
 			continue
 		}
-		for limit := range strings.SplitSeq(c.seen.NamesOf(t.Trigger), "\x00") {
+		for limit := range strings.SplitSeq(c.batch.seen.NamesOf(t.Trigger), "\x00") {
 			names = append(names, "claim limit\x00"+t.scope.EventStore+"\x00"+limit)
 		}
 	}

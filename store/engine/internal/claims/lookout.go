@@ -23,10 +23,7 @@ const groupsForLookout = 3
 type report struct {
 	beganAt uint64 // by waitingRoom.clock
 	lull    lull
-	// due has the triggers with due jobs, whatever their limits, for each queue and for the whole event store.
-	due map[countersign.Scope][]string
-	// isPartial says that there were too many to find them all.
-	isPartial bool
+	overview
 }
 
 func (r *report) mayHaveJobFor(req occurrence.ClaimOccurrences) bool {
@@ -54,8 +51,7 @@ func (all *waitingGroups) setReport(r *report) {
 
 // askLookout returns a report that has nothing for the claim, or nil if the claim must poll. Its group listens for notices already.
 func (w *waiter) askLookout(ctx context.Context, all *waitingGroups) (allClear *report, err error) {
-	cl := w.claimer
-	groups := cl.waiting.countGroups(all)
+	groups := w.room.countGroups(all)
 	if groups < groupsForLookout || slices.ContainsFunc(w.request.Triggers, jobstep.IsFlow) { // the search leaves flows out
 		return nil, nil
 	}
@@ -63,16 +59,7 @@ func (w *waiter) askLookout(ctx context.Context, all *waitingGroups) (allClear *
 	if err != nil || r == nil || r.mayHaveJobFor(w.request) {
 		return nil, err
 	}
-	// These sweeps depend on the claim's definitions, so the lookout can't run them.
-	if err := cl.defineLimits(ctx, w.request); err != nil {
-		return nil, err
-	}
-	hasCompensations, err := cl.sweepGiveUps(ctx, w.request, cl.stateOf(w.request.Scope), false)
-	if err != nil || hasCompensations {
-		return nil, err
-	}
-	hasMoreQueues, err := cl.sweepDefinitions(ctx, w.request)
-	if err != nil || hasMoreQueues {
+	if mustPoll, err := w.poller.Sweep(ctx, w.request); err != nil || mustPoll {
 		return nil, err
 	}
 	return r, nil
@@ -80,20 +67,19 @@ func (w *waiter) askLookout(ctx context.Context, all *waitingGroups) (allClear *
 
 // currentReport returns a report that answers the claim, or nil if its time is over before there is one.
 func (w *waiter) currentReport(ctx context.Context, all *waitingGroups, groups int) (*report, error) {
-	cl := w.claimer
-	listensAt := cl.waiting.clock.Add(1)
+	listensAt := w.room.clock.Add(1)
 	if r := all.report.Load(); r.answers(w.request, listensAt) {
 		return r, nil
 	}
 	// The search shares its hints with the claims for the whole event store, so it takes its turn among them.
 	whole := countersign.Scope{EventStore: w.request.Scope.EventStore}
 	var r *report
-	_, _, err := txn.InTurn(ctx, cl.handle.Shared, turnOf(whole), w.patience(), false, func() (_ []struct{}, _ time.Duration, err error) {
+	_, _, err := txn.InTurn(ctx, w.handle.Shared, turnOf(whole), w.patience(), false, func() (_ []struct{}, _ time.Duration, err error) {
 		r = all.report.Load()
 		if r.answers(w.request, listensAt) {
 			return nil, 0, nil
 		}
-		r, err = cl.lookOut(ctx, whole, jobqueue.SmallScope+groups)
+		r, err = w.lookOut(ctx, whole, jobqueue.SmallScope+groups)
 		if err == nil {
 			all.setReport(r)
 		}
@@ -103,40 +89,18 @@ func (w *waiter) currentReport(ctx context.Context, all *waitingGroups, groups i
 }
 
 // lookOut makes a report of an event store. It gives up beyond most due triggers: the polls of the groups are cheaper then.
-func (cl *Claimer) lookOut(ctx context.Context, whole countersign.Scope, most int) (_ *report, err error) {
-	r := &report{lull: cl.listen(whole.EventStore)}
-	r.beganAt = cl.waiting.clock.Add(1)
+func (w *waiter) lookOut(ctx context.Context, whole countersign.Scope, most int) (_ *report, err error) {
+	r := &report{lull: w.listen(whole.EventStore)}
+	r.beganAt = w.room.clock.Add(1)
 	defer func() {
 		if err != nil {
 			r.lull.stopListening()
 		}
 	}()
-	s := newSearch(cl, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, cl.stateOf(whole), nil)
-	s.shortcut = shortcut{} // it would miss triggers
-	s.batchSize = most
-	s.ignoresLimits = true
-	if _, err := s.nextBatches(ctx); err != nil {
+	r.overview, err = findAll(ctx, w.poller.SourceOf(whole), whole, most)
+	if err != nil {
 		return nil, err
 	}
-	r.isPartial = !s.hasProbedAll()
-	r.due = map[countersign.Scope][]string{}
-	for _, t := range s.probed {
-		if t != nil {
-			r.due[t.scope] = append(r.due[t.scope], t.Trigger)
-			r.due[whole] = append(r.due[whole], t.Trigger)
-		}
-	}
-	r.lull.until, err = cl.endOfLull(ctx, s.next)
+	r.lull.until, err = w.endOfLull(ctx, r.next)
 	return r, err
-}
-
-// hasProbedAll reports whether a search without a shortcut has found every due trigger.
-func (s *search) hasProbedAll() bool {
-	if s.large == nil {
-		return true
-	}
-	if s.large.scan.hasMoreTimers || s.large.scan.hasMoreReady() {
-		return false
-	}
-	return !slices.ContainsFunc(s.list.first(s.list.len()), func(t rankedTrigger) bool { return s.probed[t.key] == nil })
 }

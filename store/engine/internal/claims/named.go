@@ -30,7 +30,7 @@ func (c *claim) findLimitedTriggers() *table.Read[schema.LimitedTriggerRow] {
 // of the triggers in the same round trip. A claim that may find them full first looks at its candidates instead,
 // unless it has waited in their queue.
 func (c *claim) findExpectedLimits() limits.Pending {
-	if !c.expectsRoom && c.locking != lockInQueue {
+	if !c.batch.expectsRoom && c.locking != lockInQueue {
 		return limits.Pending{}
 	}
 	return c.book.FindExpected(c.skipsLocks(), func(kind string) (keys []string) {

@@ -18,23 +18,18 @@ import (
 // ends this shortcut, and the search begins again. Each transaction reads the limits itself, so this decides nothing.
 const trustedAfter = 4 // claims
 
-// noteRoom follows a committed claim.
-func noteRoom(state *scopeState, c *claim, hasMetFullLimit bool) {
-	if c.book.IsEmpty() && !hasMetFullLimit {
-		return
-	}
-	hasRoom := len(c.claimed) > 0 && !hasMetFullLimit && !slices.ContainsFunc(c.triggers, (*claimTrigger).isHeldBack)
+// noteRoom follows a committed claim that has met named limits.
+func (s *searchState) noteRoom(hasRoom bool) {
 	if hasRoom {
-		state.claimsWithRoom.Add(1)
-		return
+		s.claimsWithRoom.Add(1)
+	} else {
+		s.claimsWithRoom.Store(0)
 	}
-	state.claimsWithRoom.Store(0)
-	c.mustSearchAgain = c.mustSearchAgain || c.expectsRoom
 }
 
 func (s *search) limitBook() *limits.Book {
 	if s.book == nil {
-		s.book = limits.NewBookWith(&s.claimer.cache.limits, s.request.Scope.EventStore)
+		s.book = limits.NewBookWith(s.limits, s.request.Scope.EventStore)
 	}
 	return s.book
 }
@@ -42,7 +37,7 @@ func (s *search) limitBook() *limits.Book {
 // readRooms returns how many jobs of some kinds the limits without keys let begin, up to what the request asks for.
 func (s *search) readRooms(ctx context.Context, triggers []string, now time.Time) (rooms map[string]int, _ error) {
 	book := s.limitBook()
-	if err := book.ReadLimits(ctx, s.claimer.handle.DB, triggers); err != nil {
+	if err := book.ReadLimits(ctx, s.handle.DB, triggers); err != nil {
 		return nil, err
 	}
 	demand := map[limits.Key]int{}
@@ -51,7 +46,7 @@ func (s *search) readRooms(ctx context.Context, triggers []string, now time.Time
 			demand[k] = 1
 		}
 	}
-	if err := book.ReadKeys(ctx, s.claimer.handle.DB, demand, now); err != nil {
+	if err := book.ReadKeys(ctx, s.handle.DB, demand, now); err != nil {
 		return nil, err
 	}
 	rooms = map[string]int{}
@@ -88,7 +83,7 @@ func (s *search) noteNoRoom(u *limits.Use, now time.Time) {
 
 // findFullKinds returns the kinds that can't begin in any queue, in ascending order. A large scope leaves them out as a whole.
 func (s *search) findFullKinds(ctx context.Context, now time.Time) ([]string, error) {
-	kinds := s.claimer.cache.limits.Of(s.request.Scope.EventStore).KindsWithoutKeys()
+	kinds := s.limits.Of(s.request.Scope.EventStore).KindsWithoutKeys()
 	kinds = slices.DeleteFunc(kinds, func(kind string) bool {
 		return !wantsTrigger(s.request, kind) && !wantsTrigger(s.request, occurrence.GiveUpTrigger(kind))
 	})
@@ -101,7 +96,7 @@ func (s *search) findFullKinds(ctx context.Context, now time.Time) ([]string, er
 
 // applyLimits follows [search.noteProbe]. It sets aside the triggers that named limits leave no room, and finds the keys of the others.
 func (s *search) applyLimits(ctx context.Context, triggers []schema.QueueTriggerRow, now time.Time) error {
-	seen := s.claimer.cache.limits.Of(s.request.Scope.EventStore)
+	seen := s.limits.Of(s.request.Scope.EventStore)
 	var limited []*dueTrigger
 	var names []string
 	for _, row := range triggers {
@@ -134,7 +129,7 @@ func (s *search) applyLimits(ctx context.Context, triggers []schema.QueueTrigger
 			scans = append(scans, t.scan)
 		}
 	}
-	if err := scanKeys(ctx, s.claimer.handle.DB, book, scans, now); err != nil {
+	if err := scanKeys(ctx, s.handle.DB, book, scans, now); err != nil {
 		return err
 	}
 	for _, scan := range scans {

@@ -1,10 +1,8 @@
 package claims
 
 import (
-	"context"
 	"time"
 
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -20,48 +18,25 @@ type pendingBatches struct {
 	until  time.Time
 }
 
-// usesPending reports whether claims pass their batches on. Those in a user's transaction don't.
-func (cl *Claimer) usesPending() bool {
-	return cl.handle.Partition != nil && cl.handle.Settlement == nil
-}
-
-func (cl *Claimer) keepPending(req occurrence.ClaimOccurrences, state *scopeState, queues []batch) {
-	if !cl.usesPending() {
-		return
-	}
+// keepPending replaces the batches that the next claims for the same triggers try first.
+func (s *searchState) keepPending(triggers []string, queues []batch) {
 	for _, b := range queues {
 		for i := range b.triggers { // more can be due by then
 			b.triggers[i].addSections(schema.ReadySection, schema.DelayedSection, schema.LeasedSection)
 			b.triggers[i].bounds = nil
 		}
 	}
-	state.updateHints(req.Triggers, func(h *claimHints) { h.pending = pendingBatches{queues, time.Now().Add(pendingLifetime)} })
+	s.updateHints(triggers, func(h *claimHints) { h.pending = pendingBatches{queues, time.Now().Add(pendingLifetime)} })
 }
 
-// claimPending tries the next pending batch. If that has nothing, other workers have probably been to the rest too, so it drops them.
-func (cl *Claimer) claimPending(ctx context.Context, req occurrence.ClaimOccurrences, who claimant, state *scopeState) ([]occurrence.Claimed, error) {
-	if !cl.usesPending() {
-		return nil, nil
-	}
-	var due batch
-	state.updateHints(req.Triggers, func(h *claimHints) {
-		if len(h.pending.queues) > 0 && time.Now().Before(h.pending.until) {
-			due = h.pending.queues[0]
+// takePending removes the next of these batches.
+func (s *searchState) takePending(triggers []string) (next batch, ok bool) {
+	s.updateHints(triggers, func(h *claimHints) {
+		ok = len(h.pending.queues) > 0 && time.Now().Before(h.pending.until)
+		if ok {
+			next = h.pending.queues[0]
 			h.pending.queues = h.pending.queues[1:]
 		}
 	})
-	if due.triggers == nil {
-		return nil, nil
-	}
-	c, err := leaseBatch(ctx, cl, req, who, due)
-	if err == nil && len(c.claimed) > 0 {
-		noteClaim(state, c)
-		who.link.SetReport(c.report(obstacles{}, true))
-		return c.claimed, nil
-	}
-	state.updateHints(req.Triggers, func(h *claimHints) { h.pending = pendingBatches{} })
-	if canWaitOut(req, err) {
-		return nil, errTriggerLocked
-	}
-	return nil, err
+	return next, ok
 }

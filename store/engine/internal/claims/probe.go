@@ -17,6 +17,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at worker"))
+
 var firstInPhase = table.With(dueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
 
 // A dueTrigger is a trigger in a queue that had something to claim when it was probed.
@@ -194,7 +196,7 @@ func (s *search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 			keepFirst(entries, s.entryOf(row))
 		case !row.IsBlocked():
 			s.next = min(s.next, time.UnixMicro(row.At).Sub(now))
-			s.state.clock.noteJob(row, now)
+			s.observer.SawLaterJob(row, now)
 		}
 	}
 	for row := range p.leases.Each {
@@ -262,4 +264,10 @@ func (s *search) noteTurns(triggers []schema.QueueTriggerRow) {
 			s.list.noteServed(lineOf(s.seen, t.Key()), t.Turn)
 		}
 	}
+}
+
+// compensates reports whether a claim takes the jobs of a trigger as compensations.
+func compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bool {
+	compensated := jobqueue.CompensatedKey(key)
+	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
 }

@@ -5,9 +5,9 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// A remoteWorker is a worker in another process, for which a server makes one call of [Claimer.Claim]. Such a call differs in three
+// A remoteWorker is a worker in another process, for which a server makes one call of ClaimOccurrences. Such a call differs in three
 // ways: it has a limit on bytes (bytes.go), it reads from the database which jobs its worker can take (isolation.go), and it shares
-// its polls with the others that wait (waiting.go, lookout.go).
+// its polls with the others that wait (package longpoll).
 type remoteWorker struct {
 	maxBytes int // of the jobs that the call returns
 

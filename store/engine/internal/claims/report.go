@@ -11,21 +11,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// obstacles are the limits that a search has found in the way of due jobs.
-type obstacles struct {
-	full       map[jobhost.Limit]bool
-	untilToken time.Duration // the shortest wait for a rate limit, or 0
-}
-
-func (o *obstacles) noteFull(limit jobhost.Limit, untilToken time.Duration) {
-	txn.Put(&o.full, limit, true)
-	if untilToken > 0 && (o.untilToken == 0 || untilToken < o.untilToken) {
-		o.untilToken = untilToken
-	}
-}
-
-// add notes the triggers that a claim has left without room, and the order keys of the due jobs that it has left.
-func (o *obstacles) add(c *claim) {
+// addObstacles notes the triggers that a claim has left without room, and the order keys of the due jobs that it has left.
+func (c *claim) addObstacles(o *obstacles) {
 	for k := range c.allowances {
 		if u := c.book.Use(k); u.Room(c.now) == 0 {
 			o.noteFull(jobhost.NamedLimits, u.Wait(c.now))
@@ -56,7 +43,7 @@ func (c *claim) report(found obstacles, hasMore bool) *jobhost.Report {
 	return &jobhost.Report{
 		Leases:     len(c.claimed),
 		Now:        c.now,
-		HasMore:    hasMore || len(c.claimed) >= c.request.Max || len(c.outside) > 0 || c.isContended || c.hasUnseenKeys(),
+		HasMore:    hasMore || len(c.claimed) >= c.request.Max || len(c.batch.outside) > 0 || c.isContended || c.hasUnseenKeys(),
 		UntilToken: found.untilToken,
 		Full:       found.full,
 		Fragile:    c.fragile,

@@ -18,9 +18,8 @@ const maxStalled = 32
 // A search finds the triggers that come first for a claim, without a transaction. In a small scope it probes all triggers at once.
 // In a large one it probes the first ones of the process's list: see large.go.
 type search struct {
-	claimer *Claimer
+	source
 	request occurrence.ClaimOccurrences
-	state   *scopeState
 
 	// list is nil until the search has begun. In a small scope it is the search's own.
 	list *dueList
@@ -57,9 +56,10 @@ type search struct {
 	next time.Duration
 }
 
-func newSearch(cl *Claimer, req occurrence.ClaimOccurrences, state *scopeState, rounds *keyRounds) *search {
-	s := &search{claimer: cl, request: req, state: state, rounds: rounds, batchSize: max(req.Max, leastBatch), next: time.Hour}
-	if sc := state.hintsOf(req.Triggers).shortcut; time.Now().Before(sc.until) {
+// newSearch returns a search that has not read anything yet.
+func newSearch(src source, req occurrence.ClaimOccurrences, rounds *keyRounds) *search {
+	s := &search{source: src, request: req, rounds: rounds, batchSize: max(req.Max, leastBatch), next: time.Hour}
+	if sc := src.state.hintsOf(req.Triggers).shortcut; time.Now().Before(sc.until) {
 		s.shortcut = sc
 	}
 	return s
@@ -109,11 +109,11 @@ func (s *search) nextBatches(ctx context.Context) (batches []batch, err error) {
 // begin finds out whether the scope is small, and then probes all its triggers.
 func (s *search) begin(ctx context.Context) error {
 	s.probed = map[schema.QueueTriggerKey]*dueTrigger{}
-	s.seen = s.claimer.cache.limits.Of(s.request.Scope.EventStore)
+	s.seen = s.limits.Of(s.request.Scope.EventStore)
 	s.expectsRoom = s.mayExpectRoom && s.state.claimsWithRoom.Load() >= trustedAfter
 	var p probe
 	var began time.Time
-	view, err := s.state.view.ReadSmall(ctx, s.claimer.handle.DB, func(known jobqueue.View) []*driver.Read {
+	view, err := s.state.view.ReadSmall(ctx, s.handle.DB, func(known jobqueue.View) []*driver.Read {
 		p = s.newProbe(known, s.shortcut)
 		began = time.Now()
 		return []*driver.Read{&p.heads.Read, &p.leases.Read}
@@ -122,26 +122,22 @@ func (s *search) begin(ctx context.Context) error {
 		return err
 	}
 	took := time.Since(began)
-	now, err := s.claimer.handle.DB.Now(ctx)
+	now, err := s.handle.DB.Now(ctx)
 	if err != nil {
 		return err
 	}
-	s.state.clock.watch.See(now)
+	if err := s.observer.SawTime(ctx, now); err != nil {
+		return err
+	}
 	if s.shortcut.isOpen() && now.Before(s.shortcut.storeTime) { // the clock was set back, so new leases can be below the bounds
 		s.shortcut = shortcut{}
 		return s.begin(ctx)
-	}
-	if err := s.claimer.sweepTimes(ctx, s.state, now); err != nil {
-		return err
-	}
-	if err := s.claimer.sweepKeys(ctx, s.request.Scope.EventStore, now); err != nil {
-		return err
 	}
 	if view.IsLarge() {
 		return s.beginLarge(ctx, view, now)
 	}
 	s.list = &dueList{}
-	heads, err := completeHeads(ctx, s.claimer.handle.DB, p.heads, p.shortcut)
+	heads, err := completeHeads(ctx, s.handle.DB, p.heads, p.shortcut)
 	if err != nil {
 		return err
 	}
@@ -168,17 +164,8 @@ func (s *search) restoreStalled() {
 	s.stalled = nil
 }
 
-// noteEmptyClaim prepares the next batch after a claim that has leased nothing. Either its triggers have nothing to give, or it
-// needs more of them.
-func (s *search) noteEmptyClaim(b batch, c *claim) {
-	s.next = min(s.next, c.retryAfter)
-	s.obstacles.add(c)
-	for _, due := range b.triggers {
-		t := c.trigger(due.Key()) // nil if another claim has locked it
-		mayGive := c.needsMoreTriggers && t != nil && t.hadRoom && len(t.lane.Candidates) > 0
-		if !mayGive {
-			s.setAside(due.Key())
-		}
-	}
+// goOn follows a batch that has given nothing, and may give something after retryAfter. The next one is larger.
+func (s *search) goOn(retryAfter time.Duration) {
+	s.next = min(s.next, retryAfter)
 	s.batchSize = min(2*s.batchSize, max(s.batchSize, s.list.len()))
 }

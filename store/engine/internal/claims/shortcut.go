@@ -145,7 +145,7 @@ func (s *search) tryShortcut(ctx context.Context, view jobqueue.View, heads []sc
 	sc := newShortcut(view, heads, now)
 	trial := s.newProbe(view, sc)
 	began := time.Now()
-	if err := s.claimer.handle.DB.Read(ctx, &trial.heads.Read); err != nil {
+	if err := s.handle.DB.Read(ctx, &trial.heads.Read); err != nil {
 		return err
 	}
 	if times.areSlowerThan(time.Since(began)) {

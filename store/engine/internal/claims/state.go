@@ -2,29 +2,40 @@ package claims
 
 import (
 	"cmp"
+	"context"
 	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// A scopeState is what a process remembers between its polls of one scope. Losing it costs time, and no work.
-type scopeState struct {
-	scope    countersign.Scope
-	view     *jobqueue.ViewCache
-	times    timeSweep       // has its own lock
-	history  history         // has its own locks
-	warnings defaultWarnings // has its own lock
-	clock    clockRepair     // has its own locks
+// A source is what the searches of one scope work on.
+type source struct {
+	handle   *txn.Handle
+	limits   *limits.Hints
+	state    *searchState
+	observer observer
+}
 
-	claimsWithRoom atomic.Int64 // see named_search.go
+// An observer learns what a search has seen of the store's clock.
+type observer interface {
+	// SawTime is called whenever a search begins. An error ends that search.
+	SawTime(ctx context.Context, now time.Time) error
+	// SawLaterJob gets the first job of a section if it is not due.
+	SawLaterJob(job schema.OccurrenceRow, now time.Time)
+}
+
+// A searchState is what a process remembers between its searches of one scope. Losing it costs time, and no work.
+type searchState struct {
+	view           *jobqueue.ViewCache
+	claimsWithRoom atomic.Int64 // see named.go
 
 	mu sync.Mutex // guards the other fields, and is never held during a read
 
@@ -34,42 +45,31 @@ type scopeState struct {
 	rotations map[schema.QueueTriggerKey]*keyRotation
 }
 
+// newSearchState returns a state that has no hints yet.
+func newSearchState(view *jobqueue.ViewCache) *searchState { return &searchState{view: view} }
+
 // maxHints bounds the memory if claims keep changing, as those of a worker do that has only extra places left.
 const maxHints = 100
-
-// A Cache has the state of each scope, for all handles of a process on one database. The zero value is empty.
-type Cache struct {
-	scopes jobqueue.PerScope[scopeState]
-
-	limits      limits.Hints
-	definitions limits.Definitions
-	unusedKeys  limits.Sweep
-}
-
-func (cl *Claimer) stateOf(scope countersign.Scope) *scopeState {
-	return cl.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, view: cl.views.Of(scope)} })
-}
 
 // claimHints are what the claims for the same triggers pass on to each other. The zero value is always valid.
 type claimHints struct {
 	large    *largeScope    // nil until the scope has turned out to be large
 	times    probeTimes     // of full probes
 	shortcut shortcut       // it is ignored after its time
-	giveUps  *giveUpSweep   // nil before its first step
 	pending  pendingBatches // only if the database has partitions
 
-	lastUpdate uint64 // by scopeState.updates
+	lastUpdate uint64 // by searchState.updates
 }
 
 func hintsKey(triggers []string) string { return strings.Join(triggers, "\x00") }
 
-func (s *scopeState) hintsOf(triggers []string) claimHints {
+func (s *searchState) hintsOf(triggers []string) claimHints {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.hints[hintsKey(triggers)]
 }
 
-func (s *scopeState) updateHints(triggers []string, change func(*claimHints)) {
+func (s *searchState) updateHints(triggers []string, change func(*claimHints)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	name := hintsKey(triggers)
@@ -84,7 +84,7 @@ func (s *scopeState) updateHints(triggers []string, change func(*claimHints)) {
 }
 
 // dropOldestHints needs s.mu.
-func (s *scopeState) dropOldestHints() {
+func (s *searchState) dropOldestHints() {
 	byAge := func(a, b string) int { return cmp.Compare(s.hints[a].lastUpdate, s.hints[b].lastUpdate) }
 	delete(s.hints, slices.MinFunc(slices.Collect(maps.Keys(s.hints)), byAge))
 }

@@ -12,6 +12,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
+var (
+	setLeases        = table.Setting(&schema.QueueTriggerTable.Table, "leases last_turn key_turns")
+	setLeasesAndRate = table.Setting(&schema.QueueTriggerTable.Table, "leases rate_at last_turn key_turns")
+)
+
 // take locks the picked jobs, and leases or quarantines them. It skips those that another transaction has locked or changed, and
 // reports whether there were any. It leaves all picks from the first one that does not fit.
 func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick) (hasSkipped bool, err error) {

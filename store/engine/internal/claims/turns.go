@@ -3,10 +3,8 @@ package claims
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	queuerules "github.com/countersign/countersign/occurrence/rules"
-	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
@@ -19,39 +17,17 @@ import (
 //
 // An index of all ready jobs by queue would cost every job a write, and could not skip the backlog of a full trigger.
 
-// A line is the triggers of a queue that have the same named limits. It is what has a turn, so without limits that is the queue. With one
-// turn for all its kinds, a queue that keeps getting other jobs would always be the last to ask for a scarce limit, and never get it.
-// Within a line that has limits, the kinds are served round-robin by the same stored turns.
-type line struct {
-	queue  int64
-	limits string // see [limits.Seen.NamesOf]
-}
-
-func lineOf(seen limits.Seen, key schema.QueueTriggerKey) line {
-	return line{key.Queue, seen.NamesOf(key.Trigger)}
-}
-
-// sharesLimitWith reports whether two lines have a limit in common.
-func (l line) sharesLimitWith(other line) bool {
-	names := strings.Split(other.limits, "\x00")
-	return l.limits != "" && slices.ContainsFunc(strings.Split(l.limits, "\x00"), func(name string) bool { return slices.Contains(names, name) })
-}
-
-func (l line) compare(other line) int {
-	return cmp.Or(cmp.Compare(l.queue, other.queue), cmp.Compare(l.limits, other.limits))
-}
-
 // findLines returns the lines of the claim's triggers and of those outside, ascending. It returns nil if the rule can go by their queues.
 // That includes a lone queue, whose jobs keep the order of their recording unless its kinds share a limit.
 func (c *claim) findLines() (lines []line) {
-	if c.seen.IsEmpty() {
+	if c.batch.seen.IsEmpty() {
 		return nil
 	}
 	for _, t := range c.triggers {
-		lines = append(lines, lineOf(c.seen, t.Key()))
+		lines = append(lines, lineOf(c.batch.seen, t.Key()))
 	}
-	for _, t := range c.outside {
-		lines = append(lines, lineOf(c.seen, t.key))
+	for _, t := range c.batch.outside {
+		lines = append(lines, lineOf(c.batch.seen, t.key))
 	}
 	slices.SortFunc(lines, line.compare)
 	sharesLimits := slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.linesRotate })
@@ -66,7 +42,7 @@ func (c *claim) queueForRule(key schema.QueueTriggerKey) int64 {
 	if c.lines == nil {
 		return key.Queue
 	}
-	i, _ := slices.BinarySearchFunc(c.lines, lineOf(c.seen, key), line.compare)
+	i, _ := slices.BinarySearchFunc(c.lines, lineOf(c.batch.seen, key), line.compare)
 	return int64(i)
 }
 

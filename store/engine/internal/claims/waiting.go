@@ -94,14 +94,14 @@ type lull struct {
 }
 
 // listen returns a lull that is over until it is given an end. Call it before the poll, so that no notice is missed.
-func (cl *Claimer) listen(eventStore string) lull {
-	woken, leave := cl.handle.Shared.Signals.Listen(jobqueue.Notice(eventStore))
+func (w *waiter) listen(eventStore string) lull {
+	woken, leave := w.handle.Shared.Signals.Listen(jobqueue.Notice(eventStore))
 	return lull{woken: woken, leave: leave}
 }
 
 // endOfLull follows a poll that has found nothing, and expects something after next.
-func (cl *Claimer) endOfLull(ctx context.Context, next time.Duration) (time.Time, error) {
-	pause, err := cl.handle.Shared.Watch(ctx, cl.handle.DB)
+func (w *waiter) endOfLull(ctx context.Context, next time.Duration) (time.Time, error) {
+	pause, err := w.handle.Shared.Watch(ctx, w.handle.DB)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -170,9 +170,21 @@ func (r *waitingRoom) countGroups(all *waitingGroups) int {
 	return len(all.groups)
 }
 
-// A waiter is one call of [Claimer.Claim] for a remote worker that can wait.
+// A Poller carries out the claims that a room lets through.
+type Poller interface {
+	// Poll leases due jobs without waiting. Its results are those of [lease.Leaser.ClaimDue].
+	Poll(ctx context.Context, req occurrence.ClaimOccurrences, who claimant) ([]occurrence.Claimed, time.Duration, error)
+	// Sweep does only what a poll does for the request's definitions, which the lookout does not know.
+	Sweep(ctx context.Context, req occurrence.ClaimOccurrences) (mustPoll bool, err error)
+	// SourceOf returns what the lookout searches.
+	SourceOf(scope countersign.Scope) source
+}
+
+// A waiter is one claim of a remote worker that can wait.
 type waiter struct {
-	claimer *Claimer
+	room    *waitingRoom
+	handle  *txn.Handle
+	poller  Poller
 	request occurrence.ClaimOccurrences
 	remote  *remoteWorker
 
@@ -187,10 +199,10 @@ type waiter struct {
 // errOtherGroup tells a claim to change its group, as in step 5.
 var errOtherGroup = errors.New("engine: the claim belongs to another group")
 
-// claimShared is [Claimer.Claim] for a remote worker that can wait.
-func (cl *Claimer) claimShared(ctx context.Context, req occurrence.ClaimOccurrences, remote *remoteWorker) ([]occurrence.Claimed, error) {
-	w := &waiter{claimer: cl, request: req, remote: remote, deadline: time.Now().Add(req.Wait), isOver: make(chan struct{})}
-	w.arrivedAt = cl.waiting.clock.Add(1)
+// claim returns jobs for a remote worker, or none when the request's Wait is over. All calls must have the same handle and poller.
+func (r *waitingRoom) claim(ctx context.Context, h *txn.Handle, p Poller, req occurrence.ClaimOccurrences, remote *remoteWorker) ([]occurrence.Claimed, error) {
+	w := &waiter{room: r, handle: h, poller: p, request: req, remote: remote, deadline: time.Now().Add(req.Wait), isOver: make(chan struct{})}
+	w.arrivedAt = w.room.clock.Add(1)
 	limit := timer.AfterFunc(req.Wait, func() { close(w.isOver) })
 	defer limit.Stop()
 	key := groupKeyOf(req)
@@ -208,7 +220,7 @@ func (cl *Claimer) claimShared(ctx context.Context, req occurrence.ClaimOccurren
 
 // waitIn has steps 1 to 5 in one group.
 func (w *waiter) waitIn(ctx context.Context, key groupKey) ([]occurrence.Claimed, error) {
-	g, isFirst, leave := w.claimer.waiting.join(key)
+	g, isFirst, leave := w.room.join(key)
 	defer leave()
 	select {
 	case <-isFirst:
@@ -245,9 +257,8 @@ func (w *waiter) awaitPoll(ctx context.Context, g *claimGroup) bool {
 
 // pollForGroup is the poll of the first claim. It begins a lull only if the result holds for the whole group.
 func (w *waiter) pollForGroup(ctx context.Context, g *claimGroup) ([]occurrence.Claimed, error) {
-	cl := w.claimer
 	g.lull.stopListening()
-	g.lull = cl.listen(g.key.scope.EventStore)
+	g.lull = w.listen(g.key.scope.EventStore)
 	isApart := g.key.worker != ""
 
 	allClear, err := w.askLookout(ctx, g.eventStore)
@@ -274,7 +285,7 @@ func (w *waiter) pollForGroup(ctx context.Context, g *claimGroup) ([]occurrence.
 	if mustGoApart || canComeBack {
 		return nil, errOtherGroup
 	}
-	g.lull.until, err = cl.endOfLull(ctx, next)
+	g.lull.until, err = w.endOfLull(ctx, next)
 	return nil, err
 }
 
@@ -296,12 +307,12 @@ func (w *waiter) pollAtEnd(ctx context.Context, g *claimGroup) ([]occurrence.Cla
 	return claimed, err
 }
 
-// poll is [Claimer.poll] for a member of a group.
+// poll is [Poller].Poll for a member of a group.
 func (w *waiter) poll(ctx context.Context, g *claimGroup) ([]occurrence.Claimed, time.Duration, error) {
 	w.hasPolled = true
 	w.remote.wasRefused = false
-	beganAt := w.claimer.waiting.clock.Add(1)
-	claimed, next, err := w.claimer.poll(ctx, w.request, claimant{remote: w.remote, rounds: &w.rounds})
+	beganAt := w.room.clock.Add(1)
+	claimed, next, err := w.poller.Poll(ctx, w.request, claimant{remote: w.remote, rounds: &w.rounds})
 	holdsForAll := g.key.worker != "" || !w.remote.wasRefused
 	if len(claimed) == 0 && err == nil && holdsForAll {
 		g.emptyAt.Store(beganAt)
@@ -312,7 +323,7 @@ func (w *waiter) poll(ctx context.Context, g *claimGroup) ([]occurrence.Claimed,
 // inTurn calls poll when no other claim of the process polls the scope. The groups of step 5 first take turns among themselves, so
 // that at most one of them is ahead of a claim that can take any job.
 func (w *waiter) inTurn(ctx context.Context, g *claimGroup, poll func() ([]occurrence.Claimed, time.Duration, error)) ([]occurrence.Claimed, time.Duration, error) {
-	shared := w.claimer.handle.Shared
+	shared := w.handle.Shared
 	name := turnOf(w.request.Scope)
 	inScope := func() ([]occurrence.Claimed, time.Duration, error) {
 		return txn.InTurn(ctx, shared, name, w.patience(), false, poll)

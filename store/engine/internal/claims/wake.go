@@ -11,11 +11,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-const wakeColumns = "queue_key number trigger_id phase at priority ended_at event_store wake_at"
-
 var (
-	wakesAfter = table.NewQuery(schema.OccurrenceTable, "event_store", "wake_at trigger_id queue_key number", table.Show(wakeColumns))
-	lockWake   = table.With(lockJobIfFree, table.Show(wakeColumns+" order_key limit_key due_at acts"))
+	lockWake = table.With(lockJobIfFree, table.Show(wakeColumns+" order_key limit_key due_at acts"))
 	// An update that sets one column of an index must set all, and trigger_id is in each.
 	setWake = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at event_store wake_at")
 )
