@@ -35,7 +35,7 @@ var rules = []rule{
 	{"a shorter delay does not shorten a pause", limitsFolder + "pause.go", "if !until.After(u.PausedUntil(now))", "$0 && !OUT"},
 
 	// Deployments and overrides.
-	{"stored limits bind a claim that brings none", engineFolder + "claims/named.go",
+	{"stored limits bind a claim that brings none", engineFolder + "claims/lease/named.go",
 		"return c.book.FindTriggers(names)", "if OUT && c.request.Limits == nil { names = nil }; $0"},
 	{"a new worker stores its limits", limitsFolder + "definitions.go", "return isNew ||", "return isNew && !OUT ||"},
 	{"an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},

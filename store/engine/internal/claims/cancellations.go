@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -34,7 +35,7 @@ func (c cancellations) Listen() (woken <-chan struct{}, leave func()) {
 // Find implements [jobhost.Cancellations].
 func (c cancellations) Find(ctx context.Context) ([]jobhost.Job, time.Duration, error) {
 	own, pause, err := c.claimer.findCancelled(ctx, stoppingInEventStore, c.claim.Scope, func(row schema.OccurrenceRow) bool {
-		return row.Worker == c.claim.Worker && wantsTrigger(c.claim, row.Trigger)
+		return row.Worker == c.claim.Worker && search.WantsTrigger(c.claim, row.Trigger)
 	})
 	var found []jobhost.Job
 	for _, job := range own {

@@ -15,11 +15,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-const timeColumns = wakeColumns + " order_key due_at postponed acts"
+const timeColumns = jobqueue.WakeColumns + " order_key due_at postponed acts"
 
 var (
-	timesAfter = table.With(wakesAfter, table.Show(timeColumns))
-	lockTimes  = table.With(lockJobIfFree, table.Show(timeColumns))
+	timesAfter = table.With(jobqueue.WakesAfter, table.Show(timeColumns))
+	lockTimes  = table.With(jobqueue.LockJobIfFree, table.Show(timeColumns))
 	setTimes   = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key due_at ended_at event_store wake_at")
 )
 

@@ -80,7 +80,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 		return err
 	}
 	isCurrent := func(row schema.QueueTriggerRow) bool {
-		return !jobqueue.HasDefinition(row) || !lacksDefinition(row, req)
+		return !jobqueue.HasDefinition(row) || !jobqueue.LacksDefinition(row, req)
 	}
 	for outdated := range slices.Chunk(slices.DeleteFunc(triggers.Rows(), isCurrent), definedQueues) {
 		scopes, err := jobqueue.ScopesOf(ctx, cl.handle.DB, req.Scope, queues)
@@ -88,7 +88,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 			return err
 		}
 		err = jobqueue.Change(ctx, cl.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
-			locked := table.Find(lockTriggerIfFree, outdated...)
+			locked := table.Find(jobqueue.LockTriggerIfFree, outdated...)
 			if err := tx.Read(ctx, &locked.Read); err != nil {
 				return err
 			}
@@ -98,7 +98,7 @@ func (cl *Claimer) redefineQueues(ctx context.Context, req occurrence.ClaimOccur
 			}
 			defined := table.Put(schema.QueueTriggerTable)
 			for _, row := range slices.DeleteFunc(locked.Rows(), isCurrent) {
-				defined.Add(withDefinition(row, scopes[row.Queue], req.Definitions[row.Trigger], eventrules.Microseconds(now)))
+				defined.Add(jobqueue.WithDefinition(row, scopes[row.Queue], req.Definitions[row.Trigger], eventrules.Microseconds(now)))
 			}
 			return tx.Write(ctx, defined.Write)
 		})

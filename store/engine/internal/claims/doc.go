@@ -1,8 +1,19 @@
-// Package claims leases due jobs to workers. It also tells a worker which of its jobs were cancelled, and which due jobs its claims
-// have left. The rules are in package occurrence/rules. Begin with the comment of [Claimer], which has the design.
+// Package claims leases due jobs to workers, and tells a worker which of its jobs were cancelled. The rules are in package occurrence/rules.
 //
-//   - Two claims from one trigger never run at the same time, so its limits hold over all workers.
-//   - Whatever is read outside the claim's transaction, or kept in a [Cache], only says where to search.
-//   - A worker claims only what it can handle at once, because an idle worker could handle the rest sooner.
-//   - Claims run the sweeps: for compensations, for definitions, for unused keys of limits, and after a wrong clock. No goroutine does.
+// A claim takes the due jobs with the highest priority, within the limits of their triggers: the concurrency, the rate, the named limits,
+// and one job at a time for each order key. Within a priority, queues are served round-robin, and so are the kinds that share a named limit
+// and the limit keys of a kind. Idle workers keep polling, so the cost of a claim must follow what it takes. It must not grow with the
+// number of queues, triggers or keys, of finished jobs, or of jobs that wait.
+//
+// # Steps
+//
+//  1. Package search finds the triggers that come first, without a transaction.
+//  2. Package lease takes their jobs in one. If it gets none, it asks the search for the next triggers.
+//  3. If none is left, this package runs the steps of the sweeps that are due: for compensations, for definitions, for unused keys of
+//     limits, and after a wrong clock. No goroutine does. Some also run before step 1, because a busy worker never gets here.
+//  4. The claim waits for a notice or for the next due time, and begins again, until the request's Wait is over. The claims of remote
+//     workers share that wait: see package longpoll.
+//
+// Within a process, the claims that can wait poll a scope one after another. A worker claims only what it can handle at once, because an
+// idle worker could handle the rest sooner.
 package claims

@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	quarantinedAfter     = table.With(dueAfter, table.Show("queue_key number trigger_id phase at given_up_at"))
+	quarantinedAfter     = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at given_up_at"))
 	lockOccurrenceIfFree = table.With(jobqueue.LockOccurrence, table.SkipLocked)
 )
 

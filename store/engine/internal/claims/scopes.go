@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/engine/internal/claims/lease"
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -13,8 +15,8 @@ import (
 // A scopeState is what a process remembers between its polls of one scope. Losing it costs time, and no work. Each part has its own lock.
 type scopeState struct {
 	scope   countersign.Scope
-	search  *searchState
-	history history
+	search  *search.State
+	history lease.History
 	times   timeSweep
 	clock   clockRepair
 	giveUps giveUpSweeps
@@ -30,13 +32,13 @@ type Cache struct {
 }
 
 func (cl *Claimer) stateOf(scope countersign.Scope) *scopeState {
-	return cl.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, search: newSearchState(cl.views.Of(scope))} })
+	return cl.cache.scopes.Of(scope, func() *scopeState { return &scopeState{scope: scope, search: search.NewState(cl.views.Of(scope))} })
 }
 
 // SourceOf returns what the searches of a scope read and remember.
-func (cl *Claimer) SourceOf(scope countersign.Scope) source {
+func (cl *Claimer) SourceOf(scope countersign.Scope) search.Source {
 	state := cl.stateOf(scope)
-	return source{handle: cl.handle, limits: &cl.cache.limits, state: state.search, observer: sweeper{cl, state}}
+	return search.Source{Handle: cl.handle, Limits: &cl.cache.limits, State: state.search, Observer: sweeper{cl, state}}
 }
 
 // A sweeper lets the sweeps that go by the store's time learn it from the searches, so that they need no read for that.

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine/internal/claims"
+	"github.com/countersign/countersign/store/engine/internal/claims/lease"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -89,7 +89,7 @@ func (q *Queues) snapshot(ctx context.Context, req occurrence.ObserveOccurrences
 // readClaimable returns a job of each trigger from which a worker could claim, as far as a page has room. They are in the order that
 // lists have within a state.
 func (q *Queues) readClaimable(ctx context.Context, scope countersign.Scope, now time.Time, limit int) ([]occurrence.Occurrence, error) {
-	keys, err := claims.Peek(ctx, q.db, scope, now)
+	keys, err := lease.Peek(ctx, q.db, scope, now)
 	if err != nil || len(keys) == 0 {
 		return nil, err
 	}

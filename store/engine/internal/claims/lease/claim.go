@@ -1,0 +1,268 @@
+package lease
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
+
+	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/occurrence"
+
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/internal/contended"
+)
+
+// maxRepicks is how often a claim picks again because others have locked its picks.
+const maxRepicks = 8
+
+// A claim is one attempt of a transaction that leases jobs to a worker. If the driver repeats the transaction, it gets a new claim.
+type claim struct {
+	request occurrence.ClaimOccurrences // Max is at least 1
+	Claimant
+	isolation remoteIsolation
+	history   *History
+
+	locking locking
+	server  contended.Tx // is used unless locking is lockIfFree
+
+	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
+	triggers []*claimTrigger
+	batch    search.Batch
+	// lines is nil unless some queues have to be divided by their named limits.
+	lines []search.Line
+	// book has the named limits of the triggers, and allowances the room of their keys in the current round.
+	book       *limits.Book
+	allowances map[limits.Key]*queuerules.Allowance
+	// mustSearchAgain says that another search would look elsewhere: the claim has moved jobs into slots, or met unexpected limits.
+	mustSearchAgain bool
+	// needsMoreTriggers says that a trigger outside the batch comes before some of its jobs, so the claim has left them.
+	needsMoreTriggers bool
+	// LastTurn is the greatest turn that the claim knows or has given.
+	lastTurn uint64
+	// began is the time of this process before the transaction first asked for the store's. Runners count the leases from then,
+	// and not from the request: the wait for a connection or for the write lock can be longer than a lease.
+	began time.Time
+	// now is the store's time at the beginning of the current round. All decisions and leases of the round use it.
+	now time.Time
+	// claimed are the leases that were written, at most request.Max. They count only after the commit.
+	claimed []occurrence.Claimed
+	// lastLeased is the key of the last one.
+	lastLeased jobqueue.JobKey
+	// locked has the whole rows that the current round has locked. It is nil before the first.
+	locked map[jobqueue.JobKey]schema.OccurrenceRow
+	// fragile are some of them: see [jobhost.Report].
+	fragile map[jobhost.Job]bool
+	// bytes is the size of all, and isFull says that the next job did not fit. Only a remote worker has such a limit.
+	bytes  int
+	isFull bool
+	// quarantined are the jobs that the transaction has quarantined. They are logged after the commit.
+	quarantined []jobhost.Quarantine
+	// blocked is how many jobs the transaction has blocked.
+	blocked int
+	// isContended says that due jobs may be left because of others' locks: a trigger was locked, or the repicks are used up.
+	isContended bool
+	// hasGivenUp says that the transaction has given up a job, so that its compensation is due.
+	hasGivenUp bool
+	// retryAfter is how long it takes until a limit can let another job through, although no notice says so. It only shrinks.
+	retryAfter time.Duration
+}
+
+// A claimTrigger is what a claim knows about one trigger.
+type claimTrigger struct {
+	// The row is that of the search at first, and the locked one from the first round on. Its Leases stays an upper bound of
+	// the leases, including those of compensations and of cancelled jobs that may still run.
+	search.DueTrigger
+	// searched is the row as the search has found it.
+	searched schema.QueueTriggerRow
+
+	// window is how many jobs a round reads in each section. It only grows, from firstWindow on.
+	window, firstWindow int
+	// slots get windows too, and servedSlots have got a lease.
+	slots       []schema.Slot
+	servedSlots map[schema.Slot]bool
+	// hasReadSlots says that the first round is over, whose candidates can come from the scan. hasSlotWindows says that the current
+	// one reads the slots.
+	hasReadSlots, hasSlotWindows bool
+	// WasRefused says that the worker or another's lock has kept the claim from a job.
+	wasRefused bool
+	// skipped has the numbers of the jobs that another transaction has locked or changed. They are no candidates.
+	skipped map[uint64]bool
+	// missed has the first jobs of the search that a claim with lockAtCommit could not lock.
+	missed []uint64
+	// compensated is the trigger whose jobs this one compensates for, and compensating is the reverse. Either is nil if the claim
+	// does not have that trigger. After readCandidates, a compensated trigger is locked too: see compensations.go.
+	compensated, compensating *claimTrigger
+
+	// Each round reads the other fields anew.
+
+	// lane has the candidates and the limits, for the rule. The rule takes the room for its picks from it.
+	lane queuerules.Lane
+	// entries has the entry in the due index of each candidate in lane, by number. A job is taken only if it still has that entry.
+	entries map[uint64]schema.DueIndexEntry
+	// truncated has the last job of each section whose window is full of due jobs. Only these sections can have more.
+	truncated map[schema.Section]queuerules.Candidate
+	// deepSlots has the last job of each slot whose window is full.
+	deepSlots []queuerules.Candidate
+	// isOutranked is the result of noteDeepSlots.
+	isOutranked bool
+	// hasKeys says that a candidate has a limit key. keyTurns are those before the round's picks.
+	hasKeys  bool
+	keyTurns schema.KeyTurns
+	// firstWaiting has, for each order key of the candidates, the least number among its ready and delayed jobs.
+	firstWaiting map[string]uint64
+	// storedLeases and storedTurn are Leases and Turn as the database has them.
+	storedLeases int
+	storedTurn   uint64
+	// hadRoom says that the limits allowed a job before the rule picked.
+	hadRoom bool
+}
+
+// run is the body of the transaction.
+func (c *claim) run(ctx context.Context, tx driver.Tx) error {
+	if err := c.execute(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.storeLimits(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.storeIsolation(ctx, tx); err != nil {
+		return err
+	}
+	c.prepareCommit()
+	return nil
+}
+
+func newClaim(req occurrence.ClaimOccurrences, who Claimant, b search.Batch) *claim {
+	c := &claim{request: req, Claimant: who, batch: b, retryAfter: time.Hour}
+	window := shareOfWindow(req.Max, len(b.Triggers))
+	for _, due := range b.Triggers {
+		c.triggers = append(c.triggers, newClaimTrigger(due, window))
+		c.lastTurn = max(c.lastTurn, due.LastTurn)
+	}
+	c.addCompensated()
+	c.lines = c.findLines()
+	return c
+}
+
+func newClaimTrigger(due search.DueTrigger, window int) *claimTrigger {
+	return &claimTrigger{DueTrigger: due, searched: due.QueueTriggerRow, window: window, firstWindow: window, slots: openSlots(due.Scan), skipped: map[uint64]bool{}}
+}
+
+// trigger returns nil if the claim does not have the trigger.
+func (c *claim) trigger(key schema.QueueTriggerKey) *claimTrigger {
+	if i, ok := slices.BinarySearchFunc(c.triggers, key, func(t *claimTrigger, key schema.QueueTriggerKey) int { return t.Key().Compare(key) }); ok {
+		return c.triggers[i]
+	}
+	return nil
+}
+
+// execute leases the jobs. It works in rounds: read, pick, and take the picks. Mostly one round is enough.
+//
+// The rounds end, because each further one follows progress that has a limit. Delayed jobs are moved once, a window grows up to
+// maxWindow, blocking stops at maxBlocked, and there are maxRepicks repicks. Any other round has quarantined a job.
+func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
+	c.began = time.Now()
+	var after *queuerules.Candidate // the rule resumes after it
+	repicks := 0
+	for isFirst := true; len(c.claimed) < c.request.Max; isFirst = false {
+		// Read. A later round sees what the earlier ones have written.
+		if err := c.readTime(ctx, tx); err != nil {
+			return err
+		}
+		read := c.readCandidates
+		if c.locking == lockAtCommit {
+			read = c.lockCandidates
+		}
+		if err := read(ctx, tx); err != nil {
+			return err
+		}
+		if isFirst {
+			c.countFreeSlots()
+		}
+
+		// Delayed jobs are ordered by time, so a full window of them can hide a higher priority.
+		if isFirst && slices.ContainsFunc(c.triggers, (*claimTrigger).hasMoreDelayed) {
+			if err := c.moveDelayed(ctx, tx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		if isFirst && slices.ContainsFunc(c.triggers, c.hasOutdatedKeys) {
+			if err := c.rescanKeys(ctx, tx); err != nil {
+				return err
+			}
+			continue
+		}
+
+		// Pick. The picks are dropped if a job beyond a window can belong among them.
+		picks := c.pick(after)
+		mustReread, err := c.prepareReread(ctx, tx, picks)
+		if err != nil {
+			return err
+		}
+		if mustReread {
+			continue
+		}
+
+		// Take. If each pick has become a lease, or there was none, the claim is done.
+		picks = c.keepInBatch(c.keepAboveUnseenKeys(picks))
+		before := len(c.claimed)
+		hasSkipped, err := c.takeInParts(ctx, tx, picks)
+		if err != nil || len(c.claimed)-before == len(picks) || c.needsMoreTriggers || c.isFull {
+			return err
+		}
+
+		// Some picks were skipped or quarantined, so the next round can fill their room.
+		switch last := picks[len(picks)-1]; {
+		case hasSkipped && repicks == maxRepicks:
+			c.isContended = true
+			return nil
+		case hasSkipped:
+			repicks++
+			if err := c.skipLocked(ctx, tx); err != nil {
+				return err
+			}
+		case last.Quarantine && last.OrderKey != "" && !c.hasSeveralQueues() && !c.hasRanks(): // the rule has stopped here: the key has a new first job
+			after = &last.Candidate
+		}
+	}
+	return nil
+}
+
+// countFreeSlots follows the wait for the locks. Until then, Max allows for the slots that can become free meanwhile.
+func (c *claim) countFreeSlots() {
+	if free := c.Link.Slots().Free; free != nil {
+		c.request.Max = min(c.request.Max, free())
+	}
+}
+
+// hasRanks reports whether the order of the candidates can change from round to round.
+func (c *claim) hasRanks() bool {
+	return slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.hasKeys })
+}
+
+// pick asks the rule for as many jobs as the request still lacks.
+func (c *claim) pick(after *queuerules.Candidate) []queuerules.Pick {
+	var lanes []*queuerules.Lane
+	for _, t := range c.triggers {
+		t.hadRoom = t.lane.HasRoom()
+		lanes = append(lanes, &t.lane)
+	}
+	lanes = append(lanes, c.outsideLanes()...)
+	c.withdrawUnclaimed()
+	return queuerules.DecideClaim(lanes, c.request.Max-len(c.claimed), after)
+}
+
+func (c *claim) readTime(ctx context.Context, tx driver.Tx) error {
+	now, err := tx.Now(ctx)
+	c.now = eventrules.Microseconds(now)
+	return err
+}

@@ -1,0 +1,214 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A Leaser leases the jobs of one scope.
+type Leaser struct {
+	search.Source
+	History    *History
+	UnusedKeys *limits.Sweep
+}
+
+// A Claimant is the worker that a call is for. At most one of link and remote is set.
+type Claimant struct {
+	Link   *jobhost.Link // to a worker of this process
+	Remote *RemoteWorker
+	Rounds *search.KeyRounds
+}
+
+// ClaimDue searches, and runs one transaction for each batch of due triggers until one of them has leased jobs. If it finds none, it
+// returns how long it takes until there can be one. The error is ErrTriggerLocked if it is worth trying again soon.
+func (l Leaser) ClaimDue(ctx context.Context, req occurrence.ClaimOccurrences, who Claimant) ([]occurrence.Claimed, time.Duration, error) {
+	if slots := who.Link.Slots(); slots.Free != nil && l.Handle.Remote { // the transaction counts them again when it has its locks
+		req.Max = min(max(slots.Free(), l.History.expectedJobs()), slots.Total)
+	}
+	if claimed, err := l.claimPending(ctx, req, who); len(claimed) > 0 || err != nil {
+		return claimed, time.Hour, err
+	}
+	s := search.New(l.Source, req, who.Rounds)
+	s.MayExpectRoom = true
+	defer s.RestoreStalled()
+	var locked error
+	for {
+		batches, err := s.NextBatches(ctx)
+		if err != nil {
+			return nil, 0, err
+		}
+		if len(batches) == 0 {
+			l.History.warnings.warn(port.MarksOf(ctx).Logger, req, max(who.Link.Slots().Total, req.Max), s.Full)
+			return nil, s.Next, locked
+		}
+		c, err := l.leaseBatch(ctx, req, who, batches[0])
+		if err == nil {
+			c.noteRoom(l.State, s.Obstacles.Full[jobhost.NamedLimits])
+		}
+		switch {
+		case canWaitOut(req, err):
+			return nil, s.Next, ErrTriggerLocked
+		case err != nil:
+			return nil, 0, err
+		case len(c.claimed) > 0:
+			c.noteServed(l.State)
+			l.Handle.Shared.FoundWork(jobqueue.Notice(req.Scope.EventStore))
+			if l.usesPending() {
+				l.State.KeepPending(req.Triggers, batches[1:])
+			}
+			c.addObstacles(&s.Obstacles)
+			who.Link.SetReport(c.report(s.Obstacles, len(batches) > 1 || locked != nil))
+			return c.claimed, s.Next, nil
+		case c.hasGivenUp, c.mustSearchAgain: // a compensation or another job is due, where the search may have passed
+			s.Restart()
+			continue
+		case c.isContended:
+			locked = ErrTriggerLocked
+		}
+		c.noteEmpty(s)
+	}
+}
+
+// usesPending reports whether claims pass their batches on. Those in a user's transaction don't.
+func (l Leaser) usesPending() bool { return l.Handle.Partition != nil && l.Handle.Settlement == nil }
+
+// claimPending tries the next pending batch. If that has nothing, other workers have probably been to the rest too, so it drops them.
+func (l Leaser) claimPending(ctx context.Context, req occurrence.ClaimOccurrences, who Claimant) ([]occurrence.Claimed, error) {
+	if !l.usesPending() {
+		return nil, nil
+	}
+	due, ok := l.State.TakePending(req.Triggers)
+	if !ok {
+		return nil, nil
+	}
+	c, err := l.leaseBatch(ctx, req, who, due)
+	if err == nil && len(c.claimed) > 0 {
+		c.noteServed(l.State)
+		who.Link.SetReport(c.report(search.Obstacles{}, true))
+		return c.claimed, nil
+	}
+	l.State.KeepPending(req.Triggers, nil)
+	if canWaitOut(req, err) {
+		return nil, ErrTriggerLocked
+	}
+	return nil, err
+}
+
+// canWaitOut reports whether err only says that the store is busy, and the request has time for another poll.
+func canWaitOut(req occurrence.ClaimOccurrences, err error) bool {
+	_, isBusy := errors.AsType[*store.BusyError](err)
+	return isBusy && req.Wait > 0
+}
+
+// leaseBatch leases jobs of a batch of triggers. It returns the claim that has committed. It needs more
+// than one transaction only if it finds nothing but a backlog to block, and that is too long for one.
+func (l Leaser) leaseBatch(ctx context.Context, req occurrence.ClaimOccurrences, who Claimant, b search.Batch) (*claim, error) {
+	storeID, err := l.Handle.Shared.StoreID(ctx, l.Handle.DB, l.Handle.Settlement != nil)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		begin, err := l.prepareClaim(ctx, req, who, b)
+		if err != nil {
+			return nil, err
+		}
+		c, err := runClaim(ctx, l.Handle.DB, begin)
+		if errors.Is(err, errIsolationChanged) {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		if c.hasGivenUp {
+			l.Handle.Changed(jobqueue.Notice(req.Scope.EventStore))
+		}
+		c.noteKeys()
+		if len(c.claimed) > 0 {
+			c.history.lastJobs.Store(int64(len(c.claimed)))
+		}
+		if !c.book.IsEmpty() {
+			l.UnusedKeys.NoteTaken(len(c.claimed))
+		}
+		c.logQuarantines(port.MarksOf(ctx).Logger)
+		for i := range c.claimed {
+			c.claimed[i].AskedAt = c.began
+			c.claimed[i].GlobalID = jobstep.GlobalID(storeID, c.claimed[i].ID)
+		}
+		if len(c.claimed) > 0 || c.blocked < maxBlocked {
+			return c, nil
+		}
+	}
+}
+
+// runClaim runs the transaction of a claim, and returns the attempt that has committed. begin returns a new attempt. If a [locking]
+// fails, it goes on with a more modest one.
+func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*claim, error) {
+	c := begin()
+	best := lockAtCommit
+	if c.history.isBypassing.Load() {
+		best = lockIfFree
+	}
+	isUsed := false
+	body := func(ctx context.Context, tx driver.Tx) error {
+		if isUsed {
+			c = begin()
+		}
+		isUsed = true
+		c.chooseLocking(tx, best)
+		best = min(best, lockInQueue) // a repetition can't trust the rows of the search
+		return c.run(ctx, tx)
+	}
+	for {
+		err := c.history.busy.transact(ctx, db, c, body)
+		_, isBusy := errors.AsType[*store.BusyError](err)
+		switch {
+		case err == nil:
+			noteSkipped(&c.history.busy, c)
+			c.history.isBypassing.Store(best == lockIfFree && c.isContended && len(c.claimed) > 0)
+			return c, nil
+		case isBusy && c.locking == lockInQueue:
+			best = lockIfFree
+		case isBusy && c.locking == lockAtCommit, errors.Is(err, errNeedsLock):
+		default:
+			return nil, err
+		}
+		c = begin()
+		isUsed = false
+	}
+}
+
+// prepareClaim returns the function that makes each attempt of a claim.
+//
+// If the database has partitions, it reads which limits the triggers have, so that a claim without any stays on one server. A claim
+// that is under way at the moment when its kind gets its first limit can then miss that.
+func (l Leaser) prepareClaim(ctx context.Context, req occurrence.ClaimOccurrences, who Claimant, b search.Batch) (begin func() *claim, _ error) {
+	var read *table.Read[schema.LimitedTriggerRow]
+	begin = func() *claim {
+		c := newClaim(req, who, b)
+		c.history = l.History
+		c.book = limits.NewBookWith(l.Limits, req.Scope.EventStore)
+		if read != nil {
+			c.findLimitedTriggers()
+			c.mustSearchAgain = c.book.NoteTriggers(read)
+		}
+		return c
+	}
+	if l.Handle.Partition == nil {
+		return begin, nil
+	}
+	read = begin().findLimitedTriggers()
+	return begin, l.Handle.DB.Read(ctx, &read.Read)
+}

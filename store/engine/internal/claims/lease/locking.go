@@ -1,0 +1,181 @@
+package lease
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/claims/search"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/internal/contended"
+)
+
+// A locking says how a claim keeps the limits of its triggers safe from other claims. All three can meet each other, and the claims of
+// release 6918a618, because each commits under the locks of its triggers' rows. They differ in how long they hold these.
+type locking uint8
+
+const (
+	// lockIfFree locks the rows first, and holds them for two round trips or more. A request that can wait skips those that are taken,
+	// and comes back later. It works on every driver, and the others need a [contended.Tx].
+	lockIfFree locking = iota
+	// lockInQueue waits for its turn at the server, so no time passes between two holders. The same round trip locks the jobs that it
+	// will probably pick (prefetch.go), so it mostly holds the rows for only one.
+	lockInQueue
+	// lockAtCommit is for triggers that have no limit but a concurrency, and are far from that. Its candidates are the first jobs that
+	// it can lock, so any number of such claims run at the same time. The commit checks that the settings are unchanged and that the
+	// leases fit, without waiting for this process.
+	lockAtCommit
+)
+
+// errNeedsLock rolls back a claim with lockAtCommit that has met an order key. Two such claims could see different first jobs of the key.
+var errNeedsLock = errors.New("engine: the claim needs the locks of its triggers")
+
+var (
+	addLeases       = table.Setting(&schema.QueueTriggerTable.Table, "leases last_turn")
+	assumedSettings = table.Positions(&schema.QueueTriggerTable.Table, "attempt_limit live_leases paused_by rate_count defined")
+	lockOwnJob      = table.With(jobqueue.LockJobIfFree, table.Show("queue_key number"))
+)
+
+// chooseLocking begins the transaction. best is the last of the three that it may choose.
+func (c *claim) chooseLocking(tx driver.Tx, best locking) {
+	server, isContended := tx.(contended.Tx)
+	if !isContended || best == lockIfFree {
+		return
+	}
+	c.server = server
+	// Without a Wait, an empty result must mean that nothing is due. Another claim can lock more jobs than it takes.
+	if best == lockAtCommit && c.request.Wait > 0 && !slices.ContainsFunc(c.triggers, c.needsLock) {
+		c.locking = lockAtCommit
+		c.countFreeSlots()
+		server.Enqueue(nil)
+		for _, t := range c.triggers {
+			t.window = min(t.window, c.request.Max)
+		}
+		return
+	}
+	// With many busy triggers, the batch would be outdated after a wait, and it is better to go on to the others.
+	if names := c.queueNames(); len(names) <= contended.MaxQueues && !c.batch.IsOneOfMany {
+		c.locking = lockInQueue
+		server.Enqueue(names)
+	}
+}
+
+// needsLock reports whether a trigger rules out lockAtCommit, as far as the search knows.
+func (c *claim) needsLock(t *claimTrigger) bool {
+	hasLimits := t.RateLimit.Count > 0 || c.batch.Seen.Has(t.Trigger) || t.compensated != nil || c.isNearLimit(t)
+	hasKeys := slices.ContainsFunc(t.Heads(), func(job schema.OccurrenceRow) bool { return job.OrderKey != "" || job.LimitKey != "" })
+	mustWrite := jobqueue.LacksDefinition(t.QueueTriggerRow, c.request) || t.LacksGuard() || (t.IsUnlimited() && t.Leases != occurrence.Unlimited)
+	return hasLimits || hasKeys || mustWrite || slices.Contains(t.Sections, schema.LeasedSection)
+}
+
+// isNearLimit reports whether it is time to count a trigger's leases. The last eighth of its limit is for the claims that are under way.
+func (c *claim) isNearLimit(t *claimTrigger) bool {
+	limit := search.SettingsOf(t.QueueTriggerRow).LiveLeases
+	return !t.IsUnlimited() && t.Leases+c.request.Max >= limit-limit/8
+}
+
+// queueNames returns what the claim waits for: the named limits of its triggers, and the triggers that have none.
+func (c *claim) queueNames() (names []string) {
+	for _, t := range c.triggers {
+		if !c.batch.Seen.Has(t.Trigger) {
+			names = append(names, fmt.Sprintf("claim\x00%d\x00%s", t.Queue, limits.KindOf(t.Trigger)))
+			continue
+		}
+		for limit := range strings.SplitSeq(c.batch.Seen.NamesOf(t.Trigger), "\x00") {
+			names = append(names, "claim limit\x00"+t.Scope.EventStore+"\x00"+limit)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// skipsLocks reports whether the claim leaves out the triggers and limits that others have locked.
+func (c *claim) skipsLocks() bool { return c.locking == lockIfFree && c.request.Wait > 0 }
+
+// lockCandidates is [claim.readCandidates] for lockAtCommit. The triggers' rows are those of the search.
+func (c *claim) lockCandidates(ctx context.Context, tx driver.Tx) error {
+	jobs := 0
+	for _, t := range c.triggers {
+		jobs += t.window * len(t.Sections)
+	}
+	query := lockDue
+	if c.canPrefetch(jobs) {
+		query = prefetchDue
+	}
+	var windows windowReads
+	for _, t := range c.triggers {
+		c.resetTrigger(t, t.QueueTriggerRow)
+		for _, section := range t.Sections {
+			size := t.window
+			if section == schema.DelayedSection { // a full window costs a move
+				size = t.firstWindow
+			}
+			c.addLockingWindow(&windows, query, t, section, size)
+		}
+	}
+	reads := windows.reads()
+	isolation := c.findIsolation()
+	if isolation != nil {
+		reads = append(reads, &isolation.Read)
+	}
+	if err := tx.Read(ctx, reads...); err != nil {
+		return err
+	}
+	isFirst := c.locked == nil
+	c.addCandidates(windows)
+	c.notePrefetched(windows)
+	for _, t := range c.triggers {
+		if slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool { return job.OrderKey != "" || job.LimitKey != "" }) {
+			return errNeedsLock
+		}
+		for _, head := range t.Heads() {
+			if _, isFound := t.entries[head.Number]; isFirst && !isFound {
+				t.missed = append(t.missed, head.Number)
+			}
+		}
+	}
+	return c.readIsolation(ctx, tx, isolation)
+}
+
+// prepareCommit ends the transaction of a claim.
+func (c *claim) prepareCommit() {
+	if c.locking == lockAtCommit && len(c.claimed)+len(c.quarantined) > 0 {
+		c.server.Require(c.assumptions())
+	}
+	// Others may read leases that a crash then undoes, because no handler has begun. They could act on a quarantine.
+	if c.locking != lockIfFree && len(c.claimed) > 0 && len(c.quarantined) == 0 {
+		c.server.UnlockEarly(&table.Find(lockOwnJob, schema.OccurrenceRowAt(c.lastLeased.Queue, c.lastLeased.Number)).Read)
+	}
+}
+
+// assumptions returns what must still hold for a claim with lockAtCommit.
+func (c *claim) assumptions() contended.Condition {
+	rows := driver.Rows{Width: len(schema.QueueTriggerTable.Columns) + 2}
+	increments := table.Update(schema.QueueTriggerTable, addLeases)
+	for _, t := range c.triggers {
+		increment := t.QueueTriggerRow
+		increment.Leases -= t.searched.Leases
+		least, most := 0, t.lane.Settings.LiveLeases-increment.Leases
+		if t.IsUnlimited() { // release 6918a618 can have counted since, and would trust that number
+			least = occurrence.Unlimited
+		}
+		rows.Values = append(rows.Values, table.Put(schema.QueueTriggerTable, t.searched).Values...)
+		rows.Values = append(rows.Values, int64(least), int64(most))
+		if increment.Leases > 0 || t.Turn != t.searched.Turn {
+			increments.Add(increment)
+		}
+	}
+	return contended.Condition{
+		Counter: addLeases, Rows: rows, Unchanged: assumedSettings,
+		Absent: &c.findLimitedTriggers().Read, Increments: increments.Rows,
+	}
+}

@@ -1,0 +1,47 @@
+package search
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// An Overview has the triggers of an event store that have due jobs, whatever their limits.
+type Overview struct {
+	Due       map[countersign.Scope][]string // for each queue, and for the whole event store
+	IsPartial bool                           // there were too many to find them all
+	Next      time.Duration                  // until more can be due
+}
+
+// FindAll searches a whole event store, and gives up beyond most due triggers. It leaves flows out.
+func FindAll(ctx context.Context, src Source, whole countersign.Scope, most int) (Overview, error) {
+	s := New(src, occurrence.ClaimOccurrences{Scope: whole, Max: 1}, nil)
+	s.shortcut = shortcut{} // it would miss triggers
+	s.batchSize = most
+	s.ignoresLimits = true
+	if _, err := s.NextBatches(ctx); err != nil {
+		return Overview{}, err
+	}
+	found := Overview{Due: map[countersign.Scope][]string{}, IsPartial: !s.hasProbedAll(), Next: s.Next}
+	for _, t := range s.probed {
+		if t != nil {
+			found.Due[t.Scope] = append(found.Due[t.Scope], t.Trigger)
+			found.Due[whole] = append(found.Due[whole], t.Trigger)
+		}
+	}
+	return found, nil
+}
+
+// hasProbedAll reports whether a search without a shortcut has found every due trigger.
+func (s *Search) hasProbedAll() bool {
+	if s.large == nil {
+		return true
+	}
+	if s.large.scan.hasMoreTimers || s.large.scan.hasMoreReady() {
+		return false
+	}
+	return !slices.ContainsFunc(s.list.first(s.list.len()), func(t RankedTrigger) bool { return s.probed[t.Key] == nil })
+}

@@ -1,0 +1,274 @@
+package search
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var latestLeases = table.With(jobqueue.DueIndex, table.Reversed, table.Show("queue_key number trigger_id phase at worker"))
+
+var firstInPhase = table.With(jobqueue.DueAfter, table.Show("queue_key number trigger_id phase at attempt priority acts event_store wake_at limit_key due_at order_key"))
+
+// A DueTrigger is a trigger in a queue that had something to claim when it was probed.
+type DueTrigger struct {
+	schema.QueueTriggerRow
+	Scope    countersign.Scope // of its queue
+	Sections []schema.Section  // a claim reads candidates only from these
+	Bounds   LowerBounds       // where it begins to read in each phase; nil unless the probe took a shortcut
+
+	// These are for named limits and keys.
+	firstReady    schema.OccurrenceRow   // zero if there is none that is due
+	firstRequeued schema.OccurrenceRow   // likewise
+	firstTimed    []schema.OccurrenceRow // the due one of each other section
+	mayQuarantine bool                   // so a claim is worth while without room
+	Scan          *KeyScan               // nil unless it has jobs in slots, or a limit per key
+
+	Standing // of its queue; zero until the trigger is in a batch
+}
+
+// setHeads takes the first job of each section that has a due one.
+func (t *DueTrigger) setHeads(heads []schema.OccurrenceRow) {
+	for _, head := range heads {
+		t.AddSections(head.Section())
+		switch head.Section() {
+		case schema.RequeuedSection:
+			t.firstRequeued = head
+		case schema.ReadySection:
+			t.firstReady = head
+		default:
+			t.firstTimed = append(t.firstTimed, head)
+		}
+		if head.Phase == schema.Delayed { // another claim can move it
+			head.SetReady(t.Scope.EventStore, false)
+			t.AddSections(head.Section())
+		}
+	}
+}
+
+// Heads returns what setHeads was given.
+func (t *DueTrigger) Heads() []schema.OccurrenceRow {
+	heads := append([]schema.OccurrenceRow{t.firstRequeued, t.firstReady}, t.firstTimed...)
+	return slices.DeleteFunc(heads, func(job schema.OccurrenceRow) bool { return job.Number == 0 })
+}
+
+// AddSections leaves the copies of the trigger as they are, and so does dropSection.
+func (t *DueTrigger) AddSections(more ...schema.Section) {
+	t.Sections = slices.Concat(t.Sections, more)
+	slices.Sort(t.Sections)
+	t.Sections = slices.Compact(t.Sections)
+}
+
+func (t *DueTrigger) dropSection(section schema.Section) {
+	t.Sections = slices.DeleteFunc(slices.Clone(t.Sections), func(s schema.Section) bool { return s == section })
+}
+
+// WantsTrigger reports whether a claim takes the jobs of a trigger.
+func WantsTrigger(req occurrence.ClaimOccurrences, trigger string) bool {
+	if len(req.Triggers) == 0 {
+		return !jobstep.IsFlow(trigger) // only its own handler can run a flow
+	}
+	return slices.Contains(req.Triggers, trigger)
+}
+
+// SettingsOf returns the limits of a trigger for claims. A flow is never quarantined: its worker holds one that keeps crashing.
+func SettingsOf(t schema.QueueTriggerRow) occurrence.Settings {
+	settings := queuerules.WithDefaults(t.OwnSettings())
+	if jobstep.IsFlow(t.Trigger) {
+		settings.AttemptLimit = math.MaxInt
+	}
+	return settings
+}
+
+// A FullTrigger has due jobs that wait for its concurrency.
+type FullTrigger struct {
+	schema.QueueTriggerRow
+	OwnLeases int // of the worker that searches
+}
+
+// A probe is the reads that tell whether triggers are due.
+type probe struct {
+	heads  *table.Read[schema.OccurrenceRow] // the first job in each unfinished phase
+	leases *table.Read[schema.OccurrenceRow] // of the triggers that may be at their limit
+
+	shortcut shortcut // that it takes, or zero
+}
+
+// findHeads returns the read for the first job of some triggers in each unfinished phase. Pass it to completeHeads.
+func findHeads(triggers []schema.QueueTriggerRow, sc shortcut) *table.Read[schema.OccurrenceRow] {
+	heads := table.Find(firstInPhase)
+	heads.Limit = 1
+	for _, t := range triggers {
+		bounds := sc.bounds[t.Key()]
+		heads.Add(bounds.LookUp(t, bounds.firstSection()))
+		heads.Add(bounds.LookUp(t, schema.DelayedSection))
+		// Finished jobs leave entries among the live leases, which no bound can skip. So ended leases wait for a full probe.
+		if bounds == nil {
+			heads.Add(bounds.LookUp(t, schema.LeasedSection))
+		}
+	}
+	return heads
+}
+
+// completeHeads returns the first job of each section. Only triggers with requeued jobs pay for a second read, which looks behind those.
+func completeHeads(ctx context.Context, db driver.Reader, found *table.Read[schema.OccurrenceRow], sc shortcut) ([]schema.OccurrenceRow, error) {
+	heads := found.Rows()
+	hidden := table.Find(firstInPhase)
+	hidden.Limit = 1
+	for _, head := range heads {
+		if head.Section() == schema.RequeuedSection {
+			t := schema.QueueTriggerRow{Queue: head.Queue, Trigger: head.Trigger}
+			hidden.Add(sc.bounds[t.Key()].LookUp(t, schema.ReadySection))
+		}
+	}
+	if hidden.LookUps.Len() == 0 {
+		return heads, nil
+	}
+	err := db.Read(ctx, &hidden.Read)
+	return append(heads, hidden.Rows()...), err
+}
+
+// FindDue returns the triggers of a view that have due jobs, whatever their limits.
+func FindDue(ctx context.Context, db driver.Reader, view jobqueue.View, now time.Time) (due []DueTrigger, _ error) {
+	read := findHeads(view.Triggers, shortcut{})
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	found, err := completeHeads(ctx, db, read, shortcut{})
+	if err != nil {
+		return nil, err
+	}
+	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	for _, row := range found {
+		if row.IsDue(now) {
+			heads[row.QueueTrigger()] = append(heads[row.QueueTrigger()], row)
+		}
+	}
+	for _, row := range view.Triggers {
+		if heads[row.Key()] != nil {
+			t := DueTrigger{QueueTriggerRow: row, Scope: view.Scopes[row.Queue]}
+			t.setHeads(heads[row.Key()])
+			due = append(due, t)
+		}
+	}
+	return due, nil
+}
+
+func (s *Search) newProbe(view jobqueue.View, sc shortcut) probe {
+	wanted := slices.DeleteFunc(slices.Clone(view.Triggers), func(t schema.QueueTriggerRow) bool {
+		return !WantsTrigger(s.request, t.Trigger)
+	})
+	p := probe{heads: findHeads(wanted, sc), leases: table.Find(latestLeases), shortcut: sc}
+	for _, t := range wanted {
+		// A worker that polls a trigger at its limit needs no transaction to learn that.
+		limit := queuerules.WithDefaults(t.Settings).LiveLeases
+		if s.request.Wait > 0 && t.Leases >= limit && !t.IsUnlimited() && sc.bounds == nil {
+			p.leases.Limit = max(p.leases.Limit, limit)
+			p.leases.Add(t.In(schema.Leased))
+		}
+	}
+	return p
+}
+
+// noteProbe corrects the list by the results of a probe: only the triggers that are worth a transaction stay. It also lowers s.next.
+func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.OccurrenceRow, now time.Time) {
+	entries := map[schema.QueueTriggerKey]ListedTrigger{}
+	heads := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	live := map[schema.QueueTriggerKey]int{}
+	own := map[schema.QueueTriggerKey]int{}
+	attempts := map[schema.QueueTriggerKey]int{} // the most among the first due occurrences
+	for _, row := range found {
+		key := row.QueueTrigger()
+		switch {
+		case row.IsDue(now):
+			heads[key] = append(heads[key], row)
+			attempts[key] = max(attempts[key], row.CountedAttempts())
+			keepFirst(entries, s.entryOf(row))
+		case !row.IsBlocked():
+			s.Next = min(s.Next, time.UnixMicro(row.At).Sub(now))
+			s.Observer.SawLaterJob(row, now)
+		}
+	}
+	for row := range p.leases.Each {
+		if row.At > now.UnixMicro() {
+			live[row.QueueTrigger()]++
+		}
+		if row.Worker == s.request.Worker {
+			own[row.QueueTrigger()]++
+		}
+	}
+	for _, t := range view.Triggers {
+		key := t.Key()
+		if heads[key] == nil {
+			continue
+		}
+		if timer, ok := s.timers[key]; ok && entries[key].IsTimed { // the first by time need not be the first by priority
+			keepFirst(entries, timer)
+		}
+		due := &DueTrigger{QueueTriggerRow: t, Scope: view.Scopes[t.Queue], Bounds: p.shortcut.bounds[key]}
+		due.setHeads(heads[key])
+		tokens, untilToken := t.Bucket().Tokens(now)
+		if untilToken > 0 {
+			s.Next = min(s.Next, untilToken)
+		}
+		lane := queuerules.Lane{Settings: SettingsOf(t), Live: live[key], Tokens: tokens}
+		// A full trigger can have something to quarantine: after a lease has ended, or its limit was lowered.
+		due.mayQuarantine = attempts[key] >= lane.Settings.AttemptLimit || slices.Contains(due.Sections, schema.LeasedSection)
+		mayQuarantine := (due.mayQuarantine || t.Leases == jobqueue.CountAgain) && lane.Settings.Paused.At.IsZero()
+		if s.ignoresLimits || lane.HasRoom() || mayQuarantine || jobqueue.LacksDefinition(t, s.request) { // a new definition can raise the limits
+			s.probed[key] = due
+			s.list.Set(entries[key], t.Turn)
+		} else {
+			s.Obstacles.NoteFull(jobhost.Limit{Scope: view.Scopes[t.Queue], Trigger: t.Trigger}, untilToken)
+			s.SetAside(key)
+			if lane.Live >= lane.Settings.LiveLeases && lane.Settings.Paused.At.IsZero() {
+				s.Full = append(s.Full, FullTrigger{t, own[key]})
+			}
+		}
+	}
+	s.noteTurns(view.Triggers)
+}
+
+// entryOf returns the entry of a trigger whose first due job is this one.
+func (s *Search) entryOf(job schema.OccurrenceRow) ListedTrigger {
+	key := job.QueueTrigger()
+	head := queuerules.Candidate{Number: job.Number, Rank: job.RequeuedRank(), Priority: job.Priority, IsCompensation: Compensates(s.request, key)}
+	return ListedTrigger{Key: key, Limits: s.seen.NamesOf(key.Trigger), Head: head, IsTimed: job.Section() != schema.ReadySection || job.IsInSlot()}
+}
+
+// keepFirst merges an entry into that of the same trigger.
+func keepFirst(entries map[schema.QueueTriggerKey]ListedTrigger, t ListedTrigger) {
+	if old, ok := entries[t.Key]; ok {
+		t.IsTimed = t.IsTimed || old.IsTimed
+		if old.Head.Compare(t.Head) < 0 {
+			t.Head = old.Head
+		}
+	}
+	entries[t.Key] = t
+}
+
+// noteTurns tells the list when the queues of some triggers were served. The turns of other workers' triggers don't count.
+func (s *Search) noteTurns(triggers []schema.QueueTriggerRow) {
+	for _, t := range triggers {
+		if t.Turn > 0 && WantsTrigger(s.request, t.Trigger) {
+			s.list.NoteServed(LineOf(s.seen, t.Key()), t.Turn)
+		}
+	}
+}
+
+// Compensates reports whether a claim takes the jobs of a trigger as compensations.
+func Compensates(req occurrence.ClaimOccurrences, key schema.QueueTriggerKey) bool {
+	compensated := jobqueue.CompensatedKey(key)
+	return compensated != key && req.Definitions[compensated.Trigger].GivesUp
+}

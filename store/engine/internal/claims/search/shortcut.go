@@ -1,0 +1,156 @@
+package search
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+)
+
+// Finished jobs leave deleted entries in the due index. Postgres keeps them until a vacuum, which an old snapshot such as that of pg_dump
+// holds up. MongoDB keeps them for a while in any case. Each scan from the beginning of a phase must step over all of them. So if a full
+// probe has become slow, claims take a shortcut for a moment: they begin where probes have found the first jobs. In a large scope they
+// also leave out the wake index, which has the same entries, and take their triggers from the list alone.
+//
+// A job that becomes ready before that position waits until the next full probe. That comes at once if the shortcut finds nothing.
+//
+// A busy machine makes probes slow, too. So a shortcut is taken only if a trial shows that it is much faster than all recent probes.
+//
+// Relays ask the database for an old snapshot instead, with a txn.SnapshotWatch. That would miss MongoDB, where a busy queue needs the
+// shortcut all the time, and a role on Postgres that may not ask.
+const (
+	recentProbes    = 8
+	slowProbe       = 3  // times as long as a fast one
+	shortcutProbes  = 50 // a shortcut lasts as long as this many full probes
+	longestShortcut = 2 * time.Second
+
+	shortcutAfterJobs = 1_000 // that the process has claimed; fewer can't be the reason for a slow probe
+)
+
+// A duePosition is a position in one phase of the due index.
+type duePosition struct {
+	At     int64
+	number uint64
+}
+
+// LowerBounds say after which position the scans of a trigger begin in each section. Without a bound, they read all of it.
+type LowerBounds map[schema.Section]duePosition
+
+// LookUp returns the look-up for the jobs after the bound.
+func (b LowerBounds) LookUp(t schema.QueueTriggerRow, section schema.Section) schema.OccurrenceRow {
+	row := t.In(section.Phase())
+	row.At = section.Start()
+	if bound, ok := b[section]; ok {
+		row.At = bound.At
+		row.Number = bound.number
+	}
+	return row
+}
+
+// firstSection returns where a probe looks for the first ready job.
+func (b LowerBounds) firstSection() schema.Section {
+	_, hadRequeued := b[schema.RequeuedSection]
+	if _, isBounded := b[schema.ReadySection]; isBounded && !hadRequeued {
+		return schema.ReadySection
+	}
+	return schema.RequeuedSection
+}
+
+// lowerBoundsOf returns the lower bounds of a trigger whose first jobs were these. Leases that are written later end later, so no
+// live one is below its bound. The margin is for transactions that were under way.
+func lowerBoundsOf(heads []schema.OccurrenceRow, now time.Time) LowerBounds {
+	recently := now.Add(-time.Second)
+	b := LowerBounds{
+		schema.ReadySection:   {number: schema.NumberAt(recently)},
+		schema.DelayedSection: {At: recently.UnixMicro()},
+		schema.LeasedSection:  {At: recently.UnixMicro()},
+	}
+	for _, row := range heads {
+		if row.IsInSlot() { // a new key can have any slot
+			delete(b, schema.ReadySection)
+		} else if row.IsDue(now) && (row.Phase == schema.Ready || row.At <= recently.UnixMicro()) {
+			b[row.Section()] = duePosition{row.At, row.Number - 1}
+		}
+	}
+	return b
+}
+
+// A shortcut has the lower bounds of some triggers.
+type shortcut struct {
+	bounds    map[schema.QueueTriggerKey]LowerBounds
+	storeTime time.Time // of the probe that has found them
+	until     time.Time // by the process's clock
+}
+
+// forListed returns the shortcut for some entries of a list. Due jobs that are ordered by time have no bound there.
+func (sc shortcut) forListed(triggers []ListedTrigger) shortcut {
+	sc.bounds = map[schema.QueueTriggerKey]LowerBounds{}
+	for _, t := range triggers {
+		if !t.IsTimed {
+			bounds := lowerBoundsOf(nil, sc.storeTime)
+			bounds[schema.ReadySection] = duePosition{-int64(t.Head.Priority), max(t.Head.Number, 1) - 1}
+			sc.bounds[t.Key] = bounds
+		}
+	}
+	return sc
+}
+
+func (sc shortcut) isOpen() bool { return sc.bounds != nil }
+
+func newShortcut(view jobqueue.View, heads []schema.OccurrenceRow, now time.Time) shortcut {
+	byTrigger := map[schema.QueueTriggerKey][]schema.OccurrenceRow{}
+	for _, row := range heads {
+		byTrigger[row.QueueTrigger()] = append(byTrigger[row.QueueTrigger()], row)
+	}
+	s := shortcut{bounds: map[schema.QueueTriggerKey]LowerBounds{}, storeTime: now}
+	for _, t := range view.Triggers {
+		s.bounds[t.Key()] = lowerBoundsOf(byTrigger[t.Key()], now)
+	}
+	return s
+}
+
+// probeTimes has how long the full probes of the claims for the same triggers took.
+type probeTimes struct {
+	claimed int                         // how many jobs these claims have leased
+	fastest time.Duration               // of all; zero before the first
+	recent  [recentProbes]time.Duration // the newest first; zero where there was none yet
+}
+
+func (t *probeTimes) add(took time.Duration) {
+	if t.fastest == 0 || took < t.fastest {
+		t.fastest = took
+	}
+	copy(t.recent[1:], t.recent[:])
+	t.recent[0] = took
+}
+
+// areSlowerThan reports whether all recent probes took much longer.
+func (t *probeTimes) areSlowerThan(other time.Duration) bool {
+	return t.claimed >= shortcutAfterJobs && slices.Min(t.recent[:]) > slowProbe*other
+}
+
+// tryShortcut follows a full probe, and opens a shortcut for the next claims if that pays.
+func (s *Search) tryShortcut(ctx context.Context, view jobqueue.View, heads []schema.OccurrenceRow, took time.Duration, now time.Time) error {
+	var times probeTimes
+	s.State.updateHints(s.request.Triggers, func(h *claimHints) {
+		h.shortcut = shortcut{}
+		h.times.add(took)
+		times = h.times
+	})
+	if !times.areSlowerThan(times.fastest) {
+		return nil
+	}
+	sc := newShortcut(view, heads, now)
+	trial := s.newProbe(view, sc)
+	began := time.Now()
+	if err := s.Handle.DB.Read(ctx, &trial.heads.Read); err != nil {
+		return err
+	}
+	if times.areSlowerThan(time.Since(began)) {
+		sc.until = time.Now().Add(min(shortcutProbes*took, longestShortcut))
+		s.State.updateHints(s.request.Triggers, func(h *claimHints) { h.shortcut = sc })
+	}
+	return nil
+}
