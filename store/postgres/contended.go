@@ -29,9 +29,10 @@ var (
 	stateBeforeEarlyUnlock = newStateQuery(", " + setting{"synchronous_commit", "off"}.set())
 )
 
-// LimitIdleTime implements [contended.Tx].
+// LimitIdleTime implements [contended.Tx]. Pods that start together meet each other's locks, so the first attempt waits longer than
+// usual. Otherwise the server would log a lock timeout for each.
 func (g *guesser) LimitIdleTime(limit time.Duration) {
-	g.begin = beginOwn(g.wait, min(limit, answerTimeout))
+	g.begin = beginOwn(max(g.wait, min(contendedWait, g.store.options.BusyTimeout)), min(limit, answerTimeout))
 }
 
 // Enqueue implements [contended.Tx] with advisory locks, which the server grants in the order of their requests.

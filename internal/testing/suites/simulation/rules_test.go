@@ -39,7 +39,7 @@ var rules = []rule{
 		"return c.book.FindTriggers(names)", "if OUT && c.request.Limits == nil { names = nil }; $0"},
 	{"a new worker stores its limits", limitsFolder + "definitions.go", "return isNew ||", "return isNew && !OUT ||"},
 	{"an old worker obeys the stored limits", limitsFolder + "definitions.go", "isKnown := ", "$0!OUT && "},
-	{"a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return running.givePlaces(", "if OUT { return nil }; $0"},
+	{"a limit counts the jobs that were running before it", limitsFolder + "definitions.go", "return p, running.givePlaces(", "if OUT { return p, nil }; $0"},
 	{"a key has its configured values", engineFolder + "schema/limits.go", "configured := DecodeLimitValues(r.Configured)", `if OUT { r.Configured = "" }; $0`},
 	{"an override of a limit holds", engineFolder + "schema/limits.go", "return DecodeLimitValues(r.Override).Over(r.LimitOptions)", `if OUT { r.Override = "" }; $0`},
 	{"an override of a key holds", engineFolder + "schema/limits.go", "return DecodeLimitValues(r.Override).Over(configured)", `if OUT { r.Override = "" }; $0`},

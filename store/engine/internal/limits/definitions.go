@@ -180,34 +180,49 @@ func (d *definer) run(ctx context.Context) error {
 		return err
 	}
 	var p plan
-	err = jobqueue.Change(ctx, d.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) error {
-		if err := running.lock(ctx, tx, d.eventStore()); err != nil {
-			return err
-		}
-		locked, err := d.read(ctx, tx, LockLimit)
-		if err != nil {
-			return err
-		}
-		locked.isRunning = stored.isRunning
-		p = decide(d.request, locked, d.isNew)
-		if p.changes {
-			tx.Notify(jobqueue.Notice(d.eventStore()))
-		}
-		if err := tx.Write(ctx, p.writes()...); err != nil {
-			return err
-		}
-		return running.givePlaces(ctx, tx, d.eventStore(), locked.now)
+	err = jobqueue.Change(ctx, d.handle.DB, "configure", func(ctx context.Context, tx driver.Tx) (err error) {
+		p, err = d.store(ctx, tx, running, stored.isRunning)
+		return err
 	})
 	if isBusy(err) && !expected.changes { // a later claim confirms them
 		return nil
 	}
-	if err != nil || !p.changes {
+	if err != nil || (!p.changes && !expected.changes) {
 		return err
 	}
 	d.handle.Changed(jobqueue.Notice(d.eventStore()))
 	stored, err = d.read(ctx, d.handle.DB, LimitByName)
 	d.learn(stored)
 	return err
+}
+
+// store is the transaction of a definer, and returns what it has written. Definers go one after another, because a new limit has no row
+// to lock. Of the pods that start together, all but the first find nothing left to do, and lock nothing that claims need.
+func (d *definer) store(ctx context.Context, tx driver.Tx, running runningKinds, isRunning map[string]bool) (plan, error) {
+	if err := tx.Reserve(ctx, "limits\x00"+d.eventStore()); err != nil {
+		return plan{}, err
+	}
+	stored, err := d.read(ctx, tx, LimitByName)
+	stored.isRunning = isRunning
+	if err != nil || decide(d.request, stored, d.isNew).isEmpty() {
+		return plan{}, err
+	}
+	if err := running.lock(ctx, tx); err != nil {
+		return plan{}, err
+	}
+	locked, err := d.read(ctx, tx, LockLimit)
+	if err != nil {
+		return plan{}, err
+	}
+	locked.isRunning = isRunning
+	p := decide(d.request, locked, d.isNew)
+	if p.changes {
+		tx.Notify(jobqueue.Notice(d.eventStore()))
+	}
+	if err := tx.Write(ctx, p.writes()...); err != nil {
+		return plan{}, err
+	}
+	return p, running.givePlaces(ctx, tx, d.eventStore(), locked.now)
 }
 
 func (d *definer) learn(stored storedLimits) {

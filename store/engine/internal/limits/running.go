@@ -111,11 +111,7 @@ func findWorkersWithJobs(ctx context.Context, db driver.Reader, eventStore strin
 	return workers, nil
 }
 
-// lock begins the transaction of a definer. Definers go one after another, because a new limit has no row to lock.
-func (r runningKinds) lock(ctx context.Context, tx driver.Tx, eventStore string) error {
-	if err := tx.Reserve(ctx, "limits\x00"+eventStore); err != nil {
-		return err
-	}
+func (r runningKinds) lock(ctx context.Context, tx driver.Tx) error {
 	return tx.Read(ctx, &table.Find(jobqueue.LockQueueTrigger, r.triggers...).Read)
 }
 
