@@ -31,6 +31,12 @@ var usedByExamples = map[release.Commit][]string{
 		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
 		"integrations/gorm/database_test.go", "integrations/gorm/pool_test.go", "occurrence/schedule_job_test.go", "occurrence/schedule_test.go",
 	},
+	release.Fifth: {
+		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
+		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
+		"integrations/gorm/database_test.go", "integrations/gorm/pool_test.go", "occurrence/schedule_job_test.go", "occurrence/schedule_test.go",
+		"ack/deadletter_test.go",
+	},
 }
 
 // Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Those of a folder
@@ -41,7 +47,7 @@ func TestExamplesOfTheRelease(t *testing.T) {
 	for commit, helpers := range usedByExamples {
 		t.Run(commit.Short(), func(t *testing.T) {
 			t.Parallel()
-			if commit != release.Fourth && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
+			if commit != release.Newest && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
 				t.Skip("only make thorough runs the examples of older releases")
 			}
 			released := release.Checkout(t, commit)

@@ -330,6 +330,9 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 		if version != folderOf1c69713 && version != release.Third.Short() {
 			finishFlows(t, db, clock)
 		}
+		if !slices.Contains([]string{folderOf1c69713, release.Third.Short(), release.Fourth.Short()}, version) {
+			finishLimitedJobs(t, db)
+		}
 		goOn(t, db)
 		checkRecords(t, db)
 	})

@@ -4,6 +4,7 @@ package upgrade
 
 import (
 	"bytes"
+	"regexp"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
@@ -23,11 +24,21 @@ type operatorView struct {
 	Lists    map[string][]ops.Item
 }
 
+// newJobNumber matches the number of a row of new_jobs, in an export or in a subject. An import changes it on purpose.
+var newJobNumber = regexp.MustCompile(`("table":"new_jobs".*?"number":)-?\d+|(countersign\.new_jobs:)[0-9a-f]{16}`)
+
+func withoutNewJobNumbers[Text ~string](text Text) Text {
+	return Text(newJobNumber.ReplaceAllString(string(text), "$1$2"))
+}
+
 func viewOf(t *testing.T, db store.Backend) operatorView {
 	status, err := ops.Status(t.Context(), db)
 	require.NoError(t, err)
 	overview, err := ops.ReadOverview(t.Context(), db)
 	require.NoError(t, err)
+	for i := range overview.Places {
+		overview.Places[i].Oldest = withoutNewJobNumbers(overview.Places[i].Oldest)
+	}
 	view := operatorView{Status: status, Overview: overview, Lists: map[string][]ops.Item{}}
 	for _, kind := range []string{"job", "effect", "partition", "delivery", "schedule", "trigger"} {
 		for _, state := range append(ops.States(kind), "") {
@@ -41,7 +52,10 @@ func listAll(t *testing.T, db store.Backend, f ops.Filter) (items []ops.Item) {
 	for {
 		page, err := ops.List(t.Context(), db, f)
 		require.NoError(t, err)
-		items = append(items, page.Items...)
+		for _, item := range page.Items {
+			item.Subject = withoutNewJobNumbers(item.Subject)
+			items = append(items, item)
+		}
 		if page.Next == "" {
 			return items
 		}
@@ -70,7 +84,7 @@ func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *
 		view = viewOf(t, db)
 	})
 	compare := func(t *testing.T, db store.Backend, s engine.Store) {
-		assert.Equal(t, string(rows), string(exportOf(t, s)))
+		assert.Equal(t, withoutNewJobNumbers(string(rows)), withoutNewJobNumbers(string(exportOf(t, s))))
 		assert.Equal(t, view, viewOf(t, db))
 	}
 	t.Run("memory", func(t *testing.T) {

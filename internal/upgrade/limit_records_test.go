@@ -3,9 +3,11 @@
 package upgrade
 
 import (
+	"testing"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/trigger"
@@ -54,4 +56,22 @@ func (f *filling) namedLimits() {
 	tenant := countersign.Namespace{EventStore: eventStore, Name: "large"}.Scope()
 	_, err = f.db.ConfigureTrigger(f.ctx, occurrence.ConfigureTrigger{Scope: tenant, Trigger: webhook.ID, LiveLeases: 7})
 	require.NoError(f, err)
+}
+
+// finishLimitedJobs runs the jobs of namedLimits, whose lease and pause have ended.
+func finishLimitedJobs(t *testing.T, db processes.Database) {
+	queue := countersign.Application("with limits")
+	var done []string
+	for {
+		claimed, err := db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: queue, Worker: "later"})
+		require.NoError(t, err)
+		if len(claimed) == 0 {
+			break
+		}
+		job := claimed[0]
+		_, err = db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: queue, Lease: job.Lease})
+		require.NoError(t, err)
+		done = append(done, job.IdempotencyID+" of "+job.LimitKey)
+	}
+	require.ElementsMatch(t, []string{"a1 of a", "a2 of a", "b1 of b"}, done)
 }

@@ -29,8 +29,14 @@ const Second Commit = "1c6971310abc537522cad0de81be1c9ad1489af0"
 // Third is the release with the third stored format. Its programs and its nested modules must keep working.
 const Third Commit = "8df87715806701c99b0580468f6d49f468e52638"
 
-// Fourth is the newest release. Its programs, its nested modules and its processes must work with the current code.
+// Fourth is the release with the fourth stored format. Its programs and its nested modules must keep working.
 const Fourth Commit = "1d212f7bd1fc9df20325afbc546780edb31a579c"
+
+// Fifth is the release with the fifth stored format, and the first with packages for Python and TypeScript.
+const Fifth Commit = "6918a618cccd0176c958fdecccfc562a852cc486"
+
+// Newest is the only release whose processes must work alongside the current code.
+const Newest = Fifth
 
 // Short returns the name under which the documentation knows the release.
 func (c Commit) Short() string {
