@@ -20,8 +20,8 @@ func (p pair) storyOfJob(id string) ops.Story {
 	return story
 }
 
-// loseFactsOfAttempts lets the versions take turns at a job. What the release drops must be unknown from then on, and never wrong.
-func (p pair) loseFactsOfAttempts() {
+// keepFactsOfAttempts lets the versions alternate at a job. Neither drops what the other has counted.
+func (p pair) keepFactsOfAttempts() {
 	record := func() string {
 		job, err := occurrence.Define[int]("count", occurrence.JobOptions{}).Record(p.Context(), p.db, 1, &occurrence.RecordOptions{Scope: peer.AttemptQueue})
 		require.NoError(p, err)
@@ -38,11 +38,9 @@ func (p pair) loseFactsOfAttempts() {
 
 	assert.NotZero(p, move(p.newer, peer.Claim).Items[0].Since)
 	story := move(p.older, peer.Quarantine, peer.Retry, peer.Claim)
-	assert.Zero(p, story.Items[0].Since)
-	assert.Equal(p, "1 true", attempts(story))
-	assert.Contains(p, fmt.Sprint(story.Unknown), "When the running attempt began is not known")
-	assert.Contains(p, fmt.Sprint(story.Unknown), "How many attempts came before")
-	assert.Equal(p, "1 true", attempts(move(p.newer, peer.Quarantine, peer.Retry, peer.Claim, peer.Complete)))
+	assert.NotZero(p, story.Items[0].Since)
+	assert.Equal(p, "2 false", attempts(story))
+	assert.Equal(p, "3 false", attempts(move(p.newer, peer.Quarantine, peer.Retry, peer.Claim, peer.Complete)))
 
 	id = record()
 	move(p.older, peer.Claim, peer.Quarantine)
@@ -51,12 +49,9 @@ func (p pair) loseFactsOfAttempts() {
 	id = record()
 	move(p.newer, peer.Claim)
 	assert.Equal(p, "1 false", attempts(move(p.older, peer.Complete)))
-	job, err := p.db.ReadOccurrence(p.Context(), occurrence.ReadOccurrence{Scope: peer.AttemptQueue, ID: id})
-	require.NoError(p, err)
-	assert.Zero(p, job.ClaimedAt, "the release leaves it in the row")
 }
 
-func (p pair) loseFailuresOfAStep() {
+func (p pair) keepFailuresOfAStep() {
 	_, err := peer.ShipFlow.Start(p.Context(), p.db, "", &occurrence.RecordOptions{Scope: peer.AttemptQueue, ID: "parcel"})
 	require.NoError(p, err)
 	id := occurrence.ID(peer.AttemptQueue, peer.ShipFlow.Trigger(), "parcel")
@@ -67,10 +62,10 @@ func (p pair) loseFailuresOfAStep() {
 		counts = append(counts, fmt.Sprint(step.Attempts, " ", step.MoreAttempts))
 		p.do(by, peer.Retry, id)
 	}
-	assert.Equal(p, []string{"1 false", "2 false", "1 true", "2 true"}, counts)
+	assert.Equal(p, []string{"1 false", "2 false", "3 false", "4 false"}, counts)
 }
 
-// deleteErrorsOfCalls lets the release erase and prune jobs whose calls are in doubt, although it does not know of their errors.
+// deleteErrorsOfCalls lets the release erase and prune jobs whose calls are in doubt.
 func (p pair) deleteErrorsOfCalls() {
 	for _, verb := range []peer.Verb{peer.EraseOrder, peer.PruneOrder} {
 		order := "doubt/" + string(verb)

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// eraseBesideTheRelease erases single messages of a key that both versions use. That of the release has no cause, and is only listed.
+// eraseBesideTheRelease erases single messages of a key that both versions use. One without a cause is only listed.
 func (p pair) eraseBesideTheRelease() {
 	const person = "ada/1"
 	_, err := p.newer.Do(countersign.WithCause(p.Context(), person), peer.Send, "shared/caused")

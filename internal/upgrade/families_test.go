@@ -11,8 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// pruneFamiliesBesideTheRelease comes last, because it prunes the jobs of all queues. The release neither counts nor deletes the
-// children of a flow with an id.
+// pruneFamiliesBesideTheRelease comes last, because it prunes the jobs of all queues.
 func (p pair) pruneFamiliesBesideTheRelease() {
 	jobs := retention.Policy{Jobs: time.Nanosecond}
 	ids := retention.Policy{Jobs: time.Nanosecond, JobIDs: time.Nanosecond}

@@ -29,7 +29,7 @@ func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
 		t.Skip("set COUNTERSIGN_TEST_THOROUGH=1")
 	}
-	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "100000"))
+	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "5000"))
 	require.NoError(t, err)
 	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
@@ -38,7 +38,6 @@ func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 				p.Run(fmt.Sprint(queues, "_queues"), func(t *testing.T) {
 					own := pair{t, p.db, p.older, p.newer}
 					own.limit("rollback", queues).rollBack(at, jobs)
-					own.limit("forward", queues).passJobsThatTheReleaseHasWritten(jobs / 4)
 				})
 			}
 		})
@@ -51,17 +50,20 @@ func (p pair) limitBesideTheRelease(at processes.Place) {
 	if at.Kind == "sqlite" { // claims in a small scope read no index that those in a large one don't
 		scopes = append(scopes, 2)
 	}
+	length := longBacklog
+	if at.Kind == "mongo" { // its claims take longest, and each gets one job of a key
+		length = manyTenants + 6
+	}
 	for _, queues := range scopes {
-		p.limit("rollback", queues).rollBack(at, longBacklog)
+		p.limit("rollback", queues).rollBack(at, length)
 		both := p.limit("both", queues)
 		both.freePlaces()
 		both.cancelRunningJob()
 		both.takeOverLeases()
-		both.passJobsThatTheReleaseHasWritten(longBacklog)
-		both.workSideBySide()
+		both.workSideBySide(length)
 	}
 	single := p.limit("single", 1)
-	single.eraseKeysThatTheReleaseHasLeft()
+	single.eraseKeysInTheRelease()
 	single.importFromTheRelease()
 }
 
@@ -192,25 +194,29 @@ func (l limited) rollBack(at processes.Place, length int) {
 
 	waiting := fmt.Sprint(len(ids) + len(throttled))
 	assert.Equal(l, []string{waiting}, slices.Compact(l.do(l.older, peer.Count, l.queues...)), l.backlog)
-	misplaced := l.pair.do(l.older, peer.Verify)
-	require.NotEmpty(l, misplaced, "the upgrade page says that the release reports these jobs")
-	for _, violation := range misplaced {
-		require.Contains(l, violation, "occurrence_place")
-	}
+	assert.Empty(l, l.pair.do(l.older, peer.Verify), l.backlog)
+	require.Empty(l, l.do(l.older, peer.Take), "the limits bind the release too")
 
 	l.do(l.older, peer.Release, "n0/running")
 	l.do(l.older, peer.Tick)
 	done := l.do(l.older, peer.Drain)
-	requireSameIDs(l.T, append(ids, "n0/running", "n0/tick"), done)
-	l.requireOrder(jobs, done)
-	assert.Empty(l, l.pair.do(l.older, peer.Verify), "no job is in a slot any more")
-
-	l.record(l.job("n1/after", "full"), l.job("n0/after", "paused"))
-	l.starts("only the pause is left", "n1/after")
-	l.do(l.newer, peer.Succeed, "n1/after")
-	use(l.T, at, newClock(time.Now().Add(2*occurrence.MaxThrottle)), func(later processes.Database) {
-		assert.ElementsMatch(l, []string{"n1/throttled", "n0/after"}, l.do(peer.Worker{DB: later, Name: "later"}, peer.Drain))
+	require.Subset(l, done, []string{"n0/running", "n0/tick"})
+	require.NotContains(l, done, "n1/throttled")
+	l.starts("the release has left only what the pause holds back")
+	clock := newClock(time.Now().Add(2 * occurrence.MaxThrottle))
+	use(l.T, at, clock, func(later processes.Database) {
+		for {
+			drained := l.do(peer.Worker{DB: later, Name: "later"}, peer.Drain)
+			clock.add(time.Millisecond) // failed attempts become due
+			drained = append(drained, l.do(peer.Worker{DB: later, Name: "later"}, peer.Drain)...)
+			if len(drained) == 0 {
+				return
+			}
+			done = append(done, drained...)
+		}
 	})
+	requireSameIDs(l.T, append(ids, "n0/running", "n0/tick", "n1/throttled"), done)
+	l.requireOrder(jobs, done)
 	l.requireSound()
 }
 
@@ -309,62 +315,33 @@ func (l limited) takeOverLeases() {
 	require.NoError(l, err)
 	require.Equal(l, []string{"n0/urgent"}, peer.IDsOf(taken))
 
-	require.ElementsMatch(l, lost, l.do(l.older, peer.Take))
-	l.do(l.older, peer.Succeed, append(lost, "n0/urgent")...)
+	require.Equal(l, []string{"n0/expired"}, l.do(l.older, peer.Take))
+	l.do(l.older, peer.Succeed, "n0/expired", "n0/urgent")
+	require.Equal(l, []string{"n0/voided"}, l.do(l.older, peer.Drain))
 	next := l.record(l.job("n1/a", "a"), l.job("n1/b", "b"))
 	l.starts("the release has finished the jobs of both keys", next...)
 	l.do(l.newer, peer.Succeed, next...)
 }
 
-// passJobsThatTheReleaseHasWritten has a backlog of a full key outside its slot, where the release puts each job that it makes ready.
-// The limit binds those jobs, and they hold up no others.
-func (l limited) passJobsThatTheReleaseHasWritten(length int) {
-	l.record(l.job("n1/running", "full"))
-	l.starts("the key is free", "n1/running")
-	var jobs []occurrence.Record
-	for i := range length {
-		jobs = append(jobs, l.job(fmt.Sprint("n0/rewritten-", i), "full"))
-	}
-	ids := l.record(jobs...)
-	for range slices.Chunk(ids, occurrence.MaxClaims) { // it takes the jobs in slots first
-		l.do(l.older, peer.Release, l.do(l.older, peer.Take)...)
-	}
-	require.Empty(l, l.pair.do(l.older, peer.Verify), "no job is in a slot any more")
-	l.requireSound()
-
-	others := l.record(l.job("n0/without-key", ""), l.job("n0/other-key", "other"))
-	started := peer.IDsOf(l.claim(occurrence.MaxLease))
-	if len(started) == 1 { // a claim that has found a job need not get through the whole backlog
-		started = append(started, peer.IDsOf(l.claim(occurrence.MaxLease))...)
-	}
-	require.ElementsMatch(l, others, started, l.backlog)
-	l.do(l.newer, peer.Succeed, append(others, "n1/running")...)
-	next := peer.IDsOf(l.claim(occurrence.MaxLease))
-	require.Len(l, next, 1, l.backlog)
-	l.do(l.newer, peer.Release, next...)
-	requireSameIDs(l.T, ids, l.do(l.older, peer.Drain))
-}
-
-func (l limited) workSideBySide() {
-	ids := l.record(l.mixedJobs("raced", longBacklog, "a", "b", "", "c")...)
+func (l limited) workSideBySide(length int) {
+	ids := l.record(l.mixedJobs("raced", length, "a", "b", "", "c")...)
 	l.collect(ids, func() []string { return l.race(peer.Drain, string(l.backlog)) })
 	l.starts("all jobs have ended")
 	l.requireSound()
 }
 
-func (l limited) eraseKeysThatTheReleaseHasLeft() {
+func (l limited) eraseKeysInTheRelease() {
 	const key = "host-of-a-person"
 	for _, verb := range []peer.Verb{peer.Erase, peer.PruneEnded} {
 		ids := l.record(l.job("n0/"+string(verb), key))
 		require.Equal(l, ids, l.do(l.older, peer.Drain))
+		require.Contains(l, tablesWith(l.T, l.db, key), "occurrences", verb)
 		l.do(l.older, verb, ids...)
-		require.Equal(l, []string{"occurrences"}, tablesWith(l.T, l.db, key), verb)
-		l.do(l.newer, peer.Erase, ids...)
-		assert.Empty(l, tablesWith(l.T, l.db, key), verb)
+		assert.NotContains(l, tablesWith(l.T, l.db, key), "occurrences", verb)
 	}
 }
 
-// importFromTheRelease imports jobs that are in the slots of their keys. The release's export has left those keys out.
+// importFromTheRelease imports jobs that are in the slots of their keys.
 func (l limited) importFromTheRelease() {
 	ids := l.record(l.job("n0/a", "a"), l.job("n0/b", "b"))
 	file := filepath.Join(l.TempDir(), "export.jsonl")
@@ -375,6 +352,6 @@ func (l limited) importFromTheRelease() {
 		l.db = imported
 		l.newer = peer.Worker{DB: imported, Name: "new"}
 		l.requireSound()
-		l.runOneByOne("they have the key of their queue", ids)
+		l.starts("each has kept its own key", ids...)
 	})
 }

@@ -3,10 +3,7 @@
 package upgrade
 
 import (
-	"fmt"
-	"os"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -20,7 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The release knows neither rounds, nor First, nor a status. Whatever it does to such a flow, this version goes on with it.
+// Both versions work on the same flows with rounds, a First and a status.
 func TestReleaseHarmsNoLongFlow(t *testing.T) {
 	t.Parallel()
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
@@ -29,7 +26,6 @@ func TestReleaseHarmsNoLongFlow(t *testing.T) {
 			p.getOldSignals()
 			p.getOldSignalsInFirst()
 			p.getOldSignalThatIsClosed()
-			p.getOldSignalAfterMany()
 			p.leaveChildrenToOldWorker()
 			p.obeyOldOperator()
 			p.beErasedByTheRelease()
@@ -38,8 +34,7 @@ func TestReleaseHarmsNoLongFlow(t *testing.T) {
 	})
 }
 
-// oldSteps are the first steps of the release's handler. It would go on with "mail".
-const oldSteps = "reserve charge ship"
+const fullRound = "reserve charge ship"
 
 // A meeting is a place at which a plan is when the release's worker claims it.
 type meeting struct {
@@ -53,54 +48,43 @@ type meeting struct {
 var meetings = []meeting{
 	{"first", []string{"reserve charge first ship"}, 1, "ship", "-charge -reserve"},
 	{"sleep", []string{"reserve charge sleep await ship"}, 1, "ship", "-charge -reserve"},
-	{"before-round-2", []string{oldSteps, "reserve await ship"}, 1, "reserve ship", ""},
-	{"round-2", []string{oldSteps, "reserve await ship"}, 2, "ship", "-reserve"},
-	{"round-3", []string{oldSteps, oldSteps, "reserve charge first ship"}, 3, "ship", "-charge -reserve"},
-	{"no-steps-left", []string{oldSteps, "", "await ship"}, 2, "ship", ""},
+	{"before-round-2", []string{fullRound, "reserve await ship"}, 1, "reserve ship", ""},
+	{"round-2", []string{fullRound, "reserve await ship"}, 2, "ship", "-reserve"},
+	{"round-3", []string{fullRound, fullRound, "reserve charge first ship"}, 3, "ship", "-charge -reserve"},
+	{"no-steps-left", []string{fullRound, "", "await ship"}, 2, "ship", ""},
 }
 
 func effectsOf(id, effects string) []string { return peer.Prefixed(id+" ", strings.Fields(effects)) }
 
 func (p *plans) meetOldWorker() {
-	p.start("old")
-	require.Equal(p, effectsOf("old", oldSteps+" mail"), p.do(p.older, peer.RunPlans), "its handler does work")
-
 	for _, m := range meetings {
-		goesOn, cancelledBefore, cancelledAfter := m.name+"/goes-on", m.name+"/cancelled-before", m.name+"/cancelled-after"
-		all := []string{goesOn, cancelledBefore, cancelledAfter}
+		goesOn, cancelledByNew, cancelledByOld := m.name+"/goes-on", m.name+"/cancelled-by-new", m.name+"/cancelled-by-old"
+		all := []string{goesOn, cancelledByNew, cancelledByOld}
 		for _, id := range all {
 			p.start(id, m.rounds...)
 		}
 		for range m.passes {
 			p.work()
 		}
-		p.books.Take()
-		expectHeld := func() {
-			p.Helper()
-			p.pass(day)
-			require.Empty(p, p.do(p.older, peer.RunPlans), m.name)
-			for _, id := range all {
-				require.Contains(p, p.job(id).LastError, "the flow is held", id)
-				p.expectStatus(id, len(m.rounds)-m.passes)
-			}
-		}
+		p.planner.Books.Take()
 		p.do(p.newer, peer.SignalPlan, goesOn, "renew", "renewed")
-		p.do(p.newer, peer.SignalPlan, cancelledAfter, "renew", "renewed")
-		p.do(p.newer, peer.CancelPlan, cancelledBefore)
-		expectHeld()
-		p.do(p.older, peer.CancelPlan, cancelledAfter)
-		expectHeld()
+		p.do(p.newer, peer.CancelPlan, cancelledByNew)
+		p.do(p.older, peer.CancelPlan, cancelledByOld)
 
-		p.pass(occurrence.LongestRetry)
+		var effects []string
+		for range m.rounds {
+			p.pass(day)
+			effects = append(effects, p.do(p.older, peer.RunPlans)...)
+		}
+		require.Zero(p, p.work(), "the release has finished all three")
 		p.expectResult(goesOn, "renewed")
-		p.expectCancelled(cancelledBefore)
-		p.expectCancelled(cancelledAfter)
-		want := append(effectsOf(goesOn, m.rest), append(effectsOf(cancelledBefore, m.undos), effectsOf(cancelledAfter, m.undos)...)...)
-		assert.ElementsMatch(p, want, p.books.Take(), m.name)
+		p.expectCancelled(cancelledByNew)
+		p.expectCancelled(cancelledByOld)
+		want := append(effectsOf(goesOn, m.rest), append(effectsOf(cancelledByNew, m.undos), effectsOf(cancelledByOld, m.undos)...)...)
+		assert.ElementsMatch(p, want, effects, m.name)
 	}
 }
 
-// The release gives its signals no entries in the inbox of a round.
 func (p *plans) getOldSignals() {
 	const id = "signals"
 	send := func(by peer.Peer, value string) (isNew bool) {
@@ -136,71 +120,25 @@ func (p *plans) getOldSignalsInFirst() {
 	p.expectStatus(id, 1)
 
 	p.do(p.older, peer.SignalPlan, id, "change", "second-name")
-	require.Zero(p, p.work(), "the release wakes a flow for one name only")
-	p.pass(time.Hour)
 	p.settle()
 	p.expectStatus(id, 0)
 
-	p.do(p.older, peer.SignalPlan, id, "other", "drops-the-names-from-the-head")
+	p.do(p.older, peer.SignalPlan, id, "other", "rewrites-the-head")
 	p.do(p.newer, peer.SignalPlan, id, "change", "wakes")
 	p.expectResult(id, "first-name", "second-name", "wakes")
 }
 
-// The release accepts the signal. It must approve nothing, and must not vanish.
 func (p *plans) getOldSignalThatIsClosed() {
 	const id = "closed"
-	p.start(id, "approval", "await", "await", "approval")
+	p.start(id, "approval", "await")
 	p.do(p.older, peer.SignalPlan, id, "approve", "in-time")
 	p.settle()
-	p.do(p.older, peer.SignalPlan, id, "approve", "too-late")
-	_, err := p.newer.Do(p.Context(), peer.SignalPlan, id, "approve", "refused")
-	require.ErrorAs(p, err, new(*flow.TooLateError))
-	p.do(p.older, peer.SignalPlan, id, "renew", "a")
-	p.do(p.older, peer.SignalPlan, id, "renew", "b")
-	p.work()
-	assert.Contains(p, p.job(id).LastError, "has closed in round 1")
-	assert.Contains(p, p.unread(), id)
-
-	p.do(p.older, peer.CancelPlan, id)
-	p.settle()
-	p.expectCancelled(id)
-	assert.Contains(p, p.unread(), id)
-}
-
-// The release refuses a signal by the number of all signals that a flow has got. Only make thorough sends enough for that.
-func (p *plans) getOldSignalAfterMany() {
-	const id = "many"
-	const senders = 10
-	perSender := 1
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		perSender = flowstore.MaxEntries/2/senders + 1
-	}
-	p.start(id, "await", "await", "await", "await", "await")
-	var renewals []string
-	renew := func() {
-		renewals = append(renewals, p.do(p.older, peer.SignalPlan, id, "renew", fmt.Sprint(len(renewals)))...)
-		p.settle()
-	}
-	for half := range 2 {
-		var sending sync.WaitGroup
-		for sender := range senders {
-			sending.Go(func() {
-				for i := range perSender {
-					_, err := p.newer.Do(p.Context(), peer.SignalPlan, id, "other", fmt.Sprint(half, "/", sender, "/", i))
-					assert.NoError(p, err)
-				}
-			})
-		}
-		sending.Wait()
-		renew()
-		renew()
-		require.NoError(p, p.flows().Dismiss(p.Context(), flowstore.Dismiss{Flow: flowstore.Ref{Scope: peer.PlanQueue, Name: "plan", ID: id}, Operator: "ann"}))
-	}
-	head := p.history(id).Head
-	assert.Equal(p, 2*senders*perSender+len(renewals), head.Signals)
-	assert.Equal(p, 1, head.Steps+head.Signals, "the release counts only the wait")
-	renew()
-	p.expectResult(id, renewals...)
+	_, refusal := p.newer.Do(p.Context(), peer.SignalPlan, id, "approve", "too-late")
+	require.ErrorAs(p, refusal, new(*flow.TooLateError))
+	_, err := p.older.Do(p.Context(), peer.SignalPlan, id, "approve", "too-late")
+	require.ErrorContains(p, err, "approve")
+	p.do(p.older, peer.SignalPlan, id, "renew", "renewed")
+	p.expectResult(id, "in-time", "renewed")
 }
 
 func (p *plans) leaveChildrenToOldWorker() {
@@ -214,18 +152,18 @@ func (p *plans) leaveChildrenToOldWorker() {
 	// These children are irreversible, and end after their rounds. That is no point of no return for the current one.
 	p.start("left", "start", "start", "start", "reserve await")
 	p.settle()
-	p.books.Take()
+	p.planner.Books.Take()
 	require.Len(p, p.do(p.older, peer.RunTasks), 3)
 	p.expectStatus("left", 0)
 	p.do(p.older, peer.CancelPlan, "left")
 	p.settle()
 	p.expectCancelled("left")
-	assert.Equal(p, []string{"left -reserve"}, p.books.Take())
+	assert.Equal(p, []string{"left -reserve"}, p.planner.Books.Take())
 }
 
 func (p *plans) obeyOldOperator() {
 	const id = "operated"
-	p.isMailerDown = true
+	p.planner.IsMailerDown = true
 	p.start(id, "", "notify", "notify", "sleep", "first", "first")
 	p.work()
 	p.work()
@@ -233,7 +171,7 @@ func (p *plans) obeyOldOperator() {
 	p.work()
 	p.work()
 	p.expectStatus(id, 3)
-	p.isMailerDown = false
+	p.planner.IsMailerDown = false
 	p.do(p.older, peer.RetryPlan, id)
 	p.settle()
 	p.expectStatus(id, 2)
@@ -268,7 +206,7 @@ func (p *plans) beErasedByTheRelease() {
 	for _, id := range []string{"erased/ended-children", "erased/waiting-children"} {
 		p.do(p.older, peer.ErasePlan, id)
 		assert.NotContains(p, p.unread(), id)
-		_, err := planStatus.Read(p.Context(), p.db, planRef(id))
+		_, err := peer.PlanStatus.Read(p.Context(), p.db, planRef(id))
 		require.ErrorAs(p, err, new(*flow.NoResultError))
 	}
 	assert.Empty(p, tablesWith(p.T, p.db, p.person))
@@ -291,8 +229,8 @@ func (p *plans) bePrunedByTheRelease() {
 
 	p.pass(day)
 	p.do(p.older, peer.PrunePlans)
-	require.NotEmpty(p, tablesWith(p.T, p.db, p.person), "the release leaves the kinds of receipts that it does not know")
-	_, err := planStatus.Read(p.Context(), p.db, planRef(id))
+	assert.Empty(p, tablesWith(p.T, p.db, p.person))
+	_, err := peer.PlanStatus.Read(p.Context(), p.db, planRef(id))
 	require.ErrorAs(p, err, new(*flow.NoResultError))
 	assert.Empty(p, p.unread())
 	checkRecords(p.T, p.db)

@@ -5,7 +5,6 @@ package upgrade
 import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/release/peer"
-	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -29,10 +28,5 @@ func (p pair) keepOrigins() {
 	require.Len(p, stored, 2)
 	assert.NotNil(p, stored[0].Receipt)
 	assert.Equal(p, origin, stored[0].Origin)
-	assert.Zero(p, stored[1].Origin)
-
-	story, err := ops.Show(p.Context(), p.db, countersign.NewSubject(countersign.EffectSubject, relay.OwnerOfKey(key), ofOlder), ops.ShowOptions{})
-	require.NoError(p, err)
-	assert.True(p, story.Items[0].IsOriginUnknown)
-	assert.Contains(p, story.Unknown, "The cause and the tenant of an outbox message are unknown if an earlier release has stored it.")
+	assert.Equal(p, relay.Origin{IsKnown: true}, stored[1].Origin)
 }

@@ -42,8 +42,8 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		withPair(t, program, at, func(p pair) {
 			p.do(p.older, peer.Prepare)
 			p.limitBesideTheRelease(at)
-			p.loseFactsOfAttempts()
-			p.loseFailuresOfAStep()
+			p.keepFactsOfAttempts()
+			p.keepFailuresOfAStep()
 			p.deleteErrorsOfCalls()
 			p.writeTheSame()
 			p.finishDeliveries()
@@ -62,32 +62,6 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 			checkIndexes(t, p.db)
 		})
 	})
-}
-
-// built has the release's program, which takes long to build, for all tests.
-var built struct {
-	sync.Mutex
-	folder  string
-	program peer.Program
-}
-
-func TestMain(m *testing.M) {
-	m.Run()
-	_ = os.RemoveAll(built.folder)
-}
-
-func releasedProgram(t *testing.T) peer.Program {
-	built.Lock()
-	defer built.Unlock()
-	if built.folder == "" {
-		var err error
-		built.folder, err = os.MkdirTemp("", "released")
-		require.NoError(t, err)
-	}
-	if built.program == "" {
-		built.program = peer.BuildInto(t, built.folder)
-	}
-	return built.program
 }
 
 func peerDatabase(at processes.Place) peer.Database {
@@ -170,8 +144,8 @@ func (p pair) tellDeliveriesOfTheRelease() {
 		story, err := ops.Show(p.Context(), p.db, countersign.NewSubject(countersign.DeliverySubject, key), ops.ShowOptions{})
 		require.NoError(p, err)
 		told := fmt.Sprint(story.Entries)
-		assert.Contains(p, told, "e, under version 1 of the contract; the local state has committed the evidence as row, at an unknown time")
-		assert.Contains(p, told, "for which delivery is unknown")
+		assert.Contains(p, told, "the local state has committed the evidence as row")
+		assert.NotContains(p, told, "at an unknown time")
 	}
 }
 

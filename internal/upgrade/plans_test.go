@@ -3,11 +3,8 @@
 package upgrade
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -22,21 +19,13 @@ import (
 
 const day = 24 * time.Hour
 
-var (
-	renewSignal   = flow.NewSignal[string]("renew")
-	changeSignal  = flow.NewSignal[string]("change")
-	approveSignal = flow.NewSignal[string]("approve")
-	planStatus    = flow.NewStatus[string]()
-)
-
-// plans is a pair with one clock, in which this version has a handler that uses the steps that the release lacks.
+// plans is a pair with one clock.
 type plans struct {
 	pair
-	clock *manualClock
-	books *peer.Books
+	clock   *manualClock
+	planner peer.Planner // of this version
 
-	person       string // whose plans are started
-	isMailerDown bool
+	person string // whose plans are started
 }
 
 func withPlans(t *testing.T, at processes.Place, f func(p *plans)) {
@@ -46,62 +35,10 @@ func withPlans(t *testing.T, at processes.Place, f func(p *plans)) {
 	require.NoError(t, err)
 	clock := newClock(time.Now())
 	use(t, at, clock, func(db processes.Database) {
-		p := &plans{pair: pair{T: t, db: db, older: older, newer: peer.Worker{DB: db, Name: "new"}}, clock: clock, books: &peer.Books{}, person: "bob"}
+		p := &plans{pair: pair{T: t, db: db, older: older, newer: peer.Worker{DB: db, Name: "new"}}, clock: clock, person: "bob"}
 		p.pass(0)
 		f(p)
 	})
-}
-
-// handle makes the steps that its input names, one round after the other. The status says how many rounds are left.
-func (p *plans) handle(f *flow.Run, plan peer.Plan) ([]string, error) {
-	planStatus.Set(f, fmt.Sprintf("%d more for %s", len(plan.Rounds)-1, plan.Person))
-	for name := range strings.FieldsSeq(plan.Rounds[0]) {
-		got, err := p.step(f, name, plan.Person)
-		switch {
-		case flow.IsFinal(err):
-			plan.Got = append(plan.Got, name+" has failed")
-		case err != nil:
-			return nil, err
-		case got != "":
-			plan.Got = append(plan.Got, got)
-		}
-	}
-	plan.Rounds = plan.Rounds[1:]
-	if len(plan.Rounds) == 0 {
-		return plan.Got, nil
-	}
-	return peer.PlanFlow.Continue(f, plan)
-}
-
-func (p *plans) step(f *flow.Run, name, person string) (got string, err error) {
-	switch name {
-	case "await":
-		return renewSignal.Await(f, name, 0)
-	case "approval":
-		return approveSignal.AwaitOnly(f, name, 0)
-	case "first":
-		_, err = flow.First(f, name, renewSignal.Into(&got), changeSignal.Into(&got), flow.After(30*day))
-	case "sleep":
-		err = flow.SleepUntil(f, name, p.clock.Now().Add(day))
-	case "start": // nothing waits for it
-		_, err = peer.TaskFlow.StartChild(f, name, person, flow.Irreversible)
-	case "wait-for-task":
-		child, _ := peer.TaskFlow.StartChild(f, "task", person)
-		return child.Wait(f, name)
-	case "first-with-task":
-		child, _ := peer.TaskFlow.StartChild(f, "task", person)
-		_, err = flow.First(f, name, renewSignal.Into(&got), child.Into(&got))
-	case "notify":
-		return flow.Step(f, name, func(context.Context, string) (string, error) {
-			if p.isMailerDown {
-				return "", errors.New("the mailer is down")
-			}
-			return "notified", nil
-		}, flow.Attempts(1))
-	default:
-		err = p.books.Step(f, name, person)
-	}
-	return got, err
 }
 
 func (p *plans) pass(d time.Duration) {
@@ -115,11 +52,11 @@ func (p *plans) start(id string, rounds ...string) {
 	require.NoError(p, err)
 }
 
-// work runs the due plans with the new handler, and returns the number of runs. It then lets the idle rounds end.
+// work runs the due plans in this version, and returns the number of runs. It then lets the idle rounds end.
 func (p *plans) work() int {
 	p.Helper()
 	worker := occurrence.NewWorker(p.db, peer.PlanQueue, occurrence.WorkerOptions{Lease: occurrence.MaxLease, Logger: slog.New(slog.DiscardHandler)})
-	peer.PlanFlow.Handle(worker, p.handle)
+	peer.PlanFlow.Handle(worker, p.planner.Handle)
 	handled, err := worker.RunDue(p.Context())
 	require.NoError(p, err)
 	p.pass(flowstore.ShortestIdleRound)
@@ -169,7 +106,7 @@ func (p *plans) unread() (ids []string) {
 // expectStatus wants the status that a plan sets with so many further rounds.
 func (p *plans) expectStatus(id string, roundsLeft int) {
 	p.Helper()
-	status, err := planStatus.Read(p.Context(), p.db, planRef(id))
+	status, err := peer.PlanStatus.Read(p.Context(), p.db, planRef(id))
 	require.NoError(p, err, id)
 	assert.Equal(p, fmt.Sprintf("%d more for %s", roundsLeft, p.person), status, id)
 }

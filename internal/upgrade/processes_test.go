@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The release finds the row of a process sound. It has none itself, so only its leases tell of it.
+// The release finds the row of a process sound. Its own bare claim has no such row, so only the lease tells of it.
 func (p pair) listProcessesBesideTheRelease() {
 	before := p.do(p.older, peer.Verify)
 	p.do(p.newer, peer.Record, "n0/leased")

@@ -10,8 +10,10 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
@@ -35,9 +37,45 @@ CREATE TABLE {s}.notes (note text COLLATE "C" NOT NULL PRIMARY KEY, author text 
 `
 )
 
+// built has the programs that take long to build, for all tests.
+var built struct {
+	sync.Mutex
+	folder   string
+	released peer.Program
+	next     string
+}
+
+func TestMain(m *testing.M) {
+	m.Run()
+	_ = os.RemoveAll(built.folder)
+}
+
+// buildOnce fills a field of built at its first use.
+func buildOnce[Path ~string](t *testing.T, program *Path, buildInto func(folder string) Path) Path {
+	built.Lock()
+	defer built.Unlock()
+	if built.folder == "" {
+		var err error
+		built.folder, err = os.MkdirTemp("", "programs")
+		require.NoError(t, err)
+	}
+	if *program == "" {
+		*program = buildInto(built.folder)
+	}
+	return *program
+}
+
+func releasedProgram(t *testing.T) peer.Program {
+	return buildOnce(t, &built.released, func(folder string) peer.Program { return peer.BuildInto(t, folder) })
+}
+
+func nextProgram(t *testing.T) string {
+	return buildOnce(t, &built.next, func(folder string) string { return buildNext(t, folder) })
+}
+
 // buildNext returns the program of these tests as the next version would have it: the schemas have one step more, which this version
 // can live with.
-func buildNext(t *testing.T) string {
+func buildNext(t *testing.T, folder string) string {
 	dir := t.TempDir()
 	replaced := map[string]string{}
 	add := func(file, text string) {
@@ -70,12 +108,12 @@ func buildNext(t *testing.T) string {
 	require.NoError(t, err)
 	list := filepath.Join(dir, "overlay.json")
 	require.NoError(t, os.WriteFile(list, overlay, 0o600))
-	return build(t, root, "-overlay", list)
+	return build(t, root, folder, "-overlay", list)
 }
 
-// build compiles this package in a copy of the module.
-func build(t *testing.T, module string, flags ...string) string {
-	program := filepath.Join(t.TempDir(), "upgrade.test")
+// build compiles this package in a copy of the module, and puts the program into a folder.
+func build(t *testing.T, module, folder string, flags ...string) string {
+	program := filepath.Join(folder, "upgrade.test")
 	cmd := exec.CommandContext(t.Context(), "go", append(append([]string{"test", "-c", "-vet=off", "-ldflags=-s", "-o", program}, flags...), "./internal/upgrade")...) //nolint:gosec // constants
 	cmd.Dir = module
 	out, err := cmd.CombinedOutput()

@@ -57,12 +57,12 @@ func main() {
 }
 `
 
-// Of the releases, only the newest can open a migrated store. Each refuses it in the same way, so one is built.
+// No release before 1d212f7b can open a migrated store. Each refuses it in the same way, so one is built.
 func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
 	t.Parallel()
-	newest := release.Fourth.Short()
-	assert.Equal(t, countSteps(t, newest, "sqlite"), sqlite.Migrations()[len(sqlite.Migrations())-1].OldestLibrary)
-	assert.Equal(t, countSteps(t, newest, "postgres"), postgres.Migrations()[len(postgres.Migrations())-1].OldestLibrary)
+	floor := release.Fourth.Short()
+	assert.Equal(t, countSteps(t, floor, "sqlite"), sqlite.Migrations()[len(sqlite.Migrations())-1].OldestLibrary)
+	assert.Equal(t, countSteps(t, floor, "postgres"), postgres.Migrations()[len(postgres.Migrations())-1].OldestLibrary)
 
 	at := restore(t, release.Third.Short(), "sqlite")
 	use(t, at, newClock(time.Now()), func(processes.Database) {})

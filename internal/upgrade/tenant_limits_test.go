@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The release replaces a tenant's concurrency when its options change, and does not know the column that says whose it is.
+// A tenant's configured concurrency outlasts changes of the options, whichever version makes them.
 func (p pair) keepLimitsOfATenant() {
 	for i, step := range []struct {
 		by          peer.Peer
@@ -17,15 +17,11 @@ func (p pair) keepLimitsOfATenant() {
 	}{
 		{p.older, peer.DeploySeller, "4", 4},
 		{p.older, peer.ConfigureSeller, "2", 2},
-		{p.newer, peer.DeploySeller, "8", 2}, // what the release has configured stays
-		{p.older, peer.DeploySeller, "4", 4},
-		{p.newer, peer.DeploySeller, "8", 2}, // and comes back in a rolling deployment,
-		{p.older, peer.DeploySeller, "9", 9},
-		{p.newer, peer.DeploySeller, "9", 2}, // also if the release was first with the options
-		{p.older, peer.ConfigureSeller, "3", 3},
-		{p.newer, peer.DeploySeller, "8", 3}, // its later value is not undone
-		{p.older, peer.ConfigureSeller, "8", 8},
-		{p.newer, peer.DeploySeller, "9", 9}, // nor is its reset, which sets the value of the code
+		{p.newer, peer.DeploySeller, "8", 2},
+		{p.older, peer.DeploySeller, "4", 2},
+		{p.newer, peer.ConfigureSeller, "3", 3},
+		{p.older, peer.DeploySeller, "9", 3},
+		{p.newer, peer.DeploySeller, "8", 3},
 	} {
 		p.do(step.by, step.verb, step.concurrency)
 		triggers, err := p.db.ReadQueue(p.Context(), peer.SellerQueue)

@@ -109,7 +109,7 @@ func (v *version) stop(t *testing.T) int {
 // Processes of this version work on a store while one of the next version migrates it, and with it after that.
 func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 	t.Parallel()
-	next := buildNext(t)
+	next := nextProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, noted := sideBySide(t, at, os.Args[0], next, notesVariable+"=yes")
 		db, err := at.Open(t.Context())
@@ -123,7 +123,7 @@ func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 // Processes of the newest release work on a store while this version migrates it, and with it after that.
 func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
 	t.Parallel()
-	released := build(t, release.Checkout(t, release.Fourth))
+	released := build(t, release.Checkout(t, release.Newest), t.TempDir())
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, _ := sideBySide(t, at, released, os.Args[0])
 		for _, program := range []string{released, os.Args[0]} {

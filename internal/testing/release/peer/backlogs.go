@@ -79,6 +79,10 @@ func (w Worker) doBacklog(ctx context.Context, verb Verb, b Backlog, arguments [
 	case Take:
 		jobs, err := w.DB.ClaimOccurrences(ctx, b.Claim(w.Name))
 		return IDsOf(jobs), err
+	case Compete:
+		return w.compete(ctx, b, arguments[0])
+	case RunAll, Postpone, Throttle:
+		return w.runLimited(ctx, verb, b)
 	case Tick:
 		_, err := w.DB.TickSchedules(ctx, b.Scope())
 		return nil, err

@@ -16,9 +16,9 @@ import (
 	"github.com/countersign/countersign/retention"
 )
 
-// The verbs for plans, which are flows that a newer handler can continue. Unless a verb says otherwise, it takes the id of a plan.
+// The verbs for plans, which are flows with several rounds. Unless a verb says otherwise, it takes the id of a plan.
 const (
-	RunPlans   Verb = "plan-run"       // runs the due plans with the old handler, and returns their effects; it takes nothing
+	RunPlans   Verb = "plan-run"       // runs the due plans, and returns their effects; it takes nothing
 	RunTasks   Verb = "plan-run-tasks" // the same for their children
 	SignalPlan Verb = "plan-signal"    // also takes the signal's name, and its value, which is its id; it returns that unless it is a duplicate
 	CancelPlan Verb = "plan-cancel"
@@ -32,7 +32,7 @@ const (
 // A Plan is the input of a [PlanFlow].
 type Plan struct {
 	Person string
-	Rounds []string // the names of the steps of this round and of each further one, for the new handler
+	Rounds []string // the names of the steps of this round and of each further one
 	Got    []string // what the steps of the earlier rounds have returned
 }
 
@@ -64,7 +64,7 @@ func (b *Books) add(f *flow.Run, effect string) {
 	b.effects = append(b.effects, f.ID()+" "+effect)
 }
 
-// Step makes a step that both handlers have. "charge" is a Call, "ship" is irreversible, and each other name is a Step with an undo.
+// Step makes a step with an effect. "charge" is a Call, "ship" is irreversible, and each other name is a Step with an undo.
 func (b *Books) Step(f *flow.Run, name, person string) error {
 	do := func(context.Context, string) (string, error) {
 		b.add(f, name)
@@ -119,22 +119,17 @@ func (w Worker) doPlan(ctx context.Context, verb Verb, args []string) (done []st
 }
 
 func (w Worker) runPlans(ctx context.Context, verb Verb) ([]string, error) {
-	var books Books
+	var planner Planner
 	worker := occurrence.NewWorker(w.DB, PlanQueue, occurrence.WorkerOptions{Lease: occurrence.MaxLease, Logger: slog.New(slog.DiscardHandler)})
 	if verb == RunTasks {
 		TaskFlow.Handle(worker, func(f *flow.Run, person string) (string, error) {
-			return "task of " + person, books.Step(f, "work", person)
+			return "task of " + person, planner.Books.Step(f, "work", person)
 		})
 	} else {
-		PlanFlow.Handle(worker, func(f *flow.Run, p Plan) (_ []string, err error) {
-			for _, name := range []string{"reserve", "charge", "ship", "mail"} {
-				err = books.Step(f, name, p.Person)
-			}
-			return nil, err
-		})
+		PlanFlow.Handle(worker, planner.Handle)
 	}
 	_, err := worker.RunDue(ctx)
-	return books.Take(), err
+	return planner.Books.Take(), err
 }
 
 func (w Worker) giveOutcome(ctx context.Context, plan flowstore.Ref, step string, result []string) error {

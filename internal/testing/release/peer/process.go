@@ -4,7 +4,7 @@ package peer
 
 import (
 	"context"
-	_ "embed"
+	"embed"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -20,26 +20,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var (
-	//go:embed work.go
-	workSource []byte
-	//go:embed attempts.go
-	attemptsSource []byte
-	//go:embed backlogs.go
-	backlogsSource []byte
-	//go:embed flows.go
-	flowsSource []byte
-	//go:embed families.go
-	familiesSource []byte
-	//go:embed letters.go
-	lettersSource []byte
-	//go:embed tenants.go
-	tenantsSource []byte
-	//go:embed plans.go
-	plansSource []byte
-	//go:embed testdata/main.go
-	mainSource []byte
-)
+// sources are compiled inside the release.
+//
+//go:embed *.go testdata/main.go
+var sources embed.FS
 
 // Tour makes a [Process] take the release's own tour, which leaves records of all kinds.
 const Tour Verb = "tour"
@@ -65,18 +49,11 @@ func Build(t testing.TB) Program {
 // BuildInto is Build for a program that stays in a folder, so that several tests can use it.
 func BuildInto(t testing.TB, folder string) Program {
 	t.Helper()
-	files := map[string][]byte{
-		"work.go": workSource, "flows.go": flowsSource, "attempts.go": attemptsSource, "letters.go": lettersSource, "program/main.go": mainSource,
-		"families.go": familiesSource, "tenants.go": tenantsSource, "backlogs.go": backlogsSource, "plans.go": plansSource,
-	}
-	dir := filepath.Join(release.Checkout(t, release.Fourth), "internal", "testing", "peer")
-	require.NoError(t, os.RemoveAll(dir)) // the release's own
-	require.NoError(t, os.MkdirAll(filepath.Join(dir, "program"), 0o700))
-	for name, source := range files {
-		require.NoError(t, os.WriteFile(filepath.Join(dir, name), source, 0o600))
-	}
+	dir := filepath.Join(release.Checkout(t, release.Newest), "internal", "testing", "peer")
+	require.NoError(t, os.CopyFS(dir, sources))
+	require.NoError(t, os.Remove(filepath.Join(dir, "process.go"))) // only this version starts processes
 	program := filepath.Join(folder, "released")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", program, "./program") //nolint:gosec // a temporary file
+	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", program, "./testdata") //nolint:gosec // a temporary file
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
@@ -94,6 +71,7 @@ type Database struct {
 
 // A Process is a [Worker] in the release. It takes one request at a time. Its errors are only texts.
 type Process struct {
+	cmd      *exec.Cmd
 	requests io.Writer
 	replies  *json.Decoder
 }
@@ -109,7 +87,7 @@ func (p Program) Start(t testing.TB, db Database, name string) (*Process, error)
 	require.NoError(t, err)
 	require.NoError(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
-	process := &Process{requests: stdin, replies: json.NewDecoder(stdout)}
+	process := &Process{cmd: cmd, requests: stdin, replies: json.NewDecoder(stdout)}
 	_, err = process.readReply()
 	return process, err
 }
@@ -121,6 +99,9 @@ func (p *Process) Do(_ context.Context, verb Verb, ids ...string) ([]string, err
 	}
 	return p.readReply()
 }
+
+// Kill ends the process before the test ends.
+func (p *Process) Kill() { _ = p.cmd.Process.Kill() }
 
 func (p *Process) readReply() ([]string, error) {
 	var reply struct {

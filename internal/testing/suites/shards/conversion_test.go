@@ -41,7 +41,7 @@ import (
 type converter struct {
 	cluster
 	command  string       // countersign
-	released peer.Program // of 1d212f7b
+	released peer.Program // of the newest release
 }
 
 func (c cluster) testConversion(t *testing.T) {
@@ -50,7 +50,7 @@ func (c cluster) testConversion(t *testing.T) {
 		"is killed and goes on":       v.testKilled,
 		"after one for three shards":  v.testOtherChunks,
 		"mistakes":                    v.testMistakes,
-		"beside 1d212f7b":             v.testRelease,
+		"beside the newest release":   v.testRelease,
 		"of a store of 72a88a7":       v.testFirstFormat,
 		"by an import from SQLite":    v.testImport,
 		"beside a forgotten instance": v.testForgottenInstance,

@@ -38,6 +38,7 @@ func main() {
 		return
 	}
 	worker := peer.Worker{DB: db, Name: os.Args[4]}
+	traffic := &peer.Traffic{DB: db}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		switch words[0] {
@@ -48,6 +49,8 @@ func main() {
 			micros, err := strconv.ParseInt(words[1], 10, 64)
 			own.micros.Store(micros)
 			answer(nil, err)
+		case string(peer.StartTraffic), string(peer.AwaitTraffic), string(peer.StopTraffic):
+			answer(traffic.Do(ctx, peer.Verb(words[0])))
 		default:
 			answer(worker.Do(ctx, peer.Verb(words[0]), words[1:]...))
 		}
