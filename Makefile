@@ -347,7 +347,7 @@ tidy: ## tidy go.mod and go.sum
 	@for module in $(MODULES); do (cd $$module && $(GO) mod tidy) || exit 1; done
 
 .PHONY: lint
-lint: linter compat ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
+lint: linter compat-go ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l $(GOFILES))" || { gofmt -l $(GOFILES); echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
 	@mkdir -p '$(LINTING)' && $(if $(FLOCK),$(FLOCK) '$(LINTING)/lock') $(MAKE) --no-print-directory lint-modules
@@ -373,9 +373,15 @@ lint-modules:
 	done; \
 	test -z "$$failed" || { echo "lint failed in$$failed"; exit 1; }
 
-.PHONY: compat
-compat: ## compare the API and the command with the releases, and check that the wire format has only grown
+# make lint needs only Go. The other two comparisons are also among the tests of their languages.
+.PHONY: compat compat-go compat-python compat-typescript
+compat: compat-go compat-python compat-typescript ## compare the API in all three languages and the command with the releases, and check that the wire format has only grown
+compat-go:
 	@$(GO) -C internal/testing/compat run .
+compat-python: python-tools
+	@$(IN_VENV) pytest -q -p no:cacheprovider remote/python/tests/test_release.py::test_the_released_api_is_still_there
+compat-typescript: typescript-build
+	@cd $(TYPESCRIPT) && node_modules/.bin/tsc -p test && node --test --test-reporter=spec --test-name-pattern=API build/release.test.mjs
 
 .PHONY: linter
 linter: $(BIN)/golangci-lint-$(GOLANGCI)
