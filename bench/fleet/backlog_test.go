@@ -8,11 +8,17 @@ import (
 
 var slowdown = flag.Int("slow", 10, "a backlog multiplies -delay and -work by this, so that one machine has enough CPU for all pods")
 
+// maxWarmUp lets a fleet with a low throughput get its figure in about the same time as the others.
+const maxWarmUp = 6 * time.Second
+
 // BenchmarkBacklog reports the throughput as a share of the ideal, in which no slot ever waits for the database. That is the share
 // of busy slots. Unlike a count of items, it doesn't depend on the durations that the handlers happen to draw.
 func BenchmarkBacklog(b *testing.B) {
-	for _, w := range []workload{jobs, tunedRiver, limitedJobs, perKeyJobs, flows, relays, remoteWorkers, mongoJobs} {
+	for _, w := range []workload{jobs, tunedRiver, limitedJobs} {
 		runLines(b, w, measureBacklog, 1, 8, 32)
+	}
+	for _, w := range []workload{perKeyJobs, flows, relays, remoteWorkers, mongoJobs} {
+		runLines(b, w, measureBacklog, 1, 32)
 	}
 	runLines(b, mongoLimit, measureBacklog, 32)
 }
@@ -24,7 +30,8 @@ func measureBacklog(f *fleet) {
 	backlog := f.slots() * (warmUp + settling + int(*window/work) + spare)
 	f.fill(backlog)
 	f.start()
-	f.await("the warm-up", func() bool { return f.calls.count() >= warmUp*f.slots() })
+	f.await("the first item", func() bool { return f.calls.count() > 0 })
+	eventually(maxWarmUp, func() bool { return f.calls.count() >= warmUp*f.slots() })
 	f.setSlowdown(*slowdown)
 	time.Sleep(settling * work)
 

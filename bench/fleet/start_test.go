@@ -16,7 +16,7 @@ func BenchmarkStart(b *testing.B) {
 }
 
 func measureStart(f *fleet) {
-	f.fill(4 * f.slots())
+	f.fill(2 * f.slots())
 	began := time.Now()
 	f.start()
 	f.await("the first jobs", func() bool { return f.calls.count() >= f.slots() })

@@ -28,8 +28,8 @@ var fleetPart = part{
 var fleetSizes = []int{1, 8, 32}
 
 var backlogTable = table{section: "Pods with a backlog", columns: []string{"1 pod", "8 pods", "32 pods"}, rows: []row{
-	fleetJobs.backlog(), fleetRiver.backlog(), fleetLimit.backlog(), fleetPerKey.backlog(), fleetFlows.backlog(),
-	fleetRelays.backlog(), fleetRemote.backlog(), fleetMongo.backlog(),
+	fleetJobs.backlog(), fleetRiver.backlog(), fleetLimit.backlog(),
+	fleetPerKey.backlogEnds(), fleetFlows.backlogEnds(), fleetRelays.backlogEnds(), fleetRemote.backlogEnds(), fleetMongo.backlogEnds(),
 	line(fleetMongoLimit.label, nil, nil, fleetMongoLimit.shareOfIdeal(32)),
 }}
 
@@ -64,6 +64,11 @@ func (w fleetWorkload) backlog() row {
 		r.cells = append(r.cells, w.shareOfIdeal(pods))
 	}
 	return r
+}
+
+// backlogEnds has only the smallest and the largest fleet.
+func (w fleetWorkload) backlogEnds() row {
+	return line(w.label, w.shareOfIdeal(1), nil, w.shareOfIdeal(32))
 }
 
 func (w fleetWorkload) light() row {
