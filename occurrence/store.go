@@ -25,7 +25,8 @@ type Queue interface {
 	// ClaimOccurrences leases due occurrences to a worker, ordered by priority and then by the time of
 	// recording. Each trigger has a limit of concurrent leases, by default one. An occurrence that has no
 	// attempts left is quarantined and not returned. Within a priority, the queues of the scope take
-	// turns. A claim can return fewer than Max although more are due.
+	// turns, and a postponed occurrence counts as recorded when it became due again. A claim can return
+	// fewer than Max although more are due.
 	ClaimOccurrences(ctx context.Context, req ClaimOccurrences) ([]Claimed, error)
 
 	// RenewLease extends a lease. You can also renew a lease that has ended, until another worker claims
