@@ -46,7 +46,7 @@ func TestReturningJobsGoToTheBack(t *testing.T) {
 				}
 				record(returning, "old")
 				next := s.processes(c.workers, engine.Options{})
-				const claims = 3 * returning / perClaim
+				const claims = 2*returning/perClaim + 5
 				for i := range claims {
 					claimed := next().claimUnder(occurrence.LimitOptions{Concurrency: 100, PerKey: true}, perClaim, 0)
 					require.Len(t, claimed, perClaim)

@@ -11,8 +11,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
@@ -257,4 +259,21 @@ func TestClusterClaimWaitsForTheStandby(t *testing.T) {
 	stop()
 	pair.Reconnect()
 	assert.Len(t, p.claim(1, patience), 1)
+}
+
+func TestRetentionDoesNotWaitForAnotherPodsClaimOfAPass(t *testing.T) {
+	t.Parallel()
+	p, holder := twoPods(t, 1)
+	policy := retention.Policy{Answers: time.Hour, OnlyDue: port.FlagIf(true)}
+	require.NoError(t, errorOf(holder.Prune(t.Context(), policy)))
+	policy.Jobs = time.Hour // another pass is due
+	require.NoError(t, pgx.BeginFunc(t.Context(), holder.Pool(), func(tx pgx.Tx) error {
+		require.NoError(t, errorOf(tx.Exec(t.Context(), "SELECT FROM countersign.store FOR UPDATE")))
+		step, err := p.Prune(t.Context(), policy)
+		assert.False(t, step.Begins)
+		return err
+	}))
+	step, err := p.Prune(t.Context(), policy)
+	require.NoError(t, err)
+	assert.True(t, step.Begins)
 }

@@ -97,6 +97,10 @@ func step(ctx context.Context, db driver.Driver, at position) (position, error) 
 
 // savePosition moves the stored position, unless another process has moved it. It returns the one that is stored then.
 func savePosition(ctx context.Context, db driver.Driver, from, to position) (stored position, err error) {
+	stored, err = readPosition(ctx, db) // processes that start together need not queue to learn that they are late
+	if err != nil || stored != from {
+		return stored, err
+	}
 	err = change(ctx, db, func(ctx context.Context, tx driver.Tx) error {
 		before, err := txn.ReadProperty(ctx, tx, schema.LockProperty, Property)
 		if err != nil {
@@ -114,7 +118,7 @@ func savePosition(ctx context.Context, db driver.Driver, from, to position) (sto
 
 // change runs a transaction. An unknown outcome does not concern the caller, who can only try again.
 func change(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error) error {
-	return txn.Run(ctx, db, body, func(err error) error {
+	return txn.RunContended(ctx, db, body, func(err error) error {
 		return &store.UnavailableError{Reason: "the backfill was interrupted", Err: err}
 	})
 }

@@ -11,26 +11,11 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
-	"github.com/countersign/countersign/store/internal/contended"
 )
 
-// firstIdleLimit is for how long a frozen process can hold the locks of a [Change].
-const firstIdleLimit = time.Second
-
 // Change runs body in a transaction of its own. op names it in an [occurrence.UnknownOutcomeError].
-//
-// These transactions lock job kinds, limits and schedules, which all workers need. So a server that can do so ends one whose process
-// has stopped answering. Each repetition gets twice the time, in case the process is only slow.
 func Change(ctx context.Context, db driver.Driver, op string, body func(ctx context.Context, tx driver.Tx) error) error {
-	idleLimit := firstIdleLimit
-	limited := func(ctx context.Context, tx driver.Tx) error {
-		if server, ok := tx.(contended.Tx); ok {
-			server.LimitIdleTime(idleLimit)
-			idleLimit = min(2*idleLimit, time.Minute)
-		}
-		return body(ctx, tx)
-	}
-	return txn.Run(ctx, db, limited, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
+	return txn.RunContended(ctx, db, body, func(err error) error { return &occurrence.UnknownOutcomeError{Op: op, Err: err} })
 }
 
 // Notice wakes those who wait for work in an event store.

@@ -75,7 +75,7 @@ func (r *Relays) check(ctx context.Context, err error) error {
 }
 
 func (r *Relays) change(ctx context.Context, op string, body func(ctx context.Context, tx driver.Tx) error) error {
-	return txn.Run(ctx, r.db, body, func(err error) error { return &relay.UnknownOutcomeError{Op: op, Err: err} })
+	return txn.RunContended(ctx, r.db, body, func(err error) error { return &relay.UnknownOutcomeError{Op: op, Err: err} })
 }
 
 // relayWrites are what claims and settlements write.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -11,6 +12,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -38,10 +40,13 @@ func (r *Retention) pruneDue(ctx context.Context, p retention.Policy) (retention
 		return step.pruned, err
 	}
 	if isChanged, _ := s.claim(sh); isChanged {
-		s, sh.now, err = r.changeSchedule(ctx, sh, func(s *schedule, sh shift) (isChanged bool) {
+		s, sh.now, err = r.changeSchedule(ctx, lockPropertyIfFree, sh, func(s *schedule, sh shift) (isChanged bool) {
 			isChanged, step.pruned.Begins = s.claim(sh)
 			return isChanged
 		})
+		if errors.Is(err, errScheduleLocked) { // all processes see a pass become due, and the holder is probably claiming it
+			return retention.Pruned{Pass: step.pruned.Pass, Ends: true, Wait: shortestInterval}, nil
+		}
 		if err != nil {
 			return retention.Pruned{}, err
 		}
@@ -49,7 +54,7 @@ func (r *Retention) pruneDue(ctx context.Context, p retention.Policy) (retention
 	step.pruned.Pass, _ = s.number(sh.duties)
 	step.now = sh.now
 	if moves, failure := step.workOn(ctx, s.held(sh)); len(moves) > 0 {
-		s, sh.now, err = r.changeSchedule(ctx, sh, func(s *schedule, sh shift) (isChanged bool) {
+		s, sh.now, err = r.changeSchedule(ctx, schema.LockProperty, sh, func(s *schedule, sh shift) (isChanged bool) {
 			for _, m := range moves {
 				s.advance(m, sh.now)
 			}
@@ -95,9 +100,9 @@ func readSchedule(ctx context.Context, r driver.Reader) (schedule, error) {
 }
 
 // changeSchedule calls change with the locked schedule and a new time, and returns both.
-func (r *Retention) changeSchedule(ctx context.Context, sh shift, change func(*schedule, shift) (isChanged bool)) (s schedule, now time.Time, err error) {
+func (r *Retention) changeSchedule(ctx context.Context, lock *table.Query[schema.PropertyRow], sh shift, change func(*schedule, shift) (isChanged bool)) (s schedule, now time.Time, err error) {
 	err = r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		before, err := txn.ReadProperty(ctx, tx, schema.LockProperty, scheduleProperty)
+		before, err := lockSchedule(ctx, tx, lock)
 		if err != nil {
 			return err
 		}
@@ -115,4 +120,22 @@ func (r *Retention) changeSchedule(ctx context.Context, sh shift, change func(*s
 		return txn.WriteProperty(ctx, tx, scheduleProperty, before, string(value))
 	})
 	return s, sh.now, err
+}
+
+var (
+	lockPropertyIfFree = table.With(schema.LockProperty, table.SkipLocked)
+	errScheduleLocked  = errors.New("engine: another process has locked the schedule of retention")
+)
+
+// lockSchedule returns the stored schedule, or "" if there is none. If lock has skipped it, the error is errScheduleLocked.
+func lockSchedule(ctx context.Context, tx driver.Tx, lock *table.Query[schema.PropertyRow]) (string, error) {
+	value, err := txn.ReadProperty(ctx, tx, lock, scheduleProperty)
+	if err != nil || value != "" || !lock.Skip {
+		return value, err
+	}
+	value, err = txn.ReadProperty(ctx, tx, schema.PropertyByName, scheduleProperty)
+	if value != "" {
+		return "", errScheduleLocked
+	}
+	return "", err
 }

@@ -133,7 +133,7 @@ func (p *pruning) hasDeleted() bool {
 }
 
 func (r *Retention) change(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error {
-	return txn.Run(ctx, r.db, body, unknownPruning)
+	return txn.RunContended(ctx, r.db, body, unknownPruning)
 }
 
 func unknownPruning(err error) error { return &retention.UnknownOutcomeError{Err: err} }

@@ -3,10 +3,12 @@ package txn
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 // CheckCall checks what every method needs. err is the result of the request's own check.
@@ -32,6 +34,19 @@ func Run(ctx context.Context, db driver.Driver, body func(ctx context.Context, t
 		return unknown(u.Err)
 	}
 	return err
+}
+
+// RunContended is [Run] for a body that locks what other processes need, such as a job kind. A server that can do so ends the transaction
+// if this process is silent for a second. Each repetition gets twice the time, in case the process is only slow.
+func RunContended(ctx context.Context, db driver.Driver, body func(ctx context.Context, tx driver.Tx) error, unknown func(err error) error) error {
+	idleLimit := time.Second
+	return Run(ctx, db, func(ctx context.Context, tx driver.Tx) error {
+		if server, ok := tx.(contended.Tx); ok {
+			server.LimitIdleTime(idleLimit)
+			idleLimit = min(2*idleLimit, time.Minute)
+		}
+		return body(ctx, tx)
+	}, unknown)
 }
 
 // CheckIDs refuses the first id that is malformed.

@@ -25,7 +25,7 @@ func EnsureStoreID(ctx context.Context, db driver.Driver) (string, error) {
 	if err != nil || id != "" {
 		return id, err
 	}
-	err = Run(ctx, db, func(ctx context.Context, tx driver.Tx) (err error) {
+	err = RunContended(ctx, db, func(ctx context.Context, tx driver.Tx) (err error) {
 		id, err = readStoreID(ctx, tx)
 		if err != nil || id != "" {
 			return err
