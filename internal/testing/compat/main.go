@@ -57,7 +57,7 @@ func compareWith(ctx context.Context, commit release.Commit, current string) (er
 		way := fromSource
 		// Users can upgrade the library alone. A module that does not compile with it fails the comparison.
 		if module != "." && commit != release.Second {
-			if err := useLibrary(ctx, filepath.Join(released, module), current); err != nil {
+			if err := useLibrary(ctx, released, current, module); err != nil {
 				return err
 			}
 			way = fromCompiler
@@ -75,17 +75,30 @@ func compareWith(ctx context.Context, commit release.Commit, current string) (er
 	return nil
 }
 
-// useLibrary lets a nested module use the library in another folder, and raises its other requirements to those of that library.
-func useLibrary(ctx context.Context, module, library string) error {
-	for _, args := range [][]string{
-		{"mod", "edit", "-replace", "github.com/countersign/countersign=" + library},
-		{"list", "-mod=mod", "-deps", "./..."},
-	} {
-		cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // constants and a folder
-		cmd.Dir = module
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("go %s in %s: %w\n%s", strings.Join(args, " "), module, err, out)
-		}
+// useLibrary lets a released nested module use the current library, and raises its other requirements to those of that library.
+func useLibrary(ctx context.Context, released, current, module string) error {
+	const library = "github.com/countersign/countersign"
+	// The version is part of the build cache's key. With its own, each release would compile the current library again.
+	version, err := runGo(ctx, filepath.Join(current, module), "list", "-m", "-f", "{{.Version}}", library)
+	if err != nil {
+		return err
 	}
-	return nil
+	dir := filepath.Join(released, module)
+	if _, err := runGo(ctx, dir, "mod", "edit", "-require", library+"@"+version, "-replace", library+"="+current); err != nil {
+		return err
+	}
+	_, err = runGo(ctx, dir, "list", "-mod=mod", "-deps", "./...")
+	return err
+}
+
+func runGo(ctx context.Context, dir string, args ...string) (string, error) {
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, "go", args...) //nolint:gosec // constants, a version and a folder
+	cmd.Dir = dir
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("go %s in %s: %w\n%s", strings.Join(args, " "), dir, err, &stderr)
+	}
+	return strings.TrimSpace(string(out)), nil
 }
