@@ -32,6 +32,7 @@ var (
 // LimitIdleTime implements [contended.Tx]. Pods that start together meet each other's locks, so the first attempt waits longer than
 // usual. Otherwise the server would log a lock timeout for each.
 func (g *guesser) LimitIdleTime(limit time.Duration) {
+	g.isContended = true
 	g.begin = beginOwn(max(g.wait, min(contendedWait, g.store.options.BusyTimeout)), min(limit, answerTimeout))
 }
 
@@ -39,38 +40,51 @@ func (g *guesser) LimitIdleTime(limit time.Duration) {
 func (g *guesser) Enqueue(names []string) {
 	g.brief = true
 	g.estimatesTime = true
-	if len(names) == 0 {
-		return
+	if len(names) > 0 {
+		g.queued = append(g.queued, &statement{text: enterQueues, args: g.store.queueArguments(names)})
 	}
+}
+
+// Reserve implements [driver.Tx]. A whole fleet can queue for the name of a contended transaction, which takes more than a moment.
+func (g *guesser) Reserve(ctx context.Context, name string) error {
+	if !g.isContended || g.wait != briefly {
+		return g.transaction.Reserve(ctx, name)
+	}
+	g.queued = append(g.queued, &statement{text: enterQueues, args: g.store.queueArguments([]string{name})})
+	return nil
+}
+
+// queueArguments returns those of enterQueues.
+func (s *Store) queueArguments(names []string) []any {
 	numbers := make([]int64, len(names))
 	for i, name := range names {
-		numbers[i] = g.store.lockNumberOf(name)
+		numbers[i] = s.lockNumberOf(name)
 	}
 	slices.Sort(numbers)
-	wait := strconv.FormatInt(lockMilliseconds(g.store.options.BusyTimeout), 10)
-	g.queued = append(g.queued, &statement{text: enterQueues, args: []any{wait, numbers}})
+	return []any{strconv.FormatInt(lockMilliseconds(s.options.BusyTimeout), 10), numbers}
 }
 
 // Require implements [contended.Tx]. It takes two statements, because only the second sees what was committed during the wait for the locks.
 func (g *guesser) Require(c contended.Condition) {
 	g.brief = true
-	g.queued = append(g.queued, g.store.texts.lockUnchanged(c), g.store.texts.incrementIfAbsent(c))
+	g.queued = append(g.queued, g.store.texts.lockUnchanged(c, g.store.queueArguments(c.Queues)), g.store.texts.incrementIfAbsent(c))
 }
 
-// lockUnchanged returns the statement that locks the rows of a condition, and fails unless they meet it.
-func (t *texts) lockUnchanged(c contended.Condition) *statement {
+// lockUnchanged returns the statement that enters the queues of a condition, locks its rows, and fails unless they meet it.
+func (t *texts) lockUnchanged(c contended.Condition, queues []any) *statement {
 	table, counter := c.Counter.Table, c.Counter.Set[0]
 	given := append(table.All(), counter, counter)
 	rows := shapeOf(c.Counter, c.Rows)
 	made := t.text("lock unchanged", []shape{rows}, func(b *builder) *text {
+		b.n = len(queues)
 		list := b.list(columnsOf(table, given), rows)
 		isInRange := fmt.Sprintf("x.%s BETWEEN w.c%d AND w.c%d", table.Columns[counter].Name, len(given)-2, len(given)-1)
 		byKey := &driver.Query{Table: table, Equal: table.Key, Lock: true}
 		scan, _ := b.scan(shape{of: byKey}, listed(table.Key), isUnchanged(table, c.Unchanged), isInRange)
 		hasAll := fmt.Sprintf("(SELECT pg_catalog.count(*) FROM (%s) w CROSS JOIN LATERAL (SELECT 1 FROM %s) o) = %s", list, scan, b.parameter("bigint"))
-		return &text{sql: "SELECT " + setContendedWait + ", " + assertion([]string{hasAll})}
+		return &text{sql: enterQueues + ", " + assertion([]string{hasAll})}
 	})
-	return &statement{text: made.sql, args: append(lists(nil, table, given, c.Rows, rows), int64(c.Rows.Len()))}
+	return &statement{text: made.sql, args: append(lists(queues, table, given, c.Rows, rows), int64(c.Rows.Len()))}
 }
 
 // incrementIfAbsent returns the statement for the rest of a condition.

@@ -303,8 +303,9 @@ type guesser struct {
 	begin []*statement // nil after they were sent
 	done  bool         // a guess was right, and everything is committed
 
-	wait   time.Duration // for a lock
-	ownRow *driver.Read  // of [guesser.UnlockEarly], or nil
+	wait        time.Duration // for a lock
+	isContended bool          // [guesser.LimitIdleTime] was called
+	ownRow      *driver.Read  // of [guesser.UnlockEarly], or nil
 }
 
 func (g *guesser) first() {

@@ -36,6 +36,8 @@ type Tx interface {
 
 // A Condition is what a transaction has assumed of rows that it has not locked, and what it writes to them.
 type Condition struct {
+	// Queues are names to wait for first, as with [Tx.Enqueue].
+	Queues []string
 	// Counter is an update whose first column is a number. Rows has whole rows of its table, in the order of their keys, each followed
 	// by the least and the greatest value that this number may have.
 	Counter *driver.Change

@@ -152,7 +152,7 @@ func noteSkipped(b *busyJobs, c *claim) {
 	}
 }
 
-// noteMissed is for a claim with lockAtCommit, which passes over locked jobs without seeing them. If it has missed the first job that the
+// noteMissed is for windows that lock, and so pass over locked jobs without seeing them. If the claim has missed the first job that the
 // search has found, another claim has mostly taken that. So a job counts as skipped only if it was missed twice in a row. It needs b.mu.
 func (b *busyJobs) noteMissed(c *claim, t *claimTrigger) {
 	before := b.missed[t.Key()]

@@ -24,25 +24,21 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	compensated := c.findCompensated()
 	limited := c.findLimitedTriggers()
 	reads := []*driver.Read{&locked.Read, &compensated.Read, &limited.Read} // the locks come first, so the windows show the last holder's leases
-	var windows windowReads
 	for _, t := range c.triggers {
 		locked.Add(t.QueueTriggerRow)
-		for _, section := range t.Sections {
-			windows.of(jobqueue.DueAfter, section, t.windowIn(section)).Add(t.startOfWindow(section))
-		}
 	}
-	reads = append(reads, windows.reads()...)
 	slotWindows := c.findSlotWindows()
 	reads = append(reads, slotWindows.reads()...)
 	expected := c.findExpectedLimits()
-	reads = append(reads, expected.Reads()...)
+	windows := c.findWindows()
+	reads = slices.Concat(reads, expected.Reads(), windows.reads())
 	isolation := c.findIsolation()
 	if isolation != nil {
 		reads = append(reads, &isolation.Read)
 	}
 	var prefetch windowReads
 	var counts leaseReads
-	isQueued := c.locking == lockInQueue && c.locked == nil
+	isQueued := c.locking == lockInQueue && c.round == 1
 	if isQueued {
 		prefetch = c.findPrefetch()
 		counts = c.findLeases(c.isNearLimit)
@@ -51,7 +47,6 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
-	c.notePrefetched(prefetch)
 	if isQueued { // the wait can be longer than a lease
 		c.began = time.Now()
 		if err := c.readTime(ctx, tx); err != nil {
@@ -59,6 +54,38 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 		}
 	}
 
+	if err := c.keepLocked(ctx, tx, locked, compensated); err != nil {
+		return err
+	}
+	c.addCandidates(windows)
+	c.noteLockedWindows(append(windows, prefetch...))
+	if err := c.addSlotCandidates(ctx, tx, slotWindows); err != nil {
+		return err
+	}
+	expected.Note()
+	if c.book.NoteTriggers(limited) {
+		c.mustSearchAgain = true
+	}
+	if err := c.lockLimits(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.catchUpWithLocks(ctx, tx); err != nil {
+		return err
+	}
+	if err := c.readAllowances(ctx, tx); err != nil {
+		return err
+	}
+	for _, t := range c.triggers {
+		t.rankByKey()
+	}
+	if err := c.readLimits(ctx, tx, counts); err != nil {
+		return err
+	}
+	return c.readIsolation(ctx, tx, isolation)
+}
+
+// keepLocked drops the triggers that the claim could not lock, and applies its definitions to the others.
+func (c *claim) keepLocked(ctx context.Context, tx driver.Tx, locked, compensated *table.Read[schema.QueueTriggerRow]) error {
 	isLocked := map[*claimTrigger]bool{}
 	defined := table.Put(schema.QueueTriggerTable)
 	for row := range locked.Each {
@@ -86,30 +113,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 		return !isLocked[t] || (t.compensated != nil && !isLocked[t.compensated])
 	})
 	c.shareLimits()
-	c.addCandidates(windows)
-	if err := c.addSlotCandidates(ctx, tx, slotWindows); err != nil {
-		return err
-	}
-	expected.Note()
-	if c.book.NoteTriggers(limited) {
-		c.mustSearchAgain = true
-	}
-	if err := c.lockLimits(ctx, tx); err != nil {
-		return err
-	}
-	if err := c.catchUpWithLocks(ctx, tx); err != nil {
-		return err
-	}
-	if err := c.readAllowances(ctx, tx); err != nil {
-		return err
-	}
-	for _, t := range c.triggers {
-		t.rankByKey()
-	}
-	if err := c.readLimits(ctx, tx, counts); err != nil {
-		return err
-	}
-	return c.readIsolation(ctx, tx, isolation)
+	return nil
 }
 
 // startOfWindow returns the look-up for the window of a section. That of the ready jobs leaves out the slots.

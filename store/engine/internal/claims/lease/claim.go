@@ -49,13 +49,15 @@ type claim struct {
 	// began is the time of this process before the transaction first asked for the store's. Runners count the leases from then,
 	// and not from the request: the wait for a connection or for the write lock can be longer than a lease.
 	began time.Time
+	// round counts from 1.
+	round int
 	// now is the store's time at the beginning of the current round. All decisions and leases of the round use it.
 	now time.Time
 	// claimed are the leases that were written, at most request.Max. They count only after the commit.
 	claimed []occurrence.Claimed
 	// lastLeased is the key of the last one.
 	lastLeased jobqueue.JobKey
-	// locked has the whole rows that the current round has locked. It is nil before the first.
+	// locked has the whole rows that the current round has locked.
 	locked map[jobqueue.JobKey]schema.OccurrenceRow
 	// fragile are some of them: see [jobhost.Report].
 	fragile map[jobhost.Job]bool
@@ -82,7 +84,7 @@ type claimTrigger struct {
 	// searched is the row as the search has found it.
 	searched schema.QueueTriggerRow
 
-	// window is how many jobs a round reads in each section. It only grows, from firstWindow on.
+	// window is how many jobs a round reads in each section. It only grows, from firstWindow on, or from less with locksWindows.
 	window, firstWindow int
 	// slots get windows too, and servedSlots have got a lease.
 	slots       []schema.Slot
@@ -94,8 +96,10 @@ type claimTrigger struct {
 	wasRefused bool
 	// skipped has the numbers of the jobs that another transaction has locked or changed. They are no candidates.
 	skipped map[uint64]bool
-	// missed has the first jobs of the search that a claim with lockAtCommit could not lock.
-	missed []uint64
+	// locksWindows says that the candidates are the jobs that the claim can lock: see prefetch.go. missed then has those first jobs of
+	// the search that are not among them.
+	locksWindows bool
+	missed       []uint64
 	// compensated is the trigger whose jobs this one compensates for, and compensating is the reverse. Either is nil if the claim
 	// does not have that trigger. After readCandidates, a compensated trigger is locked too: see compensations.go.
 	compensated, compensating *claimTrigger
@@ -171,14 +175,15 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 	c.began = time.Now()
 	var after *queuerules.Candidate // the rule resumes after it
 	repicks := 0
-	for isFirst := true; len(c.claimed) < c.request.Max; isFirst = false {
+	for c.round = 1; len(c.claimed) < c.request.Max; c.round++ {
+		isFirst := c.round == 1
 		// Read. A later round sees what the earlier ones have written.
 		if err := c.readTime(ctx, tx); err != nil {
 			return err
 		}
 		read := c.readCandidates
 		if c.locking == lockAtCommit {
-			read = c.lockCandidates
+			read = c.readWithoutTriggers
 		}
 		if err := read(ctx, tx); err != nil {
 			return err

@@ -66,7 +66,7 @@ func (t *claimTrigger) canUseScan() bool {
 
 // findSlotWindows returns the reads for the windows of the slots, in the triggers that need them and have not read them in this round.
 func (c *claim) findSlotWindows() (windows windowReads) {
-	willWait := c.locking == lockInQueue && c.locked == nil // so others can take the jobs of the scan
+	willWait := c.locking == lockInQueue && c.round == 1 // so others can take the jobs of the scan
 	for _, t := range c.triggers {
 		if len(t.slots) == 0 || (t.canUseScan() && !willWait) || t.hasSlotWindows {
 			continue

@@ -11,7 +11,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 
-	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -36,7 +35,8 @@ const (
 	lockAtCommit
 )
 
-// errNeedsLock rolls back a claim with lockAtCommit that has met an order key. Two such claims could see different first jobs of the key.
+// errNeedsLock rolls back a claim with lockAtCommit that has met a job with a key. Two such claims could see different first jobs of
+// an order key, and the turns of limit keys are in the trigger's row.
 var errNeedsLock = errors.New("engine: the claim needs the locks of its triggers")
 
 var (
@@ -52,29 +52,26 @@ func (c *claim) chooseLocking(tx driver.Tx, best locking) {
 		return
 	}
 	c.server = server
-	// Without a Wait, an empty result must mean that nothing is due. Another claim can lock more jobs than it takes.
-	if best == lockAtCommit && c.request.Wait > 0 && !slices.ContainsFunc(c.triggers, c.needsLock) {
+	switch queues := c.queueNames(); {
+	case best == lockAtCommit && !slices.ContainsFunc(c.triggers, c.needsLock):
 		c.locking = lockAtCommit
 		c.countFreeSlots()
 		server.Enqueue(nil)
-		for _, t := range c.triggers {
-			t.window = min(t.window, c.request.Max)
-		}
-		return
-	}
-	// With many busy triggers, the batch would be outdated after a wait, and it is better to go on to the others.
-	if names := c.queueNames(); len(names) <= contended.MaxQueues && !c.batch.IsOneOfMany {
+	case queues != nil && !c.batch.IsOneOfMany: // among many busy triggers, the batch would be outdated after a wait
 		c.locking = lockInQueue
-		server.Enqueue(names)
+		server.Enqueue(queues)
 	}
+	c.chooseLockingWindows()
 }
 
 // needsLock reports whether a trigger rules out lockAtCommit, as far as the search knows.
 func (c *claim) needsLock(t *claimTrigger) bool {
-	hasLimits := t.RateLimit.Count > 0 || c.batch.Seen.Has(t.Trigger) || t.compensated != nil || c.isNearLimit(t)
-	hasKeys := slices.ContainsFunc(t.Heads(), func(job schema.OccurrenceRow) bool { return job.OrderKey != "" || job.LimitKey != "" })
 	mustWrite := jobqueue.LacksDefinition(t.QueueTriggerRow, c.request) || t.LacksGuard() || (t.IsUnlimited() && t.Leases != occurrence.Unlimited)
-	return hasLimits || hasKeys || mustWrite || slices.Contains(t.Sections, schema.LeasedSection)
+	return c.hasLimits(t) || !c.mayLockWindows(t) || mustWrite || slices.Contains(t.Sections, schema.LeasedSection)
+}
+
+func (c *claim) hasLimits(t *claimTrigger) bool {
+	return t.RateLimit.Count > 0 || c.batch.Seen.Has(t.Trigger) || t.compensated != nil || c.isNearLimit(t)
 }
 
 // isNearLimit reports whether it is time to count a trigger's leases. The last eighth of its limit is for the claims that are under way.
@@ -83,7 +80,8 @@ func (c *claim) isNearLimit(t *claimTrigger) bool {
 	return !t.IsUnlimited() && t.Leases+c.request.Max >= limit-limit/8
 }
 
-// queueNames returns what the claim waits for: the named limits of its triggers, and the triggers that have none.
+// queueNames returns what the claim waits for: the named limits of its triggers, and the triggers that have none. It returns nil if these
+// are too many.
 func (c *claim) queueNames() (names []string) {
 	for _, t := range c.triggers {
 		if !c.batch.Seen.Has(t.Trigger) {
@@ -95,33 +93,22 @@ func (c *claim) queueNames() (names []string) {
 		}
 	}
 	slices.Sort(names)
-	return slices.Compact(names)
+	names = slices.Compact(names)
+	if len(names) > contended.MaxQueues {
+		return nil
+	}
+	return names
 }
 
 // skipsLocks reports whether the claim leaves out the triggers and limits that others have locked.
 func (c *claim) skipsLocks() bool { return c.locking == lockIfFree && c.request.Wait > 0 }
 
-// lockCandidates is [claim.readCandidates] for lockAtCommit. The triggers' rows are those of the search.
-func (c *claim) lockCandidates(ctx context.Context, tx driver.Tx) error {
-	jobs := 0
-	for _, t := range c.triggers {
-		jobs += t.window * len(t.Sections)
-	}
-	query := lockDue
-	if c.canPrefetch(jobs) {
-		query = prefetchDue
-	}
-	var windows windowReads
+// readWithoutTriggers is [claim.readCandidates] for lockAtCommit. The triggers' rows are those of the search.
+func (c *claim) readWithoutTriggers(ctx context.Context, tx driver.Tx) error {
 	for _, t := range c.triggers {
 		c.resetTrigger(t, t.QueueTriggerRow)
-		for _, section := range t.Sections {
-			size := t.window
-			if section == schema.DelayedSection { // a full window costs a move
-				size = t.firstWindow
-			}
-			c.addLockingWindow(&windows, query, t, section, size)
-		}
 	}
+	windows := c.findWindows()
 	reads := windows.reads()
 	isolation := c.findIsolation()
 	if isolation != nil {
@@ -130,18 +117,10 @@ func (c *claim) lockCandidates(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, reads...); err != nil {
 		return err
 	}
-	isFirst := c.locked == nil
 	c.addCandidates(windows)
-	c.notePrefetched(windows)
-	for _, t := range c.triggers {
-		if slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool { return job.OrderKey != "" || job.LimitKey != "" }) {
-			return errNeedsLock
-		}
-		for _, head := range t.Heads() {
-			if _, isFound := t.entries[head.Number]; isFirst && !isFound {
-				t.missed = append(t.missed, head.Number)
-			}
-		}
+	c.noteLockedWindows(windows)
+	if slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return !t.locksWindows }) {
+		return errNeedsLock
 	}
 	return c.readIsolation(ctx, tx, isolation)
 }
@@ -175,7 +154,7 @@ func (c *claim) assumptions() contended.Condition {
 		}
 	}
 	return contended.Condition{
-		Counter: addLeases, Rows: rows, Unchanged: assumedSettings,
+		Queues: c.queueNames(), Counter: addLeases, Rows: rows, Unchanged: assumedSettings,
 		Absent: &c.findLimitedTriggers().Read, Increments: increments.Rows,
 	}
 }

@@ -1,6 +1,9 @@
 package lease
 
 import (
+	"slices"
+
+	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -9,9 +12,13 @@ import (
 )
 
 // To lock and read the picked jobs takes a round trip, during which all other claims of the trigger wait. So a claim on a server locks the
-// first jobs of each window together with the trigger, and reads their payloads. Mostly its picks are among them.
+// first jobs of each window together with the trigger, and reads their payloads. There are two ways:
+//
+//   - If any job of a trigger can run, its windows are the first jobs that the claim can lock. So it never picks those of another claim.
+//   - Jobs with keys may have to wait, and need wide windows. The claim reads those without locks, and locks only their first jobs, among
+//     which its picks mostly are.
 const (
-	minPrefetch = 8 // jobs of a section
+	minPrefetch = 32 // jobs of a section
 
 	// maxPrefetchBytes fits into the buffers of a connection. The server does not end a transaction that waits for a frozen process to
 	// take its reply.
@@ -30,13 +37,60 @@ func (c *claim) canPrefetch(jobs int) bool {
 	return size > 0 && jobs*size <= maxPrefetchBytes
 }
 
-// findPrefetch returns the reads for lockInQueue.
-func (c *claim) findPrefetch() (windows windowReads) {
-	expected := min(max(c.history.expectedJobs(), minPrefetch), c.request.Max)
+// mayLockWindows reports whether a trigger can go the first way. A request without a Wait must see all jobs, also those to quarantine.
+func (c *claim) mayLockWindows(t *claimTrigger) bool {
+	hasKey := func(job schema.OccurrenceRow) bool { return job.OrderKey != "" || job.LimitKey != "" }
+	return c.request.Wait > 0 && !slices.ContainsFunc(t.Heads(), hasKey)
+}
+
+// chooseLockingWindows follows the choice of the claim's locking. With lockIfFree, it would also lock the jobs of a trigger that it then
+// skips. The holder would take later ones, and under a tight limit users would notice that.
+func (c *claim) chooseLockingWindows() {
 	for _, t := range c.triggers {
-		size := min(expected, t.window, search.SettingsOf(t.QueueTriggerRow).LiveLeases)
+		t.locksWindows = c.mayLockWindows(t) && (c.locking != lockIfFree || !c.hasLimits(t))
+		if t.locksWindows {
+			t.window = c.expectedOf(t)
+		}
+	}
+}
+
+// expectedOf returns how many jobs of a section are worth a lock.
+func (c *claim) expectedOf(t *claimTrigger) int {
+	jobs := min(t.window, c.request.Max)
+	if c.hasLimits(t) {
+		jobs = min(jobs, max(c.history.expectedJobs(), minPrefetch), search.SettingsOf(t.QueueTriggerRow).LiveLeases)
+	}
+	return jobs
+}
+
+// findWindows returns the reads for the windows of all sections.
+func (c *claim) findWindows() (windows windowReads) {
+	jobs := 0
+	for _, t := range c.triggers {
+		jobs += t.window * len(t.Sections)
+	}
+	lock := lockDue
+	if c.canPrefetch(jobs) {
+		lock = prefetchDue
+	}
+	for _, t := range c.triggers {
 		for _, section := range t.Sections {
-			if section != schema.LeasedSection { // a lock would hold up a late renewal
+			if t.locksWindows && section != schema.LeasedSection {
+				c.addLockingWindow(&windows, lock, t, section, t.windowIn(section))
+			} else {
+				windows.of(jobqueue.DueAfter, section, t.windowIn(section)).Add(t.startOfWindow(section))
+			}
+		}
+	}
+	return windows
+}
+
+// findPrefetch returns the reads of the second way.
+func (c *claim) findPrefetch() (windows windowReads) {
+	for _, t := range c.triggers {
+		size := c.expectedOf(t)
+		for _, section := range t.Sections {
+			if !t.locksWindows && section != schema.LeasedSection { // a lock would hold up a late renewal
 				c.addLockingWindow(&windows, prefetchDue, t, section, size)
 			}
 		}
@@ -63,8 +117,19 @@ func (c *claim) addLockingWindow(windows *windowReads, q *table.Query[schema.Occ
 	read.Until = append(read.Until, section.LastDue(c.now))
 }
 
-// notePrefetched replaces the jobs of the last round, which the claim may have changed since.
-func (c *claim) notePrefetched(windows windowReads) {
+// noteLockedWindows follows [claim.addCandidates]. It forgets the jobs of the last round, which the claim may have changed since.
+func (c *claim) noteLockedWindows(windows windowReads) {
+	for _, t := range c.triggers {
+		if !t.locksWindows {
+			continue
+		}
+		t.locksWindows = !slices.ContainsFunc(t.lane.Candidates, func(job queuerules.Candidate) bool { return job.OrderKey != "" || job.LimitKey != "" })
+		for _, head := range t.Heads() {
+			if _, isFound := t.entries[head.Number]; c.round == 1 && !isFound {
+				t.missed = append(t.missed, head.Number)
+			}
+		}
+	}
 	c.locked = map[jobqueue.JobKey]schema.OccurrenceRow{}
 	for _, read := range windows {
 		if read.Columns == nil {

@@ -34,6 +34,9 @@ func (t *claimTrigger) windowIn(section schema.Section) int {
 	if section == schema.LeasedSection {
 		return max(t.window, firstWindow)
 	}
+	if section == schema.DelayedSection { // a full one costs a move
+		return max(t.window, t.firstWindow)
+	}
 	return t.window
 }
 
@@ -91,9 +94,6 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 	if hasEnough {
 		widest = largeWindow
 	}
-	if c.locking == lockAtCommit { // all its candidates can run
-		widest = c.request.Max
-	}
 	reach := c.reachOf(picks)
 	truncated := 0
 	for _, t := range c.triggers {
@@ -118,6 +118,10 @@ func (c *claim) prepareReread(ctx context.Context, tx driver.Tx, picks []queueru
 		// If blocking has emptied half of the window, its size will do. But a claim without work gets through a long backlog in
 		// fewer rounds with a large one.
 		wantsWider := t.window < firstWindow || blocked < t.window/2 || (!hasWork && t.window < largeWindow)
+		widest := widest
+		if t.locksWindows { // all its candidates can run
+			widest = c.request.Max
+		}
 		widens := wantsWider && t.window < widest
 		if widens {
 			t.window = min(max(windowGrowth*t.window, shareOfWindow(c.request.Max, truncated)), widest)
