@@ -10,7 +10,9 @@
 // Every sixteenth ends with a schedule, a rate limit, a relay and retention under a clock that jumps forwards and backwards.
 //
 // One in 32 is about named limits alone, with throttling, cancellations, late renewals, overrides and deployments. Its books
-// count the running jobs and the starts at each commit. rules_test.go lists the rules without which it must fail.
+// count the running jobs and the starts at each commit. They also check that no due job starves: a postponed or throttled job goes behind
+// those that were due before it, and a worker serves its kinds that share a limit round-robin.
+// rules_test.go lists the rules without which it must fail.
 //
 // Another one in 32 erases a tenant whose jobs, flows and outbox messages keep causing others, beside a neighbour who must lose nothing.
 //

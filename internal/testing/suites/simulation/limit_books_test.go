@@ -54,6 +54,10 @@ type limitBooks struct {
 	allowed     map[counter]int       // the concurrency at the last start, which late renewals must keep too
 	pausedUntil map[counter]time.Time // at least
 	askedUntil  map[counter]time.Time // about the latest end of a pause
+
+	postponed map[occurrence.Lease]bool    // attempts whose handlers have asked for a delay
+	returnsAt map[string]time.Time         // by the id of the job, from the commit of such a delay to the next start
+	passes    map[queueKind]map[string]int // the starts of each rival kind since a kind's own last one; nil while there are faults
 }
 
 func newLimitBooks(v *version) *limitBooks {
@@ -61,6 +65,7 @@ func newLimitBooks(v *version) *limitBooks {
 		versions: []*version{v}, settings: map[setting][]int{}, keys: map[string]string{},
 		jobs: map[string]occurrence.Occurrence{}, attempts: map[string]*attempt{}, handlers: map[occurrence.Lease]bool{}, asked: map[occurrence.Lease]throttle{},
 		starts: map[counter][]time.Time{}, allowed: map[counter]int{}, pausedUntil: map[counter]time.Time{}, askedUntil: map[counter]time.Time{},
+		postponed: map[occurrence.Lease]bool{}, returnsAt: map[string]time.Time{},
 	}
 }
 
@@ -137,7 +142,10 @@ func (b *limitBooks) commit(jobs []occurrence.Occurrence, now time.Time) (wrong 
 		}
 	}
 	for _, job := range started {
-		wrong = cmp.Or(wrong, b.start(job, now))
+		wrong = cmp.Or(wrong, b.start(job, now), b.checkReturn(job, now))
+	}
+	if b.passes != nil {
+		wrong = cmp.Or(wrong, b.checkPasses(started, now))
 	}
 	for c, most := range b.allowed {
 		if running := b.running(c, now); len(running) > most {
@@ -173,7 +181,11 @@ func (b *limitBooks) follow(job occurrence.Occurrence, now time.Time) (hasStarte
 		a.isCancelled = true
 	default:
 		delete(b.attempts, job.ID)
-		t, hasAsked := b.asked[occurrence.Lease{ID: job.ID, Epoch: job.Epoch}]
+		held := occurrence.Lease{ID: job.ID, Epoch: job.Epoch}
+		if b.postponed[held] && job.DueAt.After(now) {
+			b.returnsAt[job.ID] = job.DueAt
+		}
+		t, hasAsked := b.asked[held]
 		if hasAsked && job.DueAt.After(now) && t.until.After(b.pausedUntil[t.counter]) {
 			b.pausedUntil[t.counter] = t.until
 		}
@@ -209,17 +221,26 @@ func (b *limitBooks) setVersions(possible ...*version) {
 	})
 }
 
+// countersOf returns where a job needs room. It needs a single version.
+func (b *limitBooks) countersOf(job occurrence.Occurrence) (counters []counter) {
+	for _, limit := range b.versions[0].kinds[kindOf(job.Trigger)] {
+		counters = append(counters, b.counterOf(limit, job.IdempotencyID))
+	}
+	return counters
+}
+
+func (b *limitBooks) mayBeFull(c counter, now time.Time) bool {
+	most := slices.Min(b.concurrencies(c))
+	return most > 0 && len(b.running(c, now)) >= most || b.exceedsRate(c, now) || b.askedUntil[c].After(now)
+}
+
 // startable returns the idempotency ids of the jobs that could start now. It needs a history without faults, and a single version.
 func (b *limitBooks) startable(now time.Time) (jobs []string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	isFull := func(c counter) bool { return b.mayBeFull(c, now) }
 	for _, job := range b.jobs {
-		isFull := func(limit string) bool {
-			c := b.counterOf(limit, job.IdempotencyID)
-			most := slices.Min(b.concurrencies(c))
-			return most > 0 && len(b.running(c, now)) >= most || b.exceedsRate(c, now) || b.askedUntil[c].After(now)
-		}
-		if job.State == occurrence.Waiting && !job.DueAt.After(now) && !slices.ContainsFunc(b.versions[0].kinds[kindOf(job.Trigger)], isFull) {
+		if job.State == occurrence.Waiting && !job.DueAt.After(now) && !slices.ContainsFunc(b.countersOf(job), isFull) {
 			jobs = append(jobs, job.IdempotencyID)
 		}
 	}

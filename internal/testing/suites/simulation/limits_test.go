@@ -49,22 +49,27 @@ func seller(name string) countersign.Scope {
 
 // A version is what one deployment of the program says about limits.
 type version struct {
-	limits map[string]occurrence.LimitOptions
-	kinds  map[string][]string
+	limits    map[string]occurrence.LimitOptions
+	kinds     map[string][]string
+	unlimited []string // the kinds without a concurrency of their own
 }
 
-func newVersion(providerPlaces, endpointPlaces int, ofDigests ...string) *version {
+func newVersion(providerPlaces, endpointPlaces int, unlimited []string, ofDigests ...string) *version {
 	return &version{
 		limits: map[string]occurrence.LimitOptions{
 			providerLimit: {Concurrency: providerPlaces},
 			endpointLimit: {Concurrency: endpointPlaces, RateLimit: occurrence.RateLimit{Count: 4, Period: time.Second, Burst: 3}, PerKey: true},
 			meterLimit:    {RateLimit: occurrence.RateLimit{Count: 5, Period: time.Second, Burst: 2}},
 		},
-		kinds: map[string][]string{"invoice": {providerLimit, endpointLimit}, "webhook": {endpointLimit, meterLimit}, "digest": ofDigests},
+		kinds:     map[string][]string{"invoice": {providerLimit, endpointLimit}, "webhook": {endpointLimit, meterLimit}, "digest": ofDigests, "reset": ofDigests},
+		unlimited: unlimited,
 	}
 }
 
-var versions = []*version{newVersion(3, 2, meterLimit), newVersion(2, 1, meterLimit, providerLimit)}
+var versions = []*version{
+	newVersion(3, 2, []string{"invoice", "digest"}, meterLimit),
+	newVersion(2, 1, []string{"webhook", "digest"}, meterLimit, providerLimit),
+}
 
 func (v *version) limit(name string) *occurrence.Limit {
 	return occurrence.NewLimit(name, v.limits[name])
@@ -72,17 +77,20 @@ func (v *version) limit(name string) *occurrence.Limit {
 
 func (v *version) job(kind string) *occurrence.Job[string] {
 	options := occurrence.JobOptions{Attempts: 1000, Backoff: func(int) time.Duration { return 100 * time.Millisecond }}
+	if slices.Contains(v.unlimited, kind) {
+		options.Concurrency = occurrence.Unlimited
+	}
 	for _, name := range v.kinds[kind] {
 		options.Limits = append(options.Limits, v.limit(name))
 	}
 	return occurrence.Define[string](kind, options)
 }
 
-// roles are the kinds of the workers. Those that share a limit are in different processes.
-var roles = [][]string{{"invoice"}, {"webhook", "digest"}}
+// roles are the kinds of the workers. Kinds share limits within a process, and between processes.
+var roles = [][]string{{"invoice"}, {"webhook", "digest", "reset"}}
 
 // runLimits has two parts. In the first, workers, producers and an operator meet all faults, and the program is deployed. In the second,
-// nothing goes wrong, and no job may wait that could start. The books check each commit of both.
+// nothing goes wrong, and no job may wait that could start, not even behind the backlog of another kind. The books check each commit of both.
 func (w *world) runLimits(ctx context.Context) {
 	ctx, w.giveUp = context.WithCancel(ctx)
 	defer w.giveUp()
@@ -108,12 +116,15 @@ func (w *world) runLimits(ctx context.Context) {
 	w.show("nothing goes wrong any more")
 	workers = w.startStaff(ctx, versions[current])
 	w.awaitLimited(ctx, time.Hour) // workers run the jobs that have lost leases alone, so these can wait
+	w.limits.change(func() { w.limits.passes = map[queueKind]map[string]int{} })
 	others.Go(func() { w.recordLimited(ctx, "calm", calmJobs) })
 	others.Go(func() { w.changeLimits(ctx, 2) })
 	others.Go(func() { w.cancelLimited(ctx, 1) })
 	time.Sleep(promptly)
 	w.awaitLimited(ctx, promptly)
 	others.Wait()
+	w.awaitLimited(ctx, promptly)
+	w.recordBacklog(ctx)
 	w.awaitLimited(ctx, promptly)
 	workers.stop()
 	time.Sleep(2 * pause) // groups without their callers go on
@@ -231,11 +242,15 @@ func (w *world) handleLimited(ctx, life context.Context, v *version, job occurre
 		b.change(func() {
 			t := throttle{b.counterOf(name, job.IdempotencyID), w.clock().Now().Truncate(time.Microsecond).Add(delay)}
 			b.asked[held] = t
+			b.postponed[held] = true
 			if t.until.After(b.askedUntil[t.counter]) {
 				b.askedUntil[t.counter] = t.until
 			}
 		})
 		return v.limit(name).Throttled(delay, errHandler)
+	case outcome == 4:
+		b.change(func() { b.postponed[held] = true })
+		return occurrence.NotYet(time.Duration(1+w.roll(job.IdempotencyID, 500))*time.Millisecond, errHandler)
 	}
 	return nil
 }
@@ -256,7 +271,7 @@ func (w *world) insist(ctx context.Context, role string, request func(ctx contex
 }
 
 func (w *world) recordLimited(ctx context.Context, prefix string, count int) {
-	kinds := slices.Concat(roles[0], roles[0], roles[1])
+	kinds := slices.Concat(roles[0], roles[0], roles[0], roles[1])
 	for n := range count {
 		if n%12 == 0 && n > 0 { // for the next deployment
 			time.Sleep(pause)
@@ -265,13 +280,16 @@ func (w *world) recordLimited(ctx context.Context, prefix string, count int) {
 		options := occurrence.RecordOptions{
 			ID: id, Scope: sellers[w.roll("seller", len(sellers))], LimitKey: limitKeys[w.roll("key", len(limitKeys))], Priority: w.roll("priority", 4) / 3,
 		}
-		w.limits.change(func() { w.limits.keys[id] = cmp.Or(options.LimitKey, options.Scope.Namespace) })
-		job := versions[0].job(kinds[w.roll("kind", len(kinds))])
-		w.insist(ctx, "producer", func(ctx context.Context, p *process) error {
-			_, err := job.Record(ctx, p, id, &options)
-			return err
-		})
+		w.recordLimitedJob(ctx, kinds[w.roll("kind", len(kinds))], options)
 	}
+}
+
+func (w *world) recordLimitedJob(ctx context.Context, kind string, options occurrence.RecordOptions) {
+	w.limits.change(func() { w.limits.keys[options.ID] = cmp.Or(options.LimitKey, options.Scope.Namespace) })
+	w.insist(ctx, "producer", func(ctx context.Context, p *process) error {
+		_, err := versions[0].job(kind).Record(ctx, p, options.ID, &options)
+		return err
+	})
 }
 
 // changeLimits gives limits and keys other values, and takes them back.

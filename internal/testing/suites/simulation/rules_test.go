@@ -49,6 +49,14 @@ var rules = []rule{
 	{"a settled job leaves its place", limitsFolder + "use.go", "case until.IsZero():", "$0 if OUT { u.places = append(u.places, p) };"},
 	{"a crash leaves no place taken", limitsFolder + "use.go", "case until.After(now):", "case OUT || until.After(now):"},
 	{"other processes learn of a free place", engineFolder + "jobs/settle.go", "freesPlaces := ", "$0!OUT && "},
+
+	// No due job starves.
+	{"a postponed job goes to the back", "occurrence/rules/settle.go", "i.IsRequeued = true", "i.IsRequeued = !OUT"},
+	{"a claim ranks a returning job by its due time", engineFolder + "claims/lease/candidates.go", "candidate.Rank = row.RequeuedRank()", "if !OUT { $0 }"},
+	{"a claim looks behind the returning jobs of a key", engineFolder + "claims/lease/slotorder.go", "return len(w.jobs) < size ||", "$0 OUT ||"},
+	{"kinds with the same limits are served round-robin", engineFolder + "claims/search/duelist.go", `if q.key.limits == ""`, "$0 || OUT"},
+	{"kinds with one limit in common are served round-robin", engineFolder + "claims/search/lines.go", `return l.limits != ""`, "$0 && !OUT"},
+	{"a kind that was served goes to the back", engineFolder + "claims/lease/turns.go", "t.Turn = c.lastTurn", "if !OUT { $0 }"},
 }
 
 func withoutRules() ruleout.Simulation {
