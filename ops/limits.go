@@ -61,7 +61,7 @@ func ReadLimits(ctx context.Context, db store.Backend, f Filter) ([]KindLimits, 
 type LimitsChange struct {
 	Subject countersign.Subject // a job kind in one tenant, as [ReadLimits] returns it; or a named limit or its key, as [ReadNamedLimits] does
 
-	Concurrency int // from 1 to 1,000,000, or to 10,000 in a named limit. To let no job begin, use [Pause]
+	Concurrency int // from 1 to [occurrence.Unlimited], or to 10,000 in a named limit. To let no job begin, use [Pause]
 	RateLimit   occurrence.RateLimit
 	NoRateLimit bool // remove the rate limit
 	Reset       bool // instead of the fields above: give both limits back to the program

@@ -35,7 +35,7 @@ var limitsCommand = command{
 
 func limiting(o *options, f *flag.FlagSet) {
 	acting(o, f)
-	f.Func("concurrency", "let this `number` of jobs run at the same time, over all workers", o.setConcurrency)
+	f.Func("concurrency", "let this `number` of jobs run at the same time, over all workers; a job kind can also be unlimited", o.setConcurrency)
 	f.Func("rate", "let jobs begin at this `rate` at most, as in 10/s, 100/m, 500/15m or 2000/d; none removes the limit", o.setRate)
 	f.IntVar(&o.rateLimit.Burst, "burst", 0, "with -rate: so many jobs can begin at once after a pause; 0 spreads them over the period")
 	f.BoolVar(&o.resetLimits, "reset", false, "end the overrides, and let both limits follow the code again; if a tenant has its own, that takes a second reset")
@@ -49,9 +49,9 @@ func limiting(o *options, f *flag.FlagSet) {
 }
 
 func (o *limitsOptions) setConcurrency(text string) error {
-	n, err := strconv.Atoi(text)
-	if err != nil || n < 1 {
-		return errors.New("it must be a whole number from 1 to 1000000. To let no job begin, use pause")
+	n, ok := ratetext.ParseConcurrency(text)
+	if !ok {
+		return errors.New("it must be a whole number from 1 to 1000000, or unlimited for a job kind. To let no job begin, use pause")
 	}
 	o.concurrency = n
 	return nil

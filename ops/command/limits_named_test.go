@@ -31,6 +31,7 @@ func TestLimitsPrintsAndChangesNamedLimits(t *testing.T) {
 	assert.Contains(t, s.run(0, "limits -key busy -resume -reason over endpoint"), "now has no pause")
 	assert.Regexp(t, `"busy" +0 .* has room`, s.run(0, "limits -key busy endpoint"))
 	assert.Contains(t, s.run(0, "limits -concurrency 3 -reason slow provider"), "now has concurrency 3 (before: none)")
+	assert.Contains(t, s.run(2, "limits -concurrency unlimited -reason fast provider"), "not between 1 and 10000")
 	assert.Contains(t, s.run(0, "acts"), "limit/default/endpoint/busy")
 	assert.Contains(t, s.run(2, "limits -key a"), "-key needs the name of a limit")
 }

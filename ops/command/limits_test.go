@@ -49,6 +49,15 @@ func TestLimitsPrintsAndChangesLimits(t *testing.T) {
 	assert.Equal(t, ops.Limits{Concurrency: 4}, reset.Before)
 }
 
+func TestLimitsReadsAndPrintsUnlimited(t *testing.T) {
+	s := newMailServer(t, "default")
+	assert.Contains(t, s.run(0, "limits -concurrency 1000000 -reason backlog -dry-run mail"), "would have concurrency unlimited")
+	assert.Contains(t, s.run(0, "limits -concurrency unlimited -reason backlog mail"), "now has concurrency unlimited (before: 20)")
+	assert.Regexp(t, `unlimited \(override; .*concurrency from 20 to unlimited`, s.run(0, "limits mail"))
+	assert.Regexp(t, `"concurrency": ?1000000`, s.run(0, "limits -json mail"))
+	assert.Contains(t, s.run(0, "show trigger/default/default/mail"), "1 running (unlimited)")
+}
+
 func TestLimitsNamesWhoWasFirst(t *testing.T) {
 	s := newMailServer(t, "default")
 	var seen ops.KindLimits

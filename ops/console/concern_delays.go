@@ -153,8 +153,11 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 	case busyRunners:
 		f.Advice = "Some of it is running, but the oldest does not get its turn."
 		if late.limits.Concurrency > 0 {
-			f.Advice = "Jobs are running, and its concurrency of " + concurrency + " has room for more. " +
-				"So the workers are busy: add a worker, or raise WorkerOptions.Concurrency."
+			room := "of " + concurrency + " has room for more"
+			if late.limits.Concurrency == occurrence.Unlimited {
+				room = "is unlimited"
+			}
+			f.Advice = "Jobs are running, and its concurrency " + room + ". So the workers are busy: add a worker, or raise WorkerOptions.Concurrency."
 		}
 	case fullConcurrency:
 		f.Advice = "Its concurrency of " + concurrency + " is used up, so more workers would not help. " +

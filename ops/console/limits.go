@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/ratetext"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -103,7 +104,7 @@ func kindLimitsOf(k ops.LimitUse) kindLimits {
 }
 
 func formatConcurrency(n int) string {
-	if n == 0 {
+	if n == 0 || n == occurrence.Unlimited {
 		return ratetext.Concurrency(n)
 	}
 	return formatNumber(n)

@@ -29,7 +29,7 @@ type limitsForm struct {
 func limitsFormFor(k ops.KindLimits) limitsForm {
 	form := limitsForm{Period: time.Minute.String(), Periods: ratetext.Units(), Seen: k.Seen}
 	if k.ConcurrencyFrom != ops.FromDefault && k.Concurrency != 0 { // sending the default back would hide the value that the first claim brings
-		form.Concurrency = strconv.Itoa(k.Concurrency)
+		form.Concurrency = ratetext.Concurrency(k.Concurrency)
 	}
 	rate := k.RateLimit
 	if rate == (occurrence.RateLimit{}) {
@@ -71,9 +71,9 @@ func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection st
 	case f.IsReset, f.IsResume:
 		return c, ""
 	}
-	concurrency, isNumber := parseCount(f.Concurrency, 1)
-	if !isNumber {
-		return c, "The concurrency must be a whole number from 1 to 1,000,000. To let no job begin, pause the job kind."
+	concurrency, isValid := ratetext.ParseConcurrency(f.Concurrency)
+	if !isValid && f.Concurrency != "" {
+		return c, "The concurrency must be a whole number from 1 to 1,000,000, or unlimited for a job kind. To let no job begin, pause the job kind."
 	}
 	rate, objection := f.rateLimit()
 	if objection != "" {

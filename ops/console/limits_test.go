@@ -63,6 +63,13 @@ func TestOperatorChangesRemovesAndResetsLimits(t *testing.T) {
 	assert.Contains(t, removed.submit("reset", "yes", "reason", "over").text(), "Concurrency 20 from the code Rate limit 100 per 15 minutes from the code")
 }
 
+func TestFormReadsAndShowsUnlimited(t *testing.T) {
+	saved := newLimiter(t, newMailStore(t), "lee").get(mailLimitsLink).submit("concurrency", "Unlimited", "reason", "backlog")
+	assert.Contains(t, saved.text(), "Concurrency unlimited override the code says 20")
+	assert.Contains(t, saved.html, `name="concurrency" value="unlimited"`)
+	assert.Contains(t, saved.submit("concurrency", "", "rate", "", "reason", "faster").text(), "Concurrency unlimited override the code says 20 Rate limit none")
+}
+
 func TestPageTellsAnOverrideFromWhatTheProgramHasConfigured(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	require.NoError(t, occurrence.Configure(t.Context(), db, occurrence.ConfigureTrigger{Trigger: "mail", LiveLeases: 20}))

@@ -3,6 +3,8 @@ package ratetext
 
 import (
 	"fmt"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
@@ -45,10 +47,24 @@ func Limit(limit occurrence.RateLimit) string {
 	return text
 }
 
-// Concurrency returns the number, or "none" for the 0 of a named limit that has only a rate.
+const unlimited = "unlimited"
+
+// Concurrency returns the number, "unlimited" for [occurrence.Unlimited], or "none" for the 0 of a named limit that has only a rate.
 func Concurrency(n int) string {
-	if n == 0 {
+	switch n {
+	case 0:
 		return "none"
+	case occurrence.Unlimited:
+		return unlimited
 	}
 	return fmt.Sprint(n)
+}
+
+// ParseConcurrency reads a positive whole number or "unlimited".
+func ParseConcurrency(text string) (n int, ok bool) {
+	if strings.EqualFold(text, unlimited) {
+		return occurrence.Unlimited, true
+	}
+	n, err := strconv.Atoi(text)
+	return n, err == nil && n > 0
 }

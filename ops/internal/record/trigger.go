@@ -20,6 +20,9 @@ func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 	waiting, running := backlog.CountJobs(t)
 	number := func(n int) string { return backlog.Number(n, backlog.HasCutCount(t)) }
 	counts := fmt.Sprintf("%s waiting, %s of at most %d running", number(waiting), number(running), t.Settings.LiveLeases)
+	if t.Settings.LiveLeases == occurrence.Unlimited {
+		counts = fmt.Sprintf("%s waiting, %s running (unlimited)", number(waiting), number(running))
+	}
 	i.Title = counts + ", " + number(t.Counts[occurrence.Quarantined]) + " quarantined"
 	if name, isFlow := jobstep.FlowName(t.Trigger); isFlow {
 		i.Flow = name
