@@ -27,6 +27,7 @@ type Flow[In, Out any] struct {
 // Options are the settings of a [Flow]. The zero value is useful.
 type Options struct {
 	// These limit the runs of the flows, as in [occurrence.JobOptions]. A flow that waits takes no place.
+	// A Concurrency of 0 is [occurrence.DefaultConcurrency] over all workers. Use [occurrence.Unlimited] to let more workers run more flows.
 	Concurrency int
 	RateLimit   occurrence.RateLimit
 	Limits      []*occurrence.Limit

@@ -194,6 +194,20 @@ def test_a_worker_claims_what_it_can_begin(server: Server, kind: str) -> None:
         assert {server.ended(kind, id).state for id in ids} == {"completed"}
 
 
+def test_an_unlimited_kind_runs_more_than_32_jobs(server: Server, kind: str) -> None:
+    worker = Worker(server.url, token=TOKEN, concurrency=40)
+    all_running = threading.Barrier(41)
+
+    @worker.job(kind, concurrency=countersign.UNLIMITED)
+    def handle(_: Job) -> None:
+        all_running.wait(HANG)
+
+    for _ in range(40):
+        server.client.record(kind, 1)
+    with working(worker):
+        all_running.wait(HANG)
+
+
 def test_a_handler_that_blocks_the_event_loop_keeps_its_lease(server: Server, kind: str) -> None:
     worker = Worker(server.url, token=TOKEN, lease=3)
     go_on = threading.Event()

@@ -24,11 +24,14 @@ export interface Job<Payload = unknown> {
  */
 export type Handler<Payload = unknown> = (job: Job<Payload>, context: { readonly signal: AbortSignal }) => unknown;
 
+/** The `concurrency` of a job kind whose throughput grows with its workers. Each worker still has its own limit. */
+export const UNLIMITED = 1_000_000;
+
 /** The options of a job kind. All but `timeoutMs` are stored, and hold for all workers together. */
 export interface JobOptions {
   /** After so many failed attempts, the job is quarantined. The default is 10. */
   attempts?: number | undefined;
-  /** How many jobs of the kind can run at the same time in a queue. The default is 32. */
+  /** How many jobs of the kind can run at the same time in a queue, or {@link UNLIMITED}. The default is 32. */
   concurrency?: number | undefined;
   /** When the handler's signal is aborted. The default is that of the worker. */
   timeoutMs?: number | undefined;

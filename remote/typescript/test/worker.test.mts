@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Job, Never, NotYet, Throttled } from "countersign-client";
+import { type Job, Never, NotYet, Throttled, UNLIMITED } from "countersign-client";
 import { pino } from "pino";
 import { startHttpProxy } from "./proxies.mjs";
 import { eventually, gate, newKind, startServer, tenantToken, workToken } from "./server.mjs";
@@ -45,6 +45,16 @@ describe("a worker", { concurrency: true }, () => {
     end.open();
     for (const { id } of jobs) await reaches(id, "completed");
     assert(proxy.count("CompleteOccurrences") <= 9);
+  });
+
+  it("runs more than 32 jobs of an unlimited kind", async (t) => {
+    const kind = newKind();
+    await Promise.all(Array.from({ length: 40 }, () => client.record(kind, 1)));
+    const end = gate();
+    let begun = 0;
+    startWorker(t, { url, concurrency: 40 }, kind, () => (begun++, end.opened), { concurrency: UNLIMITED });
+    await eventually(() => begun === 40);
+    end.open();
   });
 
   it("stores whatever a handler throws", async (t) => {

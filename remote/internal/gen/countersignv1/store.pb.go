@@ -1689,7 +1689,7 @@ type Definition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// After so many failed attempts a job is quarantined. The default is 10.
 	Attempts int32 `protobuf:"varint,1,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// How many jobs can run at the same time, over all workers. The default is 32.
+	// How many jobs can run at the same time, over all workers. The default is 32. The maximum, 1,000,000, means unlimited.
 	Concurrency int32      `protobuf:"varint,2,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
 	RateLimit   *RateLimit `protobuf:"bytes,3,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
 	// Records a job of the trigger "<trigger>:give-up" for each one that is quarantined.

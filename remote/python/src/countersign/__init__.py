@@ -2,7 +2,7 @@
 
 from ._client import AsyncClient, Client, Recorded
 from ._errors import ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
-from ._job import Job, Limit, Never, NotYet, RateLimit, Throttled
+from ._job import UNLIMITED, Job, Limit, Never, NotYet, RateLimit, Throttled
 from ._record import JobOptions
 from ._sql import InsertOptions, insert_flow, insert_flow_async, insert_job, insert_job_async
 from ._worker import Worker
@@ -10,6 +10,6 @@ from ._worker import Worker
 __all__ = [  # noqa: RUF022
     "AsyncClient", "Client", "JobOptions", "Recorded",
     "ConflictError", "CountersignError", "FlowError", "RefusedError", "RetryableError", "UnknownOutcomeError",
-    "Job", "Limit", "Never", "NotYet", "RateLimit", "Throttled", "Worker",
+    "Job", "Limit", "Never", "NotYet", "RateLimit", "Throttled", "UNLIMITED", "Worker",
     "InsertOptions", "insert_flow", "insert_flow_async", "insert_job", "insert_job_async",
 ]  # fmt: skip

@@ -2,7 +2,7 @@
 
 import threading
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Generic
+from typing import Any, Final, Generic
 
 from protobuf.wkt import Duration
 from typing_extensions import TypeVar
@@ -11,6 +11,9 @@ from ._values import Seconds, count, seconds, text
 from .v1 import store_pb as pb
 
 Payload_co = TypeVar("Payload_co", covariant=True, default=Any)
+
+UNLIMITED: Final = 1_000_000
+"""The `concurrency` of a job kind whose throughput grows with its workers. Each worker still has its own limit."""
 
 
 @dataclass(frozen=True)

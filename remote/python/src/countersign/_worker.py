@@ -68,7 +68,7 @@ class Worker:
         kind: str,
         *,
         attempts: int = 10,
-        concurrency: int = 32,
+        concurrency: int | None = None,
         timeout: Seconds | None = None,
         rate_limit: RateLimit | None = None,
         limits: Iterable[Limit] | None = None,
@@ -76,10 +76,13 @@ class Worker:
         """Returns a decorator that makes a plain or async function the handler of a kind.
 
         All options but `timeout` hold for all workers together. Without `limits`, the kind keeps its stored ones, and `[]` removes them.
+        `concurrency` is 32 by default, and can be `UNLIMITED`.
         """
         name = text('the kind in @worker.job("kind")', kind)
         own_timeout = seconds("timeout", self._timeout if timeout is None else timeout, 0.001)
-        definition = pb.Definition(attempts=count("attempts", attempts), concurrency=count("concurrency", concurrency))
+        definition = pb.Definition(attempts=count("attempts", attempts))
+        if concurrency is not None:  # the server warns about its default only if nobody has chosen it
+            definition.concurrency = count("concurrency", concurrency)
         definition.rate_limit = encode_rate(rate_limit)
 
         def register(handler: _H) -> _H:

@@ -1232,7 +1232,7 @@ class Definition(Message[_DefinitionFields]):
             int32 attempts = 1;
             ```
         concurrency:
-            How many jobs can run at the same time, over all workers. The default is 32.
+            How many jobs can run at the same time, over all workers. The default is 32. The maximum, 1,000,000, means unlimited.
 
             ```proto
             int32 concurrency = 2;

@@ -942,7 +942,7 @@ export type Definition = Message<"countersign.v1.Definition"> & {
   attempts: number;
 
   /**
-   * How many jobs can run at the same time, over all workers. The default is 32.
+   * How many jobs can run at the same time, over all workers. The default is 32. The maximum, 1,000,000, means unlimited.
    *
    * @generated from field: int32 concurrency = 2;
    */
