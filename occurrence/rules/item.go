@@ -34,7 +34,7 @@ type Item struct {
 	// and is set only in an item that is about to be inserted.
 	HasGeneratedID bool
 
-	// HasPlaces says that its latest claim has counted against named limits, so others can wait for the end of that attempt. IsVoided
+	// HasPlaces says that its latest claim has taken a scarce place in a named limit, so others can wait for the end of that attempt. IsVoided
 	// says that its lease was taken away by [Void]. Both are stored only while the item is in progress.
 	HasPlaces, IsVoided bool
 

@@ -231,7 +231,7 @@ func TestClaimTakesThreeRoundTrips(t *testing.T) {
 
 func TestClaimReturnsWhenItsLeasesAreOnDisk(t *testing.T) {
 	t.Parallel()
-	p, other := twoPods(t, occurrence.Unlimited)
+	p, other := twoPods(t, occurrence.Unlimited, namedLimit(occurrence.LimitOptions{Concurrency: 3})...) // so it unlocks early
 	p.record("a", 1, occurrence.RecordOptions{})
 	finish := p.freezeInClaim(1)
 	var before string
@@ -249,7 +249,7 @@ func TestClusterClaimWaitsForTheStandby(t *testing.T) {
 	p.record("a", 3, occurrence.RecordOptions{})
 	pair.Cut()
 	stop := cancelWaits(t, pair.Primary)
-	for _, wait := range []time.Duration{0, patience} { // with and without the kind's lock
+	for _, wait := range []time.Duration{0, patience} { // the first unlocks early
 		req := p.request
 		req.Wait = wait
 		claimed, err := p.ClaimOccurrences(t.Context(), req)

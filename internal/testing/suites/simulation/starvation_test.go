@@ -2,7 +2,6 @@ package simulation
 
 import (
 	"context"
-	"flag"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,9 +10,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 )
-
-// A claim compares only the kinds of its own worker, so some seeds fail with this flag.
-var acrossWorkers = flag.Bool("across-workers", false, "also demand round-robin between kinds that no worker handles together")
 
 const (
 	backlogJobs = 10
@@ -116,7 +112,7 @@ func (b *limitBooks) couldReplace(waiting, started occurrence.Occurrence, now ti
 	handlesBoth := func(kinds []string) bool {
 		return slices.Contains(kinds, kindOf(waiting.Trigger)) && slices.Contains(kinds, kindOf(started.Trigger))
 	}
-	return sharesLimit && (*acrossWorkers || slices.ContainsFunc(roles, handlesBoth))
+	return sharesLimit && slices.ContainsFunc(roles, handlesBoth) // no order is promised between workers with different kinds
 }
 
 // allowCompensation follows the start of a compensation. That goes first, and uses the turn of all kinds with its limits. So each of

@@ -57,20 +57,24 @@ func (b *Book) Release(job jobqueue.JobKey) {
 	}
 }
 
-// Take gives a new lease its place in each limit of its trigger, and uses up their tokens. It reports whether there is any. The
-// keys were read.
-func (b *Book) Take(queueKey int64, leased queuerules.Item, now time.Time) (hasPlaces bool) {
-	limits := b.LimitsOf(leased.Trigger)
-	for _, limit := range limits {
+// ampleRoom is from how many free places on the end of a job is not worth a notice, which wakes every process. Before anybody has to wait,
+// so many more jobs must have begun, and these do send one.
+const ampleRoom = 100
+
+// Take gives a new lease its place in each limit of its trigger, and uses up their tokens. It reports whether others may come
+// to wait for one of these places. The keys were read.
+func (b *Book) Take(queueKey int64, leased queuerules.Item, now time.Time) (isScarce bool) {
+	for _, limit := range b.LimitsOf(leased.Trigger) {
 		u := b.uses[KeyOf(limit, leased.Scope, leased.LimitKey)]
 		u.places = append(u.places, Place{queueKey, leased.Number, leased.Epoch})
 		u.Row.RateAt = u.bucket().Take(1, now)
 		u.isChanged = true
+		isScarce = isScarce || u.freePlaces() < ampleRoom
 		if u.firstEnd.IsZero() || leased.LeaseUntil.Before(u.firstEnd) {
 			u.firstEnd = leased.LeaseUntil
 		}
 	}
-	return len(limits) > 0
+	return isScarce
 }
 
 // Write stores what was taken, and voids the ended leases whose places that has used.

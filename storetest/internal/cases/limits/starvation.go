@@ -47,6 +47,14 @@ func requeueThrottled(t suite.T, h suite.Harness) {
 		w.record(north, "mail", key, names("-later"))
 		w.expectInOrder(1, names("-failed -returned -waiting -throttled -later"))
 	}
+
+	// A compensation goes first only until it has had its chance.
+	w.record(south, "mail", "", "bounced next")
+	w.quarantine(w.claim(w.request(allQueues, 1))[0])
+	w.expectInOrder(1, "undo-bounced")
+	w.release(w.job("undo-bounced"), time.Second, provider)
+	w.pass(time.Second)
+	w.expectInOrder(1, "next undo-bounced")
 }
 
 func requeueMany(t suite.T, h suite.Harness) {

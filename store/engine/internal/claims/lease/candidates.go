@@ -181,7 +181,7 @@ func (t *claimTrigger) addCandidate(row schema.OccurrenceRow) queuerules.Candida
 	candidate := queuerules.Candidate{Number: row.Number, Priority: row.Priority, OrderKey: row.OrderKey, LimitKey: row.LimitKey}
 	candidate.Rank = row.RequeuedRank()
 	candidate.Attempt = row.CountedAttempts()
-	candidate.IsCompensation = t.compensated != nil
+	candidate.IsCompensation = t.compensated != nil && candidate.Rank == 0 // a requeued one has had its precedence
 	if !t.skipped[row.Number] {
 		t.lane.Candidates = append(t.lane.Candidates, candidate)
 		t.entries[row.Number] = row.Entry()

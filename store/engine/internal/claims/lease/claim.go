@@ -30,6 +30,7 @@ type claim struct {
 	history   *History
 
 	locking locking
+	lot     float64      // from 0 to 1: see isNearLimit
 	server  contended.Tx // is used unless locking is lockIfFree
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.

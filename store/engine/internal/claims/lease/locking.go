@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 
@@ -52,6 +53,7 @@ func (c *claim) chooseLocking(tx driver.Tx, best locking) {
 		return
 	}
 	c.server = server
+	c.lot = rand.Float64()
 	switch queues := c.queueNames(); {
 	case best == lockAtCommit && !slices.ContainsFunc(c.triggers, c.needsLock):
 		c.locking = lockAtCommit
@@ -75,9 +77,11 @@ func (c *claim) hasLimits(t *claimTrigger) bool {
 }
 
 // isNearLimit reports whether it is time to count a trigger's leases. The last eighth of its limit is for the claims that are under way.
+// All pods would come to that at once, and queue. So from half of the limit on, one claim for each quarter of it counts by chance.
 func (c *claim) isNearLimit(t *claimTrigger) bool {
 	limit := search.SettingsOf(t.QueueTriggerRow).LiveLeases
-	return !t.IsUnlimited() && t.Leases+c.request.Max >= limit-limit/8
+	isChosen := t.Leases > limit/2 && c.lot*float64(limit/4) < float64(c.request.Max)
+	return !t.IsUnlimited() && (isChosen || t.Leases+c.request.Max >= limit-limit/8)
 }
 
 // queueNames returns what the claim waits for: the named limits of its triggers, and the triggers that have none. It returns nil if these
@@ -131,9 +135,15 @@ func (c *claim) prepareCommit() {
 		c.server.Require(c.assumptions())
 	}
 	// Others may read leases that a crash then undoes, because no handler has begun. They could act on a quarantine.
-	if c.locking != lockIfFree && len(c.claimed) > 0 && len(c.quarantined) == 0 {
+	if c.locking != lockIfFree && len(c.claimed) > 0 && len(c.quarantined) == 0 && c.mayHaveRivals() {
 		c.server.UnlockEarly(&table.Find(lockOwnJob, schema.OccurrenceRowAt(c.lastLeased.Queue, c.lastLeased.Number)).Read)
 	}
+}
+
+// mayHaveRivals reports whether others are likely to wait for the claim's locks. A lone worker need not pay for a second commit. Rivals
+// show by taking the jobs that the search has found, unless they only share a named limit.
+func (c *claim) mayHaveRivals() bool {
+	return !c.book.IsEmpty() || slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return len(t.missed) > 0 || !t.locksWindows })
 }
 
 // assumptions returns what must still hold for a claim with lockAtCommit.

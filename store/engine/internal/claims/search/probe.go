@@ -243,7 +243,8 @@ func (s *Search) noteProbe(view jobqueue.View, p probe, found []schema.Occurrenc
 // entryOf returns the entry of a trigger whose first due job is this one.
 func (s *Search) entryOf(job schema.OccurrenceRow) ListedTrigger {
 	key := job.QueueTrigger()
-	head := queuerules.Candidate{Number: job.Number, Rank: job.RequeuedRank(), Priority: job.Priority, IsCompensation: Compensates(s.request, key)}
+	head := queuerules.Candidate{Number: job.Number, Rank: job.RequeuedRank(), Priority: job.Priority}
+	head.IsCompensation = Compensates(s.request, key) && head.Rank == 0
 	return ListedTrigger{Key: key, Limits: s.seen.NamesOf(key.Trigger), Head: head, IsTimed: job.Section() != schema.ReadySection || job.IsInSlot()}
 }
 
