@@ -21,7 +21,12 @@ const contendedWait = 250 * time.Millisecond
 var (
 	setContendedWait = setting{"lock_timeout", strconv.FormatInt(lockMilliseconds(contendedWait), 10)}.set()
 
-	// The server evaluates the columns from left to right. So the first timeout is for the queues, and the second for the rows.
+	// A server that can't get a large reply out to a frozen process is not idle, so TCP gets the same limit. On other systems than Linux,
+	// the server would log each time that it can't set that.
+	setContendedSettings = setOwnSettings +
+		", CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', $2::text, true) END"
+
+		// The server evaluates the columns from left to right. So the first timeout is for the queues, and the second for the rows.
 	enterQueues = "SELECT pg_catalog.set_config('lock_timeout', $1::text, true), " +
 		"(SELECT pg_catalog.count(pg_catalog.pg_advisory_xact_lock(n)) FROM pg_catalog.unnest($2::bigint[]) n), " + setContendedWait
 
@@ -34,6 +39,7 @@ var (
 func (g *guesser) LimitIdleTime(limit time.Duration) {
 	g.isContended = true
 	g.begin = beginOwn(max(g.wait, min(contendedWait, g.store.options.BusyTimeout)), min(limit, answerTimeout))
+	g.begin[1].text = setContendedSettings
 }
 
 // Enqueue implements [contended.Tx] with advisory locks, which the server grants in the order of their requests.

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"math"
+	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,6 +19,7 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -168,6 +171,60 @@ func TestFrozenPodLosesItsLocks(t *testing.T) {
 			assert.Empty(t, finish())
 		})
 	}
+}
+
+// A stalledReader stops reading when it has received a text.
+type stalledReader struct {
+	net.Conn
+	text  []byte
+	stall func()
+}
+
+func (r stalledReader) Read(b []byte) (int, error) {
+	n, err := r.Conn.Read(b)
+	if bytes.Contains(b[:n], r.text) {
+		r.stall()
+	}
+	return n, err
+}
+
+func TestPodThatFreezesInALargeReplyLosesItsLocks(t *testing.T) {
+	t.Parallel()
+	const jobs = 24
+	other, _ := twoPods(t, jobs)
+	config := other.Pool().Config()
+	var isDirect bool
+	require.NoError(t, other.Pool().QueryRow(t.Context(), "SELECT version() LIKE '%linux%' AND coalesce(host(inet_client_addr()) = '127.0.0.1', false)").Scan(&isDirect))
+	if !isDirect {
+		t.Skip("needs a server on Linux, with nothing in between")
+	}
+	for range jobs {
+		require.NoError(t, errorOf(occurrence.Define[string]("a", occurrence.JobOptions{}).Record(t.Context(), other.Store, strings.Repeat("stall", 150_000), nil)))
+	}
+	ctx, thaw := context.WithCancel(t.Context())
+	frozen := make(chan struct{})
+	stall := sync.OnceFunc(func() {
+		close(frozen)
+		<-ctx.Done()
+	})
+	config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeCacheStatement
+	config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, network, address)
+		return stalledReader{conn, []byte("stallstall"), stall}, err
+	}
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	require.NoError(t, err)
+	s, err := openOn(ctx, pool, nil)
+	require.NoError(t, err)
+	defer s.Close()
+	req := other.request
+	req.Max = jobs
+	var claiming sync.WaitGroup
+	defer claiming.Wait()
+	defer thaw()
+	claiming.Go(func() { _, _ = s.ClaimOccurrences(ctx, req) })
+	<-frozen
+	assert.Len(t, other.claim(1, patience), 1)
 }
 
 func TestKindThatStaysLockedHoldsUpNoOther(t *testing.T) {

@@ -158,7 +158,7 @@ func (l Leaser) leaseBatch(ctx context.Context, req occurrence.ClaimOccurrences,
 func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*claim, error) {
 	c := begin()
 	best := lockAtCommit
-	if c.history.isBypassing.Load() {
+	if c.history.isStuck(c.batch) {
 		best = lockIfFree
 	}
 	isUsed := false
@@ -177,7 +177,9 @@ func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*clai
 		switch {
 		case err == nil:
 			noteSkipped(&c.history.busy, c)
-			c.history.isBypassing.Store(best == lockIfFree && c.isContended && len(c.claimed) > 0)
+			if best == lockIfFree {
+				c.history.noteStuck(c)
+			}
 			return c, nil
 		case isBusy && c.locking == lockInQueue:
 			best = lockIfFree

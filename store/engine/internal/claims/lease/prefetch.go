@@ -20,8 +20,8 @@ import (
 const (
 	minPrefetch = 32 // jobs of a section
 
-	// maxPrefetchBytes fits into the buffers of a connection. The server does not end a transaction that waits for a frozen process to
-	// take its reply.
+	// maxPrefetchBytes fits into the buffers of a connection. Behind a pooler, the server may not notice that a frozen process
+	// does not take its reply.
 	maxPrefetchBytes = 128 << 10
 )
 
