@@ -27,12 +27,19 @@ type lockSet struct {
 type skipper struct {
 	sets []lockSet       // of the last attempt, in the order of its reads
 	busy map[string]bool // the _ids of rows that reads with Skip leave out
+
+	hasRelocked bool
 }
 
 // relock takes the locks of the last attempt, if that could have skipped any of them or was eager. It keeps
 // their order: a claim that has lost its trigger must not take the winner's jobs.
 func (t *transaction) relock(ctx context.Context) error {
 	sets := t.skipper.sets
+	if last := len(sets) - 1; last > 0 && sets[last].canSkip && !t.skipper.hasRelocked {
+		// Mostly a claim has lost its trigger, and the winner is working on these jobs. A search among them would hold up all claims.
+		sets = sets[:last]
+	}
+	t.skipper.hasRelocked = t.skipper.hasRelocked || len(sets) > 0
 	if slices.ContainsFunc(sets, func(set lockSet) bool { return set.canSkip || set.isEager }) {
 		for i, set := range sets {
 			lock := t.lock
