@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261229214646-e96b0f5c5e1d
+	github.com/countersign/countersign v0.0.0-20261230043058-ad55526abec4
 	go.etcd.io/bbolt v1.4.3
 )
 
