@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/release/peer"
@@ -115,6 +116,7 @@ func TestPostponedJobsRunInTheOtherVersion(t *testing.T) {
 				makeDue := func() { p.pass(2 * peer.Postponement) }
 				l.handOverPostponed("by-old", p.older, p.newer, makeDue)
 				l.handOverPostponed("by-new", p.newer, p.older, makeDue)
+				l.handOverRequeued(func() { p.pass(time.Millisecond) })
 			}
 		})
 	})
@@ -136,4 +138,21 @@ func (l limited) handOverPostponed(name string, first, second peer.Peer, makeDue
 		}
 		require.ElementsMatch(l, ids, l.do(second, peer.RunAll), why)
 	}
+}
+
+// handOverRequeued leaves the release jobs whose due times are in the index of the ready ones, where it expects limit keys.
+func (l limited) handOverRequeued(tick func()) {
+	var ids []string
+	for i := range 2 * (peer.Slots + 1) {
+		ids = append(ids, l.record(l.job(fmt.Sprint("n0/requeued-", i), ""))...)
+	}
+	require.Len(l, l.do(l.newer, peer.Postpone), len(ids))
+	queue := l.backlog.QueueOf("n0")
+	for _, id := range ids {
+		_, err := l.db.(occurrence.Waker).WakeOccurrence(l.Context(), occurrence.WakeOccurrence{Scope: queue, ID: occurrence.ID(queue, string(l.backlog), id)})
+		require.NoError(l, err)
+		tick()
+	}
+	ids = append(ids, l.record(l.job("n0/behind-the-requeued", ""))...)
+	require.ElementsMatch(l, ids, l.do(l.older, peer.RunAll), l.backlog)
 }

@@ -14,7 +14,7 @@ import (
 
 var _ contended.Tx = (*guesser)(nil)
 
-// contendedWait is how long a [contended.Tx] waits for a row. Its like hold one for a few round trips at most. It is well below the
+// contendedWait is how long a [contended.Tx] waits for a row. Other claims hold one for a few round trips at most. It is well below the
 // server's deadlock_timeout, so that no other transaction is aborted in its place.
 const contendedWait = 250 * time.Millisecond
 

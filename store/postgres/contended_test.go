@@ -302,6 +302,7 @@ func TestClaimReturnsWhenItsLeasesAreOnDisk(t *testing.T) {
 func TestClusterClaimWaitsForTheStandby(t *testing.T) {
 	t.Parallel()
 	pair := clusters.StartPostgres(t)
+	require.NoError(t, postgres.Migrate(t.Context(), callersPool(t, pair.DSN()), nil))
 	p := newPod(t, pair.DSN(), "pod", occurrence.Unlimited, nil)
 	p.record("a", 3, occurrence.RecordOptions{})
 	pair.Cut()

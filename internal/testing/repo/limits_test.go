@@ -161,6 +161,7 @@ var limits = map[string]any{
 	"sqlite.DefaultPrefix":            sqlite.DefaultPrefix,
 	"sqlitedb.DefaultBusyTimeout":     sqlitedb.DefaultBusyTimeout,
 	"sqlitedb.DefaultPrefix":          sqlitedb.DefaultPrefix,
+	"occurrence.Unlimited":            occurrence.Unlimited,
 	"trigger.MaxNameBytes":            trigger.MaxNameBytes,
 	"trigger.MaxTriggers":             trigger.MaxTriggers,
 }

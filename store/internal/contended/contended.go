@@ -18,7 +18,7 @@ const MaxQueues = 32
 // [github.com/countersign/countersign/store.BusyError]. Its holder can be anybody, and may keep it for long.
 type Tx interface {
 	// LimitIdleTime makes the server roll the transaction back if it hears nothing from this process for so long. The driver then
-	// runs the body again. Call it before the first read.
+	// runs the body again. The first attempt also waits longer for its locks than usual. Call it before the first read.
 	LimitIdleTime(time.Duration)
 
 	// Enqueue makes the next read wait until all transactions have ended that have asked for one of the names earlier. Row locks are

@@ -99,6 +99,9 @@ var limitMutants = []mutant{
 	{"does not wait for a place", "limits/free_place_wakes_a_waiting_claim", sends(func(_ *broken, r *claiming) { r.Wait = 0 })},
 
 	// Order.
+	{"forgets the turns of kinds", "limits/kinds_that_share_a_limit_are_served_round_robin", losesColumn("queue_triggers", "last_turn")},
+	{"a returning job keeps its position", "limits/throttled_job_goes_behind_the_others limits/postponed_jobs_return_in_the_order_of_their_due_times",
+		losesColumn("occurrences", "acts")},
 	{"forgets the turns of keys", inKeyTurns, losesColumn("queue_triggers", "key_turns")},
 	{"has no priorities among keys", inKeyTurns + " " + inLimits, eachRecord(func(r *occurrence.Record) { r.Priority = 0 })},
 	{"a limit key replaces the order key", "limits/waiting_job_holds_up_only_its_order_key", eachRecord(func(r *occurrence.Record) {

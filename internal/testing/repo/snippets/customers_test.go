@@ -95,7 +95,7 @@ func TestWebhooksOfTheGuideToCustomers(t *testing.T) {
 	send("acme", "a2")
 	assert.Equal(t, []string{"a1", "b1"}, send("bolt", "b1"))
 	test.Advance(time.Second)
-	assert.Equal(t, []string{"a1", "b1", "a1", "a2", "a3"}, send("acme", "a3"))
+	assert.Equal(t, []string{"a1", "b1", "a2", "a3", "a1"}, send("acme", "a3"), "the throttled job goes to the back")
 
 	assert.Zero(t, retryAfter(""))
 	assert.Greater(t, retryAfter("99999999999999999999"), occurrence.MaxThrottle)

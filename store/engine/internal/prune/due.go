@@ -40,7 +40,7 @@ func (r *Retention) pruneDue(ctx context.Context, p retention.Policy) (retention
 		return step.pruned, err
 	}
 	if isChanged, _ := s.claim(sh); isChanged {
-		s, sh.now, err = r.changeSchedule(ctx, lockPropertyIfFree, sh, func(s *schedule, sh shift) (isChanged bool) {
+		s, sh.now, err = changeSchedule(ctx, r, lockPropertyIfFree, sh, func(s *schedule, sh shift) (isChanged bool) {
 			isChanged, step.pruned.Begins = s.claim(sh)
 			return isChanged
 		})
@@ -54,7 +54,7 @@ func (r *Retention) pruneDue(ctx context.Context, p retention.Policy) (retention
 	step.pruned.Pass, _ = s.number(sh.duties)
 	step.now = sh.now
 	if moves, failure := step.workOn(ctx, s.held(sh)); len(moves) > 0 {
-		s, sh.now, err = r.changeSchedule(ctx, schema.LockProperty, sh, func(s *schedule, sh shift) (isChanged bool) {
+		s, sh.now, err = changeSchedule(ctx, r, schema.LockProperty, sh, func(s *schedule, sh shift) (isChanged bool) {
 			for _, m := range moves {
 				s.advance(m, sh.now)
 			}
@@ -100,7 +100,7 @@ func readSchedule(ctx context.Context, r driver.Reader) (schedule, error) {
 }
 
 // changeSchedule calls change with the locked schedule and a new time, and returns both.
-func (r *Retention) changeSchedule(ctx context.Context, lock *table.Query[schema.PropertyRow], sh shift, change func(*schedule, shift) (isChanged bool)) (s schedule, now time.Time, err error) {
+func changeSchedule(ctx context.Context, r *Retention, lock *table.Query[schema.PropertyRow], sh shift, change func(*schedule, shift) (isChanged bool)) (s schedule, now time.Time, err error) {
 	err = r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
 		before, err := lockSchedule(ctx, tx, lock)
 		if err != nil {

@@ -159,9 +159,10 @@ func (b *busyJobs) noteMissed(c *claim, t *claimTrigger) {
 	delete(b.missed, t.Key())
 	for _, number := range t.missed {
 		txn.Put(&b.missed, t.Key(), t.missed)
-		c.retryAfter = min(c.retryAfter, shortestPause)
 		if slices.Contains(before, number) {
 			t.skipped[number] = true
+		} else {
+			c.retryAfter = min(c.retryAfter, shortestPause)
 		}
 	}
 }

@@ -25,7 +25,7 @@ type Leaser struct {
 	UnusedKeys *limits.Sweep
 }
 
-// A Claimant is the worker that a call is for. At most one of link and remote is set.
+// A Claimant is the worker that a call is for. At most one of Link and Remote is set.
 type Claimant struct {
 	Link   *jobhost.Link // to a worker of this process
 	Remote *RemoteWorker
