@@ -38,8 +38,8 @@ type Item struct {
 	// says that its lease was taken away by [Void]. Both are stored only while the item is in progress.
 	HasPlaces, IsVoided bool
 
-	// IsRequeued says that the item waits because its handler has asked for that: it was postponed or throttled, or is a flow between
-	// two runs. It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
+	// IsRequeued says that the item waits because its handler has asked for that: it was postponed or throttled, or is a flow that
+	// waits or continues. It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
 	IsRequeued bool
 }
 

@@ -38,7 +38,7 @@ var withoutRace = map[string]string{
 	"ops":             "^Test(SignalsThatCannotBeSent|ErasureFindsTheRest|JobsOfAllTenants|StatusWarnsOfALargeRound|OldestJobIsFound|OneErasureTakesAll|OldStepsAreFound|StoryOfManyRounds)",
 	"ops/command":     "^TestListOfARareError",
 	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|EveryRouteChecks|EveryLinkLeads|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
-	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|VerifyFindsDamage|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves)",
+	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|VerifyFindsDamage|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves|ReturningJobs|ManyKindsShare)",
 	"store/memory":    "^TestConformance$/^(results|values)$",
 
 	// These spend their time in other processes, or have tests only for other make targets.

@@ -91,7 +91,7 @@ func (b *batch) noteSize(f *openFlow, r flowstore.Release, step *flowstore.Step)
 func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Release) {
 	released, _ := queuerules.DecideRelease(f.job, occurrence.ReleaseOccurrence{Lease: leaseOf(f.job), Until: until}, 0, b.now) // it holds
 	job := released.Item
-	job.IsRequeued = true
+	job.IsRequeued = hasYielded(r)
 	job.LastError = repeat.ErrorText(r.Error, occurrence.MaxErrorBytes)
 	job.FailingSince = time.Time{}
 	if r.Error != "" {
@@ -105,6 +105,12 @@ func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Re
 		b.mustHurry = true
 	}
 	b.putJob(f, withCrashes(job, r))
+}
+
+// hasYielded reports whether a run has ended because its handler waits or continues. One that has failed or was interrupted keeps its
+// position in the queue, as a job does.
+func hasYielded(r flowstore.Release) bool {
+	return r.Continue != nil || (r.Error == "" && (r.Delay > 0 || reasonOf(r) != jobwait.Scheduled))
 }
 
 // reasonOf returns why a flow waits that is not due after its release.

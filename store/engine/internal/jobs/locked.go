@@ -157,7 +157,8 @@ func (m *Moves) Release(j Locked, lease occurrence.Lease, wait time.Duration, re
 			return d, err
 		}
 		d.Item.WaitReason = string(reason)
-		if jobstep.IsFlow(i.Trigger) { // a flow's other waits are stored by package flows
+		d.Item.IsRequeued = reason != jobwait.InDoubt // a call without an answer is a failed attempt
+		if jobstep.IsFlow(i.Trigger) {                // a flow's other waits are stored by package flows
 			d.Item.WaitsFor = "a call that is in doubt"
 		}
 		return d, nil

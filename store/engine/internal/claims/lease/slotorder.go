@@ -92,7 +92,7 @@ func (o *slotOrders) sortWindows(ctx context.Context, db driver.Reader, windows 
 	unsorted := slices.DeleteFunc(slices.Clone(windows), func(w *slotWindow) bool {
 		return len(w.jobs) < size || !slices.ContainsFunc(w.jobs, isRequeued)
 	})
-	for limit := max(shortSlot, 2*size); len(unsorted) > 0 && err == nil; limit *= 4 {
+	for limit := max(shortSlot, 2*size); len(unsorted) > 0 && err == nil; limit *= 2 {
 		unsorted, err = o.sortWithin(ctx, db, unsorted, limit)
 	}
 	return err
