@@ -50,7 +50,7 @@ type busyJobs struct {
 }
 
 // transact runs the transaction of a claim, and lets it wait for a busy job first if that is due.
-func (b *busyJobs) transact(ctx context.Context, db driver.Driver, c *claim, body func(context.Context, driver.Tx) error) error {
+func transact(ctx context.Context, b *busyJobs, db driver.Driver, c *claim, body func(context.Context, driver.Tx) error) error {
 	if job, patience := chooseBusyJob(b, c); patience > 0 {
 		if hasRun, err := b.runAfterWait(ctx, db, job, patience, body); hasRun {
 			return err
@@ -142,7 +142,7 @@ func noteSkipped(b *busyJobs, c *claim) {
 		clear(b.missed)
 	}
 	for _, t := range c.triggers {
-		b.noteMissed(c, t)
+		noteMissed(b, c, t)
 		if len(t.skipped) == 0 {
 			delete(b.skipped, t.Key())
 			continue
@@ -154,7 +154,7 @@ func noteSkipped(b *busyJobs, c *claim) {
 
 // noteMissed is for windows that lock, and so pass over locked jobs without seeing them. If the claim has missed the first job that the
 // search has found, another claim has mostly taken that. So a job counts as skipped only if it was missed twice in a row. It needs b.mu.
-func (b *busyJobs) noteMissed(c *claim, t *claimTrigger) {
+func noteMissed(b *busyJobs, c *claim, t *claimTrigger) {
 	before := b.missed[t.Key()]
 	delete(b.missed, t.Key())
 	for _, number := range t.missed {

@@ -32,7 +32,7 @@ func (h *History) isStuck(b search.Batch) bool {
 }
 
 // noteStuck follows a claim that has skipped locked triggers instead of waiting for them.
-func (h *History) noteStuck(c *claim) {
+func noteStuck(h *History, c *claim) {
 	h.stuck.Store(0)
 	for _, due := range c.batch.Triggers {
 		if t := c.trigger(due.Key()); t == nil || !c.book.HasAllOf(t.Trigger) {

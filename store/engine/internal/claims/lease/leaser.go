@@ -172,13 +172,13 @@ func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*clai
 		return c.run(ctx, tx)
 	}
 	for {
-		err := c.history.busy.transact(ctx, db, c, body)
+		err := transact(ctx, &c.history.busy, db, c, body)
 		_, isBusy := errors.AsType[*store.BusyError](err)
 		switch {
 		case err == nil:
 			noteSkipped(&c.history.busy, c)
 			if best == lockIfFree {
-				c.history.noteStuck(c)
+				noteStuck(c.history, c)
 			}
 			return c, nil
 		case isBusy && c.locking == lockInQueue:
