@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261230043058-ad55526abec4
+	github.com/countersign/countersign v0.0.0-20261230070802-f7ac00f82aec
 	go.etcd.io/bbolt v1.4.3
 )
 
