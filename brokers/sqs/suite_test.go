@@ -48,7 +48,13 @@ func TestSuite(t *testing.T) {
 
 func suiteQueue(s server, suffix string) brokertest.Queue {
 	visibility := strconv.Itoa(int(suiteLease.Seconds()))
-	q := s.newQueue(suffix, settings{"VisibilityTimeout": visibility})
+	attributes := settings{"VisibilityTimeout": visibility}
+	maxBytes := 1 << 20
+	if s.model != nil { // it decodes each request in this process, which takes long for a megabyte under the race detector
+		maxBytes = 64 << 10
+		attributes["MaximumMessageSize"] = strconv.Itoa(maxBytes)
+	}
+	q := s.newQueue(suffix, attributes)
 	dead := s.newQueue(suffix, nil)
 	group := ""
 	if suffix == fifo {
@@ -60,7 +66,7 @@ func suiteQueue(s server, suffix string) brokertest.Queue {
 		UnroutedPublisher: func() relay.Publisher {
 			return sqs.New(s.client, sqs.Options{Queue: func(relay.Publication) string { return "missing-" + q.name() }})
 		},
-		MaxBytes: 1 << 20,
+		MaxBytes: maxBytes,
 		Publish: func(ctx context.Context, key string, payload []byte) error {
 			return q.send(ctx, group, string(payload), texts{sqs.HeaderID: key})
 		},
