@@ -27,6 +27,12 @@ func (f Flag) IsSet() bool { return math.Signbit(f.zero) }
 // Equal is always true, as == is. Without it, package go-cmp would panic at the unexported field.
 func (Flag) Equal(Flag) bool { return true }
 
+// GobEncode leaves the flag out, as JSON does. Without it, package gob would refuse each struct that has a flag.
+func (Flag) GobEncode() ([]byte, error) { return nil, nil }
+
+// GobDecode sets no flag, so none can come from another process.
+func (*Flag) GobDecode([]byte) error { return nil }
+
 // RemoteClaimBytes limits the size of the jobs of a claim that has the flag Remote, unless the mark RemoteBytes gives another limit.
 const RemoteClaimBytes = 3 << 20
 
