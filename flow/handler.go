@@ -35,7 +35,6 @@ func (f *Run) callHandler(input []byte) returned {
 	f.activeAt = time.Now()
 	ended := make(chan returned, 1)
 	go func() {
-		f.goroutine.Store(thisGoroutine())
 		r := returned{fault: "its handler has ended its goroutine"}
 		defer func() {
 			if p := recover(); p != nil {

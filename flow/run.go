@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -57,8 +56,7 @@ type Run struct {
 	tally    tally
 	replay
 
-	recovered map[string]bool           // the steps that were put off by a panic from which the handler has recovered
-	goroutine atomic.Pointer[goroutine] // of the handler
+	recovered map[string]bool // the steps that were put off by a panic from which the handler has recovered
 
 	isIrreversible bool // an irreversible step has succeeded
 	isSizeLogged   bool

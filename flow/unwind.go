@@ -1,8 +1,6 @@
 package flow
 
 import (
-	"bytes"
-	"fmt"
 	"runtime"
 	"slices"
 )
@@ -14,18 +12,17 @@ import (
 // suspends the run. If the handler then ends with that panic, the flow is held. Otherwise the handler is called again, and may make
 // this step. That includes a handler that ends with a plain error or a later panic, because the missing result can cause those.
 //
-// All that is said of a panic also holds for [runtime.Goexit].
+// All that is said of a panic also holds for [runtime.Goexit]. A step sees only the panics of its own goroutine.
 
 // A putOff is a step that was asked for during a panic.
 type putOff struct {
-	step  string
-	sites [][]uintptr // one of them is that of the panic, or its innermost part: see [panicSite]
+	step string
+	site []uintptr // of the panic: see [panicSite]
 }
 
 // isRecoveredBy reports whether a handler has got over the panic.
 func (p *putOff) isRecoveredBy(r returned) bool {
-	hasEndedIt := func(site []uintptr) bool { return len(r.site) >= len(site) && slices.Equal(r.site[:len(site)], site) }
-	return !r.isAbandoned && !slices.ContainsFunc(p.sites, hasEndedIt)
+	return !r.isAbandoned && !slices.Equal(r.site, p.site)
 }
 
 // callers returns the whole stack of this goroutine.
@@ -49,83 +46,17 @@ func panicSite(stack []uintptr) []uintptr {
 	return nil
 }
 
-// A goroutine identifies the one that runs a handler.
-type goroutine struct {
-	id    []byte  // as in its trace
-	entry uintptr // of its first function
-}
-
-func thisGoroutine() *goroutine {
-	var text [32]byte
-	n := runtime.Stack(text[:], false)
-	id, _, _ := bytes.Cut(bytes.TrimPrefix(text[:n], []byte("goroutine ")), []byte(" "))
-	return &goroutine{id: id, entry: entryOf(callers())}
-}
-
-// entryOf returns the function with which a goroutine has begun. Below it there is only runtime.goexit.
-func entryOf(stack []uintptr) uintptr { return runtime.FuncForPC(stack[len(stack)-2] - 1).Entry() }
-
-// isPanicking looks at g from another goroutine. Go allows that only through the traces of all goroutines, and stops the process
-// while it writes them.
-func (g *goroutine) isPanicking() bool {
-	text := make([]byte, 256<<10)
-	n := runtime.Stack(text, true)
-	for n == len(text) {
-		text = make([]byte, 4*n)
-		n = runtime.Stack(text, true)
-	}
-	header := fmt.Appendf(nil, "goroutine %s ", g.id)
-	for trace := range bytes.SplitSeq(text[:n], []byte("\n\n")) {
-		if bytes.HasPrefix(trace, header) {
-			return bytes.Contains(trace, []byte("\npanic(")) || bytes.Contains(trace, []byte("\nruntime.Goexit("))
-		}
-	}
-	return false
-}
-
-// allPanicSites reads the profile of goroutines, beside which they keep running. It has the innermost 32 calls of each, without its id.
-func allPanicSites() (sites [][]uintptr) {
-	var records []runtime.StackRecord
-	n, fits := runtime.NumGoroutine(), false
-	for !fits {
-		records = make([]runtime.StackRecord, n+n/8+8)
-		n, fits = runtime.GoroutineProfile(records)
-	}
-	for i := range n {
-		if site := panicSite(records[i].Stack()); len(site) > 0 {
-			sites = append(sites, site)
-		}
-	}
-	return sites
-}
-
-// findPanic returns the sites for a [putOff] if this goroutine or the handler's panics, and else nil.
-func (f *Run) findPanic() [][]uintptr {
-	stack := callers()
-	if site := panicSite(stack); site != nil {
-		return [][]uintptr{site}
-	}
-	handler := f.goroutine.Load()
-	if entryOf(stack) == handler.entry {
-		return nil
-	}
-	if sites := allPanicSites(); sites != nil && handler.isPanicking() { // in this order, a process without a panic is not stopped
-		return sites
-	}
-	return nil
-}
-
 // checkPanic puts a step off if it is asked for during a panic that the handler is not known to recover.
 func (s *step) checkPanic() error {
 	f := s.run
 	if f.recovered[s.Name] {
 		return nil
 	}
-	sites := f.findPanic()
-	if sites == nil {
+	site := panicSite(callers())
+	if site == nil {
 		return nil
 	}
-	return f.suspend(verdict{putOff: &putOff{step: s.Name, sites: sites}})
+	return f.suspend(verdict{putOff: &putOff{step: s.Name, site: site}})
 }
 
 // runHandler calls the handler, and calls it again each time that it has recovered from a panic which has put a step off.

@@ -34,12 +34,11 @@ func inGoroutine(do func()) {
 func TestDeferredStepDoesNotBeginDuringAPanic(t *testing.T) {
 	for reason, bug := range map[string]func(){"panicked: oh": func() { panic("oh") }, "its goroutine": runtime.Goexit} {
 		for name, cleanUp := range map[string]func(w *world, f *flow.Run){
-			"Step":      func(w *world, f *flow.Run) { _, _ = flow.Step(f, "delete", w.book("delete")) },
-			"Call":      func(w *world, f *flow.Run) { _ = w.charge(f, "delete") },
-			"Sleep":     func(w *world, f *flow.Run) { _ = flow.Sleep(f, "pause", time.Minute); _ = w.charge(f, "delete") },
-			"Since":     func(w *world, f *flow.Run) { flow.Since(f, "new"); _ = w.charge(f, "delete") },
-			"goroutine": func(w *world, f *flow.Run) { inGoroutine(func() { _ = w.charge(f, "delete") }) },
-			"child":     func(w *world, f *flow.Run) { _, _ = part.StartChild(f, "part", ""); _ = w.charge(f, "delete") },
+			"Step":  func(w *world, f *flow.Run) { _, _ = flow.Step(f, "delete", w.book("delete")) },
+			"Call":  func(w *world, f *flow.Run) { _ = w.charge(f, "delete") },
+			"Sleep": func(w *world, f *flow.Run) { _ = flow.Sleep(f, "pause", time.Minute); _ = w.charge(f, "delete") },
+			"Since": func(w *world, f *flow.Run) { flow.Since(f, "new"); _ = w.charge(f, "delete") },
+			"child": func(w *world, f *flow.Run) { _, _ = part.StartChild(f, "part", ""); _ = w.charge(f, "delete") },
 		} {
 			t.Run(reason+" "+name, func(t *testing.T) {
 				w := newWorld(t)
@@ -65,6 +64,17 @@ func TestDeferredStepDoesNotBeginDuringAPanic(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestStepOfAnotherGoroutineIsMadeOnceDuringAPanic(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		defer inGoroutine(func() { _ = w.charge(f, "delete") })
+		panic("oh")
+	}), time.Hour)
+	w.requireHeld("panicked: oh")
+	w.requireBooked("delete")
 }
 
 func TestStepIsMadeIfTheHandlerRecovers(t *testing.T) {
