@@ -1,6 +1,9 @@
 # Commands for contributors. `make` lists them.
 
 GO        ?= go
+# The two newest releases of Go, which the library supports.
+OLDER_GO  := go1.26.8
+NEWER_GO  := go1.27.5
 GOLANGCI  := v2.12.2
 # The number of inputs for each fuzz target. Don't use a duration: Go before 1.27
 # sometimes reports its end as a failure (go.dev/issue/75804).
@@ -265,9 +268,11 @@ chaos: ## run MESSAGES messages (100000) through the faults of three MongoDB nod
 
 .PHONY: thorough-here
 thorough-here:
-	@COUNTERSIGN_TEST_THOROUGH=1 $(RUNTESTS) -race off -timeout 0 $(MODULES)
+	@COUNTERSIGN_TEST_THOROUGH=1 $(REPEATABLE) $(RUNTESTS) -race off -timeout 0 $(MODULES)
 
-SIMULATE = GOGC=800 $(GO) test ./internal/testing/suites/$(1) -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
+# With an edited runtime, each seed repeats exactly. The edits fit only this release of Go.
+REPEATABLE := GOTOOLCHAIN=$(OLDER_GO) COUNTERSIGN_TEST_REPEATABLE=1
+SIMULATE = $(REPEATABLE) GOGC=800 $(GO) test ./internal/testing/suites/$(1) -run '^TestSimulation$$' -count 1 -v -timeout 0 $(if $(SEED),-seed $(SEED),-seeds $(or $(SEEDS),100000))
 
 .PHONY: simulate
 simulate: ## simulate SEEDS histories with faults (100000), or print the steps of one SEED

@@ -18,11 +18,8 @@ const folderVariable = "COUNTERSIGN_TEST_HISTORIES"
 // often, and takes the seeds backwards, so that it has other things in its caches. t must be a top-level test. simulate passes
 // each line of a history to show.
 func Check(t *testing.T, seeds []uint64, simulate func(seed uint64, show func(line string))) {
-	if linkErr != nil {
-		t.Fatal(linkErr)
-	}
 	if isEdited == "" {
-		t.Skip("seeds don't repeat exactly with the race detector, with coverage or with an overlay")
+		t.Skip("seeds repeat exactly only with " + optInVariable + "=1, and without the race detector")
 	}
 	historyOf := func(seed uint64) string {
 		var history strings.Builder

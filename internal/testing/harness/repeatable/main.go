@@ -1,7 +1,6 @@
 package repeatable
 
 import (
-	"bytes"
 	cryptorand "crypto/rand"
 	"errors"
 	"fmt"
@@ -13,43 +12,33 @@ import (
 	"testing"
 )
 
-// asBuiltVariable tells a test program not to link itself again. So tests can start programs that they have built with their own flags.
-const asBuiltVariable = "COUNTERSIGN_TEST_AS_BUILT"
+// optInVariable asks for the edited runtime. The programs that the tests start don't inherit it.
+const optInVariable = "COUNTERSIGN_TEST_REPEATABLE"
 
-var (
-	isEdited string // the linker sets it for the edited runtime
-	linkErr  error  // why the tests run without that runtime, although they should have it
-)
+var isEdited string // the linker sets it for the edited runtime
 
-// Main runs the tests with the edited runtime, and returns the exit code.
-//
-// A program that was built with the race detector, with coverage or with an overlay runs as it is, because the second link would
-// lose these. So does one whose link fails, for example with a new version of Go. Then only [Check] fails.
+// Main runs the tests, and returns the exit code. They get the edited runtime if COUNTERSIGN_TEST_REPEATABLE is set.
+// A program with the race detector or with coverage runs as it is, because the second link would lose these.
 func Main(m *testing.M) int {
 	if isEdited != "" {
 		cryptorand.Reader = randomBytes{}
 		return m.Run()
 	}
-	runsAsBuilt := os.Getenv(asBuiltVariable) != "" || hasOwnBuild()
-	linkErr = os.Setenv(asBuiltVariable, "1")
-	if runsAsBuilt || linkErr != nil {
+	if os.Getenv(optInVariable) == "" || isInstrumented() {
 		return m.Run()
 	}
 	code, err := linkAndRun()
 	if err != nil {
-		linkErr = err
-		fmt.Fprintln(os.Stderr, "The seeds of this run don't repeat exactly:", err)
-		return m.Run()
+		fmt.Fprintf(os.Stderr, "%s is set, but the runtime can't be edited: %v\n", optInVariable, err)
+		return 1
 	}
 	return code
 }
 
-// hasOwnBuild reports whether the program has flags that the go command does not take from GOFLAGS again.
-func hasOwnBuild() bool {
+func isInstrumented() bool {
 	info, ok := debug.ReadBuildInfo()
 	hasRace := ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
-	goCommand, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", os.Getppid())) // a program has no record of its overlay
-	return hasRace || testing.CoverMode() != "" || bytes.Contains(goCommand, []byte("-overlay"))
+	return hasRace || testing.CoverMode() != ""
 }
 
 func linkAndRun() (code int, err error) {
@@ -63,6 +52,7 @@ func linkAndRun() (code int, err error) {
 		return 0, err
 	}
 	tests := exec.Command(program, os.Args[1:]...)
+	tests.Env = append(os.Environ(), optInVariable+"=")
 	tests.Stdout = os.Stdout
 	tests.Stderr = os.Stderr
 	err = tests.Run()

@@ -27,7 +27,7 @@ func TestSeedIsReproduced(t *testing.T) {
 	repeatable.Check(t, chosen, func(seed uint64, show func(string)) { simulate(t, seed, none, show) })
 }
 
-// The other histories run without the race detector, and their goroutines take turns.
+// The other histories run without the race detector.
 func TestHistoriesUnderTheRaceDetector(t *testing.T) {
 	for _, n := range variedSeeds[:len(variedSeeds)-1] {
 		if wrong, _ := simulate(t, n, none, nil); wrong != "" {
