@@ -42,7 +42,7 @@ var floors = [][]string{
 	{"store/engine/internal/seal", "store/engine/internal/answers", "store/engine/internal/erasure", "store/engine/internal/presence"},
 	{"store/engine/internal/flows"},
 	{"store/engine/internal/inspector"},
-	{"store/engine/internal/claims/search"},
+	{"store/engine/internal/claims/search", "store/engine/internal/maintenance"},
 	{"store/engine/internal/claims/lease"},
 	{"store/engine/internal/claims/longpoll"},
 	{"store/engine/internal/claims", "store/engine/internal/schedules"},

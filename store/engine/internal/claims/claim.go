@@ -18,13 +18,12 @@ import (
 
 // A Claimer carries out the claims of one handle. Don't copy it after its first use.
 type Claimer struct {
-	handle      *txn.Handle
-	cache       *Cache
-	views       *jobqueue.Views
-	host        jobhost.Host  // the jobs that workers run on this handle
-	waiting     longpoll.Room // the claims of remote workers that wait on it
-	definitions definitionSweep
-	panics      txn.LatePanic // of the looks for cancelled jobs
+	handle  *txn.Handle
+	cache   *Cache
+	views   *jobqueue.Views
+	host    jobhost.Host  // the jobs that workers run on this handle
+	waiting longpoll.Room // the claims of remote workers that wait on it
+	panics  txn.LatePanic // of the looks for cancelled jobs
 }
 
 // New returns the claimer of a handle.
@@ -77,14 +76,6 @@ func (cl *Claimer) defineLimits(ctx context.Context, req occurrence.ClaimOccurre
 	return cl.cache.definitions.Apply(ctx, cl.handle, &cl.cache.limits, req)
 }
 
-// sweepKeys deletes unused keys of named limits, if a step is due.
-func (cl *Claimer) sweepKeys(ctx context.Context, eventStore string, now time.Time) error {
-	if cl.handle.Joined || cl.cache.limits.Of(eventStore).IsEmpty() {
-		return nil
-	}
-	return cl.cache.unusedKeys.Step(ctx, cl.handle.DB, eventStore, now)
-}
-
 // Poll leases due jobs, without waiting for any. If it finds none, next is how long it takes until there can be one. The error is
 // lease.ErrTriggerLocked if it is worth trying again soon.
 func (cl *Claimer) Poll(ctx context.Context, req occurrence.ClaimOccurrences, who lease.Claimant) (claimed []occurrence.Claimed, next time.Duration, err error) {
@@ -96,10 +87,8 @@ func (cl *Claimer) Poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 			return nil, 0, err
 		}
 	}
-	if _, err := cl.sweepGiveUps(ctx, req, state, false); err != nil {
-		return nil, 0, err
-	}
-	if _, err := cl.repairTimes(ctx, state); err != nil {
+	tasks := cl.tasksOf(state)
+	if err := tasks.BeforeSearch(ctx, req); err != nil {
 		return nil, 0, err
 	}
 	jobs := lease.Leaser{Source: cl.SourceOf(req.Scope), History: &state.history, UnusedKeys: &cl.cache.unusedKeys}
@@ -109,24 +98,15 @@ func (cl *Claimer) Poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 		if len(claimed) > 0 || hasFailed {
 			return claimed, next, err
 		}
-		// A caller may stop at the first empty result, so the sweeps run before it is returned.
-		hasCompensations, sweepErr := cl.sweepGiveUps(ctx, req, state, true)
-		if sweepErr != nil {
-			return nil, 0, sweepErr
-		}
-		hasMoreQueues, sweepErr := cl.sweepDefinitions(ctx, req)
-		if sweepErr != nil {
-			return nil, 0, sweepErr
-		}
-		hasRepairs, sweepErr := cl.repairTimes(ctx, state)
-		if sweepErr != nil {
-			return nil, 0, sweepErr
+		searchAgain, taskErr := tasks.WhenIdle(ctx, req)
+		if taskErr != nil {
+			return nil, 0, taskErr
 		}
 		if limits.DefinesAny(req) {
 			next = min(next, limits.ConfirmEvery)
 		}
 		switch hasMoreKeys := who.Rounds.Advance(); {
-		case hasCompensations, hasMoreQueues, hasRepairs:
+		case searchAgain:
 		case !hasMoreKeys:
 			return nil, who.Rounds.Finish(next), err
 		case req.Wait > 0:
@@ -140,9 +120,5 @@ func (cl *Claimer) Sweep(ctx context.Context, req occurrence.ClaimOccurrences) (
 	if err := cl.defineLimits(ctx, req); err != nil {
 		return false, err
 	}
-	hasCompensations, err := cl.sweepGiveUps(ctx, req, cl.stateOf(req.Scope), false)
-	if err != nil || hasCompensations {
-		return hasCompensations, err
-	}
-	return cl.sweepDefinitions(ctx, req)
+	return cl.tasksOf(cl.stateOf(req.Scope)).WhenIdle(ctx, req)
 }

@@ -9,8 +9,7 @@
 //
 //  1. Package search finds the triggers that come first, without a transaction.
 //  2. Package lease takes their jobs in one. If it gets none, it asks the search for the next triggers.
-//  3. If none is left, this package runs the steps of the sweeps that are due: for compensations, for definitions, for unused keys of
-//     limits, and after a wrong clock. No goroutine does. Some also run before step 1, because a busy worker never gets here.
+//  3. If none is left, package maintenance runs the tasks that are due. Some also run earlier, because a busy worker never gets here.
 //  4. The claim waits for a notice or for the next due time, and begins again, until the request's Wait is over. The claims of remote
 //     workers share that wait: see package longpoll.
 //

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/store"
@@ -13,11 +11,10 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// keptFor is how long the row of a key stays after its last use, so that a key with steady work is not deleted again and again.
-const keptFor = time.Minute
+// KeptFor is how long the row of a key stays after its last use, so that a key with steady work is not deleted again and again.
+const KeptFor = time.Minute
 
 // DeleteUnused looks at n rows of keys behind after, and deletes those that say no more than a missing row. next is where to go on, or
 // zero at the end. It leaves the keys of a limit that stays locked for more than a moment.
@@ -38,7 +35,7 @@ func DeleteUnused(ctx context.Context, db driver.Driver, eventStore string, afte
 	for row := range page.Each {
 		u := newUse(schema.LimitRow{}, row, true)
 		hasValues := row.Configured != "" || row.Override != ""
-		if !hasValues && now.Sub(row.UsedAt).Abs() >= keptFor && !row.RateAt.After(now) && u.PausedUntil(now).IsZero() {
+		if !hasValues && now.Sub(row.UsedAt).Abs() >= KeptFor && !row.RateAt.After(now) && u.PausedUntil(now).IsZero() {
 			idle = append(idle, u)
 		}
 	}
@@ -89,57 +86,4 @@ func deleteUnchanged(ctx context.Context, db driver.Driver, eventStore string, i
 		return tx.Write(ctx, unused.Write)
 	})
 	return deleted, err
-}
-
-// The size of a step of a [Sweep], in rows.
-const (
-	leastStep = 256
-	mostStep  = 4_096
-)
-
-// A Sweep lets the claims of a process delete unused keys. A step looks at twice as many rows as there were claimed jobs with places
-// since the last one, so it keeps up with any load. No index has the times of the keys, because each claim would have to change it.
-// The zero value is ready for use.
-type Sweep struct {
-	taken atomic.Int64
-
-	mu     sync.Mutex // is held during a step; nobody waits for it
-	rounds map[string]*sweepRound
-}
-
-type sweepRound struct {
-	after Key
-	pace  jobqueue.Pace
-}
-
-// NoteTaken follows a claim whose jobs can have added keys.
-func (s *Sweep) NoteTaken(jobs int) { s.taken.Add(int64(jobs)) }
-
-// Step carries out a step if one is due. now is a recent time of the store.
-func (s *Sweep) Step(ctx context.Context, db driver.Driver, eventStore string, now time.Time) error {
-	if !s.mu.TryLock() {
-		return nil
-	}
-	defer s.mu.Unlock()
-	began := time.Now()
-	round := s.rounds[eventStore]
-	if round == nil {
-		if len(s.rounds) >= jobqueue.MaxScopes {
-			clear(s.rounds)
-		}
-		round = &sweepRound{pace: jobqueue.PaceAfter(began, now)}
-		txn.Put(&s.rounds, eventStore, round)
-	}
-	isBehind := round.after != Key{} && 2*s.taken.Load() >= mostStep
-	if !isBehind && !round.pace.HasWaited(round.pace.Pause, now) {
-		return nil
-	}
-	size := min(max(2*int(s.taken.Swap(0)), leastStep), mostStep)
-	next, _, err := DeleteUnused(ctx, db, eventStore, round.after, size)
-	round.after = next
-	round.pace = jobqueue.PaceAfter(began, now)
-	if next == (Key{}) {
-		round.pace.Pause = max(round.pace.Pause, keptFor/2)
-	}
-	return err
 }

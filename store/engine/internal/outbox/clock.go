@@ -3,12 +3,12 @@ package outbox
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/maintenance"
 	"github.com/countersign/countersign/store/engine/internal/ownerrows"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -17,13 +17,9 @@ import (
 var wholeLeasesAfter = table.NewQuery(schema.RelayLeaseTable, "", "at owner_key")
 
 // A clockRepair brings back the leases, pauses and marks that were written while the store's clock was ahead. Such a mark is due,
-// but the marks of timers can hide it. The repair costs nothing until a search sees the time go back, or finds such a lease. Then it
-// waits until each live lease must have been renewed, and reads the future of both tables once, a page in each search.
+// but the marks of timers can hide it. The repair reads the future of both tables, a page in each search.
 type clockRepair struct {
-	watch clockjump.Watch
-
-	mu       sync.Mutex // is held during a step; nobody waits for it
-	since    time.Time  // of the repair that position belongs to
+	maintenance.ClockRepair
 	position repairPosition
 }
 
@@ -45,27 +41,29 @@ func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged 
 	if now.IsZero() || r.settlement != nil { // it has read nothing, or runs in a user's transaction
 		return false, nil
 	}
-	c.watch.See(now)
+	c.See(now)
 	if found.hasLeaseAhead {
-		c.watch.Suspect(now)
+		c.Suspect(now)
 	}
-	since, isDue := c.watch.Due(relay.MaxLease)
-	if !isDue || !c.mu.TryLock() {
-		return false, nil
-	}
-	defer c.mu.Unlock()
-	if !c.since.Equal(since) {
-		c.since = since
-		c.position = repairPosition{mark: schema.MarkRow{At: now.UnixMicro()}}
-		c.position.lease.At = now
-	}
-	next := c.position
+	err = c.Run(relay.MaxLease, func(_ time.Time, isFirst bool) (isRoundOver bool, err error) {
+		if isFirst {
+			c.position = repairPosition{mark: schema.MarkRow{At: now.UnixMicro()}}
+			c.position.lease.At = now
+		}
+		hasChanged, isRoundOver, err = r.repairNextPage(ctx, now)
+		return isRoundOver, err
+	})
+	return hasChanged, err
+}
+
+func (r *Relays) repairNextPage(ctx context.Context, now time.Time) (hasChanged, isLast bool, err error) {
+	next := r.clock.position
 	marks := table.Find(marksAfter, next.mark)
 	marks.Limit = repairPage
 	leases := table.Find(wholeLeasesAfter, next.lease)
 	leases.Limit = repairPage
 	if err := r.db.Read(ctx, &marks.Read, &leases.Read); err != nil {
-		return false, err
+		return false, false, err
 	}
 	var ahead timesAhead
 	for mark := range marks.Each {
@@ -83,15 +81,12 @@ func (r *Relays) repairTimes(ctx context.Context, found *dueOwners) (hasChanged 
 	}
 	if len(ahead.owners) > 0 {
 		if err := r.change(ctx, "claim", ahead.bringBack); err != nil {
-			return false, err
+			return false, false, err
 		}
 	}
-	c.position = next
-	if marks.Found.Len() < repairPage && leases.Found.Len() < repairPage {
-		c.watch.Done(since)
-		c.since = time.Time{}
-	}
-	return len(ahead.owners) > 0, nil
+	r.clock.position = next
+	isLast = marks.Found.Len() < repairPage && leases.Found.Len() < repairPage
+	return len(ahead.owners) > 0, isLast, nil
 }
 
 // timesAhead are the owners whose leases or marks lie too far in the future, and those marks.

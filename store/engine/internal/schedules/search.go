@@ -3,7 +3,6 @@ package schedules
 import (
 	"context"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/maintenance"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -23,21 +23,15 @@ var (
 
 func limitBytes(q *driver.Query) { q.MaxBytes = occurrence.MaxPageBytes }
 
-const (
-	sweptSchedules = 256         // in one step of the sweep
-	scheduleRounds = time.Minute // between the end of one round of the sweep and the next
-)
+const sweptSchedules = 256 // in one step of the sweep
 
 // A scheduleSweep looks at all schedules of a large scope in turn. It finds what the wake index can't show: schedules whose entries
 // were written while the clock was ahead (cursor.go), and those without an entry, which never tick or come from an old store.
-// The first round of a process has no pauses.
 type scheduleSweep struct {
 	isNeeded atomic.Bool // the scope has too many schedules for a look at each
 
-	mu             sync.Mutex // is held during a step; nobody waits for it
-	pace           jobqueue.Pace
-	last           schema.ScheduleRow // the next step goes on behind its key; zero between rounds
-	isPastFirstRun bool
+	pacer maintenance.Pacer
+	last  schema.ScheduleRow // the next step goes on behind its key; zero between rounds
 }
 
 // A scopeState is what a process remembers between its ticks of one scope. Losing it costs time, and no tick.
@@ -140,45 +134,41 @@ func (sc *Scheduler) tickPage(ctx context.Context, scope countersign.Scope, rows
 	return sc.tick(ctx, scopes, rows, now)
 }
 
-// sweepSchedules carries out a step if one is due, and returns how long it takes until the next step or tick.
+// sweepSchedules carries out the steps that are due, and returns how long it takes until the next step or tick.
 func (sc *Scheduler) sweepSchedules(ctx context.Context, state *scopeState, queue int64, now time.Time) (time.Duration, error) {
 	s := &state.schedules
-	if !s.mu.TryLock() {
-		return scheduleRounds, nil
-	}
-	defer s.mu.Unlock()
-	if s.isPastFirstRun && !s.pace.HasWaited(s.pace.Pause, now) {
-		return s.pace.Pause, nil
-	}
 	next := time.Hour
-	for {
-		began := time.Now()
+	step := func() (isRoundOver bool, err error) {
 		from := s.last
 		from.Queue = max(from.Queue, queue)
 		read := table.Find(schedulesAfter, from)
 		read.Limit = sweptSchedules
 		if err := sc.handle.DB.Read(ctx, &read.Read); err != nil {
-			return 0, err
+			return false, err
 		}
 		rows := inQueue(read.Rows(), queue)
 		nextTick, err := sc.tickPage(ctx, state.scope, rows, now)
 		if err != nil {
-			return 0, err
+			return false, err
 		}
 		next = min(next, nextTick)
-		s.pace = jobqueue.PaceAfter(began, now)
 		hasLeftQueue := len(rows) < read.Found.Len()
 		isLastPage := len(rows) < sweptSchedules && !read.Read.Cut()
 		if hasLeftQueue || isLastPage {
 			s.last = schema.ScheduleRow{}
-			s.pace.Pause = max(s.pace.Pause, scheduleRounds)
-			s.isPastFirstRun = true
-		} else {
-			s.last = rows[len(rows)-1]
-			s.last.Payload = nil
+			return true, nil
 		}
-		if s.isPastFirstRun {
-			return min(next, s.pace.Pause), nil
+		s.last = rows[len(rows)-1]
+		s.last.Payload = nil
+		return false, nil
+	}
+	for {
+		pause, err := s.pacer.Run(maintenance.Schedules, maintenance.Moment{Now: now, IsIdle: true}, step)
+		if err != nil {
+			return 0, err
+		}
+		if pause > 0 {
+			return min(next, pause), nil
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/claims/search"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
+	"github.com/countersign/countersign/store/engine/internal/maintenance"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -22,7 +23,7 @@ import (
 type Leaser struct {
 	search.Source
 	History    *History
-	UnusedKeys *limits.Sweep
+	UnusedKeys *maintenance.KeySweep
 }
 
 // A Claimant is the worker that a call is for. At most one of Link and Remote is set.

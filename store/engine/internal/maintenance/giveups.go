@@ -1,11 +1,9 @@
-package claims
+package maintenance
 
 import (
 	"context"
 	"slices"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
@@ -14,7 +12,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
@@ -22,45 +19,22 @@ var (
 	lockOccurrenceIfFree = table.With(jobqueue.LockOccurrence, table.SkipLocked)
 )
 
-// The size of one step of the sweep for jobs to give up, and the least time between two of its rounds.
+// The size of one step of the sweep for jobs to give up.
 const (
 	giveUpTriggers = 64
 	giveUpPage     = 16 // jobs of each trigger, or more if there are fewer triggers
-	giveUpRounds   = time.Minute
 )
 
 // A giveUpSweep finds the quarantined jobs that were not given up: by an older release, or before their trigger had a handler
-// for that. As in a [jobSweep], the first round has no pauses while there is nothing else to claim.
+// for that. It takes its first step before the first claim, which could take the next job of an order key.
 type giveUpSweep struct {
-	mu               sync.Mutex // is held during a step; nobody waits for it
-	pace             jobqueue.Pace
-	scopes           map[int64]countersign.Scope
-	cursors          []schema.OccurrenceRow // one for each trigger in each queue that this round has not finished
-	isFirstRoundDone bool
-}
-
-// giveUpSweeps has a sweep for each list of triggers. The zero value has none.
-type giveUpSweeps struct {
-	mu         sync.Mutex
-	byTriggers map[string]*giveUpSweep
-}
-
-// of returns the sweep of some triggers. A new one takes its first step before the first claim, which could take the next job of an order key.
-func (all *giveUpSweeps) of(triggers []string) *giveUpSweep {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	name := strings.Join(triggers, "\x00")
-	if all.byTriggers[name] == nil {
-		if len(all.byTriggers) >= jobqueue.MaxScopes {
-			clear(all.byTriggers)
-		}
-		txn.Put(&all.byTriggers, name, &giveUpSweep{})
-	}
-	return all.byTriggers[name]
+	pacer   Pacer
+	scopes  map[int64]countersign.Scope
+	cursors []schema.OccurrenceRow // one for each trigger in each queue that this round has not finished
 }
 
 // sweepGiveUps carries out a step if one is due. It reports whether the claim must search again before it returns nothing.
-func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, state *scopeState, isIdle bool) (searchAgain bool, err error) {
+func (j Jobs) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurrences, isIdle bool) (searchAgain bool, err error) {
 	var triggers []string
 	for name, d := range req.Definitions {
 		if d.GivesUp {
@@ -71,41 +45,28 @@ func (cl *Claimer) sweepGiveUps(ctx context.Context, req occurrence.ClaimOccurre
 		return false, nil
 	}
 	slices.Sort(triggers)
-	s := state.giveUps.of(triggers) // not req.Triggers: a claim for fewer of them must not begin another sweep
-	if !s.mu.TryLock() {
+	s := j.Progress.giveUps.of(strings.Join(triggers, "\x00")) // not req.Triggers: a claim for fewer of them must not begin another sweep
+	if !isIdle && s.pacer.isPaused() {
 		return false, nil
 	}
-	defer s.mu.Unlock()
-	pause := s.pace.Pause
-	if len(s.cursors) == 0 && s.isFirstRoundDone {
-		pause = max(pause, giveUpRounds)
-	}
-	if !isIdle && time.Since(s.pace.Ended) < pause {
-		return false, nil
-	}
-	now, err := cl.handle.DB.Now(ctx)
+	now, err := j.Handle.DB.Now(ctx)
 	if err != nil {
 		return false, err
 	}
-	if s.isFirstRoundDone && !s.pace.HasWaited(pause, now) {
-		return false, nil
-	}
-	began := time.Now()
-	defer func() { s.pace = jobqueue.PaceAfter(began, now) }()
-	if len(s.cursors) == 0 {
-		if err := s.beginRound(ctx, cl.handle.DB, req.Scope, triggers); err != nil {
+	var found []schema.OccurrenceRow
+	pause, err := s.pacer.Run(giveUps, Moment{Now: now, IsIdle: isIdle}, func() (isRoundOver bool, err error) {
+		if len(s.cursors) == 0 {
+			if err := s.beginRound(ctx, j.Handle.DB, req.Scope, triggers); err != nil {
+				return false, err
+			}
+		}
+		found, err = s.readPage(ctx, j.Handle.DB)
+		if err != nil {
 			return false, err
 		}
-	}
-	found, err := s.readPage(ctx, cl.handle.DB)
-	if err != nil {
-		return false, err
-	}
-	if err := cl.giveUpFound(ctx, s.scopes, found); err != nil {
-		return false, err
-	}
-	s.isFirstRoundDone = s.isFirstRoundDone || len(s.cursors) == 0
-	return len(found) > 0 || !s.isFirstRoundDone, nil
+		return len(s.cursors) == 0, j.giveUpFound(ctx, s.scopes, found)
+	})
+	return len(found) > 0 || pause == 0, err
 }
 
 func (s *giveUpSweep) beginRound(ctx context.Context, db driver.Reader, scope countersign.Scope, triggers []string) error {
@@ -148,11 +109,11 @@ func (s *giveUpSweep) readPage(ctx context.Context, db driver.Reader) (found []s
 }
 
 // giveUpFound gives up those of the jobs that still need it. Locked ones wait for the next round.
-func (cl *Claimer) giveUpFound(ctx context.Context, scopes map[int64]countersign.Scope, found []schema.OccurrenceRow) error {
+func (j Jobs) giveUpFound(ctx context.Context, scopes map[int64]countersign.Scope, found []schema.OccurrenceRow) error {
 	if len(found) == 0 {
 		return nil
 	}
-	err := jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
+	err := jobqueue.Change(ctx, j.Handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
 		locked := table.Find(lockOccurrenceIfFree, found...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
@@ -170,7 +131,7 @@ func (cl *Claimer) giveUpFound(ctx context.Context, scopes map[int64]countersign
 		return jobqueue.GiveUp(ctx, tx, failed, eventrules.Microseconds(now))
 	})
 	if err == nil {
-		cl.handle.Changed(jobqueue.Notice(scopes[found[0].Queue].EventStore))
+		j.Handle.Changed(jobqueue.Notice(scopes[found[0].Queue].EventStore))
 	}
 	return err
 }

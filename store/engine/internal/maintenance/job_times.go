@@ -1,8 +1,7 @@
-package claims
+package maintenance
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -29,22 +28,11 @@ const timesPage = 512
 // longestOwnWait is the longest lease, and the longest delay that the store chooses by itself.
 const longestOwnWait = max(occurrence.MaxLease, occurrence.LongestRetry)
 
-// A clockRepair brings back the leases and retries that were written while the store's clock was ahead. It begins when a
-// search sees the time go back, or when a probe or the [timeSweep] finds such a job. Then it waits until each live lease must have been
-// renewed, and reads the later part of the wake index once, a page in each poll.
-type clockRepair struct {
-	watch clockjump.Watch
-
-	mu    sync.Mutex           // is held during a step; nobody waits for it
-	since time.Time            // of the repair that last belongs to
-	last  schema.OccurrenceRow // the next step goes on behind its entry
-}
-
-// noteJob asks for a repair if a job needs one.
-func (r *clockRepair) noteJob(row schema.OccurrenceRow, now time.Time) {
-	if _, isAhead := broughtBack(row, now, now); isAhead {
-		r.watch.Suspect(now)
-	}
+// A timeRepair brings back the leases and retries that were written while the store's clock was ahead. It reads the later part of
+// the wake index, a page in each step.
+type timeRepair struct {
+	ClockRepair
+	last schema.OccurrenceRow // the next step goes on behind its entry
 }
 
 // broughtBack returns a job with the time that it would have got if it had been written at since. It is false for a job whose time
@@ -96,108 +84,91 @@ func beforeLateTimes(scope countersign.Scope, now time.Time) schema.OccurrenceRo
 	return schema.OccurrenceRow{Wake: schema.TimedWake(scope.EventStore, now.Add(longestOwnWait).UnixMicro())}
 }
 
-// The pauses of a [timeSweep]. A process that ends before the first one is over could not wait for a repair, so it reads nothing.
-const (
-	beforeFirstTimeRound = occurrence.MaxLease
-	betweenTimeRounds    = 24 * time.Hour
-)
-
 // A timeSweep looks for jobs that need a repair, for a process that has not seen the jump. A probe is not enough: it sees only the
 // first job in each phase, and that can be an ordinary delayed job or a live lease. The sweep only reads, because a repair must wait
 // from when it was asked for.
 type timeSweep struct {
-	mu   sync.Mutex           // is held during a step; nobody waits for it
-	last schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
-	pace jobqueue.Pace        // zero before the first search
+	pacer Pacer
+	last  schema.OccurrenceRow // the next step goes on behind its entry; without one between rounds
 }
 
 // sweepTimes reads a page of the later part of the wake index, if a step is due.
-func (cl *Claimer) sweepTimes(ctx context.Context, state *scopeState, now time.Time) error {
-	s := &state.times
-	if !s.mu.TryLock() {
-		return nil
-	}
-	defer s.mu.Unlock()
-	began := time.Now()
-	if s.pace.Ended.IsZero() {
-		s.pace = jobqueue.PaceAfter(began, now)
-		s.pace.Pause = beforeFirstTimeRound
-	}
-	if !s.pace.HasWaited(s.pace.Pause, now) {
-		return nil
-	}
-	from := s.last
-	if from.Wake == (schema.Wake{}) {
-		from = beforeLateTimes(state.scope, now)
-	}
-	page := table.Find(timesAfter, from)
+func (j Jobs) sweepTimes(ctx context.Context, now time.Time) error {
+	s := &j.Progress.times
+	_, err := s.pacer.Run(lateTimes, Moment{Now: now}, func() (isRoundOver bool, err error) {
+		if s.last.Wake == (schema.Wake{}) {
+			s.last = beforeLateTimes(j.Scope, now)
+		}
+		page, err := j.readTimes(ctx, s.last)
+		if err != nil {
+			return false, err
+		}
+		for _, row := range page {
+			j.SawLaterJob(row, now)
+			s.last = row
+		}
+		isRoundOver = len(page) < timesPage
+		if isRoundOver {
+			s.last = schema.OccurrenceRow{}
+		}
+		return isRoundOver, nil
+	})
+	return err
+}
+
+func (j Jobs) readTimes(ctx context.Context, after schema.OccurrenceRow) ([]schema.OccurrenceRow, error) {
+	page := table.Find(timesAfter, after)
 	page.Limit = timesPage
-	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
-		return err
+	if err := j.Handle.DB.Read(ctx, &page.Read); err != nil {
+		return nil, err
 	}
-	for row := range page.Each {
-		state.clock.noteJob(row, now)
-		s.last = row
-	}
-	s.pace = jobqueue.PaceAfter(began, now)
-	if page.Found.Len() < timesPage {
-		s.last = schema.OccurrenceRow{}
-		s.pace.Pause = betweenTimeRounds
-	}
-	return nil
+	return page.Rows(), nil
 }
 
 // repairTimes carries out a step of the repair if one is due. It reports whether that has changed jobs, or has more to read.
-func (cl *Claimer) repairTimes(ctx context.Context, state *scopeState) (hasWork bool, err error) {
-	r := &state.clock
-	since, isDue := r.watch.Due(occurrence.MaxLease)
-	if !isDue || cl.handle.Joined || !r.mu.TryLock() {
+func (j Jobs) repairTimes(ctx context.Context) (hasWork bool, err error) {
+	r := &j.Progress.clock
+	if _, isDue := r.Due(occurrence.MaxLease); !isDue || j.Handle.Joined {
 		return false, nil
 	}
-	defer r.mu.Unlock()
-	now, err := cl.handle.DB.Now(ctx)
+	now, err := j.Handle.DB.Now(ctx)
 	if err != nil {
 		return false, err
 	}
-	r.watch.See(now)
-	if _, isStillDue := r.watch.Due(occurrence.MaxLease); !isStillDue { // the clock has gone back again, so live leases look wrong
-		return false, nil
-	}
-	if !r.since.Equal(since) {
-		r.since = since
-		r.last = beforeLateTimes(state.scope, now)
-	}
-	page := table.Find(timesAfter, r.last)
-	page.Limit = timesPage
-	if err := cl.handle.DB.Read(ctx, &page.Read); err != nil {
-		return false, err
-	}
-	var ahead []schema.OccurrenceRow
-	last := r.last
-	for row := range page.Each {
-		last = row
-		if _, isAhead := broughtBack(row, since, now); isAhead {
-			ahead = append(ahead, row)
+	r.See(now) // if the clock has gone back again, live leases look wrong, and the repair waits
+	err = r.Run(occurrence.MaxLease, func(since time.Time, isFirst bool) (isRoundOver bool, err error) {
+		if isFirst {
+			r.last = beforeLateTimes(j.Scope, now)
 		}
-	}
-	if err := cl.bringBack(ctx, state.scope.EventStore, ahead, since); err != nil {
-		return false, err
-	}
-	r.last = last
-	hasMore := page.Found.Len() == timesPage
-	if !hasMore {
-		r.watch.Done(since)
-		r.since = time.Time{}
-	}
-	return hasMore || len(ahead) > 0, nil
+		page, err := j.readTimes(ctx, r.last)
+		if err != nil {
+			return false, err
+		}
+		var ahead []schema.OccurrenceRow
+		for _, row := range page {
+			if _, isAhead := broughtBack(row, since, now); isAhead {
+				ahead = append(ahead, row)
+			}
+		}
+		if err := j.bringBack(ctx, j.Scope.EventStore, ahead, since); err != nil {
+			return false, err
+		}
+		hasMore := len(page) == timesPage
+		if hasMore {
+			r.last = page[timesPage-1]
+		}
+		hasWork = hasMore || len(ahead) > 0
+		return !hasMore, nil
+	})
+	return hasWork, err
 }
 
 // bringBack corrects those of the jobs that nobody has locked. Whoever has locked one is about to give it a new time.
-func (cl *Claimer) bringBack(ctx context.Context, eventStore string, jobs []schema.OccurrenceRow, since time.Time) error {
+func (j Jobs) bringBack(ctx context.Context, eventStore string, jobs []schema.OccurrenceRow, since time.Time) error {
 	if len(jobs) == 0 {
 		return nil
 	}
-	return jobqueue.Change(ctx, cl.handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
+	return jobqueue.Change(ctx, j.Handle.DB, "claim", func(ctx context.Context, tx driver.Tx) error {
 		locked := table.Find(lockTimes, jobs...)
 		if err := tx.Read(ctx, &locked.Read); err != nil {
 			return err
