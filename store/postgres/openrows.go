@@ -4,14 +4,15 @@ import (
 	"context"
 	"database/sql"
 	"errors"
-	"reflect"
+	"fmt"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/unexported"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // A connection can't send while rows of a user's query are open. The result of a request must not depend on what the process has
@@ -20,27 +21,33 @@ import (
 
 var errBesideOpenRows = &store.StatementError{Err: errors.New("postgres: a query of the transaction has left rows open, and nothing can be sent beside open rows: read them all or close them first")}
 
-// explainBusy returns errBesideOpenRows if err is pgx's error for that. It has no type of its own.
-func explainBusy(err error) error {
-	if err != nil && serverError(err) == nil && strings.HasSuffix(err.Error(), "conn busy") {
+// explainBusy returns errBesideOpenRows if they have caused err. pgx's error for that has no type of its own.
+func explainBusy(b batcher, err error) error {
+	if !pgconn.SafeToRetry(err) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	conn, _ := b.(*pgx.Conn)
+	if holder, ok := b.(interface{ Conn() *pgx.Conn }); ok {
+		conn = holder.Conn()
+	}
+	if conn != nil && conn.PgConn().IsBusy() {
 		return errBesideOpenRows
 	}
 	return err
 }
 
-// explainBusySQL is explainBusy for database/sql. Its drivers have no common error, but open rows hold a lock of their transaction.
+// explainBusySQL is explainBusy for database/sql. Its drivers report open rows as they do a lost connection.
 func explainBusySQL(tx *sql.Tx, err error) error {
 	if err == nil || serverError(err) != nil || errors.Is(err, sql.ErrTxDone) || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	inUse := privateField[sync.RWMutex](reflect.ValueOf(tx), "closemu")
-	if inUse == nil {
-		return err
-	}
-	if !inUse.TryLock() {
+	hasOpenRows, isKnown := unexported.HasOpenRows(tx)
+	switch {
+	case !isKnown:
+		return fmt.Errorf("either the connection was lost, or a query of the transaction has open rows: %w", err)
+	case hasOpenRows:
 		return errBesideOpenRows
 	}
-	inUse.Unlock()
 	return err
 }
 

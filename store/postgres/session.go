@@ -67,7 +67,7 @@ type batcher interface {
 type pgxSession struct{ b batcher }
 
 func (s pgxSession) run(ctx context.Context, statements ...*statement) error {
-	return explainBusy(ownSession(s).run(ctx, withSettings(statements, planningOfAll(statements))...))
+	return explainBusy(s.b, ownSession(s).run(ctx, withSettings(statements, planningOfAll(statements))...))
 }
 
 // ownSession is a [pgxSession] for a transaction that runs no statement of a user, and has changed the planner's settings to its end.

@@ -3,11 +3,11 @@ package postgres
 import (
 	"context"
 	"database/sql"
-	"reflect"
 	"slices"
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/unexported"
 )
 
 // The server answers the COMMIT of a failed transaction with a rollback, and no error. These drivers
@@ -18,23 +18,10 @@ const libPQ = "github.com/lib/pq"
 
 // callersSession returns the session for a caller's transaction.
 func callersSession(tx *sql.Tx) session {
-	if slices.Contains(reportRollbacks, driverPackage(tx)) {
+	if slices.Contains(reportRollbacks, unexported.DriverPackage(tx)) {
 		return sqlSession{tx}
 	}
 	return &identifiedSession{sqlSession: sqlSession{tx}}
-}
-
-// driverPackage returns "" if database/sql has changed its fields.
-func driverPackage(tx *sql.Tx) string {
-	inner := reflect.ValueOf(tx).Elem().FieldByName("txi")
-	if inner.Kind() != reflect.Interface || inner.IsNil() {
-		return ""
-	}
-	t := inner.Elem().Type()
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
-	}
-	return t.PkgPath()
 }
 
 // An identifiedSession finds out the id of its transaction, so that the server can be asked for the outcome.

@@ -1,10 +1,12 @@
 package postgres
 
+import "github.com/jackc/pgx/v5"
+
 // HideTracerField makes pgx look like a release without the field that the statement hook needs, until restore is called.
 func HideTracerField() (restore func()) {
-	before := queryTracerField
-	queryTracerField = "absent"
-	return func() { queryTracerField = before }
+	before := findTracers
+	findTracers = func(*pgx.Conn) (*pgx.QueryTracer, *pgx.PrepareTracer) { return nil, nil }
+	return func() { findTracers = before }
 }
 
 // TracesProtocol reports whether the fuse of a body's transaction is armed.

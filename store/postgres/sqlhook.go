@@ -2,9 +2,9 @@ package postgres
 
 import (
 	"context"
-	"reflect"
 	"sync/atomic"
 
+	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -32,15 +32,13 @@ type tracerField[T any] struct {
 func (f *tracerField[T]) replace(hook T) { f.users, *f.at = *f.at, hook }
 func (f *tracerField[T]) restore()       { *f.at = f.users }
 
-// queryTracerField is a variable for the test of a release of pgx that lacks it.
-var queryTracerField = "queryTracer"
+// findTracers is a variable for the test of a release of pgx that lacks their fields.
+var findTracers = unexported.Tracers
 
-// installHook returns nil if pgx has changed its fields. pgx takes a tracer only when it connects.
+// installHook returns nil if pgx has changed its fields.
 func installHook(run *sqlRun) *statementHook {
-	conn := reflect.ValueOf(run.buffer.conn)
 	h := &statementHook{run: run}
-	h.queries.at = privateField[pgx.QueryTracer](conn, queryTracerField)
-	h.prepares.at = privateField[pgx.PrepareTracer](conn, "prepareTracer")
+	h.queries.at, h.prepares.at = findTracers(run.buffer.conn)
 	if h.queries.at == nil || h.prepares.at == nil {
 		return nil
 	}

@@ -3,44 +3,18 @@ package postgres
 import (
 	"context"
 	"database/sql"
-	sqldriver "database/sql/driver"
-	"reflect"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/countersign/countersign/store/postgres/internal/unexported"
 )
 
 // limitersOf returns the limiter for a handle's own limit, and that of the pool from which it takes its connections. Each can be nil.
 func limitersOf(db *sql.DB) (ofHandle, ofPool *limiter) {
 	ofHandle = limiterOf(db, db.Stats().MaxOpenConnections)
-	const wrappers = 3
-	if pool := findPool(reflect.ValueOf(db).Elem().FieldByName("connector"), wrappers); pool != nil {
+	if pool := unexported.Pool(db); pool != nil {
 		ofPool = limiterOf(pool, int(pool.Stat().MaxConns()))
 	}
 	return ofHandle, ofPool
-}
-
-// findPool returns the pool in a connector of stdlib.OpenDBFromPool, also inside of so many wrappers, or nil. Neither database/sql
-// nor pgx has a method for that.
-func findPool(connector reflect.Value, wrappers int) *pgxpool.Pool {
-	if connector.Kind() != reflect.Interface {
-		return nil
-	}
-	fields := reflect.Indirect(connector.Elem())
-	if fields.Kind() != reflect.Struct {
-		return nil
-	}
-	for i := range fields.NumField() {
-		switch field := fields.Field(i); field.Type() {
-		case reflect.TypeFor[*pgxpool.Pool]():
-			return (*pgxpool.Pool)(field.UnsafePointer())
-		case reflect.TypeFor[sqldriver.Connector]():
-			if wrappers > 0 {
-				return findPool(field, wrappers-1)
-			}
-		}
-	}
-	return nil
 }
 
 // acquireSlots waits for the slots of a transaction on the handle, always in the same order. It returns the context for the body.

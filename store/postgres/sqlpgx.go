@@ -3,12 +3,13 @@ package postgres
 import (
 	"context"
 	"database/sql"
-	"reflect"
+	"log/slog"
 	"sync"
 	"time"
 
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -20,13 +21,23 @@ import (
 //   - The body's statements don't pass through a type of this package. A [statementHook] sees each before pgx sends it. As
 //     [bodyTx] does, it first sends what is pending, and sets the guard if the statement could end the transaction.
 //   - database/sql would send BEGIN and COMMIT in round trips of their own. So its transaction is only a local one: see
-//     [beginLocally]. A wrapper around the driver may act on BeginTx and Commit, so there it is a real one, and costs two more.
+//     [unexported.BeginLocally]. A wrapper around the driver may act on BeginTx and Commit, so there it is a real one, and costs two more.
 //
 // Both need a private field, of pgx and of database/sql. If a release changes one, runs lose no guarantee and only take more
-// round trips: see [privateField].
+// round trips: see package unexported.
+
+// noteSlowPath logs once in a process that transactions take those round trips.
+var noteSlowPath = sync.OnceFunc(func() {
+	slog.Info("postgres: transactions on database/sql take extra round trips, because pgx's driver is wrapped, or this version of Go or pgx is unknown")
+})
 
 // attemptOnPGX is [SQLStore.attempt] on pgx's driver. conn is inside of pooled.
 func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.Conn, runs *retryState, body func(context.Context, *SQLTx) error) (repeat bool, err error) {
+	driverLock := unexported.DriverLock(pooled) // Raw would hang after a panic
+	if driverLock == nil {
+		noteSlowPath()
+		return d.attemptOnAnyDriver(ctx, pooled, runs, body)
+	}
 	s := d.store
 	level, err := s.bodyLevel(ctx, conn)
 	if err != nil {
@@ -34,7 +45,7 @@ func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.
 		return isConnectionLost(err), err
 	}
 	t, buffer := s.newBody(conn, runs)
-	t.driverLock = privateField[sync.Mutex](reflect.ValueOf(pooled), "dc", "Mutex") // Raw would hang after a panic
+	t.driverLock = driverLock
 	run := &sqlRun{t: t, buffer: buffer, pooled: pooled}
 	if err := run.begin(ctx, level); err != nil {
 		return isConnectionLost(err), err
@@ -42,6 +53,9 @@ func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.
 	defer run.rollback() // if it is not committed: the body failed or panicked
 	if run.hook = installHook(run); run.hook == nil {
 		run.stopBuffering(ctx)
+	}
+	if run.local == nil || run.hook == nil {
+		noteSlowPath()
 	}
 	if t.broken != nil {
 		return isConnectionLost(t.broken) || isConflict(t.body.failed), t.broken
@@ -61,10 +75,10 @@ type sqlRun struct {
 	t      *Tx
 	buffer *bufferedSession
 	pooled *sql.Conn
-	tx     *sql.Tx         // of the body
-	local  *localTx        // the driver's side of tx, if that is a local one; otherwise nil
-	begun  *sqlTransaction // tx, if the driver has sent BEGIN; otherwise nil
-	hook   *statementHook  // nil unless it is installed
+	tx     *sql.Tx             // of the body
+	local  *unexported.LocalTx // the driver's side of tx, if that is a local one; otherwise nil
+	begun  *sqlTransaction     // tx, if the driver has sent BEGIN; otherwise nil
+	hook   *statementHook      // nil unless it is installed
 }
 
 // locked calls f while database/sql does not use the connection, unless it has closed it.
@@ -77,7 +91,7 @@ func (r *sqlRun) locked(f func()) {
 
 // begin begins the transaction of database/sql, and queues the first statements.
 func (r *sqlRun) begin(ctx context.Context, level pgx.TxIsoLevel) (err error) {
-	if r.tx, r.local = beginLocally(r.pooled); r.local != nil {
+	if r.tx, r.local = unexported.BeginLocally(r.pooled, rollbackTimeout); r.local != nil {
 		r.t.queueSetUp(r.buffer, beginAt(level))
 		return nil
 	}
@@ -180,7 +194,7 @@ func (r *sqlRun) rollback() (isUsable bool) {
 // endLocally takes the connection back from the body's *sql.Tx, and sends no end to the server. It reports whether
 // that was still open.
 func (r *sqlRun) endLocally() (wasOpen bool) {
-	r.local.isDetached.Store(true)
+	r.local.Detach()
 	wasOpen = r.tx.Commit() == nil // it waits for calls that are under way, and closes rows and statements
 	r.removeHook()
 	return wasOpen

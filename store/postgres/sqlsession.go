@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5/pgtype"
 )
 
@@ -23,7 +24,7 @@ type sqlSession struct{ tx *sql.Tx }
 
 func (s sqlSession) run(ctx context.Context, statements ...*statement) error {
 	needed := planningOfAll(statements)
-	if needed <= noSortsIfKept && slices.Contains(keepNoPlans, driverPackage(s.tx)) { // each change of a setting would be a round trip
+	if needed <= noSortsIfKept && slices.Contains(keepNoPlans, unexported.DriverPackage(s.tx)) { // each change of a setting would be a round trip
 		return s.runEach(ctx, statements)
 	}
 	statements = withSettings(statements, needed)

@@ -1,33 +1,33 @@
-package postgres
+package unexported
 
 import (
 	"context"
 	"database/sql"
 	sqldriver "database/sql/driver"
-	"reflect"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 )
 
-// beginLocally returns a *sql.Tx whose statements go to the driver as usual, but for which nothing was sent: the caller begins
+// BeginLocally returns a *sql.Tx whose statements go to the driver as usual, but for which nothing was sent: the caller begins
 // and ends the server's transaction. It returns nil if a wrapper is around pgx's driver, or database/sql has changed its fields.
 //
 // Only a driver can give database/sql a transaction. So a [localBeginner] takes the place of the driver's connection, for the
 // one call of BeginTx. Nobody else can use pooled meanwhile.
-func beginLocally(pooled *sql.Conn) (*sql.Tx, *localTx) {
-	field := privateField[sqldriver.Conn](reflect.ValueOf(pooled), "dc", "ci")
-	if field == nil {
+func BeginLocally(pooled *sql.Conn, endTimeout time.Duration) (*sql.Tx, *LocalTx) {
+	driverConn := address[sqldriver.Conn](pooled, "dc", "ci")
+	if driverConn == nil {
 		return nil, nil
 	}
-	own, isUnwrapped := (*field).(*stdlib.Conn)
+	own, isUnwrapped := (*driverConn).(*stdlib.Conn)
 	if !isUnwrapped {
 		return nil, nil
 	}
-	local := &localTx{conn: own.Conn()}
-	*field = localBeginner{own, local}
-	defer func() { *field = own }()
+	local := &LocalTx{conn: own.Conn(), endTimeout: endTimeout}
+	*driverConn = localBeginner{own, local}
+	defer func() { *driverConn = own }()
 	tx, err := pooled.BeginTx(context.Background(), nil)
 	if err != nil {
 		return nil, nil
@@ -37,7 +37,7 @@ func beginLocally(pooled *sql.Conn) (*sql.Tx, *localTx) {
 
 type localBeginner struct {
 	sqldriver.Conn
-	tx *localTx
+	tx *LocalTx
 }
 
 // BeginTx implements [sqldriver.ConnBeginTx].
@@ -45,24 +45,28 @@ func (b localBeginner) BeginTx(context.Context, sqldriver.TxOptions) (sqldriver.
 	return b.tx, nil
 }
 
-// A localTx is the driver's side of a transaction of [beginLocally]. If the body ends it, it does what pgx's would do, and
+// A LocalTx is the driver's side of a transaction of [BeginLocally]. If the body ends it, it does what pgx's would do, and
 // so meets the guard and blows the fuse.
-type localTx struct {
+type LocalTx struct {
 	conn       *pgx.Conn
-	isDetached atomic.Bool // the body has returned, so an end is the library's own, and sends nothing
+	endTimeout time.Duration
+	isDetached atomic.Bool
 }
 
+// Detach is called when the body has returned. A later end is the library's own, and sends nothing.
+func (tx *LocalTx) Detach() { tx.isDetached.Store(true) }
+
 // Commit implements [sqldriver.Tx].
-func (tx *localTx) Commit() error { return tx.end("COMMIT") }
+func (tx *LocalTx) Commit() error { return tx.end("COMMIT") }
 
 // Rollback implements [sqldriver.Tx].
-func (tx *localTx) Rollback() error { return tx.end("ROLLBACK") }
+func (tx *LocalTx) Rollback() error { return tx.end("ROLLBACK") }
 
-func (tx *localTx) end(command string) error {
+func (tx *LocalTx) end(command string) error {
 	if tx.isDetached.Load() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), rollbackTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), tx.endTimeout)
 	defer cancel()
 	tag, err := tx.conn.Exec(ctx, command)
 	switch {
