@@ -2,7 +2,6 @@ package mongo
 
 import (
 	"context"
-	"reflect"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -131,43 +130,6 @@ func hasEnded(session *mongo.Session) bool {
 	return session.AdvanceClusterTime(session.ClusterTime()) != nil
 }
 
-// transactionNumber returns the txnNumber of the session's last transaction. Nothing else tells two
-// transactions of a session apart, and the driver has no method for it. With a driver that keeps it
-// elsewhere, the result is always 0, and TestTxDoesNotJoinTheNextTransaction fails.
-func transactionNumber(session *mongo.Session) int64 {
-	field := sessionField(session, "clientSession", "Server", "TxnNumber")
-	if !field.CanInt() {
-		return 0
-	}
-	return field.Int()
-}
-
-// hasSnapshot reports whether the session's transaction has the read concern "snapshot". The driver has no method for that either.
-func hasSnapshot(session *mongo.Session) bool {
-	field := sessionField(session, "clientSession", "CurrentRc", "Level")
-	return field.Kind() == reflect.String && field.String() == "snapshot"
-}
-
-// hasLostConnection reports whether a command of the session has met a network error. The driver marks the session then, and never
-// uses it again after its end.
-func hasLostConnection(session *mongo.Session) bool {
-	field := sessionField(session, "clientSession", "Server", "Dirty")
-	return field.Kind() == reflect.Bool && field.Bool()
-}
-
 // errLostCommand stands for a network error that a handler has ignored. A transaction does not end with its connection, so it could
 // be committed without the write that was lost.
 var errLostCommand = mongo.CommandError{Message: "the connection was lost during a command of the transaction's body", Labels: []string{labelNetwork, labelTransient}}
-
-// sessionField returns the zero value if there is no such field.
-func sessionField(session *mongo.Session, path ...string) reflect.Value {
-	field := reflect.ValueOf(session)
-	for _, name := range path {
-		field = reflect.Indirect(field)
-		if field.Kind() != reflect.Struct {
-			return reflect.Value{}
-		}
-		field = field.FieldByName(name)
-	}
-	return field
-}

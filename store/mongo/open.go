@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"regexp"
 	"slices"
 	"time"
@@ -175,7 +176,7 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 	}
 	s := newStore(client, all)
 	s.ownsClient = true
-	if err := s.checkServer(ctx); err != nil {
+	if err := s.checkDriverAndServer(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	if err := prepare(s, ctx); err != nil {
@@ -244,7 +245,7 @@ func onClient(ctx context.Context, client *mongo.Client, opts *Options) (*Store,
 		return nil, err
 	}
 	s := newStore(client, all)
-	return s, s.checkServer(ctx)
+	return s, s.checkDriverAndServer(ctx)
 }
 
 // maxDeletes keeps each step of an erasure far below the server's limits for a transaction.
@@ -301,7 +302,10 @@ func (h hello) check() error {
 	return nil
 }
 
-func (s *Store) checkServer(ctx context.Context) error {
+func (s *Store) checkDriverAndServer(ctx context.Context) error {
+	if err := checkSessionFields(reflect.TypeFor[mongo.Session]()); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	var h hello
