@@ -56,7 +56,7 @@ help: ## print the commands
 # Whoever names folders or tests gets them, whatever their stage.
 .PHONY: test
 test: test-tools ## run the library's tests with servers, and the whole suite on each backend
-	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race off -stage $(if $(value MATCH)$(value RUN),all,core) $(MODULES)
+	@$(SERVERS) -tmpfs -allow-missing -- $(RUNTESTS) -race off -stage $(if $(value MATCH)$(value RUN),all,core) $(MODULES)
 
 .PHONY: test-modes test-modules test-releases
 test-modes: ## run the suite in further modes of the backends, such as through PgBouncer

@@ -5,6 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"slices"
+	"strings"
 )
 
 // A kind is a kind of server that tests need.
@@ -13,6 +16,8 @@ type kind struct {
 	variable string // the environment variable with its address
 	control  string // the environment variable with the URL of its control
 	sources  []source
+
+	isOptional bool // the command also runs without it, unless COUNTERSIGN_TEST_REQUIRE lists it
 }
 
 // A source is one way to get a server.
@@ -33,12 +38,17 @@ const (
 	requireVariable  = "COUNTERSIGN_TEST_REQUIRE"
 )
 
+func isRequired(name string) bool {
+	return slices.Contains(strings.Split(os.Getenv(requireVariable), ","), name)
+}
+
 var postgresKind = kind{
 	name: "postgres", variable: postgresVariable, control: "COUNTERSIGN_TEST_POSTGRES_CONTROL",
 	sources: []source{
 		{name: "initdb and postgres in PATH or under " + debianFolder, start: startCluster},
 		postgresContainerSource(postgresImage),
 		{name: "Debian and root, to install the package postgresql", start: installCluster, installs: true},
+		{name: "micromamba, mamba or conda, to install " + condaPostgres + " from conda-forge", start: startCondaPostgres, installs: true},
 	},
 }
 

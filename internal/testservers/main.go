@@ -12,6 +12,8 @@
 //
 // With -brokers, it starts Kafka 4 and 3, RabbitMQ, ElasticMQ and Postgres. -kafka3=false leaves out Kafka 3.
 //
+// With -allow-missing, the command runs although Postgres or MongoDB can't be had. The last lines then say how to get it.
+//
 // With -mysql, it starts only MySQL.
 //
 // With -postgres 14, each Postgres has that major version, and no shared MongoDB is started.
@@ -34,12 +36,13 @@ import (
 )
 
 var (
-	forClusters = flag.Bool("clusters", false, "start the nodes that tests of clusters ask for, instead of shared servers")
-	forBrokers  = flag.Bool("brokers", false, "start Kafka, RabbitMQ and ElasticMQ instead of MongoDB and PgBouncer")
-	withKafka3  = flag.Bool("kafka3", true, "with -brokers, start Kafka 3 beside Kafka 4")
-	forMySQL    = flag.Bool("mysql", false, "start only MySQL")
-	pgVersion   = flag.Int("postgres", 0, "start this major `version` of Postgres, and no MongoDB")
-	inMemory    = flag.Bool("tmpfs", false, "keep temporary files and the servers' data in "+memoryFolder+", if it has room")
+	forClusters   = flag.Bool("clusters", false, "start the nodes that tests of clusters ask for, instead of shared servers")
+	forBrokers    = flag.Bool("brokers", false, "start Kafka, RabbitMQ and ElasticMQ instead of MongoDB and PgBouncer")
+	withKafka3    = flag.Bool("kafka3", true, "with -brokers, start Kafka 3 beside Kafka 4")
+	forMySQL      = flag.Bool("mysql", false, "start only MySQL")
+	pgVersion     = flag.Int("postgres", 0, "start this major `version` of Postgres, and no MongoDB")
+	allowsMissing = flag.Bool("allow-missing", false, "run the command also without a database that can't be had, unless "+requireVariable+" lists it")
+	inMemory      = flag.Bool("tmpfs", false, "keep temporary files and the servers' data in "+memoryFolder+", if it has room")
 )
 
 func main() {
@@ -110,6 +113,10 @@ func serveKinds(ctx context.Context, postgres kind, databases []kind, body func(
 		servers = slices.DeleteFunc(servers, func(k kind) bool { return k.name == "kafka3" && !*withKafka3 })
 		return withServers(ctx, os.Stderr, servers, ready)
 	}
+	databases = slices.Clone(databases)
+	for i := range databases {
+		databases[i].isOptional = *allowsMissing
+	}
 	return withServers(ctx, os.Stderr, databases, func(vars []string) error {
 		return withPgBouncer(ctx, os.Stderr, vars, ready)
 	})
@@ -159,6 +166,10 @@ func withServers(ctx context.Context, out io.Writer, kinds []kind, body func(var
 	var names, vars []string
 	for i, k := range kinds {
 		f := <-results[i]
+		if f.err != nil && k.isOptional && !isRequired(k.name) && ctx.Err() == nil {
+			defer fmt.Fprintf(out, "\nThe tests that need %s were skipped: %v\n", k.name, f.err) // last, where it is read
+			continue
+		}
 		names = append(names, k.name)
 		err = errors.Join(err, f.err)
 		if f.server == nil {

@@ -195,6 +195,23 @@ func TestAVariableThatIsSetWins(t *testing.T) {
 	}))
 }
 
+func TestMissingServerIsNamedLastUnlessItIsRequired(t *testing.T) {
+	absent := source{name: "a Docker engine", start: func(context.Context) (*server, error) { return nil, errAbsent }}
+	missing := []kind{{name: "none", variable: "COUNTERSIGN_TEST_NONE", sources: []source{absent}, isOptional: true}}
+	var out bytes.Buffer
+	body := func(vars []string) error {
+		assert.Equal(t, []string{requireVariable + "="}, vars)
+		out.WriteString("the other tests")
+		return nil
+	}
+	t.Setenv(requireVariable, "")
+	require.NoError(t, withServers(t.Context(), &out, missing, body))
+	assert.Regexp(t, `(?s)^the other tests\nThe tests that need none were skipped.*COUNTERSIGN_TEST_NONE\s+a Docker engine\n$`, out.String())
+
+	t.Setenv(requireVariable, "none")
+	assert.ErrorContains(t, withServers(t.Context(), &out, missing, body), "no server for none")
+}
+
 // A sleeper is a process that is not a server, so it never gets ready.
 func sleeper(t *testing.T, ready func(context.Context) error, command ...string) (*process, func(context.Context) (*server, error)) {
 	t.Helper()

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 )
@@ -45,7 +44,7 @@ func withPgBouncer(ctx context.Context, out io.Writer, vars []string, body func(
 	}
 	bouncer, err := startPgBouncer(ctx, valueOf(vars, postgresVariable))
 	if err != nil {
-		if slices.Contains(strings.Split(os.Getenv(requireVariable), ","), "pgbouncer") {
+		if isRequired("pgbouncer") {
 			return fmt.Errorf("no PgBouncer: %w", err)
 		}
 		fmt.Fprintln(out, "testservers: no PgBouncer, so its tests are skipped:", err)
@@ -65,6 +64,9 @@ func valueOf(vars []string, name string) string {
 }
 
 func startPgBouncer(ctx context.Context, postgresDSN string) (*server, error) {
+	if postgresDSN == "" {
+		return nil, errors.New("there is no Postgres")
+	}
 	// Ours asks for no password, so it must not lead to a server of the user's.
 	if os.Getenv(postgresVariable) != "" {
 		return nil, fmt.Errorf("with your own Postgres, set %s too", pgBouncerVariable)

@@ -39,6 +39,23 @@ func startCluster(ctx context.Context) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
+	return startClusterFrom(ctx, bin)
+}
+
+// condaPostgres is the package for a user who has neither root nor Docker.
+const condaPostgres = "postgresql=18"
+
+func startCondaPostgres(ctx context.Context) (*server, error) {
+	home, err := installConda(ctx, condaPostgres, func(home string) []string {
+		return []string{filepath.Join(home, "bin", "postgres"), "--version"}
+	})
+	if err != nil {
+		return nil, err
+	}
+	return startClusterFrom(ctx, filepath.Join(home, "bin"))
+}
+
+func startClusterFrom(ctx context.Context, bin string) (*server, error) {
 	who, err := serverAccount() // Postgres refuses to run as root
 	if err != nil {
 		return nil, err
