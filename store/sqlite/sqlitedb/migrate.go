@@ -5,6 +5,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/countersign/countersign/internal/backend/firstformat"
 	"github.com/countersign/countersign/internal/backend/stepsql"
@@ -133,11 +134,17 @@ func (s *Store) runSteps(ctx context.Context) error {
 			return err
 		}
 	}
+	var laterViews strings.Builder
 	for _, step := range steps {
 		if step.Version <= found.Found {
 			continue
 		}
 		script := stepsql.ForOldSQLite(step.SQL)
+		if !existed {
+			others, views := stepsql.CutViews(script)
+			script = others
+			laterViews.WriteString(views)
+		}
 		if isHalfApplied {
 			script = stepsql.KeepExisting(script, columns)
 		}
@@ -149,8 +156,8 @@ func (s *Store) runSteps(ctx context.Context) error {
 			return err
 		}
 	}
-	if !existed {
-		return nil // this transaction has made every table
+	if !existed { // this transaction has made every table, so none needs a check
+		return execScript(ctx, sess.conn, laterViews.String())
 	}
 	return s.checkTables(ctx, sess, max(found.Found, found.Known))
 }
