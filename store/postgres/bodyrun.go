@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/deferred"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // retryState is what each run of a body learns from the earlier ones. It lasts for one call of InTx.
@@ -32,9 +33,9 @@ type bodyRun struct {
 	server atomic.Int64 // the [serverID] of the connection, for the goroutine that watches for a failover
 	failed error        // the raw cause of Tx.broken, which is set with it; it decides whether the body runs again
 
-	opening         *statement // follows BEGIN; nil with the settingGuard
-	isMessageLocked bool       // another transaction has an advisory lock that this one tried to take, and still needs
-	hasWaived       bool       // see [transaction.WaiveReservation]
+	opening         *pgsql.Statement // follows BEGIN; nil with the settingGuard
+	isMessageLocked bool             // another transaction has an advisory lock that this one tried to take, and still needs
+	hasWaived       bool             // see [transaction.WaiveReservation]
 
 	rerun    deferred.Rerun
 	assumed  []deferred.Assumption // by its deferred inserts
@@ -79,7 +80,7 @@ func (run *bodyRun) explain(err error) error {
 }
 
 // askBodyState returns the statement that fills in the state of a body's transaction.
-func (t *Tx) askBodyState() *statement {
+func (t *Tx) askBodyState() *pgsql.Statement {
 	return t.store.ask(onlyState, t.noteBodyState)
 }
 
@@ -89,19 +90,19 @@ func (t *Tx) noteBodyState(row []any) {
 }
 
 // setUp returns what follows a body's BEGIN. It locks what earlier runs have locked.
-func (t *Tx) setUp() []*statement {
+func (t *Tx) setUp() []*pgsql.Statement {
 	run := t.body
-	guard := &statement{text: run.guard.set}
+	guard := &pgsql.Statement{Text: run.guard.set}
 	if run.guard == settingGuard { // all else would take a snapshot
-		return []*statement{lockTimeout(run.store.options.BusyTimeout), guard}
+		return []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout), guard}
 	}
-	first := []*statement{t.newOpening()}
+	first := []*pgsql.Statement{t.newOpening()}
 	if !run.lacksGuard {
 		first = append(first, guard)
 	}
 	for _, name := range slices.Sorted(maps.Keys(run.knownLocks)) {
 		r := run.knownLocks[name]
-		first = append(first, run.store.texts.find(r))
+		first = append(first, run.store.texts.Find(r))
 		run.afterLock(r)
 	}
 	return first

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/remote"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
@@ -69,7 +70,7 @@ func (s *Store) enterOutsideBody(ctx context.Context) error {
 
 // read runs a statement on any connection. A connection that was lost while nobody used it
 // shows only now, so the statement is sent again on others. reads are those that it fills in.
-func (s *Store) read(ctx context.Context, makes func() *statement, reads ...*driver.Read) error {
+func (s *Store) read(ctx context.Context, makes func() *pgsql.Statement, reads ...*driver.Read) error {
 	if err := s.enter(ctx); err != nil {
 		return err
 	}
@@ -83,9 +84,9 @@ func (s *Store) read(ctx context.Context, makes func() *statement, reads ...*dri
 		defer s.watchLastServer(conn.Conn())()
 		run, cancel := s.bounded(ctx)
 		defer cancel()
-		statements := []*statement{makes()}
-		if p := statements[0].planning; p != anyPlan {
-			statements = []*statement{{text: "SELECT " + plannerSettings[p].set}, statements[0]}
+		statements := []*pgsql.Statement{makes()}
+		if p := statements[0].Planning; p != pgsql.AnyPlan {
+			statements = []*pgsql.Statement{{Text: "SELECT " + pgsql.PlannerSettings[p].Set}, statements[0]}
 		}
 		var state sessionState
 		if slices.ContainsFunc(reads, isDurable) {
@@ -112,7 +113,7 @@ func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 		d.s.calls.Leave()
 		return nil
 	}
-	return d.s.read(ctx, func() *statement { return d.s.texts.find(asked...) }, asked...)
+	return d.s.read(ctx, func() *pgsql.Statement { return d.s.texts.Find(asked...) }, asked...)
 }
 
 // asked returns the reads that have look-ups. The others find nothing.
@@ -135,7 +136,7 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 		return now, nil
 	}
 	var now time.Time
-	err := d.s.read(ctx, func() *statement { return d.s.askTime(&now) })
+	err := d.s.read(ctx, func() *pgsql.Statement { return d.s.askTime(&now) })
 	return now, err
 }
 
@@ -266,7 +267,7 @@ func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait
 		return err
 	}
 	for _, st := range t.queued {
-		st.planning = anyPlan // the transaction has all settings
+		st.Planning = pgsql.AnyPlan // the transaction has all settings
 	}
 	if g.ownRow != nil {
 		return s.commitUnlockingEarly(ctx, conn, t.queued, g.ownRow, t.told)
@@ -282,7 +283,7 @@ func (s *Store) endUnwritten(ctx context.Context, conn *pgx.Conn, t *transaction
 		late, cancel := patient(ctx)
 		defer cancel()
 		var state sessionState
-		if err := (pgxSession{conn}).run(late, s.askState(&state), &statement{text: "ROLLBACK"}); err != nil {
+		if err := (pgxSession{conn}).run(late, s.askState(&state), &pgsql.Statement{Text: "ROLLBACK"}); err != nil {
 			return lostConnection(err)
 		}
 		if err := s.confirm(ctx, conn, state); err != nil {
@@ -300,8 +301,8 @@ func (s *Store) endUnwritten(ctx context.Context, conn *pgx.Conn, t *transaction
 type guesser struct {
 	*transaction
 	conn  *pgx.Conn
-	begin []*statement // nil after they were sent
-	done  bool         // a guess was right, and everything is committed
+	begin []*pgsql.Statement // nil after they were sent
+	done  bool               // a guess was right, and everything is committed
 
 	wait        time.Duration // for a lock
 	isContended bool          // [guesser.LimitIdleTime] was called
@@ -332,7 +333,7 @@ func fitsOneStatement(same []driver.Same, writes []driver.Write) bool {
 			return false
 		}
 	}
-	return len(same)+len(writes) <= maxShapes
+	return len(same)+len(writes) <= pgsql.MaxShapes
 }
 
 // RehearseGuess reports whether Guess would commit, and writes nothing. Only [driver.Faults.Wrap] calls it.
@@ -341,14 +342,14 @@ func (g *guesser) RehearseGuess(ctx context.Context, same []driver.Same, writes 
 		return false, nil
 	}
 	defer rollback(g.conn)
-	st := g.store.texts.guess(same, writes)
+	st := g.store.texts.Guess(same, writes)
 	var err error
 	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
-		err = (pgxSession{g.conn}).run(ctx, &statement{text: beginReadCommitted}, lockTimeout(briefly), st)
+		err = (pgxSession{g.conn}).run(ctx, &pgsql.Statement{Text: beginReadCommitted}, lockTimeout(briefly), st)
 	})
 	switch {
 	case err == nil:
-		return st.number() == 1, nil
+		return st.Number() == 1, nil
 	case serverError(err) != nil && !idledOut(err): // as in Guess
 		return false, nil
 	}
@@ -361,11 +362,11 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	if !fitsOneStatement(same, writes) {
 		return false, nil
 	}
-	st := g.store.texts.guess(same, writes)
+	st := g.store.texts.Guess(same, writes)
 	var err error
 	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
 		if !belong(writes, same) || g.store.expectsStandby.Load() {
-			err = g.store.commit(ctx, g.conn, []*statement{{text: beginReadCommitted}, lockTimeout(briefly), st}, noWAL, nil)
+			err = g.store.commit(ctx, g.conn, []*pgsql.Statement{{Text: beginReadCommitted}, lockTimeout(briefly), st}, noWAL, nil)
 			return
 		}
 		// The statement is a transaction of its own. Its new rows belong to those that it
@@ -374,7 +375,7 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 		defer cancel()
 		var state sessionState
 		ask := g.store.askState(&state)
-		ask.text = ask.carrier.setting[st.planning]
+		ask.Text = ask.Carrier.Setting[st.Planning]
 		err = (ownSession{g.conn}).run(late, ask, st)
 		switch {
 		case err == nil:
@@ -387,7 +388,7 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	})
 	switch {
 	case err == nil:
-		if g.done = st.number() == 1; g.done {
+		if g.done = st.Number() == 1; g.done {
 			g.store.tell(g.told)
 		}
 		return g.done, nil
@@ -465,8 +466,8 @@ func (s *Store) enterWaiting(ctx context.Context) error {
 func lockMilliseconds(d time.Duration) int64 { return min(max(d.Milliseconds(), 1), math.MaxInt32) }
 
 // lockTimeout bounds the waits for locks in a transaction.
-func lockTimeout(d time.Duration) *statement {
-	return &statement{text: fmt.Sprintf("SET LOCAL lock_timeout = %d", lockMilliseconds(d))}
+func lockTimeout(d time.Duration) *pgsql.Statement {
+	return &pgsql.Statement{Text: fmt.Sprintf("SET LOCAL lock_timeout = %d", lockMilliseconds(d))}
 }
 
 // beginOwn begins a transaction that runs no statement of a user. Its settings are one statement, because each costs the server more than
@@ -474,14 +475,14 @@ func lockTimeout(d time.Duration) *statement {
 //
 // It bounds the waits for locks, and makes the server end the transaction if our process is frozen or cut off for longer than idle.
 // Otherwise its locks would stay. The transactions of InTx have no such limit.
-func beginOwn(wait, idle time.Duration) []*statement {
-	return []*statement{{text: beginReadCommitted}, {text: setOwnSettings, args: []any{
+func beginOwn(wait, idle time.Duration) []*pgsql.Statement {
+	return []*pgsql.Statement{{Text: beginReadCommitted}, {Text: setOwnSettings, Args: []any{
 		strconv.FormatInt(lockMilliseconds(wait), 10),
 		strconv.FormatInt(lockMilliseconds(idle), 10),
 	}}}
 }
 
-var setOwnSettings = "SELECT " + plannerSettings[allSettings].set + ", pg_catalog.set_config('lock_timeout', $1::text, true)" +
+var setOwnSettings = "SELECT " + pgsql.PlannerSettings[pgsql.AllSettings].Set + ", pg_catalog.set_config('lock_timeout', $1::text, true)" +
 	", pg_catalog.set_config('idle_in_transaction_session_timeout', $2::text, true)"
 
 // patient is the context of what must not be cut off while it is under way.
@@ -495,7 +496,7 @@ var errRolledBack = &store.UnavailableError{Reason: "not committed", Err: errors
 // commit runs the statements and COMMIT, and lets the server answer for a while after the
 // caller's context has ended. Then it tells others. That is one round trip, or two with a
 // synchronous standby.
-func (s *Store) commit(ctx context.Context, conn *pgx.Conn, statements []*statement, wal walWrite, told []string) (err error) {
+func (s *Store) commit(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, wal walWrite, told []string) (err error) {
 	ctx, cancel := patient(ctx)
 	defer cancel()
 	if s.expectsStandby.Load() {
@@ -511,7 +512,7 @@ func (s *Store) commit(ctx context.Context, conn *pgx.Conn, statements []*statem
 }
 
 // commitWithoutStandby is [Store.commit] for a transaction whose server has just said that it has no standby.
-func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statements []*statement, told []string) error {
+func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, told []string) error {
 	ctx, cancel := patient(ctx)
 	defer cancel()
 	err := s.commitInBatch(ctx, conn, statements, &sessionState{})
@@ -521,7 +522,7 @@ func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statem
 	return err
 }
 
-func (s *Store) commitSeparately(ctx context.Context, conn *pgx.Conn, statements []*statement, wal walWrite) error {
+func (s *Store) commitSeparately(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, wal walWrite) error {
 	defer rollback(conn)
 	var state sessionState
 	if err := (pgxSession{conn}).run(ctx, append(statements, s.askState(&state))...); err != nil {
@@ -535,19 +536,19 @@ func (s *Store) commitSeparately(ctx context.Context, conn *pgx.Conn, statements
 }
 
 // commitInBatch sends COMMIT with the statements, which can fill in state.
-func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*statement, state *sessionState) error {
-	end := &statement{text: "COMMIT"}
+func (s *Store) commitInBatch(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, state *sessionState) error {
+	end := &pgsql.Statement{Text: "COMMIT"}
 	err := pgxSession{conn}.run(ctx, append(statements, end)...)
-	if end.tag == "COMMIT" { // whatever became of the connection after that
+	if end.Tag == "COMMIT" { // whatever became of the connection after that
 		return s.confirm(ctx, conn, *state) // a batch does not show whether the wait for a standby was cancelled
 	}
 	return failedCommit(conn, end, err)
 }
 
 // failedCommit returns the error of a batch whose COMMIT, which is end, was not confirmed.
-func failedCommit(conn *pgx.Conn, end *statement, err error) error {
+func failedCommit(conn *pgx.Conn, end *pgsql.Statement, err error) error {
 	switch {
-	case end.tag != "":
+	case end.Tag != "":
 		return errRolledBack
 	case surelyNotCommitted(err):
 		rollback(conn)

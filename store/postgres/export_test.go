@@ -20,23 +20,10 @@ func AnswerIn(d time.Duration) (restore func()) {
 }
 
 // Hearing reports whether the store hears of other processes' appends.
-func (s *Store) Hearing() bool { return s.subscription.isHearing.Load() }
+func (s *Store) Hearing() bool { return s.subscription.IsHearing.Load() }
 
 // Statements returns the statements that the store has made.
-func (s *Store) Statements() []string {
-	var all []string
-	s.texts.mu.RLock()
-	defer s.texts.mu.RUnlock()
-	for _, node := range s.texts.nodes {
-		if node.made != nil {
-			all = append(all, node.made.sql)
-		}
-		if node.made != nil && node.made.restoring != "" {
-			all = append(all, node.made.restoring)
-		}
-	}
-	return all
-}
+func (s *Store) Statements() []string { return s.texts.All() }
 
 // ControlsTransaction reports whether a body is refused this text.
 var ControlsTransaction = controlsTransaction

@@ -3,21 +3,18 @@ package postgres
 import (
 	"context"
 	"errors"
-	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/store/postgres/internal/connections"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
 const (
-	nextHostTimeout = 2 * time.Second // to connect to a host if there are others, and for a ping
-	resetPause      = time.Second     // between two resets of the pools: there may be no better server
-	watchPeriod     = 5 * time.Second // see watchServer
+	resetPause  = time.Second     // between two resets of the pools: there may be no better server
+	watchPeriod = 5 * time.Second // see watchServer
 )
 
 // failover is what the stores of a pool need to leave a server that is no longer the primary.
@@ -30,54 +27,6 @@ type failover struct {
 	lastReset time.Time
 }
 
-func hasSeveralHosts(c *pgx.ConnConfig) bool {
-	return slices.ContainsFunc(c.Fallbacks, func(f *pgconn.FallbackConfig) bool { return f.Host != c.Host || f.Port != c.Port })
-}
-
-// configureFailover makes new connections pass over silent and read-only hosts. It keeps what the user has set.
-func configureFailover(config *pgxpool.Config) {
-	c := config.ConnConfig
-	if config.PingTimeout == 0 {
-		config.PingTimeout = nextHostTimeout
-	}
-	switch {
-	case c.ConnectTimeout != 0:
-	case hasSeveralHosts(c):
-		c.ConnectTimeout = nextHostTimeout
-	default:
-		c.ConnectTimeout = connectIn // the name can lead to another server next time
-	}
-	if hasSeveralHosts(c) && c.ValidateConnect == nil && !strings.Contains(c.ConnString(), "target_session_attrs") {
-		c.ValidateConnect = preferWritable
-	}
-}
-
-func preferWritable(_ context.Context, conn *pgconn.PgConn) error {
-	if isReadOnly(conn) {
-		return readOnlyHostError{}
-	}
-	return nil
-}
-
-// readOnlyHostError makes pgx try the other hosts, and come back if none is better.
-type readOnlyHostError struct{}
-
-func (readOnlyHostError) Error() string { return "the server is read-only" }
-
-// As passes for pgx's own error, which has no constructor.
-func (readOnlyHostError) As(target any) bool {
-	notPreferred, ok := target.(**pgconn.NotPreferredError)
-	if ok {
-		*notPreferred = &pgconn.NotPreferredError{}
-	}
-	return ok
-}
-
-// isReadOnly needs no round trip: since version 14, the server reports these settings when they change.
-func isReadOnly(conn *pgconn.PgConn) bool {
-	return conn.ParameterStatus("default_transaction_read_only") == "on" || conn.ParameterStatus("in_hot_standby") == "on"
-}
-
 // wasDemoted reports whether a write has failed because the whole session is read-only, and not just
 // its transaction.
 func wasDemoted(conn *pgx.Conn, err error) bool {
@@ -85,7 +34,7 @@ func wasDemoted(conn *pgx.Conn, err error) bool {
 	if e == nil || e.Code != readOnlyTransaction {
 		return false
 	}
-	return isReadOnly(conn.PgConn()) || conn.PgConn().ParameterStatus("default_transaction_read_only") == ""
+	return connections.IsReadOnly(conn.PgConn()) || conn.PgConn().ParameterStatus("default_transaction_read_only") == ""
 }
 
 // leaveServer replaces all connections. Those in use are replaced when they are released. It reports
@@ -100,9 +49,9 @@ func (s *Store) leaveServer() bool {
 	f.lastReset = time.Now()
 	s.pool.Reset()
 	for _, p := range s.shared.sidePools() {
-		p.reset()
+		p.Reset()
 	}
-	s.shared.listener.reconnect()
+	s.shared.listener.Reconnect()
 	return true
 }
 
@@ -113,7 +62,7 @@ func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context)
 	switch {
 	case err != nil:
 		return nil, err
-	case !isReadOnly(conn.Conn().PgConn()):
+	case !connections.IsReadOnly(conn.Conn().PgConn()):
 		s.needsPrimary.Store(true)
 	case s.needsPrimary.Load() && s.isStillReadOnly(ctx, conn.Conn()) && s.leaveServer():
 		s.release(conn)
@@ -127,7 +76,7 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	f := &s.shared.failover
 	if f.isDetouring.Load() {
 		if s.pool.Stat().ConstructingConns() > 0 {
-			detour, err := s.shared.detour.open()
+			detour, err := s.shared.detour.Open()
 			if err != nil {
 				return nil, err
 			}
@@ -137,7 +86,7 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	}
 	started := time.Now()
 	conn, err := s.acquireOrReserve(ctx, s.pool)
-	if !errors.Is(err, context.DeadlineExceeded) || time.Since(started) < nextHostTimeout/4 {
+	if !errors.Is(err, context.DeadlineExceeded) || time.Since(started) < connections.NextHostTimeout/4 {
 		return conn, err
 	}
 	stat := s.pool.Stat()
@@ -176,9 +125,9 @@ func (s *Store) isReplaced(ctx context.Context, server serverID) bool {
 	if server == 0 || !s.needsPrimary.Load() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectIn)
+	ctx, cancel := context.WithTimeout(ctx, connections.ConnectTimeout)
 	defer cancel()
-	conn, err := s.shared.reading.acquire(ctx)
+	conn, err := s.shared.reading.Acquire(ctx)
 	if err != nil {
 		return false
 	}
@@ -187,7 +136,7 @@ func (s *Store) isReplaced(ctx context.Context, server serverID) bool {
 	var isWritable bool
 	err = conn.QueryRow(ctx, "SELECT "+selectServerID+", pg_catalog.current_setting('transaction_read_only') = 'off'").Scan(&current, &isWritable)
 	if err != nil || !isWritable {
-		s.shared.reading.reset()
+		s.shared.reading.Reset()
 		return false
 	}
 	s.shared.failover.lastServer.Store(current)

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgproto3"
 )
@@ -59,7 +60,7 @@ func (t *Tx) needGuard() {
 	}
 	t.body.lacksGuard = false
 	if buffer.conn.PgConn().TxStatus() != 'E' { // a failed transaction can't commit, and the release still fails in a later one
-		buffer.pending = append(buffer.pending, &statement{text: t.body.guard.set})
+		buffer.pending = append(buffer.pending, &pgsql.Statement{Text: t.body.guard.set})
 	}
 }
 
@@ -75,8 +76,8 @@ func isLateSetTransaction(err error) bool {
 }
 
 // explain returns errEndedByBody if err is the failure of release.
-func (g guard) explain(release *statement, err error) error {
-	if e := serverError(err); e != nil && e.Code == g.code && !release.done {
+func (g guard) explain(release *pgsql.Statement, err error) error {
+	if e := serverError(err); e != nil && e.Code == g.code && !release.Done {
 		return errEndedByBody
 	}
 	return err

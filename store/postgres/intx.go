@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/internal/deferred"
 	"github.com/countersign/countersign/store/internal/remote"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -53,7 +54,7 @@ import (
 //
 // The job needs no read, because its insert is optimistic. It is decided on the cached trigger, and the statement that inserts it
 // fails if the trigger or the queue has changed, or if the id has another payload. Then the body runs again, and reads first: see
-// deferred.go. Around the look-ups, a setting of the planner is changed and restored: see plans.go. Higher isolation levels need more
+// deferred.go. Around the look-ups, a setting of the planner is changed and restored: see package pgsql. Higher isolation levels need more
 // reads, some on a second connection: see isolation.go.
 //
 // On pgx's driver, [SQLStore.InTx] takes the same steps: see sqlpgx.go. On other drivers it can hold nothing back, and always sets the
@@ -222,9 +223,9 @@ func (s *Store) attempt(ctx context.Context, runs *retryState, body func(ctx con
 		body: func(ctx context.Context) error {
 			defer t.body.fuse.disarm(conn)
 			defer t.end()
-			return body(s.shared.limiter.mark(ctx), t)
+			return body(s.shared.limiter.Mark(ctx), t)
 		},
-		commit: func(release *statement) error { return t.commitBuffered(ctx, buffer, release) },
+		commit: func(release *pgsql.Statement) error { return t.commitBuffered(ctx, buffer, release) },
 		rollback: func() bool {
 			rollback(conn)
 			return true
@@ -233,13 +234,13 @@ func (s *Store) attempt(ctx context.Context, runs *retryState, body func(ctx con
 }
 
 // queueSetUp queues the first statements of a run. begin is left out if the driver has sent BEGIN.
-func (t *Tx) queueSetUp(buffer *bufferedSession, begin ...*statement) {
+func (t *Tx) queueSetUp(buffer *bufferedSession, begin ...*pgsql.Statement) {
 	t.body.lacksGuard = t.body.guard == cursorGuard && !t.store.expectsGuardNeed()
 	buffer.pending = slices.Concat(begin, t.setUp())
 }
 
 // commitBuffered sends the pending statements, the guard's release and COMMIT: see [bodySteps].
-func (t *Tx) commitBuffered(ctx context.Context, buffer *bufferedSession, release *statement) error {
+func (t *Tx) commitBuffered(ctx context.Context, buffer *bufferedSession, release *pgsql.Statement) error {
 	if !buffer.hasSent && !buffer.hasWrites {
 		return nil // there is nothing to commit
 	}
@@ -253,15 +254,15 @@ func (t *Tx) commitBuffered(ctx context.Context, buffer *bufferedSession, releas
 	} else {
 		err = t.store.commit(ctx, buffer.conn, last, t.neededWAL(), t.told)
 	}
-	release.done = len(last) == 0 || last[len(last)-1].done // also if there is no guard to release
+	release.Done = len(last) == 0 || last[len(last)-1].Done // also if there is no guard to release
 	return err
 }
 
-func beginAt(level pgx.TxIsoLevel) *statement {
+func beginAt(level pgx.TxIsoLevel) *pgsql.Statement {
 	if level == "" {
-		return &statement{text: "BEGIN"}
+		return &pgsql.Statement{Text: "BEGIN"}
 	}
-	return &statement{text: "BEGIN ISOLATION LEVEL " + string(level)}
+	return &pgsql.Statement{Text: "BEGIN ISOLATION LEVEL " + string(level)}
 }
 
 func (s *Store) newBody(conn *pgx.Conn, runs *retryState) (*Tx, *bufferedSession) {
@@ -275,9 +276,9 @@ func (s *Store) newBody(conn *pgx.Conn, runs *retryState) (*Tx, *bufferedSession
 
 // bodySteps are what differs between a transaction of pgx and one of database/sql.
 type bodySteps struct {
-	body     func(context.Context) error    // ends the Tx and disarms the fuse, also after a panic
-	commit   func(release *statement) error // runs the guard's release last before COMMIT, and leaves it done unless a statement fails
-	rollback func() (isUsable bool)         // reports whether the connection is still ours
+	body     func(context.Context) error          // ends the Tx and disarms the fuse, also after a panic
+	commit   func(release *pgsql.Statement) error // runs the guard's release last before COMMIT, and leaves it done unless a statement fails
+	rollback func() (isUsable bool)               // reports whether the connection is still ours
 }
 
 // runBody runs a body in a transaction on the connection, commits it, and keeps what the next run must know.
@@ -326,7 +327,7 @@ func (t *Tx) callBody(ctx context.Context, body func(context.Context) error) (er
 
 // finishBody commits after the body has returned err, unless something has failed. A failure of the library's statements that
 // another run can mend comes before err, because the body may have replaced or dropped that error.
-func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error, commit func(release *statement) error) (repeat bool, _ error) {
+func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error, commit func(release *pgsql.Statement) error) (repeat bool, _ error) {
 	run := t.body
 	if err != nil && !conn.isBusy() && conn.txStatus() == 'T' {
 		t.checkDeferred(ctx)
@@ -368,7 +369,7 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 	if refused != nil {
 		return false, refused
 	}
-	release := &statement{text: run.guard.release}
+	release := &pgsql.Statement{Text: run.guard.release}
 	err = run.guard.explain(release, commit(release))
 	if err == nil && unanswered != nil {
 		err = &unknownError{unanswered}
@@ -380,7 +381,7 @@ func (s *Store) finishBody(ctx context.Context, conn bodyConn, t *Tx, err error,
 	case isUnknown(err):
 		return false, &durable.UnknownOutcomeError{Op: durable.OpTransaction, Err: remote.Unanswered(ctx, err)}
 	}
-	if s.isUsersViolation(err, release.done) {
+	if s.isUsersViolation(err, release.Done) {
 		return false, &store.StatementError{Err: err}
 	}
 	return isConflict(err) || isConnectionLost(err), wrap(err, 0)

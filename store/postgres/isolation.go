@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -97,15 +98,15 @@ var (
 func (t *transaction) readBeside(ctx context.Context, limit time.Duration, reads []*driver.Read) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	conn, err := t.store.shared.reading.acquire(ctx)
+	conn, err := t.store.shared.reading.Acquire(ctx)
 	if err != nil {
 		return err
 	}
 	defer conn.Release()
 	var state sessionState
-	err = pgxSession{conn}.run(ctx, &statement{text: beginReadCommitted}, t.store.askState(&state), t.store.texts.find(reads...), &statement{text: "COMMIT"})
+	err = pgxSession{conn}.run(ctx, &pgsql.Statement{Text: beginReadCommitted}, t.store.askState(&state), t.store.texts.Find(reads...), &pgsql.Statement{Text: "COMMIT"})
 	if err == nil && state.server != t.snapshot.server {
-		t.store.shared.reading.reset()
+		t.store.shared.reading.Reset()
 		return errOtherServer
 	}
 	return err
@@ -125,10 +126,10 @@ func (t *transaction) readUnlocked(ctx context.Context, reads []*driver.Read) er
 			return nil
 		}
 		if isYoung {
-			return t.run(ctx, t.store.texts.find(reads...))
+			return t.run(ctx, t.store.texts.Find(reads...))
 		}
 	}
-	if err := t.run(ctx, t.store.texts.find(reads...)); err != nil {
+	if err := t.run(ctx, t.store.texts.Find(reads...)); err != nil {
 		return err
 	}
 	return t.checkSnapshot(ctx, reads)
@@ -177,17 +178,9 @@ func (t *transaction) compare(ctx context.Context, old, fresh *driver.Read) erro
 		t.failed = &store.BusyError{Err: &driver.ExistsError{Table: old.Table.Name, Err: errOldSnapshot}}
 		return t.failed
 	case differs: // the lock fails unless this transaction has made the difference itself
-		return t.run(ctx, t.store.texts.find(&driver.Read{Query: t.store.texts.locking(old.Query), LookUps: old.LookUps}))
+		return t.run(ctx, t.store.texts.Find(&driver.Read{Query: t.store.texts.Locking(old.Query), LookUps: old.LookUps}))
 	}
 	return nil
-}
-
-// locking returns q with a lock, and always the same pointer, by which its text is found again.
-func (t *texts) locking(q *driver.Query) *driver.Query {
-	locked := *q
-	locked.Lock = true
-	kept, _ := t.made.LoadOrStore(q, &locked)
-	return kept.(*driver.Query)
 }
 
 // conflictsBeforePriority is how many conflicts a body loses before it gets priority. Above READ COMMITTED,

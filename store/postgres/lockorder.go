@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // A lockSet has look-ups of locked rows, by a name that sorts in the same order in all processes.
@@ -26,7 +27,7 @@ func lockName(r *driver.Read, lookUp []any) string {
 }
 
 // beforeLock notes the rows that r is about to lock. It returns the statements to run before and after r.
-func (run *bodyRun) beforeLock(r *driver.Read) (before, after []*statement) {
+func (run *bodyRun) beforeLock(r *driver.Read) (before, after []*pgsql.Statement) {
 	if run == nil {
 		return nil, nil
 	}
@@ -38,7 +39,7 @@ func (run *bodyRun) beforeLock(r *driver.Read) (before, after []*statement) {
 		}
 	}
 	if run.isOutOfOrder {
-		before, after = []*statement{lockTimeout(briefly)}, []*statement{lockTimeout(run.store.options.BusyTimeout)}
+		before, after = []*pgsql.Statement{lockTimeout(briefly)}, []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
 	}
 	return before, after
 }

@@ -5,6 +5,8 @@ import (
 	"encoding/hex"
 	"hash/fnv"
 	"time"
+
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // How often those who wait for events look: while the store listens, and while it
@@ -23,10 +25,10 @@ func channel(schema string) string {
 }
 
 // notices are the statements that tell others.
-func notices(schema string, told []string) []*statement {
-	all := make([]*statement, len(told))
+func notices(schema string, told []string) []*pgsql.Statement {
+	all := make([]*pgsql.Statement, len(told))
 	for i, text := range told {
-		all[i] = &statement{text: "SELECT pg_catalog.pg_notify($1::text, $2::text)", args: []any{channel(schema), text}}
+		all[i] = &pgsql.Statement{Text: "SELECT pg_catalog.pg_notify($1::text, $2::text)", Args: []any{channel(schema), text}}
 	}
 	return all
 }
@@ -52,7 +54,7 @@ func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration,
 		return lookPolling, nil
 	}
 	d.s.subscribe.Do(func() { d.s.listenUntilClosed(heard) })
-	if d.s.subscription.isHearing.Load() {
+	if d.s.subscription.IsHearing.Load() {
 		return lookListening, nil
 	}
 	return lookPolling, nil
@@ -64,11 +66,11 @@ func (s *Store) listenUntilClosed(heard func(string)) {
 	if open == nil {
 		return
 	}
-	s.subscription.channel = channel(s.options.Schema)
-	s.subscription.heard = heard
-	s.shared.listener.add(&s.subscription)
+	s.subscription.Channel = channel(s.options.Schema)
+	s.subscription.Heard = heard
+	s.shared.listener.Add(&s.subscription)
 	context.AfterFunc(open, func() {
 		defer s.calls.Leave()
-		s.shared.listener.remove(&s.subscription)
+		s.shared.listener.Remove(&s.subscription)
 	})
 }

@@ -2,9 +2,9 @@ package postgres
 
 import (
 	"context"
-	"strconv"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // oldestSnapshot finds the transaction id from which on the server keeps the deleted rows of this database. Every role can read these
@@ -18,20 +18,8 @@ WHERE pg_catalog.age(id) > 8 ORDER BY pg_catalog.age(id) DESC LIMIT 1`
 // OldestSnapshot returns a number that stays the same as long as one snapshot keeps the server from removing deleted rows, or 0 if
 // none does. The engine looks for this method.
 func (d database) OldestSnapshot(ctx context.Context) (id int64, err error) {
-	err = d.s.read(ctx, func() *statement {
-		return &statement{text: oldestSnapshot, types: []driver.Type{driver.Integer}, onRow: func(row []any) { id = row[0].(int64) }}
+	err = d.s.read(ctx, func() *pgsql.Statement {
+		return &pgsql.Statement{Text: oldestSnapshot, Types: []driver.Type{driver.Integer}, OnRow: func(row []any) { id = row[0].(int64) }}
 	})
 	return id, err
-}
-
-// boundsOf returns the parameter for [driver.Read].Until: a value for a single look-up, or else an array.
-func boundsOf(r *driver.Read) any {
-	if len(r.Until) == 1 {
-		return r.Until[0]
-	}
-	bounds := driver.Rows{Width: 1}
-	for _, until := range r.Until {
-		bounds.Add()[0] = until
-	}
-	return arrayOf(bounds, 0, func(b []byte, v int64) []byte { return strconv.AppendInt(b, v, 10) })
 }

@@ -16,6 +16,8 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/internal/remote"
+	"github.com/countersign/countersign/store/postgres/internal/connections"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
@@ -94,7 +96,7 @@ type Store struct {
 	pool     *pgxpool.Pool
 	ownsPool bool
 	options  Options
-	texts    *texts
+	texts    *pgsql.Texts
 	time     remote.Clock
 	teller   remote.Teller // for notices to other processes
 	waiters  chan struct{} // transactions that wait for a lock, or for a slot among those of the pool
@@ -103,7 +105,7 @@ type Store struct {
 
 	shared       *sharedPool
 	subscribe    sync.Once
-	subscription subscription // for notices of other processes
+	subscription connections.Subscription // for notices of other processes
 	reserveTurn  reserveTurn
 	compared     sync.Map // see checkDatabase
 
@@ -164,7 +166,7 @@ func Open(ctx context.Context, dsn string, opts *Options) (*Store, error) {
 		// they don't know.
 		config.ConnConfig.RuntimeParams["bytea_output"] = "hex"
 	}
-	configureFailover(config)
+	connections.ConfigureFailover(config)
 	canSwitch := !strings.Contains(dsn, "default_query_exec_mode") && config.ConnConfig.DescriptionCacheCapacity > 0
 	s, err := openOwnPool(ctx, config.Copy(), options, canSwitch)
 	if canSwitch && errors.Is(err, errSharedSessions) {
@@ -279,7 +281,7 @@ func newStore(pool *pgxpool.Pool, options Options) *Store {
 		pool:        pool,
 		shared:      shared,
 		options:     options,
-		texts:       &texts{schema: options.Schema},
+		texts:       &pgsql.Texts{Schema: options.Schema},
 		waiters:     make(chan struct{}, cap(shared.waiters)),
 		priority:    make(chan struct{}, 1),
 		reserveTurn: reserveTurn{taken: make(chan struct{}, 1)},

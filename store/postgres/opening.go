@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/deferred"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // The opening is the statement with which a body's transaction asks for its state, limits its waits for locks, and
@@ -17,23 +18,23 @@ const tryReserve = "CASE WHEN NOT pg_catalog.pg_try_advisory_xact_lock($1::bigin
 var opening = newStateQuery(", "+tryReserve+", pg_catalog.set_config('lock_timeout', $2::text, true)", driver.Integer, driver.Text)
 
 // newOpening returns the opening of a body. It reserves nothing unless [bodyRun.reserve] is called before it is sent.
-func (t *Tx) newOpening() *statement {
+func (t *Tx) newOpening() *pgsql.Statement {
 	t.body.opening = t.store.ask(opening, func(row []any) {
 		t.noteBodyState(row)
 		t.body.noteReservation(row[stateColumns])
 	})
-	t.body.opening.args = []any{nil, strconv.FormatInt(lockMilliseconds(t.store.options.BusyTimeout), 10)}
+	t.body.opening.Args = []any{nil, strconv.FormatInt(lockMilliseconds(t.store.options.BusyTimeout), 10)}
 	return t.body.opening
 }
 
 // reserve returns the statement that tries to take an advisory lock, or nil if the opening will do that.
-func (run *bodyRun) reserve(number int64) *statement {
+func (run *bodyRun) reserve(number int64) *pgsql.Statement {
 	run.isMessageLocked = run.isMessageLocked || run.hasWaived
-	if run.opening != nil && !run.opening.done && run.opening.args[0] == nil {
-		run.opening.args[0] = number
+	if run.opening != nil && !run.opening.Done && run.opening.Args[0] == nil {
+		run.opening.Args[0] = number
 		return nil
 	}
-	return &statement{text: "SELECT " + tryReserve, args: []any{number}, types: []driver.Type{driver.Integer}, onRow: func(row []any) {
+	return &pgsql.Statement{Text: "SELECT " + tryReserve, Args: []any{number}, Types: []driver.Type{driver.Integer}, OnRow: func(row []any) {
 		run.noteReservation(row[0])
 	}}
 }

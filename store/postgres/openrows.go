@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -63,13 +64,13 @@ func areOfProperties(reads []*driver.Read) bool {
 }
 
 // askBeside runs a statement on a second connection. A failure is that of the transaction.
-func (t *transaction) askBeside(ctx context.Context, st *statement) error {
+func (t *transaction) askBeside(ctx context.Context, st *pgsql.Statement) error {
 	ctx, cancel := context.WithTimeout(ctx, max(t.store.options.BusyTimeout, time.Second))
 	defer cancel()
-	conn, err := t.store.shared.reading.acquire(ctx)
+	conn, err := t.store.shared.reading.Acquire(ctx)
 	if err == nil {
 		defer conn.Release()
-		err = pgxSession{conn}.run(ctx, &statement{text: beginReadCommitted}, st, &statement{text: "COMMIT"})
+		err = pgxSession{conn}.run(ctx, &pgsql.Statement{Text: beginReadCommitted}, st, &pgsql.Statement{Text: "COMMIT"})
 	}
 	if err != nil {
 		t.failed = &store.UnavailableError{Reason: "the transaction has open rows, and a second connection has failed", Err: err}

@@ -1,6 +1,9 @@
 package postgres
 
-import "github.com/countersign/countersign/store/driver"
+import (
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
+)
 
 // A Planned is a statement with the calls that change the planner's settings for it.
 type Planned struct {
@@ -9,27 +12,26 @@ type Planned struct {
 }
 
 // AllPlannerSettings are the calls for the statements that need most.
-var AllPlannerSettings = plannerSettings[allSettings].set
+var AllPlannerSettings = pgsql.PlannerSettings[pgsql.AllSettings].Set
 
-func planned(st *statement) Planned {
-	return Planned{Text: st.text, Settings: plannerSettings[st.planning].set, Args: st.args}
+func planned(st *pgsql.Statement) Planned {
+	return Planned{Text: st.Text, Settings: pgsql.PlannerSettings[st.Planning].Set, Args: st.Args}
 }
 
-func newTexts() *texts { return &texts{schema: DefaultSchema} }
+func newTexts() *pgsql.Texts { return &pgsql.Texts{Schema: DefaultSchema} }
 
 // PlannedRead returns the statement for a read.
-func PlannedRead(r *driver.Read) Planned { return planned(newTexts().find(r)) }
+func PlannedRead(r *driver.Read) Planned { return planned(newTexts().Find(r)) }
 
 // PlannedWrite returns the statement for a write.
-func PlannedWrite(w driver.Write) Planned { return planned(newTexts().write([]driver.Write{w})) }
+func PlannedWrite(w driver.Write) Planned { return planned(newTexts().Write([]driver.Write{w})) }
 
 // PlannedGuess returns the statement that compares rows.
 func PlannedGuess(same driver.Same) Planned {
-	return planned(newTexts().guess([]driver.Same{same}, nil))
+	return planned(newTexts().Guess([]driver.Same{same}, nil))
 }
 
 // PlannedDeleteAll returns the statement that deletes by the beginning of a key.
 func PlannedDeleteAll(t *driver.Table, key []any) Planned {
-	made := newTexts().deleteAll(t, len(key))
-	return planned(&statement{text: made.sql, args: key, planning: made.planning})
+	return planned(newTexts().DeleteAll(t, key))
 }

@@ -3,6 +3,8 @@ package postgres
 import (
 	"context"
 
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/postgres/internal/connections"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -26,7 +28,7 @@ EXISTS (SELECT FROM pg_catalog.pg_locks l
 func (s *Store) waitsForLock(ctx context.Context, conn *pgx.Conn) bool {
 	other, exhausted, err := acquireUnlessExhausted(ctx, s.pool)
 	if exhausted {
-		other, err = s.shared.reading.acquire(ctx)
+		other, err = s.shared.reading.Acquire(ctx)
 	}
 	if err != nil {
 		return false
@@ -37,12 +39,12 @@ func (s *Store) waitsForLock(ctx context.Context, conn *pgx.Conn) bool {
 	return err == nil && waits
 }
 
-// isStillReadOnly is [isReadOnly], confirmed by the server. PgBouncer greets every client with the
+// isStillReadOnly is [connections.IsReadOnly], confirmed by the server. PgBouncer greets every client with the
 // settings of its first server connection, also after that server was promoted.
 func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
 	const key = "countersign/stale settings"
 	data := conn.PgConn().CustomData()
-	if !isReadOnly(conn.PgConn()) || data[key] != nil {
+	if !connections.IsReadOnly(conn.PgConn()) || data[key] != nil {
 		return false
 	}
 	ctx, cancel := s.bounded(ctx)
@@ -52,8 +54,38 @@ func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
 	if err != nil || setting == "on" {
 		return true
 	}
-	if isReadOnly(conn.PgConn()) { // a server would have reported the change with its answer
+	if connections.IsReadOnly(conn.PgConn()) { // a server would have reported the change with its answer
 		data[key] = true
 	}
 	return false
+}
+
+// errSharedSessions says that the pool prepares statements, and that its pooler would lose them.
+var errSharedSessions = &store.UnusableError{Reason: sharedSessions}
+
+// checkPooler returns [errSharedSessions] at the start, where otherwise calls would fail at random later. If canSwitch, the caller
+// will do without prepared statements after that error, so a doubt is enough for it. Otherwise it takes a proof.
+func (s *Store) checkPooler(caller context.Context, canSwitch bool) (err error) {
+	if s.pool.Config().ConnConfig.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement {
+		return nil
+	}
+	if s.shared.isPoolerChecked.Swap(true) { // many tenants must not open a connection each
+		return nil
+	}
+	defer func() { s.shared.isPoolerChecked.Store(err == nil) }()
+	ctx, cancel := s.bounded(caller)
+	defer cancel()
+	conn, err := s.acquireFirst(ctx)
+	if err != nil {
+		return err
+	}
+	direct, err := connections.IsDirect(ctx, conn.Conn())
+	s.release(conn)
+	if direct || err != nil {
+		return s.migrateError(caller, err)
+	}
+	if connections.LosesStatements(ctx, s.pool, canSwitch) {
+		return errSharedSessions
+	}
+	return nil
 }

@@ -47,7 +47,7 @@ func (s *Store) acquireReserve(ctx context.Context) (*pgxpool.Conn, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	conn, err := s.shared.reserve.acquire(ctx)
+	conn, err := s.shared.reserve.Acquire(ctx)
 	if err != nil {
 		<-s.reserveTurn.taken
 		return nil, err
@@ -78,4 +78,43 @@ func acquireUnlessExhausted(ctx context.Context, pool *pgxpool.Pool) (_ *pgxpool
 	}()
 	conn, err := pool.Acquire(wait)
 	return conn, err != nil && wait.Err() != nil && ctx.Err() == nil, err
+}
+
+// overflowPause is how long nobody tries the overflow connection after it could not be opened.
+const overflowPause = time.Second
+
+// acquireLong is [Store.acquire] for a long transaction. Call release at its end.
+func (s *Store) acquireLong(ctx context.Context) (_ *pgxpool.Conn, release func(), _ error) {
+	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
+	defer cancel()
+	started := time.Now()
+	l := s.shared.limiter
+	for mayOverflow := true; ; mayOverflow = false {
+		taken, err := l.Acquire(wait, mayOverflow)
+		if err != nil {
+			return nil, nil, s.acquireError(ctx, err, started)
+		}
+		isOverflow := l.IsOverflow(taken)
+		source := s.acquireAnswering
+		if isOverflow {
+			source = s.shared.overflow.Acquire
+		}
+		conn, err := s.acquirePrimary(wait, source)
+		if err != nil && isOverflow { // the server may allow no more connections
+			time.AfterFunc(overflowPause, taken.Release)
+			continue
+		}
+		if err != nil {
+			taken.Release()
+			return nil, nil, s.acquireError(ctx, err, started)
+		}
+		if err := s.checkConn(conn); err != nil {
+			taken.Release()
+			return nil, nil, err
+		}
+		return conn, func() {
+			s.release(conn)
+			taken.Release()
+		}, nil
+	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // A handlerSavepoint is the savepoint before a handler of [once.In]. In a caller's transaction, a cursor like that of
@@ -56,7 +57,7 @@ func (p handlerSavepoint) run(ctx context.Context, texts ...string) (err error) 
 	t := p.t
 	if t.body != nil {
 		for _, text := range texts { // one after the other: a transaction that has failed can't prepare the second
-			if err := t.s.run(ctx, &statement{text: text}); err != nil {
+			if err := t.s.run(ctx, &pgsql.Statement{Text: text}); err != nil {
 				return err
 			}
 		}
@@ -64,7 +65,7 @@ func (p handlerSavepoint) run(ctx context.Context, texts ...string) (err error) 
 	}
 	script := strings.Join(texts, "; ")
 	if t.PGX == nil {
-		return t.s.run(ctx, &statement{text: script})
+		return t.s.run(ctx, &pgsql.Statement{Text: script})
 	}
 	_, err = t.PGX.Exec(ctx, script)
 	return err

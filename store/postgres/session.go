@@ -5,57 +5,19 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"strconv"
 	"time"
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
-
-// A statement is a text with its arguments, and what comes of it.
-type statement struct {
-	text  string
-	args  []any
-	types []driver.Type // of the columns that it returns; nil: it returns no rows
-
-	changes   []shape  // of a statement that does nothing but write rows
-	planning  planning // see planner_settings.go
-	restoring string   // see [text]
-	carrier   *carrier // nil unless its text is that of one
-
-	onRow func(row []any) // is called for each row, if it is not nil
-
-	row  []any  // the last row that it has returned
-	tag  string // the server's answer to one without rows
-	done bool   // it was carried out
-}
-
-// keep copies the arguments that are in the memory of a caller.
-func (s *statement) keep() {
-	for i, arg := range s.args {
-		switch arg := arg.(type) {
-		case []byte:
-			s.args[i] = slices.Clone(arg)
-		case [][]byte:
-			for j := range arg {
-				arg[j] = slices.Clone(arg[j])
-			}
-		}
-	}
-}
-
-// number returns the value of a statement that returns one number.
-func (s *statement) number() int64 {
-	n, _ := s.row[0].(int64)
-	return n
-}
 
 // A session runs statements one after another. The first that fails is the last: its error
 // is returned, and a transaction takes no more until it is rolled back.
 type session interface {
-	run(ctx context.Context, statements ...*statement) error
+	run(ctx context.Context, statements ...*pgsql.Statement) error
 }
 
 // batcher is what pgx's connections, pools and transactions have in common.
@@ -66,21 +28,21 @@ type batcher interface {
 // pgxSession sends its statements together, in one round trip.
 type pgxSession struct{ b batcher }
 
-func (s pgxSession) run(ctx context.Context, statements ...*statement) error {
-	return explainBusy(s.b, ownSession(s).run(ctx, withSettings(statements, planningOfAll(statements))...))
+func (s pgxSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
+	return explainBusy(s.b, ownSession(s).run(ctx, pgsql.WithSettings(statements, pgsql.PlanningOfAll(statements))...))
 }
 
 // ownSession is a [pgxSession] for a transaction that runs no statement of a user, and has changed the planner's settings to its end.
 type ownSession struct{ b batcher }
 
-func (s ownSession) run(ctx context.Context, statements ...*statement) (err error) {
+func (s ownSession) run(ctx context.Context, statements ...*pgsql.Statement) (err error) {
 	if len(statements) == 0 {
 		return nil
 	}
 	queries := make([]pgx.QueuedQuery, len(statements)) // Batch.Queue would allocate each
 	batch := &pgx.Batch{QueuedQueries: make([]*pgx.QueuedQuery, len(statements))}
 	for i, st := range statements {
-		queries[i] = pgx.QueuedQuery{SQL: st.text, Arguments: st.args}
+		queries[i] = pgx.QueuedQuery{SQL: st.Text, Arguments: st.Args}
 		batch.QueuedQueries[i] = &queries[i]
 	}
 	results := s.b.SendBatch(ctx, batch)
@@ -90,40 +52,40 @@ func (s ownSession) run(ctx context.Context, statements ...*statement) (err erro
 		}
 	}()
 	for _, st := range statements {
-		if st.types == nil {
+		if st.Types == nil {
 			tag, err := results.Exec()
 			if err != nil {
 				return err
 			}
-			st.tag, st.done = tag.String(), true
+			st.Tag, st.Done = tag.String(), true
 			continue
 		}
 		rows, err := results.Query()
 		if err != nil {
 			return err
 		}
-		if err := st.take(rows); err != nil {
+		if err := takeRows(st, rows); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (s *statement) take(rows pgx.Rows) error {
+func takeRows(s *pgsql.Statement, rows pgx.Rows) error {
 	defer rows.Close()
 	fields := rows.FieldDescriptions()
-	s.row = make([]any, len(s.types))
+	s.Row = make([]any, len(s.Types))
 	for rows.Next() {
-		for i, raw := range rows.RawValues()[:len(s.types)] { // a carrier can have more
-			if err := decode(&s.row[i], s.types[i], fields[i].Format, raw); err != nil {
+		for i, raw := range rows.RawValues()[:len(s.Types)] { // a carrier can have more
+			if err := decode(&s.Row[i], s.Types[i], fields[i].Format, raw); err != nil {
 				return err
 			}
 		}
-		if s.onRow != nil {
-			s.onRow(s.row)
+		if s.OnRow != nil {
+			s.OnRow(s.Row)
 		}
 	}
-	s.done = rows.Err() == nil
+	s.Done = rows.Err() == nil
 	return rows.Err()
 }
 
@@ -163,7 +125,7 @@ type boundSession struct {
 	conn  *pgx.Conn
 }
 
-func (s boundSession) run(ctx context.Context, statements ...*statement) (err error) {
+func (s boundSession) run(ctx context.Context, statements ...*pgsql.Statement) (err error) {
 	ctx, cancel := s.store.bounded(ctx)
 	defer cancel()
 	if s.conn.PgConn().TxStatus() != 'I' {
@@ -184,12 +146,12 @@ func (s boundSession) run(ctx context.Context, statements ...*statement) (err er
 type bufferedSession struct {
 	session
 	conn      *pgx.Conn
-	pending   []*statement // must reach the server, in this order, before any other statement on conn
-	hasSent   bool         // BEGIN was sent, so an idle connection means that the body has ended the transaction
-	hasWrites bool         // a request has written, so there is something to commit even if nothing was sent
+	pending   []*pgsql.Statement // must reach the server, in this order, before any other statement on conn
+	hasSent   bool               // BEGIN was sent, so an idle connection means that the body has ended the transaction
+	hasWrites bool               // a request has written, so there is something to commit even if nothing was sent
 }
 
-func (s *bufferedSession) run(ctx context.Context, statements ...*statement) error {
+func (s *bufferedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	pending := s.pending
 	s.pending = nil
 	s.hasSent = true
@@ -197,8 +159,8 @@ func (s *bufferedSession) run(ctx context.Context, statements ...*statement) err
 }
 
 // hold keeps a statement for the next run. Writes that follow each other become one statement.
-func (s *bufferedSession) hold(texts *texts, st *statement) {
-	if last := len(s.pending) - 1; last < 0 || !texts.merge(s.pending[last], st) {
+func (s *bufferedSession) hold(texts *pgsql.Texts, st *pgsql.Statement) {
+	if last := len(s.pending) - 1; last < 0 || !texts.Merge(s.pending[last], st) {
 		s.pending = append(s.pending, st)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"weak"
 
+	"github.com/countersign/countersign/store/postgres/internal/connections"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
@@ -15,14 +16,14 @@ type sharedPool struct {
 	pool   *pgxpool.Pool
 	stores int // those that are open; sharedPools.mu guards it
 
-	reading    sidePool // for short reads on behalf of a transaction that holds a connection
-	confirming sidePool // to wait for the standby after a caller's commit
-	reserve    sidePool // for the renewals of leases
-	detour     sidePool // replaces a user's pool while that waits for a silent host
-	overflow   sidePool // for one long transaction: see [limiter]
+	reading    connections.SidePool // for short reads on behalf of a transaction that holds a connection
+	confirming connections.SidePool // to wait for the standby after a caller's commit
+	reserve    connections.SidePool // for the renewals of leases
+	detour     connections.SidePool // replaces a user's pool while that waits for a silent host
+	overflow   connections.SidePool // for one long transaction: see [connections.Limiter]
 
-	limiter    *limiter
-	listener   listener
+	limiter    *connections.Limiter
+	listener   connections.Listener
 	failover   failover
 	waiters    chan struct{} // transactions that wait for a lock
 	migrations chan struct{} // see takeMigrationTurn
@@ -66,13 +67,13 @@ func newSharedPool(pool *pgxpool.Pool) *sharedPool {
 	quarter := max(2, config.MaxConns/4)
 	return &sharedPool{
 		pool:       pool,
-		reading:    sidePool{of: pool, size: quarter},
-		confirming: sidePool{of: pool, size: 2},
-		reserve:    sidePool{of: pool, size: quarter},
-		detour:     sidePool{of: pool, size: config.MaxConns},
-		overflow:   sidePool{of: pool, size: 1},
-		limiter:    limiterOf(pool, int(config.MaxConns)),
-		listener:   listener{pool: pool},
+		reading:    connections.SidePool{Of: pool, Size: quarter},
+		confirming: connections.SidePool{Of: pool, Size: 2},
+		reserve:    connections.SidePool{Of: pool, Size: quarter},
+		detour:     connections.SidePool{Of: pool, Size: config.MaxConns},
+		overflow:   connections.SidePool{Of: pool, Size: 1},
+		limiter:    connections.LimiterOf(pool, int(config.MaxConns)),
+		listener:   connections.Listener{Pool: pool},
 		failover:   failover{canDetour: config.ConnConfig.ConnectTimeout == 0},
 		waiters:    make(chan struct{}, half),
 		migrations: make(chan struct{}, min(half, maxMigrations)),
@@ -89,12 +90,12 @@ func (p *sharedPool) leave() {
 		return
 	}
 	for _, side := range p.sidePools() {
-		side.close()
+		side.Close()
 	}
 }
 
-func (p *sharedPool) sidePools() []*sidePool {
-	return []*sidePool{&p.reading, &p.confirming, &p.reserve, &p.detour, &p.overflow}
+func (p *sharedPool) sidePools() []*connections.SidePool {
+	return []*connections.SidePool{&p.reading, &p.confirming, &p.reserve, &p.detour, &p.overflow}
 }
 
 // closePools closes the pools that only this store uses.

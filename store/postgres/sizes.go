@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 var _ driver.Sizer = database{}
@@ -29,12 +30,12 @@ FROM pg_catalog.pg_class t WHERE t.relname = ANY ($2::text[]::name[]) AND ` + pl
 // Sizes implements [driver.Sizer].
 func (d database) Sizes(ctx context.Context, tables []*driver.Table) ([]driver.Size, error) {
 	found := map[string]driver.Size{}
-	err := d.s.read(ctx, func() *statement {
-		return &statement{
-			text:  sizesQuery,
-			args:  []any{d.s.options.Schema, namesOfTables(tables)},
-			types: []driver.Type{driver.Text, driver.Integer, driver.Integer},
-			onRow: func(row []any) {
+	err := d.s.read(ctx, func() *pgsql.Statement {
+		return &pgsql.Statement{
+			Text:  sizesQuery,
+			Args:  []any{d.s.options.Schema, namesOfTables(tables)},
+			Types: []driver.Type{driver.Text, driver.Integer, driver.Integer},
+			OnRow: func(row []any) {
 				found[row[0].(string)] = driver.Size{Rows: row[1].(int64), RowsEstimated: true, Bytes: row[2].(int64)}
 			},
 		}

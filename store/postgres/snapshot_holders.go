@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 var _ inspect.OldSnapshotFinder = database{}
@@ -116,13 +117,13 @@ func firstHarmful(holders []snapshotHolder) *inspect.OldSnapshot {
 }
 
 func (s *Store) listSnapshotHolders(ctx context.Context) (holders []snapshotHolder, err error) {
-	err = s.read(ctx, func() *statement {
+	err = s.read(ctx, func() *pgsql.Statement {
 		holders = nil
-		return &statement{
-			text:  holdersQuery,
-			args:  []any{s.options.Schema, namesOfTables(engine.Tables())},
-			types: holderColumns,
-			onRow: func(row []any) { holders = append(holders, holderOf(row)) },
+		return &pgsql.Statement{
+			Text:  holdersQuery,
+			Args:  []any{s.options.Schema, namesOfTables(engine.Tables())},
+			Types: holderColumns,
+			OnRow: func(row []any) { holders = append(holders, holderOf(row)) },
 		}
 	})
 	return holders, err

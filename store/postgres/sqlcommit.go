@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/countersign/countersign/store/postgres/internal/unexported"
 )
 
@@ -31,13 +32,13 @@ type identifiedSession struct {
 }
 
 // run implements [session]. Each request that writes ends with the release of its savepoint.
-func (s *identifiedSession) run(ctx context.Context, statements ...*statement) error {
+func (s *identifiedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	last := len(statements) - 1
-	if s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].text, "RELEASE SAVEPOINT ") {
+	if s.id != 0 || last < 0 || !strings.HasPrefix(statements[last].Text, "RELEASE SAVEPOINT ") {
 		return s.sqlSession.run(ctx, statements...)
 	}
-	ask := &statement{text: "SELECT pg_catalog.txid_current_if_assigned()", types: []driver.Type{driver.Integer}}
-	ask.onRow = func(row []any) { s.id, _ = row[0].(int64) }
+	ask := &pgsql.Statement{Text: "SELECT pg_catalog.txid_current_if_assigned()", Types: []driver.Type{driver.Integer}}
+	ask.OnRow = func(row []any) { s.id, _ = row[0].(int64) }
 	return s.sqlSession.run(ctx, slices.Insert(slices.Clone(statements), last, ask)...)
 }
 
@@ -49,7 +50,7 @@ func (t *Tx) isCommitted() bool {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
 	defer cancel()
-	conn, err := t.store.shared.confirming.acquire(ctx)
+	conn, err := t.store.shared.confirming.Acquire(ctx)
 	if err != nil {
 		return false
 	}

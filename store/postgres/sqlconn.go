@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -73,7 +74,7 @@ func (d SQLStore) attemptOnAnyDriver(ctx context.Context, pooled *sql.Conn, runs
 			}
 			return err
 		},
-		commit: func(release *statement) error {
+		commit: func(release *pgsql.Statement) error {
 			late, done := patient(ctx)
 			defer done()
 			err := conn.commit(late, release, tx)
@@ -92,8 +93,8 @@ func (d SQLStore) setUp(ctx context.Context, t *Tx) (repeat bool, err error) {
 	defer cancel()
 	statements := t.setUp()
 	for _, st := range statements {
-		if st.text == t.body.guard.set {
-			st.text += "; " + setMark // statements without parameters can share a round trip
+		if st.Text == t.body.guard.set {
+			st.Text += "; " + setMark // statements without parameters can share a round trip
 		}
 	}
 	err = t.s.run(asking, statements...)
@@ -137,11 +138,11 @@ pg_catalog.current_setting('transaction_read_only'), pg_catalog.current_setting(
 func (c *sqlConn) inspect(ctx context.Context) error {
 	ctx, cancel := c.store.bounded(ctx)
 	defer cancel()
-	mark := &statement{text: showMark, types: []driver.Type{driver.Text}}
+	mark := &pgsql.Statement{Text: showMark, Types: []driver.Type{driver.Text}}
 	err := sqlSession{c.tx}.run(ctx, mark)
 	e := serverError(err)
 	switch {
-	case err == nil && len(mark.row) == 1 && mark.row[0] == "open":
+	case err == nil && len(mark.Row) == 1 && mark.Row[0] == "open":
 		c.status = 'T'
 	case err == nil, errors.Is(err, sql.ErrTxDone), e != nil && e.Code == undefinedObject: // a pooler's next session has no mark
 		c.status = 'I'
@@ -160,11 +161,11 @@ func (c *sqlConn) inspect(ctx context.Context) error {
 const undefinedObject = "42704"
 
 // run implements [session]. If the body has sent ROLLBACK, the statements would commit on their own.
-func (c *sqlConn) run(ctx context.Context, statements ...*statement) error {
+func (c *sqlConn) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	if len(statements) == 0 {
 		return nil
 	}
-	if !strings.HasPrefix(statements[0].text, rollbackToSavepoint) { // that is for a failed transaction, and fails outside of one
+	if !strings.HasPrefix(statements[0].Text, rollbackToSavepoint) { // that is for a failed transaction, and fails outside of one
 		if err := c.inspect(ctx); err != nil {
 			return err
 		}
@@ -175,7 +176,7 @@ func (c *sqlConn) run(ctx context.Context, statements ...*statement) error {
 }
 
 // commit can't see whether the server's wait for the standby was cancelled, so it confirms that afterwards.
-func (c *sqlConn) commit(ctx context.Context, release *statement, tx *sqlTransaction) error {
+func (c *sqlConn) commit(ctx context.Context, release *pgsql.Statement, tx *sqlTransaction) error {
 	var state sessionState
 	if err := (sqlSession{c.tx}).run(ctx, release, c.store.askState(&state)); err != nil {
 		return lostConnection(err)

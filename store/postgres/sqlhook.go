@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 )
@@ -55,7 +56,7 @@ type hookedSession struct {
 	hook *statementHook
 }
 
-func (s hookedSession) run(ctx context.Context, statements ...*statement) error {
+func (s hookedSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
 	s.hook.isSending.Store(true)
 	defer s.hook.isSending.Store(false)
 	return s.session.run(ctx, statements...)

@@ -9,6 +9,7 @@ import (
 	"weak"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/store/postgres/internal/connections"
 )
 
 var errOtherDatabase = &countersign.MalformedError{Field: "database handle", Reason: "leads to another database than the store's"}
@@ -58,9 +59,9 @@ func isAbsent(err error) bool {
 
 // readID returns "" after a failure. It does not wait for the store's pool, which may be the handle's.
 func (s *Store) readID(ctx context.Context, query string) (id string) {
-	ctx, cancel := context.WithTimeout(ctx, connectIn)
+	ctx, cancel := context.WithTimeout(ctx, connections.ConnectTimeout)
 	defer cancel()
-	conn, err := s.shared.reading.acquire(ctx)
+	conn, err := s.shared.reading.Acquire(ctx)
 	if err != nil {
 		return ""
 	}

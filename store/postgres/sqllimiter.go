@@ -5,14 +5,15 @@ import (
 	"database/sql"
 	"time"
 
+	"github.com/countersign/countersign/store/postgres/internal/connections"
 	"github.com/countersign/countersign/store/postgres/internal/unexported"
 )
 
 // limitersOf returns the limiter for a handle's own limit, and that of the pool from which it takes its connections. Each can be nil.
-func limitersOf(db *sql.DB) (ofHandle, ofPool *limiter) {
-	ofHandle = limiterOf(db, db.Stats().MaxOpenConnections)
+func limitersOf(db *sql.DB) (ofHandle, ofPool *connections.Limiter) {
+	ofHandle = connections.LimiterOf(db, db.Stats().MaxOpenConnections)
 	if pool := unexported.Pool(db); pool != nil {
-		ofPool = limiterOf(pool, int(pool.Stat().MaxConns()))
+		ofPool = connections.LimiterOf(pool, int(pool.Stat().MaxConns()))
 	}
 	return ofHandle, ofPool
 }
@@ -26,17 +27,17 @@ func (d SQLStore) acquireSlots(ctx context.Context) (_ context.Context, release 
 	wait, cancel := context.WithTimeout(ctx, d.store.options.BusyTimeout)
 	defer cancel()
 	started := time.Now()
-	handleSlot, err := ofHandle.acquire(wait, false)
+	handleSlot, err := ofHandle.Acquire(wait, false)
 	if err != nil {
 		return nil, nil, d.store.acquireError(ctx, err, started)
 	}
-	poolSlot, err := ofPool.acquire(wait, false)
+	poolSlot, err := ofPool.Acquire(wait, false)
 	if err != nil {
-		handleSlot.release()
+		handleSlot.Release()
 		return nil, nil, d.store.acquireError(ctx, err, started)
 	}
-	return ofPool.mark(ofHandle.mark(ctx)), func() {
-		poolSlot.release()
-		handleSlot.release()
+	return ofPool.Mark(ofHandle.Mark(ctx)), func() {
+		poolSlot.Release()
+		handleSlot.Release()
 	}, nil
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5"
 )
@@ -62,7 +63,7 @@ func (d SQLStore) attemptOnPGX(ctx context.Context, pooled *sql.Conn, conn *pgx.
 	}
 	return s.runBody(ctx, pgxConn{s, conn}, t, bodySteps{
 		body:     func(ctx context.Context) error { return run.call(ctx, body) },
-		commit:   func(release *statement) error { return run.commit(ctx, release) },
+		commit:   func(release *pgsql.Statement) error { return run.commit(ctx, release) },
 		rollback: run.rollback,
 	})
 }
@@ -141,7 +142,7 @@ func (r *sqlRun) call(ctx context.Context, body func(context.Context, *SQLTx) er
 }
 
 // commit is the step of [bodySteps].
-func (r *sqlRun) commit(ctx context.Context, release *statement) error {
+func (r *sqlRun) commit(ctx context.Context, release *pgsql.Statement) error {
 	if r.local == nil {
 		return r.commitThroughDriver(ctx, release)
 	}
@@ -152,12 +153,12 @@ func (r *sqlRun) commit(ctx context.Context, release *statement) error {
 }
 
 // commitThroughDriver commits a transaction that the driver has begun.
-func (r *sqlRun) commitThroughDriver(ctx context.Context, release *statement) error {
+func (r *sqlRun) commitThroughDriver(ctx context.Context, release *pgsql.Statement) error {
 	t, conn := r.t, r.buffer.conn
 	ctx, cancel := patient(ctx)
 	defer cancel()
 	var state sessionState
-	var last []*statement
+	var last []*pgsql.Statement
 	if !t.body.lacksGuard {
 		last = append(last, release)
 	}
@@ -165,7 +166,7 @@ func (r *sqlRun) commitThroughDriver(ctx context.Context, release *statement) er
 	if err != nil {
 		return lostConnection(err)
 	}
-	release.done = true // also if there is no guard to release
+	release.Done = true // also if there is no guard to release
 	r.removeHook()
 	if state.hasStandby {
 		// The chain leaves an empty transaction for database/sql.
@@ -216,7 +217,7 @@ type begunSession struct {
 	hasRun bool
 }
 
-func (s *begunSession) run(ctx context.Context, statements ...*statement) (err error) {
+func (s *begunSession) run(ctx context.Context, statements ...*pgsql.Statement) (err error) {
 	if s.hasRun {
 		return s.session.run(ctx, statements...)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // savepointCarrier keeps the field of [SQLTx] unexported.
@@ -37,7 +38,7 @@ func (r *sqlRun) hold(text string) (isPending bool) {
 	if r.t.ready(context.Background()) != nil || wire.IsClosed() || wire.IsBusy() || wire.TxStatus() == 'E' {
 		return false
 	}
-	r.buffer.pending = append(r.buffer.pending, &statement{text: text})
+	r.buffer.pending = append(r.buffer.pending, &pgsql.Statement{Text: text})
 	return true
 }
 
@@ -49,7 +50,7 @@ func (r *sqlRun) send(ctx context.Context, text string) error {
 	if r.flush(ctx); r.t.broken != nil {
 		return r.t.broken
 	}
-	return r.buffer.run(ctx, &statement{text: text})
+	return r.buffer.run(ctx, &pgsql.Statement{Text: text})
 }
 
 // Release implements [handlertx.Savepoint].

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/countersign/countersign/store/postgres/internal/unexported"
 	"github.com/jackc/pgx/v5/pgtype"
 )
@@ -22,37 +23,37 @@ var keepNoPlans = []string{libPQ, "github.com/uptrace/bun/driver/pgdriver"}
 // sqlSession is a session on a transaction of database/sql, a statement at a time. It works with any driver.
 type sqlSession struct{ tx *sql.Tx }
 
-func (s sqlSession) run(ctx context.Context, statements ...*statement) error {
-	needed := planningOfAll(statements)
-	if needed <= noSortsIfKept && slices.Contains(keepNoPlans, unexported.DriverPackage(s.tx)) { // each change of a setting would be a round trip
+func (s sqlSession) run(ctx context.Context, statements ...*pgsql.Statement) error {
+	needed := pgsql.PlanningOfAll(statements)
+	if needed <= pgsql.NoSortsIfKept && slices.Contains(keepNoPlans, unexported.DriverPackage(s.tx)) { // each change of a setting would be a round trip
 		return s.runEach(ctx, statements)
 	}
-	statements = withSettings(statements, needed)
+	statements = pgsql.WithSettings(statements, needed)
 	err := s.runEach(ctx, statements)
-	if err != nil && serverError(err) == nil && hasChangedSettings(statements, needed) { // the transaction may go on
+	if err != nil && serverError(err) == nil && pgsql.HasChangedSettings(statements, needed) { // the transaction may go on
 		late, cancel := patient(ctx)
 		defer cancel()
-		_ = s.send(late, &statement{text: "SELECT " + plannerSettings[needed].restore}, nil)
+		_ = s.send(late, &pgsql.Statement{Text: "SELECT " + pgsql.PlannerSettings[needed].Restore}, nil)
 	}
 	return err
 }
 
-func (s sqlSession) runEach(ctx context.Context, statements []*statement) error {
+func (s sqlSession) runEach(ctx context.Context, statements []*pgsql.Statement) error {
 	for _, st := range statements {
-		err := s.send(ctx, st, portableArgs(st.args, false))
+		err := s.send(ctx, st, portableArgs(st.Args, false))
 		if errors.Is(err, errNullInArray) { // nothing was sent
 			err = s.sendWithNulls(ctx, st)
 		}
 		if err != nil {
 			return explainBusySQL(s.tx, err)
 		}
-		st.done = true
+		st.Done = true
 	}
 	return nil
 }
 
 // sendWithNulls first makes sure that the server does not take NULL in an array for a text.
-func (s sqlSession) sendWithNulls(ctx context.Context, st *statement) error {
+func (s sqlSession) sendWithNulls(ctx context.Context, st *pgsql.Statement) error {
 	var setting string
 	if err := s.tx.QueryRowContext(ctx, "SHOW array_nulls").Scan(&setting); err != nil {
 		return err
@@ -60,25 +61,25 @@ func (s sqlSession) sendWithNulls(ctx context.Context, st *statement) error {
 	if setting != "on" {
 		return &store.UnusableError{Reason: "array_nulls is off, which works only with pgx's driver"}
 	}
-	return s.send(ctx, st, portableArgs(st.args, true))
+	return s.send(ctx, st, portableArgs(st.Args, true))
 }
 
-func (s sqlSession) send(ctx context.Context, st *statement, args []any) (err error) {
-	if st.types == nil {
-		_, err := s.tx.ExecContext(ctx, st.text, args...)
+func (s sqlSession) send(ctx context.Context, st *pgsql.Statement, args []any) (err error) {
+	if st.Types == nil {
+		_, err := s.tx.ExecContext(ctx, st.Text, args...)
 		return err
 	}
-	rows, err := s.tx.QueryContext(ctx, st.text, args...)
+	rows, err := s.tx.QueryContext(ctx, st.Text, args...)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, rows.Close()) }()
-	values := make([]any, len(st.types))
-	targets := make([]any, len(st.types))
-	for i, t := range st.types {
+	values := make([]any, len(st.Types))
+	targets := make([]any, len(st.Types))
+	for i, t := range st.Types {
 		targets[i] = columnScanner{value: &values[i], kind: t}
 	}
-	if st.carrier != nil {
+	if st.Carrier != nil {
 		columns, _ := rows.Columns() // its error is that of rows.Err
 		for len(targets) < len(columns) {
 			targets = append(targets, new(sql.RawBytes))
@@ -88,9 +89,9 @@ func (s sqlSession) send(ctx context.Context, st *statement, args []any) (err er
 		if err := rows.Scan(targets...); err != nil {
 			return err
 		}
-		st.row = values
-		if st.onRow != nil {
-			st.onRow(values)
+		st.Row = values
+		if st.OnRow != nil {
+			st.OnRow(values)
 		}
 	}
 	return rows.Err()
@@ -168,7 +169,7 @@ func appendElement(text []byte, element any) []byte {
 	case *int64:
 		return strconv.AppendInt(text, *element, 10)
 	case *string:
-		return appendQuoted(text, *element)
+		return pgsql.AppendQuoted(text, *element)
 	}
-	return appendQuoted(text, `\x`+hex.EncodeToString(element.([]byte)))
+	return pgsql.AppendQuoted(text, `\x`+hex.EncodeToString(element.([]byte)))
 }

@@ -123,7 +123,7 @@ func (s *Store) confirmBeside(state sessionState) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), s.options.BusyTimeout)
 	defer cancel()
-	conn, err := s.shared.confirming.acquire(ctx)
+	conn, err := s.shared.confirming.Acquire(ctx)
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
 // A serverID tells one run of one server from all others. It is the server's start in microseconds.
@@ -35,7 +36,7 @@ const (
 
 // A stateQuery returns a [sessionState] without its transaction, and can have more columns.
 type stateQuery struct {
-	short, full *carrier
+	short, full *pgsql.Carrier
 	types       []driver.Type
 }
 
@@ -46,8 +47,8 @@ func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
 		return "SELECT " + selectServerID + ", " + standbys + ", " + isolationLevel + more
 	}
 	return stateQuery{
-		short: newCarrier(text(standbyNames)),
-		full:  newCarrier(text(waitedFor)),
+		short: pgsql.NewCarrier(text(standbyNames)),
+		full:  pgsql.NewCarrier(text(waitedFor)),
 		types: append([]driver.Type{driver.Integer, driver.Text, driver.Text}, moreTypes...),
 	}
 }
@@ -62,12 +63,12 @@ const (
 )
 
 // ask returns the statement for a query.
-func (s *Store) ask(q stateQuery, onRow func(row []any)) *statement {
+func (s *Store) ask(q stateQuery, onRow func(row []any)) *pgsql.Statement {
 	form := q.full
 	if s.standbyNames.Load() == namesAbsent {
 		form = q.short
 	}
-	return &statement{text: form.text, carrier: form, types: q.types, onRow: onRow}
+	return &pgsql.Statement{Text: form.Text, Carrier: form, Types: q.types, OnRow: onRow}
 }
 
 // noteState returns the state of a row of a [stateQuery].
@@ -100,6 +101,6 @@ func (t *Tx) hasJustSeenNoStandby() bool {
 }
 
 // askState returns the statement that fills in state.
-func (s *Store) askState(state *sessionState) *statement {
+func (s *Store) askState(state *sessionState) *pgsql.Statement {
 	return s.ask(onlyState, func(row []any) { *state = s.noteState(row) })
 }

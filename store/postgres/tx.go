@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -160,7 +161,7 @@ var callersState = newStateQuery(", (pg_catalog.date_part('epoch', pg_catalog.no
 
 // askCallersState returns the statement that fills in the state of a caller's transaction. It notices if
 // that is no longer the transaction of the earlier requests.
-func (t *Tx) askCallersState() *statement {
+func (t *Tx) askCallersState() *pgsql.Statement {
 	before := t.snapshot.transaction
 	return t.store.ask(callersState, func(row []any) {
 		t.snapshot.sessionState = t.store.noteState(row)
@@ -172,7 +173,7 @@ func (t *Tx) askCallersState() *statement {
 // queueWAL makes the commit of a caller's transaction wait for the standby, also if it only finds duplicates.
 func (t *Tx) queueWAL(x *transaction) {
 	if t.snapshot.hasStandby && !t.hasWAL {
-		x.queued = append(x.queued, &statement{text: string(writeWAL)})
+		x.queued = append(x.queued, &pgsql.Statement{Text: string(writeWAL)})
 		t.hasWAL = true
 	}
 }
@@ -229,7 +230,7 @@ func (j joined) Read(ctx context.Context, reads ...*driver.Read) error {
 		if j.t.body != nil || !slices.ContainsFunc(reads, isDurable) {
 			return x.Read(ctx, reads...)
 		}
-		x.queued = []*statement{j.t.askCallersState()}
+		x.queued = []*pgsql.Statement{j.t.askCallersState()}
 		if err := x.Read(ctx, reads...); err != nil {
 			return err
 		}
@@ -285,7 +286,7 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
 	if t.body.guard == settingGuard && t.snapshot.server == 0 {
-		x.queued = []*statement{t.askBodyState()}
+		x.queued = []*pgsql.Statement{t.askBodyState()}
 	}
 	err := body(ctx, t.body.offer(x))
 	switch {
@@ -299,7 +300,7 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 	t.told = append(t.told, x.told...)
 	if buffer, ok := t.s.(*bufferedSession); ok {
 		for _, st := range x.queued {
-			st.keep() // the caller may use its memory again
+			st.Keep() // the caller may use its memory again
 			buffer.hold(t.store.texts, st)
 		}
 		buffer.hasWrites = buffer.hasWrites || x.wrote
@@ -317,11 +318,11 @@ func (t *Tx) inBody(ctx context.Context, x *transaction, body func(context.Conte
 // fails, the transaction can go on.
 func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(context.Context, driver.Tx) error) error {
 	started := time.Now()
-	savepoint := &statement{text: "SAVEPOINT countersign_request"}
-	x.queued = []*statement{savepoint, t.askCallersState()}
+	savepoint := &pgsql.Statement{Text: "SAVEPOINT countersign_request"}
+	x.queued = []*pgsql.Statement{savepoint, t.askCallersState()}
 	err := body(ctx, x)
 	switch {
-	case x.failed != nil && !savepoint.done && serverError(x.failed) != nil && !isOutside(x.failed):
+	case x.failed != nil && !savepoint.Done && serverError(x.failed) != nil && !isOutside(x.failed):
 		// The caller's transaction had failed before, and nothing was done in it. The
 		// caller may have a savepoint to go back to.
 		return txError(ctx, x.failed, started)
@@ -332,7 +333,7 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	case err != nil:
 		x.queued = nil
 		if x.wrote { // a read may have taken the writes along
-			x.queued = []*statement{{text: "ROLLBACK TO SAVEPOINT countersign_request"}}
+			x.queued = []*pgsql.Statement{{Text: "ROLLBACK TO SAVEPOINT countersign_request"}}
 		}
 	default:
 		// The COMMIT is not ours to add something to.
@@ -352,7 +353,7 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	if !x.polls {
 		t.queueWAL(x)
 	}
-	if e := x.run(late, &statement{text: "RELEASE SAVEPOINT countersign_request"}); e != nil {
+	if e := x.run(late, &pgsql.Statement{Text: "RELEASE SAVEPOINT countersign_request"}); e != nil {
 		return t.undo(ctx, e, started)
 	}
 	return err
@@ -374,7 +375,7 @@ func (t *Tx) undo(ctx context.Context, err error, started time.Time) error {
 	defer cancel()
 	for _, text := range []string{"ROLLBACK TO SAVEPOINT countersign_request", "RELEASE SAVEPOINT countersign_request"} {
 		// One after the other: a transaction that failed takes the first only.
-		if t.s.run(ctx, &statement{text: text}) != nil {
+		if t.s.run(ctx, &pgsql.Statement{Text: text}) != nil {
 			t.broken = err
 			if _, ended := errors.AsType[*store.NotTakenError](err); ended {
 				// That context was this request's: the others' may go on.

@@ -1,4 +1,4 @@
-package postgres
+package connections
 
 import (
 	"context"
@@ -21,41 +21,40 @@ import (
 const (
 	firstReconnect   = 500 * time.Millisecond
 	longestReconnect = 30 * time.Second
-	connectIn        = 10 * time.Second
 )
 
 // probeAgainAfter is how long the listener leaves a pooler alone through which it can't hear.
 const probeAgainAfter = 10 * time.Minute
 
-// A subscription is one store's interest in a channel.
-type subscription struct {
-	channel   string
-	heard     func(payload string) // must not block
-	isHearing atomic.Bool          // the server sends the channel's notices; changed under listener.mu
+// A Subscription is one store's interest in a channel.
+type Subscription struct {
+	Channel   string
+	Heard     func(payload string) // must not block
+	IsHearing atomic.Bool          // the server sends the channel's notices; changed under listener.mu
 }
 
-// A listener hears the notices of other processes for all stores of a pool. It has one connection
+// A Listener hears the notices of other processes for all stores of a pool. It has one connection
 // beside the pool while it has subscriptions. Nothing depends on it: who waits looks from time to
 // time anyway.
-type listener struct {
-	pool *pgxpool.Pool
+type Listener struct {
+	Pool *pgxpool.Pool
 
 	lifecycle sync.Mutex // held by add and remove, so that one run ends before the next begins
 	stop      func()     // ends run and waits for it; nil without subscriptions
 
 	mu        sync.Mutex
-	channels  map[string][]*subscription // no slice is empty, or changed in place
+	channels  map[string][]*Subscription // no slice is empty, or changed in place
 	interrupt context.CancelFunc         // makes the connection catch up with channels
 
 	hangUp atomic.Pointer[context.CancelFunc] // ends the current connection
 }
 
-// add does not wait for the server.
-func (l *listener) add(sub *subscription) {
+// Add does not wait for the server.
+func (l *Listener) Add(sub *Subscription) {
 	l.lifecycle.Lock()
 	defer l.lifecycle.Unlock()
 	l.change(func() {
-		l.channels[sub.channel] = append(slices.Clip(l.channels[sub.channel]), sub)
+		l.channels[sub.Channel] = append(slices.Clip(l.channels[sub.Channel]), sub)
 	})
 	if l.stop != nil {
 		return
@@ -69,17 +68,17 @@ func (l *listener) add(sub *subscription) {
 	}
 }
 
-// remove closes the connection if the subscription is the last.
-func (l *listener) remove(sub *subscription) {
+// Remove closes the connection if the subscription is the last.
+func (l *Listener) Remove(sub *Subscription) {
 	l.lifecycle.Lock()
 	defer l.lifecycle.Unlock()
 	var isLast bool
 	l.change(func() {
-		sub.isHearing.Store(false)
-		others := slices.DeleteFunc(slices.Clone(l.channels[sub.channel]), func(s *subscription) bool { return s == sub })
-		l.channels[sub.channel] = others
+		sub.IsHearing.Store(false)
+		others := slices.DeleteFunc(slices.Clone(l.channels[sub.Channel]), func(s *Subscription) bool { return s == sub })
+		l.channels[sub.Channel] = others
 		if len(others) == 0 {
-			delete(l.channels, sub.channel)
+			delete(l.channels, sub.Channel)
 		}
 		isLast = len(l.channels) == 0
 	})
@@ -90,11 +89,11 @@ func (l *listener) remove(sub *subscription) {
 }
 
 // change calls edit, which may change l.channels, and tells the connection.
-func (l *listener) change(edit func()) {
+func (l *Listener) change(edit func()) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.channels == nil {
-		l.channels = map[string][]*subscription{}
+		l.channels = map[string][]*Subscription{}
 	}
 	edit()
 	if l.interrupt != nil {
@@ -102,15 +101,15 @@ func (l *listener) change(edit func()) {
 	}
 }
 
-// reconnect makes the listener leave its server.
-func (l *listener) reconnect() {
+// Reconnect makes the listener leave its server.
+func (l *Listener) Reconnect() {
 	if hangUp := l.hangUp.Load(); hangUp != nil {
 		(*hangUp)()
 	}
 }
 
 // run listens until ctx ends.
-func (l *listener) run(ctx context.Context) {
+func (l *Listener) run(ctx context.Context) {
 	for delay := firstReconnect; ; delay = min(2*delay, longestReconnect) {
 		if l.listen(ctx) {
 			delay = firstReconnect
@@ -122,15 +121,15 @@ func (l *listener) run(ctx context.Context) {
 }
 
 // listen listens until that fails, and reports whether it has worked before.
-func (l *listener) listen(ctx context.Context) (worked bool) {
+func (l *Listener) listen(ctx context.Context) (worked bool) {
 	ctx, hangUp := context.WithCancel(ctx)
 	defer hangUp()
 	l.hangUp.Store(&hangUp)
-	conn, err := connectBeside(ctx, l.pool)
+	conn, err := connectBeside(ctx, l.Pool)
 	if err != nil {
 		return false
 	}
-	hears, err := canListen(ctx, conn, l.pool)
+	hears, err := canListen(ctx, conn, l.Pool)
 	if !hears {
 		closeBeside(conn)
 		if err == nil {
@@ -140,7 +139,7 @@ func (l *listener) listen(ctx context.Context) (worked bool) {
 	}
 	defer closeBeside(conn)
 	defer l.stopHearing()
-	var listened map[string][]*subscription
+	var listened map[string][]*Subscription
 	for ctx.Err() == nil {
 		wanted, unchanged := l.watchChannels(ctx)
 		if changeChannels(ctx, conn, listened, wanted) != nil {
@@ -157,7 +156,7 @@ func (l *listener) listen(ctx context.Context) (worked bool) {
 }
 
 // watchChannels returns a copy of l.channels, and a context that ends when they change.
-func (l *listener) watchChannels(ctx context.Context) (map[string][]*subscription, context.Context) {
+func (l *Listener) watchChannels(ctx context.Context) (map[string][]*Subscription, context.Context) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	unchanged, interrupt := context.WithCancel(ctx)
@@ -167,7 +166,7 @@ func (l *listener) watchChannels(ctx context.Context) (map[string][]*subscriptio
 
 // changeChannels makes the connection listen on the wanted channels, in one round trip. The text
 // always begins with LISTEN, by which operators find the connection in pg_stat_activity.
-func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[string][]*subscription) error {
+func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[string][]*Subscription) error {
 	var statements []string
 	for name := range wanted {
 		if listened[name] == nil || len(statements) == 0 {
@@ -182,7 +181,7 @@ func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[st
 			statements = append(statements, "UNLISTEN "+name)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, connectIn)
+	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
 	_, err := conn.Exec(ctx, strings.Join(statements, "; "))
 	return err
@@ -190,40 +189,40 @@ func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[st
 
 // startHearing wakes the stores whose channels the connection has just begun to hear for them. Nobody
 // has told them of what came before.
-func (l *listener) startHearing(listened map[string][]*subscription) {
-	var started []*subscription
+func (l *Listener) startHearing(listened map[string][]*Subscription) {
+	var started []*Subscription
 	l.mu.Lock()
 	for name := range listened {
 		for _, sub := range l.channels[name] {
-			if !sub.isHearing.Load() {
-				sub.isHearing.Store(true)
+			if !sub.IsHearing.Load() {
+				sub.IsHearing.Store(true)
 				started = append(started, sub)
 			}
 		}
 	}
 	l.mu.Unlock()
 	for _, sub := range started {
-		sub.heard("")
+		sub.Heard("")
 	}
 }
 
-func (l *listener) stopHearing() {
+func (l *Listener) stopHearing() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, subs := range l.channels {
 		for _, sub := range subs {
-			sub.isHearing.Store(false)
+			sub.IsHearing.Store(false)
 		}
 	}
 }
 
 // deliver passes each notice to the stores of its channel. It returns nil when ctx has ended.
-func (l *listener) deliver(ctx context.Context, conn *pgx.Conn) error {
+func (l *Listener) deliver(ctx context.Context, conn *pgx.Conn) error {
 	for ctx.Err() == nil {
 		notice, err := conn.WaitForNotification(ctx)
 		if notice != nil {
 			for _, sub := range l.subscriptionsOf(notice.Channel) {
-				sub.heard(notice.Payload)
+				sub.Heard(notice.Payload)
 			}
 		}
 		if err != nil && ctx.Err() == nil {
@@ -233,7 +232,7 @@ func (l *listener) deliver(ctx context.Context, conn *pgx.Conn) error {
 	return nil
 }
 
-func (l *listener) subscriptionsOf(channel string) []*subscription {
+func (l *Listener) subscriptionsOf(channel string) []*Subscription {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.channels[channel]
@@ -241,10 +240,10 @@ func (l *listener) subscriptionsOf(channel string) []*subscription {
 
 // connectBeside opens a connection as the pool does.
 func connectBeside(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectIn)
+	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
 	config := pool.Config()
-	configureFailover(config)
+	ConfigureFailover(config)
 	if config.BeforeConnect != nil {
 		if err := config.BeforeConnect(ctx, config.ConnConfig); err != nil {
 			return nil, err

@@ -1,4 +1,4 @@
-package postgres
+package pgsql
 
 import (
 	"fmt"
@@ -63,16 +63,16 @@ func otherIndexes(q *driver.Query) (all [][]int) {
 }
 
 // planningOf returns what a look-up needs of the planner. isTop says that it ends with LIMIT 1.
-func planningOf(q *driver.Query, isTop bool) planning {
+func planningOf(q *driver.Query, isTop bool) Planning {
 	same := comparedAsEqual(q)
 	allowsIncrementalSort := len(q.Order()) > same+1 && hasRival(q, same)
 	switch {
 	case !isTop, q.Merged, allowsIncrementalSort:
-		return allSettings
+		return AllSettings
 	case sharesColumn(q):
 		return noSorts
 	}
-	return noSortsIfKept
+	return NoSortsIfKept
 }
 
 // alongIndex returns the conditions and the order of a look-up, whose rows are x. given are the expressions for its values.

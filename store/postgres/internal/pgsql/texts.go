@@ -1,10 +1,9 @@
-package postgres
+package pgsql
 
 import (
 	"fmt"
 	"math/bits"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -20,9 +19,9 @@ import (
 //   - The first list is a sub-select, so that the planner does not see its size. Otherwise it
 //     would plan every call anew.
 
-// texts are the statements for the queries and changes of the engine. Each is made once.
-type texts struct {
-	schema string
+// Texts are the statements for the queries and changes of the engine. Each is made once.
+type Texts struct {
+	Schema string
 	mu     sync.RWMutex
 	nodes  map[textKey]*textNode
 	made   sync.Map // see same and locking
@@ -34,87 +33,9 @@ type text struct {
 	types  []driver.Type // of the columns that it returns
 	places [][]int       // of each read: where its columns are
 
-	planning  planning
+	planning  Planning
 	restoring string // sql, which also restores the planner's settings; "" if there is no such form
 }
-
-// A shape is what the text for a query or a change depends on.
-type shape struct {
-	of      any       // a *driver.Query, *driver.Change or *driver.Table
-	scalars columnSet // the columns whose parameter is one value for all rows; the others are arrays
-	nulls   columnSet // the columns of a single new row that have no value, and so no parameter
-	zeros   columnSet // likewise for those that are 0
-	top     bool      // only the first row is wanted
-	bounded bool      // each look-up has one more value: see [driver.Read].Until
-	role    role      // or 0
-
-	increments bool // an update adds to the first column that it sets
-}
-
-// table returns that of a query or a change.
-func (s shape) table() *driver.Table {
-	if q, ok := s.of.(*driver.Query); ok {
-		return q.Table
-	}
-	return s.of.(*driver.Change).Table
-}
-
-// lookUpColumns returns the columns that a look-up of a query has values for.
-func (s shape) lookUpColumns() []driver.Column {
-	q := s.of.(*driver.Query)
-	columns := columnsOf(q.Table, q.Order()[:q.Equal+q.After])
-	if s.bounded {
-		columns = append(columns, columns[q.Equal])
-	}
-	return columns
-}
-
-// A columnSet has a bit for each column.
-type columnSet uint64
-
-// oneRow has all columns: a single row needs no arrays.
-// An array would cost the server a function scan in each statement.
-const oneRow = ^columnSet(0)
-
-func (s columnSet) has(column int) bool { return s&(1<<column) != 0 }
-
-// manyRows is the size from which an update sends a value only once if all rows have it. Each set
-// of such columns needs a statement of its own.
-const manyRows = 64
-
-func shapeOf(of any, r driver.Rows) shape {
-	s := shape{of: of}
-	c, isChange := of.(*driver.Change)
-	if r.Len() == 1 {
-		s.scalars = oneRow
-		if isChange && c.Kind == driver.Insert {
-			s.nulls = columnsWith(r.Values, nil)
-			s.zeros = columnsWith(r.Values, int64(0))
-		}
-	} else if isChange && c.Kind == driver.Update && r.Len() >= manyRows {
-		for column, first := range r.Row(0) {
-			_, varies := first.([]byte) // can't be compared with !=
-			for i := column; i < len(r.Values) && !varies; i += r.Width {
-				varies = r.Values[i] != first
-			}
-			if !varies {
-				s.scalars |= 1 << column
-			}
-		}
-	}
-	return s
-}
-
-func columnsWith(row []any, wanted any) (found columnSet) {
-	for column, value := range row {
-		if value == wanted {
-			found |= 1 << column
-		}
-	}
-	return found
-}
-
-const maxShapes = 16
 
 // A textKey leads from a list of shapes to the one that is longer by a shape. Hashing a few of these is faster than
 // hashing a key with room for all shapes.
@@ -127,11 +48,11 @@ type textKey struct {
 // A textNode stands for a list of shapes.
 type textNode struct{ made *text }
 
-func (t *texts) text(how string, shapes []shape, build func(*builder) *text) *text {
+func (t *Texts) text(how string, shapes []shape, build func(*builder) *text) *text {
 	if made := t.cached(how, shapes); made != nil {
 		return made
 	}
-	b := &builder{schema: `"` + t.schema + `".`}
+	b := &builder{schema: `"` + t.Schema + `".`}
 	made := build(b)
 	if made.sql == "" {
 		made.sql = b.String()
@@ -142,7 +63,7 @@ func (t *texts) text(how string, shapes []shape, build func(*builder) *text) *te
 }
 
 // cached returns nil if the text was not made yet.
-func (t *texts) cached(how string, shapes []shape) *text {
+func (t *Texts) cached(how string, shapes []shape) *text {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	node := t.nodes[textKey{how: how}]
@@ -158,7 +79,7 @@ func (t *texts) cached(how string, shapes []shape) *text {
 	return node.made
 }
 
-func (t *texts) keep(how string, shapes []shape, made *text) {
+func (t *Texts) keep(how string, shapes []shape, made *text) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	node := t.nodeAt(textKey{how: how})
@@ -169,7 +90,23 @@ func (t *texts) keep(how string, shapes []shape, made *text) {
 }
 
 // nodeAt adds the node if it is missing.
-func (t *texts) nodeAt(key textKey) *textNode {
+// All returns the texts that were made so far.
+func (t *Texts) All() []string {
+	var all []string
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	for _, node := range t.nodes {
+		if node.made != nil {
+			all = append(all, node.made.sql)
+		}
+		if node.made != nil && node.made.restoring != "" {
+			all = append(all, node.made.restoring)
+		}
+	}
+	return all
+}
+
+func (t *Texts) nodeAt(key textKey) *textNode {
 	if t.nodes == nil {
 		t.nodes = map[textKey]*textNode{}
 	}
@@ -184,7 +121,7 @@ type builder struct {
 	strings.Builder
 	schema   string
 	n        int
-	planning planning // what the text needs so far
+	planning Planning // what the text needs so far
 }
 
 var typeNames = map[driver.Type]string{driver.Integer: "bigint", driver.Text: "text", driver.Bytes: "bytea"}
@@ -297,7 +234,7 @@ func (b *builder) find(s shape) string {
 // reads returns one statement for several reads, so that all are of one state. Its rows
 // begin with the number of the read, and have a place for as many columns of each type as a
 // read needs. The rows of each read stay in their order.
-func (t *texts) reads(shapes []shape) *text {
+func (t *Texts) reads(shapes []shape) *text {
 	return t.text("read", shapes, func(b *builder) *text {
 		made := &text{types: []driver.Type{driver.Integer}}
 		counts := make([]map[driver.Type]int, len(shapes))
@@ -353,7 +290,7 @@ func (t *texts) reads(shapes []shape) *text {
 var zeros = map[driver.Type]string{driver.Integer: "0", driver.Text: "''", driver.Bytes: "''::bytea"}
 
 // writes returns one statement that carries out all changes. Those of one deferred insert can be among them.
-func (t *texts) writes(shapes []shape) *text {
+func (t *Texts) writes(shapes []shape) *text {
 	return t.text("write", shapes, func(b *builder) *text {
 		var parts, expectations []string
 		hasVerdict := false
@@ -392,7 +329,7 @@ func (t *texts) writes(shapes []shape) *text {
 
 // guesses returns one statement that carries out all changes, if the rows of the tables that
 // come first are the same. It returns whether they are.
-func (t *texts) guesses(shapes []shape) *text {
+func (t *Texts) guesses(shapes []shape) *text {
 	return t.text("guess", shapes, func(b *builder) *text {
 		var parts, held []string
 		condition := ""
@@ -441,7 +378,7 @@ func (b *builder) change(s shape, condition string) string {
 	}
 	if c.Kind == driver.Delete {
 		// By the addresses of the rows, because a DELETE can't have an order.
-		b.planning = allSettings
+		b.planning = AllSettings
 		return fmt.Sprintf("DELETE FROM %s WHERE ctid = ANY (ARRAY(SELECT o.ctid FROM (%s) w CROSS JOIN LATERAL (SELECT x.ctid FROM %s) o))%s",
 			table, list, b.scanKey(t, false), strings.Replace(where, "WHERE", "AND", 1))
 	}
@@ -477,11 +414,11 @@ func onConflict(t *driver.Table, set []int, increments bool) string {
 	return fmt.Sprintf(" ON CONFLICT (%s) DO UPDATE SET %s", key, strings.Join(all, ", "))
 }
 
-// deleteAll returns the statement that deletes the rows whose key begins with n values, and
+// deletion returns the statement that deletes the rows whose key begins with n values, and
 // counts them. It does not go by their addresses, because it would miss a row that another transaction is updating.
-func (t *texts) deleteAll(table *driver.Table, n int) *text {
+func (t *Texts) deletion(table *driver.Table, n int) *text {
 	return t.text(fmt.Sprint("delete ", n), []shape{{of: table}}, func(b *builder) *text {
-		b.planning = allSettings
+		b.planning = AllSettings
 		key := table.PrimaryKey()[:n]
 		list := b.list(columnsOf(table, key), shape{scalars: oneRow})
 		return &text{types: []driver.Type{driver.Integer}, sql: fmt.Sprintf("WITH d AS (DELETE FROM %s%s x USING (%s) w WHERE %s RETURNING 1) SELECT pg_catalog.count(*) FROM d",
@@ -527,67 +464,6 @@ func listed(n int) []string {
 	all := make([]string, n)
 	for i := range all {
 		all[i] = fmt.Sprintf("w.c%d", i)
-	}
-	return all
-}
-
-// lists appends the parameters for rows: a value or an array for each column.
-func lists(args []any, t *driver.Table, columns []int, r driver.Rows, s shape) []any {
-	for i, column := range columns {
-		switch c := t.Columns[column]; {
-		case s.nulls.has(i), s.zeros.has(i):
-		case s.scalars.has(i):
-			args = append(args, r.Values[i])
-		case c.Type == driver.Integer:
-			args = append(args, arrayOf(r, i, func(b []byte, v int64) []byte { return strconv.AppendInt(b, v, 10) }))
-		case c.Type == driver.Text:
-			args = append(args, arrayOf(r, i, appendQuoted))
-		default:
-			all := make([][]byte, r.Len())
-			for n := range all {
-				all[n], _ = r.Row(n)[i].([]byte) // nil stands for NULL
-			}
-			args = append(args, all)
-		}
-	}
-	return args
-}
-
-var arrayEscapes = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
-
-func appendQuoted(b []byte, s string) []byte {
-	return append(append(append(b, '"'), arrayEscapes.Replace(s)...), '"')
-}
-
-// arrayOf returns a column as an array in text format, because pgx takes much longer to encode a
-// slice. The text never has a NULL, whose meaning depends on the setting array_nulls.
-func arrayOf[V any](r driver.Rows, column int, appendValue func([]byte, V) []byte) any {
-	n := r.Len()
-	for column > 0 && n > 0 && r.Row(n - 1)[column] == nil { // unnest fills up shorter arrays with NULL
-		n--
-	}
-	b := []byte{'{'}
-	for i := range n {
-		v, ok := r.Row(i)[column].(V)
-		if !ok {
-			return optionals[V](r, column)
-		}
-		if i == 0 {
-			b = appendValue(b, v)
-			b = slices.Grow(b, min(len(b), 64)*n)
-		} else {
-			b = appendValue(append(b, ','), v)
-		}
-	}
-	return string(append(b, '}'))
-}
-
-func optionals[V any](r driver.Rows, i int) []*V {
-	all := make([]*V, r.Len())
-	for n := range all {
-		if v, ok := r.Row(n)[i].(V); ok {
-			all[n] = &v
-		}
 	}
 	return all
 }

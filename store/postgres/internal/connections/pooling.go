@@ -1,4 +1,4 @@
-package postgres
+package connections
 
 import (
 	"context"
@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
@@ -16,49 +15,19 @@ import (
 // LISTEN and prepared statements belong to a session of the server. A pooler in transaction mode lends a session for one transaction
 // only. A pooler in session mode, or a plain proxy, leaves it to one client. None of them tells its mode, so the store finds it out:
 //
-//  1. [isDirect]: the server's process id is the one in the greeting. Then nothing is in between, and that is the usual end.
+//  1. [IsDirect]: the server's process id is the one in the greeting. Then nothing is in between, and that is the usual end.
 //  2. [sharesSessions]: a connection changes its session, or two meet in one. That proves transaction mode, and leaves nothing behind.
 //  3. [hearsOthers]: a notification reaches a connection that is idle. That proves that it keeps its session. Step 2 can't, because
 //     two connections can lead to two poolers that have one session each.
 //
 // All of them use the simple protocol, which works in every mode.
 
-// errSharedSessions says that the pool prepares statements, and that its pooler would lose them.
-var errSharedSessions = &store.UnusableError{Reason: sharedSessions}
-
-// hearOnOpen is how long [Open] waits in step 3. After a wrong "no", the server only plans more often.
+// hearOnOpen is how long Open waits in step 3. After a wrong "no", the server only plans more often.
 const hearOnOpen = 3 * time.Second
 
-// checkPooler returns [errSharedSessions] at the start, where otherwise calls would fail at random later. If canSwitch, the caller
-// will do without prepared statements after that error, so a doubt is enough for it. Otherwise it takes a proof.
-func (s *Store) checkPooler(caller context.Context, canSwitch bool) (err error) {
-	if s.pool.Config().ConnConfig.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement {
-		return nil
-	}
-	if s.shared.isPoolerChecked.Swap(true) { // many tenants must not open a connection each
-		return nil
-	}
-	defer func() { s.shared.isPoolerChecked.Store(err == nil) }()
-	ctx, cancel := s.bounded(caller)
-	defer cancel()
-	conn, err := s.acquireFirst(ctx)
-	if err != nil {
-		return err
-	}
-	direct, err := isDirect(ctx, conn.Conn())
-	s.release(conn)
-	if direct || err != nil {
-		return s.migrateError(caller, err)
-	}
-	if losesStatements(ctx, s.pool, canSwitch) {
-		return errSharedSessions
-	}
-	return nil
-}
-
-// losesStatements reports false if it can't find out, as when the pooler has no second connection.
-func losesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, connectIn)
+// LosesStatements reports false if it can't find out, as when the pooler has no second connection.
+func LosesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
 	conn, err := connectBeside(ctx, pool)
 	if err != nil {
@@ -79,9 +48,9 @@ func losesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool
 
 // canListen reports whether notifications reach the connection, which must be from [connectBeside].
 func canListen(ctx context.Context, conn *pgx.Conn, pool *pgxpool.Pool) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*connectIn)
+	ctx, cancel := context.WithTimeout(ctx, 2*ConnectTimeout)
 	defer cancel()
-	direct, err := isDirect(ctx, conn)
+	direct, err := IsDirect(ctx, conn)
 	if direct || err != nil {
 		return direct, err
 	}
@@ -89,10 +58,11 @@ func canListen(ctx context.Context, conn *pgx.Conn, pool *pgxpool.Pool) (bool, e
 	if shares || err != nil {
 		return false, err
 	}
-	return hearsOthers(ctx, conn, pool, connectIn)
+	return hearsOthers(ctx, conn, pool, ConnectTimeout)
 }
 
-func isDirect(ctx context.Context, conn *pgx.Conn) (bool, error) {
+// IsDirect reports whether no pooler is between a connection and its server.
+func IsDirect(ctx context.Context, conn *pgx.Conn) (bool, error) {
 	pid, err := serverProcess(ctx, conn)
 	return pid == strconv.FormatUint(uint64(conn.PgConn().PID()), 10), err
 }

@@ -1,4 +1,4 @@
-package postgres
+package pgsql
 
 import (
 	"fmt"
@@ -15,23 +15,23 @@ import (
 // also before the commit, which can run the user's deferred triggers. The user's values wait in settings of our own meanwhile.
 // That takes five function calls for each setting, so the usual look-ups of a handler get only one.
 
-// A planning is what a statement needs of the planner. Each includes those before it.
-type planning uint8
+// A Planning is what a statement needs of the planner. Each includes those before it.
+type Planning uint8
 
 const (
-	anyPlan       planning = iota // it looks nothing up
-	noSortsIfKept                 // no other index competes, so a plan goes wrong only if it is kept while its table grows
+	AnyPlan       Planning = iota // it looks nothing up
+	NoSortsIfKept                 // no other index competes, so a plan goes wrong only if it is kept while its table grows
 	noSorts                       // it finds one row for each look-up
-	allSettings
+	AllSettings
 )
 
 var sortsOff = setting{"enable_sort", "off"}
 
-// plannerSettings has the settings of each planning.
-var plannerSettings = [...]settingCalls{
-	noSortsIfKept: callsFor(sortsOff),
+// PlannerSettings has the settings of each planning.
+var PlannerSettings = [...]settingCalls{
+	NoSortsIfKept: callsFor(sortsOff),
 	noSorts:       callsFor(sortsOff),
-	allSettings: callsFor(
+	AllSettings: callsFor(
 		sortsOff,
 		setting{"enable_incremental_sort", "off"}, // it would let in an index that only begins with the right order
 		setting{"enable_seqscan", "off"},          // a DELETE has no order
@@ -51,7 +51,7 @@ func (s setting) set() string {
 }
 
 // settingCalls are lists of function calls, for a SELECT.
-type settingCalls struct{ set, saveAndSet, restore string }
+type settingCalls struct{ Set, saveAndSet, Restore string }
 
 func callsFor(settings ...setting) settingCalls {
 	const copyValue = "pg_catalog.set_config('%s', pg_catalog.current_setting('%s'), true)"
@@ -63,87 +63,88 @@ func callsFor(settings ...setting) settingCalls {
 		restore = append(restore, fmt.Sprintf(copyValue, s.name, saved))
 	}
 	return settingCalls{
-		set:        strings.Join(set, ", "),
+		Set:        strings.Join(set, ", "),
 		saveAndSet: strings.Join(slices.Concat(save, set), ", "),
-		restore:    strings.Join(restore, ", "),
+		Restore:    strings.Join(restore, ", "),
 	}
 }
 
-// A carrier is a SELECT without a table. It can change the settings in further columns, which saves a statement.
-type carrier struct {
-	text               string
-	setting, restoring [len(plannerSettings)]string // by planning
+// A Carrier is a SELECT without a table. It can change the settings in further columns, which saves a statement.
+type Carrier struct {
+	Text               string
+	Setting, restoring [len(PlannerSettings)]string // by planning
 }
 
-func newCarrier(text string) *carrier {
-	c := &carrier{text: text}
-	c.setting[anyPlan], c.restoring[anyPlan] = text, text
-	for p := noSortsIfKept; p <= allSettings; p++ {
-		c.setting[p] = text + ", " + plannerSettings[p].saveAndSet
-		c.restoring[p] = text + ", " + plannerSettings[p].restore
+// NewCarrier prepares the forms of a text for each planning.
+func NewCarrier(text string) *Carrier {
+	c := &Carrier{Text: text}
+	c.Setting[AnyPlan], c.restoring[AnyPlan] = text, text
+	for p := NoSortsIfKept; p <= AllSettings; p++ {
+		c.Setting[p] = text + ", " + PlannerSettings[p].saveAndSet
+		c.restoring[p] = text + ", " + PlannerSettings[p].Restore
 	}
 	return c
 }
 
 // restoringPart continues a union of reads with a part that finds nothing, and restores the settings. By the time it runs, the
 // statement has its plan.
-func restoringPart(types []driver.Type, p planning) string {
+func restoringPart(types []driver.Type, p Planning) string {
 	nulls := make([]string, len(types))
 	for i, t := range types {
 		nulls[i] = "NULL::" + typeNames[t]
 	}
-	return "\nUNION ALL (SELECT " + strings.Join(nulls, ", ") + " WHERE pg_catalog.num_nulls(" + plannerSettings[p].restore + ") > 0)"
+	return "\nUNION ALL (SELECT " + strings.Join(nulls, ", ") + " WHERE pg_catalog.num_nulls(" + PlannerSettings[p].Restore + ") > 0)"
 }
 
-func looksUp(s *statement) bool   { return s.planning != anyPlan }
-func isCarrier(s *statement) bool { return s.carrier != nil }
+func looksUp(s *Statement) bool   { return s.Planning != AnyPlan }
+func isCarrier(s *Statement) bool { return s.Carrier != nil }
 
-func setsSavepoint(s *statement) bool { return strings.HasPrefix(s.text, "SAVEPOINT ") }
+func setsSavepoint(s *Statement) bool { return strings.HasPrefix(s.Text, "SAVEPOINT ") }
 
-// planningOfAll returns what the statements of a round trip need together.
-func planningOfAll(statements []*statement) (p planning) {
+// PlanningOfAll returns what the statements of a round trip need together.
+func PlanningOfAll(statements []*Statement) (p Planning) {
 	for _, s := range statements {
-		p = max(p, s.planning)
+		p = max(p, s.Planning)
 	}
 	return p
 }
 
-// hasChangedSettings reports whether the statement that [withSettings] has added for p was carried out.
-func hasChangedSettings(statements []*statement, p planning) bool {
-	return p != anyPlan && slices.ContainsFunc(statements, func(s *statement) bool {
-		return s.done && strings.HasSuffix(s.text, plannerSettings[p].saveAndSet)
+// HasChangedSettings reports whether the statement that [WithSettings] has added for p was carried out.
+func HasChangedSettings(statements []*Statement, p Planning) bool {
+	return p != AnyPlan && slices.ContainsFunc(statements, func(s *Statement) bool {
+		return s.Done && strings.HasSuffix(s.Text, PlannerSettings[p].saveAndSet)
 	})
 }
 
-// withSettings returns the statements of a round trip in a user's transaction, with the settings of p around those that look
+// WithSettings returns the statements of a round trip in a user's transaction, with the settings of p around those that look
 // rows up. It can change their texts.
-func withSettings(statements []*statement, p planning) []*statement {
+func WithSettings(statements []*Statement, p Planning) []*Statement {
 	first := slices.IndexFunc(statements, looksUp)
 	if first < 0 {
 		return statements
 	}
 	if i := slices.IndexFunc(statements, setsSavepoint); i >= 0 { // a rollback to it must bring the user's values back
-		return slices.Concat(withSettings(statements[:i], p), statements[i:i+1], withSettings(statements[i+1:], p))
+		return slices.Concat(WithSettings(statements[:i], p), statements[i:i+1], WithSettings(statements[i+1:], p))
 	}
 	end := len(statements)
 	for !looksUp(statements[end-1]) {
 		end--
 	}
-	all := make([]*statement, 0, len(statements)+2)
+	all := make([]*Statement, 0, len(statements)+2)
 	all = append(all, statements[:first]...)
 	if i := slices.IndexFunc(all, isCarrier); i >= 0 {
-		all[i].text = all[i].carrier.setting[p]
+		all[i].Text = all[i].Carrier.Setting[p]
 	} else {
-		all = append(all, &statement{text: "SELECT " + plannerSettings[p].saveAndSet})
+		all = append(all, &Statement{Text: "SELECT " + PlannerSettings[p].saveAndSet})
 	}
 	all = append(all, statements[first:end]...)
 	after := statements[end:]
 	if i := slices.IndexFunc(after, isCarrier); i >= 0 {
-		after[i].text = after[i].carrier.restoring[p]
-	} else if last := statements[end-1]; last.restoring != "" && plannerSettings[last.planning] == plannerSettings[p] {
-		last.text = last.restoring
+		after[i].Text = after[i].Carrier.restoring[p]
+	} else if last := statements[end-1]; last.restoring != "" && PlannerSettings[last.Planning] == PlannerSettings[p] {
+		last.Text = last.restoring
 	} else {
-		all = append(all, &statement{text: "SELECT " + plannerSettings[p].restore})
+		all = append(all, &Statement{Text: "SELECT " + PlannerSettings[p].Restore})
 	}
 	return append(all, after...)
 }

@@ -1,18 +1,17 @@
-package postgres
+package connections
 
 import (
 	"context"
 	"database/sql"
 	"runtime"
 	"sync"
-	"time"
 	"weak"
 
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// A limiter keeps long transactions from taking all connections of a pool. A transaction is long if it runs a user's code
+// A Limiter keeps long transactions from taking all connections of a pool. A transaction is long if it runs a user's code
 // or waits for a lock.
 //
 // A user's code can wait for a second connection of its pool, for example to read a price. If such transactions held all
@@ -24,33 +23,35 @@ import (
 // beside the pool. A *sql.DB has no such connection, because we can't connect as it does.
 //
 // Those that wait get their slots in order. The nil limiter limits nothing.
-type limiter struct {
+type Limiter struct {
 	inPool   chan struct{} // has an element for each long transaction that holds or waits for a connection of the pool
-	overflow chan struct{} // has an element while the overflow connection is in use, and for overflowPause after it has failed
+	overflow chan struct{} // has an element while the overflow connection is in use, and for a moment after it has failed
 }
 
 // holdsSlot marks the context of a body that has a slot. A transaction of another store that it begins needs none:
 // it would wait for the transactions that wait for it.
-type holdsSlot struct{ of *limiter }
+type holdsSlot struct{ of *Limiter }
 
-func (l *limiter) mark(ctx context.Context) context.Context {
+// Mark returns the context for a body that has a slot.
+func (l *Limiter) Mark(ctx context.Context) context.Context {
 	if l == nil {
 		return ctx
 	}
 	return context.WithValue(ctx, holdsSlot{l}, true)
 }
 
-// A slot is the channel of a limiter in which a long transaction has an element. It is nil if the transaction needs none.
-type slot chan struct{}
+// A Slot is the channel of a limiter in which a long transaction has an element. It is nil if the transaction needs none.
+type Slot chan struct{}
 
-func (s slot) release() {
+// Release frees the slot. Call it once.
+func (s Slot) Release() {
 	if s != nil {
 		<-s
 	}
 }
 
-// acquire waits for a slot, and prefers one in the pool. Its only error is that of the context.
-func (l *limiter) acquire(ctx context.Context, mayOverflow bool) (slot, error) {
+// Acquire waits for a slot, and prefers one in the pool. Its only error is that of the context.
+func (l *Limiter) Acquire(ctx context.Context, mayOverflow bool) (Slot, error) {
 	if l == nil || ctx.Value(holdsSlot{l}) != nil {
 		return nil, nil
 	}
@@ -77,58 +78,22 @@ func (l *limiter) acquire(ctx context.Context, mayOverflow bool) (slot, error) {
 	}
 }
 
-// overflowPause is how long nobody tries the overflow connection after it could not be opened.
-const overflowPause = time.Second
-
-// acquireLong is [Store.acquire] for a long transaction. Call release at its end.
-func (s *Store) acquireLong(ctx context.Context) (_ *pgxpool.Conn, release func(), _ error) {
-	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
-	defer cancel()
-	started := time.Now()
-	l := s.shared.limiter
-	for mayOverflow := true; ; mayOverflow = false {
-		taken, err := l.acquire(wait, mayOverflow)
-		if err != nil {
-			return nil, nil, s.acquireError(ctx, err, started)
-		}
-		isOverflow := taken != nil && taken == l.overflow
-		source := s.acquireAnswering
-		if isOverflow {
-			source = s.shared.overflow.acquire
-		}
-		conn, err := s.acquirePrimary(wait, source)
-		if err != nil && isOverflow { // the server may allow no more connections
-			time.AfterFunc(overflowPause, taken.release)
-			continue
-		}
-		if err != nil {
-			taken.release()
-			return nil, nil, s.acquireError(ctx, err, started)
-		}
-		if err := s.checkConn(conn); err != nil {
-			taken.release()
-			return nil, nil, err
-		}
-		return conn, func() {
-			s.release(conn)
-			taken.release()
-		}, nil
-	}
-}
+// IsOverflow reports whether a slot is that of the overflow connection.
+func (l *Limiter) IsOverflow(s Slot) bool { return s != nil && s == l.overflow }
 
 // limiters has the limiter of each pool and each *sql.DB. It keeps none of them alive.
 //
 // It is global because the limit holds only if it counts all transactions on these connections, and neither type can carry a
-// value of ours. A [sharedPool] can't own it either: stores on different pools can use one *sql.DB, and a *sql.DB can take its
+// value of ours. A store's pool can't own it either: stores on different pools can use one *sql.DB, and a *sql.DB can take its
 // connections from a pool that has no store.
 var limiters = struct {
 	mu sync.Mutex
-	of map[any]*limiter // by a weak.Pointer to a pgxpool.Pool or a sql.DB
-}{of: map[any]*limiter{}}
+	of map[any]*Limiter // by a weak.Pointer to a pgxpool.Pool or a sql.DB
+}{of: map[any]*Limiter{}}
 
-// limiterOf returns the limiter of a pool with so many connections. If that number has changed, it is a new one. It returns nil
+// LimiterOf returns the limiter of a pool with so many connections. If that number has changed, it is a new one. It returns nil
 // if the pool has no limit, or no connection to spare.
-func limiterOf[Pool pgxpool.Pool | sql.DB](pool *Pool, connections int) *limiter {
+func LimiterOf[Pool pgxpool.Pool | sql.DB](pool *Pool, connections int) *Limiter {
 	if connections < 2 {
 		return nil
 	}
@@ -140,7 +105,7 @@ func limiterOf[Pool pgxpool.Pool | sql.DB](pool *Pool, connections int) *limiter
 		runtime.AddCleanup(pool, forgetLimiter, any(key))
 	}
 	if l == nil || cap(l.inPool) != connections-1 {
-		l = &limiter{inPool: make(chan struct{}, connections-1), overflow: make(chan struct{}, 1)}
+		l = &Limiter{inPool: make(chan struct{}, connections-1), overflow: make(chan struct{}, 1)}
 		limiters.of[key] = l
 	}
 	return l

@@ -1,4 +1,4 @@
-package postgres
+package connections
 
 import (
 	"context"
@@ -9,48 +9,51 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// A sidePool has connections for work that must not wait for the store's pool, all of whose
+// A SidePool has connections for work that must not wait for the store's pool, all of whose
 // connections can be in users' transactions. It connects as that pool does, with the same hooks, and
 // only when it is used.
-type sidePool struct {
-	of   *pgxpool.Pool
-	size int32
+type SidePool struct {
+	Of   *pgxpool.Pool
+	Size int32
 
 	mu     sync.Mutex
 	pool   *pgxpool.Pool // nil until the first use
 	closed bool
 }
 
-// sideIdleTime is how long a sidePool keeps a connection that nobody uses.
+// sideIdleTime is how long a SidePool keeps a connection that nobody uses.
 const sideIdleTime = time.Minute
 
-func (p *sidePool) acquire(ctx context.Context) (*pgxpool.Conn, error) {
-	pool, err := p.open()
+// Acquire waits for a connection.
+func (p *SidePool) Acquire(ctx context.Context) (*pgxpool.Conn, error) {
+	pool, err := p.Open()
 	if err != nil {
 		return nil, err
 	}
 	return pool.Acquire(ctx)
 }
 
-func (p *sidePool) open() (_ *pgxpool.Pool, err error) {
+// Open returns the pool, and creates it at the first call.
+func (p *SidePool) Open() (_ *pgxpool.Pool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, store.ErrClosed
 	}
 	if p.pool == nil {
-		config := p.of.Config()
-		config.MaxConns = p.size
+		config := p.Of.Config()
+		config.MaxConns = p.Size
 		config.MinConns = 0
 		config.MinIdleConns = 0
 		config.MaxConnIdleTime = sideIdleTime
-		configureFailover(config)
+		ConfigureFailover(config)
 		p.pool, err = pgxpool.NewWithConfig(context.Background(), config)
 	}
 	return p.pool, err
 }
 
-func (p *sidePool) reset() {
+// Reset closes the connections, so that the next ones can reach another server.
+func (p *SidePool) Reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.pool != nil {
@@ -58,8 +61,8 @@ func (p *sidePool) reset() {
 	}
 }
 
-// close waits until all connections are released.
-func (p *sidePool) close() {
+// Close waits until all connections are released.
+func (p *SidePool) Close() {
 	p.mu.Lock()
 	p.closed = true
 	pool := p.pool

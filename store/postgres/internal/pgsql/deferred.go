@@ -1,0 +1,88 @@
+package pgsql
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/deferred"
+)
+
+// WrongAssumption is the name of a setting that does not exist. To ask for it is how a statement fails on a condition.
+const WrongAssumption = "countersign: a cached row has changed, so the transaction is repeated"
+
+// deferredArgs leaves room for the answer, which is usually merged into the statement.
+const deferredArgs = 40
+
+var verdictTypes = []driver.Type{driver.Integer}
+
+// DeferredInsert returns the statement that checks the assumptions of an insert, and writes its rows.
+func (t *Texts) DeferredInsert(insert deferred.Insert) *Statement {
+	st := &Statement{changes: make([]shape, 0, MaxShapes/2), Args: make([]any, 0, deferredArgs)}
+	for _, r := range insert.Assumed.Reads() {
+		st.addCheck(r, expected)
+	}
+	if insert.Unless != nil {
+		st.Args = append(st.Args, insert.Unless.Erased)
+		st.addCheck(insert.Unless.Read, unless)
+		st.Types = verdictTypes
+	}
+	checks := len(st.changes)
+	st.changes, st.Args = appendWrites(st.changes, st.Args, insert.Rows)
+	for i := range st.changes[checks:] {
+		st.changes[checks+i].role = conditional
+	}
+	made := t.writes(st.changes)
+	st.Text, st.Planning = made.sql, made.planning
+	return st
+}
+
+// HasDeferredInsert reports whether a statement is from [Texts.DeferredInsert], or was merged with one that is.
+func HasDeferredInsert(s *Statement) bool {
+	return slices.ContainsFunc(s.changes, func(c shape) bool { return c.role != 0 })
+}
+
+// A role is what a shape does in the statement of a deferred insert.
+type role uint8
+
+const (
+	expected    role = iota + 1 // a query
+	unless                      // a query, behind the expected ones
+	conditional                 // an insert
+)
+
+func (s *Statement) addCheck(r *driver.Read, as role) {
+	s.changes = append(s.changes, shape{of: r.Query, scalars: oneRow, top: true, role: as})
+	s.Args = append(s.Args, r.Found.Values...)
+	s.Args = append(s.Args, r.LookUps.Values...)
+}
+
+// check returns the condition that a query finds a given row. For a [deferred.Duplicate], an erased one will do too.
+func (b *builder) check(s shape) string {
+	q := s.of.(*driver.Query)
+	orErased := ""
+	if s.role == unless {
+		orErased = " OR " + equals(q.Table, q.Shown()[:1], []string{b.parameter(typeNames[driver.Bytes])})[0]
+	}
+	var wanted []string
+	for _, c := range columnsOf(q.Table, q.Shown()) {
+		wanted = append(wanted, b.parameter(typeNames[c.Type]))
+	}
+	return fmt.Sprintf("(SELECT %s%s FROM %s)", strings.Join(equals(q.Table, q.Shown(), wanted), " AND "), orErased, b.findOne(s))
+}
+
+// assertion returns a condition that is true, or fails the statement.
+func assertion(expectations []string) string {
+	return fmt.Sprintf("pg_catalog.current_setting(CASE WHEN %s THEN 'lock_timeout' ELSE '%s' END) IS NOT NULL", strings.Join(expectations, " AND "), WrongAssumption)
+}
+
+// verdict returns the part of a WITH clause that decides a deferred insert with an exception.
+func verdict(expectations []string, exception string) string {
+	return fmt.Sprintf("verdict AS MATERIALIZED (SELECT %s AND %s IS NOT TRUE AS wanted)", assertion(expectations), exception)
+}
+
+const (
+	isWanted      = "(SELECT wanted FROM verdict)"
+	selectVerdict = "SELECT CASE WHEN wanted THEN 1::bigint ELSE 0::bigint END FROM verdict"
+)
