@@ -2,7 +2,9 @@ version: "2"
 linters:
   default: standard
   enable:
+    - depguard
     - errorlint
+    - forbidigo
     - gocritic
     - misspell
     - nolintlint
@@ -11,6 +13,16 @@ linters:
     - usestdlibvars
     - wastedassign
   settings:
+    depguard:
+      rules:
+        plain-go:
+          deny:
+            - pkg: unsafe
+              desc: use plain Go, as ARCHITECTURE.md explains under "Exceptions to plain Go"
+    forbidigo:
+      forbid:
+        - pattern: \.(FieldByName|FieldByNameFunc|UnsafePointer|UnsafeAddr|NewAt)$
+          msg: use the public API, because any release of another module can change its private fields
     errcheck:
       exclude-functions:
         - fmt.Fprintln
@@ -35,6 +47,16 @@ linters:
         - name: var-naming
   exclusions:
     rules:
+      # ARCHITECTURE.md lists these under "Exceptions to plain Go". Add nothing here.
+      - linters: [depguard, forbidigo]
+        path: store/engine/internal/table/|store/postgres/internal/unexported/|store/mongo/session_fields\.go|sqlitedb/(copies_linux|hooks|hooks_glebarez)\.go
+      - linters: [depguard, forbidigo]
+        path: internal/port/find\.go|ack/source_released\.go|server/host\.go|gin/connection\.go|echo/watch\.go
+      # These use reflection only on exported fields, or on our own types.
+      - linters: [forbidigo]
+        path: (crash_books|httpchain/context|port/find_only|wire/errors_client|postgres/sqlerrors|sqlitedb/drivers|results/pair|model/answer)\.go
+      - linters: [forbidigo]
+        path: (repo/kinds|selftest/narrow|selftest/remote)_test\.go
       - path: _test\.go
         linters: [errcheck]
         text: Error return value of .*(Close|Rollback)

@@ -23,10 +23,12 @@ func keeperOfReleased(s Source) Keeper {
 	if options.Kind() != reflect.Struct || options.FieldByName("OrderKey").IsValid() { // a newer one sets the keeper itself
 		return KeptByStore
 	}
+	deadLetter := options.FieldByName("DeadLetter")
+	dropRejected := options.FieldByName("DropRejected")
 	switch {
-	case options.FieldByName("DeadLetter").String() != "":
+	case deadLetter.Kind() == reflect.String && deadLetter.String() != "":
 		return KeptByBroker
-	case !options.FieldByName("DropRejected").IsZero():
+	case dropRejected.IsValid() && !dropRejected.IsZero():
 		return KeptByNobody
 	}
 	return KeptByStore
