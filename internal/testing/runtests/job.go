@@ -14,6 +14,7 @@ import (
 
 // raceFlags leave SQLite's translated C code without instrumentation. It works on memory outside
 // Go's heap, which the detector ignores, and would only get slower. The driver's Go code is checked.
+// SQLite takes a mutex for each allocation. A mutex reports to the detector by itself, so its atomic operations need no instrumentation.
 // The detector also turns on checks of unsafe pointers, which only our own packages get.
 // With -trimpath, nested modules would compile the library again, because its version is then a part of its paths.
 var raceFlags = []string{
@@ -23,6 +24,8 @@ var raceFlags = []string{
 	"-gcflags=github.com/countersign/countersign/...=-dwarf=false",
 	"-gcflags=modernc.org/sqlite/lib=-dwarf=false -race=false",
 	"-gcflags=modernc.org/libc/...=-dwarf=false -race=false",
+	"-gcflags=modernc.org/memory=-dwarf=false -race=false",
+	"-gcflags=internal/sync=-dwarf=false -race=false",
 }
 
 // A testPackage is a package to test, or without tests to compile. Both folders are relative to the repository.
