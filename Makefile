@@ -40,7 +40,7 @@ BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
-TESTING := compile test test-all test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python test-typescript \
+TESTING := compile test test-all test-rest test-newer-go cross-compile test-slow test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python test-typescript \
 	$(foreach subject,clusters postgres brokers mysql faults,test-$(subject) test-$(subject)-short)
 $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
@@ -55,14 +55,15 @@ help: ## print the commands
 
 # Whoever names folders or tests gets them, whatever their stage.
 .PHONY: test
-test: test-tools ## run the library's tests with servers, and the whole suite on each backend
+test: test-tools ## run the unit tests with servers, and the whole suite on each backend
 	@$(SERVERS) -tmpfs -allow-missing -- $(RUNTESTS) -race off -stage $(if $(value MATCH)$(value RUN),all,core) $(MODULES)
 
-.PHONY: test-modes test-modules test-releases
+.PHONY: test-slow test-modes test-modules test-releases
+test-slow: ## run long tests, such as crashes and simulations, and those of the command and the examples
 test-modes: ## run the suite in further modes of the backends, such as through PgBouncer
 test-modules: ## run the tests of the nested modules
 test-releases: ## run the tests of old releases and of installation
-test-modes test-modules test-releases: test-tools
+test-slow test-modes test-modules test-releases: test-tools
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race off -stage $(@:test-%=%) $(MODULES)
 
 .PHONY: race
@@ -70,8 +71,12 @@ race: test-tools ## run the tests of concurrent code under the race detector
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) -race only $(MODULES)
 
 .PHONY: test-all
-test-all: test-tools ## run the five stages above; a test that has the race detector runs only with it
+test-all: test-tools ## run the six stages above; a test that has the race detector runs only with it
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) $(MODULES)
+
+.PHONY: test-rest
+test-rest: test-tools ## run what make test-all adds to make test
+	@$(SERVERS) -tmpfs -- $(RUNTESTS) -after-core $(MODULES)
 
 # This part of test-releases needs no server and has no time limits, so .ci/run gives it the processor time that other stages leave.
 .PHONY: test-install

@@ -27,27 +27,29 @@ import (
 )
 
 type options struct {
-	modules   []string
-	stage     stage
-	match     regexp.Regexp
-	omit      regexp.Regexp
-	tests     string
-	race      raceMode
-	jobs      int
-	timeout   time.Duration
-	eventFile string
-	target    string
+	modules     []string
+	stage       stage
+	match       regexp.Regexp
+	omit        regexp.Regexp
+	tests       string
+	race        raceMode
+	isAfterCore bool
+	jobs        int
+	timeout     time.Duration
+	eventFile   string
+	target      string
 
 	noDetector error // why race is off although the flag asks for the detector, or nil
 }
 
 func main() {
 	opts := options{stage: allStages, race: raceAsPlanned}
-	flag.Var(&opts.stage, "stage", "core, modes, modules, releases or all; a single stage needs -race off")
+	flag.Var(&opts.stage, "stage", "core, slow, modes, modules, releases or all; a single stage needs -race off")
 	flag.TextVar(&opts.match, "match", regexp.MustCompile(""), "test only the folders that match this `regexp`")
 	flag.TextVar(&opts.omit, "omit", regexp.MustCompile("^$"), "leave out the folders that match this `regexp`")
 	flag.StringVar(&opts.tests, "run", "", "run only the tests that match this `regexp`, as go test does")
 	flag.Var(&opts.race, "race", "planned, only (leave out the other tests), rest (only those, with the detector) or off (run all tests without the detector)")
+	flag.BoolVar(&opts.isAfterCore, "after-core", false, "leave out what the stage core has run, unless it gets the race detector")
 	// Tests often wait for a server, so there are more jobs than cores. The limit saves Postgres's connections.
 	flag.IntVar(&opts.jobs, "jobs", min(runtime.GOMAXPROCS(0)+2, 8), "how many packages are tested at a time")
 	flag.DurationVar(&opts.timeout, "timeout", 90*time.Minute, "when a package counts as hanging, or 0 for never")
@@ -109,6 +111,9 @@ func findJobs(ctx context.Context, opts options) ([]job, error) {
 		return !opts.match.MatchString(p.folder) || opts.omit.MatchString(p.folder)
 	})
 	jobs := planJobs(packages, opts.stage, opts.race)
+	if opts.isAfterCore {
+		jobs = withoutCore(jobs)
+	}
 	if len(jobs) == 0 {
 		return nil, errors.New("no package to test")
 	}

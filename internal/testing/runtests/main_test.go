@@ -75,7 +75,7 @@ func TestStageNamesTheOthers(t *testing.T) {
 	opts := options{stage: core, match: *regexp.MustCompile("fails"), tests: "^TestGood$", race: raceOff}
 	out, err := runSampleWith(t, opts)
 	require.NoError(t, err, out)
-	assert.Contains(t, out, "\nNot run: make test-modes test-modules test-releases race. To run all stages: make test-all\n1 passed, 0 failed")
+	assert.Contains(t, out, "\nNot run: make test-slow test-modes test-modules test-releases race. To run all stages: make test-all\n1 passed, 0 failed")
 
 	opts.race = raceAsPlanned
 	_, err = runSampleWith(t, opts)

@@ -162,7 +162,25 @@ func planJobs(packages []testPackage, s stage, mode raceMode) []job {
 		}
 	}
 	slices.SortStableFunc(jobs, func(a, b job) int { return cmp.Compare(rank(a.folder), rank(b.folder)) })
+	if s == core { // somebody waits for it, so the quick packages come first
+		firstQuick := max(0, slices.IndexFunc(jobs, func(j job) bool { return rank(j.folder) == len(longest) }))
+		jobs = slices.Concat(jobs[firstQuick:], jobs[:firstQuick])
+	}
 	return jobs
+}
+
+// withoutCore leaves the tests of the stage core out of those jobs that lack the race detector.
+func withoutCore(jobs []job) (rest []job) {
+	for _, j := range jobs {
+		switch others := testsOutsideCore(j.testPackage); {
+		case j.hasRace || others == allTests:
+			rest = append(rest, j)
+		case others != "":
+			j.filter.run = others
+			rest = append(rest, j)
+		}
+	}
+	return rest
 }
 
 func rank(folder string) int {

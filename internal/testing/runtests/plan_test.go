@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -33,14 +34,18 @@ func TestJobsOfAPackageAreComplements(t *testing.T) {
 	}
 }
 
+func runs(j job, test string) bool {
+	matches := func(pattern string) bool { return regexp.MustCompile(pattern).MatchString(test) }
+	isSkipped := j.filter.skip != "" && matches(j.filter.skip)
+	return matches(j.filter.run) && !isSkipped
+}
+
 // stagesOf returns the stages that run a test.
 func stagesOf(module, folder, test string) []stage {
-	matches := func(pattern string) bool { return regexp.MustCompile(pattern).MatchString(test) }
 	var found []stage
-	for _, s := range []stage{core, modes, modules, releases} {
+	for _, s := range []stage{core, slow, modes, modules, releases} {
 		for _, j := range planJobs([]testPackage{{module: module, folder: folder, hasTests: true}}, s, raceOff) {
-			isSkipped := j.filter.skip != "" && matches(j.filter.skip)
-			if matches(j.filter.run) && !isSkipped {
+			if runs(j, test) {
 				found = append(found, s)
 			}
 		}
@@ -54,15 +59,44 @@ func TestEachTestIsInOneStage(t *testing.T) {
 	assert.Equal(t, []stage{core}, stagesOf(".", "store/postgres", "TestRenamed"))
 	assert.Equal(t, []stage{modes}, stagesOf(".", "store/postgres", "TestConformanceThroughNew"))
 	assert.Equal(t, []stage{releases}, stagesOf(".", "internal/upgrade", "TestNew"))
-	for folder, share := range outsideCore {
+	assert.Equal(t, []stage{slow}, stagesOf(".", "examples/new", "TestNew"))
+	for folder, shares := range outsideCore {
+		assert.DirExists(t, filepath.Join(root, folder))
+		if strings.HasSuffix(folder, "/") {
+			continue
+		}
 		var all []stage
 		for _, test := range testsOf(t, folder) {
 			found := stagesOf(".", folder, test)
 			assert.Len(t, found, 1, "%s %s", folder, test)
 			all = append(all, found...)
 		}
-		assert.Contains(t, all, share.stage, "%s has no test that matches %s", folder, share.tests)
+		for _, share := range shares {
+			assert.Contains(t, all, share.stage, "%s has no test that matches %s", folder, share.tests)
+		}
 	}
+}
+
+func TestRunAfterCoreHasAllOtherTestsOnce(t *testing.T) {
+	for folder := range outsideCore {
+		rest := withoutCore(planJobs([]testPackage{{module: ".", folder: folder, hasTests: true}}, allStages, raceAsPlanned))
+		for _, test := range testsOf(t, folder) {
+			running := slices.DeleteFunc(slices.Clone(rest), func(j job) bool { return !runs(j, test) })
+			if stagesOf(".", folder, test)[0] == core {
+				assert.False(t, slices.ContainsFunc(running, func(j job) bool { return !j.hasRace }), "%s %s", folder, test)
+			} else {
+				assert.Len(t, running, 1, "%s %s", folder, test)
+			}
+		}
+	}
+	nested := planJobs([]testPackage{{module: "bench", folder: "bench", hasTests: true}}, allStages, raceAsPlanned)
+	assert.Equal(t, nested, withoutCore(nested))
+}
+
+func TestCoreBeginsWithQuickPackages(t *testing.T) {
+	jobs := planJobs([]testPackage{{module: ".", folder: "store/mongo"}, {module: ".", folder: "new"}}, core, raceOff)
+	require.Len(t, jobs, 2)
+	assert.Equal(t, "new", jobs[0].folder)
 }
 
 func TestCoreHasTheWholeSuiteOnEachBackend(t *testing.T) {

@@ -3,14 +3,16 @@ package main
 import (
 	"errors"
 	"slices"
+	"strings"
 )
 
 // A stage is a part of the tests with a make target of its own. Each test is in exactly one of
-// core, modes, modules and releases. Whether it gets the race detector is a separate matter.
+// core, slow, modes, modules and releases. Whether it gets the race detector is a separate matter.
 type stage string
 
 const (
 	core      stage = "core"     // what no other stage has, so that a new or renamed test can't fall out
+	slow      stage = "slow"     // long tests, and those of examples and tools
 	modes     stage = "modes"    // further ways to open a backend
 	modules   stage = "modules"  // the nested modules
 	releases  stage = "releases" // old releases, and installation
@@ -26,27 +28,73 @@ type share struct {
 	tests string
 }
 
-// outsideCore has the tests of the top module that are not in the stage core.
-var outsideCore = map[string]share{
-	"store/mongo":    {modes, modeTests},
-	"store/postgres": {modes, modeTests},
-	"store/sqlite":   {modes, modeTests},
+// outsideCore has the tests of the top module that are not in the stage core. A name that ends with a slash stands for the
+// folders below it that have no entry.
+var outsideCore = map[string][]share{
+	"store/mongo":    backendShares,
+	"store/postgres": backendShares,
+	"store/sqlite":   backendShares,
 	// These skip their tests unless make test-clusters runs them.
-	"internal/testing/harness/clusters": {modes, allTests},
-	"internal/testing/suites/chaos":     {modes, allTests},
-	"internal/testing/suites/shards":    {modes, allTests},
+	"internal/testing/harness/clusters": {{modes, allTests}},
+	"internal/testing/suites/chaos":     {{modes, allTests}},
+	"internal/testing/suites/shards":    {{modes, allTests}},
 
-	"internal/testing/release/conversion": {releases, allTests},
-	"internal/testing/release/install":    {releases, allTests},
-	"internal/testing/release/traffic":    {releases, allTests},
-	"internal/upgrade":                    {releases, allTests},
+	"internal/testing/release/": {{releases, allTests}},
+	"internal/upgrade":          {{releases, allTests}},
+
+	"cmd/countersign":                {{slow, allTests}},
+	"examples/":                      {{slow, allTests}},
+	"internal/testing/cost":          {{slow, allTests}},
+	"internal/testing/repo/snippets": {{slow, allTests}},
+	"internal/testing/runtests":      {{slow, allTests}},
+	"internal/testing/suites/":       {{slow, allTests}},
+	"internal/testing/tools/":        {{slow, allTests}},
+	"internal/testservers":           {{slow, allTests}},
+	"storetest/internal/selftest":    {{slow, allTests}},
+
+	// What takes too long for the race detector is slow without it too.
+	"countersigntest": {{slow, withoutRace["countersigntest"]}},
+	"flow":            {{slow, withoutRace["flow"]}},
+	"occurrence":      {{slow, withoutRace["occurrence"]}},
+	"once":            {{slow, withoutRace["once"]}},
+	"ops":             {{slow, withoutRace["ops"]}},
+	"ops/command":     {{slow, withoutRace["ops/command"]}},
+	"ops/console":     {{slow, withoutRace["ops/console"]}},
+	"relay":           {{slow, withoutRace["relay"]}},
+	"store/engine":    {{slow, withoutRace["store/engine"]}},
+}
+
+var backendShares = []share{{modes, modeTests}, {slow, "^Test(Crash|Killed|ManyProcesses|PageOf|Plans|Statements)"}}
+
+func sharesOf(folder string) []share {
+	if shares, ok := outsideCore[folder]; ok {
+		return shares
+	}
+	for parent, shares := range outsideCore {
+		if strings.HasSuffix(parent, "/") && strings.HasPrefix(folder, parent) {
+			return shares
+		}
+	}
+	return nil
+}
+
+// testsOutsideCore returns a pattern for the tests of a package that are not in the stage core, or "" if there are none.
+func testsOutsideCore(p testPackage) string {
+	if p.module != "." {
+		return allTests
+	}
+	var patterns []string
+	for _, other := range sharesOf(p.folder) {
+		patterns = append(patterns, other.tests)
+	}
+	return strings.Join(patterns, "|")
 }
 
 func (s *stage) String() string { return string(*s) }
 
 func (s *stage) Set(value string) error {
-	if !slices.Contains([]stage{core, modes, modules, releases, allStages}, stage(value)) {
-		return errors.New("must be core, modes, modules, releases or all")
+	if !slices.Contains([]stage{core, slow, modes, modules, releases, allStages}, stage(value)) {
+		return errors.New("must be core, slow, modes, modules, releases or all")
 	}
 	*s = stage(value)
 	return nil
@@ -63,15 +111,19 @@ func (s *stage) filterOf(p testPackage) (filter, bool) {
 	if !s.hasModule(p.module) {
 		return filter{}, false
 	}
-	other := outsideCore[p.folder]
 	switch *s {
 	case allStages, modules:
 		return filter{}, true
 	case core:
-		return filter{skip: other.tests}, other.tests != allTests
-	default:
-		return filter{run: other.tests}, other.stage == *s
+		others := testsOutsideCore(p)
+		return filter{skip: others}, others != allTests
 	}
+	for _, other := range sharesOf(p.folder) {
+		if other.stage == *s {
+			return filter{run: other.tests}, true
+		}
+	}
+	return filter{}, false
 }
 
 // target returns the make target that runs the stage.

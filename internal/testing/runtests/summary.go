@@ -118,7 +118,7 @@ func (s *summary) omissionLines() []string {
 		return nil
 	}
 	var targets []string
-	for _, other := range []stage{core, modes, modules, releases} {
+	for _, other := range []stage{core, slow, modes, modules, releases} {
 		if other != s.opts.stage {
 			targets = append(targets, other.target())
 		}
