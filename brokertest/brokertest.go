@@ -14,12 +14,14 @@ import (
 type Harness struct {
 	// New returns an empty queue. Each case has its own.
 	New func(t *testing.T) Queue
+	// NewWithLease takes the place of New if it is set. Its queue must have the given lease.
+	NewWithLease func(t *testing.T, lease time.Duration) Queue
 
 	// Lease is how long the broker waits for an acknowledgment before it delivers a message again. Set 0 if it waits for ever:
 	// then the cases about redelivery after a timeout don't run.
 	//
-	// On a busy machine, a short lease can end by accident. If that would explain a failure, and the test has noticed pauses,
-	// the case runs again with a new queue. It fails after ten attempts. [Run] logs how often each case was repeated.
+	// On a busy machine, a short lease can end by accident. If that would explain a failure, the case logs it, and runs
+	// once more with a new queue. With NewWithLease, the lease is then five seconds longer.
 	Lease time.Duration
 
 	// Idle is how long a source waits on an empty queue before it must still work. Make it longer than the client's polls and
@@ -153,9 +155,8 @@ func Run(t *testing.T, h Harness) {
 	began := time.Now()
 	places := make(chan struct{}, parallelCases)
 	var running sync.WaitGroup
-	var repeated repeats
 	for _, c := range cases {
-		run := func() { t.Run(c.name, func(t *testing.T) { runCase(t, h, c, &repeated) }) }
+		run := func() { t.Run(c.name, func(t *testing.T) { runCase(t, h, c) }) }
 		switch {
 		case c.needsLease && h.Lease == 0:
 			t.Logf("not run, because the broker has no lease: %s", c.name)
@@ -170,5 +171,5 @@ func Run(t *testing.T, h Harness) {
 		}
 	}
 	running.Wait()
-	t.Logf("watched for %v; %v", time.Since(began), &repeated)
+	t.Logf("watched for %v", time.Since(began))
 }

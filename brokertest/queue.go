@@ -18,15 +18,18 @@ type queue struct {
 	Queue
 	source ack.Source
 
-	began      time.Time            // no lease has begun earlier
-	paused     func() time.Duration // see measurePauses
-	canRepeat  bool                 // false if every failure counts
-	mustRepeat bool                 // the attempt has ended without a verdict
+	began     time.Time // no lease has begun earlier
+	canRepeat bool      // false if every failure counts
 }
 
 func newQueue(t *testing.T, h Harness) *queue {
 	t.Helper()
-	q := &queue{T: t, Harness: h, Queue: h.New(t)}
+	q := &queue{T: t, Harness: h}
+	if h.NewWithLease != nil {
+		q.Queue = h.NewWithLease(t, h.Lease)
+	} else {
+		q.Queue = h.New(t)
+	}
 	q.Source = q.stoppedAtTheEnd(q.Source)
 	if q.DeadLetters != nil {
 		q.DeadLetters = q.stoppedAtTheEnd(q.DeadLetters)

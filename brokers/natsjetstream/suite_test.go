@@ -119,11 +119,10 @@ func publisherTo(js jetstream.JetStream, subject string) relay.Publisher {
 
 func TestSource(t *testing.T) {
 	t.Parallel()
-	const lease = 500 * time.Millisecond
 	brokertest.Run(t, brokertest.Harness{
-		Lease: lease, Idle: 2500 * time.Millisecond, Parallel: true, OrdersKeys: true, DescribesMessages: true,
+		Lease: 500 * time.Millisecond, Idle: 2500 * time.Millisecond, Parallel: true, OrdersKeys: true, DescribesMessages: true,
 		Broker: "nats-server " + server.VERSION + ", one server, file storage, explicit acknowledgments", Client: "nats.go " + nats.Version,
-		New: func(t *testing.T) brokertest.Queue {
+		NewWithLease: func(t *testing.T, lease time.Duration) brokertest.Queue {
 			t.Helper()
 			n := newNode(t)
 			q := newTopic(t, n.js, "orders", jetstream.ConsumerConfig{AckWait: lease})

@@ -34,21 +34,21 @@ func TestSuite(t *testing.T) {
 					// pstest never removes a message that it has forwarded, so that holds up its key. The model has the tests of ordered subscriptions.
 					OrdersKeys:        !isStrict,
 					DescribesMessages: true,
-					New:               func(t *testing.T) brokertest.Queue { return suiteQueue(t, isStrict) },
+					NewWithLease:      func(t *testing.T, lease time.Duration) brokertest.Queue { return suiteQueue(t, isStrict, lease) },
 				})
 			})
 		})
 	}
 }
 
-func suiteQueue(t *testing.T, isStrict bool) brokertest.Queue {
+func suiteQueue(t *testing.T, isStrict bool, lease time.Duration) brokertest.Queue {
 	s := newServer(t)
 	proxy, err := netfault.Listen(s.pstest.Addr)
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = proxy.Close() })
 	s.client, s.layer = connect(t, proxy.Addr())
 	q := s.newQueue("orders", &pubsubpb.Subscription{
-		AckDeadlineSeconds: int32(suiteLease.Seconds()), EnableMessageOrdering: isStrict, EnableExactlyOnceDelivery: isStrict,
+		AckDeadlineSeconds: int32(lease.Seconds()), EnableMessageOrdering: isStrict, EnableExactlyOnceDelivery: isStrict,
 	})
 	dead := s.newQueue("dead", nil)
 	return brokertest.Queue{

@@ -38,7 +38,9 @@ func TestSuite(t *testing.T) {
 					brokertest.Run(t, brokertest.Harness{
 						Broker: name + ", " + kind, Client: "aws-sdk-go-v2", Lease: suiteLease, Idle: 3 * time.Second, Unordered: suffix == standard, Parallel: true, OrdersKeys: true,
 						DescribesMessages: true,
-						New:               func(t *testing.T) brokertest.Queue { return suiteQueue(newServer(t), suffix) },
+						NewWithLease: func(t *testing.T, lease time.Duration) brokertest.Queue {
+							return suiteQueue(newServer(t), suffix, lease)
+						},
 					})
 				})
 			})
@@ -46,8 +48,8 @@ func TestSuite(t *testing.T) {
 	}
 }
 
-func suiteQueue(s server, suffix string) brokertest.Queue {
-	visibility := strconv.Itoa(int(suiteLease.Seconds()))
+func suiteQueue(s server, suffix string, lease time.Duration) brokertest.Queue {
+	visibility := strconv.Itoa(int(lease.Seconds()))
 	attributes := settings{"VisibilityTimeout": visibility}
 	maxBytes := 1 << 20
 	if s.model != nil { // it decodes each request in this process, which takes long for a megabyte under the race detector

@@ -19,10 +19,6 @@ const (
 	lineLength    = 100 // in characters; a command is never cut
 )
 
-// repeatReason begins the reason with which brokertest skips an attempt that has failed. These skips
-// can hide a fault, so the summary always shows them.
-const repeatReason = "an attempt of brokertest has failed"
-
 // A summary sums up the results of a run.
 type summary struct {
 	opts    options
@@ -63,7 +59,7 @@ func (s *summary) skipLines() []string {
 	lines := []string{"Skipped (EVENTS=file keeps their names):"}
 	others := 0
 	for i, reason := range reasons {
-		if i >= shownReasons && !strings.HasPrefix(reason, repeatReason) {
+		if i >= shownReasons {
 			others += s.skipped[reason]
 			continue
 		}

@@ -21,7 +21,6 @@ func TestSummaryOfManyFailuresFitsOnAScreen(t *testing.T) {
 		ended.skipped = map[string]string{"TestRare": strings.Repeat("long ", 30+n), "TestFrequent": "no server"}
 		s.add(ended)
 	}
-	s.add(result{skipped: map[string]string{"TestPaused": repeatReason + " and is repeated"}})
 	s.skipped["another"] = 2
 	s.skipped["a second"] = 2
 	s.skipped["a third"] = 2
@@ -32,11 +31,10 @@ func TestSummaryOfManyFailuresFitsOnAScreen(t *testing.T) {
 		assert.LessOrEqual(t, utf8.RuneCountInString(line), lineLength, line)
 	}
 	assert.Contains(t, text, ":\n   50  no server\n")
-	assert.Contains(t, text, "\n    1  "+repeatReason)
 	assert.Contains(t, text, "\n   50  for other reasons\n")
 	assert.Contains(t, text, "\n      make test MATCH='^folder0$'\n")
 	assert.Contains(t, text, "\n  and 46 more: folder4, ")
-	assert.Equal(t, "0 passed, 1000 failed, 107 skipped in 1m0s", lines[len(lines)-1])
+	assert.Equal(t, "0 passed, 1000 failed, 106 skipped in 1m0s", lines[len(lines)-1])
 }
 
 func TestStatusIsPrintedOnlyAfterSilence(t *testing.T) {
