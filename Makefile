@@ -78,6 +78,35 @@ test-all: test-tools ## run the six stages above; a test that has the race detec
 test-rest: test-tools ## run what make test-all adds to make test
 	@$(SERVERS) -tmpfs -- $(RUNTESTS) -after-core $(MODULES)
 
+# These tests depend on the toolchain: on private fields of the standard library, on the frames of a stack, or on package json.
+.PHONY: test-newer-go
+test-newer-go: ## run the tests that depend on the toolchain with the newer release of Go
+	@$(SERVERS) -tmpfs -- env GOTOOLCHAIN=$(NEWER_GO) $(MAKE) --no-print-directory test-toolchain-here
+
+.PHONY: test-toolchain-here
+test-toolchain-here:
+	@$(GO) version
+	@$(GO) test -count 1 ./store/postgres/internal/unexported ./internal/errorgroup ./internal/jobstep ./internal/jsonvalue ./internal/port ./internal/timer
+	@$(GO) test -count 1 -run 'Panic|Recovers|Inside' ./flow
+	@$(GO) -C remote test -count 1 -run '^Test(PrivateFields|ServerThatStops|Shutdown)' ./internal/server
+
+# Nobody runs the result, so it is not optimised.
+.PHONY: cross-compile
+cross-compile: ## compile the library and its command for macOS and Windows
+	@for target in darwin/arm64 windows/amd64; do \
+		echo "compiling for $$target"; \
+		GOOS=$${target%/*} GOARCH=$${target#*/} $(GO) build -gcflags='all=-N -l -dwarf=false' $$($(GO) list ./... | grep -vE '/(internal|examples)/') || exit 1; \
+	done
+
+DRIVERS := github.com/jackc/pgx/v5 go.mongodb.org/mongo-driver/v2 modernc.org/sqlite
+
+.PHONY: test-newest-drivers
+test-newest-drivers: ## run the tests of the backends with the newest drivers for Postgres, MongoDB and SQLite
+	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; cp go.mod go.sum $$folder && \
+	$(GO) get -modfile $$folder/go.mod $(DRIVERS:=@latest) && $(GO) mod tidy -modfile $$folder/go.mod && \
+	$(GO) list -modfile $$folder/go.mod -m $(DRIVERS) && \
+	$(SERVERS) -tmpfs -- $(GO) test -modfile $$folder/go.mod -count 1 -timeout 0 -run '$(value RUN)' ./store/postgres/... ./store/mongo ./store/sqlite/... ./once
+
 # This part of test-releases needs no server and has no time limits, so .ci/run gives it the processor time that other stages leave.
 .PHONY: test-install
 test-install: export GOGC ?= 1000
@@ -254,6 +283,8 @@ race-here:
 thorough: ## run all tests at full size: every mode of every driver, 10000 random histories on all stores, and a short fuzz
 	@$(SERVERS) -- $(MAKE) --no-print-directory thorough-here
 	@$(MAKE) --no-print-directory test-postgres
+	@$(MAKE) --no-print-directory test-newest-drivers
+	@GOTOOLCHAIN=$(NEWER_GO) $(MAKE) --no-print-directory test
 	@$(MAKE) --no-print-directory test-mysql
 	@$(MAKE) --no-print-directory test-brokers
 	@$(MAKE) --no-print-directory test-faults
