@@ -43,6 +43,8 @@ func publicItem(i record.Item) Item {
 		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown, IsDuplicate: i.IsDuplicate,
 		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: OpenStep(i.OldStep), Unread: i.Unread, Warning: i.Warning,
+		OwnID: i.OwnID, IsAbandoned: i.IsAbandoned, HasStoppedComing: i.HasStoppedComing, IsProvisional: i.IsProvisional,
+		LastRunAt: i.LastRunAt, LastRunState: i.LastRunState,
 		Actions: convertAll(i.Actions, func(a record.Action) Action { return Action(a) }),
 	}
 }
@@ -53,6 +55,8 @@ func privateItem(i Item) record.Item {
 		Name: i.Name, Tenant: i.Tenant, Cause: i.Cause, IsOriginUnknown: i.IsOriginUnknown, IsDuplicate: i.IsDuplicate,
 		Attempts: i.Attempts, MoreAttempts: i.MoreAttempts, Due: i.Due, Wait: i.Wait, Limit: i.Limit, LimitedUntil: i.LimitedUntil,
 		Flow: i.Flow, WaitsFor: i.WaitsFor, IsDeadlocked: i.IsDeadlocked, OldStep: record.OpenStep(i.OldStep), Unread: i.Unread, Warning: i.Warning,
+		OwnID: i.OwnID, IsAbandoned: i.IsAbandoned, HasStoppedComing: i.HasStoppedComing, IsProvisional: i.IsProvisional,
+		LastRunAt: i.LastRunAt, LastRunState: i.LastRunState,
 		Actions: convertAll(i.Actions, func(a Action) record.Action { return record.Action(a) }),
 	}
 }

@@ -98,6 +98,21 @@ type Item struct {
 	// Warning says in words that the round of an unfinished flow has reached four fifths of a limit, or that the flow has had many
 	// rounds in a row without waiting or taking a signal. It goes away with its cause.
 	Warning string `json:"warning,omitzero"`
+
+	// The remaining fields are not in the JSON, where Title and Note say the same in words.
+
+	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
+	OwnID string `json:"-"`
+
+	// IsAbandoned says that the lease of a claimed job has ended. It is false if Note warns of the job's delivery instead.
+	IsAbandoned bool `json:"-"`
+
+	HasStoppedComing bool `json:"-"` // the broker no longer delivers this unfinished message
+	IsProvisional    bool `json:"-"` // it is a dead letter whose broker was asked to deliver the message again
+
+	// These describe the last run of a schedule. They are zero if Note names none.
+	LastRunAt    time.Time `json:"-"` // the tick, in the schedule's time zone
+	LastRunState string    `json:"-"` // the Wait of the tick's job, or else its State
 }
 
 // UnknownSubjectError says that the store has no record with this name. It matches [countersign.ErrRefused].

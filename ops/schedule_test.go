@@ -88,6 +88,8 @@ func TestOtherJobsOfItsKindDoNotHideTheLastRun(t *testing.T) {
 			d.workAfter(time.Second)
 		}
 		assert.Equal(t, "Last run: 2000-01-01 09:30:00 CET, completed, "+string(reportOf("2000-01-01T08:30:00Z")), d.row().Note)
+		assert.Equal(t, "2000-01-01T09:30:00+01:00", d.row().LastRunAt.Format(time.RFC3339))
+		assert.Equal(t, "completed", d.row().LastRunState)
 	})
 }
 

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -76,7 +75,7 @@ func remarkOn(i ops.Item) string {
 	switch {
 	case i.IsDeadlocked:
 		return "deadlocked in a cycle of order keys: cancel and undo one of its flows"
-	case strings.HasPrefix(i.Note, inspect.AbandonedNote):
+	case i.IsAbandoned:
 		return strings.TrimSuffix("abandoned, "+dueOf(i)+"; "+firstLine(i.Error), "; ")
 	case i.Unread > 0 && i.OldStep.Name == "":
 		return strings.TrimSuffix(count(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
@@ -108,9 +107,10 @@ func (c *call) printSchedules(all []ops.Item) error {
 	return out.Flush()
 }
 
-// lastRunOf returns the time and the state of a schedule's last run, from its note.
+// lastRunOf returns the time and the state of a schedule's last run.
 func lastRunOf(schedule ops.Item) string {
-	_, run, _ := strings.Cut(schedule.Note, "Last run: ")
-	run, _, _ = strings.Cut(run, ", "+countersign.JobSubject+"/")
-	return cmp.Or(run, "none found")
+	if schedule.LastRunAt.IsZero() {
+		return "none found"
+	}
+	return schedule.LastRunAt.Format(time.DateTime+" MST") + ", " + schedule.LastRunState
 }

@@ -5,13 +5,11 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/selection"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -143,7 +141,7 @@ func (p *bulkPage) patternOf(item ops.Item) string {
 	if errorgroup.IsPattern(p.Filter.Error) {
 		return p.Filter.Error
 	}
-	ownID := strings.TrimPrefix(item.Title, inspect.Label(item.Name)+" ")
+	ownID := cmp.Or(item.OwnID, item.Title)
 	return errorgroup.Pattern(item.Error, ownID)
 }
 

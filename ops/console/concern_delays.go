@@ -242,6 +242,7 @@ func itemAhead(job occurrence.Occurrence, now time.Time) ops.Item {
 	if job.State == occurrence.Waiting {
 		item.Wait = string(inspect.WaitOf(job, now).Reason)
 	} else if job.LeaseUntil.Before(now) {
+		item.IsAbandoned = true
 		item.Note = inspect.AbandonedNote
 	}
 	return item

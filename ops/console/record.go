@@ -99,7 +99,7 @@ func stateOf(name string) state {
 // badgeOf returns the state that pages show for an item. It is more exact than Item.State, whose values are frozen.
 func badgeOf(item ops.Item) string {
 	switch {
-	case strings.HasPrefix(item.Note, inspect.AbandonedNote):
+	case item.IsAbandoned:
 		return stateAbandoned
 	case item.IsDeadlocked:
 		return stateDeadlocked

@@ -23,6 +23,7 @@ func IsInDoubt(r ack.Record) bool {
 func (i *Item) describeCall(r ack.Record, job, name string) {
 	i.Title = "call " + inspect.StepLabel(name)
 	i.Cause = JobSubject(job)
+	i.HasStoppedComing = false
 	switch {
 	case IsInDoubt(r):
 		i.Note = "Nobody knows whether this call of a job has happened. Ask the other system for its idempotency key, and then decide."

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack"
@@ -134,11 +133,9 @@ func refusalsItem(refused []ack.RefusedDelivery) Item {
 	return i
 }
 
-const copyNote = "The store keeps a copy of the message until it is handled, in case the broker deletes it."
-
 // IsCopy reports whether the item of a dead letter is only the copy of a message that its broker still delivers.
 func IsCopy(i Item, now time.Time) bool {
-	return strings.HasPrefix(i.Note, copyNote) && now.Sub(i.Since) <= deadletter.LongestSilence
+	return i.IsProvisional && now.Sub(i.Since) <= deadletter.LongestSilence
 }
 
 // letterItem returns the item of the letters of one key. The one about which an operator can do most speaks for all.
@@ -149,7 +146,8 @@ func letterItem(all deadletter.Reviews) Item {
 		Seen: all.Version(), Note: "The store keeps the message as a dead letter, until you erase it or it expires.",
 	}
 	if r.Provisional {
-		i.Note = copyNote
+		i.IsProvisional = true
+		i.Note = "The store keeps a copy of the message until it is handled, in case the broker deletes it."
 	}
 	switch {
 	case r.Obstacle == "":

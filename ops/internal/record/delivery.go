@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ack/rules"
@@ -55,11 +54,6 @@ const (
 	overdueNote = "The message has not come for longer than its contract keeps evidence."
 )
 
-// HasStoppedComing reports whether an item is that of an unfinished message which its broker no longer delivers.
-func HasStoppedComing(i Item) bool {
-	return strings.Contains(i.Note, silentNote) || strings.Contains(i.Note, overdueNote)
-}
-
 // isTypeName matches what is stored of an error whose text is not safe, such as *errors.errorString.
 var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
 
@@ -82,8 +76,10 @@ func messageDeliveryItem(r ack.Record) Item {
 		i.Note = "A worker handles it."
 	}
 	if r.IsOverdue() {
+		i.HasStoppedComing = true
 		i.AddNote(overdueNote)
 	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, Found) {
+		i.HasStoppedComing = true
 		i.AddNote(silentNote)
 	}
 	if r.Handoff != "" && (state == ack.TerminalFailure || state == ack.EffectIndeterminate) {
@@ -128,6 +124,7 @@ func (i *Item) checkDelivery(r ack.Record) {
 		return
 	case state == ack.EffectIndeterminate:
 		i.Actions = nil
+		i.IsAbandoned = false
 		i.Note = fmt.Sprintf("Nobody knows whether its effect has happened. First resolve %s.", delivery)
 		return
 	case state == ack.TerminalFailure:
@@ -138,5 +135,6 @@ func (i *Item) checkDelivery(r ack.Record) {
 	default:
 		return
 	}
+	i.IsAbandoned = false
 	i.Actions = slices.DeleteFunc(i.Actions, func(a Action) bool { return a == useless })
 }

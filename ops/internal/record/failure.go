@@ -16,6 +16,7 @@ func (v *View) FailureItem(f deadletter.Failure) Item {
 		Name: f.Handler, Attempts: f.Attempts, Note: "Its handler has failed. It is tried again when the message comes again.",
 	}
 	if v.Now.Sub(f.LastAt) > backlog.LongestSilence {
+		i.HasStoppedComing = true
 		i.AddNote(silentNote)
 		i.Actions = []Action{Erase}
 	}

@@ -8,8 +8,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 )
 
@@ -67,6 +67,13 @@ type Item struct {
 
 	IsOriginUnknown bool
 	IsDuplicate     bool
+
+	OwnID            string
+	IsAbandoned      bool
+	HasStoppedComing bool
+	IsProvisional    bool
+	LastRunAt        time.Time
+	LastRunState     string
 }
 
 // An OpenStep is an ops.OpenStep.
@@ -124,7 +131,10 @@ func OwnIDs(i Item) []string {
 	last := names[len(names)-1]
 	switch kind {
 	case countersign.JobSubject:
-		return []string{strings.TrimPrefix(i.Title, inspect.Label(i.Name)+" ")}
+		if _, _, isChild := jobstep.ParseChildID(i.OwnID); isChild { // the library has chosen its id
+			return nil
+		}
+		return []string{i.OwnID}
 	case countersign.EffectSubject: // the id of an effect is mostly a word that all owners use
 		if reserved.IsOwner(names[0]) {
 			return []string{reserved.KeyOf(names[0])}
@@ -132,7 +142,7 @@ func OwnIDs(i Item) []string {
 		return names[:1]
 	case countersign.DeliverySubject:
 		if deadletter.IsOfNewJob(last) {
-			return []string{i.Title[strings.LastIndex(i.Title, " ")+1:]}
+			return []string{i.OwnID}
 		}
 		return []string{strings.TrimPrefix(last, GateOf(last)+":")}
 	}

@@ -31,7 +31,7 @@ func (v *View) jobItem(o occurrence.Occurrence) Item {
 	attempts, isExact := o.AllAttempts()
 	i := Item{
 		Subject: JobSubject(o.ID), Title: TitleOf(o), State: string(o.State), Since: o.EndedAt, Error: o.LastError,
-		Name: o.Trigger, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: attempts, MoreAttempts: !isExact,
+		Name: o.Trigger, OwnID: o.IdempotencyID, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: attempts, MoreAttempts: !isExact,
 	}
 	switch o.State {
 	case occurrence.Quarantined:

@@ -61,6 +61,7 @@ func (v *View) describeRun(i *Item, o occurrence.Occurrence) {
 	i.Since = o.ClaimedAt
 	i.Due = o.LeaseUntil
 	if o.LeaseUntil.Before(v.Now) {
+		i.IsAbandoned = true
 		i.Note = inspect.AbandonedNote
 	}
 }

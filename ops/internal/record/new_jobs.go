@@ -1,6 +1,7 @@
 package record
 
 import (
+	"cmp"
 	"context"
 	"math"
 	"slices"
@@ -96,7 +97,7 @@ func (v *View) NewJobItems(ctx context.Context, rows []inspect.NewJob) (items []
 // newJobItem returns the item of a row. A pending one has no letters.
 func newJobItem(row inspect.NewJob, letters deadletter.Reviews) Item {
 	i := Item{
-		Subject: row.Subject(), Title: strings.TrimSpace(inspect.Label(row.Kind) + " " + row.ID), Name: deadletter.NewJobs,
+		Subject: row.Subject(), Title: strings.TrimSpace(inspect.Label(row.Kind) + " " + row.ID), Name: deadletter.NewJobs, OwnID: cmp.Or(row.ID, row.Kind),
 		Tenant: row.Scope.Namespace, Cause: row.Cause, State: StatePending, Since: row.InsertedAt, Actions: []Action{Erase},
 		Note: "It is a row of new_jobs, and becomes a job when countersign-server or a worker with TakeNewJobs takes it.",
 	}

@@ -127,9 +127,10 @@ func (s PlacedSchedule) NoteLastRun(i *Item, runs []ScheduleRun) {
 		i.Note = cmp.Or(i.Note, "No recent run was found.") // another note says why
 		return
 	}
-	at := runs[0].At
+	i.LastRunState = runs[0].State()
+	i.LastRunAt = runs[0].At
 	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
-		at = at.In(e.Zone())
+		i.LastRunAt = i.LastRunAt.In(e.Zone())
 	}
-	i.AddNote(fmt.Sprintf("Last run: %s, %s, %s", at.Format(time.DateTime+" MST"), runs[0].State(), runs[0].Job.Subject))
+	i.AddNote(fmt.Sprintf("Last run: %s, %s, %s", i.LastRunAt.Format(time.DateTime+" MST"), i.LastRunState, runs[0].Job.Subject))
 }

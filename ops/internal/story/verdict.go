@@ -250,16 +250,17 @@ func (j judge) nameOf(i record.Item) string {
 func (j judge) titleOfFlow(i record.Item) string {
 	title := strings.TrimPrefix(i.Title, inspect.Label(jobstep.FlowTrigger("")))
 	for range record.MostGenerations {
-		at := strings.LastIndex(title, " of "+countersign.JobSubject+"/")
-		if at < 0 {
+		parentID, _, isChild := jobstep.ParseChildID(i.OwnID)
+		if !isChild {
 			break
 		}
-		short := title[at+len(" of "):]
-		parent := slices.IndexFunc(j.items, func(p record.Item) bool { return p.Flow != "" && strings.HasPrefix(string(p.Subject), short) })
+		parent := slices.IndexFunc(j.items, func(p record.Item) bool { return p.Flow != "" && p.Subject == record.JobSubject(parentID) })
 		if parent < 0 {
 			break
 		}
-		title = title[:at] + " of " + j.items[parent].Title
+		i = j.items[parent]
+		shortSubject := record.JobSubject(parentID[:record.ShortIDDigits])
+		title = strings.TrimSuffix(title, string(shortSubject)) + i.Title
 	}
 	return title
 }
@@ -394,7 +395,7 @@ func (j judge) judgeMessage(i record.Item) (urgency, string) {
 	case record.StateRefused:
 		return hasFailed, "was refused by its handler"
 	case record.StateFailing:
-		if record.HasStoppedComing(i) {
+		if i.HasStoppedComing {
 			return keepsFailing, "has failed, and has stopped coming"
 		}
 		if backlog.IsStuckFailure(deadletter.Failure{Attempts: i.Attempts, FirstAt: i.Since}, j.Now) {
@@ -435,7 +436,7 @@ func (j judge) judgeDelivery(i record.Item) (urgency, string) {
 		return callInDoubt, "is in doubt: nobody knows whether its call has happened"
 	case isCall:
 		return noSay, ""
-	case record.HasStoppedComing(i):
+	case i.HasStoppedComing:
 		return keepsFailing, "is not finished, and has stopped coming"
 	}
 	switch i.State {
