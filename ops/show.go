@@ -55,6 +55,10 @@ type Entry struct {
 	Failed     bool   `json:"failed,omitzero"`      // something went wrong
 	Planned    bool   `json:"planned,omitzero"`     // it is due at that time, and has not happened
 	HasPayload bool   `json:"has_content,omitzero"` // also if Payload is left out
+
+	// These are the two parts of Detail in the entry of a job's or a flow's step. They are not in the JSON.
+	StepLabel  string `json:"-"` // its name, with its round if that has ended
+	StepDetail string `json:"-"` // its state, in words
 }
 
 // Show tells the story of a record: of a message of once.Do its answer, its outbox messages and its jobs, with their steps, errors,

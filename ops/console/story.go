@@ -203,8 +203,8 @@ func isStep(e ops.Entry, r record) bool {
 
 // describe returns the headline of an entry, and what else there is to say about it.
 func describe(e ops.Entry, r record) (label, explanation string) {
-	if end := strings.LastIndex(e.Detail, ": "); isStep(e, r) && end >= 0 { // its name, and its state
-		return e.Detail[:end], strings.ReplaceAll(e.Detail[end+2:], "_", " ")
+	if isStep(e, r) {
+		return e.StepLabel, strings.ReplaceAll(e.StepDetail, "_", " ")
 	}
 	if e.Stage == "act" {
 		return actLabel(r, e.What), e.Detail

@@ -41,6 +41,8 @@ type Entry struct {
 	Failed     bool
 	Planned    bool
 	HasPayload bool
+	StepLabel  string
+	StepDetail string
 }
 
 // A Verdict is an ops.Verdict.

@@ -232,7 +232,7 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	if h.hasRoundEnded(s) {
 		name = fmt.Sprintf("%s (round %d)", name, s.Round)
 	}
-	e.Detail = name + ": " + strings.Join(facts, ", ")
+	setStepDetail(&e, name, strings.Join(facts, ", "))
 	if s.Call.Record != "" {
 		e.Stage = stageCall
 		e.Link = record.DeliverySubject(s.Call.Record)

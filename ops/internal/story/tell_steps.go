@@ -43,16 +43,24 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *recor
 }
 
 func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
-	e := Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Detail: s.Name + ": " + string(s.State), Payload: s.Result, Error: cmp.Or(s.Reason, s.Error)}
+	e := Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Payload: s.Result, Error: cmp.Or(s.Reason, s.Error)}
+	setStepDetail(&e, s.Name, string(s.State))
 	e.Failed = s.Error != "" || slices.Contains([]jobstep.State{jobstep.NotDone, jobstep.Refused, jobstep.GivenUp}, s.State)
 	switch {
 	case s.Kind == jobstep.Call:
 		e.Stage = stageCall
 		e.Link = record.DeliverySubject(s.Record)
 	case s.Kind == jobstep.Sleep && !s.Until.IsZero():
-		e.Detail = s.Name + ": until " + s.Until.UTC().Format(time.RFC3339)
+		setStepDetail(&e, s.Name, "until "+s.Until.UTC().Format(time.RFC3339))
 	}
 	return e
+}
+
+// setStepDetail sets the Detail of a step's entry, and its two parts.
+func setStepDetail(e *Entry, label, detail string) {
+	e.StepLabel = label
+	e.StepDetail = detail
+	e.Detail = label + ": " + detail
 }
 
 // addCall adds what the ledger knows about a call. Its evidence is the step's result.
