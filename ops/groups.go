@@ -65,7 +65,7 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	waits := selection.NewTally(string(Run), string(f.State))
 	isCut, err := list.VisitNewest(ctx, v, filter, func(r record.Item) {
 		result.Read++
-		if r.Error != "" && filter.HasError(r) {
+		if r.Error != "" && list.MatchesError(filter, r) {
 			pattern := errorgroup.Pattern(r.Error, record.OwnIDs(r)...)
 			i := publicItem(r)
 			groups[pattern] = groups[pattern].with(pattern, i).withRemedy(remedyOf(i, waits))

@@ -32,7 +32,7 @@ const (
 // Run carries out a decision for one item after another, and reports each. The items must be distinct. It stops at the first error that
 // is not about one record.
 func Run(ctx context.Context, s record.Store, d decision.Decision, items []record.Item, report func(Result, record.Item)) error {
-	if err := d.CheckForAll(len(items)); err != nil {
+	if err := decision.CheckForAll(d, len(items)); err != nil {
 		return err
 	}
 	// Before the backfill, an old job that sleeps looks like any delayed one, and may have been chosen as such. Afterwards it has changed.

@@ -77,7 +77,7 @@ func countMatches(ctx context.Context, v *record.View, f list.Filter, state stri
 	f.Newest = false
 	n := 0
 	isCut, err := list.VisitOneRead(ctx, v, f, func(i record.Item) {
-		if f.HasError(i) {
+		if list.MatchesError(f, i) {
 			n++
 		}
 	})
@@ -123,7 +123,7 @@ func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) erro
 			return err
 		}
 		for _, status := range triggers {
-			if (trigger != "" && status.Trigger != trigger) || !f.HasName(countersign.JobSubject, status.Trigger, scope.Namespace) {
+			if (trigger != "" && status.Trigger != trigger) || !list.MatchesName(f, countersign.JobSubject, status.Trigger, scope.Namespace) {
 				continue
 			}
 			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
@@ -181,7 +181,7 @@ func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) e
 	}
 	t.begin("", record.StateParked)
 	for _, b := range backlogs {
-		if f.HasName(countersign.EffectSubject, b.Kind, "") {
+		if list.MatchesName(f, countersign.EffectSubject, b.Kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: b.Kind})
 			isCut := detail.IsCut || (detail.IsPendingCut && b.Parked > 0)
 			t.add("", b.Parked, isCut)
@@ -193,7 +193,7 @@ func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) e
 	}
 	t.begin(record.StateRetrying, record.StatePending)
 	for _, kind := range details.Names() {
-		if f.HasName(countersign.EffectSubject, kind, "") {
+		if list.MatchesName(f, countersign.EffectSubject, kind, "") {
 			detail, _ := details.Get(port.Backlog{Name: kind})
 			t.add(record.StateRetrying, detail.Retrying, detail.IsCut || (detail.IsPendingCut && detail.Retrying > 0))
 			t.add(record.StatePending, detail.Pending+detail.Later, detail.IsCut || detail.IsPendingCut)

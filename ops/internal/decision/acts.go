@@ -45,9 +45,9 @@ func settleJob(ctx context.Context, v *record.View, d Decision, names []string) 
 		return err
 	}
 	if d.Action == record.Retry {
-		_, err = v.DB.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+		_, err = v.DB.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	} else {
-		_, err = v.DB.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+		_, err = v.DB.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	}
 	return err
 }
@@ -61,7 +61,7 @@ func runJob(ctx context.Context, v *record.View, d Decision, names []string) err
 	if err != nil {
 		return err
 	}
-	_, err = waker.WakeOccurrence(ctx, occurrence.WakeOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+	_, err = waker.WakeOccurrence(ctx, occurrence.WakeOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	return err
 }
 
@@ -172,7 +172,7 @@ func endOwner(ctx context.Context, v *record.View, d Decision, names []string) e
 	if d.Action == record.Erase {
 		end = v.DB.EraseOwner
 	}
-	closing, err := end(ctx, durable.EndOwner{Owner: names[0], Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+	closing, err := end(ctx, durable.EndOwner{Owner: names[0], Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	by, reason := closing.Operator, closing.Reason
 	if d.Action == record.Erase {
 		by, reason = closing.ErasedBy, closing.EraseReason

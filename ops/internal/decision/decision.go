@@ -44,7 +44,7 @@ var (
 
 // Do checks a decision against its record, carries it out, and returns how the record is after that: see ops.Do.
 func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
-	if err := d.Check(); err != nil {
+	if err := Check(d); err != nil {
 		return record.Item{}, err
 	}
 	v, err := record.NewView(ctx, s)
@@ -65,7 +65,7 @@ func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
 	isDuplicate, err := do(ctx, v, d, func(ctx context.Context, v *record.View) { item = readAfter(ctx, v, d) })
 	item.IsDuplicate = isDuplicate
 	if err == nil && key.Key != "" {
-		err = v.Port.EraseLimitKeys(ctx, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{key}, Act: d.erasure(d.Subject)})
+		err = v.Port.EraseLimitKeys(ctx, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{key}, Act: erasureAct(d, d.Subject)})
 	}
 	if err != nil {
 		return record.Item{}, err
@@ -80,13 +80,13 @@ func CarryOut(ctx context.Context, v *record.View, d Decision) error {
 }
 
 // Check returns what is wrong with a decision, whatever the state of its record.
-func (d Decision) Check() error {
-	_, _, err := d.act()
+func Check(d Decision) error {
+	_, _, err := actOf(d)
 	return err
 }
 
-// act returns what carries out the decision, and the names of its subject.
-func (d Decision) act() (act, []string, error) {
+// actOf returns what carries out the decision, and the names of its subject.
+func actOf(d Decision) (act, []string, error) {
 	kind, names, err := d.Subject.Parse()
 	if err != nil {
 		return nil, nil, err
@@ -100,7 +100,7 @@ func (d Decision) act() (act, []string, error) {
 	case d.Operator == reserved.Application: // its cancellations are not in the audit log
 		return nil, nil, &countersign.MalformedError{Field: "operator", Reason: "is reserved for the application's own code: use your name"}
 	}
-	return carryOut, names, cmp.Or(d.checkOutcome(), d.checkSignal())
+	return carryOut, names, cmp.Or(checkOutcome(d), checkSignal(d))
 }
 
 // checkSeen refuses a decision about a job or an effect that has changed. The acts of the other kinds do that themselves. One that has
@@ -119,7 +119,7 @@ func checkSeen(ctx context.Context, v *record.View, d Decision) error {
 
 // do carries out a decision, and then calls after, which can be nil. In a dry run, after still sees the change.
 func do(ctx context.Context, v *record.View, d Decision, after func(context.Context, *record.View)) (isDuplicate bool, _ error) {
-	carryOut, names, err := d.act()
+	carryOut, names, err := actOf(d)
 	if err != nil {
 		return false, err
 	}
@@ -173,7 +173,7 @@ func readAfter(ctx context.Context, v *record.View, d Decision) record.Item {
 }
 
 // CheckForAll returns what would be wrong with the decision for each of n records.
-func (d Decision) CheckForAll(n int) error {
+func CheckForAll(d Decision, n int) error {
 	isKnown := false
 	for _, ofKind := range acts {
 		isKnown = isKnown || ofKind[d.Action] != nil
@@ -190,7 +190,7 @@ func (d Decision) CheckForAll(n int) error {
 	case d.Action == record.Signal && n > 1 && d.SignalID == "":
 		return &countersign.MalformedError{Field: "signal's id", Reason: "is missing: without it, a repetition would send the signal to some of the flows twice"}
 	}
-	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), d.checkOutcome(), d.checkSignal())
+	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), checkOutcome(d), checkSignal(d))
 }
 
 // IsRefusal reports whether an error is about one record, so that others can still be done.

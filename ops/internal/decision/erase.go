@@ -33,7 +33,7 @@ func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) e
 	if err != nil {
 		return err
 	}
-	_, err = eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: place.Scope, ID: place.ID, Operator: d.Operator, Reason: d.Reason, DryRun: d.dryRun()})
+	_, err = eraser.EraseOccurrence(ctx, occurrence.EraseOccurrence{Scope: place.Scope, ID: place.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	if err != nil {
 		return err
 	}
@@ -122,7 +122,7 @@ func eraseMessagesOfJob(ctx context.Context, v *record.View, d Decision, id stri
 // are erased before it is removed, and an erasure that has failed can be repeated.
 func eraseSchedule(ctx context.Context, v *record.View, d Decision, names []string) error {
 	scope := record.ScopeOf(names[0], names[1])
-	act := d.erasure(record.ScheduleSubject(scope, names[2]))
+	act := erasureAct(d, record.ScheduleSubject(scope, names[2]))
 	if err := act.Check(); err != nil {
 		return err
 	}
@@ -166,7 +166,7 @@ func erasePartition(ctx context.Context, v *record.View, d Decision, names []str
 	if err != nil {
 		return err
 	}
-	return v.Port.ErasePartition(ctx, key, names[4], d.erasure(i.Subject))
+	return v.Port.ErasePartition(ctx, key, names[4], erasureAct(d, i.Subject))
 }
 
 // eraseEffect deletes one outbox message, and leaves the others of its key or owner.
@@ -177,11 +177,11 @@ func eraseEffect(ctx context.Context, v *record.View, d Decision, names []string
 	if v.Ledger == nil {
 		return record.Unsupported(v.DB, "the erasure of single outbox messages")
 	}
-	found, err := v.Ledger.EraseOutboxMessage(ctx, names[0], names[1], d.erasure(d.Subject))
+	found, err := v.Ledger.EraseOutboxMessage(ctx, names[0], names[1], erasureAct(d, d.Subject))
 	return requireFound(v, d, found, err)
 }
 
-func (d Decision) erasure(s countersign.Subject) audit.Act {
+func erasureAct(d Decision, s countersign.Subject) audit.Act {
 	return audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(record.Erase), Subject: s}
 }
 
@@ -192,7 +192,7 @@ func eraseMessage(ctx context.Context, v *record.View, d Decision, names []strin
 	}
 	letters, err := v.Letters(ctx)
 	if letters != nil {
-		found, err = letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, d.operator())
+		found, err = letters.DeleteFailure(ctx, deadletter.Message{Handler: names[0], ID: names[1]}, operatorOf(d))
 	}
 	return requireFound(v, d, found, err)
 }
@@ -208,16 +208,16 @@ func eraseDelivery(ctx context.Context, v *record.View, d Decision, names []stri
 			return err
 		}
 	}
-	found, err := letters.EraseDelivery(ctx, names[0], d.operator())
+	found, err := letters.EraseDelivery(ctx, names[0], operatorOf(d))
 	return requireFound(v, d, found, err)
 }
 
-func (d Decision) operator() deadletter.Operator {
+func operatorOf(d Decision) deadletter.Operator {
 	return deadletter.Operator{Name: d.Operator, Reason: d.Reason, IsDryRun: d.DryRun}
 }
 
-// dryRun returns the flag for the requests that carry out the decision.
-func (d Decision) dryRun() port.Flag { return port.FlagIf(d.DryRun) }
+// dryRunOf returns the flag for the requests that carry out the decision.
+func dryRunOf(d Decision) port.Flag { return port.FlagIf(d.DryRun) }
 
 // requireFound returns the error of an erasure that has failed, or has found no record.
 func requireFound(v *record.View, d Decision, found bool, err error) error {

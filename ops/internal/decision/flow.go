@@ -118,7 +118,7 @@ const reasonNotJSON = "is not JSON: a text needs its quotes"
 func isJSON(text string) bool { return json.Valid([]byte(text)) }
 
 // checkOutcome returns what is wrong with the fields for [record.GiveOutcome], whatever the flow.
-func (d Decision) checkOutcome() error {
+func checkOutcome(d Decision) error {
 	switch {
 	case d.Action != record.GiveOutcome:
 		return nil

@@ -18,7 +18,7 @@ func changeMarks(ctx context.Context, v *record.View, d Decision, names []string
 		return err
 	}
 	subject := now.Item.Subject
-	req := deadletter.Decision{Key: names[0], By: d.operator()}
+	req := deadletter.Decision{Key: names[0], By: operatorOf(d)}
 	if d.Seen != "" {
 		if d.Seen != now.Item.Seen {
 			return v.ChangedError(subject)
@@ -46,7 +46,7 @@ func changeMarks(ctx context.Context, v *record.View, d Decision, names []string
 
 // replayNewJob records the job of a refused row. No consumer would take a mark.
 func replayNewJob(ctx context.Context, v *record.View, d Decision, key string) error {
-	found, err := v.Ledger.ReplayNewJob(ctx, key, d.operator())
+	found, err := v.Ledger.ReplayNewJob(ctx, key, operatorOf(d))
 	if err == nil && !found {
 		return v.ReplayError(d.Subject, string(deadletter.NoLetter))
 	}

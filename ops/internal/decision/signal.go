@@ -16,19 +16,19 @@ import (
 var errDuplicate = errors.New("ops: the flow has this signal already")
 
 // signalTo returns the request of a decision whose action is [record.Signal].
-func (d Decision) signalTo(flow flowstore.Ref) flowstore.Send {
+func signalTo(d Decision, flow flowstore.Ref) flowstore.Send {
 	return flowstore.Send{Flow: flow, Name: d.Signal, ID: cmp.Or(d.SignalID, rand.Text()), Value: []byte(d.Value), Operator: d.Operator, Reason: d.Reason}
 }
 
 // checkSignal returns what is wrong with the fields for [record.Signal], whatever the flow.
-func (d Decision) checkSignal() error {
+func checkSignal(d Decision) error {
 	if d.Action != record.Signal {
 		return nil
 	}
 	if len(d.Value) <= flowstore.MaxValueBytes && !isJSON(d.Value) {
 		return &countersign.MalformedError{Field: "signal's value", Reason: reasonNotJSON}
 	}
-	return d.signalTo(flowstore.Ref{Scope: countersign.DefaultScope(), Name: "any", ID: "any"}).Check()
+	return signalTo(d, flowstore.Ref{Scope: countersign.DefaultScope(), Name: "any", ID: "any"}).Check()
 }
 
 func sendSignal(ctx context.Context, v *record.View, d Decision, names []string) error {
@@ -36,7 +36,7 @@ func sendSignal(ctx context.Context, v *record.View, d Decision, names []string)
 	if err != nil {
 		return err
 	}
-	isDuplicate, err := f.store.Send(ctx, d.signalTo(f.ref))
+	isDuplicate, err := f.store.Send(ctx, signalTo(d, f.ref))
 	if full, isFull := errors.AsType[*countersign.LimitError](err); isFull { // the request itself was checked before
 		const text = "The flow is full: its round has reached the limit of %d %s for the %s. It takes signals again in its next round, or when its unread signals are dismissed."
 		return &notOfferedError{d.Action, record.Item{Note: fmt.Sprintf(text, full.Limit, full.Unit, full.Field)}}

@@ -16,7 +16,7 @@ import (
 
 // Decide erases listed records, or notes that they are somebody else's: see ops.DecideErasure.
 func Decide(ctx context.Context, s record.Store, d decision.Decision, q Query, subjects []countersign.Subject) error {
-	if err := cmp.Or(q.check(), checkChoice(d, subjects)); err != nil {
+	if err := cmp.Or(checkQuery(q), checkChoice(d, subjects)); err != nil {
 		return err
 	}
 	var start start
@@ -28,7 +28,7 @@ func Decide(ctx context.Context, s record.Store, d decision.Decision, q Query, s
 		return err
 	}
 	if p.isCut {
-		return q.limitError()
+		return limitError(q)
 	}
 	for _, subject := range subjects {
 		if n := p.nodes[subject]; n == nil || !n.hasData || !n.isListed && !n.isKept && !n.isChosen {

@@ -62,7 +62,7 @@ func NewPlan(ctx context.Context, s record.Store, q Query) (Plan, error) {
 // Erase erases the records of a plan, and searches again: see ops.EraseAll.
 func Erase(ctx context.Context, s record.Store, d decision.Decision, plan Plan, progress func(erased int) bool) (Outcome, error) {
 	d.Action = cmp.Or(d.Action, record.Erase)
-	if err := cmp.Or(plan.check(), checkDecision(d, plan)); err != nil {
+	if err := cmp.Or(checkQuery(plan.Query), checkDecision(d, plan)); err != nil {
 		return Outcome{}, err
 	}
 	isConfirmed := d.Seen != ""
@@ -72,7 +72,7 @@ func Erase(ctx context.Context, s record.Store, d decision.Decision, plan Plan, 
 		return Outcome{}, err
 	}
 	if plan.IsCut || p.isCut {
-		return Outcome{}, plan.limitError()
+		return Outcome{}, limitError(plan.Query)
 	}
 	r := newRun(p, d)
 	r.keepOthers(plan, isConfirmed)

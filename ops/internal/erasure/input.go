@@ -15,14 +15,14 @@ import (
 // searchTypedID searches for an id as it is, or else without the white space that was pasted with it.
 func searchTypedID(ctx context.Context, s record.Store, q Query) (*planner, error) {
 	trimmed := strings.TrimSpace(q.ID)
-	if trimmed != q.ID && q.check() == nil {
+	if trimmed != q.ID && checkQuery(q) == nil {
 		p, err := newPlanner(ctx, s, q, start{})
 		if err != nil || p.hasWholeMatch() {
 			return p, err
 		}
 	}
 	q.ID = trimmed
-	if err := q.check(); err != nil {
+	if err := checkQuery(q); err != nil {
 		return nil, err
 	}
 	return newPlanner(ctx, s, q, start{})
@@ -69,16 +69,16 @@ func (p *planner) refuseSubject(ctx context.Context) error {
 // defaultErasureLimit is the default of [Query].Limit.
 const defaultErasureLimit = 5_000
 
-func (q Query) check() error {
+func checkQuery(q Query) error {
 	if q.Limit < 0 {
 		return &countersign.MalformedError{Field: "limit", Reason: "is negative"}
 	}
 	return cmp.Or(countersign.CheckIdentity("id", q.ID), countersign.CheckText("tenant", q.Tenant, countersign.MaxIdentityBytes))
 }
 
-func (q Query) limit() int { return cmp.Or(q.Limit, defaultErasureLimit) }
+func limitOf(q Query) int { return cmp.Or(q.Limit, defaultErasureLimit) }
 
-func (q Query) limitError() error {
-	limit := int64(q.limit())
+func limitError(q Query) error {
+	limit := int64(limitOf(q))
 	return &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
 }

@@ -284,7 +284,7 @@ func (p *planner) classify(ctx context.Context, n *node) error {
 	n.lacksTenant = false
 	isCountedWithOwner := n.kind == countersign.EffectSubject && p.nodes[record.OwnerSubject(n.sent.Owner)] != nil
 	if n.hasData && !isCountedWithOwner {
-		p.isCut = p.records == p.query.limit()
+		p.isCut = p.records == limitOf(p.query)
 		p.records++
 	}
 	return nil

@@ -67,7 +67,7 @@ func checkDecision(d decision.Decision, plan Plan) error {
 func checkSignature(d decision.Decision) error {
 	d.Action = record.Erase
 	d.Subject = record.OwnerSubject("any")
-	return cmp.Or(d.Check(), d.CheckForAll(0))
+	return cmp.Or(decision.Check(d), decision.CheckForAll(d, 0))
 }
 
 // A run erases the records of a planner.

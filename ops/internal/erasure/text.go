@@ -121,7 +121,7 @@ func (p *planner) warnings(toErase []*node) (all []string) {
 	}
 	switch {
 	case p.isCut:
-		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", record.Plural(p.query.limit(), "record")))
+		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", record.Plural(limitOf(p.query), "record")))
 	case len(toErase) >= manyRecords:
 		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", record.Plural(len(toErase), "record")))
 	}

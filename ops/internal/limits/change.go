@@ -46,14 +46,14 @@ type Changed struct {
 // Apply changes the limits of one job kind, or a named limit: see ops.ChangeLimits.
 func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
 	if address, isNamed := inspect.ParseLimitSubject(c.Subject); isNamed {
-		return c.applyNamed(ctx, s, address)
+		return applyNamed(ctx, c, s, address)
 	}
-	req, err := c.request()
+	req, err := requestOf(c)
 	if err != nil {
 		return Changed{}, err
 	}
 	// This refuses an unknown tenant before the lock below would create its queue.
-	planned, err := c.plan(ctx, s, req)
+	planned, err := planChange(ctx, c, s, req)
 	if err != nil || c.DryRun {
 		return planned.result(), err
 	}
@@ -61,13 +61,13 @@ func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
 		if err := lockLimits(ctx, s.DB, req); err != nil {
 			return Changed{}, err
 		}
-		return c.apply(ctx, s, req)
+		return applyToKind(ctx, c, s, req)
 	}
 	var changed Changed
 	err = store.Atomically(ctx, s.DB, func(ctx context.Context, tx store.Backend) error {
 		err := lockLimits(ctx, tx, req)
 		if err == nil {
-			changed, err = c.apply(ctx, s.Within(tx), req)
+			changed, err = applyToKind(ctx, c, s.Within(tx), req)
 		}
 		return err
 	})
@@ -95,8 +95,8 @@ var errUnknownCode = &countersign.MalformedError{
 	Reason: "is not possible, because the store does not know what the code says: no worker has claimed such a job with options in this tenant. Set the values instead",
 }
 
-// request checks the change, and returns it as the store takes it.
-func (c Change) request() (occurrence.ConfigureTrigger, error) {
+// requestOf checks the change, and returns it as the store takes it.
+func requestOf(c Change) (occurrence.ConfigureTrigger, error) {
 	kind, names, err := c.Subject.Parse()
 	switch {
 	case err != nil:
@@ -105,7 +105,7 @@ func (c Change) request() (occurrence.ConfigureTrigger, error) {
 	case c.Resume:
 		err = &countersign.MalformedError{Field: "request", Reason: "is to end the pause of a named limit, and names a job kind: use the action resume"}
 	default:
-		err = c.check(maxConcurrency)
+		err = checkChange(c, maxConcurrency)
 	}
 	if err != nil {
 		return occurrence.ConfigureTrigger{}, err
@@ -117,8 +117,8 @@ func (c Change) request() (occurrence.ConfigureTrigger, error) {
 	return req, req.Check()
 }
 
-// check checks all but the subject and the rate limit.
-func (c Change) check(mostConcurrency int) error {
+// checkChange checks all but the subject and the rate limit.
+func checkChange(c Change, mostConcurrency int) error {
 	hasValues := c.Concurrency != 0 || c.RateLimit != (occurrence.RateLimit{}) || c.NoRateLimit
 	switch {
 	case c.Concurrency < 0 || c.Concurrency > mostConcurrency:
@@ -143,16 +143,16 @@ type plan struct {
 	req           occurrence.ConfigureTrigger
 }
 
-// plan reads the limits, and works out the change.
-func (c Change) plan(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (plan, error) {
-	now, err := c.readKind(ctx, s)
+// planChange reads the limits, and works out the change.
+func planChange(ctx context.Context, c Change, s record.Store, req occurrence.ConfigureTrigger) (plan, error) {
+	now, err := readKind(ctx, c, s)
 	if err != nil {
 		return plan{}, err
 	}
-	if c.Seen != "" && !now.isAsSeen(c.Seen) {
+	if c.Seen != "" && !isAsSeen(now, c.Seen) {
 		return plan{}, s.ChangedError(c.Subject)
 	}
-	p := plan{before: now, after: now.overridden(req), req: req}
+	p := plan{before: now, after: overridden(now, req), req: req}
 	if c.Reset {
 		if err := p.reset(ctx, s); err != nil {
 			return plan{}, err
@@ -163,7 +163,7 @@ func (c Change) plan(ctx context.Context, s record.Store, req occurrence.Configu
 }
 
 // readKind returns the limits that the change is about.
-func (c Change) readKind(ctx context.Context, s record.Store) (Kind, error) {
+func readKind(ctx context.Context, c Change, s record.Store) (Kind, error) {
 	if err := store.CheckContext(ctx); err != nil {
 		return Kind{}, err
 	}
@@ -184,7 +184,7 @@ func (p *plan) reset(ctx context.Context, s record.Store) error {
 			return err
 		}
 		if code == nil || hidden.IsTenantsConcurrency || hidden.IsTenantsRateLimit {
-			p.after.setLimits(limitsOf(hidden)) // the request needs no values, because the store has kept these
+			setLimits(&p.after, limitsOf(hidden)) // the request needs no values, because the store has kept these
 			return nil
 		}
 	}
@@ -194,7 +194,7 @@ func (p *plan) reset(ctx context.Context, s record.Store) error {
 	p.req.LiveLeases = code.Concurrency
 	p.req.RateLimit = code.RateLimit
 	p.req.NoRateLimit = code.RateLimit == occurrence.RateLimit{}
-	p.after.setLimits(Kind{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
+	setLimits(&p.after, Kind{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
 	return nil
 }
 
@@ -233,19 +233,19 @@ func (p *plan) changesNothing() bool {
 	return hasSameSources && p.after.Limits == p.before.Limits
 }
 
-func (c Change) apply(ctx context.Context, s record.Store, req occurrence.ConfigureTrigger) (Changed, error) {
-	p, err := c.plan(ctx, s, req)
+func applyToKind(ctx context.Context, c Change, s record.Store, req occurrence.ConfigureTrigger) (Changed, error) {
+	p, err := planChange(ctx, c, s, req)
 	if err != nil {
 		return Changed{}, err
 	}
 	if p.changesNothing() {
 		return p.result(), nil
 	}
-	p.req.Change = c.forEngine(s, p)
+	p.req.Change = forEngine(c, s, p)
 	if _, err := s.DB.ConfigureTrigger(ctx, p.req); err != nil {
 		return Changed{}, err
 	}
-	p.after, err = c.readKind(ctx, s)
+	p.after, err = readKind(ctx, c, s)
 	if err != nil {
 		return Changed{}, err
 	}
@@ -254,7 +254,7 @@ func (c Change) apply(ctx context.Context, s record.Store, req occurrence.Config
 
 // forEngine tells the engine that the request is an override or a reset. It also lets the engine repeat the check of Seen under the
 // kind's lock, for a db that has no transaction to hold it.
-func (c Change) forEngine(s record.Store, p plan) *port.LimitsChange {
+func forEngine(c Change, s record.Store, p plan) *port.LimitsChange {
 	change := &port.LimitsChange{IsReset: c.Reset}
 	if c.Seen != "" {
 		change.Seen = &port.SeenLimits{
@@ -269,7 +269,7 @@ func changesRateLimit(req occurrence.ConfigureTrigger) bool {
 }
 
 // overridden returns the limits with those of a request as overrides.
-func (k Kind) overridden(req occurrence.ConfigureTrigger) Kind {
+func overridden(k Kind, req occurrence.ConfigureTrigger) Kind {
 	if req.LiveLeases != 0 {
 		k.Concurrency = req.LiveLeases
 		k.ConcurrencyFrom = FromOverride
@@ -282,7 +282,7 @@ func (k Kind) overridden(req occurrence.ConfigureTrigger) Kind {
 }
 
 // setLimits copies the limits and their sources.
-func (k *Kind) setLimits(from Kind) {
+func setLimits(k *Kind, from Kind) {
 	k.Limits = from.Limits
 	k.ConcurrencyFrom = from.ConcurrencyFrom
 	k.RateLimitFrom = from.RateLimitFrom

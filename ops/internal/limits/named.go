@@ -175,7 +175,7 @@ func (v *namedView) describe(ctx context.Context, limit inspect.NamedLimit, a in
 	n.Use = v.useOf(limit, inspect.LimitKeyUse{}, false)
 	n.AtLeast = isCut
 	for _, key := range keys {
-		n.count(key)
+		countKey(&n, key)
 	}
 	if !a.HasKey {
 		keys = chooseKeys(limit, keys)
@@ -202,7 +202,7 @@ func (v *namedView) readKeys(ctx context.Context, limit inspect.NamedLimit, a in
 
 func (v *namedView) useOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) Use {
 	u := Use{Kind: valuesOf(limit, key, isOfKey), Key: key.Key, Running: key.Running, IsFull: key.IsFull, PausedUntil: key.PausedUntil}
-	u.addChanges(v.changes[u.Subject])
+	addChanges(&u.Kind, v.changes[u.Subject])
 	return u
 }
 
@@ -211,15 +211,15 @@ func valuesOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) K
 	code := Limits{Concurrency: limit.Code.Concurrency, RateLimit: limit.Code.RateLimit}
 	address := inspect.LimitAddress{EventStore: limit.EventStore, Name: limit.Name, HasKey: isOfKey, Key: key.Key}
 	k := Kind{Subject: address.Subject(), Name: limit.Name, Limits: code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode, Code: &code}
-	k.replace(limit.Override, FromOverride)
+	replaceValues(&k, limit.Override, FromOverride)
 	if isOfKey {
-		k.replace(key.Configured, FromConfigure)
-		k.replace(key.Override, FromOverride)
+		replaceValues(&k, key.Configured, FromConfigure)
+		replaceValues(&k, key.Override, FromOverride)
 	}
 	return k
 }
 
-func (k *Kind) replace(values inspect.LimitValues, from Source) {
+func replaceValues(k *Kind, values inspect.LimitValues, from Source) {
 	if values.Concurrency != nil {
 		k.Concurrency = *values.Concurrency
 		k.ConcurrencyFrom = from
@@ -230,7 +230,7 @@ func (k *Kind) replace(values inspect.LimitValues, from Source) {
 	}
 }
 
-func (n *Named) count(key inspect.LimitKeyUse) {
+func countKey(n *Named, key inspect.LimitKeyUse) {
 	n.Running += key.Running
 	if isBusy(key) || isPaused(key) {
 		n.ActiveKeys++

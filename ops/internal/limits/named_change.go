@@ -27,9 +27,9 @@ type namedChange struct {
 	plan plan // of the last call of decide
 }
 
-func (c Change) applyNamed(ctx context.Context, s record.Store, address inspect.LimitAddress) (Changed, error) {
+func applyNamed(ctx context.Context, c Change, s record.Store, address inspect.LimitAddress) (Changed, error) {
 	values := occurrence.ConfigureTrigger{Trigger: address.Name, LiveLeases: c.Concurrency, RateLimit: c.RateLimit, NoRateLimit: c.NoRateLimit}
-	if err := c.check(maxNamedConcurrency); err != nil {
+	if err := checkChange(c, maxNamedConcurrency); err != nil {
 		return Changed{}, err
 	}
 	if err := values.Check(); err != nil {
@@ -57,7 +57,7 @@ func (c Change) applyNamed(ctx context.Context, s record.Store, address inspect.
 	if err != nil {
 		return Changed{}, err
 	}
-	change.plan.after.addChanges(changes[address.Subject()])
+	addChanges(&change.plan.after, changes[address.Subject()])
 	return change.plan.result(), nil
 }
 
@@ -92,7 +92,7 @@ func (c *namedChange) decide(limit inspect.NamedLimit, key inspect.LimitKeyUse) 
 	p := &c.plan
 	p.before = c.view.useOf(limit, key, c.address.HasKey).Kind
 	p.after = p.before
-	if c.Seen != "" && !p.before.isAsSeen(c.Seen) {
+	if c.Seen != "" && !isAsSeen(p.before, c.Seen) {
 		return d, c.view.ChangedError(p.before.Subject)
 	}
 	if c.Resume {
@@ -107,7 +107,7 @@ func (c *namedChange) decide(limit inspect.NamedLimit, key inspect.LimitKeyUse) 
 		return d, nil
 	}
 	*override = d.Override
-	p.after.setLimits(valuesOf(limit, key, c.address.HasKey))
+	setLimits(&p.after, valuesOf(limit, key, c.address.HasKey))
 	d.Act = c.act(ConfigureAction, p.describe(c.Reset))
 	return d, nil
 }

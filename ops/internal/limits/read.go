@@ -72,7 +72,7 @@ func Read(ctx context.Context, s record.Store, f list.Filter) ([]Kind, error) {
 		return nil, err
 	}
 	for i := range all {
-		all[i].addChanges(changes[all[i].Subject])
+		addChanges(&all[i], changes[all[i].Subject])
 	}
 	slices.SortFunc(all, func(a, b Kind) int {
 		return cmp.Or(cmp.Compare(inspect.Label(a.Name), inspect.Label(b.Name)), cmp.Compare(a.Subject, b.Subject))
@@ -120,7 +120,7 @@ func limitsOfUnused(ctx context.Context, v *record.View, subject countersign.Sub
 		return nil, err
 	}
 	k := limitsOf(inspect.TriggerSettings{Scope: scope, Trigger: names[2]})
-	k.addChanges(nil)
+	addChanges(&k, nil)
 	return []Kind{k}, nil
 }
 
@@ -186,7 +186,7 @@ func recentLimitChanges(ctx context.Context, v *record.View) (map[countersign.Su
 
 // addChanges sets LastChange and Seen. Seen marks the values, and after a dot the latest change. With the values alone, a form that
 // is sent again would undo the work of a colleague who has just restored them.
-func (k *Kind) addChanges(latestFirst []audit.Act) {
+func addChanges(k *Kind, latestFirst []audit.Act) {
 	k.Seen = record.Mark("limits", fmt.Sprint(k.Limits))
 	if len(latestFirst) == 0 {
 		return
@@ -198,7 +198,7 @@ func (k *Kind) addChanges(latestFirst []audit.Act) {
 }
 
 // isAsSeen reports whether nothing has changed since an earlier Seen. A change that is no longer among the newest acts is no news.
-func (k Kind) isAsSeen(seen string) bool {
+func isAsSeen(k Kind, seen string) bool {
 	values, _, _ := strings.Cut(seen, ".")
 	return k.Seen == seen || k.Seen == values
 }

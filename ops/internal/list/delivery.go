@@ -77,7 +77,7 @@ func listEvidence(ctx context.Context, v *record.View, f Filter, req ack.ListEvi
 		return nil, "", err
 	}
 	items, err := v.DeliveryItems(ctx, slices.DeleteFunc(page.Records, func(r ack.Record) bool { return !isListed(r) }))
-	return f.keep(items), page.Next, err
+	return keepMatching(f, items), page.Next, err
 }
 
 // isLeftAlone is false for a confirmed effect of which a worker does the rest just now.
@@ -125,7 +125,7 @@ func refusedDeliveries(v *record.View, f Filter) part {
 			return nil, "", err
 		}
 		items, err := v.RefusedItems(ctx, page.Deliveries)
-		return f.keep(items), endOfGate(f, page.Next), err
+		return keepMatching(f, items), endOfGate(f, page.Next), err
 	}}
 }
 
@@ -141,7 +141,7 @@ func deadLetters(v *record.View, f Filter) part {
 		}
 		items, err := v.LetterItems(ctx, record.KeysOfLetters(heads))
 		items = slices.DeleteFunc(items, func(i record.Item) bool { return i.State == record.StateHandled })
-		return f.keep(items), next, err
+		return keepMatching(f, items), next, err
 	}}
 }
 
@@ -153,7 +153,7 @@ func newJobs(v *record.View, f Filter) part {
 			return nil, "", err
 		}
 		items, err := v.NewJobItems(ctx, rows)
-		return f.keep(items), next, err
+		return keepMatching(f, items), next, err
 	}}
 }
 
@@ -172,7 +172,7 @@ func markedLetters(v *record.View, f Filter) part {
 			keys = append(keys, m.Key)
 		}
 		items, err := v.LetterItems(ctx, keys)
-		return f.keep(keepState(items, record.StateReplaying)), next, err
+		return keepMatching(f, keepState(items, record.StateReplaying)), next, err
 	}}
 }
 
@@ -190,6 +190,6 @@ func failingMessages(v *record.View, f Filter) part {
 				items = append(items, v.FailureItem(failure))
 			}
 		}
-		return f.keep(items), next, err
+		return keepMatching(f, items), next, err
 	}}
 }

@@ -19,7 +19,7 @@ func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
 			if items, err = v.EffectItems(ctx, effects); err != nil {
 				return nil, "", err
 			}
-			items, err = v.ShownItems(ctx, f.keep(items))
+			items, err = v.ShownItems(ctx, keepMatching(f, items))
 			return items, next, err
 		}}}, nil
 	}
@@ -31,7 +31,7 @@ func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
 		for _, p := range page.Parked {
 			items = append(items, record.EffectItem(p.Owner, relay.EffectStatus{Effect: p.Effect, Error: p.Error, ParkedAt: p.ParkedAt, Origin: p.Origin}))
 		}
-		items, err = v.ShownItems(ctx, f.keep(items))
+		items, err = v.ShownItems(ctx, keepMatching(f, items))
 		return items, page.Next, err
 	}}}, nil
 }

@@ -30,7 +30,7 @@ type Filter struct {
 	Newest  bool
 }
 
-func (f Filter) check() error {
+func checkFilter(f Filter) error {
 	states := States(f.Kind)
 	hasTriggers := f.Kind == countersign.JobSubject || f.Kind == countersign.ScheduleSubject || f.Kind == countersign.TriggerSubject
 	switch {
@@ -58,39 +58,39 @@ func (f Filter) check() error {
 	)
 }
 
-// HasName reports whether the filter lets the name and the tenant of a kind of subjects pass.
-func (f Filter) HasName(kind, name, tenant string) bool {
-	return (f.Name == "" || inspect.IsNamedIn(kind, name, f.Name)) && f.hasTenant(tenant)
+// MatchesName reports whether the filter lets the name and the tenant of a kind of subjects pass.
+func MatchesName(f Filter, kind, name, tenant string) bool {
+	return (f.Name == "" || inspect.IsNamedIn(kind, name, f.Name)) && matchesTenant(f, tenant)
 }
 
-func (f Filter) hasTenant(tenant string) bool { return f.Tenant == "" || f.Tenant == tenant }
+func matchesTenant(f Filter, tenant string) bool { return f.Tenant == "" || f.Tenant == tenant }
 
-// hasTime reports whether the filter lets a time pass. A zero time is unknown, and passes only if the filter asks for none.
-func (f Filter) hasTime(t time.Time) bool {
+// matchesTime reports whether the filter lets a time pass. A zero time is unknown, and passes only if the filter asks for none.
+func matchesTime(f Filter, t time.Time) bool {
 	if t.Before(f.Since) {
 		return false
 	}
 	return f.Until.IsZero() || (!t.IsZero() && t.Before(f.Until))
 }
 
-// HasError reports whether the filter lets the error of an item pass.
-func (f Filter) HasError(i record.Item) bool {
+// MatchesError reports whether the filter lets the error of an item pass.
+func MatchesError(f Filter, i record.Item) bool {
 	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, record.OwnIDs(i)...)
 }
 
-// has reports whether the filter lets an item pass, whatever its state and its error.
-func (f Filter) has(i record.Item) bool {
+// matches reports whether the filter lets an item pass, whatever its state and its error.
+func matches(f Filter, i record.Item) bool {
 	kind, _, _ := strings.Cut(string(i.Subject), "/") // Parse is too slow for each record of a search
 	name := i.Name
 	// The name of a handler can have a colon, but that of its delivery ends at the first one.
 	if strings.Contains(f.Name, ":") && strings.HasPrefix(string(i.Subject), string(record.DeliverySubject(f.Name+":"))) {
 		name = f.Name
 	}
-	return f.HasName(kind, name, i.Tenant) && f.hasTime(i.Since)
+	return MatchesName(f, kind, name, i.Tenant) && matchesTime(f, i.Since)
 }
 
 // mayPassOver reports whether a read for the filter can find nothing, although more records follow.
-func (f Filter) mayPassOver() bool {
+func mayPassOver(f Filter) bool {
 	if f.Name != "" || f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
 		return true
 	}
@@ -100,9 +100,9 @@ func (f Filter) mayPassOver() bool {
 	return f.State == record.StateFailed || f.State == record.StateRunning || (f.State != record.StateHeld && slices.Contains(WaitStates(), string(f.State)))
 }
 
-// keep returns the items that the filter lets pass.
-func (f Filter) keep(items []record.Item) []record.Item {
-	return slices.DeleteFunc(items, func(i record.Item) bool { return !f.has(i) })
+// keepMatching returns the items that the filter lets pass.
+func keepMatching(f Filter, items []record.Item) []record.Item {
+	return slices.DeleteFunc(items, func(i record.Item) bool { return !matches(f, i) })
 }
 
 // keepState returns the items that are in a state, or all of them if it is empty.
@@ -114,7 +114,7 @@ func keepState(items []record.Item, state string) []record.Item {
 func QueuesOf(ctx context.Context, v *record.View, f Filter) (scopes []countersign.Scope, trigger string, err error) {
 	if f.Trigger == "" {
 		scopes, err = v.Scopes(ctx)
-		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !f.hasTenant(s.Namespace) }), "", err
+		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !matchesTenant(f, s.Namespace) }), "", err
 	}
 	kind, names, err := f.Trigger.Parse()
 	if err != nil {
@@ -128,7 +128,7 @@ func QueuesOf(ctx context.Context, v *record.View, f Filter) (scopes []countersi
 		return nil, "", err
 	}
 	scopes, err = v.Scopes(ctx)
-	if err != nil || !slices.Contains(scopes, scope) || !f.HasName(kind, names[2], names[1]) {
+	if err != nil || !slices.Contains(scopes, scope) || !MatchesName(f, kind, names[2], names[1]) {
 		return nil, "", err
 	}
 	return []countersign.Scope{scope}, names[2], nil

@@ -83,7 +83,7 @@ func abandonedJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {
 		if v.Port != nil && slices.ContainsFunc(page.Occurrences, isRunning) { // the engine lists them by the end of their leases
 			page.Next = ""
 		}
-		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return isRunning(o) || !f.hasTime(o.RecordedAt) })
+		jobs := slices.DeleteFunc(page.Occurrences, func(o occurrence.Occurrence) bool { return isRunning(o) || !matchesTime(f, o.RecordedAt) })
 		if len(jobs) == 0 {
 			return nil, page.Next, nil
 		}
@@ -114,20 +114,20 @@ func jobPart(v *record.View, place string, req inspect.ListJobs, f Filter) part 
 			case req.Wait == jobwait.Retrying: // only its item has the time, if an older release has failed it
 				return false
 			case req.Held:
-				return !f.hasTime(o.HeldSince)
+				return !matchesTime(f, o.HeldSince)
 			case o.State == occurrence.Waiting:
-				return !f.hasTime(o.RecordedAt)
+				return !matchesTime(f, o.RecordedAt)
 			case o.State == occurrence.InProgress:
-				return !f.hasTime(o.ClaimedAt)
+				return !matchesTime(f, o.ClaimedAt)
 			}
-			return !f.hasTime(o.EndedAt)
+			return !matchesTime(f, o.EndedAt)
 		})
 		items, err := v.JobItems(ctx, jobs)
 		if req.Wait != "" { // a plain reader returns all waiting jobs, and with any other one a job can have moved on
 			items = slices.DeleteFunc(items, func(i record.Item) bool { return i.Wait != string(req.Wait) })
 		}
 		if req.Wait == jobwait.Retrying {
-			items = slices.DeleteFunc(items, func(i record.Item) bool { return !f.hasTime(i.Since) })
+			items = slices.DeleteFunc(items, func(i record.Item) bool { return !matchesTime(f, i.Since) })
 		}
 		return items, page.Next, err
 	}}

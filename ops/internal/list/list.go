@@ -70,7 +70,7 @@ func Begin(ctx context.Context, s record.Store, f *Filter) (context.Context, *re
 	if f.Trigger != "" || f.State != "" {
 		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
 	}
-	if err := f.check(); err != nil {
+	if err := checkFilter(*f); err != nil {
 		return nil, nil, err
 	}
 	ctx = port.WithSurvey(ctx)

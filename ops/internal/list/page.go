@@ -34,7 +34,7 @@ func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []
 	for _, p := range parts {
 		mostReads := p.mostReads(queues)
 		hasNoIndexOfTenants := p.place == countersign.EffectSubject || p.place == placeOfNewJobs
-		mayPassOver := f.mayPassOver() || (f.Tenant != "" && hasNoIndexOfTenants)
+		mayPassOver := mayPassOver(f) || (f.Tenant != "" && hasNoIndexOfTenants)
 		for reads := 0; reads == 0 || after != ""; reads++ {
 			hasReadEnough := reads >= mostReads && (mayPassOver || len(page) > 0)
 			if len(page) == f.Limit || hasReadEnough {
@@ -66,7 +66,7 @@ func (p part) readMatches(ctx context.Context, f Filter, after string, length, r
 		}
 		var matches []record.Item
 		end := slices.IndexFunc(items, func(i record.Item) bool {
-			if f.HasError(i) {
+			if MatchesError(f, i) {
 				matches = append(matches, i)
 			}
 			return len(matches) > room

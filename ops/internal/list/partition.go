@@ -36,7 +36,7 @@ func partitionParts(_ context.Context, v *record.View, f Filter) ([]part, error)
 		for _, req := range reqs {
 			for _, p := range found[req.Key] {
 				i := record.PartitionItem(req.Key, p)
-				if i.Actions != nil && f.has(i) && (f.State == "" || i.State == string(f.State)) {
+				if i.Actions != nil && matches(f, i) && (f.State == "" || i.State == string(f.State)) {
 					items = append(items, i)
 				}
 				read++
@@ -55,7 +55,7 @@ func FailingObservers(ctx context.Context, v *record.View, f Filter) ([]eventlog
 	failing := []eventlog.ObserverStatus{}
 	for _, o := range all {
 		hasSome := o.Retrying > 0 && f.State != record.StateQuarantined || o.Quarantined > 0 && f.State != record.StateRetrying
-		if hasSome && f.HasName(countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
+		if hasSome && MatchesName(f, countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
 			failing = append(failing, o)
 		}
 	}

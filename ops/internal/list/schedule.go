@@ -28,7 +28,7 @@ func scheduleParts(ctx context.Context, v *record.View, f Filter) ([]part, error
 				}
 			}
 		}
-		return keepState(f.keep(items), state), nil
+		return keepState(keepMatching(f, items), state), nil
 	})
 	return []part{{all.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
 		items, next, err := all.list(ctx, after, limit)

@@ -27,7 +27,7 @@ func triggerParts(ctx context.Context, v *record.View, f Filter) ([]part, error)
 			found = slices.DeleteFunc(found, func(i record.Item) bool {
 				return i.Subject <= countersign.Subject(after) || (name != "" && i.Name != name)
 			})
-			items = append(items, keepState(f.keep(found), string(f.State))...)
+			items = append(items, keepState(keepMatching(f, found), string(f.State))...)
 		}
 		slices.SortFunc(items, compareSubjects)
 		items, next = firstItems(items, limit)

@@ -20,7 +20,7 @@ func IsInDoubt(r ack.Record) bool {
 }
 
 // describeCall changes the item of a delivery into that of a job's call, for which no message comes.
-func (i *Item) describeCall(r ack.Record, job, name string) {
+func describeCall(i *Item, r ack.Record, job, name string) {
 	i.Title = "call " + inspect.StepLabel(name)
 	i.Cause = JobSubject(job)
 	i.HasStoppedComing = false
@@ -75,7 +75,7 @@ func (v *View) NameJobsOfCalls(ctx context.Context, items []Item) error {
 		id, _ := JobOfCall(i)
 		if o, isFound := byID[id]; isFound {
 			items[n].Title += " of " + TitleOf(o)
-			items[n].checkCaller(o)
+			checkCaller(&items[n], o)
 		}
 	}
 	return nil

@@ -110,7 +110,7 @@ func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) 
 	for _, d := range refused {
 		i := RefusedItem(d)
 		if reviews := byKey[d.Key]; reviews != nil {
-			i.addLetter(letterItem(reviews))
+			addLetter(&i, letterItem(reviews))
 		}
 		items = append(items, i)
 	}
@@ -152,13 +152,13 @@ func letterItem(all deadletter.Reviews) Item {
 	switch {
 	case r.Obstacle == "":
 		i.Actions = []Action{Replay}
-		i.AddNote("Fix the cause, and then replay it.")
+		AddNote(&i, "Fix the cause, and then replay it.")
 	case r.IsMarked():
 		i.State = StateReplaying
 		i.Since = r.Mark.At
 		i.Note = fmt.Sprintf("It is marked for replay, and waits for a consumer of %s.", r.Mark.Handler)
 		if r.Obstacle != deadletter.Marked {
-			i.AddNote("That will refuse it, because " + r.Obstacle.Cause() + ".")
+			AddNote(&i, "That will refuse it, because "+r.Obstacle.Cause()+".")
 		}
 		if slices.ContainsFunc(all, func(other deadletter.Review) bool { return other.Obstacle == "" }) {
 			i.Actions = []Action{Replay}
@@ -171,7 +171,7 @@ func letterItem(all deadletter.Reviews) Item {
 		i.Note = "Its dead letter is no longer needed, and retention deletes it."
 	case r.Obstacle == deadletter.StillDelivered: // the note says so
 	default:
-		i.AddNote("It can't be replayed, because " + r.Obstacle.Cause() + ".")
+		AddNote(&i, "It can't be replayed, because "+r.Obstacle.Cause()+".")
 	}
 	i.Actions = append(i.Actions, Erase)
 	return i
@@ -190,7 +190,7 @@ func rankOf(r deadletter.Review) int {
 }
 
 // addLetter says that the store has the body of a delivery.
-func (i *Item) addLetter(letter Item) {
+func addLetter(i *Item, letter Item) {
 	switch {
 	case i.State == StateHandled && letter.State != StateHandled: // it is that of another message
 		*i = letter
@@ -201,7 +201,7 @@ func (i *Item) addLetter(letter Item) {
 	case i.State == StateRefused && slices.Contains(letter.Actions, Replay): // nobody need send it again
 		i.Note = ""
 	}
-	i.AddNote(letter.Note)
+	AddNote(i, letter.Note)
 	i.Actions = append(i.Actions, letter.Actions...)
 	i.Seen = cmp.Or(i.Seen, letter.Seen)
 }

@@ -37,15 +37,15 @@ var deliveryNotes = map[ack.State]string{
 func DeliveryItem(r ack.Record) Item {
 	i := messageDeliveryItem(r)
 	if job, name, isCall := jobstep.ParseCallKey(r.Key); isCall {
-		i.describeCall(r, job, name)
+		describeCall(&i, r, job, name)
 	}
-	i.explainTypeName()
+	explainTypeName(&i)
 	return i
 }
 
-func (i *Item) explainTypeName() {
+func explainTypeName(i *Item) {
 	if isTypeName(i.Error) {
-		i.AddNote("Only the type of the error is stored, because it was not marked with ack.Safe.")
+		AddNote(i, "Only the type of the error is stored, because it was not marked with ack.Safe.")
 	}
 }
 
@@ -77,10 +77,10 @@ func messageDeliveryItem(r ack.Record) Item {
 	}
 	if r.IsOverdue() {
 		i.HasStoppedComing = true
-		i.AddNote(overdueNote)
+		AddNote(&i, overdueNote)
 	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, Found) {
 		i.HasStoppedComing = true
-		i.AddNote(silentNote)
+		AddNote(&i, silentNote)
 	}
 	if r.Handoff != "" && (state == ack.TerminalFailure || state == ack.EffectIndeterminate) {
 		i.Note += " Its local transaction is committed, and is neither undone nor repeated."
@@ -116,7 +116,7 @@ func RefusedItem(d ack.RefusedDelivery) Item {
 }
 
 // checkDelivery removes the actions that don't help a job in the state of its delivery, and says why.
-func (i *Item) checkDelivery(r ack.Record) {
+func checkDelivery(i *Item, r ack.Record) {
 	delivery := DeliverySubject(r.Key)
 	useless := Cancel
 	switch state := stateOf(r); {

@@ -65,7 +65,7 @@ func (v *View) EffectItems(ctx context.Context, effects []inspect.Effect) ([]Ite
 	}
 	counts, err := v.Port.CountBehind(ctx, failed)
 	for n, behind := range counts {
-		items[indexes[n]].AddNote(behindNote(behind))
+		AddNote(&items[indexes[n]], behindNote(behind))
 	}
 	return items, err
 }

@@ -17,10 +17,10 @@ func (v *View) FailureItem(f deadletter.Failure) Item {
 	}
 	if v.Now.Sub(f.LastAt) > backlog.LongestSilence {
 		i.HasStoppedComing = true
-		i.AddNote(silentNote)
+		AddNote(&i, silentNote)
 		i.Actions = []Action{Erase}
 	}
-	i.explainTypeName()
+	explainTypeName(&i)
 	return i
 }
 

@@ -118,7 +118,7 @@ func (v *View) FindDeliveries(ctx context.Context, id string) (items []Item, err
 func WithLetters(items, letters []Item) []Item {
 	for _, letter := range letters {
 		if at := slices.IndexFunc(items, func(i Item) bool { return i.Subject == letter.Subject }); at >= 0 {
-			items[at].addLetter(letter)
+			addLetter(&items[at], letter)
 		} else {
 			items = append(items, letter)
 		}

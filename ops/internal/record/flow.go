@@ -35,13 +35,13 @@ func TitleOf(o occurrence.Occurrence) string {
 }
 
 // describeFlow changes the item of a job into that of a flow. It needs no history. A story adds what only that knows.
-func (i *Item) describeFlow(o occurrence.Occurrence, now time.Time) {
+func describeFlow(i *Item, o occurrence.Occurrence, now time.Time) {
 	i.Flow, _ = jobstep.FlowName(o.Trigger)
 	i.WaitsFor = o.WaitsFor
 	i.Attempts = 0 // each step has its own
 	i.MoreAttempts = false
 	if o.State == occurrence.Completed {
-		i.describeEnd(o)
+		describeEnd(i, o)
 	}
 	if HasEnded(o) {
 		return
@@ -49,7 +49,7 @@ func (i *Item) describeFlow(o occurrence.Occurrence, now time.Time) {
 	if inspect.IsEndless(i.Due, now) {
 		i.Due = time.Time{}
 	}
-	i.RemoveAction(Cancel)
+	RemoveAction(i, Cancel)
 	if i.State == StateHeld {
 		i.Actions = []Action{Retry, GiveOutcome}
 		i.Note = "Nothing is undone or lost while it is held. Its error says what helps."
@@ -61,7 +61,7 @@ func (i *Item) describeFlow(o occurrence.Occurrence, now time.Time) {
 }
 
 // describeEnd tells how a flow has ended whose job is completed.
-func (i *Item) describeEnd(o occurrence.Occurrence) {
+func describeEnd(i *Item, o occurrence.Occurrence) {
 	switch o.LastError {
 	case "":
 	case inspect.UnknownEnd:
@@ -74,14 +74,14 @@ func (i *Item) describeEnd(o occurrence.Occurrence) {
 }
 
 // RemoveAction takes an action from those that the item offers.
-func (i *Item) RemoveAction(a Action) {
+func RemoveAction(i *Item, a Action) {
 	i.Actions = slices.DeleteFunc(i.Actions, func(other Action) bool { return other == a })
 }
 
 // checkCaller removes what the store refuses for the call of a flow.
-func (i *Item) checkCaller(job occurrence.Occurrence) {
+func checkCaller(i *Item, job occurrence.Occurrence) {
 	if jobstep.IsFlow(job.Trigger) {
-		i.RemoveAction(GiveUp)
+		RemoveAction(i, GiveUp)
 	}
 }
 
@@ -98,7 +98,7 @@ func (v *View) CheckCall(ctx context.Context, i *Item) error {
 	if err != nil {
 		return err
 	}
-	i.checkCaller(job)
+	checkCaller(i, job)
 	errs, err := v.readDoubts(ctx, []occurrence.ReadOccurrence{{Scope: job.Scope, ID: job.ID}})
 	for key, text := range errs {
 		if DeliverySubject(key) == i.Subject {

@@ -17,25 +17,25 @@ import (
 // This file adds to the items of flows what an operator must know, and what their own jobs don't tell.
 
 // describeDeadlock does nothing for the zero value.
-func (i *Item) describeDeadlock(d inspect.Deadlock) {
+func describeDeadlock(i *Item, d inspect.Deadlock) {
 	if d.Flows == 0 {
 		return
 	}
 	i.IsDeadlocked = true
-	i.AddNote(fmt.Sprintf("It is one of %d flows that wait for each other for ever, because the order keys of parents and children form a cycle.", d.Flows))
-	i.AddNote("Cancel and undo one of them to free the others.")
+	AddNote(i, fmt.Sprintf("It is one of %d flows that wait for each other for ever, because the order keys of parents and children form a cycle.", d.Flows))
+	AddNote(i, "Cancel and undo one of them to free the others.")
 	if unbegun := JobSubject(d.Unbegun); unbegun == i.Subject {
-		i.AddNote("This one has not begun, so it can always be cancelled.")
+		AddNote(i, "This one has not begun, so it can always be cancelled.")
 	} else {
-		i.AddNote(fmt.Sprintf("The child %s has not begun, so it can always be cancelled.", unbegun))
+		AddNote(i, fmt.Sprintf("The child %s has not begun, so it can always be cancelled.", unbegun))
 	}
 }
 
 // KeyWarning follows a clause about the age of a step.
 const KeyWarning = "the other system may have forgotten its key, so a retry can repeat its effect"
 
-// Capitalised returns the step as the beginning of a sentence about its flow.
-func (s OpenStep) Capitalised() string {
+// CapitalisedStep returns the step as the beginning of a sentence about its flow.
+func CapitalisedStep(s OpenStep) string {
 	if s.IsUndo {
 		return fmt.Sprintf("The undo of its step %q", s.Name)
 	}
@@ -55,7 +55,7 @@ func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, 
 			places = append(places, occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID})
 		default:
 			if step, isOld := inspect.FindOldStep(o.Receipts, v.Now); isOld {
-				items[n].describeOldStep(step)
+				describeOldStep(&items[n], step)
 			}
 		}
 	}
@@ -66,16 +66,16 @@ func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, 
 	found, err := reader.FindOldSteps(ctx, places, v.Now)
 	for n, o := range jobs {
 		if step, isOld := found[o.ID]; isOld {
-			items[n].describeOldStep(step)
+			describeOldStep(&items[n], step)
 		}
 	}
 	return err
 }
 
-func (i *Item) describeOldStep(step inspect.OldStep) {
+func describeOldStep(i *Item, step inspect.OldStep) {
 	i.OldStep = OpenStep{Name: step.Name, IsUndo: step.IsUndo, Round: step.Round}
-	i.AddNote(fmt.Sprintf("%s was first sent at %s, more than 24 hours ago, and %s.", i.OldStep.Capitalised(), FormatTime(step.SentAt), KeyWarning))
-	i.AddNote("Find out what the step has done, and give it its outcome instead.")
+	AddNote(i, fmt.Sprintf("%s was first sent at %s, more than 24 hours ago, and %s.", CapitalisedStep(i.OldStep), FormatTime(step.SentAt), KeyWarning))
+	AddNote(i, "Find out what the step has done, and give it its outcome instead.")
 	if !slices.Contains(i.Actions, GiveOutcome) {
 		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), GiveOutcome)
 	}
@@ -94,15 +94,15 @@ func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, i
 	for n, o := range jobs {
 		note := notes[o.ID]
 		if note.First != nil && o.DueAt.After(v.Now) {
-			items[n].describeFirst(*note.First, o)
+			describeFirst(&items[n], *note.First, o)
 		}
-		items[n].describeWarning(note.Warning)
+		describeWarning(&items[n], note.Warning)
 		switch {
 		case note.Unread == 0:
 		case HasEnded(o):
-			items[n].DescribeUnread(note.Unread)
+			DescribeUnread(&items[n], note.Unread)
 		default:
-			items[n].describeOverlooked(note.Unread, note.Overlooked)
+			describeOverlooked(&items[n], note.Unread, note.Overlooked)
 		}
 	}
 	return err
@@ -110,31 +110,31 @@ func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, i
 
 // describeFirst corrects what the job of a flow suggests about a First. Its due time can be only that of a look at its sources, and
 // one without a signal or a child is stored as sleeping, although nothing but its time ends it.
-func (i *Item) describeFirst(first flowstore.Waiting, o occurrence.Occurrence) {
+func describeFirst(i *Item, first flowstore.Waiting, o occurrence.Occurrence) {
 	i.Due = first.Until
-	i.RemoveAction(Run)
+	RemoveAction(i, Run)
 	i.Note = strings.TrimSpace(strings.TrimPrefix(i.Note, NoteOfWait(jobwait.Sleeping, o)))
 }
 
 // describeWarning does nothing for the zero value.
-func (i *Item) describeWarning(w flowstore.Warning) {
+func describeWarning(i *Item, w flowstore.Warning) {
 	var clauses []string
 	if w.IsLarge {
 		clauses = append(clauses, "its round has reached four fifths of a limit")
-		i.AddNote(fmt.Sprintf("Its round has reached four fifths of a limit, which is %d steps, signals and children, or %d MiB.",
+		AddNote(i, fmt.Sprintf("Its round has reached four fifths of a limit, which is %d steps, signals and children, or %d MiB.",
 			flowstore.MaxEntries, flowstore.MaxRoundBytes>>20))
-		i.AddNote("A flow is held at that limit, so let its code take its signals and call Continue earlier.")
+		AddNote(i, "A flow is held at that limit, so let its code take its signals and call Continue earlier.")
 	}
 	if w.IsIdle {
 		clauses = append(clauses, "it continues again and again without waiting")
-		i.AddNote(fmt.Sprintf("It has called Continue at least %d times in a row without waiting or taking a signal.", flowstore.ManyIdleRounds))
-		i.AddNote("Each round repeats its effects, so check that its code passes on a new date or position.")
+		AddNote(i, fmt.Sprintf("It has called Continue at least %d times in a row without waiting or taking a signal.", flowstore.ManyIdleRounds))
+		AddNote(i, "Each round repeats its effects, so check that its code passes on a new date or position.")
 	}
 	i.Warning = strings.Join(clauses, ", and ")
 }
 
 // describeOverlooked completes the item of a flow that goes on with unread signals of some names.
-func (i *Item) describeOverlooked(count int, names []string) {
+func describeOverlooked(i *Item, count int, names []string) {
 	const mostNamed = 3
 	var named []string
 	for _, name := range names[:min(len(names), mostNamed)] {
@@ -146,12 +146,12 @@ func (i *Item) describeOverlooked(count int, names []string) {
 	i.Unread = count
 	i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), Dismiss)
 	i.Seen = selection.WithSignals(i.Seen, Mark(StateUnread, fmt.Sprintf("%d %q", count, names)))
-	i.AddNote(fmt.Sprintf("It has accepted %s for which a whole round has not waited (%s).", Plural(count, "signal"), strings.Join(named, ", ")))
-	i.AddNote("A later round can still take such signals. Dismissing deletes them, so deal with them by hand first.")
+	AddNote(i, fmt.Sprintf("It has accepted %s for which a whole round has not waited (%s).", Plural(count, "signal"), strings.Join(named, ", ")))
+	AddNote(i, "A later round can still take such signals. Dismissing deletes them, so deal with them by hand first.")
 }
 
 // DescribeUnread completes the item of a flow that has ended with unread signals.
-func (i *Item) DescribeUnread(count int) {
+func DescribeUnread(i *Item, count int) {
 	pronoun := "them"
 	if count == 1 {
 		pronoun = "it"
@@ -159,6 +159,6 @@ func (i *Item) DescribeUnread(count int) {
 	i.Unread = count
 	i.Actions = []Action{Dismiss}
 	i.Seen = Mark(StateUnread, i.State)
-	i.AddNote(fmt.Sprintf("It has accepted %s, and has ended without reading %s.", Plural(count, "signal"), pronoun))
-	i.AddNote("Its story shows what is unread. Deal with that by hand, and then dismiss it.")
+	AddNote(i, fmt.Sprintf("It has accepted %s, and has ended without reading %s.", Plural(count, "signal"), pronoun))
+	AddNote(i, "Its story shows what is unread. Deal with that by hand, and then dismiss it.")
 }

@@ -110,7 +110,7 @@ const StateErased = "erased"
 func Mark(state, version string) string { return digest.Of("countersign/seen/v1", state, version)[:8] }
 
 // AddNote appends a sentence to the note.
-func (i *Item) AddNote(note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
+func AddNote(i *Item, note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
 
 // Distinct returns the first item of each subject.
 func Distinct(items []Item) []Item {

@@ -49,7 +49,7 @@ func (v *View) jobItem(o occurrence.Occurrence) Item {
 		i.Seen = Mark(i.State, strconv.FormatUint(o.Epoch, 10))
 	}
 	if jobstep.IsFlow(o.Trigger) {
-		i.describeFlow(o, v.Now)
+		describeFlow(&i, o, v.Now)
 	}
 	if v.waitOfJob(o).Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
 		i.Seen = seenOfFailing(i, o)
@@ -109,11 +109,11 @@ func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 		v.noteCancellation(o)
 		i := v.jobItem(o)
 		for _, r := range ofJob[o.ID] {
-			i.checkDelivery(r)
+			checkDelivery(&i, r)
 		}
 		if o.State == occurrence.Quarantined && !o.GivenUpAt.IsZero() {
 			id := GiveUpOf(o).ID
-			i.checkGiveUp(JobSubject(id), compensating[id])
+			checkGiveUp(&i, JobSubject(id), compensating[id])
 		}
 		items = append(items, i)
 	}
@@ -146,13 +146,13 @@ func (v *View) findCompensating(ctx context.Context, jobs []occurrence.Occurrenc
 }
 
 // checkGiveUp removes the actions that the store refuses for a job that was given up, and says why.
-func (i *Item) checkGiveUp(compensation countersign.Subject, isUnfinished bool) {
+func checkGiveUp(i *Item, compensation countersign.Subject, isUnfinished bool) {
 	i.Actions = slices.DeleteFunc(i.Actions, func(a Action) bool { return a == Retry || isUnfinished })
 	note := fmt.Sprintf("It was given up, and can't be retried, because %s undoes its steps. If the work is still needed, record a new job.", compensation)
 	if isUnfinished {
 		note += " It can be cancelled when that job has ended."
 	}
-	i.AddNote(note)
+	AddNote(i, note)
 }
 
 // A Cancellation says why a job was cancelled before it has run.

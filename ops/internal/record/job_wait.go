@@ -83,13 +83,13 @@ func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
 		i.State = StateHeld
 		i.Since = o.HeldSince
 	}
-	i.describeDeadlock(wait.Deadlock)
+	describeDeadlock(i, wait.Deadlock)
 	maySleep := wait.Reason == jobwait.Scheduled && o.Epoch > 0 && o.WaitReason == "" // an adapter need not store the reason
 	if maySleep {
-		i.AddNote(`It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)
+		AddNote(i, `It has run before, and may sleep between two steps. Then "Run now" ends its sleep.`)
 	}
 	if wait.IsPaused {
-		i.AddNote("Its job kind is paused, so it does not begin until that is resumed.")
+		AddNote(i, "Its job kind is paused, so it does not begin until that is resumed.")
 	}
 	i.Actions = []Action{Cancel}
 	if _, canWake := v.DB.(occurrence.Waker); canWake && o.DueAt.After(v.Now) && endsByRun(wait.Reason) {

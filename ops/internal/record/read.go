@@ -187,7 +187,7 @@ func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err er
 		return d, v.UnknownError(DeliverySubject(key))
 	}
 	if len(d.Letters) > 0 {
-		d.Item.addLetter(letterItem(d.Letters))
+		addLetter(&d.Item, letterItem(d.Letters))
 	}
 	return d, nil
 }

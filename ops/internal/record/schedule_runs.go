@@ -132,5 +132,5 @@ func (s PlacedSchedule) NoteLastRun(i *Item, runs []ScheduleRun) {
 	if e, err := cron.Parse(s.Cron, s.TimeZone); err == nil {
 		i.LastRunAt = i.LastRunAt.In(e.Zone())
 	}
-	i.AddNote(fmt.Sprintf("Last run: %s, %s, %s", i.LastRunAt.Format(time.DateTime+" MST"), i.LastRunState, runs[0].Job.Subject))
+	AddNote(i, fmt.Sprintf("Last run: %s, %s, %s", i.LastRunAt.Format(time.DateTime+" MST"), i.LastRunState, runs[0].Job.Subject))
 }

@@ -179,18 +179,18 @@ func (h *history) isAborted() bool {
 func (h *history) correctItem(i *record.Item) {
 	if record.HasEnded(h.job) {
 		if h.isAborted() {
-			i.AddNote("It was ended at once, and its steps were not undone.")
+			record.AddNote(i, "It was ended at once, and its steps were not undone.")
 		}
 		if h.isOvertaken() && h.job.State == occurrence.Cancelled && h.End != nil {
-			i.AddNote("An irreversible step has overtaken its cancellation, so it has ended with its round, and nothing was undone.")
+			record.AddNote(i, "An irreversible step has overtaken its cancellation, so it has ended with its round, and nothing was undone.")
 		}
 		if unread := len(h.Unread()); unread > 0 && h.Dismissed == nil && i.Unread == 0 { // an older release has ended it, so no list has it
-			i.DescribeUnread(unread)
+			record.DescribeUnread(i, unread)
 			i.Seen = ""
 		}
 		return
 	}
-	i.RemoveAction(record.GiveOutcome)
+	record.RemoveAction(i, record.GiveOutcome)
 	if len(h.openSteps()) > 0 && h.job.State == occurrence.Waiting {
 		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.GiveOutcome)
 	}
@@ -202,17 +202,17 @@ func (h *history) correctItem(i *record.Item) {
 	}
 	switch {
 	case h.isOvertaken():
-		i.AddNote("It was cancelled, but an irreversible step has succeeded. Nothing is undone, and it ends instead of beginning another round.")
+		record.AddNote(i, "It was cancelled, but an irreversible step has succeeded. Nothing is undone, and it ends instead of beginning another round.")
 	case h.IsIrreversible && h.Round.IsLater():
-		i.AddNote("An irreversible step has succeeded, so it can't be cancelled until its next round has begun.")
+		record.AddNote(i, "An irreversible step has succeeded, so it can't be cancelled until its next round has begun.")
 	case h.IsIrreversible:
-		i.AddNote("An irreversible step has succeeded, so it can't be undone.")
+		record.AddNote(i, "An irreversible step has succeeded, so it can't be undone.")
 	case h.Cancel != nil:
-		i.AddNote("It was cancelled, and ends when its steps are undone.")
+		record.AddNote(i, "It was cancelled, and ends when its steps are undone.")
 	case h.Undoing != nil:
-		i.AddNote("It has failed, and ends when its steps are undone.")
+		record.AddNote(i, "It has failed, and ends when its steps are undone.")
 	default:
 		return
 	}
-	i.RemoveAction(record.Undo)
+	record.RemoveAction(i, record.Undo)
 }

@@ -30,7 +30,7 @@ func OfMatches(ctx context.Context, v *record.View, matches []record.Item, o Opt
 	slices.SortStableFunc(stories, func(a, b Story) int { return cmp.Compare(urgencyOf(b), urgencyOf(a)) })
 	if len(stories) > mostStories {
 		for _, other := range stories[1:] {
-			stories[0].join(other)
+			join(&stories[0], other)
 		}
 		stories = stories[:1]
 		stories[0].Unknown = append(stories[0].Unknown, "Several of these records have only the id in common: none of them has caused another.")
@@ -59,14 +59,14 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 	var read, items int
 	for _, match := range matches {
 		hasSiblings := match.Cause == "" || c.factsOf(match.Cause).isSearched
-		if hasSiblings && slices.ContainsFunc(stories, func(s Story) bool { return s.has(match.Subject) }) {
+		if hasSiblings && slices.ContainsFunc(stories, func(s Story) bool { return hasItem(s, match.Subject) }) {
 			continue
 		}
 		parts := []part{{Story: Story{Items: []record.Item{match}, Entries: []Entry{}}, tenant: match.Tenant}}
 		if read < mostStories || items < maxItems {
 			parts, err = c.readParts(ctx, match, o)
 		} else {
-			parts[0].cut()
+			markCut(&parts[0].Story)
 		}
 		if record.IsGone(err) {
 			err = nil
@@ -79,7 +79,7 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 		for _, p := range parts {
 			items += len(p.Items)
 			if at := j.placeOf(p, stories); at >= 0 {
-				stories[at].join(p.Story)
+				join(&stories[at], p.Story)
 			} else {
 				stories = append(stories, p.Story)
 			}
@@ -87,7 +87,7 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 	}
 	for n := range stories {
 		if isCut {
-			stories[n].cut()
+			markCut(&stories[n])
 		}
 	}
 	return stories, nil
@@ -148,7 +148,7 @@ func isKey(i record.Item) bool {
 // placeOf returns the index of the story that a part belongs to, or -1. An outbox message that no cause connects with a story joins the
 // first one that is not another tenant's.
 func (j judge) placeOf(p part, stories []Story) int {
-	if at := slices.IndexFunc(stories, func(s Story) bool { return j.isAside(p.Items[0]) || s.overlaps(p.Story) }); at >= 0 || !record.IsSent(p.Items[0]) {
+	if at := slices.IndexFunc(stories, func(s Story) bool { return j.isAside(p.Items[0]) || overlaps(s, p.Story) }); at >= 0 || !record.IsSent(p.Items[0]) {
 		return at
 	}
 	hasTenant := func(s Story, is func(tenant string) bool) bool {
@@ -165,8 +165,8 @@ func (j judge) placeOf(p part, stories []Story) int {
 	return slices.IndexFunc(stories, func(s Story) bool { return !hasTenant(s, isOther) })
 }
 
-func (s *Story) cut() {
-	s.join(Story{IsCut: true, Unknown: []string{"Too many records have this id to read the stories of all."}})
+func markCut(s *Story) {
+	join(s, Story{IsCut: true, Unknown: []string{"Too many records have this id to read the stories of all."}})
 }
 
 func (j judge) orderOfTelling(i record.Item) int {
@@ -185,20 +185,20 @@ func (j judge) orderOfTelling(i record.Item) int {
 	return 0
 }
 
-func (s *Story) has(subject countersign.Subject) bool {
+func hasItem(s Story, subject countersign.Subject) bool {
 	return slices.ContainsFunc(s.Items, func(i record.Item) bool { return i.Subject == subject })
 }
 
 // overlaps reports whether two stories are about a common record. That of an owner has its published effects only as entries.
-func (s *Story) overlaps(other Story) bool {
+func overlaps(s, other Story) bool {
 	return slices.ContainsFunc(other.Items, func(i record.Item) bool {
-		isTold := s.has(i.Subject) || slices.ContainsFunc(s.Entries, func(e Entry) bool { return e.Subject == i.Subject })
+		isTold := hasItem(s, i.Subject) || slices.ContainsFunc(s.Entries, func(e Entry) bool { return e.Subject == i.Subject })
 		return isTold && !record.IsSetting(i) && !isKey(i)
 	})
 }
 
 // join adds what another story has, and s has not.
-func (s *Story) join(other Story) {
+func join(s *Story, other Story) {
 	type entryKey struct {
 		at           int64
 		subject      countersign.Subject

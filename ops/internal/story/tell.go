@@ -176,7 +176,7 @@ func (t *teller) addJobOfDelivery(ctx context.Context, key string, d *record.Del
 	jobs, err := t.Reader.FindJobsAt(ctx, []occurrence.ReadOccurrence{*place})
 	for _, o := range jobs {
 		if record.HasEnded(o) && (len(d.Item.Actions) > 0 || d.Record.State == ack.EffectConfirmed) {
-			d.Item.AddNote(fmt.Sprintf("Its job is %s, so the message never comes again: do the rest by hand.", o.State))
+			record.AddNote(&d.Item, fmt.Sprintf("Its job is %s, so the message never comes again: do the rest by hand.", o.State))
 		}
 	}
 	return err

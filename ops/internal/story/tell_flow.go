@@ -181,9 +181,9 @@ func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *
 		if record.IsInDoubt(call) {
 			t.noteMissingError(s.Call)
 			if i.Wait != string(jobwait.InDoubt) { // else its note says so
-				i.AddNote("Nobody knows whether one of its calls has happened.")
+				record.AddNote(i, "Nobody knows whether one of its calls has happened.")
 			}
-			i.AddNote(fmt.Sprintf("Resolve %s.", subject))
+			record.AddNote(i, fmt.Sprintf("Resolve %s.", subject))
 		}
 	}
 	return nil

@@ -23,7 +23,7 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *recor
 			r.commits = append(r.commits, s.At)
 		case s.Kind == jobstep.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
 			i.Note = strings.Replace(i.Note, record.NoteOfWait(jobwait.Sleeping, o), "", 1) // a list does not know the step
-			i.AddNote(fmt.Sprintf("It sleeps in its step %q.", s.Name))
+			record.AddNote(i, fmt.Sprintf("It sleeps in its step %q.", s.Name))
 		case s.Kind == jobstep.Call:
 			r.others = append(r.others, record.DeliverySubject(s.Record))
 		}
@@ -36,7 +36,7 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *recor
 		}
 		if record.IsInDoubt(call) {
 			t.noteMissingError(s)
-			i.AddNote(fmt.Sprintf("Nobody knows whether its call %q has happened, and cancelling the job does not undo it. Resolve %s.", s.Name, record.DeliverySubject(s.Record)))
+			record.AddNote(i, fmt.Sprintf("Nobody knows whether its call %q has happened, and cancelling the job does not undo it. Resolve %s.", s.Name, record.DeliverySubject(s.Record)))
 		}
 	}
 	return nil

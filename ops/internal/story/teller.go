@@ -69,14 +69,14 @@ func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (St
 // finish sorts and cuts the entries, and adds the verdict.
 func (c *collector) finish(s *Story, o Options) {
 	slices.SortStableFunc(s.Entries, func(a, b Entry) int { return a.At.Compare(b.At) })
-	s.Earlier = max(len(s.Entries)-o.entries(), 0)
+	s.Earlier = max(len(s.Entries)-maxEntries(o), 0)
 	s.Entries = s.Entries[s.Earlier:]
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
 	s.Verdict = c.judge(*s).worst().Verdict
 }
 
-// entries returns how many entries a story has at most.
-func (o Options) entries() int {
+// maxEntries returns how many entries a story has at most.
+func maxEntries(o Options) int {
 	if o.Limit < 0 {
 		return math.MaxInt
 	}
@@ -85,7 +85,7 @@ func (o Options) entries() int {
 
 func (c *collector) newTeller(o Options) *teller {
 	return &teller{
-		collector: c, payloads: o.Payloads, isThorough: o.entries() > pageSize, mostSteps: o.entries(),
+		collector: c, payloads: o.Payloads, isThorough: maxEntries(o) > pageSize, mostSteps: maxEntries(o),
 		told: map[countersign.Subject]bool{}, causes: map[countersign.Subject]relatives{},
 		story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
 	}

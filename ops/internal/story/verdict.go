@@ -174,7 +174,7 @@ func (j judge) examine(i record.Item) finding {
 			predicate += ". It was cancelled too late to be undone, and begins no further round"
 		}
 		if i.OldStep.Name != "" {
-			predicate += ". " + i.OldStep.Capitalised() + " was first sent more than 24 hours ago, and " + record.KeyWarning + ": give it its outcome instead"
+			predicate += ". " + record.CapitalisedStep(i.OldStep) + " was first sent more than 24 hours ago, and " + record.KeyWarning + ": give it its outcome instead"
 		}
 	case countersign.MessageSubject:
 		v.urgency, predicate = j.judgeMessage(i)
