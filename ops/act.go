@@ -8,8 +8,8 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/ops/internal/limits"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // An Act is an [audit.Act] as operators read it.
@@ -38,7 +38,7 @@ var deeds = map[Action]string{
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
 	Replay: "marked it for replay", Withdraw: "withdrew its replay",
 	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", Signal: "sent it a signal",
-	limits.ConfigureAction: "changed its limits", repairRetentionAction: "lowered the marks that were in the future",
+	wording.ConfigureAction: "changed its limits", wording.RepairRetentionAction: "lowered the marks that were in the future",
 }
 
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.
@@ -48,7 +48,7 @@ func (a Act) String() string {
 	if Action(a.Action) == Replay && !isMarked {
 		deed = "replayed it"
 	}
-	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, record.FormatTime(a.At))
+	text := fmt.Sprintf("%s %s at %s", a.Operator, deed, wording.FormatTime(a.At))
 	if a.Reason == "" {
 		return text
 	}

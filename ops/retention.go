@@ -11,11 +11,10 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 )
-
-const repairRetentionAction = "repair-retention"
 
 // A RetentionRepair is the request of [RepairRetention].
 type RetentionRepair struct {
@@ -49,7 +48,7 @@ func RepairRetention(ctx context.Context, db store.Backend, r RetentionRepair) (
 		return nil, err
 	}
 	req := inspect.LowerPruneMarks{NotBefore: r.NotBefore, DryRun: r.DryRun}
-	req.Act = audit.Act{Operator: r.Operator, Reason: r.Reason, Action: repairRetentionAction, Subject: "retention"}
+	req.Act = audit.Act{Operator: r.Operator, Reason: r.Reason, Action: wording.RepairRetentionAction, Subject: "retention"}
 	if !r.DryRun {
 		if err := cmp.Or(req.Act.Check(), checkRepairReason(r.Reason)); err != nil {
 			return nil, err

@@ -12,7 +12,7 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"internal/isolation", "internal/remedy", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/buildinfo", "internal/tenant"},
+	{"ops/internal/wording", "internal/isolation", "internal/remedy", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/buildinfo", "internal/tenant"},
 	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
 	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port", "internal/failurelog"},
@@ -99,15 +99,15 @@ func TestArrowsPointDown(t *testing.T) {
 
 // opsArrows says which of the packages in ops/internal each of them imports. Floors alone would let an erasure use the search.
 var opsArrows = map[string][]string{
-	"record":   nil,
+	"record":   {"wording"},
 	"list":     {"record"},
 	"search":   {"record"},
-	"story":    {"record"},
+	"story":    {"record", "wording"},
 	"decision": {"record"},
 	"count":    {"record", "list"},
-	"limits":   {"record", "list"},
+	"limits":   {"record", "list", "wording"},
 	"bulk":     {"record", "decision"},
-	"erasure":  {"record", "decision"},
+	"erasure":  {"record", "decision", "wording"},
 }
 
 func TestOpsHasOnlyItsArrows(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // The obstacles that only the erasure of a tenant has.
@@ -72,14 +73,14 @@ func (s *tenantSearch) warnings() (all []string) {
 	}
 	if found.UnfinishedJobs > 0 {
 		all = append(all, fmt.Sprintf("The erasure ends %s for good. Flows undo nothing: what they have charged or reserved stays so.",
-			record.Plural(found.UnfinishedJobs, "unfinished job")))
+			wording.Plural(found.UnfinishedJobs, "unfinished job")))
 	}
 	if found.UnsentMessages > 0 {
-		all = append(all, fmt.Sprintf("The erasure discards %s.", record.Plural(found.UnsentMessages, "unpublished outbox message")))
+		all = append(all, fmt.Sprintf("The erasure discards %s.", wording.Plural(found.UnsentMessages, "unpublished outbox message")))
 	}
 	if s.doubts > 0 {
 		all = append(all, fmt.Sprintf("The tenant has %s in doubt. The erasure leaves only the idempotency key, so resolve first what needs more than that.",
-			record.Plural(s.doubts, "call")))
+			wording.Plural(s.doubts, "call")))
 	}
 	if found.Schedules > 0 {
 		all = append(all, "Make sure that your program does not set the tenant's schedules again.")

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // The values of [Record].Obstacle that name no other record.
@@ -121,18 +122,18 @@ func (p *planner) warnings(toErase []*node) (all []string) {
 	}
 	switch {
 	case p.isCut:
-		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", record.Plural(limitOf(p.query), "record")))
+		all = append(all, fmt.Sprintf("The id has more than %s, so it may not be that of one person. These are only the first.", wording.Plural(limitOf(p.query), "record")))
 	case len(toErase) >= manyRecords:
-		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", record.Plural(len(toErase), "record")))
+		all = append(all, fmt.Sprintf("The id has %s. Check that it is that of one person.", wording.Plural(len(toErase), "record")))
 	}
 	if p.isTenantID() {
 		all = append(all, warningOfTenant)
 	}
 	if parts := p.countParts(); parts > 0 {
-		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", record.Plural(parts, "name")))
+		all = append(all, fmt.Sprintf("The id is only a part of %s, which can be somebody else's.", wording.Plural(parts, "name")))
 	}
 	if foreign := countForeignWork(toErase); foreign > 0 {
-		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", record.Plural(foreign, "unfinished job")))
+		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", wording.Plural(foreign, "unfinished job")))
 	}
 	if len(tenants) > 1 {
 		all = append(all, fmt.Sprintf("The records belong to %d tenants, in which the id can mean different people.", len(tenants)))

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 const maxNamedConcurrency = 10_000 // as in occurrence.LimitOptions
@@ -108,7 +109,7 @@ func (c *namedChange) decide(limit inspect.NamedLimit, key inspect.LimitKeyUse) 
 	}
 	*override = d.Override
 	setLimits(&p.after, valuesOf(limit, key, c.address.HasKey))
-	d.Act = c.act(ConfigureAction, p.describe(c.Reset))
+	d.Act = c.act(wording.ConfigureAction, p.describe(c.Reset))
 	return d, nil
 }
 
@@ -119,7 +120,7 @@ func (c *namedChange) decideResume(limit inspect.NamedLimit, key inspect.LimitKe
 	}
 	if isPaused(key) {
 		d.EndsPause = true
-		d.Act = c.act(string(record.Resume), "it was paused until "+record.FormatTime(key.PausedUntil))
+		d.Act = c.act(string(record.Resume), "it was paused until "+wording.FormatTime(key.PausedUntil))
 	}
 	return d, nil
 }

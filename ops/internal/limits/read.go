@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // Limits are ops.Limits.
@@ -164,10 +165,7 @@ func rateLimitSource(s inspect.TriggerSettings, k Kind) Source {
 	return FromConfigure
 }
 
-const (
-	ConfigureAction = "configure" // what the audit log calls a ConfigureTrigger that neither pauses nor resumes
-	recentActs      = 200         // the audit log has no index by subject
-)
+const recentActs = 200 // the audit log has no index by subject
 
 // recentLimitChanges returns the changes among the newest acts, the latest first. A store without an audit log has none.
 func recentLimitChanges(ctx context.Context, v *record.View) (map[countersign.Subject][]audit.Act, error) {
@@ -177,7 +175,7 @@ func recentLimitChanges(ctx context.Context, v *record.View) (map[countersign.Su
 	}
 	changes := map[countersign.Subject][]audit.Act{}
 	for _, act := range page.Acts {
-		if act.Action == ConfigureAction {
+		if act.Action == wording.ConfigureAction {
 			changes[act.Subject] = append(changes[act.Subject], act)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // This file adds to the items of flows what an operator must know, and what their own jobs don't tell.
@@ -74,7 +75,7 @@ func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, 
 
 func describeOldStep(i *Item, step inspect.OldStep) {
 	i.OldStep = OpenStep{Name: step.Name, IsUndo: step.IsUndo, Round: step.Round}
-	AddNote(i, fmt.Sprintf("%s was first sent at %s, more than 24 hours ago, and %s.", CapitalisedStep(i.OldStep), FormatTime(step.SentAt), KeyWarning))
+	AddNote(i, fmt.Sprintf("%s was first sent at %s, more than 24 hours ago, and %s.", CapitalisedStep(i.OldStep), wording.FormatTime(step.SentAt), KeyWarning))
 	AddNote(i, "Find out what the step has done, and give it its outcome instead.")
 	if !slices.Contains(i.Actions, GiveOutcome) {
 		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), GiveOutcome)
@@ -146,7 +147,7 @@ func describeOverlooked(i *Item, count int, names []string) {
 	i.Unread = count
 	i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), Dismiss)
 	i.Seen = selection.WithSignals(i.Seen, Mark(StateUnread, fmt.Sprintf("%d %q", count, names)))
-	AddNote(i, fmt.Sprintf("It has accepted %s for which a whole round has not waited (%s).", Plural(count, "signal"), strings.Join(named, ", ")))
+	AddNote(i, fmt.Sprintf("It has accepted %s for which a whole round has not waited (%s).", wording.Plural(count, "signal"), strings.Join(named, ", ")))
 	AddNote(i, "A later round can still take such signals. Dismissing deletes them, so deal with them by hand first.")
 }
 
@@ -159,6 +160,6 @@ func DescribeUnread(i *Item, count int) {
 	i.Unread = count
 	i.Actions = []Action{Dismiss}
 	i.Seen = Mark(StateUnread, i.State)
-	AddNote(i, fmt.Sprintf("It has accepted %s, and has ended without reading %s.", Plural(count, "signal"), pronoun))
+	AddNote(i, fmt.Sprintf("It has accepted %s, and has ended without reading %s.", wording.Plural(count, "signal"), pronoun))
 	AddNote(i, "Its story shows what is unread. Deal with that by hand, and then dismiss it.")
 }

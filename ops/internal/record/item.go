@@ -1,7 +1,6 @@
 package record
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -160,22 +159,3 @@ func IsSent(i Item) bool {
 	kind, names, err := i.Subject.Parse()
 	return err == nil && (kind == countersign.OwnerSubject || kind == countersign.EffectSubject) && reserved.IsOwner(names[0])
 }
-
-// Plural returns a number with its noun, as in "2 attempts".
-func Plural(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
-}
-
-// PluralOrMore is [Plural] for a number that can be a lower bound, as in "at least 2 attempts".
-func PluralOrMore(n int, what string, mayBeMore bool) string {
-	if mayBeMore {
-		return "at least " + Plural(n, what)
-	}
-	return Plural(n, what)
-}
-
-// FormatTime returns a time as notes and verdicts have it.
-func FormatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // ReadWaits finds out why some jobs wait, for [View.jobItem]. Without it, their items have only what their public fields tell.
@@ -100,9 +101,9 @@ func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
 func noteOfLimit(wait inspect.LimitWait) string {
 	switch {
 	case wait.IsPaused:
-		return fmt.Sprintf("It waits for the %s, which is paused until %s because a job was throttled.", wait.Label(), FormatTime(wait.Until))
+		return fmt.Sprintf("It waits for the %s, which is paused until %s because a job was throttled.", wait.Label(), wording.FormatTime(wait.Until))
 	case !wait.Until.IsZero():
-		return fmt.Sprintf("It waits for its turn under the %s, whose rate lets the next job begin at %s.", wait.Label(), FormatTime(wait.Until))
+		return fmt.Sprintf("It waits for its turn under the %s, whose rate lets the next job begin at %s.", wait.Label(), wording.FormatTime(wait.Until))
 	}
 	return fmt.Sprintf("It waits for its turn under the %s.", wait.Label())
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/projection"
 )
 
@@ -127,7 +128,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	for _, refused := range d.Refused {
 		t.add(Entry{
 			At: refused.LastAt, Subject: s, Stage: stageRequest, What: "refused", By: refused.Delivery,
-			Detail: fmt.Sprintf("%s, %s", refused.Refusal, record.Plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
+			Detail: fmt.Sprintf("%s, %s", refused.Refusal, wording.Plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
 		})
 	}
 	if err := t.addLetters(ctx, d.Letters); err != nil {
@@ -135,7 +136,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	}
 	t.addHandled(d.Item)
 	r := d.Record
-	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", record.Plural(r.Deliveries, "time"), r.Delivery)})
+	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", wording.Plural(r.Deliveries, "time"), r.Delivery)})
 	t.add(Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageEffect)
 	t.addEvidence(r)
@@ -191,7 +192,7 @@ func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, so
 		t.item(i)
 		return nil
 	}
-	i.Title = fmt.Sprintf("at event %d, after %s", p.From, record.PluralOrMore(p.Attempts, "failure", i.MoreAttempts))
+	i.Title = fmt.Sprintf("at event %d, after %s", p.From, wording.PluralOrMore(p.Attempts, "failure", i.MoreAttempts))
 	t.item(i)
 	if !p.Quarantined {
 		t.add(Entry{At: p.RetryAt, Subject: i.Subject, Stage: stageEvent, What: "due", Error: p.LastError, Planned: true})
@@ -237,7 +238,7 @@ func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relati
 	if f.Attempts > 1 {
 		t.add(Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
 	}
-	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: record.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
+	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: wording.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
 	return relatives{others: refusalsOf(handler, id)}, nil
 }
 

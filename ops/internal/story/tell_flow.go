@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // A history can have 10,000 entries, and each child has one of its own. These limits keep the flow itself in view.
@@ -220,7 +221,7 @@ func (h *history) entryOf(s flowstore.Step) Entry {
 	}
 	facts := []string{h.stateOf(s)}
 	if failed, isExact := s.AllAttempts(); failed > 0 {
-		facts = append(facts, record.PluralOrMore(failed, "failed attempt", !isExact))
+		facts = append(facts, wording.PluralOrMore(failed, "failed attempt", !isExact))
 	}
 	if s.IsClosing {
 		facts = append(facts, h.closingOf(s))

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -134,7 +135,7 @@ func (t *teller) addProgress(o occurrence.Occurrence, i record.Item) {
 	}
 	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: string(o.State)}
 	if i.Attempts > 0 {
-		e.Detail = "after " + record.PluralOrMore(i.Attempts, "attempt", i.MoreAttempts)
+		e.Detail = "after " + wording.PluralOrMore(i.Attempts, "attempt", i.MoreAttempts)
 	}
 	switch o.State {
 	case occurrence.Waiting:

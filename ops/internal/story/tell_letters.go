@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // mostLetterBytes is how much of its letters a story reads before it stops.
@@ -21,7 +22,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 		t.addMark(h.Mark)
 		kept := Entry{
 			At: h.KeptAt, Subject: record.DeliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
-			Detail: record.Plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
+			Detail: wording.Plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
 		}
 		if deadletter.IsOfNewJob(h.Key) { // nobody has delivered it
 			kept.Stage = stageJob

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -68,7 +69,7 @@ func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string)
 	case e.Receipt != nil:
 		t.add(Entry{At: e.ReceivedAt, Subject: s, Stage: stageReceipt, What: string(e.Receipt.Outcome), Error: e.Error, Failed: e.Receipt.Outcome == durable.Rejected})
 	case e.Attempts > 0:
-		t.add(Entry{At: e.RetryAt, Subject: s, Stage: stageEffect, What: "due", Detail: "after " + record.PluralOrMore(e.Attempts, "attempt", e.IsRetried), Error: e.Error, Planned: true})
+		t.add(Entry{At: e.RetryAt, Subject: s, Stage: stageEffect, What: "due", Detail: "after " + wording.PluralOrMore(e.Attempts, "attempt", e.IsRetried), Error: e.Error, Planned: true})
 	case e.ParkedAt.IsZero():
 		t.add(Entry{At: e.Effect.NotBefore, Subject: s, Stage: stageEffect, What: "due", Planned: true})
 	}

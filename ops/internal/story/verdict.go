@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // A finding is the verdict of one record.
@@ -272,7 +273,7 @@ func (j judge) judgeJob(i record.Item) (urgency, string) {
 	found, predicate := j.judgeState(i)
 	if i.Unread > 0 {
 		found = max(found, hasUnread)
-		predicate += ", but has left " + record.Plural(i.Unread, "signal") + " unread"
+		predicate += ", but has left " + wording.Plural(i.Unread, "signal") + " unread"
 	}
 	if i.Warning != "" {
 		found = max(found, hasWarning)
@@ -360,7 +361,7 @@ func (j judge) judgeReason(i record.Item) (urgency, string) {
 		return stillWaiting, "waits behind an earlier job with its order key"
 	}
 	if i.Due.After(j.Now) {
-		return stillWaiting, "is scheduled for " + record.FormatTime(i.Due)
+		return stillWaiting, "is scheduled for " + wording.FormatTime(i.Due)
 	}
 	if j.factsOf(record.TriggerSubject(j.PlaceOf(idOfJobItem(i)).Scope, i.Name)).isFull {
 		return stillWaiting, "is due, and waits because the concurrency of its job kind is used up"
@@ -374,7 +375,7 @@ func idOfJobItem(i record.Item) string {
 
 func (j judge) nextAttempt(i record.Item) string {
 	if i.Due.After(j.Now) {
-		return ": the next attempt is at " + record.FormatTime(i.Due)
+		return ": the next attempt is at " + wording.FormatTime(i.Due)
 	}
 	return ": the next attempt is due"
 }
@@ -384,7 +385,7 @@ func phrase(words string, t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
-	return words + record.FormatTime(t)
+	return words + wording.FormatTime(t)
 }
 
 func (j judge) judgeMessage(i record.Item) (urgency, string) {
@@ -399,7 +400,7 @@ func (j judge) judgeMessage(i record.Item) (urgency, string) {
 			return keepsFailing, "has failed, and has stopped coming"
 		}
 		if backlog.IsStuckFailure(deadletter.Failure{Attempts: i.Attempts, FirstAt: i.Since}, j.Now) {
-			return keepsFailing, "is stuck: it has failed " + record.Plural(i.Attempts, "time") + phrase(" since ", i.Since)
+			return keepsFailing, "is stuck: it has failed " + wording.Plural(i.Attempts, "time") + phrase(" since ", i.Since)
 		}
 		return beingRetried, "is retrying" + phrase(" since ", i.Since) + ": it is tried again when the broker delivers it"
 	case record.StateErased:
@@ -421,7 +422,7 @@ func (j judge) judgeEffect(i record.Item) (urgency, string) {
 	case i.Error != "":
 		return beingRetried, "is retrying" + j.nextAttempt(i)
 	case i.Attempts == 0 && i.Due.After(j.Now):
-		return stillWaiting, "is scheduled for " + record.FormatTime(i.Due)
+		return stillWaiting, "is scheduled for " + wording.FormatTime(i.Due)
 	}
 	return stillWaiting, "waits in the outbox for a relay"
 }

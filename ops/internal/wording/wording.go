@@ -1,0 +1,32 @@
+// Package wording has the words and formats that package ops, its model and the command share.
+package wording
+
+import (
+	"fmt"
+	"time"
+)
+
+// The audit log's names for acts that are not an ops.Action.
+const (
+	ConfigureAction       = "configure" // a ConfigureTrigger that neither pauses nor resumes
+	RepairRetentionAction = "repair-retention"
+)
+
+// Plural returns a number with its noun, as in "2 attempts".
+func Plural(n int, what string) string {
+	if n == 1 {
+		return "1 " + what
+	}
+	return fmt.Sprintf("%d %ss", n, what)
+}
+
+// PluralOrMore is [Plural] for a number that can be a lower bound, as in "at least 2 attempts".
+func PluralOrMore(n int, what string, mayBeMore bool) string {
+	if mayBeMore {
+		return "at least " + Plural(n, what)
+	}
+	return Plural(n, what)
+}
+
+// FormatTime returns a time as notes and verdicts have it.
+func FormatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }
