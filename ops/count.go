@@ -5,15 +5,12 @@ import (
 
 	"github.com/countersign/countersign/ops/internal/count"
 	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
-// A StateCount says how many records [List] has for one State of a [Filter].
-type StateCount struct {
-	State   string `json:"state"`
-	Count   int    `json:"count"`
-	AtLeast bool   `json:"at_least,omitzero"` // there can be more than were counted
-}
+// A StateCount says how many records [List] has for one State of a [Filter]. See [model.StateCount] for the fields.
+type StateCount = model.StateCount
 
 // Count returns how many records of a kind are in each state. Of the filter, it uses all but State, Limit, After and Newest.
 //

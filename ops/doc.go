@@ -15,5 +15,6 @@
 //	item, err := ops.Do(ctx, db, ops.Decision{Action: ops.Retry, Subject: page.Items[0].Subject, Operator: user, Reason: reason})
 //
 // The guide is docs/run/operating.md. The store records each decision with its operator and reason: see package
-// [github.com/countersign/countersign/audit].
+// [github.com/countersign/countersign/audit]. Package [github.com/countersign/countersign/ops/model] documents the fields
+// of the types that are aliases here.
 package ops

@@ -5,45 +5,15 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/erasure"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
-// A TenantErasure says what [EraseTenant] has done, or would do.
-type TenantErasure struct {
-	Found TenantRecords `json:"found"` // when the call began
+// A TenantErasure says what [EraseTenant] has done, or would do. See [model.TenantErasure] for the fields.
+type TenantErasure = model.TenantErasure
 
-	// IsComplete says that the namespace is dropped, and that nothing which a stored tenant or cause leads to has data or can still run.
-	// It is false after a dry run.
-	IsComplete bool `json:"complete"`
-	IsStopped  bool `json:"stopped,omitzero"` // progress has returned false, so there is more to do
-
-	// Remains are the first 100 records that the erasure waits for. Each has an Obstacle. It can be empty although the erasure is not
-	// complete, if the tenant keeps getting new work.
-	Remains []ErasureRecord `json:"remains"`
-
-	// LeftAlone are the first 100 records that the search has met, and that may be somebody else's or are calls in doubt. Their Why says why.
-	LeftAlone []ErasureRecord `json:"left_alone,omitempty"`
-
-	// Caller is the job whose handler has called EraseTenant, if the tenant has caused it: see [ErasureOutcome].Caller.
-	Caller countersign.Subject `json:"caller,omitzero"`
-
-	Warnings []string `json:"warnings,omitempty"` // what a person should know before the erasure, in sentences
-	Unknown  []string `json:"unknown"`            // which kinds of records have no tenant, in sentences
-	Kept     []string `json:"kept"`               // what every erasure of a tenant keeps, in sentences
-
-	// Seen confirms a dry run. It stands for the tenant and not for its records, which change as long as it has work.
-	Seen string `json:"seen"`
-}
-
-// TenantRecords counts the records of a tenant, apart from its events.
-type TenantRecords struct {
-	Schedules      int `json:"schedules"`
-	Jobs           int `json:"jobs"`            // with flows and rows of new_jobs, in the tenant's queue and in others
-	UnfinishedJobs int `json:"unfinished_jobs"` // of those
-	OutboxMessages int `json:"outbox_messages"`
-	UnsentMessages int `json:"unsent_messages"` // of those
-	Messages       int `json:"messages"`        // answered messages, requests and deliveries that have data
-}
+// TenantRecords counts the records of a tenant, apart from its events. See [model.TenantRecords] for the fields.
+type TenantRecords = model.TenantRecords
 
 // EraseTenant erases a namespace, and all that its stored tenants and causes lead to. Call it until the result IsComplete: from then on,
 // nothing that was recorded for the tenant before is run or sent. It can't be taken back. It has three phases:

@@ -3,49 +3,28 @@ package ops
 import (
 	"context"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/limits"
 	"github.com/countersign/countersign/ops/internal/list"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
-// Limits say how many jobs of a kind can run, over all workers. Each tenant has its own.
-type Limits struct {
-	Concurrency int                  `json:"concurrency"`
-	RateLimit   occurrence.RateLimit `json:"rate_limit,omitzero"` // zero if there is none
-}
+// Limits say how many jobs of a kind can run, over all workers. See [model.Limits] for the fields.
+type Limits = model.Limits
 
-// A LimitSource says where a limit comes from. It is empty if the store can't tell.
-type LimitSource string
+// A LimitSource says where a limit comes from.
+type LimitSource = model.LimitSource
 
+// [model.LimitSource] explains these values.
 const (
-	FromCode      LimitSource = "code"       // it is what the options of the job or the flow say
-	FromOverride  LimitSource = "override"   // [ChangeLimits] has set it, and it holds until an operator changes or resets it
-	FromConfigure LimitSource = "configured" // [occurrence.Configure] has set it, or an older release has ended an override. The program can change it
-	FromDefault   LimitSource = "default"    // nobody has set it, and no worker has brought options so far
+	FromCode      LimitSource = model.FromCode
+	FromOverride  LimitSource = model.FromOverride
+	FromConfigure LimitSource = model.FromConfigure
+	FromDefault   LimitSource = model.FromDefault
 )
 
-// KindLimits are the limits of a job kind in one tenant. A [LimitUse] has the same fields for a named limit.
-type KindLimits struct {
-	Subject countersign.Subject `json:"subject"`
-	Name    string              `json:"name"` // the trigger
-	Tenant  string              `json:"tenant,omitzero"`
-
-	Limits                      // in effect
-	ConcurrencyFrom LimitSource `json:"concurrency_from,omitzero"`
-	RateLimitFrom   LimitSource `json:"rate_limit_from,omitzero"`
-
-	// Code has the limits in the options that a worker has brought last. It is nil before the kind's first claim in this tenant, and
-	// for a handler without [occurrence.JobOptions].
-	Code *Limits `json:"code,omitzero"`
-
-	// LastChange is the latest change by an operator, if it is among the newest 200 entries of the audit log. Its reason ends
-	// with the old and the new values.
-	LastChange *Act `json:"last_change,omitzero"`
-
-	Seen string `json:"seen"` // for [LimitsChange].Seen
-}
+// KindLimits are the limits of a job kind in one tenant. See [model.KindLimits] for the fields.
+type KindLimits = model.KindLimits
 
 // ReadLimits returns the limits of job kinds and flows, sorted by name and tenant. Of the filter it uses Name, Tenant and Trigger. A
 // kind is there once it has had jobs or settings in a tenant. If f.Trigger names no such kind, the error is an [*UnknownSubjectError].
@@ -57,27 +36,11 @@ func ReadLimits(ctx context.Context, db store.Backend, f Filter) ([]KindLimits, 
 	return convertAll(kinds, publicLimits), err
 }
 
-// A LimitsChange is the request of [ChangeLimits]. What it leaves zero stays as it is.
-type LimitsChange struct {
-	Subject countersign.Subject // a job kind in one tenant, as [ReadLimits] returns it; or a named limit or its key, as [ReadNamedLimits] does
+// A LimitsChange is the request of [ChangeLimits]. See [model.LimitsChange] for the fields.
+type LimitsChange = model.LimitsChange
 
-	Concurrency int // from 1 to [occurrence.Unlimited], or to 10,000 in a named limit. To let no job begin, use [Pause]
-	RateLimit   occurrence.RateLimit
-	NoRateLimit bool // remove the rate limit
-	Reset       bool // instead of the fields above: give both limits back to the program
-	Resume      bool // instead of all these: end the pause of a named limit or of a key. The job that was throttled stays postponed
-
-	Operator string // who decides; the caller must have authenticated them
-	Reason   string // required
-	Seen     string // that of the [KindLimits] that the operator has looked at; optional
-	DryRun   bool   // return the result, and change nothing
-}
-
-// ChangedLimits is the result of [ChangeLimits].
-type ChangedLimits struct {
-	KindLimits        // after the change. In a dry run, Seen and LastChange are those from before
-	Before     Limits `json:"before"`
-}
+// ChangedLimits is the result of [ChangeLimits]. See [model.ChangedLimits] for the fields.
+type ChangedLimits = model.ChangedLimits
 
 // ChangeLimits changes the concurrency or the rate limit of a job kind or a flow in one tenant. The audit log gets the old and the new
 // values in the same transaction. Running workers obey from their next claim on, and jobs that have begun go on.

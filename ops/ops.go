@@ -3,117 +3,41 @@ package ops
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
 // An Action is what an operator can do with a record.
-type Action string
+type Action = model.Action
 
+// [model.Action] explains these values.
 const (
-	Retry  Action = "retry"   // try a quarantined job, a held flow, a parked effect or a partition again
-	Skip   Action = "skip"    // give up a parked effect, or leave out the event at which a partition fails
-	Cancel Action = "cancel"  // end a job for good. A flow takes Undo or Abort instead
-	Found  Action = "found"   // the effect of a delivery has happened: see Decision.Evidence
-	Absent Action = "absent"  // it has not happened, and the message is handled again when it comes
-	GiveUp Action = "give_up" // nobody handles the delivery again
-	Pause  Action = "pause"   // let no more jobs of a trigger begin
-	Resume Action = "resume"  // let them begin again
-	Close  Action = "close"   // close an owner for good
-	Erase  Action = "erase"   // delete the data of a record; an owner, a job or a schedule ends with that
-	Run    Action = "run"     // let a waiting job be due now, or end the delay of an effect that has failed
-
-	Undo        Action = "undo"    // cancel a flow: it undoes its steps, and then ends
-	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
-	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
-	Dismiss     Action = "dismiss" // say that a flow's unread signals are dealt with. If the flow has not ended, that deletes them
-	Signal      Action = "signal"  // send a signal to a flow: see Decision.Signal
-
-	Keep     Action = "keep"     // say that a record which an erasure has listed is somebody else's: only for [DecideErasure]
-	Replay   Action = "replay"   // mark the dead letters of a delivery, so that ack.Once handles them again: see [ReplayError]. A refused row of new_jobs becomes a job at once
-	Withdraw Action = "withdraw" // take those marks back, unless a consumer is replaying the letter
+	Retry       Action = model.Retry
+	Skip        Action = model.Skip
+	Cancel      Action = model.Cancel
+	Found       Action = model.Found
+	Absent      Action = model.Absent
+	GiveUp      Action = model.GiveUp
+	Pause       Action = model.Pause
+	Resume      Action = model.Resume
+	Close       Action = model.Close
+	Erase       Action = model.Erase
+	Run         Action = model.Run
+	Undo        Action = model.Undo
+	Abort       Action = model.Abort
+	GiveOutcome Action = model.GiveOutcome
+	Dismiss     Action = model.Dismiss
+	Signal      Action = model.Signal
+	Keep        Action = model.Keep
+	Replay      Action = model.Replay
+	Withdraw    Action = model.Withdraw
 )
 
-// An Item is a record as it is now.
-type Item struct {
-	Subject countersign.Subject `json:"subject"`
-	Title   string              `json:"title,omitzero"` // of a job its trigger and your id, of an effect its kind
-	State   string              `json:"state"`          // as in "quarantined"
-	Since   time.Time           `json:"since,omitzero"` // since when it is in this state or attempt, or of a delivery, when it came first; zero if that is not stored
-	Error   string              `json:"error,omitzero"` // what went wrong last; the only field that can quote a payload
-	Note    string              `json:"note,omitzero"`  // what to know before a decision, in a sentence
-	Actions []Action            `json:"actions,omitempty"`
-	Seen    string              `json:"seen,omitzero"` // for [Decision].Seen
-
-	// Name is what records are grouped by: the trigger of a job or a schedule, the kind of an effect, the observer of a partition, the
-	// handler of a message, or the OperationScope of a delivery.
-	Name   string `json:"name,omitzero"`
-	Tenant string `json:"tenant,omitzero"` // the namespace of a job, a trigger, a schedule, a partition or an outbox message
-
-	// IsDuplicate is only set by [Do]. It says that the flow had the signal with this [Decision].SignalID already, so nothing was sent.
-	IsDuplicate bool `json:"duplicate,omitzero"`
-
-	// IsOriginUnknown is true for an outbox message that was stored by a release which kept neither its tenant nor its cause.
-	IsOriginUnknown bool `json:"origin_unknown,omitzero"`
-
-	// Cause is what has recorded or sent it, if that is known. An application can set any text: see [countersign.WithCause].
-	Cause countersign.Subject `json:"cause,omitzero"`
-
-	// Attempts counts all attempts of a job, also those before an operator's retry. MoreAttempts says that there can have been more:
-	// an outbox message and a partition count anew after a retry, and so does a job that an earlier release has changed since.
-	Attempts     int  `json:"attempts,omitzero"`
-	MoreAttempts bool `json:"more_attempts,omitzero"`
-
-	Due time.Time `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease
-
-	// Wait says why a waiting or held job does not run: "due", "scheduled", "retrying", "sleeping", "awaiting_signal",
-	// "awaiting_children", "in_doubt", "held", "rate_limited" or "behind_order_key". Each is also a State of a [Filter].
-	Wait string `json:"wait,omitzero"`
-
-	// Limit is the named limit, or the key of one, that keeps a waiting job from beginning: see [ReadNamedLimits]. Its Wait is
-	// "rate_limited", unless it is retrying or postponed as well. LimitedUntil is the earliest time at which that limit lets a job
-	// begin. It is zero if that depends on the end of a running job.
-	Limit        countersign.Subject `json:"limit,omitzero"`
-	LimitedUntil time.Time           `json:"limited_until,omitzero"`
-
-	// Flow is the name of the flow, if the job is one. Its State can also be "failed", or "ended" once it is pruned.
-	Flow     string `json:"flow,omitzero"`
-	WaitsFor string `json:"waits_for,omitzero"` // what a flow waits for, in words
-
-	// IsDeadlocked says that the flow is one of several that wait for each other, because the order keys of parents and children form a
-	// cycle. None of them goes on until one is cancelled.
-	IsDeadlocked bool `json:"deadlocked,omitzero"`
-
-	// OldStep is the flow's step that was first sent more than 24 hours ago, and has no outcome. The other system may have forgotten its
-	// key, so [Retry] and [Run] can repeat its effect. Use [GiveOutcome] instead. It is zero if there is no such step.
-	OldStep OpenStep `json:"old_step,omitzero"`
-
-	// Unread counts the signals that a flow has accepted, and not read before its end. Of an unfinished flow, it counts those for which
-	// a whole round has not waited. After [Dismiss] it is 0.
-	Unread int `json:"unread,omitzero"`
-
-	// Warning says in words that the round of an unfinished flow has reached four fifths of a limit, or that the flow has had many
-	// rounds in a row without waiting or taking a signal. It goes away with its cause.
-	Warning string `json:"warning,omitzero"`
-
-	// The remaining fields are not in the JSON, where Title and Note say the same in words.
-
-	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
-	OwnID string `json:"-"`
-
-	// IsAbandoned says that the lease of a claimed job has ended. It is false if Note warns of the job's delivery instead.
-	IsAbandoned bool `json:"-"`
-
-	HasStoppedComing bool `json:"-"` // the broker no longer delivers this unfinished message
-	IsProvisional    bool `json:"-"` // it is a dead letter whose broker was asked to deliver the message again
-
-	// These describe the last run of a schedule. They are zero if Note names none.
-	LastRunAt    time.Time `json:"-"` // the tick, in the schedule's time zone
-	LastRunState string    `json:"-"` // the Wait of the tick's job, or else its State
-}
+// An Item is a record as it is now. See [model.Item] for the fields.
+type Item = model.Item
 
 // UnknownSubjectError says that the store has no record with this name. It matches [countersign.ErrRefused].
 type UnknownSubjectError struct{ Subject countersign.Subject }

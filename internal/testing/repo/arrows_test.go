@@ -2,6 +2,7 @@ package repo_test
 
 import (
 	"os/exec"
+	"path"
 	"strings"
 	"testing"
 
@@ -28,6 +29,7 @@ var floors = [][]string{
 	{"flow"},
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},
 	{"internal/operating/backlog", "internal/operating/storage", "internal/facade"},
+	{"ops/model"},
 	{"ops/internal/record"},
 	{"ops/internal/list", "ops/internal/search", "ops/internal/story", "ops/internal/decision"},
 	{"ops/internal/count", "ops/internal/limits", "ops/internal/bulk", "ops/internal/erasure"},
@@ -97,7 +99,7 @@ func TestArrowsPointDown(t *testing.T) {
 	}
 }
 
-// opsArrows says which of the packages in ops/internal each of them imports. Floors alone would let an erasure use the search.
+// opsArrows says which of the packages in ops/internal each package below ops imports. Floors alone would let an erasure use the search.
 var opsArrows = map[string][]string{
 	"record":   {"wording"},
 	"list":     {"record"},
@@ -108,6 +110,8 @@ var opsArrows = map[string][]string{
 	"limits":   {"record", "list", "wording"},
 	"bulk":     {"record", "decision"},
 	"erasure":  {"record", "decision", "wording"},
+
+	"model": {"wording"},
 }
 
 func TestOpsHasOnlyItsArrows(t *testing.T) {
@@ -121,11 +125,11 @@ func TestOpsHasOnlyItsArrows(t *testing.T) {
 			continue
 		}
 		var imported []string
-		for _, path := range packages[1:] {
-			if name, isPrivate := strings.CutPrefix(path, prefix); isPrivate {
+		for _, importPath := range packages[1:] {
+			if name, isPrivate := strings.CutPrefix(importPath, prefix); isPrivate {
 				imported = append(imported, name)
 			}
 		}
-		assert.ElementsMatch(t, opsArrows[strings.TrimPrefix(packages[0], prefix)], imported, packages[0])
+		assert.ElementsMatch(t, opsArrows[path.Base(packages[0])], imported, packages[0])
 	}
 }

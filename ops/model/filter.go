@@ -1,0 +1,41 @@
+package model
+
+import (
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// A Filter says what ops.List returns: by default everything that needs somebody.
+type Filter struct {
+	// Kind is the kind of the subjects: job, effect, partition, delivery, schedule or trigger. With a Trigger or a State, the default
+	// is job.
+	Kind string
+
+	Trigger countersign.Subject // only jobs or schedules of this trigger, in its queue
+
+	// State is one of ops.States of the kind. Empty is the states that need somebody. But with the Kind schedule or trigger, it is all.
+	State occurrence.State
+
+	Limit int    // 0 is 100; at most 10,000
+	After string // Next of the page before, which had the same filter
+
+	// Name chooses the items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name.
+	// "job:checkout" chooses only the jobs with the name checkout, and "flow:checkout" only the flows.
+	// "(no kind)" chooses the outbox messages that have none.
+	Name string
+
+	Tenant string    // only items with this [Item].Tenant
+	Since  time.Time // only items whose [Item].Since is this time or later; waiting jobs count from their recording
+	Until  time.Time // only items before this time, which is compared like Since
+	Error  string    // only the items of the ops.ErrorGroup with this Pattern; or any other text that their error has, in upper or lower case
+	Newest bool      // of quarantined, completed or cancelled jobs, the one that has ended last comes first
+}
+
+// A StateCount says how many records ops.List has for one State of a [Filter].
+type StateCount struct {
+	State   string `json:"state"`
+	Count   int    `json:"count"`
+	AtLeast bool   `json:"at_least,omitzero"` // there can be more than were counted
+}

@@ -1,0 +1,85 @@
+package model
+
+import (
+	"time"
+
+	"github.com/countersign/countersign"
+)
+
+// An Item is a record as it is now.
+type Item struct {
+	Subject countersign.Subject `json:"subject"`
+	Title   string              `json:"title,omitzero"` // of a job its trigger and your id, of an effect its kind
+	State   string              `json:"state"`          // as in "quarantined"
+	Since   time.Time           `json:"since,omitzero"` // since when it is in this state or attempt, or of a delivery, when it came first; zero if that is not stored
+	Error   string              `json:"error,omitzero"` // what went wrong last; the only field that can quote a payload
+	Note    string              `json:"note,omitzero"`  // what to know before a decision, in a sentence
+	Actions []Action            `json:"actions,omitempty"`
+	Seen    string              `json:"seen,omitzero"` // for [Decision].Seen
+
+	// Name is what records are grouped by: the trigger of a job or a schedule, the kind of an effect, the observer of a partition, the
+	// handler of a message, or the OperationScope of a delivery.
+	Name   string `json:"name,omitzero"`
+	Tenant string `json:"tenant,omitzero"` // the namespace of a job, a trigger, a schedule, a partition or an outbox message
+
+	// IsDuplicate is only set by ops.Do. It says that the flow had the signal with this [Decision].SignalID already, so nothing was sent.
+	IsDuplicate bool `json:"duplicate,omitzero"`
+
+	// IsOriginUnknown is true for an outbox message that was stored by a release which kept neither its tenant nor its cause.
+	IsOriginUnknown bool `json:"origin_unknown,omitzero"`
+
+	// Cause is what has recorded or sent it, if that is known. An application can set any text: see [countersign.WithCause].
+	Cause countersign.Subject `json:"cause,omitzero"`
+
+	// Attempts counts all attempts of a job, also those before an operator's retry. MoreAttempts says that there can have been more:
+	// an outbox message and a partition count anew after a retry, and so does a job that an earlier release has changed since.
+	Attempts     int  `json:"attempts,omitzero"`
+	MoreAttempts bool `json:"more_attempts,omitzero"`
+
+	Due time.Time `json:"due,omitzero"` // the time of its next attempt or tick, or the end of its lease
+
+	// Wait says why a waiting or held job does not run: "due", "scheduled", "retrying", "sleeping", "awaiting_signal",
+	// "awaiting_children", "in_doubt", "held", "rate_limited" or "behind_order_key". Each is also a State of a [Filter].
+	Wait string `json:"wait,omitzero"`
+
+	// Limit is the named limit, or the key of one, that keeps a waiting job from beginning: see ops.ReadNamedLimits. Its Wait is
+	// "rate_limited", unless it is retrying or postponed as well. LimitedUntil is the earliest time at which that limit lets a job
+	// begin. It is zero if that depends on the end of a running job.
+	Limit        countersign.Subject `json:"limit,omitzero"`
+	LimitedUntil time.Time           `json:"limited_until,omitzero"`
+
+	// Flow is the name of the flow, if the job is one. Its State can also be "failed", or "ended" once it is pruned.
+	Flow     string `json:"flow,omitzero"`
+	WaitsFor string `json:"waits_for,omitzero"` // what a flow waits for, in words
+
+	// IsDeadlocked says that the flow is one of several that wait for each other, because the order keys of parents and children form a
+	// cycle. None of them goes on until one is cancelled.
+	IsDeadlocked bool `json:"deadlocked,omitzero"`
+
+	// OldStep is the flow's step that was first sent more than 24 hours ago, and has no outcome. The other system may have forgotten its
+	// key, so [Retry] and [Run] can repeat its effect. Use [GiveOutcome] instead. It is zero if there is no such step.
+	OldStep OpenStep `json:"old_step,omitzero"`
+
+	// Unread counts the signals that a flow has accepted, and not read before its end. Of an unfinished flow, it counts those for which
+	// a whole round has not waited. After [Dismiss] it is 0.
+	Unread int `json:"unread,omitzero"`
+
+	// Warning says in words that the round of an unfinished flow has reached four fifths of a limit, or that the flow has had many
+	// rounds in a row without waiting or taking a signal. It goes away with its cause.
+	Warning string `json:"warning,omitzero"`
+
+	// The remaining fields are not in the JSON, where Title and Note say the same in words.
+
+	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
+	OwnID string `json:"-"`
+
+	// IsAbandoned says that the lease of a claimed job has ended. It is false if Note warns of the job's delivery instead.
+	IsAbandoned bool `json:"-"`
+
+	HasStoppedComing bool `json:"-"` // the broker no longer delivers this unfinished message
+	IsProvisional    bool `json:"-"` // it is a dead letter whose broker was asked to deliver the message again
+
+	// These describe the last run of a schedule. They are zero if Note names none.
+	LastRunAt    time.Time `json:"-"` // the tick, in the schedule's time zone
+	LastRunState string    `json:"-"` // the Wait of the tick's job, or else its State
+}
