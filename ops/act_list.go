@@ -14,8 +14,12 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/search"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
+
+// An Act is an entry of the audit log as operators read it. See [model.Act] for the fields.
+type Act = model.Act
 
 const (
 	// The audit log is ordered by time, and has no other index. So a filter passes over acts: at most so many for a page, in reads
@@ -197,7 +201,7 @@ func (s *actSearch) isAboutRecord(a audit.Act) bool {
 	if key, _ := inspect.ParseLimitSubject(a.Subject); key.HasKey {
 		return s.subjects[inspect.LimitAddress{EventStore: key.EventStore, Name: key.Name}.Subject()]
 	}
-	job, _ := jobOfAct(newAct(a))
+	job, _ := jobOfAct(record.ActOf(a))
 	if job == "" {
 		return false
 	}

@@ -40,7 +40,7 @@ func NameActs(ctx context.Context, db store.Backend, acts []audit.Act) ([]Act, e
 	named := make([]Act, len(acts))
 	erased := map[countersign.Subject]bool{}
 	for n, a := range acts {
-		named[n] = newAct(a)
+		named[n] = record.ActOf(a)
 		if Action(a.Action) == Erase {
 			erased[a.Subject] = true
 		}

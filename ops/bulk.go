@@ -41,13 +41,13 @@ type Outcome struct {
 // has what was done until then. You can call DoAll again with the same items: those that were done count as changed or refused.
 // Only [Run] is done again, for a record that has failed once more.
 func DoAll(ctx context.Context, db store.Backend, d Decision, items []Item, progress func(Outcome)) (Outcome, error) {
-	distinct := record.Distinct(convertAll(items, privateItem))
+	distinct := record.Distinct(items)
 	outcome := Outcome{Total: len(distinct)}
 	if err := check(ctx, db); err != nil {
 		return outcome, err
 	}
-	err := bulk.Run(ctx, storeOf(db), privateDecision(d), distinct, func(result bulk.Result, i record.Item) {
-		outcome.add(result, publicItem(i))
+	err := bulk.Run(ctx, storeOf(db), d, distinct, func(result bulk.Result, i Item) {
+		outcome.add(result, i)
 		if progress != nil {
 			progress(outcome)
 		}

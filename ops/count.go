@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/ops/internal/count"
-	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
@@ -22,6 +21,5 @@ func Count(ctx context.Context, db store.Backend, f Filter) ([]StateCount, error
 	if err := check(ctx, db); err != nil {
 		return nil, err
 	}
-	sums, err := count.ByState(ctx, storeOf(db), list.Filter(f))
-	return convertAll(sums, func(s count.Sum) StateCount { return StateCount(s) }), err
+	return count.ByState(ctx, storeOf(db), f)
 }

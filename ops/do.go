@@ -18,6 +18,5 @@ func Do(ctx context.Context, db store.Backend, d Decision) (Item, error) {
 	if err := check(ctx, db); err != nil {
 		return Item{}, err
 	}
-	item, err := decision.Do(ctx, storeOf(db), privateDecision(d))
-	return publicItem(item), err
+	return decision.Do(ctx, storeOf(db), d)
 }

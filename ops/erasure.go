@@ -41,8 +41,7 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 	if err := check(ctx, db); err != nil {
 		return ErasurePlan{}, err
 	}
-	plan, err := erasure.NewPlan(ctx, storeOf(db), erasure.Query(q))
-	return publicPlan(plan), err
+	return erasure.NewPlan(ctx, storeOf(db), q)
 }
 
 // EraseAll erases the records of a plan that have no Obstacle, and then looks again. Of d it needs only the Operator and the Reason, and
@@ -69,8 +68,7 @@ func EraseAll(ctx context.Context, db store.Backend, d Decision, plan ErasurePla
 	if err := check(ctx, db); err != nil {
 		return ErasureOutcome{}, err
 	}
-	outcome, err := erasure.Erase(ctx, storeOf(db), privateDecision(d), privatePlan(plan), progress)
-	return publicOutcome(outcome), err
+	return erasure.Erase(ctx, storeOf(db), d, plan, progress)
 }
 
 // DecideErasure decides about records that the erasure of an id has listed: those in [ErasurePlan].LeftAlone that MayHaveData. q is the
@@ -87,5 +85,5 @@ func DecideErasure(ctx context.Context, db store.Backend, d Decision, q ErasureQ
 	if err := check(ctx, db); err != nil {
 		return err
 	}
-	return erasure.Decide(ctx, storeOf(db), privateDecision(d), erasure.Query(q), subjects)
+	return erasure.Decide(ctx, storeOf(db), d, q, subjects)
 }

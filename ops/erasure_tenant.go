@@ -45,6 +45,5 @@ func EraseTenant(ctx context.Context, db store.Backend, d Decision, tenant count
 	if err := check(ctx, db); err != nil {
 		return TenantErasure{}, err
 	}
-	outcome, err := erasure.EraseTenant(ctx, storeOf(db), privateDecision(d), tenant, progress)
-	return publicTenantErasure(outcome), err
+	return erasure.EraseTenant(ctx, storeOf(db), d, tenant, progress)
 }

@@ -26,8 +26,7 @@ func Find(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
 	}
-	items, err := search.Find(ctx, storeOf(db), id)
-	return publicItems(items), err
+	return search.Find(ctx, storeOf(db), id)
 }
 
 // Search returns the records that somebody can mean with a text, the best matches first:
@@ -53,7 +52,7 @@ func Search(ctx context.Context, db store.Backend, text string) (Page, error) {
 		return Page{}, err
 	}
 	found, _, err := search.Run(ctx, storeOf(db), text, search.Options{})
-	page := Page{Items: publicItems(found.Items)}
+	page := Page{Items: found.Items}
 	if found.HasMore {
 		page.Next = moreMatches
 	}

@@ -41,7 +41,7 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 	if err != nil {
 		return nil, err
 	}
-	explained := record.Distinct(convertAll(items, privateItem))
+	explained := record.Distinct(items)
 	explained = explained[:min(len(explained), mostExplained)]
 	logged, err := readLatestActs(ctx, v, explained)
 	if err != nil {
@@ -54,14 +54,14 @@ func WhoWasFirst(ctx context.Context, db store.Backend, action Action, items []I
 			return nil, err
 		}
 		if c.isByOperator() {
-			first = append(first, newAct(c.act))
+			first = append(first, record.ActOf(c.act))
 		}
 	}
 	return first, nil
 }
 
 // readLatestActs returns the latest act on each item, as far as the end of the audit log has one. The log has no index of subjects.
-func readLatestActs(ctx context.Context, v *record.View, items []record.Item) (map[countersign.Subject]audit.Act, error) {
+func readLatestActs(ctx context.Context, v *record.View, items []Item) (map[countersign.Subject]audit.Act, error) {
 	latest := map[countersign.Subject]audit.Act{}
 	req := audit.ListActs{Newest: true}
 	for _, req.Limit = range []int{newestActs, olderActs} {
@@ -71,7 +71,7 @@ func readLatestActs(ctx context.Context, v *record.View, items []record.Item) (m
 		}
 		for _, a := range page.Acts {
 			_, hasLater := latest[a.Subject]
-			if !hasLater && slices.ContainsFunc(items, func(i record.Item) bool { return i.Subject == a.Subject }) {
+			if !hasLater && slices.ContainsFunc(items, func(i Item) bool { return i.Subject == a.Subject }) {
 				latest[a.Subject] = a
 			}
 		}

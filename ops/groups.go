@@ -53,21 +53,19 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	if err := check(ctx, db); err != nil {
 		return ErrorGroups{}, err
 	}
-	filter := list.Filter(f)
-	filter.Limit = cmp.Or(f.Limit, defaultGrouped)
-	filter.Newest = false
-	ctx, v, err := list.Begin(ctx, storeOf(db), &filter)
+	f.Limit = cmp.Or(f.Limit, defaultGrouped)
+	f.Newest = false
+	ctx, v, err := list.Begin(ctx, storeOf(db), &f)
 	if err != nil {
 		return ErrorGroups{}, err
 	}
 	var result ErrorGroups
 	groups := map[string]ErrorGroup{}
 	waits := selection.NewTally(string(Run), string(f.State))
-	isCut, err := list.VisitNewest(ctx, v, filter, func(r record.Item) {
+	isCut, err := list.VisitNewest(ctx, v, f, func(i Item) {
 		result.Read++
-		if r.Error != "" && list.MatchesError(filter, r) {
-			pattern := errorgroup.Pattern(r.Error, record.OwnIDs(r)...)
-			i := publicItem(r)
+		if i.Error != "" && list.MatchesError(f, i) {
+			pattern := errorgroup.Pattern(i.Error, record.OwnIDs(i)...)
 			groups[pattern] = groups[pattern].with(pattern, i).withRemedy(remedyOf(i, waits))
 		}
 	})
@@ -130,13 +128,13 @@ func compareGroups(a, b ErrorGroup) int {
 
 // nameExamples makes the examples equal to the items of a list.
 func nameExamples(ctx context.Context, v *record.View, groups []ErrorGroup) error {
-	examples := make([]record.Item, len(groups))
+	examples := make([]Item, len(groups))
 	for n, g := range groups {
-		examples[n] = privateItem(g.Example)
+		examples[n] = g.Example
 	}
 	err := v.NameJobsOfCalls(ctx, examples)
 	for n := range groups {
-		groups[n].Example = publicItem(examples[n])
+		groups[n].Example = examples[n]
 	}
 	return err
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/countersign/countersign/ops/internal/limits"
-	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
@@ -32,8 +31,7 @@ func ReadLimits(ctx context.Context, db store.Backend, f Filter) ([]KindLimits, 
 	if err := check(ctx, db); err != nil {
 		return nil, err
 	}
-	kinds, err := limits.Read(ctx, storeOf(db), list.Filter(f))
-	return convertAll(kinds, publicLimits), err
+	return limits.Read(ctx, storeOf(db), f)
 }
 
 // A LimitsChange is the request of [ChangeLimits]. See [model.LimitsChange] for the fields.
@@ -66,6 +64,5 @@ func ChangeLimits(ctx context.Context, db store.Backend, c LimitsChange) (Change
 	if err := check(ctx, db); err != nil {
 		return ChangedLimits{}, err
 	}
-	changed, err := limits.Apply(ctx, storeOf(db), limits.Change(c))
-	return ChangedLimits{KindLimits: publicLimits(changed.Kind), Before: Limits(changed.Before)}, err
+	return limits.Apply(ctx, storeOf(db), c)
 }

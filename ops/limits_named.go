@@ -31,6 +31,5 @@ func ReadNamedLimits(ctx context.Context, db store.Backend, subject countersign.
 	if err := check(ctx, db); err != nil {
 		return nil, err
 	}
-	all, err := limits.ReadNamed(ctx, storeOf(db), subject)
-	return convertAll(all, publicNamedLimit), err
+	return limits.ReadNamed(ctx, storeOf(db), subject)
 }

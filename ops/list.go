@@ -53,6 +53,6 @@ func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err := check(ctx, db); err != nil {
 		return Page{}, err
 	}
-	items, next, err := list.Read(ctx, storeOf(db), list.Filter(f))
-	return Page{Items: publicItems(items), Next: next}, err
+	items, next, err := list.Read(ctx, storeOf(db), f)
+	return Page{Items: items, Next: next}, err
 }

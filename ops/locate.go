@@ -60,21 +60,20 @@ func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions)
 	if err != nil {
 		return Location{}, err
 	}
-	all := publicItems(result.Items)
-	found := Location{Matches: slices.Clip(all[:result.Matches]), Similar: all[result.Matches:], HasMore: result.HasMore, IsPartial: v.IsKeyPartial, Note: result.Note}
-	matches := result.Items[:result.Matches]
+	matches := slices.Clip(result.Items[:result.Matches])
+	found := Location{Matches: matches, Similar: result.Items[result.Matches:], HasMore: result.HasMore, IsPartial: v.IsKeyPartial, Note: result.Note}
 	if len(matches) == 0 || slices.ContainsFunc(matches, record.IsSetting) {
 		return found, nil
 	}
-	var stories []story.Story
+	var stories []Story
 	sent, err := search.SentWithID(ctx, v, strings.TrimSpace(text), options)
 	if err == nil {
-		stories, err = story.OfMatches(ctx, v, record.Distinct(slices.Concat(matches, sent)), story.Options(o.ShowOptions))
+		stories, err = story.OfMatches(ctx, v, record.Distinct(slices.Concat(matches, sent)), o.ShowOptions)
 	}
 	if _, isUnusable := errors.AsType[*store.UnusableError](err); isUnusable { // as without the keys of encrypted payloads, which the matches don't need
 		found.Note = "The stories of these records can't be read. Open one of them to see why."
 		return found, nil
 	}
-	found.Stories = convertAll(stories, publicStory)
+	found.Stories = stories
 	return found, err
 }

@@ -70,3 +70,13 @@ func check(ctx context.Context, db store.Backend) error {
 	}
 	return store.CheckContext(ctx)
 }
+
+// storeOf lets the private packages return the public errors, which a wrapper of db can then wrap as it likes.
+func storeOf(db store.Backend) record.Store {
+	return record.Store{
+		DB:           db,
+		UnknownError: func(s countersign.Subject) error { return &UnknownSubjectError{Subject: s} },
+		ChangedError: func(s countersign.Subject) error { return &ChangedError{Subject: s} },
+		ReplayError:  func(s countersign.Subject, why string) error { return &ReplayError{Subject: s, Why: why} },
+	}
+}

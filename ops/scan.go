@@ -25,6 +25,5 @@ func Scan(ctx context.Context, db store.Backend, id string) ([]Item, error) {
 	if err := errors.Join(check(ctx, db), countersign.CheckIdentity("id", id)); err != nil {
 		return nil, err
 	}
-	items, err := search.Scan(ctx, storeOf(db), id)
-	return publicItems(items), err
+	return search.Scan(ctx, storeOf(db), id)
 }

@@ -26,9 +26,20 @@ func Show(ctx context.Context, db store.Backend, subject countersign.Subject, o 
 	if err := check(ctx, db); err != nil {
 		return Story{}, err
 	}
-	told, err := story.Read(ctx, storeOf(db), subject, story.Options(o))
-	return publicStory(told), err
+	return story.Read(ctx, storeOf(db), subject, o)
 }
 
 // A Verdict says in a sentence how the records of a story are. See [model.Verdict] for the fields.
 type Verdict = model.Verdict
+
+// A FlowProgress says how far a flow has come in its current round. See [model.FlowProgress] for the fields.
+type FlowProgress = model.FlowProgress
+
+// A FlowStep is a step, a child or an undo of a flow. See [model.FlowStep] for the fields.
+type FlowStep = model.FlowStep
+
+// A FlowSignal is a signal that was sent to a flow. See [model.FlowSignal] for the fields.
+type FlowSignal = model.FlowSignal
+
+// An OpenStep is a step of a flow that can get its outcome from [GiveOutcome]. See [model.OpenStep] for the fields.
+type OpenStep = model.OpenStep

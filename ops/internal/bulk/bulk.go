@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A Result says what has become of one record: see ops.Outcome.
@@ -31,7 +32,7 @@ const (
 
 // Run carries out a decision for one item after another, and reports each. The items must be distinct. It stops at the first error that
 // is not about one record.
-func Run(ctx context.Context, s record.Store, d decision.Decision, items []record.Item, report func(Result, record.Item)) error {
+func Run(ctx context.Context, s record.Store, d model.Decision, items []model.Item, report func(Result, model.Item)) error {
 	if err := decision.CheckForAll(d, len(items)); err != nil {
 		return err
 	}
@@ -48,7 +49,7 @@ func Run(ctx context.Context, s record.Store, d decision.Decision, items []recor
 	for _, seen := range items {
 		item, err := doOne(ctx, v, d, seen)
 		switch {
-		case err == nil && item.OldStep.Name != "" && (d.Action == record.Retry || d.Action == record.Run):
+		case err == nil && item.OldStep.Name != "" && (d.Action == model.Retry || d.Action == model.Run):
 			report(Risked, item)
 		case err == nil:
 			report(Done, item)
@@ -66,7 +67,7 @@ func Run(ctx context.Context, s record.Store, d decision.Decision, items []recor
 }
 
 // doOne carries out a decision about a record that was seen. It returns the record as it was before.
-func doOne(ctx context.Context, v *record.View, d decision.Decision, seen record.Item) (record.Item, error) {
+func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Item) (model.Item, error) {
 	if err := locate(ctx, v, seen); err != nil {
 		return seen, err
 	}
@@ -74,8 +75,8 @@ func doOne(ctx context.Context, v *record.View, d decision.Decision, seen record
 	switch {
 	case err != nil:
 		return seen, err
-	case d.Action == record.Run && hasNoDelayLeft(seen, now, v.Now):
-		return now, decision.NotOffered(record.Run, record.Item{Note: "Its next attempt is due or under way already, so there is no delay to end."})
+	case d.Action == model.Run && hasNoDelayLeft(seen, now, v.Now):
+		return now, decision.NotOffered(model.Run, model.Item{Note: "Its next attempt is due or under way already, so there is no delay to end."})
 	case hasChanged(d.Action, seen, now):
 		return now, v.ChangedError(seen.Subject)
 	case !slices.Contains(now.Actions, d.Action) && !explainsItself(d.Action, now):
@@ -88,16 +89,16 @@ func doOne(ctx context.Context, v *record.View, d decision.Decision, seen record
 
 // explainsItself reports whether an action is tried although the item does not offer it, because the store knows better: only the
 // history knows about the steps and the signals of a flow, and only the letters know why they can't be replayed.
-func explainsItself(action record.Action, i record.Item) bool {
-	if action == record.Replay || action == record.Withdraw {
+func explainsItself(action model.Action, i model.Item) bool {
+	if action == model.Replay || action == model.Withdraw {
 		return record.KindOf(i.Subject) == countersign.DeliverySubject
 	}
-	return action == record.GiveOutcome || action == record.Dismiss || action == record.Signal
+	return action == model.GiveOutcome || action == model.Dismiss || action == model.Signal
 }
 
 // hasChanged reports whether a record is no longer what the operator has chosen.
-func hasChanged(action record.Action, seen, now record.Item) bool {
-	if action == record.Erase && deadletter.IsVersion(now.Seen) { // its data must go, whatever has become of its letters
+func hasChanged(action model.Action, seen, now model.Item) bool {
+	if action == model.Erase && deadletter.IsVersion(now.Seen) { // its data must go, whatever has become of its letters
 		return false
 	}
 	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State
@@ -105,13 +106,13 @@ func hasChanged(action record.Action, seen, now record.Item) bool {
 }
 
 // hasNoDelayLeft reports whether a record that was seen in the delay after a failure has come to its next attempt, and is otherwise the same.
-func hasNoDelayLeft(seen, now record.Item, at time.Time) bool {
+func hasNoDelayLeft(seen, now model.Item, at time.Time) bool {
 	if seen.Seen == record.SeenOfDelayedEffect() {
 		return now.State == record.StatePending && now.Attempts > 0 && now.Wait == ""
 	}
 	isRunning := now.State == string(occurrence.InProgress)
 	isDue := now.Wait == string(jobwait.Retrying) && !now.Due.After(at)
-	return (isRunning || isDue) && selection.IsAsSeen(string(record.Run), seen.Seen, now.Seen)
+	return (isRunning || isDue) && selection.IsAsSeen(string(model.Run), seen.Seen, now.Seen)
 }
 
 // hasOtherWait ignores what only other jobs have changed, because the action itself does that: when it cancels the first job of an
@@ -125,7 +126,7 @@ func hasOtherWait(seen, now jobwait.Wait) bool {
 }
 
 // locate finds the queue of a job that ops.List has returned, without a search in all queues. Its id is a hash of what the item shows.
-func locate(ctx context.Context, v *record.View, i record.Item) error {
+func locate(ctx context.Context, v *record.View, i model.Item) error {
 	idempotencyID, isJob := strings.CutPrefix(i.Title, inspect.Label(i.Name)+" ")
 	if !isJob {
 		return nil

@@ -9,17 +9,11 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-// A Sum is an ops.StateCount.
-type Sum struct {
-	State   string
-	Count   int
-	AtLeast bool
-}
-
 // A counter adds the records of one kind to a tally.
-type counter func(ctx context.Context, v *record.View, f list.Filter, t tally) error
+type counter func(ctx context.Context, v *record.View, f model.Filter, t tally) error
 
 var counters = []struct {
 	kind  string
@@ -37,13 +31,13 @@ var counters = []struct {
 const mostListed = 1_000
 
 // ByState counts the records of a filter in each state: see ops.Count.
-func ByState(ctx context.Context, s record.Store, f list.Filter) ([]Sum, error) {
+func ByState(ctx context.Context, s record.Store, f model.Filter) ([]model.StateCount, error) {
 	ctx, v, err := list.Begin(ctx, s, &f)
 	if err != nil {
 		return nil, err
 	}
 	narrow := f
-	f = list.Filter{Kind: f.Kind, Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger}
+	f = model.Filter{Kind: f.Kind, Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger}
 	sums := tally{}
 	states := countedStates(f.Kind)
 	for _, k := range counters {
@@ -54,7 +48,7 @@ func ByState(ctx context.Context, s record.Store, f list.Filter) ([]Sum, error) 
 			return nil, err
 		}
 	}
-	var counts []Sum
+	var counts []model.StateCount
 	for _, state := range states {
 		sum, isCounted := sums[state]
 		if !isCounted {
@@ -72,22 +66,22 @@ func ByState(ctx context.Context, s record.Store, f list.Filter) ([]Sum, error) 
 
 // countMatches counts the records of a state that have the error and the time of a filter. No index has these, so it reads records. A
 // page has many tabs, so each part gets only one read.
-func countMatches(ctx context.Context, v *record.View, f list.Filter, state string) (Sum, error) {
+func countMatches(ctx context.Context, v *record.View, f model.Filter, state string) (model.StateCount, error) {
 	f.State = occurrence.State(state)
 	f.Newest = false
 	n := 0
-	isCut, err := list.VisitOneRead(ctx, v, f, func(i record.Item) {
+	isCut, err := list.VisitOneRead(ctx, v, f, func(i model.Item) {
 		if list.MatchesError(f, i) {
 			n++
 		}
 	})
-	return Sum{State: state, Count: n, AtLeast: isCut}, err
+	return model.StateCount{State: state, Count: n, AtLeast: isCut}, err
 }
 
 func countedStates(kind string) []string { return append([]string{""}, list.States(kind)...) }
 
 // A tally has the states that were counted.
-type tally map[string]Sum
+type tally map[string]model.StateCount
 
 // begin notes states as counted, even if no record follows.
 func (t tally) begin(states ...string) {
@@ -97,11 +91,11 @@ func (t tally) begin(states ...string) {
 }
 
 func (t tally) add(state string, n int, isCut bool) {
-	t[state] = Sum{State: state, Count: t[state].Count + n, AtLeast: t[state].AtLeast || isCut}
+	t[state] = model.StateCount{State: state, Count: t[state].Count + n, AtLeast: t[state].AtLeast || isCut}
 }
 
 // countJobs takes its numbers from the request that status makes, so the two agree.
-func countJobs(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+func countJobs(ctx context.Context, v *record.View, f model.Filter, t tally) error {
 	scopes, trigger, err := list.QueuesOf(ctx, v, f)
 	if err != nil {
 		return err
@@ -166,7 +160,7 @@ func (t tally) addReasons(p backlog.Place) {
 }
 
 // countEffects takes its numbers from the request that status makes.
-func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+func countEffects(ctx context.Context, v *record.View, f model.Filter, t tally) error {
 	isLimited, err := v.IsLimited(ctx)
 	if err != nil {
 		return err
@@ -202,7 +196,7 @@ func countEffects(ctx context.Context, v *record.View, f list.Filter, t tally) e
 	return nil
 }
 
-func countPartitions(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+func countPartitions(ctx context.Context, v *record.View, f model.Filter, t tally) error {
 	ctx, details := port.WithDetails(ctx)
 	observers, err := list.FailingObservers(ctx, v, f)
 	t.begin("", record.StateQuarantined, record.StateRetrying)
@@ -216,11 +210,11 @@ func countPartitions(ctx context.Context, v *record.View, f list.Filter, t tally
 }
 
 // countDeliveries reads each list, because they overlap, and an item does not say in which ones it is.
-func countDeliveries(ctx context.Context, v *record.View, f list.Filter, t tally) error {
+func countDeliveries(ctx context.Context, v *record.View, f model.Filter, t tally) error {
 	for _, state := range countedStates(f.Kind) {
 		f.State = occurrence.State(state)
 		n := 0
-		isCut, err := list.Visit(ctx, v, countersign.DeliverySubject, f, mostListed, func(record.Item) { n++ })
+		isCut, err := list.Visit(ctx, v, countersign.DeliverySubject, f, mostListed, func(model.Item) { n++ })
 		if err != nil {
 			return err
 		}
@@ -231,8 +225,8 @@ func countDeliveries(ctx context.Context, v *record.View, f list.Filter, t tally
 
 // countItems counts a kind whose list has all its records by default, each in one state.
 func countItems(kind string) counter {
-	return func(ctx context.Context, v *record.View, f list.Filter, t tally) error {
-		isCut, err := list.Visit(ctx, v, kind, f, mostListed, func(i record.Item) {
+	return func(ctx context.Context, v *record.View, f model.Filter, t tally) error {
+		isCut, err := list.Visit(ctx, v, kind, f, mostListed, func(i model.Item) {
 			t.add("", 1, false)
 			t.add(i.State, 1, false)
 		})

@@ -15,36 +15,37 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
 )
 
 // An act carries out a decision. names are those of its subject.
-type act func(ctx context.Context, v *record.View, d Decision, names []string) error
+type act func(ctx context.Context, v *record.View, d model.Decision, names []string) error
 
 // acts are all actions, by the kind of their subjects.
-var acts = map[string]map[record.Action]act{
+var acts = map[string]map[model.Action]act{
 	countersign.JobSubject: {
-		record.Retry: settleJob, record.Cancel: settleJob, record.Run: runJob, record.Erase: eraseJob,
-		record.Undo: undoFlow, record.Abort: settleJob, record.GiveOutcome: giveOutcome, record.Dismiss: dismissSignals, record.Signal: sendSignal,
+		model.Retry: settleJob, model.Cancel: settleJob, model.Run: runJob, model.Erase: eraseJob,
+		model.Undo: undoFlow, model.Abort: settleJob, model.GiveOutcome: giveOutcome, model.Dismiss: dismissSignals, model.Signal: sendSignal,
 	},
-	countersign.MessageSubject:   {record.Erase: eraseMessage},
-	countersign.EffectSubject:    {record.Retry: resolveEffect, record.Skip: resolveEffect, record.Run: sendNow, record.Erase: eraseEffect},
-	countersign.PartitionSubject: {record.Retry: retryPartition, record.Skip: retryPartition, record.Erase: erasePartition},
-	countersign.ScheduleSubject:  {record.Erase: eraseSchedule},
+	countersign.MessageSubject:   {model.Erase: eraseMessage},
+	countersign.EffectSubject:    {model.Retry: resolveEffect, model.Skip: resolveEffect, model.Run: sendNow, model.Erase: eraseEffect},
+	countersign.PartitionSubject: {model.Retry: retryPartition, model.Skip: retryPartition, model.Erase: erasePartition},
+	countersign.ScheduleSubject:  {model.Erase: eraseSchedule},
 	countersign.DeliverySubject: {
-		record.Found: resolveDelivery, record.Absent: resolveDelivery, record.GiveUp: resolveDelivery, record.Erase: eraseDelivery,
-		record.Replay: changeMarks, record.Withdraw: changeMarks,
+		model.Found: resolveDelivery, model.Absent: resolveDelivery, model.GiveUp: resolveDelivery, model.Erase: eraseDelivery,
+		model.Replay: changeMarks, model.Withdraw: changeMarks,
 	},
-	countersign.TriggerSubject: {record.Pause: configureTrigger, record.Resume: configureTrigger},
-	countersign.OwnerSubject:   {record.Close: endOwner, record.Erase: endOwner},
+	countersign.TriggerSubject: {model.Pause: configureTrigger, model.Resume: configureTrigger},
+	countersign.OwnerSubject:   {model.Close: endOwner, model.Erase: endOwner},
 }
 
-func settleJob(ctx context.Context, v *record.View, d Decision, names []string) error {
+func settleJob(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	job, err := v.RequireJob(ctx, names[0])
 	if err != nil {
 		return err
 	}
-	if d.Action == record.Retry {
+	if d.Action == model.Retry {
 		_, err = v.DB.RetryQuarantined(ctx, occurrence.RetryQuarantined{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	} else {
 		_, err = v.DB.CancelOccurrence(ctx, occurrence.CancelOccurrence{Scope: job.Scope, ID: job.ID, Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
@@ -52,7 +53,7 @@ func settleJob(ctx context.Context, v *record.View, d Decision, names []string) 
 	return err
 }
 
-func runJob(ctx context.Context, v *record.View, d Decision, names []string) error {
+func runJob(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	waker, ok := v.DB.(occurrence.Waker)
 	if !ok {
 		return record.Unsupported(v.DB, "WakeOccurrence")
@@ -65,13 +66,13 @@ func runJob(ctx context.Context, v *record.View, d Decision, names []string) err
 	return err
 }
 
-func resolveEffect(ctx context.Context, v *record.View, d Decision, names []string) error {
+func resolveEffect(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	resolve := v.DB.RetryParked
-	if d.Action == record.Skip {
+	if d.Action == model.Skip {
 		resolve = v.DB.SkipParked
 	}
 	_, err := resolve(ctx, relay.ResolveParked{Owner: names[0], EffectID: names[1], Operator: d.Operator, Reason: d.Reason})
-	if _, isNotParked := errors.AsType[*relay.NotParkedError](err); !isNotParked || d.Action != record.Retry {
+	if _, isNotParked := errors.AsType[*relay.NotParkedError](err); !isNotParked || d.Action != model.Retry {
 		return err
 	}
 	if e, readErr := v.ReadEffect(ctx, names[0], names[1]); readErr == nil && e.IsDelayed {
@@ -81,7 +82,7 @@ func resolveEffect(ctx context.Context, v *record.View, d Decision, names []stri
 }
 
 // sendNow ends the delay of an effect whose last attempt has failed. Like a job, one that is due already needs nothing.
-func sendNow(ctx context.Context, v *record.View, d Decision, names []string) error {
+func sendNow(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	owner, id := names[0], names[1]
 	subject := countersign.NewSubject(countersign.EffectSubject, owner, id) // the decision can spell it in another way
 	p, err := inspect.ReachOutbox(ctx, v.DB, owner, id)
@@ -91,7 +92,7 @@ func sendNow(ctx context.Context, v *record.View, d Decision, names []string) er
 	if err != nil {
 		return err
 	}
-	result, err := p.EndEffectDelay(ctx, owner, id, audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(record.Run), Subject: subject})
+	result, err := p.EndEffectDelay(ctx, owner, id, audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(model.Run), Subject: subject})
 	switch {
 	case err != nil || result.Outcome == inspect.DelayEnded:
 		return err
@@ -102,7 +103,7 @@ func sendNow(ctx context.Context, v *record.View, d Decision, names []string) er
 	case d.Seen != "" && result.Outcome != inspect.EffectIsLeased: // it was retrying when the operator looked
 		return v.ChangedError(subject)
 	}
-	return &notOfferedError{record.Run, record.Item{Note: whyNotSentNow(owner, result)}}
+	return &notOfferedError{model.Run, model.Item{Note: whyNotSentNow(owner, result)}}
 }
 
 // whyNotSentNow says why an effect has no delay that an operator could end.
@@ -124,9 +125,9 @@ func whyNotSentNow(owner string, result inspect.DelayResult) string {
 
 var errNotSeen = &countersign.MalformedError{Field: "seen", Reason: "is missing: it says what you have looked at, as List and Show return it"}
 
-func retryPartition(ctx context.Context, v *record.View, d Decision, names []string) error {
+func retryPartition(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	req := eventlog.RetryPartition{Key: record.ObserverOf(names), Source: names[4], Operator: d.Operator, Reason: d.Reason}
-	if d.Action == record.Skip {
+	if d.Action == model.Skip {
 		event, err := strconv.ParseUint(d.Seen, 10, 64)
 		if err != nil {
 			return errNotSeen
@@ -137,7 +138,7 @@ func retryPartition(ctx context.Context, v *record.View, d Decision, names []str
 	return err
 }
 
-func resolveDelivery(ctx context.Context, v *record.View, d Decision, names []string) error {
+func resolveDelivery(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	if d.Seen == "" {
 		return errNotSeen
 	}
@@ -149,32 +150,32 @@ func resolveDelivery(ctx context.Context, v *record.View, d Decision, names []st
 		return v.UnknownError(d.Subject)
 	case record.DeliveryItem(r).Seen != d.Seen:
 		return v.ChangedError(d.Subject)
-	case d.Action == record.Found && d.Evidence == "":
+	case d.Action == model.Found && d.Evidence == "":
 		return errNoEvidence
 	}
-	resolution := ack.Resolution{Record: r, Operator: d.Operator, Reason: d.Reason, Absent: d.Action == record.Absent, GiveUp: d.Action == record.GiveUp}
-	if d.Action == record.Found {
+	resolution := ack.Resolution{Record: r, Operator: d.Operator, Reason: d.Reason, Absent: d.Action == model.Absent, GiveUp: d.Action == model.GiveUp}
+	if d.Action == model.Found {
 		resolution.Evidence = d.Evidence
 	}
 	_, err = ack.Resolve(ctx, v.DB, resolution)
 	return err
 }
 
-func configureTrigger(ctx context.Context, v *record.View, d Decision, names []string) error {
+func configureTrigger(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	_, err := v.DB.ConfigureTrigger(ctx, occurrence.ConfigureTrigger{
-		Scope: record.ScopeOf(names[0], names[1]), Trigger: names[2], Pause: d.Action == record.Pause, Resume: d.Action == record.Resume, Operator: d.Operator, Reason: d.Reason,
+		Scope: record.ScopeOf(names[0], names[1]), Trigger: names[2], Pause: d.Action == model.Pause, Resume: d.Action == model.Resume, Operator: d.Operator, Reason: d.Reason,
 	})
 	return err
 }
 
-func endOwner(ctx context.Context, v *record.View, d Decision, names []string) error {
+func endOwner(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	end := v.DB.CloseOwner
-	if d.Action == record.Erase {
+	if d.Action == model.Erase {
 		end = v.DB.EraseOwner
 	}
 	closing, err := end(ctx, durable.EndOwner{Owner: names[0], Operator: d.Operator, Reason: d.Reason, DryRun: dryRunOf(d)})
 	by, reason := closing.Operator, closing.Reason
-	if d.Action == record.Erase {
+	if d.Action == model.Erase {
 		by, reason = closing.ErasedBy, closing.EraseReason
 	}
 	if err == nil && (by != d.Operator || reason != d.Reason) { // somebody else has done it before

@@ -15,26 +15,9 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
-
-// A Decision is an ops.Decision.
-type Decision struct {
-	Action   record.Action
-	Subject  countersign.Subject
-	Operator string
-	Reason   string
-	Seen     string
-	Evidence string
-	DryRun   bool
-	Step     string
-	Result   string
-	Failure  string
-	Round    int
-	Signal   string
-	Value    string
-	SignalID string
-}
 
 var (
 	errNoReason   = &countersign.MalformedError{Field: "reason", Reason: "is empty"}
@@ -43,50 +26,50 @@ var (
 )
 
 // Do checks a decision against its record, carries it out, and returns how the record is after that: see ops.Do.
-func Do(ctx context.Context, s record.Store, d Decision) (record.Item, error) {
+func Do(ctx context.Context, s record.Store, d model.Decision) (model.Item, error) {
 	if err := Check(d); err != nil {
-		return record.Item{}, err
+		return model.Item{}, err
 	}
 	v, err := record.NewView(ctx, s)
 	if err != nil {
-		return record.Item{}, err
+		return model.Item{}, err
 	}
 	if err := checkSeen(ctx, v, d); err != nil && !isRepeatedSignal(ctx, v, d) {
-		return record.Item{}, err
+		return model.Item{}, err
 	}
 	if err := checkCancel(ctx, v, d); err != nil {
-		return record.Item{}, err
+		return model.Item{}, err
 	}
 	key, err := limitKeyToErase(ctx, v, d)
 	if err != nil {
-		return record.Item{}, err
+		return model.Item{}, err
 	}
-	var item record.Item
+	var item model.Item
 	isDuplicate, err := do(ctx, v, d, func(ctx context.Context, v *record.View) { item = readAfter(ctx, v, d) })
 	item.IsDuplicate = isDuplicate
 	if err == nil && key.Key != "" {
 		err = v.Port.EraseLimitKeys(ctx, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{key}, Act: erasureAct(d, d.Subject)})
 	}
 	if err != nil {
-		return record.Item{}, err
+		return model.Item{}, err
 	}
 	return item, nil
 }
 
 // CarryOut is [Do] for a caller that has checked the record itself, and does not need it afterwards.
-func CarryOut(ctx context.Context, v *record.View, d Decision) error {
+func CarryOut(ctx context.Context, v *record.View, d model.Decision) error {
 	_, err := do(ctx, v, d, nil)
 	return err
 }
 
 // Check returns what is wrong with a decision, whatever the state of its record.
-func Check(d Decision) error {
+func Check(d model.Decision) error {
 	_, _, err := actOf(d)
 	return err
 }
 
 // actOf returns what carries out the decision, and the names of its subject.
-func actOf(d Decision) (act, []string, error) {
+func actOf(d model.Decision) (act, []string, error) {
 	kind, names, err := d.Subject.Parse()
 	if err != nil {
 		return nil, nil, err
@@ -105,7 +88,7 @@ func actOf(d Decision) (act, []string, error) {
 
 // checkSeen refuses a decision about a job or an effect that has changed. The acts of the other kinds do that themselves. One that has
 // ended has no mark, and the store says what became of it.
-func checkSeen(ctx context.Context, v *record.View, d Decision) error {
+func checkSeen(ctx context.Context, v *record.View, d model.Decision) error {
 	kind, _, _ := d.Subject.Parse()
 	if d.Seen == "" || kind != countersign.JobSubject && kind != countersign.EffectSubject {
 		return nil
@@ -118,7 +101,7 @@ func checkSeen(ctx context.Context, v *record.View, d Decision) error {
 }
 
 // do carries out a decision, and then calls after, which can be nil. In a dry run, after still sees the change.
-func do(ctx context.Context, v *record.View, d Decision, after func(context.Context, *record.View)) (isDuplicate bool, _ error) {
+func do(ctx context.Context, v *record.View, d model.Decision, after func(context.Context, *record.View)) (isDuplicate bool, _ error) {
 	carryOut, names, err := actOf(d)
 	if err != nil {
 		return false, err
@@ -152,20 +135,20 @@ func do(ctx context.Context, v *record.View, d Decision, after func(context.Cont
 }
 
 // readAfter returns a record after a decision. If it can't be read, the decision is done all the same.
-func readAfter(ctx context.Context, v *record.View, d Decision) record.Item {
+func readAfter(ctx context.Context, v *record.View, d model.Decision) model.Item {
 	now, err := v.Reader.Now(ctx)
 	if err != nil {
-		return record.Item{Subject: d.Subject}
+		return model.Item{Subject: d.Subject}
 	}
 	v.Now = now
 	item, err := v.Read(ctx, d.Subject)
 	if err != nil {
-		item = record.Item{Subject: d.Subject}
+		item = model.Item{Subject: d.Subject}
 	}
-	if d.Action == record.Replay && inspect.IsNewJob(d.Subject) { // its letter is gone
+	if d.Action == model.Replay && inspect.IsNewJob(d.Subject) { // its letter is gone
 		item.State = record.StateRecorded
 	}
-	if d.Action == record.Erase { // a job's own state does not say so
+	if d.Action == model.Erase { // a job's own state does not say so
 		item.State = record.StateErased
 		item.Error = ""
 	}
@@ -173,7 +156,7 @@ func readAfter(ctx context.Context, v *record.View, d Decision) record.Item {
 }
 
 // CheckForAll returns what would be wrong with the decision for each of n records.
-func CheckForAll(d Decision, n int) error {
+func CheckForAll(d model.Decision, n int) error {
 	isKnown := false
 	for _, ofKind := range acts {
 		isKnown = isKnown || ofKind[d.Action] != nil
@@ -183,11 +166,11 @@ func CheckForAll(d Decision, n int) error {
 		return &countersign.MalformedError{Field: "action", Reason: fmt.Sprintf("%.40q is unknown", string(d.Action))}
 	case d.Reason == "":
 		return errNoReason
-	case d.Action == record.Found && n > 1:
+	case d.Action == model.Found && n > 1:
 		return &countersign.MalformedError{Field: "action", Reason: "needs the evidence of each delivery: decide about them one by one"}
-	case d.Action == record.Found && d.Evidence == "":
+	case d.Action == model.Found && d.Evidence == "":
 		return errNoEvidence
-	case d.Action == record.Signal && n > 1 && d.SignalID == "":
+	case d.Action == model.Signal && n > 1 && d.SignalID == "":
 		return &countersign.MalformedError{Field: "signal's id", Reason: "is missing: without it, a repetition would send the signal to some of the flows twice"}
 	}
 	return cmp.Or(countersign.CheckIdentity("operator", d.Operator), countersign.CheckText("reason", d.Reason, occurrence.MaxErrorBytes), checkOutcome(d), checkSignal(d))
@@ -201,16 +184,16 @@ func IsRefusal(err error) bool {
 }
 
 // NotOffered returns the refusal of an action that an item does not offer. The item's note says why.
-func NotOffered(action record.Action, i record.Item) error { return &notOfferedError{action, i} }
+func NotOffered(action model.Action, i model.Item) error { return &notOfferedError{action, i} }
 
 // A notOfferedError says why a record does not offer an action.
 type notOfferedError struct {
-	action record.Action
-	item   record.Item
+	action model.Action
+	item   model.Item
 }
 
 func (e *notOfferedError) Error() string {
-	if e.action == record.Cancel && slices.Contains(e.item.Actions, record.Abort) {
+	if e.action == model.Cancel && slices.Contains(e.item.Actions, model.Abort) {
 		return "It is a flow: undo it, or abort it to undo nothing."
 	}
 	return cmp.Or(e.item.Note, fmt.Sprintf("It is %s, and does not offer %s.", e.item.State, e.action))

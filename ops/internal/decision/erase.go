@@ -12,12 +12,13 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
 // eraseJob erases a job, the rows of new_jobs that ask for it, the job that compensates for it, and what their handlers have stored
 // under their ids.
-func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) error {
+func eraseJob(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	eraser, ok := v.DB.(occurrence.Eraser)
 	if !ok {
 		return record.Unsupported(v.DB, "EraseOccurrence")
@@ -50,7 +51,7 @@ func eraseJob(ctx context.Context, v *record.View, d Decision, names []string) e
 }
 
 // eraseNewJobs erases the rows that ask for a job. One that is gone may have become the job, so that must be looked for afterwards.
-func eraseNewJobs(ctx context.Context, v *record.View, d Decision, job string) (found bool, err error) {
+func eraseNewJobs(ctx context.Context, v *record.View, d model.Decision, job string) (found bool, err error) {
 	all, err := v.NewJobs(ctx, true)
 	if err != nil {
 		return false, err
@@ -66,8 +67,8 @@ func eraseNewJobs(ctx context.Context, v *record.View, d Decision, job string) (
 }
 
 // limitKeyToErase returns the limit key of the job or the schedule that a decision erases, or the zero value.
-func limitKeyToErase(ctx context.Context, v *record.View, d Decision) (key inspect.LimitKey, err error) {
-	if d.Action != record.Erase || d.DryRun || v.Port == nil {
+func limitKeyToErase(ctx context.Context, v *record.View, d model.Decision) (key inspect.LimitKey, err error) {
+	if d.Action != model.Erase || d.DryRun || v.Port == nil {
 		return key, nil
 	}
 	switch kind, names, _ := d.Subject.Parse(); kind { // the decision was checked
@@ -85,7 +86,7 @@ func limitKeyToErase(ctx context.Context, v *record.View, d Decision) (key inspe
 }
 
 // eraseMessagesOfJob erases the answers, the failures and the deliveries that have the id of a job: see once.Do and ack.Jobs.
-func eraseMessagesOfJob(ctx context.Context, v *record.View, d Decision, id string) error {
+func eraseMessagesOfJob(ctx context.Context, v *record.View, d model.Decision, id string) error {
 	items, err := v.FindMessages(ctx, id)
 	if err != nil {
 		return err
@@ -120,7 +121,7 @@ func eraseMessagesOfJob(ctx context.Context, v *record.View, d Decision, id stri
 
 // eraseSchedule removes a schedule, and erases its jobs, which have copies of its payload. Only the schedule leads to them, so most
 // are erased before it is removed, and an erasure that has failed can be repeated.
-func eraseSchedule(ctx context.Context, v *record.View, d Decision, names []string) error {
+func eraseSchedule(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	scope := record.ScopeOf(names[0], names[1])
 	act := erasureAct(d, record.ScheduleSubject(scope, names[2]))
 	if err := act.Check(); err != nil {
@@ -142,7 +143,7 @@ func eraseSchedule(ctx context.Context, v *record.View, d Decision, names []stri
 	return eraseTicks(ctx, v, d, scope, s.Schedule)
 }
 
-func eraseTicks(ctx context.Context, v *record.View, d Decision, scope countersign.Scope, s occurrence.Schedule) error {
+func eraseTicks(ctx context.Context, v *record.View, d model.Decision, scope countersign.Scope, s occurrence.Schedule) error {
 	ids, _, err := v.Reader.FindTicks(ctx, scope, s, inspect.AllJobs)
 	if err != nil || d.DryRun { // they can be too many for one transaction
 		return err
@@ -157,7 +158,7 @@ func eraseTicks(ctx context.Context, v *record.View, d Decision, scope countersi
 }
 
 // erasePartition erases the errors of a partition, which can quote its events.
-func erasePartition(ctx context.Context, v *record.View, d Decision, names []string) error {
+func erasePartition(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	if v.Port == nil {
 		return record.Unsupported(v.DB, "the erasure of partitions")
 	}
@@ -170,7 +171,7 @@ func erasePartition(ctx context.Context, v *record.View, d Decision, names []str
 }
 
 // eraseEffect deletes one outbox message, and leaves the others of its key or owner.
-func eraseEffect(ctx context.Context, v *record.View, d Decision, names []string) error {
+func eraseEffect(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	if _, err := v.Letters(ctx); err != nil { // the ledger can wait for the message's receipt, so they are in one store
 		return err
 	}
@@ -181,11 +182,11 @@ func eraseEffect(ctx context.Context, v *record.View, d Decision, names []string
 	return requireFound(v, d, found, err)
 }
 
-func erasureAct(d Decision, s countersign.Subject) audit.Act {
-	return audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(record.Erase), Subject: s}
+func erasureAct(d model.Decision, s countersign.Subject) audit.Act {
+	return audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(model.Erase), Subject: s}
 }
 
-func eraseMessage(ctx context.Context, v *record.View, d Decision, names []string) error {
+func eraseMessage(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	found, err := eraseAnswer(ctx, v.DB, d, names[0], names[1])
 	if err != nil || found {
 		return err
@@ -198,7 +199,7 @@ func eraseMessage(ctx context.Context, v *record.View, d Decision, names []strin
 }
 
 // eraseDelivery erases the dead letters of a delivery, its refusals, and the reason in its evidence.
-func eraseDelivery(ctx context.Context, v *record.View, d Decision, names []string) error {
+func eraseDelivery(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	letters, err := v.RequireLetters(ctx)
 	if err != nil {
 		return err
@@ -212,15 +213,15 @@ func eraseDelivery(ctx context.Context, v *record.View, d Decision, names []stri
 	return requireFound(v, d, found, err)
 }
 
-func operatorOf(d Decision) deadletter.Operator {
+func operatorOf(d model.Decision) deadletter.Operator {
 	return deadletter.Operator{Name: d.Operator, Reason: d.Reason, IsDryRun: d.DryRun}
 }
 
 // dryRunOf returns the flag for the requests that carry out the decision.
-func dryRunOf(d Decision) port.Flag { return port.FlagIf(d.DryRun) }
+func dryRunOf(d model.Decision) port.Flag { return port.FlagIf(d.DryRun) }
 
 // requireFound returns the error of an erasure that has failed, or has found no record.
-func requireFound(v *record.View, d Decision, found bool, err error) error {
+func requireFound(v *record.View, d model.Decision, found bool, err error) error {
 	switch {
 	case errors.Is(err, deadletter.ErrReplaying):
 		return v.ReplayError(d.Subject, string(deadletter.Running))
@@ -230,7 +231,7 @@ func requireFound(v *record.View, d Decision, found bool, err error) error {
 	return err
 }
 
-func eraseAnswer(ctx context.Context, db store.Backend, d Decision, handler, id string) (found bool, err error) {
+func eraseAnswer(ctx context.Context, db store.Backend, d model.Decision, handler, id string) (found bool, err error) {
 	req := once.EraseAnswer{Handler: handler, ID: id, Operator: d.Operator, Reason: d.Reason}
 	if err := req.Check(); err != nil {
 		return false, err

@@ -12,15 +12,16 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 var errCancelsFlow = &countersign.MalformedError{
 	Field: "action", Reason: "is cancel, and the job is a flow: choose undo to cancel it and undo its steps, or abort to end it at once and undo nothing",
 }
 
-// checkCancel refuses [record.Cancel] for an unfinished flow. Whoever cancels a flow expects its undos to run.
-func checkCancel(ctx context.Context, v *record.View, d Decision) error {
-	if d.Action != record.Cancel {
+// checkCancel refuses [model.Cancel] for an unfinished flow. Whoever cancels a flow expects its undos to run.
+func checkCancel(ctx context.Context, v *record.View, d model.Decision) error {
+	if d.Action != model.Cancel {
 		return nil
 	}
 	_, names, _ := d.Subject.Parse() // only jobs have this action
@@ -39,7 +40,7 @@ type reachedFlow struct {
 }
 
 // reachFlow returns the flow that a decision is about. id is that of its job.
-func reachFlow(ctx context.Context, v *record.View, d Decision, id string) (reachedFlow, error) {
+func reachFlow(ctx context.Context, v *record.View, d model.Decision, id string) (reachedFlow, error) {
 	if err := countersign.CheckIdentity("operator", d.Operator); err != nil { // without one, the store would record no act
 		return reachedFlow{}, err
 	}
@@ -49,7 +50,7 @@ func reachFlow(ctx context.Context, v *record.View, d Decision, id string) (reac
 	}
 	name, isFlow := jobstep.FlowName(o.Trigger)
 	if !isFlow {
-		return reachedFlow{}, &notOfferedError{d.Action, record.Item{Note: fmt.Sprintf("%s is not a flow, and only flows offer %s.", d.Subject, d.Action)}}
+		return reachedFlow{}, &notOfferedError{d.Action, model.Item{Note: fmt.Sprintf("%s is not a flow, and only flows offer %s.", d.Subject, d.Action)}}
 	}
 	p, err := flowstore.Reach(ctx, v.DB, o.Scope, o.ID)
 	if port.IsHidden(err) {
@@ -61,7 +62,7 @@ func reachFlow(ctx context.Context, v *record.View, d Decision, id string) (reac
 	return reachedFlow{job: o, ref: flowstore.Ref{Scope: o.Scope, Name: name, ID: o.IdempotencyID}, store: p.Flows()}, nil
 }
 
-func undoFlow(ctx context.Context, v *record.View, d Decision, names []string) error {
+func undoFlow(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
@@ -69,7 +70,7 @@ func undoFlow(ctx context.Context, v *record.View, d Decision, names []string) e
 	return f.store.Cancel(ctx, flowstore.Cancel{Flow: f.ref, Cancellation: flowstore.Cancellation{Operator: d.Operator, Reason: d.Reason}})
 }
 
-func dismissSignals(ctx context.Context, v *record.View, d Decision, names []string) error {
+func dismissSignals(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
@@ -77,13 +78,13 @@ func dismissSignals(ctx context.Context, v *record.View, d Decision, names []str
 	return f.store.Dismiss(ctx, flowstore.Dismiss{Flow: f.ref, Operator: d.Operator, Reason: d.Reason})
 }
 
-func giveOutcome(ctx context.Context, v *record.View, d Decision, names []string) error {
+func giveOutcome(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
 	}
 	if f.job.State == occurrence.InProgress && f.job.LeaseUntil.After(v.Now) {
-		return &notOfferedError{d.Action, record.Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
+		return &notOfferedError{d.Action, model.Item{Note: "The flow is running, and may be about to store the outcome itself. Try again when it waits."}}
 	}
 	req := flowstore.GiveOutcome{Flow: f.ref, Step: d.Step, Round: d.Round, Outcome: flowstore.Outcome{Operator: d.Operator}, Reason: d.Reason}
 	switch {
@@ -117,10 +118,10 @@ const reasonNotJSON = "is not JSON: a text needs its quotes"
 
 func isJSON(text string) bool { return json.Valid([]byte(text)) }
 
-// checkOutcome returns what is wrong with the fields for [record.GiveOutcome], whatever the flow.
-func checkOutcome(d Decision) error {
+// checkOutcome returns what is wrong with the fields for [model.GiveOutcome], whatever the flow.
+func checkOutcome(d model.Decision) error {
 	switch {
-	case d.Action != record.GiveOutcome:
+	case d.Action != model.GiveOutcome:
 		return nil
 	case d.Result != "" && d.Failure != "":
 		return &countersign.MalformedError{Field: "outcome", Reason: "has both a result and an error"}

@@ -5,10 +5,11 @@ import (
 
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // changeMarks marks the dead letters of a delivery for replay, or withdraws their marks.
-func changeMarks(ctx context.Context, v *record.View, d Decision, names []string) error {
+func changeMarks(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	letters, err := v.RequireLetters(ctx)
 	if err != nil {
 		return err
@@ -25,11 +26,11 @@ func changeMarks(ctx context.Context, v *record.View, d Decision, names []string
 		}
 		req.Seen = now.Letters.Version()
 	}
-	if d.Action == record.Replay && deadletter.IsOfNewJob(req.Key) {
+	if d.Action == model.Replay && deadletter.IsOfNewJob(req.Key) {
 		return replayNewJob(ctx, v, d, req.Key)
 	}
 	change := letters.MarkLetters
-	if d.Action == record.Withdraw {
+	if d.Action == model.Withdraw {
 		change = letters.UnmarkLetters
 	}
 	obstacle, err := change(ctx, req)
@@ -45,7 +46,7 @@ func changeMarks(ctx context.Context, v *record.View, d Decision, names []string
 }
 
 // replayNewJob records the job of a refused row. No consumer would take a mark.
-func replayNewJob(ctx context.Context, v *record.View, d Decision, key string) error {
+func replayNewJob(ctx context.Context, v *record.View, d model.Decision, key string) error {
 	found, err := v.Ledger.ReplayNewJob(ctx, key, operatorOf(d))
 	if err == nil && !found {
 		return v.ReplayError(d.Subject, string(deadletter.NoLetter))

@@ -10,19 +10,20 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // errDuplicate is what sendSignal returns if the flow has the signal already. That is a success for each caller of this package.
 var errDuplicate = errors.New("ops: the flow has this signal already")
 
-// signalTo returns the request of a decision whose action is [record.Signal].
-func signalTo(d Decision, flow flowstore.Ref) flowstore.Send {
+// signalTo returns the request of a decision whose action is [model.Signal].
+func signalTo(d model.Decision, flow flowstore.Ref) flowstore.Send {
 	return flowstore.Send{Flow: flow, Name: d.Signal, ID: cmp.Or(d.SignalID, rand.Text()), Value: []byte(d.Value), Operator: d.Operator, Reason: d.Reason}
 }
 
-// checkSignal returns what is wrong with the fields for [record.Signal], whatever the flow.
-func checkSignal(d Decision) error {
-	if d.Action != record.Signal {
+// checkSignal returns what is wrong with the fields for [model.Signal], whatever the flow.
+func checkSignal(d model.Decision) error {
+	if d.Action != model.Signal {
 		return nil
 	}
 	if len(d.Value) <= flowstore.MaxValueBytes && !isJSON(d.Value) {
@@ -31,7 +32,7 @@ func checkSignal(d Decision) error {
 	return signalTo(d, flowstore.Ref{Scope: countersign.DefaultScope(), Name: "any", ID: "any"}).Check()
 }
 
-func sendSignal(ctx context.Context, v *record.View, d Decision, names []string) error {
+func sendSignal(ctx context.Context, v *record.View, d model.Decision, names []string) error {
 	f, err := reachFlow(ctx, v, d, names[0])
 	if err != nil {
 		return err
@@ -39,7 +40,7 @@ func sendSignal(ctx context.Context, v *record.View, d Decision, names []string)
 	isDuplicate, err := f.store.Send(ctx, signalTo(d, f.ref))
 	if full, isFull := errors.AsType[*countersign.LimitError](err); isFull { // the request itself was checked before
 		const text = "The flow is full: its round has reached the limit of %d %s for the %s. It takes signals again in its next round, or when its unread signals are dismissed."
-		return &notOfferedError{d.Action, record.Item{Note: fmt.Sprintf(text, full.Limit, full.Unit, full.Field)}}
+		return &notOfferedError{d.Action, model.Item{Note: fmt.Sprintf(text, full.Limit, full.Unit, full.Field)}}
 	}
 	if isDuplicate {
 		return errDuplicate
@@ -49,8 +50,8 @@ func sendSignal(ctx context.Context, v *record.View, d Decision, names []string)
 
 // isRepeatedSignal reports whether a decision sends a signal that the flow has already. It changes nothing. The first sending has
 // usually changed the flow, and its repetition must not be refused for that.
-func isRepeatedSignal(ctx context.Context, v *record.View, d Decision) bool {
-	if d.Action != record.Signal || d.SignalID == "" {
+func isRepeatedSignal(ctx context.Context, v *record.View, d model.Decision) bool {
+	if d.Action != model.Signal || d.SignalID == "" {
 		return false
 	}
 	d.DryRun = true

@@ -12,15 +12,16 @@ import (
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // Decide erases listed records, or notes that they are somebody else's: see ops.DecideErasure.
-func Decide(ctx context.Context, s record.Store, d decision.Decision, q Query, subjects []countersign.Subject) error {
+func Decide(ctx context.Context, s record.Store, d model.Decision, q model.ErasureQuery, subjects []countersign.Subject) error {
 	if err := cmp.Or(checkQuery(q), checkChoice(d, subjects)); err != nil {
 		return err
 	}
 	var start start
-	if d.Action == record.Erase {
+	if d.Action == model.Erase {
 		start.chosen = subjects
 	}
 	p, err := searchToErase(ctx, s, q, start)
@@ -35,15 +36,15 @@ func Decide(ctx context.Context, s record.Store, d decision.Decision, q Query, s
 			return refusal(d, subject, "The erasure of this id does not list it. Look at its plan again.")
 		}
 	}
-	if d.Action == record.Keep {
+	if d.Action == model.Keep {
 		return p.keep(ctx, d, subjects)
 	}
 	return p.eraseChosen(ctx, d)
 }
 
-func checkChoice(d decision.Decision, subjects []countersign.Subject) error {
+func checkChoice(d model.Decision, subjects []countersign.Subject) error {
 	switch {
-	case d.Action != record.Erase && d.Action != record.Keep:
+	case d.Action != model.Erase && d.Action != model.Keep:
 		return &countersign.MalformedError{Field: "action", Reason: "must be erase or keep"}
 	case len(subjects) == 0:
 		return &countersign.MalformedError{Field: "subjects", Reason: "are missing: name the listed records that you decide about"}
@@ -51,8 +52,8 @@ func checkChoice(d decision.Decision, subjects []countersign.Subject) error {
 	return cmp.Or(checkSignature(d), countersign.CheckText("reason", d.Reason, audit.MaxReasonBytes-len(keptNote)-markDigits))
 }
 
-func refusal(d decision.Decision, subject countersign.Subject, why string) error {
-	return decision.NotOffered(d.Action, record.Item{Note: fmt.Sprintf("%s: %s", subject, why)})
+func refusal(d model.Decision, subject countersign.Subject, why string) error {
+	return decision.NotOffered(d.Action, model.Item{Note: fmt.Sprintf("%s: %s", subject, why)})
 }
 
 // choose takes a listed record, and all that is erased together with it.
@@ -71,7 +72,7 @@ func (n *node) choose() {
 }
 
 // eraseChosen erases nothing unless it can erase all of them.
-func (p *planner) eraseChosen(ctx context.Context, d decision.Decision) error {
+func (p *planner) eraseChosen(ctx context.Context, d model.Decision) error {
 	for _, n := range p.order {
 		if n.needsErasure() && !n.isChosen {
 			n.obstacle = obstacleNew
@@ -110,13 +111,13 @@ func (p *planner) markOf(n *node) string {
 	return digest.Of("countersign/erasure/kept/v1", p.query.ID, p.query.Tenant, string(n.subject), n.version)[:markDigits]
 }
 
-func (p *planner) keep(ctx context.Context, d decision.Decision, subjects []countersign.Subject) error {
+func (p *planner) keep(ctx context.Context, d model.Decision, subjects []countersign.Subject) error {
 	for _, subject := range subjects {
 		n := p.nodes[subject]
 		if n.isKept || d.DryRun {
 			continue
 		}
-		act := audit.Act{Operator: d.Operator, Action: string(record.Keep), Subject: subject, Reason: d.Reason + keptNote + p.markOf(n)}
+		act := audit.Act{Operator: d.Operator, Action: string(model.Keep), Subject: subject, Reason: d.Reason + keptNote + p.markOf(n)}
 		if err := p.DB.RecordAct(ctx, act); err != nil {
 			return err
 		}
@@ -146,7 +147,7 @@ func (p *planner) readKeepers(ctx context.Context) error {
 			return err
 		}
 		for _, act := range page.Acts {
-			if at := strings.LastIndex(act.Reason, keptNote); at >= 0 && act.Action == string(record.Keep) {
+			if at := strings.LastIndex(act.Reason, keptNote); at >= 0 && act.Action == string(model.Keep) {
 				p.keepers[act.Reason[at+len(keptNote):]] = act.Operator
 			}
 		}

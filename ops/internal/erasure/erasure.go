@@ -4,53 +4,18 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-// A Query is an ops.ErasureQuery.
-type Query struct {
-	ID      string
-	Tenant  string
-	Scan    bool
-	Bounded bool
-	WholeID bool
-	Limit   int
-}
-
-// A Plan is an ops.ErasurePlan.
-type Plan struct {
-	Query
-	Records, LeftAlone      []Record
-	Warnings, Unknown, Kept []string
-	IsCut, IsPartial        bool
-	Seen                    string
-}
-
-// A Record is an ops.ErasureRecord.
-type Record struct {
-	record.Item
-	Why, Consequence, Obstacle               string
-	EndsWork, NeedsConfirmation, MayHaveData bool
-}
-
-// An Outcome is an ops.ErasureOutcome.
-type Outcome struct {
-	Erased                int
-	IsStopped, IsComplete bool
-	Caller                countersign.Subject
-	Remains               Plan
-}
-
 // NewPlan searches for the records of an id, and changes nothing: see ops.PlanErasure.
-func NewPlan(ctx context.Context, s record.Store, q Query) (Plan, error) {
+func NewPlan(ctx context.Context, s record.Store, q model.ErasureQuery) (model.ErasurePlan, error) {
 	p, err := searchTypedID(ctx, s, q)
 	if err != nil {
-		return Plan{}, err
+		return model.ErasurePlan{}, err
 	}
 	if err := cmp.Or(p.checkTenant(ctx), p.refuseSubject(ctx)); err != nil {
-		return Plan{}, err
+		return model.ErasurePlan{}, err
 	}
 	plan, err := p.plan(ctx)
 	if plan.ID != q.ID && len(plan.Records) > 0 {
@@ -60,19 +25,19 @@ func NewPlan(ctx context.Context, s record.Store, q Query) (Plan, error) {
 }
 
 // Erase erases the records of a plan, and searches again: see ops.EraseAll.
-func Erase(ctx context.Context, s record.Store, d decision.Decision, plan Plan, progress func(erased int) bool) (Outcome, error) {
-	d.Action = cmp.Or(d.Action, record.Erase)
-	if err := cmp.Or(checkQuery(plan.Query), checkDecision(d, plan)); err != nil {
-		return Outcome{}, err
+func Erase(ctx context.Context, s record.Store, d model.Decision, plan model.ErasurePlan, progress func(erased int) bool) (model.ErasureOutcome, error) {
+	d.Action = cmp.Or(d.Action, model.Erase)
+	if err := cmp.Or(checkQuery(plan.ErasureQuery), checkDecision(d, plan)); err != nil {
+		return model.ErasureOutcome{}, err
 	}
 	isConfirmed := d.Seen != ""
 	d.Seen = "" // it is not that of a record
-	p, err := searchToErase(ctx, s, plan.Query, start{})
+	p, err := searchToErase(ctx, s, plan.ErasureQuery, start{})
 	if err != nil {
-		return Outcome{}, err
+		return model.ErasureOutcome{}, err
 	}
 	if plan.IsCut || p.isCut {
-		return Outcome{}, limitError(plan.Query)
+		return model.ErasureOutcome{}, limitError(plan.ErasureQuery)
 	}
 	r := newRun(p, d)
 	r.keepOthers(plan, isConfirmed)

@@ -8,12 +8,13 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A mistake in the query finds nothing, and an erasure that finds nothing is complete. So the usual mistakes are repaired or refused.
 
 // searchTypedID searches for an id as it is, or else without the white space that was pasted with it.
-func searchTypedID(ctx context.Context, s record.Store, q Query) (*planner, error) {
+func searchTypedID(ctx context.Context, s record.Store, q model.ErasureQuery) (*planner, error) {
 	trimmed := strings.TrimSpace(q.ID)
 	if trimmed != q.ID && checkQuery(q) == nil {
 		p, err := newPlanner(ctx, s, q, start{})
@@ -66,19 +67,19 @@ func (p *planner) refuseSubject(ctx context.Context) error {
 	return &countersign.MalformedError{Field: "id", Reason: "is the subject of a record: give your own id of the person, or erase that one record by its subject"}
 }
 
-// defaultErasureLimit is the default of [Query].Limit.
+// defaultErasureLimit is the default of [model.ErasureQuery].Limit.
 const defaultErasureLimit = 5_000
 
-func checkQuery(q Query) error {
+func checkQuery(q model.ErasureQuery) error {
 	if q.Limit < 0 {
 		return &countersign.MalformedError{Field: "limit", Reason: "is negative"}
 	}
 	return cmp.Or(countersign.CheckIdentity("id", q.ID), countersign.CheckText("tenant", q.Tenant, countersign.MaxIdentityBytes))
 }
 
-func limitOf(q Query) int { return cmp.Or(q.Limit, defaultErasureLimit) }
+func limitOf(q model.ErasureQuery) int { return cmp.Or(q.Limit, defaultErasureLimit) }
 
-func limitError(q Query) error {
+func limitError(q model.ErasureQuery) error {
 	limit := int64(limitOf(q))
 	return &countersign.LimitError{Field: "the part of the erasure that was read", Unit: "items", Limit: limit, Actual: limit + 1}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A planner decides what an erasure takes, and in which order.
@@ -26,7 +27,7 @@ import (
 //   - A record stays if it is needed to find one that stays: see [planner.holdBackOne].
 type planner struct {
 	*record.View
-	query Query
+	query model.ErasureQuery
 	start start
 
 	nodes map[countersign.Subject]*node
@@ -79,8 +80,8 @@ type node struct {
 
 	// Reading the record sets these.
 	isRead      bool
-	isExpanded  bool        // the records below it were searched
-	item        record.Item // not of a job or an outbox message: those are read for the plan
+	isExpanded  bool       // the records below it were searched
+	item        model.Item // not of a job or an outbox message: those are read for the plan
 	hasData     bool
 	version     string             // changes when its subject gets other content
 	from, until time.Time          // when it was handled; until is zero if it never was
@@ -159,7 +160,7 @@ func (p *planner) isFoundAfterErasure(n *node) bool {
 }
 
 // newPlanner searches and walks.
-func newPlanner(ctx context.Context, s record.Store, q Query, from start) (*planner, error) {
+func newPlanner(ctx context.Context, s record.Store, q model.ErasureQuery, from start) (*planner, error) {
 	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
@@ -368,13 +369,13 @@ func (p *planner) holdBackOne(n *node) {
 	}
 }
 
-// These limit [Plan].LeftAlone.
+// These limit [model.ErasurePlan].LeftAlone.
 const (
 	mostListed    = 1_000
 	mostLeftAlone = 100
 )
 
-func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
+func (p *planner) plan(ctx context.Context) (plan model.ErasurePlan, err error) {
 	toErase := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.needsErasure() })
 	toDecide := slices.DeleteFunc(slices.Clone(p.order), func(n *node) bool { return !n.isListed })
 	var others []*node
@@ -392,14 +393,14 @@ func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
 			break
 		}
 	}
-	plan = Plan{Query: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(toErase), Unknown: p.unknown(), Kept: keptByErasure()}
+	plan = model.ErasurePlan{ErasureQuery: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(toErase), Unknown: p.unknown(), Kept: keptByErasure()}
 	plan.Records, err = p.recordsOf(ctx, toErase)
 	if err != nil {
-		return Plan{}, err
+		return model.ErasurePlan{}, err
 	}
 	plan.LeftAlone, err = p.recordsOf(ctx, slices.Concat(toDecide[:min(len(toDecide), mostListed)], others))
 	if err != nil {
-		return Plan{}, err
+		return model.ErasurePlan{}, err
 	}
 	var erasable []string
 	for _, n := range toErase {
@@ -408,17 +409,17 @@ func (p *planner) plan(ctx context.Context) (plan Plan, err error) {
 		}
 	}
 	slices.Sort(erasable)
-	plan.Seen = record.Mark(string(record.Erase), strings.Join(erasable, "\n"))
+	plan.Seen = record.Mark(string(model.Erase), strings.Join(erasable, "\n"))
 	return plan, nil
 }
 
-func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]Record, error) {
+func (p *planner) recordsOf(ctx context.Context, nodes []*node) ([]model.ErasureRecord, error) {
 	if err := p.readItems(ctx, nodes); err != nil {
 		return nil, err
 	}
-	records := make([]Record, len(nodes))
+	records := make([]model.ErasureRecord, len(nodes))
 	for at, n := range nodes {
-		records[at] = Record{Item: n.item, Why: n.why, MayHaveData: n.isListed}
+		records[at] = model.ErasureRecord{Item: n.item, Why: n.why, MayHaveData: n.isListed}
 		if n.isBlockedByOther { // none of its own actions helps
 			records[at].Actions = nil
 		}

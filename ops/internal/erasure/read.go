@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/retention"
 )
 
@@ -46,7 +47,7 @@ func (p *planner) readItems(ctx context.Context, nodes []*node) error {
 		case n.kind == countersign.EffectSubject, n.newJob != nil:
 			item, err := p.Read(ctx, n.subject)
 			if record.IsGone(err) { // the next search will not have it
-				item = record.Item{Subject: n.subject}
+				item = model.Item{Subject: n.subject}
 			} else if err != nil {
 				return err
 			}

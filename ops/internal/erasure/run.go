@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // scanTimeout limits the scan with which an erasure checks a plan that was made without one.
@@ -20,7 +21,7 @@ const scanTimeout = 10 * time.Second
 
 // searchToErase returns a planner that has scanned, because only a scan follows all links. If there is no time for that, the planner
 // keeps the records whose erasure would hide something from a later scan.
-func searchToErase(ctx context.Context, s record.Store, q Query, from start) (*planner, error) {
+func searchToErase(ctx context.Context, s record.Store, q model.ErasureQuery, from start) (*planner, error) {
 	if !q.Scan && !q.Bounded {
 		withScan := q
 		withScan.Scan = true
@@ -51,9 +52,9 @@ func searchToErase(ctx context.Context, s record.Store, q Query, from start) (*p
 	return p, nil
 }
 
-func checkDecision(d decision.Decision, plan Plan) error {
+func checkDecision(d model.Decision, plan model.ErasurePlan) error {
 	switch {
-	case d.Action != record.Erase:
+	case d.Action != model.Erase:
 		return &countersign.MalformedError{Field: "action", Reason: "must be erase, or empty"}
 	case d.DryRun:
 		return &countersign.MalformedError{Field: "dry run", Reason: "is not needed: the plan says what would be done"}
@@ -64,8 +65,8 @@ func checkDecision(d decision.Decision, plan Plan) error {
 }
 
 // checkSignature refuses a wrong operator or reason before the first record.
-func checkSignature(d decision.Decision) error {
-	d.Action = record.Erase
+func checkSignature(d model.Decision) error {
+	d.Action = model.Erase
 	d.Subject = record.OwnerSubject("any")
 	return cmp.Or(decision.Check(d), decision.CheckForAll(d, 0))
 }
@@ -73,18 +74,18 @@ func checkSignature(d decision.Decision) error {
 // A run erases the records of a planner.
 type run struct {
 	*planner
-	decision decision.Decision
+	decision model.Decision
 	failures map[countersign.Subject]error // the store's refusals
 	ended    []*node                       // jobs that the run has cancelled
-	outcome  Outcome
+	outcome  model.ErasureOutcome
 }
 
-func newRun(p *planner, d decision.Decision) *run {
+func newRun(p *planner, d model.Decision) *run {
 	return &run{planner: p, decision: d, failures: map[countersign.Subject]error{}}
 }
 
 // keepOthers keeps the records that the operator has not agreed to.
-func (r *run) keepOthers(plan Plan, isConfirmed bool) {
+func (r *run) keepOthers(plan model.ErasurePlan, isConfirmed bool) {
 	isAgreed := map[countersign.Subject]bool{}
 	for _, rec := range plan.Records {
 		isAgreed[rec.Subject] = rec.Obstacle == ""
@@ -134,7 +135,7 @@ func (r *run) limitKeys() (keys []inspect.LimitKey) {
 }
 
 // eraseLimitKeys does nothing in a store that is not built on the engine. isErased can be nil: see [inspect.EraseLimitKeys].
-func eraseLimitKeys(ctx context.Context, v *record.View, d decision.Decision, keys []inspect.LimitKey, isErased func(countersign.Subject) bool) error {
+func eraseLimitKeys(ctx context.Context, v *record.View, d model.Decision, keys []inspect.LimitKey, isErased func(countersign.Subject) bool) error {
 	if v.Port == nil {
 		return nil
 	}
@@ -205,7 +206,7 @@ func (r *run) noteErased(n *node) {
 }
 
 // lookAgain completes the outcome. A worker can have claimed a job just before its erasure, so the search also starts from those jobs.
-func (r *run) lookAgain(ctx context.Context, preview Plan) error {
+func (r *run) lookAgain(ctx context.Context, preview model.ErasurePlan) error {
 	p, err := newPlanner(ctx, r.Store, r.query, start{ended: r.ended})
 	if err != nil {
 		return err
@@ -250,7 +251,7 @@ func (r *run) lookAgain(ctx context.Context, preview Plan) error {
 		if err != nil {
 			return err
 		}
-		remains.Records = append(remains.Records, slices.DeleteFunc(work, func(rec Record) bool { return hasRecord(remains.Records, rec.Subject) })...)
+		remains.Records = append(remains.Records, slices.DeleteFunc(work, func(rec model.ErasureRecord) bool { return hasRecord(remains.Records, rec.Subject) })...)
 	}
 	r.outcome.Remains = remains
 	r.outcome.Caller = cmp.Or(r.caller, p.caller)
@@ -259,6 +260,6 @@ func (r *run) lookAgain(ctx context.Context, preview Plan) error {
 	return nil
 }
 
-func hasRecord(records []Record, subject countersign.Subject) bool {
-	return slices.ContainsFunc(records, func(rec Record) bool { return rec.Subject == subject })
+func hasRecord(records []model.ErasureRecord, subject countersign.Subject) bool {
+	return slices.ContainsFunc(records, func(rec model.ErasureRecord) bool { return rec.Subject == subject })
 }

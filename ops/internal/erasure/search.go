@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -182,7 +183,7 @@ func (p *planner) findRoots(ctx context.Context) error {
 	return p.scan(ctx, scopes)
 }
 
-type finder = func(ctx context.Context, id string) ([]record.Item, error)
+type finder = func(ctx context.Context, id string) ([]model.Item, error)
 
 // addNamed adds the deliveries, messages and owners with an id, and what more finders return. Erasing a message also erases its
 // provisional letter, so the deliveries come first.
@@ -262,7 +263,7 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 			}
 		}
 		// The scan has matched the id in a dead letter, which the key of its delivery need not have.
-		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall && n.newJob == nil {
+		if _, isCall := record.JobOfCall(model.Item{Subject: subject}); n.kind == countersign.DeliverySubject && !isCall && n.newJob == nil {
 			n.match = max(n.match, partMatch)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
@@ -34,25 +35,10 @@ const (
 	messagesOfStep = 5_000 // each step reads the ledger
 )
 
-// A TenantOutcome is an ops.TenantErasure.
-type TenantOutcome struct {
-	Found                   TenantRecords
-	IsComplete, IsStopped   bool
-	Remains, LeftAlone      []Record
-	Caller                  countersign.Subject
-	Warnings, Unknown, Kept []string
-	Seen                    string
-}
-
-// TenantRecords are ops.TenantRecords.
-type TenantRecords struct {
-	Schedules, Jobs, UnfinishedJobs, OutboxMessages, UnsentMessages, Messages int
-}
-
 // A tenantRun is one call of [EraseTenant].
 type tenantRun struct {
 	store    record.Store
-	decision decision.Decision
+	decision model.Decision
 	tenant   countersign.Namespace
 	progress func(done int) bool
 
@@ -62,22 +48,22 @@ type tenantRun struct {
 	done       int
 	hasBegun   bool
 	hasDropped bool
-	outcome    TenantOutcome
+	outcome    model.TenantErasure
 }
 
 // errStopped ends a run whose caller wants no more.
 var errStopped = errors.New("erasure: stopped")
 
 // EraseTenant erases a namespace and what it has caused: see ops.EraseTenant.
-func EraseTenant(ctx context.Context, s record.Store, d decision.Decision, tenant countersign.Namespace, progress func(done int) bool) (TenantOutcome, error) {
-	d.Action = cmp.Or(d.Action, record.Erase)
-	seen := record.Mark(string(record.Erase), string(tenantSubject(tenant)))
+func EraseTenant(ctx context.Context, s record.Store, d model.Decision, tenant countersign.Namespace, progress func(done int) bool) (model.TenantErasure, error) {
+	d.Action = cmp.Or(d.Action, model.Erase)
+	seen := record.Mark(string(model.Erase), string(tenantSubject(tenant)))
 	if err := cmp.Or(checkNamespace(tenant), checkTenantDecision(d, seen)); err != nil {
-		return TenantOutcome{}, err
+		return model.TenantErasure{}, err
 	}
 	d.Seen = "" // it is not that of a record
 	r := &tenantRun{store: s, decision: d, tenant: tenant, progress: progress, memory: newTenantMemory()}
-	r.outcome = TenantOutcome{Seen: seen, Unknown: withoutTenant(), Kept: keptOfTenant()}
+	r.outcome = model.TenantErasure{Seen: seen, Unknown: withoutTenant(), Kept: keptOfTenant()}
 	err := r.run(ctx)
 	r.outcome.IsStopped = errors.Is(err, errStopped)
 	if err != nil && !r.outcome.IsStopped {
@@ -104,9 +90,9 @@ func checkNamespace(tenant countersign.Namespace) error {
 	return tenant.Check()
 }
 
-func checkTenantDecision(d decision.Decision, seen string) error {
+func checkTenantDecision(d model.Decision, seen string) error {
 	switch {
-	case d.Action != record.Erase:
+	case d.Action != model.Erase:
 		return &countersign.MalformedError{Field: "action", Reason: "must be erase, or empty"}
 	case d.Seen != "" && d.Seen != seen:
 		return &countersign.MalformedError{Field: "seen", Reason: "is not that of a dry run for this tenant"}
@@ -196,7 +182,7 @@ func (r *tenantRun) begin(ctx context.Context) error {
 	s := r.search
 	d := r.decision
 	if !r.hasBegun {
-		act := audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(record.Erase), Subject: tenantSubject(r.tenant)}
+		act := audit.Act{Operator: d.Operator, Reason: d.Reason, Action: string(model.Erase), Subject: tenantSubject(r.tenant)}
 		if err := s.DB.RecordAct(ctx, act); err != nil {
 			return err
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The jobs in a tenant's queue don't have the tenant's name, so an erasure of that name as an id does not take them. Its caller must
@@ -47,7 +48,7 @@ func (p *planner) findNamespaceOfID(ctx context.Context, scopes []countersign.Sc
 }
 
 // findWorkOfTenant returns the first schedules, unfinished jobs and pending outbox messages of the tenants that the id names.
-func (p *planner) findWorkOfTenant(ctx context.Context) ([]Record, error) {
+func (p *planner) findWorkOfTenant(ctx context.Context) ([]model.ErasureRecord, error) {
 	scopes, err := p.Scopes(ctx)
 	if err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A tenantSearch finds the records of a tenant. It keeps their names and no graph, and reads tables in these steps:
@@ -458,7 +459,7 @@ func (s *tenantSearch) findReceived(ctx context.Context) error {
 	}
 	var calls []string
 	for _, subject := range slices.Compact(slices.Sorted(slices.Values(subjects))) {
-		if _, isCall := record.JobOfCall(record.Item{Subject: subject}); isCall {
+		if _, isCall := record.JobOfCall(model.Item{Subject: subject}); isCall {
 			_, names, _ := subject.Parse() // the store has made it
 			_, key, _ := strings.Cut(names[0], ":")
 			calls = append(calls, key)
@@ -489,7 +490,7 @@ func (s *tenantSearch) readReceived(ctx context.Context, subject countersign.Sub
 		return nil
 	}
 	s.isJudged[subject] = true
-	p := &planner{View: s.View, query: Query{ID: s.tenant.Name}, nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
+	p := &planner{View: s.View, query: model.ErasureQuery{ID: s.tenant.Name}, nodes: map[countersign.Subject]*node{}, below: map[countersign.Subject][]*node{}}
 	n := p.addSubject(subject)
 	if err := p.readNode(ctx, n); err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The obstacles that only the erasure of a tenant has.
@@ -49,8 +50,8 @@ func keptOfTenant() []string {
 	}
 }
 
-func (s *tenantSearch) count() TenantRecords {
-	found := TenantRecords{Schedules: len(s.schedules), Jobs: len(s.own), UnsentMessages: len(s.pending), Messages: len(s.received)}
+func (s *tenantSearch) count() model.TenantRecords {
+	found := model.TenantRecords{Schedules: len(s.schedules), Jobs: len(s.own), UnsentMessages: len(s.pending), Messages: len(s.received)}
 	found.Jobs += len(s.newJobs)
 	found.UnfinishedJobs += len(s.newJobs)
 	for _, jobs := range s.unfinished {
@@ -68,7 +69,7 @@ func (s *tenantSearch) count() TenantRecords {
 
 func (s *tenantSearch) warnings() (all []string) {
 	found := s.count()
-	if !s.isKnown && found == (TenantRecords{}) {
+	if !s.isKnown && found == (model.TenantRecords{}) {
 		all = append(all, "The store has no records of this tenant. If you have expected some, check its name and its event store.")
 	}
 	if found.UnfinishedJobs > 0 {
@@ -113,10 +114,10 @@ func (s *tenantSearch) refuse(n note) {
 	s.isRefused = true
 }
 
-func describeNotes(ctx context.Context, v *record.View, all notes) ([]Record, error) {
-	records := make([]Record, len(all))
+func describeNotes(ctx context.Context, v *record.View, all notes) ([]model.ErasureRecord, error) {
+	records := make([]model.ErasureRecord, len(all))
 	for at, n := range all {
-		records[at] = Record{Item: record.Item{Subject: n.subject}, Why: n.why, Obstacle: n.obstacle}
+		records[at] = model.ErasureRecord{Item: model.Item{Subject: n.subject}, Why: n.why, Obstacle: n.obstacle}
 		if _, _, err := n.subject.Parse(); err != nil { // an observer is no record
 			continue
 		}

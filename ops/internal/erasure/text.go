@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/ops/internal/wording"
 )
 
-// The values of [Record].Obstacle that name no other record.
+// The values of [model.ErasureRecord].Obstacle that name no other record.
 const (
 	obstacleRunning    = "It is running, and its handler can still store data. Wait until the attempt has ended, or cancel it."
 	obstacleStopping   = "It was cancelled, but its handler may still run and store data. Wait until that has returned, or its lease has ended."
@@ -31,7 +31,7 @@ const (
 	obstacleRefused = "The store has refused to erase it. Its error says why."
 )
 
-// The values of [Record].Obstacle that name other records.
+// The values of [model.ErasureRecord].Obstacle that name other records.
 const (
 	obstacleIncludes = "Its erasure includes %s, which can't be erased now."
 	obstacleAwaited  = "Its parent %s is not this person's, and would be held without it. Let it finish, or cancel it."
@@ -59,7 +59,7 @@ const (
 	whyOfCaller = "It can only be erased together with %s, which has asked for this erasure."
 )
 
-// The sentences of [Plan].Unknown that go with IsPartial.
+// The sentences of [model.ErasurePlan].Unknown that go with IsPartial.
 const (
 	unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
 		"A scan finds them, but an erased job may no longer lead to them."

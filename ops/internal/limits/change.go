@@ -13,8 +13,8 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/store"
 )
 
@@ -23,34 +23,14 @@ const (
 	maxLimitsReasonBytes = audit.MaxReasonBytes - 256 // the rest is for the old and the new values
 )
 
-// A Change is an ops.LimitsChange.
-type Change struct {
-	Subject     countersign.Subject
-	Concurrency int
-	RateLimit   occurrence.RateLimit
-	NoRateLimit bool
-	Reset       bool
-	Resume      bool
-	Operator    string
-	Reason      string
-	Seen        string
-	DryRun      bool
-}
-
-// Changed is an ops.ChangedLimits.
-type Changed struct {
-	Kind
-	Before Limits
-}
-
 // Apply changes the limits of one job kind, or a named limit: see ops.ChangeLimits.
-func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
+func Apply(ctx context.Context, s record.Store, c model.LimitsChange) (model.ChangedLimits, error) {
 	if address, isNamed := inspect.ParseLimitSubject(c.Subject); isNamed {
 		return applyNamed(ctx, c, s, address)
 	}
 	req, err := requestOf(c)
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	// This refuses an unknown tenant before the lock below would create its queue.
 	planned, err := planChange(ctx, c, s, req)
@@ -59,11 +39,11 @@ func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
 	}
 	if !store.CapabilitiesOf(s.DB).Transactions {
 		if err := lockLimits(ctx, s.DB, req); err != nil {
-			return Changed{}, err
+			return model.ChangedLimits{}, err
 		}
 		return applyToKind(ctx, c, s, req)
 	}
-	var changed Changed
+	var changed model.ChangedLimits
 	err = store.Atomically(ctx, s.DB, func(ctx context.Context, tx store.Backend) error {
 		err := lockLimits(ctx, tx, req)
 		if err == nil {
@@ -72,7 +52,7 @@ func Apply(ctx context.Context, s record.Store, c Change) (Changed, error) {
 		return err
 	})
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	return changed, nil
 }
@@ -96,7 +76,7 @@ var errUnknownCode = &countersign.MalformedError{
 }
 
 // requestOf checks the change, and returns it as the store takes it.
-func requestOf(c Change) (occurrence.ConfigureTrigger, error) {
+func requestOf(c model.LimitsChange) (occurrence.ConfigureTrigger, error) {
 	kind, names, err := c.Subject.Parse()
 	switch {
 	case err != nil:
@@ -118,7 +98,7 @@ func requestOf(c Change) (occurrence.ConfigureTrigger, error) {
 }
 
 // checkChange checks all but the subject and the rate limit.
-func checkChange(c Change, mostConcurrency int) error {
+func checkChange(c model.LimitsChange, mostConcurrency int) error {
 	hasValues := c.Concurrency != 0 || c.RateLimit != (occurrence.RateLimit{}) || c.NoRateLimit
 	switch {
 	case c.Concurrency < 0 || c.Concurrency > mostConcurrency:
@@ -139,12 +119,12 @@ func checkChange(c Change, mostConcurrency int) error {
 
 // A plan has the limits before and after a change, and the complete request that makes them so.
 type plan struct {
-	before, after Kind
+	before, after model.KindLimits
 	req           occurrence.ConfigureTrigger
 }
 
 // planChange reads the limits, and works out the change.
-func planChange(ctx context.Context, c Change, s record.Store, req occurrence.ConfigureTrigger) (plan, error) {
+func planChange(ctx context.Context, c model.LimitsChange, s record.Store, req occurrence.ConfigureTrigger) (plan, error) {
 	now, err := readKind(ctx, c, s)
 	if err != nil {
 		return plan{}, err
@@ -163,13 +143,13 @@ func planChange(ctx context.Context, c Change, s record.Store, req occurrence.Co
 }
 
 // readKind returns the limits that the change is about.
-func readKind(ctx context.Context, c Change, s record.Store) (Kind, error) {
+func readKind(ctx context.Context, c model.LimitsChange, s record.Store) (model.KindLimits, error) {
 	if err := store.CheckContext(ctx); err != nil {
-		return Kind{}, err
+		return model.KindLimits{}, err
 	}
-	all, err := Read(ctx, s, list.Filter{Trigger: c.Subject})
+	all, err := Read(ctx, s, model.Filter{Trigger: c.Subject})
 	if err != nil {
-		return Kind{}, err
+		return model.KindLimits{}, err
 	}
 	return all[0], nil
 }
@@ -178,7 +158,7 @@ func readKind(ctx context.Context, c Change, s record.Store) (Kind, error) {
 // reset that ends an override keeps them.
 func (p *plan) reset(ctx context.Context, s record.Store) error {
 	code := p.before.Code
-	if p.before.ConcurrencyFrom == FromOverride || p.before.RateLimitFrom == FromOverride {
+	if p.before.ConcurrencyFrom == model.FromOverride || p.before.RateLimitFrom == model.FromOverride {
 		hidden, err := readHiddenSettings(ctx, s, p.req)
 		if err != nil {
 			return err
@@ -194,7 +174,7 @@ func (p *plan) reset(ctx context.Context, s record.Store) error {
 	p.req.LiveLeases = code.Concurrency
 	p.req.RateLimit = code.RateLimit
 	p.req.NoRateLimit = code.RateLimit == occurrence.RateLimit{}
-	setLimits(&p.after, Kind{Limits: *code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode})
+	setLimits(&p.after, model.KindLimits{Limits: *code, ConcurrencyFrom: model.FromCode, RateLimitFrom: model.FromCode})
 	return nil
 }
 
@@ -223,8 +203,8 @@ func readHiddenSettings(ctx context.Context, s record.Store, req occurrence.Conf
 	return inspect.TriggerSettings{}, errUnknownCode
 }
 
-func (p *plan) result() Changed {
-	return Changed{Kind: p.after, Before: p.before.Limits}
+func (p *plan) result() model.ChangedLimits {
+	return model.ChangedLimits{KindLimits: p.after, Before: p.before.Limits}
 }
 
 // changesNothing is false for an override with the value in effect, because that keeps the program from changing it.
@@ -233,28 +213,28 @@ func (p *plan) changesNothing() bool {
 	return hasSameSources && p.after.Limits == p.before.Limits
 }
 
-func applyToKind(ctx context.Context, c Change, s record.Store, req occurrence.ConfigureTrigger) (Changed, error) {
+func applyToKind(ctx context.Context, c model.LimitsChange, s record.Store, req occurrence.ConfigureTrigger) (model.ChangedLimits, error) {
 	p, err := planChange(ctx, c, s, req)
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	if p.changesNothing() {
 		return p.result(), nil
 	}
 	p.req.Change = forEngine(c, s, p)
 	if _, err := s.DB.ConfigureTrigger(ctx, p.req); err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	p.after, err = readKind(ctx, c, s)
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	return p.result(), nil
 }
 
 // forEngine tells the engine that the request is an override or a reset. It also lets the engine repeat the check of Seen under the
 // kind's lock, for a db that has no transaction to hold it.
-func forEngine(c Change, s record.Store, p plan) *port.LimitsChange {
+func forEngine(c model.LimitsChange, s record.Store, p plan) *port.LimitsChange {
 	change := &port.LimitsChange{IsReset: c.Reset}
 	if c.Seen != "" {
 		change.Seen = &port.SeenLimits{
@@ -269,20 +249,20 @@ func changesRateLimit(req occurrence.ConfigureTrigger) bool {
 }
 
 // overridden returns the limits with those of a request as overrides.
-func overridden(k Kind, req occurrence.ConfigureTrigger) Kind {
+func overridden(k model.KindLimits, req occurrence.ConfigureTrigger) model.KindLimits {
 	if req.LiveLeases != 0 {
 		k.Concurrency = req.LiveLeases
-		k.ConcurrencyFrom = FromOverride
+		k.ConcurrencyFrom = model.FromOverride
 	}
 	if changesRateLimit(req) {
 		k.RateLimit = req.RateLimit
-		k.RateLimitFrom = FromOverride
+		k.RateLimitFrom = model.FromOverride
 	}
 	return k
 }
 
 // setLimits copies the limits and their sources.
-func setLimits(k *Kind, from Kind) {
+func setLimits(k *model.KindLimits, from model.KindLimits) {
 	k.Limits = from.Limits
 	k.ConcurrencyFrom = from.ConcurrencyFrom
 	k.RateLimitFrom = from.RateLimitFrom

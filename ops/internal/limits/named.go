@@ -5,42 +5,21 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // shownKeys is how many keys a limit lists. Neither full nor paused ones take more than half if there are enough of the others.
 const shownKeys = 20
 
-// A Use is an ops.LimitUse.
-type Use struct {
-	Kind
-	Key         string
-	Running     int
-	IsFull      bool
-	PausedUntil time.Time
-}
-
-// Named is an ops.NamedLimit.
-type Named struct {
-	Use
-	EventStore string
-	PerKey     bool
-	Kinds      []string
-	Keys       []Use
-
-	ActiveKeys, FullKeys, PausedKeys int
-	AtLeast                          bool
-}
-
 var errNoLimitSubject = &countersign.MalformedError{Field: "subject", Reason: "is not like limit/EVENT-STORE/NAME or limit/EVENT-STORE/NAME/KEY"}
 
 // ReadNamed returns named limits: see ops.ReadNamedLimits.
-func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject) ([]Named, error) {
+func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject) ([]model.NamedLimit, error) {
 	address, isLimit := inspect.ParseLimitSubject(subject)
 	if subject != "" && !isLimit {
 		return nil, errNoLimitSubject
@@ -59,7 +38,7 @@ func ReadNamed(ctx context.Context, s record.Store, subject countersign.Subject)
 	if err != nil {
 		return nil, err
 	}
-	all := make([]Named, len(stored))
+	all := make([]model.NamedLimit, len(stored))
 	for i, limit := range stored {
 		if all[i], err = v.describe(ctx, limit, address); err != nil {
 			return nil, err
@@ -157,22 +136,22 @@ func (v *namedView) find(ctx context.Context, a inspect.LimitAddress) (inspect.N
 }
 
 // describe returns a limit with the key of an address, or else with its keys that matter most.
-func (v *namedView) describe(ctx context.Context, limit inspect.NamedLimit, a inspect.LimitAddress) (n Named, err error) {
+func (v *namedView) describe(ctx context.Context, limit inspect.NamedLimit, a inspect.LimitAddress) (n model.NamedLimit, err error) {
 	if v.changes == nil {
 		if v.changes, err = recentLimitChanges(ctx, v.View); err != nil {
 			return n, err
 		}
 	}
-	n = Named{EventStore: limit.EventStore, PerKey: limit.Code.PerKey, Kinds: limit.Triggers}
+	n = model.NamedLimit{EventStore: limit.EventStore, PerKey: limit.Code.PerKey, Kinds: limit.Triggers}
 	keys, isCut, err := v.readKeys(ctx, limit, a)
 	if err != nil {
 		return n, err
 	}
 	if !n.PerKey {
-		n.Use = v.useOf(limit, keys[0], false)
+		n.LimitUse = v.useOf(limit, keys[0], false)
 		return n, nil
 	}
-	n.Use = v.useOf(limit, inspect.LimitKeyUse{}, false)
+	n.LimitUse = v.useOf(limit, inspect.LimitKeyUse{}, false)
 	n.AtLeast = isCut
 	for _, key := range keys {
 		countKey(&n, key)
@@ -200,26 +179,26 @@ func (v *namedView) readKeys(ctx context.Context, limit inspect.NamedLimit, a in
 	return keys, false, err
 }
 
-func (v *namedView) useOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) Use {
-	u := Use{Kind: valuesOf(limit, key, isOfKey), Key: key.Key, Running: key.Running, IsFull: key.IsFull, PausedUntil: key.PausedUntil}
-	addChanges(&u.Kind, v.changes[u.Subject])
+func (v *namedView) useOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) model.LimitUse {
+	u := model.LimitUse{KindLimits: valuesOf(limit, key, isOfKey), Key: key.Key, Running: key.Running, IsFull: key.IsFull, PausedUntil: key.PausedUntil}
+	addChanges(&u.KindLimits, v.changes[u.Subject])
 	return u
 }
 
 // valuesOf returns the values that hold for a limit or for its key, and where they come from.
-func valuesOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) Kind {
-	code := Limits{Concurrency: limit.Code.Concurrency, RateLimit: limit.Code.RateLimit}
+func valuesOf(limit inspect.NamedLimit, key inspect.LimitKeyUse, isOfKey bool) model.KindLimits {
+	code := model.Limits{Concurrency: limit.Code.Concurrency, RateLimit: limit.Code.RateLimit}
 	address := inspect.LimitAddress{EventStore: limit.EventStore, Name: limit.Name, HasKey: isOfKey, Key: key.Key}
-	k := Kind{Subject: address.Subject(), Name: limit.Name, Limits: code, ConcurrencyFrom: FromCode, RateLimitFrom: FromCode, Code: &code}
-	replaceValues(&k, limit.Override, FromOverride)
+	k := model.KindLimits{Subject: address.Subject(), Name: limit.Name, Limits: code, ConcurrencyFrom: model.FromCode, RateLimitFrom: model.FromCode, Code: &code}
+	replaceValues(&k, limit.Override, model.FromOverride)
 	if isOfKey {
-		replaceValues(&k, key.Configured, FromConfigure)
-		replaceValues(&k, key.Override, FromOverride)
+		replaceValues(&k, key.Configured, model.FromConfigure)
+		replaceValues(&k, key.Override, model.FromOverride)
 	}
 	return k
 }
 
-func replaceValues(k *Kind, values inspect.LimitValues, from Source) {
+func replaceValues(k *model.KindLimits, values inspect.LimitValues, from model.LimitSource) {
 	if values.Concurrency != nil {
 		k.Concurrency = *values.Concurrency
 		k.ConcurrencyFrom = from
@@ -230,7 +209,7 @@ func replaceValues(k *Kind, values inspect.LimitValues, from Source) {
 	}
 }
 
-func countKey(n *Named, key inspect.LimitKeyUse) {
+func countKey(n *model.NamedLimit, key inspect.LimitKeyUse) {
 	n.Running += key.Running
 	if isBusy(key) || isPaused(key) {
 		n.ActiveKeys++

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 const maxNamedConcurrency = 10_000 // as in occurrence.LimitOptions
@@ -21,28 +22,28 @@ var (
 
 // A namedChange is a change of a named limit, or of one of its keys.
 type namedChange struct {
-	Change
+	model.LimitsChange
 	view    *namedView
 	address inspect.LimitAddress
 
 	plan plan // of the last call of decide
 }
 
-func applyNamed(ctx context.Context, c Change, s record.Store, address inspect.LimitAddress) (Changed, error) {
+func applyNamed(ctx context.Context, c model.LimitsChange, s record.Store, address inspect.LimitAddress) (model.ChangedLimits, error) {
 	values := occurrence.ConfigureTrigger{Trigger: address.Name, LiveLeases: c.Concurrency, RateLimit: c.RateLimit, NoRateLimit: c.NoRateLimit}
 	if err := checkChange(c, maxNamedConcurrency); err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	if err := values.Check(); err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	v, err := newNamedView(ctx, s)
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
-	change := namedChange{Change: c, view: v, address: address, plan: plan{req: values}}
+	change := namedChange{LimitsChange: c, view: v, address: address, plan: plan{req: values}}
 	if err := change.try(ctx); err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	if c.DryRun {
 		return change.plan.result(), nil
@@ -52,11 +53,11 @@ func applyNamed(ctx context.Context, c Change, s record.Store, address inspect.L
 		err = v.UnknownError(address.Subject())
 	}
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	changes, err := recentLimitChanges(ctx, v.View)
 	if err != nil {
-		return Changed{}, err
+		return model.ChangedLimits{}, err
 	}
 	addChanges(&change.plan.after, changes[address.Subject()])
 	return change.plan.result(), nil
@@ -91,7 +92,7 @@ func (c *namedChange) try(ctx context.Context) error {
 // Seen and the write.
 func (c *namedChange) decide(limit inspect.NamedLimit, key inspect.LimitKeyUse) (d inspect.LimitDecision, err error) {
 	p := &c.plan
-	p.before = c.view.useOf(limit, key, c.address.HasKey).Kind
+	p.before = c.view.useOf(limit, key, c.address.HasKey).KindLimits
 	p.after = p.before
 	if c.Seen != "" && !isAsSeen(p.before, c.Seen) {
 		return d, c.view.ChangedError(p.before.Subject)
@@ -120,7 +121,7 @@ func (c *namedChange) decideResume(limit inspect.NamedLimit, key inspect.LimitKe
 	}
 	if isPaused(key) {
 		d.EndsPause = true
-		d.Act = c.act(string(record.Resume), "it was paused until "+wording.FormatTime(key.PausedUntil))
+		d.Act = c.act(string(model.Resume), "it was paused until "+wording.FormatTime(key.PausedUntil))
 	}
 	return d, nil
 }

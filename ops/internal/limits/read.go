@@ -16,43 +16,16 @@ import (
 	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
-
-// Limits are ops.Limits.
-type Limits struct {
-	Concurrency int
-	RateLimit   occurrence.RateLimit
-}
-
-// A Source is an ops.LimitSource.
-type Source string
-
-// The sources have the names and the values of those of package ops.
-const (
-	FromCode      Source = "code"
-	FromOverride  Source = "override"
-	FromConfigure Source = "configured"
-	FromDefault   Source = "default"
-)
-
-// A Kind is an ops.KindLimits.
-type Kind struct {
-	Subject      countersign.Subject
-	Name, Tenant string
-	Limits
-	ConcurrencyFrom, RateLimitFrom Source
-	Code                           *Limits
-	LastChange                     *audit.Act
-	Seen                           string
-}
 
 // Read returns the limits of the job kinds that a filter chooses: see ops.ReadLimits.
-func Read(ctx context.Context, s record.Store, f list.Filter) ([]Kind, error) {
+func Read(ctx context.Context, s record.Store, f model.Filter) ([]model.KindLimits, error) {
 	v, err := record.NewView(ctx, s)
 	if err != nil {
 		return nil, err
 	}
-	scopes, trigger, err := list.QueuesOf(ctx, v, list.Filter{Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger})
+	scopes, trigger, err := list.QueuesOf(ctx, v, model.Filter{Name: f.Name, Tenant: f.Tenant, Trigger: f.Trigger})
 	if err != nil {
 		return nil, err
 	}
@@ -60,7 +33,7 @@ func Read(ctx context.Context, s record.Store, f list.Filter) ([]Kind, error) {
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(k Kind) bool {
+	all = slices.DeleteFunc(all, func(k model.KindLimits) bool {
 		isOtherTrigger := f.Trigger != "" && k.Name != trigger
 		hasOtherName := f.Name != "" && !inspect.IsNamed(k.Name, f.Name)
 		return isOtherTrigger || hasOtherName
@@ -75,15 +48,15 @@ func Read(ctx context.Context, s record.Store, f list.Filter) ([]Kind, error) {
 	for i := range all {
 		addChanges(&all[i], changes[all[i].Subject])
 	}
-	slices.SortFunc(all, func(a, b Kind) int {
+	slices.SortFunc(all, func(a, b model.KindLimits) int {
 		return cmp.Or(cmp.Compare(inspect.Label(a.Name), inspect.Label(b.Name)), cmp.Compare(a.Subject, b.Subject))
 	})
 	return all, nil
 }
 
 // limitsIn returns the limits of all kinds in some queues. A store without the private read tells only those in effect.
-func limitsIn(ctx context.Context, v *record.View, scopes []countersign.Scope) ([]Kind, error) {
-	all := []Kind{}
+func limitsIn(ctx context.Context, v *record.View, scopes []countersign.Scope) ([]model.KindLimits, error) {
+	all := []model.KindLimits{}
 	if reader, ok := v.Reader.(inspect.SettingsReader); ok {
 		stored, err := reader.ReadSettings(ctx, scopes)
 		for _, settings := range stored {
@@ -108,7 +81,7 @@ func limitsIn(ctx context.Context, v *record.View, scopes []countersign.Scope) (
 
 // limitsOfUnused returns the defaults for a registered kind that has neither jobs nor settings in its queue. scopes is that queue, or
 // empty if it does not exist: a misspelt tenant must not look like one whose limits were changed.
-func limitsOfUnused(ctx context.Context, v *record.View, subject countersign.Subject, scopes []countersign.Scope) ([]Kind, error) {
+func limitsOfUnused(ctx context.Context, v *record.View, subject countersign.Subject, scopes []countersign.Scope) ([]model.KindLimits, error) {
 	_, names, err := subject.Parse()
 	if err != nil {
 		return nil, err
@@ -122,47 +95,47 @@ func limitsOfUnused(ctx context.Context, v *record.View, subject countersign.Sub
 	}
 	k := limitsOf(inspect.TriggerSettings{Scope: scope, Trigger: names[2]})
 	addChanges(&k, nil)
-	return []Kind{k}, nil
+	return []model.KindLimits{k}, nil
 }
 
-func limitsOf(s inspect.TriggerSettings) Kind {
-	k := Kind{Subject: record.TriggerSubject(s.Scope, s.Trigger), Name: s.Trigger, Tenant: s.Scope.Namespace}
+func limitsOf(s inspect.TriggerSettings) model.KindLimits {
+	k := model.KindLimits{Subject: record.TriggerSubject(s.Scope, s.Trigger), Name: s.Trigger, Tenant: s.Scope.Namespace}
 	k.Concurrency = cmp.Or(s.Stored.LiveLeases, occurrence.DefaultLiveLeases)
 	k.RateLimit = s.Stored.RateLimit
 	if s.Code != nil {
-		k.Code = &Limits{Concurrency: cmp.Or(s.Code.LiveLeases, occurrence.DefaultConcurrency), RateLimit: s.Code.RateLimit}
+		k.Code = &model.Limits{Concurrency: cmp.Or(s.Code.LiveLeases, occurrence.DefaultConcurrency), RateLimit: s.Code.RateLimit}
 	}
 	k.ConcurrencyFrom = concurrencySource(s, k)
 	k.RateLimitFrom = rateLimitSource(s, k)
 	return k
 }
 
-func concurrencySource(s inspect.TriggerSettings, k Kind) Source {
+func concurrencySource(s inspect.TriggerSettings, k model.KindLimits) model.LimitSource {
 	switch {
 	case s.IsConcurrencyOverridden:
-		return FromOverride
+		return model.FromOverride
 	case s.IsTenantsConcurrency:
-		return FromConfigure
+		return model.FromConfigure
 	case k.Code != nil && k.Concurrency == k.Code.Concurrency:
-		return FromCode
+		return model.FromCode
 	case k.Code == nil && s.Stored.LiveLeases == 0:
-		return FromDefault
+		return model.FromDefault
 	}
-	return FromConfigure
+	return model.FromConfigure
 }
 
-func rateLimitSource(s inspect.TriggerSettings, k Kind) Source {
+func rateLimitSource(s inspect.TriggerSettings, k model.KindLimits) model.LimitSource {
 	switch {
 	case s.IsRateLimitOverridden:
-		return FromOverride
+		return model.FromOverride
 	case s.IsTenantsRateLimit:
-		return FromConfigure
+		return model.FromConfigure
 	case k.Code != nil && k.RateLimit == k.Code.RateLimit:
-		return FromCode
+		return model.FromCode
 	case k.Code == nil && k.RateLimit == (occurrence.RateLimit{}) && !s.IsRateLimitRemoved:
-		return FromDefault
+		return model.FromDefault
 	}
-	return FromConfigure
+	return model.FromConfigure
 }
 
 const recentActs = 200 // the audit log has no index by subject
@@ -184,19 +157,19 @@ func recentLimitChanges(ctx context.Context, v *record.View) (map[countersign.Su
 
 // addChanges sets LastChange and Seen. Seen marks the values, and after a dot the latest change. With the values alone, a form that
 // is sent again would undo the work of a colleague who has just restored them.
-func addChanges(k *Kind, latestFirst []audit.Act) {
+func addChanges(k *model.KindLimits, latestFirst []audit.Act) {
 	k.Seen = record.Mark("limits", fmt.Sprint(k.Limits))
 	if len(latestFirst) == 0 {
 		return
 	}
 	last := latestFirst[0]
-	k.LastChange = &last
+	k.LastChange = new(record.ActOf(last))
 	simultaneous := slices.DeleteFunc(slices.Clone(latestFirst), func(a audit.Act) bool { return !a.At.Equal(last.At) })
 	k.Seen += "." + record.Mark("limits", fmt.Sprint(last.At.UnixMicro(), len(simultaneous)))
 }
 
 // isAsSeen reports whether nothing has changed since an earlier Seen. A change that is no longer among the newest acts is no news.
-func isAsSeen(k Kind, seen string) bool {
+func isAsSeen(k model.KindLimits, seen string) bool {
 	values, _, _ := strings.Cut(seen, ".")
 	return k.Seen == seen || k.Seen == values
 }

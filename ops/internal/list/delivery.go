@@ -10,11 +10,12 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 const placeOfNewJobs = "delivery/new_jobs"
 
-func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err error) {
+func deliveryParts(_ context.Context, v *record.View, f model.Filter) (all []part, err error) {
 	hasRows := (f.Name == "" || f.Name == deadletter.NewJobs) && v.Port != nil
 	if f.Tenant != "" { // only the rows of new_jobs have one
 		if hasRows && (f.State == "" || f.State == record.StateWaiting || f.State == record.StateDeadLetter) {
@@ -55,7 +56,7 @@ func deliveryParts(_ context.Context, v *record.View, f Filter) (all []part, err
 }
 
 // startOfGate returns the cursor with which a list in the order of the keys goes on. It begins at the gate of the filter.
-func startOfGate(f Filter, after string) string {
+func startOfGate(f model.Filter, after string) string {
 	if after == "" && f.Name != "" {
 		return f.Name + ":"
 	}
@@ -63,7 +64,7 @@ func startOfGate(f Filter, after string) string {
 }
 
 // endOfGate returns the next cursor of such a list, which ends with the gate of the filter.
-func endOfGate(f Filter, next string) string {
+func endOfGate(f model.Filter, next string) string {
 	if f.Name != "" && !strings.HasPrefix(next, f.Name+":") {
 		return ""
 	}
@@ -71,7 +72,7 @@ func endOfGate(f Filter, next string) string {
 }
 
 // listEvidence returns the items of those records of a page that isListed chooses, and that the filter lets pass.
-func listEvidence(ctx context.Context, v *record.View, f Filter, req ack.ListEvidence, isListed func(ack.Record) bool) (_ []record.Item, next string, err error) {
+func listEvidence(ctx context.Context, v *record.View, f model.Filter, req ack.ListEvidence, isListed func(ack.Record) bool) (_ []model.Item, next string, err error) {
 	page, err := v.DB.ListEvidence(ctx, req)
 	if err != nil {
 		return nil, "", err
@@ -83,16 +84,16 @@ func listEvidence(ctx context.Context, v *record.View, f Filter, req ack.ListEvi
 // isLeftAlone is false for a confirmed effect of which a worker does the rest just now.
 func isLeftAlone(r ack.Record) bool { return r.State != ack.EffectConfirmed || !r.IsReserved() }
 
-func deliveriesIn(v *record.View, f Filter, state ack.State, isListed func(ack.Record) bool) part {
-	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func deliveriesIn(v *record.View, f model.Filter, state ack.State, isListed func(ack.Record) bool) part {
+	return part{"delivery/" + string(state), func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		items, next, err := listEvidence(ctx, v, f, ack.ListEvidence{State: state, After: startOfGate(f, after), Limit: limit}, isListed)
 		return items, endOfGate(f, next), err
 	}}
 }
 
 // overdueDeliveries lists the unfinished deliveries whose messages have stopped coming.
-func overdueDeliveries(v *record.View, f Filter) part {
-	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func overdueDeliveries(v *record.View, f model.Filter) part {
+	return part{"delivery/overdue", func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		return listEvidence(ctx, v, f, ack.ListEvidence{Overdue: true, After: after, Limit: limit}, func(r ack.Record) bool {
 			return r.IsOverdue() && !inspect.IsFailedCall(r) // a ledger that doesn't know the filter returns all records
 		})
@@ -109,8 +110,8 @@ var waitingFilters = map[string]func(ack.Record) bool{
 	string(ack.EffectIndeterminate): func(r ack.Record) bool { return record.HasOpenCall(r) && !r.IsReserved() },
 }
 
-func waitingDeliveries(v *record.View, f Filter, isListed func(ack.Record) bool) part {
-	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func waitingDeliveries(v *record.View, f model.Filter, isListed func(ack.Record) bool) part {
+	return part{"delivery/waiting", func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		return listEvidence(ctx, v, f, ack.ListEvidence{Waiting: true, After: after, Limit: limit}, func(r ack.Record) bool {
 			isWaiting := !r.State.IsFinished() && !r.State.NeedsAttention() // a ledger that doesn't know the filter returns all records
 			return isWaiting && isListed(r)
@@ -118,8 +119,8 @@ func waitingDeliveries(v *record.View, f Filter, isListed func(ack.Record) bool)
 	}}
 }
 
-func refusedDeliveries(v *record.View, f Filter) part {
-	return part{"delivery/refused", func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func refusedDeliveries(v *record.View, f model.Filter) part {
+	return part{"delivery/refused", func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		page, err := v.DB.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
 		if err != nil {
 			return nil, "", err
@@ -129,8 +130,8 @@ func refusedDeliveries(v *record.View, f Filter) part {
 	}}
 }
 
-func deadLetters(v *record.View, f Filter) part {
-	return part{"delivery/" + record.StateDeadLetter, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func deadLetters(v *record.View, f model.Filter) part {
+	return part{"delivery/" + record.StateDeadLetter, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		letters, err := v.Letters(ctx)
 		if err != nil || letters == nil {
 			return nil, "", err
@@ -140,14 +141,14 @@ func deadLetters(v *record.View, f Filter) part {
 			return nil, "", err
 		}
 		items, err := v.LetterItems(ctx, record.KeysOfLetters(heads))
-		items = slices.DeleteFunc(items, func(i record.Item) bool { return i.State == record.StateHandled })
+		items = slices.DeleteFunc(items, func(i model.Item) bool { return i.State == record.StateHandled })
 		return keepMatching(f, items), next, err
 	}}
 }
 
 // newJobs lists the rows of new_jobs: the pending ones as "waiting", and otherwise those that were refused.
-func newJobs(v *record.View, f Filter) part {
-	return part{placeOfNewJobs, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func newJobs(v *record.View, f model.Filter) part {
+	return part{placeOfNewJobs, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		rows, next, err := v.Port.ListNewJobs(ctx, inspect.ListNewJobs{Refused: f.State != record.StateWaiting, After: after, Limit: limit})
 		if err != nil {
 			return nil, "", err
@@ -157,8 +158,8 @@ func newJobs(v *record.View, f Filter) part {
 	}}
 }
 
-func markedLetters(v *record.View, f Filter) part {
-	return part{"delivery/" + record.StateReplaying, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func markedLetters(v *record.View, f model.Filter) part {
+	return part{"delivery/" + record.StateReplaying, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		letters, err := v.Letters(ctx)
 		if err != nil || letters == nil {
 			return nil, "", err
@@ -177,8 +178,8 @@ func markedLetters(v *record.View, f Filter) part {
 }
 
 // failingMessages lists all failing messages. Without a state in the filter it lists those that are stuck, and as "waiting" the others.
-func failingMessages(v *record.View, f Filter) part {
-	return part{"delivery/" + record.StateFailing, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+func failingMessages(v *record.View, f model.Filter) part {
+	return part{"delivery/" + record.StateFailing, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		letters, err := v.Letters(ctx)
 		if err != nil || letters == nil {
 			return nil, "", err

@@ -6,12 +6,13 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
 )
 
-func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
+func effectParts(_ context.Context, v *record.View, f model.Filter) ([]part, error) {
 	if f.State == record.StatePending || f.State == record.StateRetrying {
-		return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+		return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 			effects, next, err := v.Reader.ListEffects(ctx, inspect.ListEffects{Failed: f.State == record.StateRetrying, Limit: limit, After: after})
 			if err != nil {
 				return nil, "", err
@@ -23,7 +24,7 @@ func effectParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
 			return items, next, err
 		}}}, nil
 	}
-	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+	return []part{{countersign.EffectSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		page, err := v.DB.ListParked(ctx, relay.ListParked{Limit: limit, After: after})
 		if err != nil {
 			return nil, "", err

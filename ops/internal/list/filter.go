@@ -13,24 +13,10 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-// A Filter is an ops.Filter.
-type Filter struct {
-	Kind    string
-	Trigger countersign.Subject
-	State   occurrence.State
-	Limit   int
-	After   string
-	Name    string
-	Tenant  string
-	Since   time.Time
-	Until   time.Time
-	Error   string
-	Newest  bool
-}
-
-func checkFilter(f Filter) error {
+func checkFilter(f model.Filter) error {
 	states := States(f.Kind)
 	hasTriggers := f.Kind == countersign.JobSubject || f.Kind == countersign.ScheduleSubject || f.Kind == countersign.TriggerSubject
 	switch {
@@ -59,14 +45,14 @@ func checkFilter(f Filter) error {
 }
 
 // MatchesName reports whether the filter lets the name and the tenant of a kind of subjects pass.
-func MatchesName(f Filter, kind, name, tenant string) bool {
+func MatchesName(f model.Filter, kind, name, tenant string) bool {
 	return (f.Name == "" || inspect.IsNamedIn(kind, name, f.Name)) && matchesTenant(f, tenant)
 }
 
-func matchesTenant(f Filter, tenant string) bool { return f.Tenant == "" || f.Tenant == tenant }
+func matchesTenant(f model.Filter, tenant string) bool { return f.Tenant == "" || f.Tenant == tenant }
 
 // matchesTime reports whether the filter lets a time pass. A zero time is unknown, and passes only if the filter asks for none.
-func matchesTime(f Filter, t time.Time) bool {
+func matchesTime(f model.Filter, t time.Time) bool {
 	if t.Before(f.Since) {
 		return false
 	}
@@ -74,12 +60,12 @@ func matchesTime(f Filter, t time.Time) bool {
 }
 
 // MatchesError reports whether the filter lets the error of an item pass.
-func MatchesError(f Filter, i record.Item) bool {
+func MatchesError(f model.Filter, i model.Item) bool {
 	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, record.OwnIDs(i)...)
 }
 
 // matches reports whether the filter lets an item pass, whatever its state and its error.
-func matches(f Filter, i record.Item) bool {
+func matches(f model.Filter, i model.Item) bool {
 	kind, _, _ := strings.Cut(string(i.Subject), "/") // Parse is too slow for each record of a search
 	name := i.Name
 	// The name of a handler can have a colon, but that of its delivery ends at the first one.
@@ -90,7 +76,7 @@ func matches(f Filter, i record.Item) bool {
 }
 
 // mayPassOver reports whether a read for the filter can find nothing, although more records follow.
-func mayPassOver(f Filter) bool {
+func mayPassOver(f model.Filter) bool {
 	if f.Name != "" || f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
 		return true
 	}
@@ -101,17 +87,17 @@ func mayPassOver(f Filter) bool {
 }
 
 // keepMatching returns the items that the filter lets pass.
-func keepMatching(f Filter, items []record.Item) []record.Item {
-	return slices.DeleteFunc(items, func(i record.Item) bool { return !matches(f, i) })
+func keepMatching(f model.Filter, items []model.Item) []model.Item {
+	return slices.DeleteFunc(items, func(i model.Item) bool { return !matches(f, i) })
 }
 
 // keepState returns the items that are in a state, or all of them if it is empty.
-func keepState(items []record.Item, state string) []record.Item {
-	return slices.DeleteFunc(items, func(i record.Item) bool { return state != "" && i.State != state })
+func keepState(items []model.Item, state string) []model.Item {
+	return slices.DeleteFunc(items, func(i model.Item) bool { return state != "" && i.State != state })
 }
 
 // QueuesOf returns the queues that a filter chooses, and the name in its Trigger. It has none if Trigger and Name differ.
-func QueuesOf(ctx context.Context, v *record.View, f Filter) (scopes []countersign.Scope, trigger string, err error) {
+func QueuesOf(ctx context.Context, v *record.View, f model.Filter) (scopes []countersign.Scope, trigger string, err error) {
 	if f.Trigger == "" {
 		scopes, err = v.Scopes(ctx)
 		return slices.DeleteFunc(slices.Clone(scopes), func(s countersign.Scope) bool { return !matchesTenant(f, s.Namespace) }), "", err

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // waitOf returns the reason that a state of a filter names, if it names one.
@@ -19,7 +20,7 @@ func waitOf(state occurrence.State) (wait jobwait.Wait, isWait bool) {
 	return wait, slices.Contains(jobwait.All(), wait)
 }
 
-func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
+func jobParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
 	scopes, trigger, err := QueuesOf(ctx, v, f)
 	if err != nil {
 		return nil, err
@@ -62,17 +63,17 @@ func jobParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
 			jobPart(v, record.StateHeld, held, f),
 			jobPart(v, record.StateDeadlocked, deadlocked, f),
 			jobPart(v, record.StateUnread, unread, f).without(isStuckFlow),
-			jobPart(v, record.StateWarned, warned, f).without(func(i record.Item) bool { return isStuckFlow(i) || i.Unread > 0 }),
+			jobPart(v, record.StateWarned, warned, f).without(func(i model.Item) bool { return isStuckFlow(i) || i.Unread > 0 }),
 		}, nil
 	}
 	return []part{jobPart(v, countersign.JobSubject, req, f)}, nil
 }
 
-func isStuckFlow(i record.Item) bool { return i.State == record.StateHeld || i.IsDeadlocked }
+func isStuckFlow(i model.Item) bool { return i.State == record.StateHeld || i.IsDeadlocked }
 
 // abandonedJobs lists the claimed jobs whose lease has ended.
-func abandonedJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {
-	return part{record.StateAbandoned, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func abandonedJobs(v *record.View, claimed inspect.ListJobs, f model.Filter) part {
+	return part{record.StateAbandoned, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		claimed.After = after
 		claimed.Limit = limit
 		page, err := v.Reader.ListJobs(ctx, claimed)
@@ -93,16 +94,16 @@ func abandonedJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {
 }
 
 // runningJobs lists the other claimed jobs.
-func runningJobs(v *record.View, claimed inspect.ListJobs, f Filter) part {
+func runningJobs(v *record.View, claimed inspect.ListJobs, f model.Filter) part {
 	all := jobPart(v, countersign.JobSubject, claimed, f)
-	return part{all.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+	return part{all.place, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		items, next, err := all.list(ctx, after, limit)
-		return slices.DeleteFunc(items, func(i record.Item) bool { return !i.Due.After(v.Now) }), next, err // Due is the end of the lease
+		return slices.DeleteFunc(items, func(i model.Item) bool { return !i.Due.After(v.Now) }), next, err // Due is the end of the lease
 	}}
 }
 
-func jobPart(v *record.View, place string, req inspect.ListJobs, f Filter) part {
-	return part{place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func jobPart(v *record.View, place string, req inspect.ListJobs, f model.Filter) part {
+	return part{place, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		req.After = after
 		req.Limit = limit
 		page, err := v.Reader.ListJobs(ctx, req)
@@ -124,10 +125,10 @@ func jobPart(v *record.View, place string, req inspect.ListJobs, f Filter) part 
 		})
 		items, err := v.JobItems(ctx, jobs)
 		if req.Wait != "" { // a plain reader returns all waiting jobs, and with any other one a job can have moved on
-			items = slices.DeleteFunc(items, func(i record.Item) bool { return i.Wait != string(req.Wait) })
+			items = slices.DeleteFunc(items, func(i model.Item) bool { return i.Wait != string(req.Wait) })
 		}
 		if req.Wait == jobwait.Retrying {
-			items = slices.DeleteFunc(items, func(i record.Item) bool { return !matchesTime(f, i.Since) })
+			items = slices.DeleteFunc(items, func(i model.Item) bool { return !matchesTime(f, i.Since) })
 		}
 		return items, page.Next, err
 	}}

@@ -11,12 +11,13 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A lister makes the parts of the list of one kind.
 type lister struct {
 	kind  string
-	parts func(ctx context.Context, v *record.View, f Filter) ([]part, error)
+	parts func(ctx context.Context, v *record.View, f model.Filter) ([]part, error)
 }
 
 // listers are in the order of a list of all kinds.
@@ -62,11 +63,11 @@ func isUnfinishedState(state occurrence.State) bool {
 	return slices.Contains(others, state) || slices.Contains(jobwait.All(), jobwait.Wait(state))
 }
 
-// States returns the values of [Filter].State for a kind of subjects, or nil if there is no list of that kind.
+// States returns the values of [model.Filter].State for a kind of subjects, or nil if there is no list of that kind.
 func States(kind string) []string { return slices.Clone(statesOfKinds[kind]) }
 
 // Begin gives a filter its default kind and checks it. It returns the context and the view with which to read its records.
-func Begin(ctx context.Context, s record.Store, f *Filter) (context.Context, *record.View, error) {
+func Begin(ctx context.Context, s record.Store, f *model.Filter) (context.Context, *record.View, error) {
 	if f.Trigger != "" || f.State != "" {
 		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
 	}
@@ -79,7 +80,7 @@ func Begin(ctx context.Context, s record.Store, f *Filter) (context.Context, *re
 }
 
 // Read returns one page of a list, and the cursor of the next one.
-func Read(ctx context.Context, s record.Store, f Filter) (items []record.Item, next string, err error) {
+func Read(ctx context.Context, s record.Store, f model.Filter) (items []model.Item, next string, err error) {
 	f.Limit = cmp.Or(f.Limit, 100)
 	ctx, v, err := Begin(ctx, s, &f)
 	if err != nil {
@@ -108,7 +109,7 @@ func Read(ctx context.Context, s record.Store, f Filter) (items []record.Item, n
 }
 
 // Visit calls visit for the first items of one kind: for at most limit of each part. It reports whether there can be more.
-func Visit(ctx context.Context, v *record.View, kind string, f Filter, limit int, visit func(record.Item)) (isCut bool, err error) {
+func Visit(ctx context.Context, v *record.View, kind string, f model.Filter, limit int, visit func(model.Item)) (isCut bool, err error) {
 	at := slices.IndexFunc(listers, func(k lister) bool { return k.kind == kind })
 	parts, err := listers[at].parts(ctx, v, f)
 	if err != nil {
@@ -117,7 +118,7 @@ func Visit(ctx context.Context, v *record.View, kind string, f Filter, limit int
 	return visitParts(ctx, parts, limit, visit)
 }
 
-func partsOf(ctx context.Context, v *record.View, f Filter) (all []part, err error) {
+func partsOf(ctx context.Context, v *record.View, f model.Filter) (all []part, err error) {
 	for _, k := range listers {
 		if f.Kind != "" && f.Kind != k.kind {
 			continue

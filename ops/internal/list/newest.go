@@ -7,10 +7,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // VisitNewest is [Visit] for the newest records of a filter, as far as the store can tell which these are.
-func VisitNewest(ctx context.Context, v *record.View, f Filter, visit func(record.Item)) (isCut bool, err error) {
+func VisitNewest(ctx context.Context, v *record.View, f model.Filter, visit func(model.Item)) (isCut bool, err error) {
 	reader, canSort := v.Reader.(inspect.LatestFailureReader)
 	if !canSort || f.Kind != countersign.JobSubject || f.State != record.StateRetrying {
 		parts, err := newestParts(ctx, v, f)
@@ -37,7 +38,7 @@ func VisitNewest(ctx context.Context, v *record.View, f Filter, visit func(recor
 }
 
 // VisitOneRead calls visit for what one read of each part returns, with the newest jobs first. It reports whether there is more.
-func VisitOneRead(ctx context.Context, v *record.View, f Filter, visit func(record.Item)) (isCut bool, err error) {
+func VisitOneRead(ctx context.Context, v *record.View, f model.Filter, visit func(model.Item)) (isCut bool, err error) {
 	parts, err := newestParts(ctx, v, f)
 	if err != nil {
 		return false, err
@@ -56,7 +57,7 @@ func VisitOneRead(ctx context.Context, v *record.View, f Filter, visit func(reco
 }
 
 // newestParts is partsOf with the jobs that have ended in reverse order, if the store can do that.
-func newestParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
+func newestParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
 	parts, err := partsOf(ctx, v, f)
 	hasEndedJobs := (f.Kind == "" || f.Kind == countersign.JobSubject) && !isUnfinishedState(f.State) && f.State != record.StateUnread
 	if err != nil || !hasEndedJobs || v.Port == nil {

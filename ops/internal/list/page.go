@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // Each read of jobs looks into all queues. So many of them make it about twice as dear, and a page gets fewer reads.
@@ -21,7 +22,7 @@ func (p part) mostReads(queues int) int {
 }
 
 // readParts fills a page from one part after another. queues is in how many queues the parts look.
-func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []record.Item, next string, err error) {
+func readParts(ctx context.Context, parts []part, f model.Filter, queues int) (page []model.Item, next string, err error) {
 	place, after, _ := strings.Cut(f.After, " ")
 	if f.After != "" {
 		first := slices.IndexFunc(parts, func(p part) bool { return p.place == place })
@@ -30,7 +31,7 @@ func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []
 		}
 		parts = parts[first:]
 	}
-	page = []record.Item{}
+	page = []model.Item{}
 	for _, p := range parts {
 		mostReads := p.mostReads(queues)
 		hasNoIndexOfTenants := p.place == countersign.EffectSubject || p.place == placeOfNewJobs
@@ -58,14 +59,14 @@ func readParts(ctx context.Context, parts []part, f Filter, queues int) (page []
 
 // readMatches reads up to length records, and returns at most room of those that have the filter's error. A cursor exists only for
 // the end of a read. So if too many match, it reads again, and stops before the first one for which there is no room.
-func (p part) readMatches(ctx context.Context, f Filter, after string, length, room int) ([]record.Item, string, error) {
+func (p part) readMatches(ctx context.Context, f model.Filter, after string, length, room int) ([]model.Item, string, error) {
 	for {
 		items, next, err := p.list(ctx, after, length)
 		if err != nil {
 			return nil, "", err
 		}
-		var matches []record.Item
-		end := slices.IndexFunc(items, func(i record.Item) bool {
+		var matches []model.Item
+		end := slices.IndexFunc(items, func(i model.Item) bool {
 			if MatchesError(f, i) {
 				matches = append(matches, i)
 			}

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // mostReadsOfPart ends a page early if a filter passes over much, so that the cost of a page does not grow with the store.
@@ -16,17 +17,17 @@ const mostReadsOfPart = 20
 // A part is one of the lists that [Read] consists of.
 type part struct {
 	place string // names the part in the cursor; without spaces
-	list  func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error)
+	list  func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error)
 }
 
 // onlyIn returns the part without the items that are in another state.
 func (p part) onlyIn(state string) part {
-	return p.without(func(i record.Item) bool { return state != "" && i.State != state })
+	return p.without(func(i model.Item) bool { return state != "" && i.State != state })
 }
 
 // without returns the part without some of its items.
-func (p part) without(isLeftOut func(record.Item) bool) part {
-	return part{p.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+func (p part) without(isLeftOut func(model.Item) bool) part {
+	return part{p.place, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		items, next, err := p.list(ctx, after, limit)
 		return slices.DeleteFunc(items, isLeftOut), next, err
 	}}
@@ -42,7 +43,7 @@ func (p part) mostAtOnce() int {
 
 // visitParts calls visit for the first items of each part: for at most limit, so that a long part hides no other. It reports whether
 // some part can have more.
-func visitParts(ctx context.Context, parts []part, limit int, visit func(record.Item)) (isCut bool, err error) {
+func visitParts(ctx context.Context, parts []part, limit int, visit func(model.Item)) (isCut bool, err error) {
 	for _, p := range parts {
 		hasMore, err := p.visit(ctx, limit, visit)
 		if err != nil {
@@ -53,7 +54,7 @@ func visitParts(ctx context.Context, parts []part, limit int, visit func(record.
 	return isCut, nil
 }
 
-func (p part) visit(ctx context.Context, limit int, visit func(record.Item)) (hasMore bool, err error) {
+func (p part) visit(ctx context.Context, limit int, visit func(model.Item)) (hasMore bool, err error) {
 	after := ""
 	for range mostReadsOfPart {
 		// It asks for one more than it needs, since a full page has a cursor even if nothing follows.
@@ -77,9 +78,9 @@ func (p part) visit(ctx context.Context, limit int, visit func(record.Item)) (ha
 }
 
 // sortedPart makes a part of a list that is read as a whole. Its order is that of the subjects.
-func sortedPart(place string, read func(ctx context.Context) ([]record.Item, error)) part {
-	var all []record.Item
-	return part{place, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+func sortedPart(place string, read func(ctx context.Context) ([]model.Item, error)) part {
+	var all []model.Item
+	return part{place, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		if all == nil {
 			all, err = read(ctx)
 			if err != nil {
@@ -87,7 +88,7 @@ func sortedPart(place string, read func(ctx context.Context) ([]record.Item, err
 			}
 			slices.SortFunc(all, compareSubjects)
 		}
-		first, isThere := slices.BinarySearchFunc(all, countersign.Subject(after), func(i record.Item, s countersign.Subject) int { return cmp.Compare(i.Subject, s) })
+		first, isThere := slices.BinarySearchFunc(all, countersign.Subject(after), func(i model.Item, s countersign.Subject) int { return cmp.Compare(i.Subject, s) })
 		if isThere {
 			first++
 		}
@@ -96,10 +97,10 @@ func sortedPart(place string, read func(ctx context.Context) ([]record.Item, err
 	}}
 }
 
-func compareSubjects(a, b record.Item) int { return cmp.Compare(a.Subject, b.Subject) }
+func compareSubjects(a, b model.Item) int { return cmp.Compare(a.Subject, b.Subject) }
 
 // firstItems returns a page of items that are sorted by their subjects, and the cursor of the rest.
-func firstItems(sorted []record.Item, limit int) (items []record.Item, next string) {
+func firstItems(sorted []model.Item, limit int) (items []model.Item, next string) {
 	if len(sorted) > limit {
 		return sorted[:limit], string(sorted[limit-1].Subject)
 	}

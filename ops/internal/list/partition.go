@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 func compareObservers(a, b eventlog.ObserverKey) int {
@@ -15,9 +16,9 @@ func compareObservers(a, b eventlog.ObserverKey) int {
 }
 
 // partitionParts has the subject of the last partition as its cursor.
-func partitionParts(_ context.Context, v *record.View, f Filter) ([]part, error) {
+func partitionParts(_ context.Context, v *record.View, f model.Filter) ([]part, error) {
 	var observers []eventlog.ObserverStatus
-	return []part{{countersign.PartitionSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+	return []part{{countersign.PartitionSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		if observers == nil {
 			observers, err = FailingObservers(ctx, v, f)
 			if err != nil {
@@ -50,7 +51,7 @@ func partitionParts(_ context.Context, v *record.View, f Filter) ([]part, error)
 }
 
 // FailingObservers returns the observers that have partitions for a filter, in the order of a list. The result is not nil.
-func FailingObservers(ctx context.Context, v *record.View, f Filter) ([]eventlog.ObserverStatus, error) {
+func FailingObservers(ctx context.Context, v *record.View, f model.Filter) ([]eventlog.ObserverStatus, error) {
 	all, err := v.DB.ListObservers(ctx)
 	failing := []eventlog.ObserverStatus{}
 	for _, o := range all {

@@ -5,17 +5,18 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-func scheduleParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
+func scheduleParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
 	state := string(f.State)
 	if f.Kind == "" {
 		state = record.StateFailing
 	}
 	scopes, name, err := QueuesOf(ctx, v, f)
 	bySubject := map[countersign.Subject]record.PlacedSchedule{}
-	all := sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]record.Item, error) {
-		items := []record.Item{}
+	all := sortedPart(countersign.ScheduleSubject, func(ctx context.Context) ([]model.Item, error) {
+		items := []model.Item{}
 		for _, scope := range scopes {
 			schedules, err := v.DB.ListSchedules(ctx, scope)
 			if err != nil {
@@ -30,7 +31,7 @@ func scheduleParts(ctx context.Context, v *record.View, f Filter) ([]part, error
 		}
 		return keepState(keepMatching(f, items), state), nil
 	})
-	return []part{{all.place, func(ctx context.Context, after string, limit int) ([]record.Item, string, error) {
+	return []part{{all.place, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		items, next, err := all.list(ctx, after, limit)
 		if err != nil {
 			return nil, "", err
@@ -40,7 +41,7 @@ func scheduleParts(ctx context.Context, v *record.View, f Filter) ([]part, error
 }
 
 // noteLastRuns adds the last run to the schedules of one page.
-func noteLastRuns(ctx context.Context, v *record.View, items []record.Item, bySubject map[countersign.Subject]record.PlacedSchedule) error {
+func noteLastRuns(ctx context.Context, v *record.View, items []model.Item, bySubject map[countersign.Subject]record.PlacedSchedule) error {
 	schedules := make([]record.PlacedSchedule, len(items))
 	for n, i := range items {
 		schedules[n] = bySubject[i.Subject]

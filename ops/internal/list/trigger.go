@@ -7,14 +7,15 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-func triggerParts(ctx context.Context, v *record.View, f Filter) ([]part, error) {
+func triggerParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
 	if f.Kind == "" { // a pause is somebody's decision
 		return nil, nil
 	}
 	scopes, name, err := QueuesOf(ctx, v, f)
-	return []part{{countersign.TriggerSubject, func(ctx context.Context, after string, limit int) (items []record.Item, next string, err error) {
+	return []part{{countersign.TriggerSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		// Counting is what costs, so it reads only as many queues as fill the page.
 		unread := queuesFrom(scopes, countersign.Subject(after))
 		for n := limit + 2; len(unread) > 0 && len(items) <= limit; n *= 4 {
@@ -24,7 +25,7 @@ func triggerParts(ctx context.Context, v *record.View, f Filter) ([]part, error)
 			if err != nil {
 				return nil, "", err
 			}
-			found = slices.DeleteFunc(found, func(i record.Item) bool {
+			found = slices.DeleteFunc(found, func(i model.Item) bool {
 				return i.Subject <= countersign.Subject(after) || (name != "" && i.Name != name)
 			})
 			items = append(items, keepState(keepMatching(f, found), string(f.State))...)

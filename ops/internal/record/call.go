@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // mostPlacesOfCalls is in how many places a list looks for the jobs of its calls.
@@ -20,7 +21,7 @@ func IsInDoubt(r ack.Record) bool {
 }
 
 // describeCall changes the item of a delivery into that of a job's call, for which no message comes.
-func describeCall(i *Item, r ack.Record, job, name string) {
+func describeCall(i *model.Item, r ack.Record, job, name string) {
 	i.Title = "call " + inspect.StepLabel(name)
 	i.Cause = JobSubject(job)
 	i.HasStoppedComing = false
@@ -43,7 +44,7 @@ func describeCall(i *Item, r ack.Record, job, name string) {
 
 // NameJobsOfCalls adds its job to the title of each call, so that the calls of a list can be told apart. A call does not store the queue
 // of its job. So with many queues, only the first calls get it, or none.
-func (v *View) NameJobsOfCalls(ctx context.Context, items []Item) error {
+func (v *View) NameJobsOfCalls(ctx context.Context, items []model.Item) error {
 	var ids []string
 	for _, i := range items {
 		if id, isCall := JobOfCall(i); isCall {
@@ -82,7 +83,7 @@ func (v *View) NameJobsOfCalls(ctx context.Context, items []Item) error {
 }
 
 // JobOfCall returns the id of the job that has made a call, if the item is one.
-func JobOfCall(i Item) (id string, isCall bool) {
+func JobOfCall(i model.Item) (id string, isCall bool) {
 	kind, names, err := i.Subject.Parse()
 	if err != nil || kind != countersign.DeliverySubject {
 		return "", false

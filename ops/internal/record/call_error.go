@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The error that has put a call in doubt is stored with the steps of its job. The ledger has only what is safe to keep for longer.
@@ -25,7 +26,7 @@ func (v *View) readDoubts(ctx context.Context, jobs []occurrence.ReadOccurrence)
 }
 
 // addErrorsOfDoubts gives each job that is in doubt the error of its call, or of the first by name. items are those of jobs.
-func (v *View) addErrorsOfDoubts(ctx context.Context, jobs []occurrence.Occurrence, items []Item) error {
+func (v *View) addErrorsOfDoubts(ctx context.Context, jobs []occurrence.Occurrence, items []model.Item) error {
 	var places []occurrence.ReadOccurrence
 	for n, o := range jobs {
 		if items[n].Wait == string(jobwait.InDoubt) {
@@ -45,9 +46,9 @@ func (v *View) addErrorsOfDoubts(ctx context.Context, jobs []occurrence.Occurren
 }
 
 // DeliveryItems returns records of the ledger as items, with the errors of the calls that are in doubt.
-func (v *View) DeliveryItems(ctx context.Context, records []ack.Record) ([]Item, error) {
+func (v *View) DeliveryItems(ctx context.Context, records []ack.Record) ([]model.Item, error) {
 	byCall, err := v.readErrorsOfCalls(ctx, records)
-	var items []Item
+	var items []model.Item
 	for _, r := range records {
 		i := DeliveryItem(r)
 		i.Error = cmp.Or(byCall[r.Key], i.Error)

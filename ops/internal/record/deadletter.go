@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The states of a delivery of which the store has a body or a refusal, and no record.
@@ -55,7 +56,7 @@ func (v *View) ReviewLetters(ctx context.Context, keys ...string) (map[string]de
 }
 
 // FindLetters returns an item for each key that has such letters.
-func (v *View) FindLetters(ctx context.Context, m deadletter.Match) ([]Item, error) {
+func (v *View) FindLetters(ctx context.Context, m deadletter.Match) ([]model.Item, error) {
 	letters, err := v.Letters(ctx)
 	if err != nil || letters == nil {
 		return nil, err
@@ -76,7 +77,7 @@ func KeysOfLetters(heads []deadletter.Head) (keys []string) {
 }
 
 // LetterItems returns one item for each of the keys that has letters.
-func (v *View) LetterItems(ctx context.Context, keys []string) (items []Item, err error) {
+func (v *View) LetterItems(ctx context.Context, keys []string) (items []model.Item, err error) {
 	byKey, err := v.ReviewLetters(ctx, keys...)
 	if err != nil {
 		return nil, err
@@ -100,7 +101,7 @@ func (v *View) LetterItems(ctx context.Context, keys []string) (items []Item, er
 }
 
 // RefusedItems returns an item for each refusal whose message is not handled, with the letters of its key.
-func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) (items []Item, err error) {
+func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) (items []model.Item, err error) {
 	refused = slices.DeleteFunc(slices.Clone(refused), isHandled)
 	var keys []string
 	for _, d := range refused {
@@ -121,7 +122,7 @@ func isHandled(d ack.RefusedDelivery) bool { return !d.HandledAt.IsZero() }
 
 // refusalsItem returns the item of a key that has refusals. The latest one whose message is not handled speaks for all, because
 // it has the error of a replay.
-func refusalsItem(refused []ack.RefusedDelivery) Item {
+func refusalsItem(refused []ack.RefusedDelivery) model.Item {
 	if open := slices.DeleteFunc(slices.Clone(refused), isHandled); len(open) > 0 {
 		return RefusedItem(slices.MaxFunc(open, func(a, b ack.RefusedDelivery) int { return a.LastAt.Compare(b.LastAt) }))
 	}
@@ -134,14 +135,14 @@ func refusalsItem(refused []ack.RefusedDelivery) Item {
 }
 
 // IsCopy reports whether the item of a dead letter is only the copy of a message that its broker still delivers.
-func IsCopy(i Item, now time.Time) bool {
+func IsCopy(i model.Item, now time.Time) bool {
 	return i.IsProvisional && now.Sub(i.Since) <= deadletter.LongestSilence
 }
 
 // letterItem returns the item of the letters of one key. The one about which an operator can do most speaks for all.
-func letterItem(all deadletter.Reviews) Item {
+func letterItem(all deadletter.Reviews) model.Item {
 	r := slices.MinFunc(all, func(a, b deadletter.Review) int { return cmp.Compare(rankOf(a), rankOf(b)) })
-	i := Item{
+	i := model.Item{
 		Subject: DeliverySubject(r.Key), Title: r.Delivery, State: StateDeadLetter, Since: r.KeptAt, Error: r.Reason, Name: GateOf(r.Key),
 		Seen: all.Version(), Note: "The store keeps the message as a dead letter, until you erase it or it expires.",
 	}
@@ -151,7 +152,7 @@ func letterItem(all deadletter.Reviews) Item {
 	}
 	switch {
 	case r.Obstacle == "":
-		i.Actions = []Action{Replay}
+		i.Actions = []model.Action{model.Replay}
 		AddNote(&i, "Fix the cause, and then replay it.")
 	case r.IsMarked():
 		i.State = StateReplaying
@@ -161,9 +162,9 @@ func letterItem(all deadletter.Reviews) Item {
 			AddNote(&i, "That will refuse it, because "+r.Obstacle.Cause()+".")
 		}
 		if slices.ContainsFunc(all, func(other deadletter.Review) bool { return other.Obstacle == "" }) {
-			i.Actions = []Action{Replay}
+			i.Actions = []model.Action{model.Replay}
 		}
-		i.Actions = append(i.Actions, Withdraw)
+		i.Actions = append(i.Actions, model.Withdraw)
 	case r.Obstacle == deadletter.Handled:
 		i.State = StateHandled
 		i.Since = r.HandledAt
@@ -173,7 +174,7 @@ func letterItem(all deadletter.Reviews) Item {
 	default:
 		AddNote(&i, "It can't be replayed, because "+r.Obstacle.Cause()+".")
 	}
-	i.Actions = append(i.Actions, Erase)
+	i.Actions = append(i.Actions, model.Erase)
 	return i
 }
 
@@ -190,7 +191,7 @@ func rankOf(r deadletter.Review) int {
 }
 
 // addLetter says that the store has the body of a delivery.
-func addLetter(i *Item, letter Item) {
+func addLetter(i *model.Item, letter model.Item) {
 	switch {
 	case i.State == StateHandled && letter.State != StateHandled: // it is that of another message
 		*i = letter
@@ -198,7 +199,7 @@ func addLetter(i *Item, letter Item) {
 	case i.State == StateRefused && letter.State == StateReplaying:
 		i.State = letter.State
 		i.Note = ""
-	case i.State == StateRefused && slices.Contains(letter.Actions, Replay): // nobody need send it again
+	case i.State == StateRefused && slices.Contains(letter.Actions, model.Replay): // nobody need send it again
 		i.Note = ""
 	}
 	AddNote(i, letter.Note)

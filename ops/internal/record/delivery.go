@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // stateOf returns the state in which the next worker or operator finds a record. If a worker has died during a call, its outcome is
@@ -34,7 +35,7 @@ var deliveryNotes = map[ack.State]string{
 }
 
 // DeliveryItem returns the item of a record of the ledger, which is that of a message or of a job's call.
-func DeliveryItem(r ack.Record) Item {
+func DeliveryItem(r ack.Record) model.Item {
 	i := messageDeliveryItem(r)
 	if job, name, isCall := jobstep.ParseCallKey(r.Key); isCall {
 		describeCall(&i, r, job, name)
@@ -43,7 +44,7 @@ func DeliveryItem(r ack.Record) Item {
 	return i
 }
 
-func explainTypeName(i *Item) {
+func explainTypeName(i *model.Item) {
 	if isTypeName(i.Error) {
 		AddNote(i, "Only the type of the error is stored, because it was not marked with ack.Safe.")
 	}
@@ -58,16 +59,16 @@ const (
 var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
 
 // messageDeliveryItem returns the item of a record as that of a message.
-func messageDeliveryItem(r ack.Record) Item {
-	i := Item{Subject: DeliverySubject(r.Key), State: string(r.State), Since: r.ReceivedAt, Error: r.Reason, Name: GateOf(r.Key), Attempts: r.Attempts}
+func messageDeliveryItem(r ack.Record) model.Item {
+	i := model.Item{Subject: DeliverySubject(r.Key), State: string(r.State), Since: r.ReceivedAt, Error: r.Reason, Name: GateOf(r.Key), Attempts: r.Attempts}
 	state := stateOf(r)
 	switch state {
 	case ack.EffectIndeterminate:
-		i.Actions = []Action{Found, Absent, GiveUp}
+		i.Actions = []model.Action{model.Found, model.Absent, model.GiveUp}
 	case ack.Received, ack.Reserved, ack.PendingEffect:
-		i.Actions = []Action{GiveUp}
+		i.Actions = []model.Action{model.GiveUp}
 		if HasOpenCall(r) && !r.IsReserved() { // a delivery may repeat the call, but none may come
-			i.Actions = []Action{Found, Absent, GiveUp}
+			i.Actions = []model.Action{model.Found, model.Absent, model.GiveUp}
 		}
 	case ack.Acknowledged:
 		i.Since, i.Error = r.AcknowledgedAt, ""
@@ -78,7 +79,7 @@ func messageDeliveryItem(r ack.Record) Item {
 	if r.IsOverdue() {
 		i.HasStoppedComing = true
 		AddNote(&i, overdueNote)
-	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, Found) {
+	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, model.Found) {
 		i.HasStoppedComing = true
 		AddNote(&i, silentNote)
 	}
@@ -108,17 +109,17 @@ var refusals = map[ack.Refusal]string{
 }
 
 // RefusedItem returns the item of a delivery that the ledger has refused.
-func RefusedItem(d ack.RefusedDelivery) Item {
-	return Item{
+func RefusedItem(d ack.RefusedDelivery) model.Item {
+	return model.Item{
 		Subject: DeliverySubject(d.Key), Title: string(d.Refusal) + " " + d.Delivery, State: StateRefused, Since: d.FirstAt, Error: d.Reason, Note: refusals[d.Refusal],
 		Name: GateOf(d.Key), Attempts: d.Count,
 	}
 }
 
 // checkDelivery removes the actions that don't help a job in the state of its delivery, and says why.
-func checkDelivery(i *Item, r ack.Record) {
+func checkDelivery(i *model.Item, r ack.Record) {
 	delivery := DeliverySubject(r.Key)
-	useless := Cancel
+	useless := model.Cancel
 	switch state := stateOf(r); {
 	case i.Actions == nil: // the job has ended
 		return
@@ -128,7 +129,7 @@ func checkDelivery(i *Item, r ack.Record) {
 		i.Note = fmt.Sprintf("Nobody knows whether its effect has happened. First resolve %s.", delivery)
 		return
 	case state == ack.TerminalFailure:
-		useless = Retry
+		useless = model.Retry
 		i.Note = fmt.Sprintf("A retry can't help, because %s was given up. If the work is still needed, record a new job with another id.", delivery)
 	case HasOpenCall(r) || state != ack.Received && state != ack.Reserved:
 		i.Note = fmt.Sprintf("Cancelling the job does not undo its effect: see %s.", delivery)
@@ -136,5 +137,5 @@ func checkDelivery(i *Item, r ack.Record) {
 		return
 	}
 	i.IsAbandoned = false
-	i.Actions = slices.DeleteFunc(i.Actions, func(a Action) bool { return a == useless })
+	i.Actions = slices.DeleteFunc(i.Actions, func(a model.Action) bool { return a == useless })
 }

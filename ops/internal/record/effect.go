@@ -9,12 +9,13 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
 )
 
 // EffectItem returns the item of an effect, without the number of those that wait behind it.
-func EffectItem(owner string, s relay.EffectStatus) Item {
-	i := Item{
+func EffectItem(owner string, s relay.EffectStatus) model.Item {
+	i := model.Item{
 		Subject: countersign.NewSubject(countersign.EffectSubject, owner, s.Effect.ID), Title: s.Effect.Kind, State: StatePending, Since: s.RequestedAt, Error: s.Error,
 		Name: s.Effect.Kind, Attempts: s.Attempts, MoreAttempts: s.IsRetried, Cause: s.Origin.Cause, Tenant: s.Origin.Tenant, IsOriginUnknown: !s.Origin.IsKnown,
 	}
@@ -28,12 +29,12 @@ func EffectItem(owner string, s relay.EffectStatus) Item {
 	case !s.ParkedAt.IsZero():
 		i.State = StateParked
 		i.Since = s.ParkedAt
-		i.Actions = []Action{Retry, Skip}
+		i.Actions = []model.Action{model.Retry, model.Skip}
 		i.Seen = Mark(i.State, strconv.FormatInt(s.ParkedAt.UnixMicro(), 10))
 	case s.Attempts > 0:
 		i.Due = s.RetryAt
 		if s.IsDelayed {
-			i.Actions = []Action{Run}
+			i.Actions = []model.Action{model.Run}
 			i.Seen = SeenOfDelayedEffect()
 			i.Wait = string(jobwait.Retrying)
 			i.Note = "It is tried again by itself. Send it now (run) to end the delay."
@@ -44,12 +45,12 @@ func EffectItem(owner string, s relay.EffectStatus) Item {
 	return i
 }
 
-// SeenOfDelayedEffect is the same after each failure. Its only action is [Run], for which another failure changes nothing.
+// SeenOfDelayedEffect is the same after each failure. Its only action is [model.Run], for which another failure changes nothing.
 func SeenOfDelayedEffect() string { return Mark(StatePending, string(jobwait.Retrying)) }
 
 // EffectItems returns effects as items. Of each one that has failed, the note says how many wait behind it.
-func (v *View) EffectItems(ctx context.Context, effects []inspect.Effect) ([]Item, error) {
-	items := make([]Item, len(effects))
+func (v *View) EffectItems(ctx context.Context, effects []inspect.Effect) ([]model.Item, error) {
+	items := make([]model.Item, len(effects))
 	var failed []inspect.Effect
 	var indexes []int // of failed, in items
 	for n, e := range effects {

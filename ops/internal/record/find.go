@@ -12,10 +12,11 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // FindSchedules leaves out a schedule that is named after its trigger, because that name stands for the trigger.
-func (v *View) FindSchedules(ctx context.Context, id string) (items []Item, err error) {
+func (v *View) FindSchedules(ctx context.Context, id string) (items []model.Item, err error) {
 	scopes, err := v.Scopes(ctx)
 	if err != nil {
 		return nil, err
@@ -30,7 +31,7 @@ func (v *View) FindSchedules(ctx context.Context, id string) (items []Item, err 
 }
 
 // FindMessages returns the answered messages with an id, and then the failing ones.
-func (v *View) FindMessages(ctx context.Context, id string) ([]Item, error) {
+func (v *View) FindMessages(ctx context.Context, id string) ([]model.Item, error) {
 	answered, err := v.FindAnswered(ctx, id)
 	if err != nil {
 		return nil, err
@@ -40,12 +41,12 @@ func (v *View) FindMessages(ctx context.Context, id string) ([]Item, error) {
 }
 
 // FindUnanswered returns the failing messages with an id.
-func (v *View) FindUnanswered(ctx context.Context, id string) ([]Item, error) {
+func (v *View) FindUnanswered(ctx context.Context, id string) ([]model.Item, error) {
 	return v.FindFailing(ctx, deadletter.Match{ID: id, Limit: MostOfOneRead})
 }
 
 // FindAnswered returns the answered messages with an id, and the HTTP requests without a caller that have it as their key.
-func (v *View) FindAnswered(ctx context.Context, id string) (items []Item, err error) {
+func (v *View) FindAnswered(ctx context.Context, id string) (items []model.Item, err error) {
 	ids := []string{id}
 	if request := inspect.WithoutCaller(id); len(request) <= countersign.MaxIdentityBytes {
 		ids = append(ids, request)
@@ -58,7 +59,7 @@ func (v *View) FindAnswered(ctx context.Context, id string) (items []Item, err e
 }
 
 // FindOwners returns the owner with an id, and those that carry outbox messages with it as their key or their own id.
-func (v *View) FindOwners(ctx context.Context, id string) (items []Item, err error) {
+func (v *View) FindOwners(ctx context.Context, id string) (items []model.Item, err error) {
 	for _, owner := range []string{id, reserved.OwnerOfKey(id), reserved.OwnerOfMessage(id)} {
 		if durable.CheckOwner(owner) != nil { // it is too long for an owner
 			continue
@@ -76,7 +77,7 @@ func (v *View) FindOwners(ctx context.Context, id string) (items []Item, err err
 }
 
 // FindDeliveries returns the deliveries with an id, also those that were refused or are only dead letters.
-func (v *View) FindDeliveries(ctx context.Context, id string) (items []Item, err error) {
+func (v *View) FindDeliveries(ctx context.Context, id string) (items []model.Item, err error) {
 	keys := slices.Compact([]string{id, StoredKey(id)})
 	found, err := v.DB.FindEvidence(ctx, keys)
 	if err != nil {
@@ -109,15 +110,15 @@ func (v *View) FindDeliveries(ctx context.Context, id string) (items []Item, err
 			return nil, err
 		}
 		items = append(items, d.Item)
-		letters = slices.DeleteFunc(letters, func(letter Item) bool { return letter.Subject == d.Item.Subject })
+		letters = slices.DeleteFunc(letters, func(letter model.Item) bool { return letter.Subject == d.Item.Subject })
 	}
 	return WithLetters(items, letters), nil
 }
 
 // WithLetters notes the letters in the items of their deliveries, and adds those that have none.
-func WithLetters(items, letters []Item) []Item {
+func WithLetters(items, letters []model.Item) []model.Item {
 	for _, letter := range letters {
-		if at := slices.IndexFunc(items, func(i Item) bool { return i.Subject == letter.Subject }); at >= 0 {
+		if at := slices.IndexFunc(items, func(i model.Item) bool { return i.Subject == letter.Subject }); at >= 0 {
 			addLetter(&items[at], letter)
 		} else {
 			items = append(items, letter)
@@ -127,7 +128,7 @@ func WithLetters(items, letters []Item) []Item {
 }
 
 // FindPartitions returns the partitions of all observers that have a source.
-func (v *View) FindPartitions(ctx context.Context, source string) (items []Item, err error) {
+func (v *View) FindPartitions(ctx context.Context, source string) (items []model.Item, err error) {
 	observers, err := v.DB.ListObservers(ctx)
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The states of flows whose jobs are completed.
@@ -35,7 +36,7 @@ func TitleOf(o occurrence.Occurrence) string {
 }
 
 // describeFlow changes the item of a job into that of a flow. It needs no history. A story adds what only that knows.
-func describeFlow(i *Item, o occurrence.Occurrence, now time.Time) {
+func describeFlow(i *model.Item, o occurrence.Occurrence, now time.Time) {
 	i.Flow, _ = jobstep.FlowName(o.Trigger)
 	i.WaitsFor = o.WaitsFor
 	i.Attempts = 0 // each step has its own
@@ -49,19 +50,19 @@ func describeFlow(i *Item, o occurrence.Occurrence, now time.Time) {
 	if inspect.IsEndless(i.Due, now) {
 		i.Due = time.Time{}
 	}
-	RemoveAction(i, Cancel)
+	RemoveAction(i, model.Cancel)
 	if i.State == StateHeld {
-		i.Actions = []Action{Retry, GiveOutcome}
+		i.Actions = []model.Action{model.Retry, model.GiveOutcome}
 		i.Note = "Nothing is undone or lost while it is held. Its error says what helps."
 		// Replays give a held flow new epochs, and change nothing. The stack of a panic can differ between them.
 		reason, _, _ := strings.Cut(o.LastError, "\n")
 		i.Seen = Mark(StateHeld, strconv.FormatInt(o.HeldSince.UnixMicro(), 10)+reason)
 	}
-	i.Actions = append(i.Actions, Undo, Abort)
+	i.Actions = append(i.Actions, model.Undo, model.Abort)
 }
 
 // describeEnd tells how a flow has ended whose job is completed.
-func describeEnd(i *Item, o occurrence.Occurrence) {
+func describeEnd(i *model.Item, o occurrence.Occurrence) {
 	switch o.LastError {
 	case "":
 	case inspect.UnknownEnd:
@@ -74,21 +75,21 @@ func describeEnd(i *Item, o occurrence.Occurrence) {
 }
 
 // RemoveAction takes an action from those that the item offers.
-func RemoveAction(i *Item, a Action) {
-	i.Actions = slices.DeleteFunc(i.Actions, func(other Action) bool { return other == a })
+func RemoveAction(i *model.Item, a model.Action) {
+	i.Actions = slices.DeleteFunc(i.Actions, func(other model.Action) bool { return other == a })
 }
 
 // checkCaller removes what the store refuses for the call of a flow.
-func checkCaller(i *Item, job occurrence.Occurrence) {
+func checkCaller(i *model.Item, job occurrence.Occurrence) {
 	if jobstep.IsFlow(job.Trigger) {
-		RemoveAction(i, GiveUp)
+		RemoveAction(i, model.GiveUp)
 	}
 }
 
 // CheckCall completes an item that can be any delivery with what the job of a call knows. It reads nothing unless the call is in doubt.
-func (v *View) CheckCall(ctx context.Context, i *Item) error {
+func (v *View) CheckCall(ctx context.Context, i *model.Item) error {
 	id, isCall := JobOfCall(*i)
-	if !isCall || !slices.Contains(i.Actions, GiveUp) {
+	if !isCall || !slices.Contains(i.Actions, model.GiveUp) {
 		return nil
 	}
 	job, err := v.ReadJobHead(ctx, id)

@@ -13,12 +13,13 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // This file adds to the items of flows what an operator must know, and what their own jobs don't tell.
 
 // describeDeadlock does nothing for the zero value.
-func describeDeadlock(i *Item, d inspect.Deadlock) {
+func describeDeadlock(i *model.Item, d inspect.Deadlock) {
 	if d.Flows == 0 {
 		return
 	}
@@ -36,7 +37,7 @@ func describeDeadlock(i *Item, d inspect.Deadlock) {
 const KeyWarning = "the other system may have forgotten its key, so a retry can repeat its effect"
 
 // CapitalisedStep returns the step as the beginning of a sentence about its flow.
-func CapitalisedStep(s OpenStep) string {
+func CapitalisedStep(s model.OpenStep) string {
 	if s.IsUndo {
 		return fmt.Sprintf("The undo of its step %q", s.Name)
 	}
@@ -47,7 +48,7 @@ func CapitalisedStep(s OpenStep) string {
 var waitsWithoutAttempt = []jobwait.Wait{jobwait.Sleeping, jobwait.Signal, jobwait.Children, jobwait.InDoubt}
 
 // checkOldSteps warns in the items of the waiting flows that have an [inspect.OldStep]. items are those of jobs.
-func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, items []Item) error {
+func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, items []model.Item) error {
 	var places []occurrence.ReadOccurrence
 	for n, o := range jobs {
 		switch {
@@ -73,19 +74,19 @@ func (v *View) checkOldSteps(ctx context.Context, jobs []occurrence.Occurrence, 
 	return err
 }
 
-func describeOldStep(i *Item, step inspect.OldStep) {
-	i.OldStep = OpenStep{Name: step.Name, IsUndo: step.IsUndo, Round: step.Round}
+func describeOldStep(i *model.Item, step inspect.OldStep) {
+	i.OldStep = model.OpenStep{Name: step.Name, IsUndo: step.IsUndo, Round: step.Round}
 	AddNote(i, fmt.Sprintf("%s was first sent at %s, more than 24 hours ago, and %s.", CapitalisedStep(i.OldStep), wording.FormatTime(step.SentAt), KeyWarning))
 	AddNote(i, "Find out what the step has done, and give it its outcome instead.")
-	if !slices.Contains(i.Actions, GiveOutcome) {
-		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), GiveOutcome)
+	if !slices.Contains(i.Actions, model.GiveOutcome) {
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, model.Undo), model.GiveOutcome)
 	}
 	// Whoever has looked at the flow earlier has not read the warning.
 	i.Seen = selection.Vary(i.Seen, func(part string) string { return Mark(part, "old step") })
 }
 
 // addFlowNotes completes the items of flows with their [inspect.FlowNote]. items are those of jobs.
-func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, items []Item) error {
+func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, items []model.Item) error {
 	flows := slices.DeleteFunc(slices.Clone(jobs), func(o occurrence.Occurrence) bool { return !jobstep.IsFlow(o.Trigger) })
 	reader, canTell := v.Reader.(inspect.FlowNoteReader)
 	if !canTell || len(flows) == 0 {
@@ -111,14 +112,14 @@ func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, i
 
 // describeFirst corrects what the job of a flow suggests about a First. Its due time can be only that of a look at its sources, and
 // one without a signal or a child is stored as sleeping, although nothing but its time ends it.
-func describeFirst(i *Item, first flowstore.Waiting, o occurrence.Occurrence) {
+func describeFirst(i *model.Item, first flowstore.Waiting, o occurrence.Occurrence) {
 	i.Due = first.Until
-	RemoveAction(i, Run)
+	RemoveAction(i, model.Run)
 	i.Note = strings.TrimSpace(strings.TrimPrefix(i.Note, NoteOfWait(jobwait.Sleeping, o)))
 }
 
 // describeWarning does nothing for the zero value.
-func describeWarning(i *Item, w flowstore.Warning) {
+func describeWarning(i *model.Item, w flowstore.Warning) {
 	var clauses []string
 	if w.IsLarge {
 		clauses = append(clauses, "its round has reached four fifths of a limit")
@@ -135,7 +136,7 @@ func describeWarning(i *Item, w flowstore.Warning) {
 }
 
 // describeOverlooked completes the item of a flow that goes on with unread signals of some names.
-func describeOverlooked(i *Item, count int, names []string) {
+func describeOverlooked(i *model.Item, count int, names []string) {
 	const mostNamed = 3
 	var named []string
 	for _, name := range names[:min(len(names), mostNamed)] {
@@ -145,20 +146,20 @@ func describeOverlooked(i *Item, count int, names []string) {
 		named = append(named, "others")
 	}
 	i.Unread = count
-	i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, Undo), Dismiss)
+	i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, model.Undo), model.Dismiss)
 	i.Seen = selection.WithSignals(i.Seen, Mark(StateUnread, fmt.Sprintf("%d %q", count, names)))
 	AddNote(i, fmt.Sprintf("It has accepted %s for which a whole round has not waited (%s).", wording.Plural(count, "signal"), strings.Join(named, ", ")))
 	AddNote(i, "A later round can still take such signals. Dismissing deletes them, so deal with them by hand first.")
 }
 
 // DescribeUnread completes the item of a flow that has ended with unread signals.
-func DescribeUnread(i *Item, count int) {
+func DescribeUnread(i *model.Item, count int) {
 	pronoun := "them"
 	if count == 1 {
 		pronoun = "it"
 	}
 	i.Unread = count
-	i.Actions = []Action{Dismiss}
+	i.Actions = []model.Action{model.Dismiss}
 	i.Seen = Mark(StateUnread, i.State)
 	AddNote(i, fmt.Sprintf("It has accepted %s, and has ended without reading %s.", wording.Plural(count, "signal"), pronoun))
 	AddNote(i, "Its story shows what is unread. Deal with that by hand, and then dismiss it.")

@@ -3,85 +3,14 @@ package record
 import (
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/ops/model"
 )
-
-// An Action is an ops.Action.
-type Action string
-
-// The actions have the names and the values of those of package ops.
-const (
-	Retry       Action = "retry"
-	Skip        Action = "skip"
-	Cancel      Action = "cancel"
-	Found       Action = "found"
-	Absent      Action = "absent"
-	GiveUp      Action = "give_up"
-	Pause       Action = "pause"
-	Resume      Action = "resume"
-	Close       Action = "close"
-	Erase       Action = "erase"
-	Run         Action = "run"
-	Undo        Action = "undo"
-	Abort       Action = "abort"
-	GiveOutcome Action = "outcome"
-	Dismiss     Action = "dismiss"
-	Signal      Action = "signal"
-	Keep        Action = "keep"
-	Replay      Action = "replay"
-	Withdraw    Action = "withdraw"
-)
-
-// An Item is a record as it is now: see ops.Item.
-type Item struct {
-	Subject      countersign.Subject
-	Title        string
-	State        string
-	Since        time.Time
-	Error        string
-	Note         string
-	Actions      []Action
-	Seen         string
-	Name         string
-	Tenant       string
-	Cause        countersign.Subject
-	Attempts     int
-	MoreAttempts bool
-	Due          time.Time
-	Wait         string
-	Limit        countersign.Subject
-	LimitedUntil time.Time
-	Flow         string
-	WaitsFor     string
-	IsDeadlocked bool
-	OldStep      OpenStep
-	Unread       int
-	Warning      string
-
-	IsOriginUnknown bool
-	IsDuplicate     bool
-
-	OwnID            string
-	IsAbandoned      bool
-	HasStoppedComing bool
-	IsProvisional    bool
-	LastRunAt        time.Time
-	LastRunState     string
-}
-
-// An OpenStep is an ops.OpenStep.
-type OpenStep struct {
-	Name       string
-	IsUndo     bool
-	Round      int
-	NeedsError bool
-}
 
 // The states of lists that are not those of another package.
 const (
@@ -102,19 +31,19 @@ const (
 	StateWarned      = "warned"
 )
 
-// StateErased is the state of a record after [Erase].
+// StateErased is the state of a record after [model.Erase].
 const StateErased = "erased"
 
-// Mark returns an [Item].Seen for what a decision depends on.
+// Mark returns an [model.Item].Seen for what a decision depends on.
 func Mark(state, version string) string { return digest.Of("countersign/seen/v1", state, version)[:8] }
 
 // AddNote appends a sentence to the note.
-func AddNote(i *Item, note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
+func AddNote(i *model.Item, note string) { i.Note = strings.TrimSpace(i.Note + " " + note) }
 
 // Distinct returns the first item of each subject.
-func Distinct(items []Item) []Item {
+func Distinct(items []model.Item) []model.Item {
 	seen := make(map[countersign.Subject]bool, len(items))
-	return slices.DeleteFunc(slices.Clone(items), func(i Item) bool {
+	return slices.DeleteFunc(slices.Clone(items), func(i model.Item) bool {
 		isRepeated := seen[i.Subject]
 		seen[i.Subject] = true
 		return isRepeated
@@ -122,7 +51,7 @@ func Distinct(items []Item) []Item {
 }
 
 // OwnIDs returns the ids that the application has given to a record.
-func OwnIDs(i Item) []string {
+func OwnIDs(i model.Item) []string {
 	kind, names, err := i.Subject.Parse()
 	if err != nil {
 		return nil
@@ -149,13 +78,13 @@ func OwnIDs(i Item) []string {
 }
 
 // IsSetting reports whether an item is a job kind or a schedule. Many records that have nothing else in common share one.
-func IsSetting(i Item) bool {
+func IsSetting(i model.Item) bool {
 	kind := KindOf(i.Subject)
 	return kind == countersign.TriggerSubject || kind == countersign.ScheduleSubject
 }
 
 // IsSent reports whether an item is a message of relay.Send, or the owner that carries such messages.
-func IsSent(i Item) bool {
+func IsSent(i model.Item) bool {
 	kind, names, err := i.Subject.Parse()
 	return err == nil && (kind == countersign.OwnerSubject || kind == countersign.EffectSubject) && reserved.IsOwner(names[0])
 }

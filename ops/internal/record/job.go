@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // HasEnded reports whether a job is completed or cancelled. A quarantined one can still run again.
@@ -27,15 +28,15 @@ func GiveUpOf(o occurrence.Occurrence) occurrence.ReadOccurrence {
 	return occurrence.ReadOccurrence{Scope: o.Scope, ID: occurrence.ID(o.Scope, occurrence.GiveUpTrigger(o.Trigger), o.IdempotencyID)}
 }
 
-func (v *View) jobItem(o occurrence.Occurrence) Item {
+func (v *View) jobItem(o occurrence.Occurrence) model.Item {
 	attempts, isExact := o.AllAttempts()
-	i := Item{
+	i := model.Item{
 		Subject: JobSubject(o.ID), Title: TitleOf(o), State: string(o.State), Since: o.EndedAt, Error: o.LastError,
 		Name: o.Trigger, OwnID: o.IdempotencyID, Tenant: o.Scope.Namespace, Cause: o.Cause, Attempts: attempts, MoreAttempts: !isExact,
 	}
 	switch o.State {
 	case occurrence.Quarantined:
-		i.Actions = []Action{Retry, Cancel}
+		i.Actions = []model.Action{model.Retry, model.Cancel}
 	case occurrence.Waiting:
 		v.describeWait(&i, o)
 	case occurrence.InProgress:
@@ -58,7 +59,7 @@ func (v *View) jobItem(o occurrence.Occurrence) Item {
 }
 
 // seenOfFailing returns the Seen of a job that is retrying, or in the attempt after that: see [selection.MarkFor].
-func seenOfFailing(i Item, o occurrence.Occurrence) string {
+func seenOfFailing(i model.Item, o occurrence.Occurrence) string {
 	began := o.FailingSince.UnixMicro() // a stored step, a sleep and a postponement each remove it
 	if o.FailingSince.IsZero() {        // older releases don't store it, but each sleep and postponement is a claim that is no attempt
 		began = int64(o.Epoch) - int64(o.Attempt)
@@ -71,7 +72,7 @@ func seenOfFailing(i Item, o occurrence.Occurrence) string {
 }
 
 // JobItems returns jobs as they are now, with what their deliveries and their compensation mean for their actions.
-func (v *View) JobItems(ctx context.Context, jobs []occurrence.Occurrence) ([]Item, error) {
+func (v *View) JobItems(ctx context.Context, jobs []occurrence.Occurrence) ([]model.Item, error) {
 	var ids []string
 	for _, o := range jobs {
 		if !HasEnded(o) {
@@ -90,7 +91,7 @@ func (v *View) JobItems(ctx context.Context, jobs []occurrence.Occurrence) ([]It
 }
 
 // JobItemsWith is JobItems for a caller that has the deliveries.
-func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, deliveries []ack.Record) ([]Item, error) {
+func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, deliveries []ack.Record) ([]model.Item, error) {
 	compensating, err := v.findCompensating(ctx, jobs)
 	if err != nil {
 		return nil, err
@@ -103,7 +104,7 @@ func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 		id := JobOf(r.Key)
 		ofJob[id] = append(ofJob[id], r)
 	}
-	var items []Item
+	var items []model.Item
 	for _, o := range jobs {
 		v.places[o.ID] = occurrence.ReadOccurrence{Scope: o.Scope, ID: o.ID}
 		v.noteCancellation(o)
@@ -146,8 +147,8 @@ func (v *View) findCompensating(ctx context.Context, jobs []occurrence.Occurrenc
 }
 
 // checkGiveUp removes the actions that the store refuses for a job that was given up, and says why.
-func checkGiveUp(i *Item, compensation countersign.Subject, isUnfinished bool) {
-	i.Actions = slices.DeleteFunc(i.Actions, func(a Action) bool { return a == Retry || isUnfinished })
+func checkGiveUp(i *model.Item, compensation countersign.Subject, isUnfinished bool) {
+	i.Actions = slices.DeleteFunc(i.Actions, func(a model.Action) bool { return a == model.Retry || isUnfinished })
 	note := fmt.Sprintf("It was given up, and can't be retried, because %s undoes its steps. If the work is still needed, record a new job.", compensation)
 	if isUnfinished {
 		note += " It can be cancelled when that job has ended."

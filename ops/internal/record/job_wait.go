@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // ReadWaits finds out why some jobs wait, for [View.jobItem]. Without it, their items have only what their public fields tell.
@@ -56,9 +57,9 @@ func currentError(o occurrence.Occurrence, wait inspect.JobWait) string {
 }
 
 // describeRun completes the item of a claimed job.
-func (v *View) describeRun(i *Item, o occurrence.Occurrence) {
+func (v *View) describeRun(i *model.Item, o occurrence.Occurrence) {
 	i.Error = currentError(o, v.waitOfJob(o))
-	i.Actions = []Action{Cancel}
+	i.Actions = []model.Action{model.Cancel}
 	i.Since = o.ClaimedAt
 	i.Due = o.LeaseUntil
 	if o.LeaseUntil.Before(v.Now) {
@@ -68,7 +69,7 @@ func (v *View) describeRun(i *Item, o occurrence.Occurrence) {
 }
 
 // describeWait completes the item of a waiting job.
-func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
+func (v *View) describeWait(i *model.Item, o occurrence.Occurrence) {
 	wait := v.waitOfJob(o)
 	i.Error = currentError(o, wait)
 	i.Wait = string(wait.Reason)
@@ -92,9 +93,9 @@ func (v *View) describeWait(i *Item, o occurrence.Occurrence) {
 	if wait.IsPaused {
 		AddNote(i, "Its job kind is paused, so it does not begin until that is resumed.")
 	}
-	i.Actions = []Action{Cancel}
+	i.Actions = []model.Action{model.Cancel}
 	if _, canWake := v.DB.(occurrence.Waker); canWake && o.DueAt.After(v.Now) && endsByRun(wait.Reason) {
-		i.Actions = []Action{Run, Cancel}
+		i.Actions = []model.Action{model.Run, model.Cancel}
 	}
 }
 

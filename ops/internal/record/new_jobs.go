@@ -9,9 +9,10 @@ import (
 
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/model"
 )
 
-// StateRecorded is the state of a refused row of new_jobs after [Replay].
+// StateRecorded is the state of a refused row of new_jobs after [model.Replay].
 const StateRecorded = "recorded"
 
 // MostNewJobs is how many rows of new_jobs a search without a scan reads in each state. No index leads to them.
@@ -69,7 +70,7 @@ func (v *View) shownRows(ctx context.Context, rows []inspect.NewJob) ([]inspect.
 }
 
 // NewJobItems returns the items of those rows that the view may show.
-func (v *View) NewJobItems(ctx context.Context, rows []inspect.NewJob) (items []Item, err error) {
+func (v *View) NewJobItems(ctx context.Context, rows []inspect.NewJob) (items []model.Item, err error) {
 	rows, err = v.shownRows(ctx, rows)
 	if err != nil {
 		return nil, err
@@ -95,10 +96,10 @@ func (v *View) NewJobItems(ctx context.Context, rows []inspect.NewJob) (items []
 }
 
 // newJobItem returns the item of a row. A pending one has no letters.
-func newJobItem(row inspect.NewJob, letters deadletter.Reviews) Item {
-	i := Item{
+func newJobItem(row inspect.NewJob, letters deadletter.Reviews) model.Item {
+	i := model.Item{
 		Subject: row.Subject(), Title: strings.TrimSpace(inspect.Label(row.Kind) + " " + row.ID), Name: deadletter.NewJobs, OwnID: cmp.Or(row.ID, row.Kind),
-		Tenant: row.Scope.Namespace, Cause: row.Cause, State: StatePending, Since: row.InsertedAt, Actions: []Action{Erase},
+		Tenant: row.Scope.Namespace, Cause: row.Cause, State: StatePending, Since: row.InsertedAt, Actions: []model.Action{model.Erase},
 		Note: "It is a row of new_jobs, and becomes a job when countersign-server or a worker with TakeNewJobs takes it.",
 	}
 	if len(letters) == 0 {
@@ -108,7 +109,7 @@ func newJobItem(row inspect.NewJob, letters deadletter.Reviews) Item {
 	i.Since = letters[0].KeptAt
 	i.Error = letters[0].Reason
 	i.Seen = letters.Version()
-	i.Actions = []Action{Replay, Erase}
+	i.Actions = []model.Action{model.Replay, model.Erase}
 	i.Note = "It was a row of new_jobs, and could not become a job. Fix the cause and replay it, which records the job at once, or erase it."
 	return i
 }

@@ -4,6 +4,7 @@ import (
 	"strconv"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/projection"
 )
 
@@ -16,8 +17,8 @@ func TenantOf(key eventlog.ObserverKey) string {
 }
 
 // PartitionItem returns the item of a partition that an observer has not caught up with.
-func PartitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
-	i := Item{Subject: PartitionSubject(key, p.Source), State: StateRetrying, Error: p.LastError, Name: key.Name, Tenant: TenantOf(key), Attempts: p.Attempts}
+func PartitionItem(key eventlog.ObserverKey, p eventlog.Partition) model.Item {
+	i := model.Item{Subject: PartitionSubject(key, p.Source), State: StateRetrying, Error: p.LastError, Name: key.Name, Tenant: TenantOf(key), Attempts: p.Attempts}
 	i.MoreAttempts = p.Attempts > 0 && !p.OperatorAt.IsZero()
 	switch {
 	case p.Quarantined:
@@ -28,15 +29,15 @@ func PartitionItem(key eventlog.ObserverKey, p eventlog.Partition) Item {
 	default:
 		i.Due = p.RetryAt
 	}
-	i.Actions = []Action{Retry, Skip}
+	i.Actions = []model.Action{model.Retry, model.Skip}
 	i.Seen = strconv.FormatUint(p.From, 10)
 	if projection.IsKey(key) {
-		i.Actions = []Action{Retry} // the store refuses to skip an owner's records
+		i.Actions = []model.Action{model.Retry} // the store refuses to skip an owner's records
 	}
 	return i
 }
 
 // caughtUpItem returns a partition of which the store has only the events that were skipped.
-func caughtUpItem(key eventlog.ObserverKey, source string) Item {
-	return Item{Subject: PartitionSubject(key, source), State: "up_to_date", Name: key.Name, Tenant: TenantOf(key)}
+func caughtUpItem(key eventlog.ObserverKey, source string) model.Item {
+	return model.Item{Subject: PartitionSubject(key, source), State: "up_to_date", Name: key.Name, Tenant: TenantOf(key)}
 }

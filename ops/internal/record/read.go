@@ -14,16 +14,17 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // StateNotAnswered is the state of a message of which the store has no record.
 const StateNotAnswered = "not_answered"
 
 // Read returns a record as it is now, without its story. If there is none, the error is [ErrUnknown].
-func (v *View) Read(ctx context.Context, s countersign.Subject) (Item, error) {
+func (v *View) Read(ctx context.Context, s countersign.Subject) (model.Item, error) {
 	kind, names, err := s.Parse()
 	if err != nil {
-		return Item{}, err
+		return model.Item{}, err
 	}
 	switch kind {
 	case countersign.JobSubject:
@@ -31,7 +32,7 @@ func (v *View) Read(ctx context.Context, s countersign.Subject) (Item, error) {
 	case countersign.MessageSubject:
 		a, err := v.DB.ReadAnswer(ctx, names[0], names[1])
 		if err != nil {
-			return Item{}, err
+			return model.Item{}, err
 		}
 		if a != nil {
 			return MessageItem(*a), nil
@@ -59,14 +60,14 @@ func (v *View) Read(ctx context.Context, s countersign.Subject) (Item, error) {
 	return i, err
 }
 
-func (v *View) readJob(ctx context.Context, id string) (Item, error) {
+func (v *View) readJob(ctx context.Context, id string) (model.Item, error) {
 	o, err := v.ReadJobHead(ctx, id)
 	if err != nil {
-		return Item{}, err
+		return model.Item{}, err
 	}
 	items, err := v.JobItems(ctx, []occurrence.Occurrence{o})
 	if err != nil {
-		return Item{}, err
+		return model.Item{}, err
 	}
 	return items[0], nil
 }
@@ -88,8 +89,8 @@ func (v *View) ReadJobHead(ctx context.Context, id string) (occurrence.Occurrenc
 }
 
 // MessageItem returns the item of a message that has an answer.
-func MessageItem(a once.Answered) Item {
-	i := Item{Subject: countersign.NewSubject(countersign.MessageSubject, a.Handler, a.ID), State: "answered", Since: a.At, Name: a.Handler}
+func MessageItem(a once.Answered) model.Item {
+	i := model.Item{Subject: countersign.NewSubject(countersign.MessageSubject, a.Handler, a.ID), State: "answered", Since: a.At, Name: a.Handler}
 	if a.Refused {
 		i.State = StateRefused
 		i.Error = string(a.Answer)
@@ -100,11 +101,11 @@ func MessageItem(a once.Answered) Item {
 }
 
 // OwnerItem returns the item of an owner. closing can be zero, and then the item has no time.
-func OwnerItem(head durable.Head, closing durable.Closing) Item {
-	i := Item{Subject: OwnerSubject(head.Owner), Title: fmt.Sprintf("%s at position %d", head.Mode, head.Position), State: "open", Actions: []Action{Close, Erase}}
+func OwnerItem(head durable.Head, closing durable.Closing) model.Item {
+	i := model.Item{Subject: OwnerSubject(head.Owner), Title: fmt.Sprintf("%s at position %d", head.Mode, head.Position), State: "open", Actions: []model.Action{model.Close, model.Erase}}
 	if reserved.IsOwner(head.Owner) {
 		i.Title = "outbox messages " + WithKey(head.Owner)
-		i.Actions = []Action{Erase}
+		i.Actions = []model.Action{model.Erase}
 	}
 	switch {
 	case head.Erased:
@@ -114,7 +115,7 @@ func OwnerItem(head durable.Head, closing durable.Closing) Item {
 	case head.Closed:
 		i.State = "closed"
 		i.Since = closing.At
-		i.Actions = []Action{Erase}
+		i.Actions = []model.Action{model.Erase}
 	}
 	return i
 }
@@ -126,13 +127,13 @@ type Owner struct {
 }
 
 // ReadOwner returns an owner, or [ErrUnknown].
-func (v *View) ReadOwner(ctx context.Context, id string) (Item, Owner, error) {
+func (v *View) ReadOwner(ctx context.Context, id string) (model.Item, Owner, error) {
 	img, err := v.DB.LoadOwner(ctx, durable.LoadOwner{Owner: id, Parts: &durable.Parts{}})
 	if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown {
 		err = v.UnknownError(OwnerSubject(id))
 	}
 	if err != nil {
-		return Item{}, Owner{}, err
+		return model.Item{}, Owner{}, err
 	}
 	o := Owner{Head: img.Head}
 	if o.Closed {
@@ -143,7 +144,7 @@ func (v *View) ReadOwner(ctx context.Context, id string) (Item, Owner, error) {
 
 // A Delivery is what the ledger has under a key. The record's Key is empty if all deliveries were refused.
 type Delivery struct {
-	Item    Item
+	Item    model.Item
 	Record  ack.Record
 	Refused []ack.RefusedDelivery
 	Letters deadletter.Reviews
@@ -193,14 +194,14 @@ func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err er
 }
 
 // ReadPartition returns no partition if the observer has caught up after it has skipped an event.
-func (v *View) ReadPartition(ctx context.Context, key eventlog.ObserverKey, source string) (Item, *eventlog.Partition, error) {
+func (v *View) ReadPartition(ctx context.Context, key eventlog.ObserverKey, source string) (model.Item, *eventlog.Partition, error) {
 	subject := PartitionSubject(key, source)
 	if source == "" { // that would ask for all
-		return Item{}, nil, v.UnknownError(subject)
+		return model.Item{}, nil, v.UnknownError(subject)
 	}
 	found, err := v.DB.ReadPartitions(ctx, eventlog.ReadPartitions{Key: key, Source: source})
 	if err != nil {
-		return Item{}, nil, err
+		return model.Item{}, nil, err
 	}
 	if len(found) > 0 {
 		return PartitionItem(key, found[0]), &found[0], nil

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // scheduleTitle says when a schedule ticks: in words, or else with its expression.
@@ -21,8 +22,8 @@ func scheduleTitle(s occurrence.Schedule) string {
 }
 
 // ScheduleItem returns the item of a schedule, without its last run.
-func ScheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) Item {
-	i := Item{
+func ScheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) model.Item {
+	i := model.Item{
 		Subject: ScheduleSubject(scope, s.ID), Title: scheduleTitle(s.Schedule), State: StateActive, Error: s.LastError,
 		Name: s.Trigger, Tenant: scope.Namespace,
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // How many runs of a schedule are looked for. A list shows only the last one that is found.
@@ -34,7 +35,7 @@ func (s PlacedSchedule) Name() inspect.ScheduleName {
 // A ScheduleRun is the job of a tick.
 type ScheduleRun struct {
 	At  time.Time // of the tick
-	Job Item
+	Job model.Item
 }
 
 // State returns the state of the run's job, or the reason of its wait.
@@ -98,7 +99,7 @@ func (v *View) LastRuns(ctx context.Context, schedules []PlacedSchedule, n int) 
 	if err != nil {
 		return nil, err
 	}
-	slices.SortFunc(items, func(a, b Item) int { return tickOf[b.Subject].at.Compare(tickOf[a.Subject].at) })
+	slices.SortFunc(items, func(a, b model.Item) int { return tickOf[b.Subject].at.Compare(tickOf[a.Subject].at) })
 	runs := map[inspect.ScheduleName][]ScheduleRun{}
 	for _, job := range items {
 		if t := tickOf[job.Subject]; len(runs[t.schedule]) < n {
@@ -122,7 +123,7 @@ func (v *View) recentTicks(ctx context.Context, schedules []PlacedSchedule, n in
 }
 
 // NoteLastRun adds the first of some runs to the item of a schedule. Its time is on the schedule's own clock, like the title's.
-func (s PlacedSchedule) NoteLastRun(i *Item, runs []ScheduleRun) {
+func (s PlacedSchedule) NoteLastRun(i *model.Item, runs []ScheduleRun) {
 	if len(runs) == 0 {
 		i.Note = cmp.Or(i.Note, "No recent run was found.") // another note says why
 		return

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A wrapper limits an operator to some tenants by leaving the others out of ListQueues. A sender can name a tenant that has no queue,
@@ -77,6 +78,6 @@ func KeepShown[R any](ctx context.Context, v *View, records []R, tenantOf func(R
 }
 
 // ShownItems is [KeepShown] for items.
-func (v *View) ShownItems(ctx context.Context, items []Item) ([]Item, error) {
-	return KeepShown(ctx, v, items, func(i Item) string { return i.Tenant })
+func (v *View) ShownItems(ctx context.Context, items []model.Item) ([]model.Item, error) {
+	return KeepShown(ctx, v, items, func(i model.Item) string { return i.Tenant })
 }

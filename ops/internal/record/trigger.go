@@ -11,12 +11,13 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/trigger"
 )
 
 // TriggerItem returns the item of a job kind in one queue.
-func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
-	i := Item{Subject: TriggerSubject(scope, t.Trigger), State: StateActive, Actions: []Action{Pause}, Name: t.Trigger, Tenant: scope.Namespace}
+func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) model.Item {
+	i := model.Item{Subject: TriggerSubject(scope, t.Trigger), State: StateActive, Actions: []model.Action{model.Pause}, Name: t.Trigger, Tenant: scope.Namespace}
 	waiting, running := backlog.CountJobs(t)
 	number := func(n int) string { return backlog.Number(n, backlog.HasCutCount(t)) }
 	counts := fmt.Sprintf("%s waiting, %s of at most %d running", number(waiting), number(running), t.Settings.LiveLeases)
@@ -34,16 +35,16 @@ func TriggerItem(scope countersign.Scope, t occurrence.TriggerStatus) Item {
 	if t.Settings.Paused.Operator != "" {
 		i.State = StatePaused
 		i.Since = t.Settings.Paused.At
-		i.Actions = []Action{Resume}
+		i.Actions = []model.Action{model.Resume}
 	}
 	return i
 }
 
 // ReadTrigger returns a trigger with the act that has paused it, or [ErrUnknown].
-func (v *View) ReadTrigger(ctx context.Context, scope countersign.Scope, name string) (Item, occurrence.Act, error) {
+func (v *View) ReadTrigger(ctx context.Context, scope countersign.Scope, name string) (model.Item, occurrence.Act, error) {
 	all, err := v.DB.ReadQueue(port.WithSurvey(ctx), scope) // it counts no finished jobs
 	if err != nil {
-		return Item{}, occurrence.Act{}, err
+		return model.Item{}, occurrence.Act{}, err
 	}
 	for _, status := range all {
 		if status.Trigger == name {
@@ -53,23 +54,23 @@ func (v *View) ReadTrigger(ctx context.Context, scope countersign.Scope, name st
 	subject := TriggerSubject(scope, name)
 	registered, err := v.DB.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: scope.EventStore, ID: name})
 	if err != nil {
-		return Item{}, occurrence.Act{}, err
+		return model.Item{}, occurrence.Act{}, err
 	}
 	if len(registered) == 0 {
-		return Item{}, occurrence.Act{}, v.UnknownError(subject)
+		return model.Item{}, occurrence.Act{}, v.UnknownError(subject)
 	}
 	// It has neither jobs nor settings.
-	return Item{Subject: subject, State: StateActive, Actions: []Action{Pause}, Name: name, Tenant: scope.Namespace}, occurrence.Act{}, nil
+	return model.Item{Subject: subject, State: StateActive, Actions: []model.Action{model.Pause}, Name: name, Tenant: scope.Namespace}, occurrence.Act{}, nil
 }
 
 // TriggerItems returns the triggers of some queues that have a name, or all of them. In a survey, the queues share their reads.
-func (v *View) TriggerItems(ctx context.Context, scopes []countersign.Scope, name string) ([]Item, error) {
+func (v *View) TriggerItems(ctx context.Context, scopes []countersign.Scope, name string) ([]model.Item, error) {
 	focus := make(map[countersign.Scope]bool, len(scopes))
 	for _, scope := range scopes {
 		focus[scope] = true
 	}
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.Focus = focus })
-	items := []Item{}
+	items := []model.Item{}
 	for _, scope := range scopes {
 		triggers, err := v.DB.ReadQueue(ctx, scope)
 		if err != nil {

@@ -7,10 +7,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // Find returns the records that have a whole id: see ops.Find.
-func Find(ctx context.Context, s record.Store, id string) ([]record.Item, error) {
+func Find(ctx context.Context, s record.Store, id string) ([]model.Item, error) {
 	ctx = port.WithSurvey(ctx)
 	v, err := record.NewView(ctx, s)
 	if err != nil {
@@ -20,7 +21,7 @@ func Find(ctx context.Context, s record.Store, id string) ([]record.Item, error)
 }
 
 // Scan returns what [Find] returns, and the records that no index leads to: see ops.Scan.
-func Scan(ctx context.Context, s record.Store, id string) ([]record.Item, error) {
+func Scan(ctx context.Context, s record.Store, id string) ([]model.Item, error) {
 	all, err := Find(ctx, s, id)
 	if err != nil {
 		return nil, err
@@ -69,15 +70,15 @@ func Scan(ctx context.Context, s record.Store, id string) ([]record.Item, error)
 	return append(all, rows...), err
 }
 
-func find(ctx context.Context, v *record.View, id string) ([]record.Item, error) {
+func find(ctx context.Context, v *record.View, id string) ([]model.Item, error) {
 	rows, err := findNewJobs(ctx, v, id) // before the jobs that they become
 	if err != nil {
 		return nil, err
 	}
-	all := []record.Item{}
-	findJobs := func(ctx context.Context, id string) ([]record.Item, error) { return findTriggersAndJobs(ctx, v, id) }
+	all := []model.Item{}
+	findJobs := func(ctx context.Context, id string) ([]model.Item, error) { return findTriggersAndJobs(ctx, v, id) }
 	// Erasing a failing message also erases its provisional letter. So it comes after the deliveries, and all items can be erased in order.
-	finders := []func(context.Context, string) ([]record.Item, error){
+	finders := []func(context.Context, string) ([]model.Item, error){
 		findJobs, v.FindSchedules, v.FindAnswered, v.FindOwners, v.FindDeliveries, v.FindUnanswered, v.FindPartitions,
 	}
 	for _, finder := range finders {
@@ -91,10 +92,10 @@ func find(ctx context.Context, v *record.View, id string) ([]record.Item, error)
 	for _, i := range all {
 		isFound[i.Subject] = true
 	}
-	return append(all, slices.DeleteFunc(rows, func(i record.Item) bool { return isFound[i.Subject] })...), nil
+	return append(all, slices.DeleteFunc(rows, func(i model.Item) bool { return isFound[i.Subject] })...), nil
 }
 
-func findTriggersAndJobs(ctx context.Context, v *record.View, id string) ([]record.Item, error) {
+func findTriggersAndJobs(ctx context.Context, v *record.View, id string) ([]model.Item, error) {
 	scopes, err := v.Scopes(ctx)
 	if err != nil {
 		return nil, err

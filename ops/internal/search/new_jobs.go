@@ -8,10 +8,11 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // findNewJobs returns the rows of new_jobs that have an id as one of their names, or as the id or the subject of their job.
-func findNewJobs(ctx context.Context, v *record.View, id string) ([]record.Item, error) {
+func findNewJobs(ctx context.Context, v *record.View, id string) ([]model.Item, error) {
 	return newJobsWith(ctx, v, func(row inspect.NewJob) bool {
 		job := row.JobID()
 		return slices.Contains(row.Names(), id) || job == id || (job != "" && string(record.JobSubject(job)) == id)
@@ -19,14 +20,14 @@ func findNewJobs(ctx context.Context, v *record.View, id string) ([]record.Item,
 }
 
 // scanNewJobs returns the rows that have an id as a part of a name, or that a found record has caused.
-func scanNewJobs(ctx context.Context, v *record.View, id string, isFound map[countersign.Subject]bool) ([]record.Item, error) {
+func scanNewJobs(ctx context.Context, v *record.View, id string, isFound map[countersign.Subject]bool) ([]model.Item, error) {
 	hasID := func(name string) bool { return inspect.HasPart(name, id) }
 	return newJobsWith(ctx, v, func(row inspect.NewJob) bool {
 		return !isFound[row.Subject()] && (isFound[row.Cause] || slices.ContainsFunc(row.Names(), hasID))
 	})
 }
 
-func newJobsWith(ctx context.Context, v *record.View, isWanted func(inspect.NewJob) bool) ([]record.Item, error) {
+func newJobsWith(ctx context.Context, v *record.View, isWanted func(inspect.NewJob) bool) ([]model.Item, error) {
 	all, err := v.NewJobs(ctx, v.IsScan)
 	if err != nil {
 		return nil, err

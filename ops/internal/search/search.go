@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 const (
@@ -22,10 +23,10 @@ type Options struct{ Scan, Bounded, Payloads bool }
 
 // A Result is what [Run] has found.
 type Result struct {
-	Items   []record.Item // the best matches first
-	Matches int           // how many of the first items the text names exactly
-	HasMore bool          // more ids begin with the text
-	Note    string        // why it has found no record
+	Items   []model.Item // the best matches first
+	Matches int          // how many of the first items the text names exactly
+	HasMore bool         // more ids begin with the text
+	Note    string       // why it has found no record
 }
 
 // A search collects records, each of them once.
@@ -43,7 +44,7 @@ func Run(ctx context.Context, db record.Store, text string, o Options) (Result, 
 		return Result{}, nil, err
 	}
 	v.SetDepth(o.Bounded, o.Scan)
-	s := &search{View: v, found: Result{Items: []record.Item{}}}
+	s := &search{View: v, found: Result{Items: []model.Item{}}}
 	if err := s.addAll(ctx, strings.TrimSpace(text), o); err != nil {
 		return Result{}, nil, err
 	}
@@ -92,7 +93,7 @@ func (s *search) addSimilar(ctx context.Context, text string) error {
 }
 
 // addMatches adds records that the text names exactly. They count as such unless similar ones have come first.
-func (s *search) addMatches(items []record.Item) {
+func (s *search) addMatches(items []model.Item) {
 	isFirst := s.found.Matches == len(s.found.Items)
 	s.add(items)
 	if isFirst {
@@ -100,17 +101,17 @@ func (s *search) addMatches(items []record.Item) {
 	}
 }
 
-func (s *search) add(items []record.Item) {
+func (s *search) add(items []model.Item) {
 	known := slices.Clip(s.found.Items)
 	for _, i := range items {
-		if !slices.ContainsFunc(known, func(other record.Item) bool { return other.Subject == i.Subject }) {
+		if !slices.ContainsFunc(known, func(other model.Item) bool { return other.Subject == i.Subject }) {
 			s.found.Items = append(s.found.Items, i)
 		}
 	}
 }
 
 // addSome adds the first items of one kind, and notes whether there are more.
-func (s *search) addSome(items []record.Item) {
+func (s *search) addSome(items []model.Item) {
 	if len(items) > mostOfKind {
 		s.found.HasMore = true
 	}
@@ -137,7 +138,7 @@ func (s *search) addSubject(ctx context.Context, kind string, names []string) er
 	i, err := s.Read(ctx, countersign.NewSubject(kind, names...))
 	switch {
 	case err == nil && i.State != record.StateNotAnswered:
-		shown, err := s.ShownItems(ctx, []record.Item{i})
+		shown, err := s.ShownItems(ctx, []model.Item{i})
 		s.addMatches(shown)
 		return err
 	case err != nil && !record.IsGone(err):
@@ -162,7 +163,7 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 	if err != nil {
 		return err
 	}
-	byKind := map[string][]record.Item{}
+	byKind := map[string][]model.Item{}
 	for _, a := range found.Messages {
 		byKind[countersign.MessageSubject] = append(byKind[countersign.MessageSubject], record.MessageItem(a))
 	}

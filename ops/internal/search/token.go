@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // How many records of each state a search for a token looks at. Any mistyped id could be evidence, so that search stops earlier.
@@ -51,7 +52,7 @@ func tokenRequests(text string, o Options) []inspect.FindToken {
 }
 
 // findByToken returns the records that another system knows under a text. If there are none, note says how far it has looked.
-func findByToken(ctx context.Context, v *record.View, text string, o Options) (items []record.Item, note string, err error) {
+func findByToken(ctx context.Context, v *record.View, text string, o Options) (items []model.Item, note string, err error) {
 	requests := tokenRequests(text, o)
 	finder, canFind := v.Reader.(inspect.TokenFinder)
 	if !canFind {
@@ -100,7 +101,7 @@ func noteOfMiss(first inspect.FindToken, isScan bool) string {
 }
 
 // SentWithID returns the messages of relay.Send that have a text as their ID, whatever their key is. No index leads to them.
-func SentWithID(ctx context.Context, v *record.View, text string, o Options) ([]record.Item, error) {
+func SentWithID(ctx context.Context, v *record.View, text string, o Options) ([]model.Item, error) {
 	finder, canFind := v.Reader.(inspect.TokenFinder)
 	if !canFind || countersign.CheckIdentity("id", text) != nil {
 		return nil, nil
@@ -111,7 +112,7 @@ func SentWithID(ctx context.Context, v *record.View, text string, o Options) ([]
 		return nil, err
 	}
 	items, err := readMatches(ctx, v, subjects)
-	return slices.DeleteFunc(items, func(i record.Item) bool { return !record.IsSent(i) }), err
+	return slices.DeleteFunc(items, func(i model.Item) bool { return !record.IsSent(i) }), err
 }
 
 // searchToken asks the ledger first, because it stores its keys, and has the calls in doubt.
@@ -145,13 +146,13 @@ func searchLedger(ctx context.Context, v *record.View, req inspect.FindToken) ([
 }
 
 // readMatches reads the first records of a search through the user's store, which may hide some. A call comes after its job.
-func readMatches(ctx context.Context, v *record.View, subjects []countersign.Subject) (items []record.Item, err error) {
-	var wanted []record.Item
+func readMatches(ctx context.Context, v *record.View, subjects []countersign.Subject) (items []model.Item, err error) {
+	var wanted []model.Item
 	for _, s := range subjects[:min(len(subjects), mostOfKind)] {
-		if job, isCall := record.JobOfCall(record.Item{Subject: s}); isCall {
-			wanted = append(wanted, record.Item{Subject: record.JobSubject(job)})
+		if job, isCall := record.JobOfCall(model.Item{Subject: s}); isCall {
+			wanted = append(wanted, model.Item{Subject: record.JobSubject(job)})
 		}
-		wanted = append(wanted, record.Item{Subject: s})
+		wanted = append(wanted, model.Item{Subject: s})
 	}
 	for _, w := range record.Distinct(wanted) {
 		i, err := v.Read(ctx, w.Subject)

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A history is that of one flow, with what is needed to explain its steps.
@@ -21,14 +22,14 @@ type history struct {
 
 	undoes     map[string]string                // the names of the steps, by the stored names of their undos
 	children   map[string]occurrence.Occurrence // by the keys of their steps; only those that were read
-	childItems map[string]record.Item           // of the same children
+	childItems map[string]model.Item            // of the same children
 	last       int                              // the position of the last step
 	lastEpoch  uint64                           // in which a step was written
 }
 
 func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {
 	decoded, err := flowstore.Decode(o.Receipts)
-	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}, childItems: map[string]record.Item{}}
+	h := &history{History: decoded, job: o, now: now, undoes: map[string]string{}, children: map[string]occurrence.Occurrence{}, childItems: map[string]model.Item{}}
 	for _, s := range h.Steps {
 		h.last = max(h.last, s.Position)
 		h.lastEpoch = max(h.lastEpoch, s.Epoch)
@@ -140,13 +141,13 @@ func (h *history) stateOfChild(s flowstore.Step) string {
 }
 
 // openSteps returns the steps to which an operator can give an outcome. It follows the rules of the store, which has the last word.
-func (h *history) openSteps() (open []record.OpenStep) {
+func (h *history) openSteps() (open []model.OpenStep) {
 	if record.HasEnded(h.job) {
 		return nil
 	}
 	for _, s := range h.Steps {
 		if h.isOpen(s) {
-			open = append(open, record.OpenStep{
+			open = append(open, model.OpenStep{
 				Name: h.nameOf(s), IsUndo: flowstore.IsUndo(s.Name), Round: s.Round, NeedsError: s.Kind == flowstore.KindFirst && s.Misfit == 0,
 			})
 		}
@@ -176,7 +177,7 @@ func (h *history) isAborted() bool {
 }
 
 // correctItem corrects the actions of a flow's item, and notes what only its history knows.
-func (h *history) correctItem(i *record.Item) {
+func (h *history) correctItem(i *model.Item) {
 	if record.HasEnded(h.job) {
 		if h.isAborted() {
 			record.AddNote(i, "It was ended at once, and its steps were not undone.")
@@ -190,15 +191,15 @@ func (h *history) correctItem(i *record.Item) {
 		}
 		return
 	}
-	record.RemoveAction(i, record.GiveOutcome)
+	record.RemoveAction(i, model.GiveOutcome)
 	if len(h.openSteps()) > 0 && h.job.State == occurrence.Waiting {
-		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.GiveOutcome)
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, model.Undo), model.GiveOutcome)
 	}
 	if h.isGoingForward() && h.usesSignals() {
-		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.Signal)
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, model.Undo), model.Signal)
 	}
-	if len(h.Overlooked()) > 0 && !slices.Contains(i.Actions, record.Dismiss) { // those that may be left unread are in no list, and can fill a round
-		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, record.Undo), record.Dismiss)
+	if len(h.Overlooked()) > 0 && !slices.Contains(i.Actions, model.Dismiss) { // those that may be left unread are in no list, and can fill a round
+		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, model.Undo), model.Dismiss)
 	}
 	switch {
 	case h.isOvertaken():
@@ -214,5 +215,5 @@ func (h *history) correctItem(i *record.Item) {
 	default:
 		return
 	}
-	record.RemoveAction(i, record.Undo)
+	record.RemoveAction(i, model.Undo)
 }

@@ -8,9 +8,10 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-// The states of a [FlowStep] that no record has.
+// The states of a [model.FlowStep] that no record has.
 const (
 	stepDone     = "done"
 	stepUndone   = "undone"
@@ -20,11 +21,11 @@ const (
 )
 
 // progress returns the last steps and signals of a flow's round, at most limit of each, and some steps of ended rounds.
-func (h *history) progress(limit int, ended endedRounds, withPayloads bool) FlowProgress {
+func (h *history) progress(limit int, ended endedRounds, withPayloads bool) model.FlowProgress {
 	steps := lastOf(h.Steps, limit)
 	signals := lastOf(h.Signals, limit)
-	p := FlowProgress{
-		Subject: record.JobSubject(h.job.ID), WaitsFor: h.job.WaitsFor, Steps: []FlowStep{},
+	p := model.FlowProgress{
+		Subject: record.JobSubject(h.job.ID), WaitsFor: h.job.WaitsFor, Steps: []model.FlowStep{},
 		Earlier: len(h.Steps) - len(steps) + len(h.Signals) - len(signals),
 		Round:   h.Round.Number, BeganAt: h.Round.BeganAt, IsOvertaken: h.isOvertaken(),
 		Previous: h.describeSteps(ended.previous), OlderChildren: h.describeSteps(ended.olderChildren), Older: ended.leftOut,
@@ -63,11 +64,11 @@ func (h *history) progress(limit int, ended endedRounds, withPayloads bool) Flow
 	return p
 }
 
-func (h *history) describeSignals(signals []flowstore.Signal) (described []FlowSignal) {
+func (h *history) describeSignals(signals []flowstore.Signal) (described []model.FlowSignal) {
 	takers := h.takers()
 	unread := h.unread()
 	for _, s := range signals {
-		signal := FlowSignal{Name: s.Name, At: s.At, TakenBy: takers[s.Position], IsUnread: unread[s.Position]}
+		signal := model.FlowSignal{Name: s.Name, At: s.At, TakenBy: takers[s.Position], IsUnread: unread[s.Position]}
 		signal.IsCarriedOver = s.Position <= h.Round.Signals
 		signal.IsOverlooked = signal.TakenBy == "" && !record.HasEnded(h.job) && h.Round.Overlooks(s)
 		if signal.IsUnread && h.Dismissed != nil {
@@ -89,17 +90,17 @@ func (h *history) takers() map[int]string {
 	return takers
 }
 
-func (h *history) describeSteps(steps []flowstore.Step) (described []FlowStep) {
+func (h *history) describeSteps(steps []flowstore.Step) (described []model.FlowStep) {
 	for _, s := range steps {
 		described = append(described, h.describeStep(s))
 	}
 	return described
 }
 
-func (h *history) describeStep(s flowstore.Step) FlowStep {
+func (h *history) describeStep(s flowstore.Step) model.FlowStep {
 	e := h.entryOf(s)
 	failed, isExact := s.AllAttempts()
-	step := FlowStep{
+	step := model.FlowStep{
 		Name: h.nameOf(s), Kind: cmp.Or(stepWords[s.Kind], stageStep), At: e.At, Of: cmp.Or(s.Of, sourcesInWords(s.Sources)), Attempts: failed, MoreAttempts: !isExact, By: e.By, Link: e.Link,
 		HasUndo: s.HasUndo, IsIrreversible: s.IsIrreversible, IsClosing: s.IsClosing, Round: s.Round, Winner: sourceInWords(winnerOf(s)),
 	}

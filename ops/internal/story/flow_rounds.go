@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // This file is about the ended rounds of a flow. The store has the steps of the previous round, and of older ones only the children.
@@ -132,8 +133,8 @@ func (h *history) endOfChild(s flowstore.Step) string {
 }
 
 // beginningOfRound returns the entry that divides a later round from the one before. For the first round, it has no time.
-func (h *history) beginningOfRound() Entry {
-	return Entry{At: h.Round.BeganAt, Subject: record.JobSubject(h.job.ID), Stage: stageJob, What: "continued", Detail: fmt.Sprintf("round %d begins", h.Round.Number)}
+func (h *history) beginningOfRound() model.Entry {
+	return model.Entry{At: h.Round.BeganAt, Subject: record.JobSubject(h.job.ID), Stage: stageJob, What: "continued", Detail: fmt.Sprintf("round %d begins", h.Round.Number)}
 }
 
 // isOvertaken reports whether an irreversible step has kept a cancellation from undoing the flow, which then has no further round.

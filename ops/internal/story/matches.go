@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // mostStories is how many stories ops.Locate returns. It reads more only while they are short.
@@ -20,14 +21,14 @@ const mostMatches = 25
 const workOfCutStory = 15_000
 
 // OfMatches returns a story for each group of matches that belong together: see ops.Locate. v is the view that has found them.
-func OfMatches(ctx context.Context, v *record.View, matches []record.Item, o Options) ([]Story, error) {
+func OfMatches(ctx context.Context, v *record.View, matches []model.Item, o model.ShowOptions) ([]model.Story, error) {
 	c := newCollector(v)
 	stories, err := c.readGroups(ctx, matches, o)
 	if err != nil {
 		return nil, err
 	}
-	urgencyOf := func(s Story) urgency { return c.judge(s).worst().urgency }
-	slices.SortStableFunc(stories, func(a, b Story) int { return cmp.Compare(urgencyOf(b), urgencyOf(a)) })
+	urgencyOf := func(s model.Story) urgency { return c.judge(s).worst().urgency }
+	slices.SortStableFunc(stories, func(a, b model.Story) int { return cmp.Compare(urgencyOf(b), urgencyOf(a)) })
 	if len(stories) > mostStories {
 		for _, other := range stories[1:] {
 			join(&stories[0], other)
@@ -42,8 +43,8 @@ func OfMatches(ctx context.Context, v *record.View, matches []record.Item, o Opt
 }
 
 // readGroups reads the stories of some matches, and joins those that belong together.
-func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Options) (stories []Story, err error) {
-	j := c.judge(Story{Items: matches})
+func (c *collector) readGroups(ctx context.Context, matches []model.Item, o model.ShowOptions) (stories []model.Story, err error) {
+	j := c.judge(model.Story{Items: matches})
 	isCut := false
 	if len(matches) > mostMatches {
 		matches = slices.DeleteFunc(slices.Clone(matches), j.hasSuccessor)
@@ -55,14 +56,14 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 		c.WorkLeft = min(c.WorkLeft, workOfCutStory)
 	}
 	// A story has all that its first record has caused. So it begins with a record that nothing else has caused.
-	slices.SortStableFunc(matches, func(a, b record.Item) int { return j.orderOfTelling(a) - j.orderOfTelling(b) })
+	slices.SortStableFunc(matches, func(a, b model.Item) int { return j.orderOfTelling(a) - j.orderOfTelling(b) })
 	var read, items int
 	for _, match := range matches {
 		hasSiblings := match.Cause == "" || c.factsOf(match.Cause).isSearched
-		if hasSiblings && slices.ContainsFunc(stories, func(s Story) bool { return hasItem(s, match.Subject) }) {
+		if hasSiblings && slices.ContainsFunc(stories, func(s model.Story) bool { return hasItem(s, match.Subject) }) {
 			continue
 		}
-		parts := []part{{Story: Story{Items: []record.Item{match}, Entries: []Entry{}}, tenant: match.Tenant}}
+		parts := []part{{Story: model.Story{Items: []model.Item{match}, Entries: []model.Entry{}}, tenant: match.Tenant}}
 		if read < mostStories || items < maxItems {
 			parts, err = c.readParts(ctx, match, o)
 		} else {
@@ -95,12 +96,12 @@ func (c *collector) readGroups(ctx context.Context, matches []record.Item, o Opt
 
 // A part is the story of a match, or of one tenant's messages with a key.
 type part struct {
-	Story
+	model.Story
 	tenant string
 }
 
 // readParts returns the story of a match. Tenants can use the same key for their outbox messages, so a key has a story for each.
-func (c *collector) readParts(ctx context.Context, match record.Item, o Options) (parts []part, err error) {
+func (c *collector) readParts(ctx context.Context, match model.Item, o model.ShowOptions) (parts []part, err error) {
 	tenants, err := c.newTeller(o).tenantsOfKey(ctx, match)
 	if err != nil {
 		return nil, err
@@ -126,7 +127,7 @@ func (c *collector) readParts(ctx context.Context, match record.Item, o Options)
 
 // tenantsOfKey returns the tenants of the messages that a reserved owner carries, and nothing for any other record. The messages
 // without a tenant come last, so that they can join the story of one.
-func (t *teller) tenantsOfKey(ctx context.Context, i record.Item) (tenants []string, err error) {
+func (t *teller) tenantsOfKey(ctx context.Context, i model.Item) (tenants []string, err error) {
 	if !isKey(i) {
 		return nil, nil
 	}
@@ -141,35 +142,35 @@ func (t *teller) tenantsOfKey(ctx context.Context, i record.Item) (tenants []str
 }
 
 // isKey reports whether an item is the owner that carries messages of relay.Send.
-func isKey(i record.Item) bool {
+func isKey(i model.Item) bool {
 	return record.IsSent(i) && record.KindOf(i.Subject) == countersign.OwnerSubject
 }
 
 // placeOf returns the index of the story that a part belongs to, or -1. An outbox message that no cause connects with a story joins the
 // first one that is not another tenant's.
-func (j judge) placeOf(p part, stories []Story) int {
-	if at := slices.IndexFunc(stories, func(s Story) bool { return j.isAside(p.Items[0]) || overlaps(s, p.Story) }); at >= 0 || !record.IsSent(p.Items[0]) {
+func (j judge) placeOf(p part, stories []model.Story) int {
+	if at := slices.IndexFunc(stories, func(s model.Story) bool { return j.isAside(p.Items[0]) || overlaps(s, p.Story) }); at >= 0 || !record.IsSent(p.Items[0]) {
 		return at
 	}
-	hasTenant := func(s Story, is func(tenant string) bool) bool {
-		return slices.ContainsFunc(s.Items, func(i record.Item) bool { return i.Tenant != "" && is(i.Tenant) })
+	hasTenant := func(s model.Story, is func(tenant string) bool) bool {
+		return slices.ContainsFunc(s.Items, func(i model.Item) bool { return i.Tenant != "" && is(i.Tenant) })
 	}
 	isSame := func(tenant string) bool { return tenant == p.tenant }
-	if at := slices.IndexFunc(stories, func(s Story) bool { return hasTenant(s, isSame) }); at >= 0 {
+	if at := slices.IndexFunc(stories, func(s model.Story) bool { return hasTenant(s, isSame) }); at >= 0 {
 		return at
 	}
 	// An application that names the tenants of its messages can have all its jobs in the default queue.
 	isOther := func(tenant string) bool {
 		return p.tenant != "" && tenant != countersign.DefaultScope().Namespace
 	}
-	return slices.IndexFunc(stories, func(s Story) bool { return !hasTenant(s, isOther) })
+	return slices.IndexFunc(stories, func(s model.Story) bool { return !hasTenant(s, isOther) })
 }
 
-func markCut(s *Story) {
-	join(s, Story{IsCut: true, Unknown: []string{"Too many records have this id to read the stories of all."}})
+func markCut(s *model.Story) {
+	join(s, model.Story{IsCut: true, Unknown: []string{"Too many records have this id to read the stories of all."}})
 }
 
-func (j judge) orderOfTelling(i record.Item) int {
+func (j judge) orderOfTelling(i model.Item) int {
 	switch {
 	case record.IsSent(i):
 		return 5
@@ -185,33 +186,33 @@ func (j judge) orderOfTelling(i record.Item) int {
 	return 0
 }
 
-func hasItem(s Story, subject countersign.Subject) bool {
-	return slices.ContainsFunc(s.Items, func(i record.Item) bool { return i.Subject == subject })
+func hasItem(s model.Story, subject countersign.Subject) bool {
+	return slices.ContainsFunc(s.Items, func(i model.Item) bool { return i.Subject == subject })
 }
 
 // overlaps reports whether two stories are about a common record. That of an owner has its published effects only as entries.
-func overlaps(s, other Story) bool {
-	return slices.ContainsFunc(other.Items, func(i record.Item) bool {
-		isTold := hasItem(s, i.Subject) || slices.ContainsFunc(s.Entries, func(e Entry) bool { return e.Subject == i.Subject })
+func overlaps(s, other model.Story) bool {
+	return slices.ContainsFunc(other.Items, func(i model.Item) bool {
+		isTold := hasItem(s, i.Subject) || slices.ContainsFunc(s.Entries, func(e model.Entry) bool { return e.Subject == i.Subject })
 		return isTold && !record.IsSetting(i) && !isKey(i)
 	})
 }
 
 // join adds what another story has, and s has not.
-func join(s *Story, other Story) {
+func join(s *model.Story, other model.Story) {
 	type entryKey struct {
 		at           int64
 		subject      countersign.Subject
 		what, detail string
 	}
-	keyOf := func(e Entry) entryKey { return entryKey{e.At.UnixMicro(), e.Subject, e.What, e.Detail} }
+	keyOf := func(e model.Entry) entryKey { return entryKey{e.At.UnixMicro(), e.Subject, e.What, e.Detail} }
 	isTold := map[entryKey]bool{}
 	for _, e := range s.Entries {
 		isTold[keyOf(e)] = true
 	}
-	s.Entries = append(s.Entries, slices.DeleteFunc(other.Entries, func(e Entry) bool { return isTold[keyOf(e)] })...)
-	s.Flows = append(s.Flows, slices.DeleteFunc(other.Flows, func(f FlowProgress) bool {
-		return slices.ContainsFunc(s.Flows, func(own FlowProgress) bool { return own.Subject == f.Subject })
+	s.Entries = append(s.Entries, slices.DeleteFunc(other.Entries, func(e model.Entry) bool { return isTold[keyOf(e)] })...)
+	s.Flows = append(s.Flows, slices.DeleteFunc(other.Flows, func(f model.FlowProgress) bool {
+		return slices.ContainsFunc(s.Flows, func(own model.FlowProgress) bool { return own.Subject == f.Subject })
 	})...)
 	s.IsCut = s.IsCut || other.IsCut
 	s.Items = record.Distinct(append(s.Items, other.Items...))

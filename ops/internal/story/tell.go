@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/projection"
 )
 
@@ -60,7 +61,7 @@ func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name 
 	status := all[at]
 	i := record.TriggerItem(scope, status)
 	t.item(i)
-	t.noteAct(i.Subject, record.Pause, status.Settings.Paused)
+	t.noteAct(i.Subject, model.Pause, status.Settings.Paused)
 	_, running := backlog.CountJobs(status)
 	t.factsOf(i.Subject).isFull = running > 0 && running >= status.Settings.LiveLeases
 	return nil
@@ -84,17 +85,17 @@ func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives
 		i.Cause = record.JobSubject(id)
 	}
 	t.item(i)
-	t.add(Entry{At: a.PublishedAt, Subject: s, Stage: stageRequest, What: "published"})
+	t.add(model.Entry{At: a.PublishedAt, Subject: s, Stage: stageRequest, What: "published"})
 	if a.Refused { // and its transaction was rolled back
-		t.add(Entry{At: a.At, Subject: s, Stage: stageCommit, What: "refused", Error: i.Error, Failed: true})
+		t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "refused", Error: i.Error, Failed: true})
 		return relatives{cause: i.Cause}, nil
 	}
-	t.add(Entry{At: a.At, Subject: s, Stage: stageCommit, What: "answered", Payload: a.Answer})
+	t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "answered", Payload: a.Answer})
 	t.unknown("Jobs are only found if they were recorded in the last minute before their message was answered.")
 	status, body := httpResponseOf(*a)
 	t.factsOf(i.Subject).httpStatus = status
 	if t.payloads && len(body) > 0 { // the answer has it in base64
-		t.add(Entry{At: a.At, Subject: s, Stage: stageCommit, What: "response body", Payload: body})
+		t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "response body", Payload: body})
 	}
 	key, _ := inspect.CutCaller(id)
 	return relatives{cause: i.Cause, from: a.At.Add(-record.RecordedWithin), until: a.At, id: key}, nil
@@ -126,7 +127,7 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	t.item(d.Item)
 	s := d.Item.Subject
 	for _, refused := range d.Refused {
-		t.add(Entry{
+		t.add(model.Entry{
 			At: refused.LastAt, Subject: s, Stage: stageRequest, What: "refused", By: refused.Delivery,
 			Detail: fmt.Sprintf("%s, %s", refused.Refusal, wording.Plural(refused.Count, "time")), Error: refused.Reason, Failed: true,
 		})
@@ -136,8 +137,8 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 	}
 	t.addHandled(d.Item)
 	r := d.Record
-	t.add(Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", wording.Plural(r.Deliveries, "time"), r.Delivery)})
-	t.add(Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
+	t.add(model.Entry{At: r.ReceivedAt, Subject: s, Stage: stageRequest, What: "received", Detail: fmt.Sprintf("%s since then, last as %s", wording.Plural(r.Deliveries, "time"), r.Delivery)})
+	t.add(model.Entry{At: r.KeySince, Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageEffect)
 	t.addEvidence(r)
 	related := relatives{cause: d.Item.Cause, from: r.ReceivedAt, until: r.EvidencedAt, id: record.JobOf(key)}
@@ -153,13 +154,13 @@ func (t *teller) tellDelivery(ctx context.Context, key string) (relatives, error
 // addAttempt adds the latest attempt of a delivery, and its latest reservation. A later delivery reserves it again, also if it makes no
 // attempt.
 func (t *teller) addAttempt(r ack.Record, stage string) {
-	reserved := Entry{At: r.ReservedAt, Subject: record.DeliverySubject(r.Key), Stage: stage, What: "reserved", By: r.Owner}
+	reserved := model.Entry{At: r.ReservedAt, Subject: record.DeliverySubject(r.Key), Stage: stage, What: "reserved", By: r.Owner}
 	attempt := fmt.Sprintf("attempt %d, %s", r.Attempts, r.Attempt)
 	if r.AttemptedAt.IsZero() { // release 1c69713 does not store that time
 		reserved.Detail = attempt
 	}
 	t.add(reserved)
-	attempted := Entry{At: r.AttemptedAt, Subject: reserved.Subject, Stage: stage, What: "attempted", Detail: attempt}
+	attempted := model.Entry{At: r.AttemptedAt, Subject: reserved.Subject, Stage: stage, What: "attempted", Detail: attempt}
 	if r.EvidencedAt.IsZero() {
 		attempted.Error = r.Reason
 		attempted.Failed = r.Reason != ""
@@ -195,7 +196,7 @@ func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, so
 	i.Title = fmt.Sprintf("at event %d, after %s", p.From, wording.PluralOrMore(p.Attempts, "failure", i.MoreAttempts))
 	t.item(i)
 	if !p.Quarantined {
-		t.add(Entry{At: p.RetryAt, Subject: i.Subject, Stage: stageEvent, What: "due", Error: p.LastError, Planned: true})
+		t.add(model.Entry{At: p.RetryAt, Subject: i.Subject, Stage: stageEvent, What: "due", Error: p.LastError, Planned: true})
 	}
 	if key.Sequence == projection.Feed() { // to read it writes
 		t.unknown("What has happened to the owner is not shown here. Look at %s.", record.OwnerSubject(source))
@@ -203,7 +204,7 @@ func (t *teller) tellPartition(ctx context.Context, key eventlog.ObserverKey, so
 	}
 	page, err := t.DB.ReadEvents(ctx, eventlog.ReadEvents{Sequence: key.Sequence, Filter: eventlog.Filter{Source: source}, From: p.From, Limit: 1})
 	for _, e := range page.Events {
-		t.add(Entry{
+		t.add(model.Entry{
 			At: e.Occurred, Subject: i.Subject, Stage: stageEvent, What: "event", By: e.CausedBy,
 			Detail: fmt.Sprintf("%s, number %d", e.Type, e.Number), Payload: e.Content, Failed: p.LastError != "",
 		})
@@ -218,8 +219,8 @@ func (t *teller) tellSchedule(ctx context.Context, scope countersign.Scope, id s
 	}
 	i := record.ScheduleItem(scope, status)
 	t.item(i)
-	t.add(Entry{At: status.Through, Subject: i.Subject, Stage: stageJob, What: "ticked", Detail: "up to this time", Error: i.Error, Failed: i.Error != "", Payload: status.Payload})
-	t.add(Entry{At: i.Due, Subject: i.Subject, Stage: stageJob, What: "due", Planned: true})
+	t.add(model.Entry{At: status.Through, Subject: i.Subject, Stage: stageJob, What: "ticked", Detail: "up to this time", Error: i.Error, Failed: i.Error != "", Payload: status.Payload})
+	t.add(model.Entry{At: i.Due, Subject: i.Subject, Stage: stageJob, What: "due", Planned: true})
 	runs, err := t.tellLastRuns(ctx, scope, status)
 	return relatives{others: append([]countersign.Subject{record.TriggerSubject(scope, status.Trigger)}, runs...)}, err
 }
@@ -236,9 +237,9 @@ func (t *teller) tellUnanswered(ctx context.Context, handler, id string) (relati
 		return relatives{others: refusalsOf(handler, id)}, nil
 	}
 	if f.Attempts > 1 {
-		t.add(Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
+		t.add(model.Entry{At: f.FirstAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: "for the first time", Failed: true})
 	}
-	t.add(Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: wording.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
+	t.add(model.Entry{At: f.LastAt, Subject: i.Subject, Stage: stageCommit, What: "failed", Detail: wording.Plural(f.Attempts, "time") + " so far", Error: f.Reason, Failed: true})
 	return relatives{others: refusalsOf(handler, id)}, nil
 }
 
@@ -262,7 +263,7 @@ func (t *teller) tellLastRuns(ctx context.Context, scope countersign.Scope, stat
 		}
 	}
 	for _, run := range runs[s.Name()] {
-		t.add(Entry{At: run.At, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.State(), Link: run.Job.Subject, Failed: run.HasFailed()})
+		t.add(model.Entry{At: run.At, Subject: subject, Stage: stageJob, What: "ran", Detail: "its job is " + run.State(), Link: run.Job.Subject, Failed: run.HasFailed()})
 		jobs = append(jobs, run.Job.Subject)
 	}
 	return jobs, nil

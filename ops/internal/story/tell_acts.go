@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // tellActs adds what operators have done with the records of the story.
@@ -20,7 +21,7 @@ func (t *teller) tellActs(ctx context.Context) error {
 		}
 	}
 	for _, i := range t.story.Items {
-		if !subjects[i.Subject] || !slices.ContainsFunc(t.story.Entries, func(e Entry) bool { return e.Subject == i.Subject && !e.Planned }) {
+		if !subjects[i.Subject] || !slices.ContainsFunc(t.story.Entries, func(e model.Entry) bool { return e.Subject == i.Subject && !e.Planned }) {
 			subjects[i.Subject] = true
 			since = time.Time{} // it can be older than the entries
 		}
@@ -38,7 +39,7 @@ func (t *teller) tellActs(ctx context.Context) error {
 		}
 	}
 	for _, a := range acts {
-		t.add(Entry{At: a.At, Subject: a.Subject, Stage: stageAct, What: a.Action, By: a.Operator, Detail: a.Reason})
+		t.add(model.Entry{At: a.At, Subject: a.Subject, Stage: stageAct, What: a.Action, By: a.Operator, Detail: a.Reason})
 	}
 	return nil
 }

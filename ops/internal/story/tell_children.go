@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A story has no histories of children, nor of the job that holds an order key. Its verdict depends on them, so it opens these jobs:
@@ -28,7 +29,7 @@ type opening struct {
 type allowance struct{ searches, opened int }
 
 // findJobAhead notes the job that holds the order key for which another one waits.
-func (t *teller) findJobAhead(ctx context.Context, o occurrence.Occurrence, i record.Item) error {
+func (t *teller) findJobAhead(ctx context.Context, o occurrence.Occurrence, i model.Item) error {
 	reader, canTell := t.Reader.(inspect.OrderReader)
 	if !canTell || i.Wait != string(jobwait.Ordered) {
 		return nil
@@ -57,7 +58,7 @@ func (t *teller) openJobs(ctx context.Context, used *allowance) error {
 }
 
 func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error {
-	inner := t.newTeller(Options{Limit: 1})
+	inner := t.newTeller(model.ShowOptions{Limit: 1})
 	inner.used = used
 	inner.mostItems = mostItemsOfOpened
 	inner.onlyBlockers = t.onlyBlockers || o.blocks != ""
@@ -82,7 +83,7 @@ func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error 
 		t.factsOf(o.blocks).ahead = inner.story.Items[0]
 	}
 	for _, i := range t.judge(inner.story).itemsFrom(least) {
-		if slices.ContainsFunc(t.story.Items, func(own record.Item) bool { return own.Subject == i.Subject }) {
+		if slices.ContainsFunc(t.story.Items, func(own model.Item) bool { return own.Subject == i.Subject }) {
 			continue
 		}
 		if o.blocks != "" {
@@ -96,11 +97,11 @@ func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error 
 
 // itemsFrom returns the records that have at least some urgency, the worst first. Each comes after its causes. The paused job kinds
 // follow, because they have the action that helps.
-func (j judge) itemsFrom(least urgency) (items []record.Item) {
-	urgent := slices.DeleteFunc(slices.Clone(j.items), func(i record.Item) bool { return j.examine(i).urgency < least })
+func (j judge) itemsFrom(least urgency) (items []model.Item) {
+	urgent := slices.DeleteFunc(slices.Clone(j.items), func(i model.Item) bool { return j.examine(i).urgency < least })
 	j.sortWorstFirst(urgent)
 	for _, i := range urgent[:min(len(urgent), mostItemsOfOpened)] {
-		chain := []record.Item{i}
+		chain := []model.Item{i}
 		for cause, isKnown := j.find(i.Cause); isKnown && len(chain) < len(j.items); cause, isKnown = j.find(cause.Cause) {
 			chain = slices.Insert(chain, 0, cause)
 		}

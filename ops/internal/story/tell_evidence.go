@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // addEvidence adds how a delivery was completed: which evidence there is under which contract, that the local state has committed it,
@@ -21,7 +22,7 @@ func (t *teller) addEvidence(r ack.Record) {
 	}
 	switch {
 	case r.State == ack.TerminalFailure: // the evidence is not that of an effect
-		t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageAcknowledgment, What: "dead letter evidenced", Detail: evidence})
+		t.add(model.Entry{At: r.EvidencedAt, Subject: s, Stage: stageAcknowledgment, What: "dead letter evidenced", Detail: evidence})
 		return
 	case r.Reference == "":
 		evidence += "; the local state has not committed it yet"
@@ -29,9 +30,9 @@ func (t *teller) addEvidence(r ack.Record) {
 		evidence += "; " + describeLocalCommit(r) + ", at an unknown time"
 		t.unknown("When the local state has committed the evidence of %s is unknown, because an earlier release has written the record.", s)
 	}
-	t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Detail: evidence})
-	t.add(Entry{At: r.CommittedAt, Subject: s, Stage: stageCommit, What: "committed", Detail: describeLocalCommit(r)})
-	t.add(Entry{At: r.AcknowledgedAt, Subject: s, Stage: stageAcknowledgment, What: "acknowledged", Detail: describeConfirmation(r)})
+	t.add(model.Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Detail: evidence})
+	t.add(model.Entry{At: r.CommittedAt, Subject: s, Stage: stageCommit, What: "committed", Detail: describeLocalCommit(r)})
+	t.add(model.Entry{At: r.AcknowledgedAt, Subject: s, Stage: stageAcknowledgment, What: "acknowledged", Detail: describeConfirmation(r)})
 }
 
 func describeLocalCommit(r ack.Record) string {

@@ -10,10 +10,11 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // addFailures adds the recent failures of a job. It reads nothing for one that can't have any.
-func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i record.Item) error {
+func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i model.Item) error {
 	isFirstAttempt := o.Epoch <= 1 && o.LastError == ""
 	if isFirstAttempt || record.HasEnded(o) {
 		return nil
@@ -23,7 +24,7 @@ func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i rec
 		return err
 	}
 	if len(failures) == 0 && i.Error == "" && o.LastError != "" { // an older release has stored the error, and not its time
-		t.add(Entry{
+		t.add(model.Entry{
 			At: o.RecordedAt, Subject: i.Subject, Stage: stageJob, What: "attempt_failed", Detail: "at some time after this", Error: o.LastError, Failed: true,
 		})
 	}
@@ -34,7 +35,7 @@ func (t *teller) addFailures(ctx context.Context, o occurrence.Occurrence, i rec
 		if isLastError && f.Repeats == 0 && o.State != occurrence.InProgress { // the entry of its state has that error in full
 			continue
 		}
-		e := Entry{At: f.At, Subject: record.JobSubject(o.ID), Stage: stageJob, What: "attempt_failed", Error: f.Error, Failed: true}
+		e := model.Entry{At: f.At, Subject: record.JobSubject(o.ID), Stage: stageJob, What: "attempt_failed", Error: f.Error, Failed: true}
 		if f.Repeats > 0 {
 			e.Detail = fmt.Sprintf("%d times in a row, first at %s", 1+f.Repeats, f.FirstAt.UTC().Format(time.RFC3339))
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A history can have 10,000 entries, and each child has one of its own. These limits keep the flow itself in view.
@@ -23,7 +24,7 @@ const (
 	mostCalls             = 10 // that are told besides those in doubt
 )
 
-// stepWords are the values of [Entry].What for the kinds of steps.
+// stepWords are the values of [model.Entry].What for the kinds of steps.
 var stepWords = map[flowstore.Kind]string{
 	flowstore.KindTx: "tx", flowstore.KindStep: "step", flowstore.KindCall: "call", flowstore.KindSleep: "sleep",
 	flowstore.KindAwait: "await", flowstore.KindSince: "since", flowstore.KindChild: "child", flowstore.KindWait: "wait",
@@ -31,7 +32,7 @@ var stepWords = map[flowstore.Kind]string{
 }
 
 // addFlow adds a flow's item, its history, and the items of some children.
-func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i record.Item, r *relatives) error {
+func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.Item, r *relatives) error {
 	h, err := newHistory(o, t.Now)
 	if err != nil {
 		t.unknown("The history of %s is damaged, and is not shown. Run countersign verify.", i.Subject)
@@ -130,22 +131,22 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 			lastWait = max(lastWait, s.Position)
 		}
 	}
-	var items []record.Item
+	var items []model.Item
 	for _, s := range steps {
 		if child, isKnown := h.childItems[s.Key()]; isKnown {
 			t.factsOf(child.Subject).isAwaited = h.hasRoundEnded(s) || s.Position < lastWait || hasWon[s.Name]
 			items = append(items, child)
 		}
 	}
-	j := t.judge(Story{Items: items})
-	rank := func(i record.Item) urgency {
+	j := t.judge(model.Story{Items: items})
+	rank := func(i model.Item) urgency {
 		if i.Wait == string(jobwait.Children) || i.Wait == string(jobwait.Ordered) { // what it waits for can be stuck
 			return hasFailed
 		}
 		found, _ := j.judgeJob(i)
 		return found
 	}
-	slices.SortStableFunc(items, func(a, b record.Item) int { return cmp.Compare(rank(b), rank(a)) })
+	slices.SortStableFunc(items, func(a, b model.Item) int { return cmp.Compare(rank(b), rank(a)) })
 	shown := min(len(items), mostChildren, max(t.mostItems-len(t.story.Items), 0))
 	for _, i := range items[:shown] {
 		if !t.told[i.Subject] {
@@ -164,7 +165,7 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 }
 
 // addCallsOfFlow adds the last calls to the relatives, and notes those that are in doubt.
-func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *record.Item, r *relatives) error {
+func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *model.Item, r *relatives) error {
 	calls := slices.DeleteFunc(slices.Clone(steps), func(s flowstore.Step) bool { return s.Call.Record == "" })
 	for n, s := range calls {
 		subject := record.DeliverySubject(s.Call.Record)
@@ -214,8 +215,8 @@ func hasUnknownAttempts(s flowstore.Step) bool {
 }
 
 // entryOf returns the entry of a step or an undo. It has the time of the step's last change, but that of a child has its start.
-func (h *history) entryOf(s flowstore.Step) Entry {
-	e := Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageStep, What: cmp.Or(stepWords[s.Kind], stageStep), Error: s.LastError}
+func (h *history) entryOf(s flowstore.Step) model.Entry {
+	e := model.Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageStep, What: cmp.Or(stepWords[s.Kind], stageStep), Error: s.LastError}
 	if flowstore.IsUndo(s.Name) {
 		e.What = "undo_" + e.What
 	}
@@ -281,14 +282,14 @@ func (t *teller) addSignals(h *history, signals []flowstore.Signal) {
 			state += ", and overlooked for a whole round"
 		}
 		detail := fmt.Sprintf("%s, number %d, %s", s.Name, s.Position, state)
-		t.add(Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})
+		t.add(model.Entry{At: s.At, Subject: record.JobSubject(h.job.ID), Stage: stageRequest, What: "signal", Detail: detail, Payload: s.Value})
 	}
 }
 
 // addEndOfFlow adds how a flow has ended, or what comes next.
-func (t *teller) addEndOfFlow(h *history, i record.Item) {
+func (t *teller) addEndOfFlow(h *history, i model.Item) {
 	o := h.job
-	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: i.State}
+	e := model.Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: i.State}
 	switch {
 	case o.State == occurrence.InProgress:
 		t.addClaim(o, "")
@@ -305,15 +306,15 @@ func (t *teller) addEndOfFlow(h *history, i record.Item) {
 		e.Error = errorOf(h.End.Outcome)
 		e.Failed = h.End.State == flowstore.Failed
 	case len(o.Payload) > 0: // else it was pruned, and may have been undone
-		t.noteAct(i.Subject, record.Cancel, o.CancelledBy)
+		t.noteAct(i.Subject, model.Cancel, o.CancelledBy)
 	}
 	t.add(e)
 }
 
 // causeOfUndoing returns the entry for the cancellation or the failure, or the zero value. Their times are not stored, so it has that of
 // the first undo.
-func (h *history) causeOfUndoing() Entry {
-	e := Entry{Subject: record.JobSubject(h.job.ID), Stage: stageJob, What: "undoing"}
+func (h *history) causeOfUndoing() model.Entry {
+	e := model.Entry{Subject: record.JobSubject(h.job.ID), Stage: stageJob, What: "undoing"}
 	switch {
 	case h.isOvertaken():
 		e.What = "overtaken"
@@ -333,7 +334,7 @@ func (h *history) causeOfUndoing() Entry {
 		e.Error = errorOf(h.Undoing.Outcome)
 		e.Failed = true
 	default:
-		return Entry{}
+		return model.Entry{}
 	}
 	e.At = cmp.Or(h.job.EndedAt, h.now)
 	if first := slices.IndexFunc(h.Steps, func(s flowstore.Step) bool { return s.Position == 0 }); first >= 0 {

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -34,7 +35,7 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	for _, d := range deliveries { // a gate handles the job: see ack.Jobs
 		r.others = append(r.others, record.DeliverySubject(d.Key))
 	}
-	t.add(Entry{At: o.RecordedAt, Subject: i.Subject, Stage: stageJob, What: "recorded", By: string(o.Cause), Link: o.Cause, Detail: withTrace(withOrder(o), o.Trace), Payload: o.Payload})
+	t.add(model.Entry{At: o.RecordedAt, Subject: i.Subject, Stage: stageJob, What: "recorded", By: string(o.Cause), Link: o.Cause, Detail: withTrace(withOrder(o), o.Trace), Payload: o.Payload})
 	for _, stored := range o.Receipts {
 		if !jobstep.IsStep(stored.Key) {
 			t.addReceipt(i.Subject, stored)
@@ -56,7 +57,7 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err := t.findJobAhead(ctx, o, i); err != nil {
 		return relatives{}, err
 	}
-	t.noteAct(i.Subject, record.Retry, o.RetriedBy)
+	t.noteAct(i.Subject, model.Retry, o.RetriedBy)
 	if o.Epoch > 0 { // a handler has run, and can have recorded jobs although it has failed
 		r.until = o.EndedAt
 		if o.State == occurrence.Waiting || o.State == occurrence.InProgress {
@@ -70,7 +71,7 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 		place := record.GiveUpOf(o)
 		t.NotePlace(place)
 		r.others = append(r.others, record.JobSubject(place.ID))
-		t.add(Entry{At: o.GivenUpAt, Subject: i.Subject, Stage: stageJob, What: "given_up", Link: record.JobSubject(place.ID), Detail: "another job compensates for it", Failed: true})
+		t.add(model.Entry{At: o.GivenUpAt, Subject: i.Subject, Stage: stageJob, What: "given_up", Link: record.JobSubject(place.ID), Detail: "another job compensates for it", Failed: true})
 	}
 	message, err := t.DB.ReadAnswer(ctx, o.Trigger, id) // of a handler that uses once.Do
 	if message != nil {
@@ -80,13 +81,13 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 }
 
 // addPlainJob adds the item of a job that is no flow, its steps, and how far it has come.
-func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i record.Item, r *relatives) error {
+func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i model.Item, r *relatives) error {
 	if err := t.addSteps(ctx, o, &i, r); err != nil {
 		return err
 	}
 	t.item(i)
 	t.addProgress(o, i)
-	t.noteAct(i.Subject, record.Cancel, o.CancelledBy)
+	t.noteAct(i.Subject, model.Cancel, o.CancelledBy)
 	return nil
 }
 
@@ -122,18 +123,18 @@ func (t *teller) addClaim(o occurrence.Occurrence, detail string) {
 		t.unknown("When the running attempt began is not known, because an earlier release has not stored it.")
 		return
 	}
-	t.add(Entry{At: o.ClaimedAt, Subject: record.JobSubject(o.ID), Stage: stageJob, What: "claimed", By: o.Worker, Detail: detail})
+	t.add(model.Entry{At: o.ClaimedAt, Subject: record.JobSubject(o.ID), Stage: stageJob, What: "claimed", By: o.Worker, Detail: detail})
 }
 
 // addProgress adds how a job has ended, or what comes next.
-func (t *teller) addProgress(o occurrence.Occurrence, i record.Item) {
+func (t *teller) addProgress(o occurrence.Occurrence, i model.Item) {
 	if i.MoreAttempts {
 		t.unknown(unknownAttempts)
 	}
 	if record.HasEnded(o) && i.Attempts > 1 {
 		t.unknown("A job that is completed or cancelled keeps only its last error. The logs of the workers have more.")
 	}
-	e := Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: string(o.State)}
+	e := model.Entry{At: o.EndedAt, Subject: i.Subject, Stage: stageJob, What: string(o.State)}
 	if i.Attempts > 0 {
 		e.Detail = "after " + wording.PluralOrMore(i.Attempts, "attempt", i.MoreAttempts)
 	}
@@ -179,7 +180,7 @@ func withOrder(o occurrence.Occurrence) string {
 }
 
 func (t *teller) addReceipt(job countersign.Subject, r receipt.Receipt) {
-	e := Entry{At: r.RecordedAt, Subject: job, Stage: stageReceipt, What: "receipt", Detail: r.Key.Effect + ": " + string(r.Outcome), Payload: r.Response}
+	e := model.Entry{At: r.RecordedAt, Subject: job, Stage: stageReceipt, What: "receipt", Detail: r.Key.Effect + ": " + string(r.Outcome), Payload: r.Response}
 	switch r.Outcome {
 	case receipt.Appended:
 		e.Detail += fmt.Sprintf(" events %d to %d of %s/%s/%s", r.First, r.Last, r.Key.Namespace.EventStore, r.Key.Namespace.Name, r.Sequence)

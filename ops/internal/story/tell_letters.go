@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // mostLetterBytes is how much of its letters a story reads before it stops.
@@ -20,7 +21,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 	read := 0
 	for _, h := range letters {
 		t.addMark(h.Mark)
-		kept := Entry{
+		kept := model.Entry{
 			At: h.KeptAt, Subject: record.DeliverySubject(h.Key), Stage: stageAcknowledgment, What: "dead letter", By: h.Delivery,
 			Detail: wording.Plural(h.BodySize, "byte"), Error: h.Reason, Failed: true, HasPayload: !h.IsPartial(),
 		}
@@ -49,7 +50,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 		kept.Payload = content.Body
 		t.add(kept)
 		if headers := formatHeaders(content); len(headers) > 0 {
-			t.add(Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "headers", Payload: headers})
+			t.add(model.Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "headers", Payload: headers})
 		}
 	}
 	return nil
@@ -57,7 +58,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 
 // addMark adds nothing for the zero mark, which has no time.
 func (t *teller) addMark(m deadletter.Mark) {
-	marked := Entry{At: m.At, Subject: record.DeliverySubject(m.Key), Stage: stageAcknowledgment, What: "marked for replay", By: m.Operator}
+	marked := model.Entry{At: m.At, Subject: record.DeliverySubject(m.Key), Stage: stageAcknowledgment, What: "marked for replay", By: m.Operator}
 	if m.IsHeld(t.Now) {
 		marked.Detail = "a consumer has taken it"
 	}
@@ -65,9 +66,9 @@ func (t *teller) addMark(m deadletter.Mark) {
 }
 
 // addHandled ends the story of a refused delivery whose message was handled later. That of a gate has its record instead.
-func (t *teller) addHandled(i record.Item) {
+func (t *teller) addHandled(i model.Item) {
 	if i.State == record.StateHandled {
-		t.add(Entry{At: i.Since, Subject: i.Subject, Stage: stageAcknowledgment, What: "handled"})
+		t.add(model.Entry{At: i.Since, Subject: i.Subject, Stage: stageAcknowledgment, What: "handled"})
 	}
 }
 

@@ -5,12 +5,13 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // tellNewJob tells a row of new_jobs, pending or refused.
 func (t *teller) tellNewJob(ctx context.Context, d record.Delivery) (relatives, error) {
 	t.item(d.Item)
-	t.add(Entry{At: d.NewJob.InsertedAt, Subject: d.Item.Subject, Stage: stageJob, What: "inserted", Detail: "into new_jobs"})
+	t.add(model.Entry{At: d.NewJob.InsertedAt, Subject: d.Item.Subject, Stage: stageJob, What: "inserted", Detail: "into new_jobs"})
 	var related relatives
 	if record.KindOf(d.Item.Cause) != "" { // a program can set any text
 		related.cause = d.Item.Cause
@@ -38,7 +39,7 @@ func (t *teller) findNewJobs(ctx context.Context, cause countersign.Subject, r r
 	return subjects, nil
 }
 
-func judgeNewJob(i record.Item) (urgency, string) {
+func judgeNewJob(i model.Item) (urgency, string) {
 	if i.State == record.StateDeadLetter {
 		return keepsFailing, "was not recorded: its row of new_jobs was refused, and is a dead letter"
 	}

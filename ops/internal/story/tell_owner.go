@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -52,7 +53,7 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 // addEffect adds what has happened to an effect. requester is the id of the message that has requested it, or "".
 func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string) {
 	s := countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID)
-	requested := Entry{
+	requested := model.Entry{
 		At: e.RequestedAt, Subject: s, Stage: stageEffect, What: "requested", By: requester, Link: record.OwnerSubject(owner),
 		Detail: withTrace(e.Effect.Kind, e.Trace), Payload: e.Effect.Payload.Bytes,
 	}
@@ -64,14 +65,14 @@ func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string)
 	if !e.Origin.IsKnown {
 		t.unknown(unknownOrigin)
 	}
-	t.add(Entry{At: e.ParkedAt, Subject: s, Stage: stageEffect, What: "parked", Error: e.Error, Failed: true})
+	t.add(model.Entry{At: e.ParkedAt, Subject: s, Stage: stageEffect, What: "parked", Error: e.Error, Failed: true})
 	switch {
 	case e.Receipt != nil:
-		t.add(Entry{At: e.ReceivedAt, Subject: s, Stage: stageReceipt, What: string(e.Receipt.Outcome), Error: e.Error, Failed: e.Receipt.Outcome == durable.Rejected})
+		t.add(model.Entry{At: e.ReceivedAt, Subject: s, Stage: stageReceipt, What: string(e.Receipt.Outcome), Error: e.Error, Failed: e.Receipt.Outcome == durable.Rejected})
 	case e.Attempts > 0:
-		t.add(Entry{At: e.RetryAt, Subject: s, Stage: stageEffect, What: "due", Detail: "after " + wording.PluralOrMore(e.Attempts, "attempt", e.IsRetried), Error: e.Error, Planned: true})
+		t.add(model.Entry{At: e.RetryAt, Subject: s, Stage: stageEffect, What: "due", Detail: "after " + wording.PluralOrMore(e.Attempts, "attempt", e.IsRetried), Error: e.Error, Planned: true})
 	case e.ParkedAt.IsZero():
-		t.add(Entry{At: e.Effect.NotBefore, Subject: s, Stage: stageEffect, What: "due", Planned: true})
+		t.add(model.Entry{At: e.Effect.NotBefore, Subject: s, Stage: stageEffect, What: "due", Planned: true})
 	}
 }
 
@@ -98,7 +99,7 @@ func (t *teller) tellRequester(ctx context.Context, owner string, position uint6
 }
 
 func (t *teller) addMessage(owner string, m durable.HandledMessage) {
-	t.add(Entry{At: m.At, Subject: record.OwnerSubject(owner), Stage: stageCommit, What: "handled", By: m.ID, Detail: fmt.Sprintf("now at position %d", m.CommittedThrough)})
+	t.add(model.Entry{At: m.At, Subject: record.OwnerSubject(owner), Stage: stageCommit, What: "handled", By: m.ID, Detail: fmt.Sprintf("now at position %d", m.CommittedThrough)})
 }
 
 // pages returns how many pages of an owner's messages or effects are looked at.
@@ -204,7 +205,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	}
 	t.item(i)
 	if !o.Closing.At.Equal(o.Closing.ErasedAt) { // else the erasure has closed it
-		t.noteAct(i.Subject, record.Close, occurrence.Act{Operator: o.Closing.Operator, Reason: o.Closing.Reason, At: o.Closing.At})
+		t.noteAct(i.Subject, model.Close, occurrence.Act{Operator: o.Closing.Operator, Reason: o.Closing.Reason, At: o.Closing.At})
 	}
 	if !o.PrunedThrough.IsZero() {
 		t.unknown("Records of messages that were published until %s can have been deleted.", o.PrunedThrough.Format(time.RFC3339))
@@ -224,7 +225,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	if !hasAllMessages || !hasAllEffects {
 		t.cut("The owner has too many messages or effects to show. Those with the first %d ids are shown, and the first effects that are pending.", pageSize*t.pages())
 	}
-	var unsent []record.Item
+	var unsent []model.Item
 	var failed []inspect.Effect // at most one
 	for _, e := range effects {
 		if t.onlyTenant != nil && *t.onlyTenant != e.Origin.Tenant {
@@ -274,7 +275,7 @@ func (t *teller) effectsOf(ctx context.Context, owner string) (all []relay.Effec
 }
 
 // addUnsent adds the items of effects that were not published. If there are too many, it adds those in the worst state.
-func (t *teller) addUnsent(unsent []record.Item) {
+func (t *teller) addUnsent(unsent []model.Item) {
 	if room := max(t.mostItems-len(t.story.Items), 1); len(unsent) > room {
 		t.cut("Only %d of the outbox messages that were not sent are among the records.", room)
 		t.judge(t.story).sortWorstFirst(unsent)

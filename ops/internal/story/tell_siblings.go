@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The siblings of a record are the other jobs and outbox messages of its cause. One handler starts the flow of an order and records its
@@ -31,7 +32,7 @@ const (
 
 // A member is a record whose siblings are told.
 type member struct {
-	record.Item
+	model.Item
 	at time.Time // when it was recorded or sent
 }
 
@@ -184,7 +185,7 @@ func (t *teller) relativesAround(cause countersign.Subject, at time.Time) relati
 	return r
 }
 
-func (t *teller) labelOf(ctx context.Context, i record.Item) (label, error) {
+func (t *teller) labelOf(ctx context.Context, i model.Item) (label, error) {
 	kind, names, err := i.Subject.Parse()
 	switch {
 	case err != nil:
@@ -214,7 +215,7 @@ func (t *teller) readLabels(ctx context.Context, subjects []countersign.Subject)
 	}
 	places := make([]occurrence.ReadOccurrence, len(subjects))
 	for n, s := range subjects {
-		places[n] = t.PlaceOf(idOfJobItem(record.Item{Subject: s}))
+		places[n] = t.PlaceOf(idOfJobItem(model.Item{Subject: s}))
 	}
 	jobs, err := t.Reader.FindJobsAt(ctx, places)
 	if err != nil {

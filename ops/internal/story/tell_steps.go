@@ -12,10 +12,11 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // addSteps adds the steps, sleeps and calls of a job, and notes in its item what it waits for.
-func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *record.Item, r *relatives) error {
+func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *model.Item, r *relatives) error {
 	for _, s := range jobstep.List(o.Receipts) {
 		t.add(stepEntry(o, s))
 		switch {
@@ -42,8 +43,8 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *recor
 	return nil
 }
 
-func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
-	e := Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Payload: s.Result, Error: cmp.Or(s.Reason, s.Error)}
+func stepEntry(o occurrence.Occurrence, s jobstep.Step) model.Entry {
+	e := model.Entry{At: s.At, Subject: record.JobSubject(o.ID), Stage: stageStep, What: string(s.Kind), Payload: s.Result, Error: cmp.Or(s.Reason, s.Error)}
 	setStepDetail(&e, s.Name, string(s.State))
 	e.Failed = s.Error != "" || slices.Contains([]jobstep.State{jobstep.NotDone, jobstep.Refused, jobstep.GivenUp}, s.State)
 	switch {
@@ -57,7 +58,7 @@ func stepEntry(o occurrence.Occurrence, s jobstep.Step) Entry {
 }
 
 // setStepDetail sets the Detail of a step's entry, and its two parts.
-func setStepDetail(e *Entry, label, detail string) {
+func setStepDetail(e *model.Entry, label, detail string) {
 	e.StepLabel = label
 	e.StepDetail = detail
 	e.Detail = label + ": " + detail
@@ -68,9 +69,9 @@ func (t *teller) addCall(d record.Delivery) {
 	r := d.Record
 	r.Reason = d.Item.Error // that of the ledger is redacted
 	s := record.DeliverySubject(r.Key)
-	t.add(Entry{At: cmp.Or(r.KeySince, r.AttemptedAt), Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
+	t.add(model.Entry{At: cmp.Or(r.KeySince, r.AttemptedAt), Subject: s, Stage: stageCall, What: "called", Detail: "with the idempotency key " + r.ProviderKey})
 	t.addAttempt(r, stageCall)
-	t.add(Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Payload: []byte(r.Evidence)})
+	t.add(model.Entry{At: r.EvidencedAt, Subject: s, Stage: stageReceipt, What: "evidenced", Payload: []byte(r.Evidence)})
 }
 
 // noteMissingError says so if the store does not have the error that has put a call in doubt.

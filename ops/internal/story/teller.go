@@ -13,9 +13,10 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 )
 
-// The values of [Entry].Stage.
+// The values of [model.Entry].Stage.
 const (
 	stageRequest        = "request"
 	stageCommit         = "commit"
@@ -42,33 +43,33 @@ const (
 )
 
 // readStory returns a story that needs [collector.finish].
-func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (Story, error) {
+func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (model.Story, error) {
 	first, err := t.tell(ctx, subject)
 	if err != nil {
-		return Story{}, err
+		return model.Story{}, err
 	}
 	subject = t.story.Items[0].Subject // as the store writes it
 	if err := t.tellCauses(ctx, subject, first.cause); err != nil {
-		return Story{}, err
+		return model.Story{}, err
 	}
 	if err := t.tellRecorded(ctx, subject, first); err != nil {
-		return Story{}, err
+		return model.Story{}, err
 	}
 	if t.hasSiblings {
 		if err := t.tellFamilies(ctx, first); err != nil {
-			return Story{}, err
+			return model.Story{}, err
 		}
 	}
 	if err := t.openJobs(ctx, &allowance{}); err != nil {
-		return Story{}, err
+		return model.Story{}, err
 	}
 	err = t.tellActs(ctx)
 	return t.story, err
 }
 
 // finish sorts and cuts the entries, and adds the verdict.
-func (c *collector) finish(s *Story, o Options) {
-	slices.SortStableFunc(s.Entries, func(a, b Entry) int { return a.At.Compare(b.At) })
+func (c *collector) finish(s *model.Story, o model.ShowOptions) {
+	slices.SortStableFunc(s.Entries, func(a, b model.Entry) int { return a.At.Compare(b.At) })
 	s.Earlier = max(len(s.Entries)-maxEntries(o), 0)
 	s.Entries = s.Entries[s.Earlier:]
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
@@ -76,18 +77,18 @@ func (c *collector) finish(s *Story, o Options) {
 }
 
 // maxEntries returns how many entries a story has at most.
-func maxEntries(o Options) int {
+func maxEntries(o model.ShowOptions) int {
 	if o.Limit < 0 {
 		return math.MaxInt
 	}
 	return cmp.Or(o.Limit, defaultEntries)
 }
 
-func (c *collector) newTeller(o Options) *teller {
+func (c *collector) newTeller(o model.ShowOptions) *teller {
 	return &teller{
 		collector: c, payloads: o.Payloads, isThorough: maxEntries(o) > pageSize, mostSteps: maxEntries(o),
 		told: map[countersign.Subject]bool{}, causes: map[countersign.Subject]relatives{},
-		story: Story{Entries: []Entry{}}, mostItems: maxItems, used: &allowance{},
+		story: model.Story{Entries: []model.Entry{}}, mostItems: maxItems, used: &allowance{},
 	}
 }
 
@@ -108,7 +109,7 @@ type teller struct {
 	ownEffects  []member // of the owner, if they have a cause
 	causes      map[countersign.Subject]relatives
 
-	story    Story
+	story    model.Story
 	told     map[countersign.Subject]bool
 	acts     []audit.Act // that the records have themselves
 	openings []opening
@@ -139,7 +140,7 @@ func (t *teller) cut(format string, args ...any) {
 	t.unknown(format, args...)
 }
 
-func (t *teller) item(i record.Item) {
+func (t *teller) item(i model.Item) {
 	if !t.told[i.Subject] {
 		t.told[i.Subject] = true
 		t.story.Items = append(t.story.Items, i)
@@ -147,7 +148,7 @@ func (t *teller) item(i record.Item) {
 }
 
 // add adds an entry, unless it has no time.
-func (t *teller) add(e Entry) {
+func (t *teller) add(e model.Entry) {
 	e.HasPayload = e.HasPayload || len(e.Payload) > 0
 	if !t.payloads {
 		e.Payload = nil
@@ -161,7 +162,7 @@ func (t *teller) add(e Entry) {
 }
 
 // noteAct notes an act that a record has itself, so that the story has it wherever it is in the audit log.
-func (t *teller) noteAct(s countersign.Subject, action record.Action, a occurrence.Act) {
+func (t *teller) noteAct(s countersign.Subject, action model.Action, a occurrence.Act) {
 	if a.Operator != "" {
 		t.acts = append(t.acts, audit.Act{At: a.At, Operator: a.Operator, Action: string(action), Subject: s, Reason: a.Reason})
 	}

@@ -20,11 +20,12 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // A finding is the verdict of one record.
 type finding struct {
-	Verdict
+	model.Verdict
 	urgency urgency
 }
 
@@ -63,11 +64,13 @@ var verdictStates = map[urgency]string{
 // A judge finds the verdict of a story.
 type judge struct {
 	*collector
-	items []record.Item
-	isCut bool // see [Story].IsCut
+	items []model.Item
+	isCut bool // see [model.Story].IsCut
 }
 
-func (c *collector) judge(s Story) judge { return judge{collector: c, items: s.Items, isCut: s.IsCut} }
+func (c *collector) judge(s model.Story) judge {
+	return judge{collector: c, items: s.Items, isCut: s.IsCut}
+}
 
 // worst returns the zero value for the story of a job kind or a schedule, whose jobs have nothing to do with each other.
 func (j judge) worst() (worst finding) {
@@ -93,7 +96,7 @@ func (j judge) worst() (worst finding) {
 		}
 	}
 	if worst.urgency == noSay { // a call whose job is gone
-		worst = finding{Verdict{Subject: j.items[0].Subject, Text: j.nameOf(j.items[0]) + " has no job any more."}, notKnown}
+		worst = finding{model.Verdict{Subject: j.items[0].Subject, Text: j.nameOf(j.items[0]) + " has no job any more."}, notKnown}
 	}
 	worst.Text = j.behindOrderKey(worst.Subject) + worst.Text
 	// The store does not know the cause of every record, so no sentence speaks of all that belongs to an order.
@@ -118,7 +121,7 @@ func (j judge) worst() (worst finding) {
 }
 
 // isAside reports whether a job has ended without success in a way that is normal for an order that succeeds.
-func (j judge) isAside(i record.Item) bool {
+func (j judge) isAside(i model.Item) bool {
 	f := j.factsOf(i.Subject)
 	isUnsuccessful := i.State == record.StateFailed || i.State == record.StateEnded || i.State == string(occurrence.Cancelled)
 	why := j.CancellationOf(i.Subject)
@@ -126,8 +129,8 @@ func (j judge) isAside(i record.Item) bool {
 }
 
 // hasSuccessor reports whether a job was replaced, and the story has one of its kind that was not.
-func (j judge) hasSuccessor(i record.Item) bool {
-	return j.CancellationOf(i.Subject).IsReplaced && slices.ContainsFunc(j.items, func(other record.Item) bool {
+func (j judge) hasSuccessor(i model.Item) bool {
+	return j.CancellationOf(i.Subject).IsReplaced && slices.ContainsFunc(j.items, func(other model.Item) bool {
 		return other.Name == i.Name && !record.IsSetting(other) && !j.CancellationOf(other.Subject).IsReplaced
 	})
 }
@@ -153,16 +156,16 @@ func (j judge) behindOrderKey(s countersign.Subject) string {
 	return j.nameOf(waiting) + " waits behind an earlier job with its order key. "
 }
 
-func (j judge) sortWorstFirst(items []record.Item) {
+func (j judge) sortWorstFirst(items []model.Item) {
 	urgencies := map[countersign.Subject]urgency{}
 	for _, i := range items {
 		urgencies[i.Subject] = j.examine(i).urgency
 	}
-	slices.SortStableFunc(items, func(a, b record.Item) int { return cmp.Compare(urgencies[b.Subject], urgencies[a.Subject]) })
+	slices.SortStableFunc(items, func(a, b model.Item) int { return cmp.Compare(urgencies[b.Subject], urgencies[a.Subject]) })
 }
 
-func (j judge) examine(i record.Item) finding {
-	v := finding{Verdict: Verdict{Subject: i.Subject}}
+func (j judge) examine(i model.Item) finding {
+	v := finding{Verdict: model.Verdict{Subject: i.Subject}}
 	named := i
 	var predicate string
 	switch record.KindOf(i.Subject) {
@@ -201,16 +204,16 @@ func (j judge) examine(i record.Item) finding {
 	return v
 }
 
-func (j judge) find(s countersign.Subject) (record.Item, bool) {
-	at := slices.IndexFunc(j.items, func(i record.Item) bool { return i.Subject == s })
+func (j judge) find(s countersign.Subject) (model.Item, bool) {
+	at := slices.IndexFunc(j.items, func(i model.Item) bool { return i.Subject == s })
 	if at < 0 {
-		return record.Item{}, false
+		return model.Item{}, false
 	}
 	return j.items[at], true
 }
 
 // nameOf returns the subject of a sentence about a record.
-func (j judge) nameOf(i record.Item) string {
+func (j judge) nameOf(i model.Item) string {
 	kind, names, _ := i.Subject.Parse()
 	switch kind {
 	case countersign.JobSubject:
@@ -248,14 +251,14 @@ func (j judge) nameOf(i record.Item) string {
 }
 
 // titleOfFlow names the parent of a child as its user does, if the story has that parent.
-func (j judge) titleOfFlow(i record.Item) string {
+func (j judge) titleOfFlow(i model.Item) string {
 	title := strings.TrimPrefix(i.Title, inspect.Label(jobstep.FlowTrigger("")))
 	for range record.MostGenerations {
 		parentID, _, isChild := jobstep.ParseChildID(i.OwnID)
 		if !isChild {
 			break
 		}
-		parent := slices.IndexFunc(j.items, func(p record.Item) bool { return p.Flow != "" && p.Subject == record.JobSubject(parentID) })
+		parent := slices.IndexFunc(j.items, func(p model.Item) bool { return p.Flow != "" && p.Subject == record.JobSubject(parentID) })
 		if parent < 0 {
 			break
 		}
@@ -266,7 +269,7 @@ func (j judge) titleOfFlow(i record.Item) string {
 	return title
 }
 
-func (j judge) judgeJob(i record.Item) (urgency, string) {
+func (j judge) judgeJob(i model.Item) (urgency, string) {
 	if i.IsDeadlocked {
 		return inDeadlock, "is deadlocked: it is one of several flows that wait for each other's order keys, until one of them is cancelled"
 	}
@@ -283,7 +286,7 @@ func (j judge) judgeJob(i record.Item) (urgency, string) {
 }
 
 // judgeState judges a job by its state, and by the reason of its wait.
-func (j judge) judgeState(i record.Item) (urgency, string) {
+func (j judge) judgeState(i model.Item) (urgency, string) {
 	switch f := j.factsOf(i.Subject); {
 	case f.isErased && i.State == string(occurrence.Completed):
 		return wasErased, "is done, and its data is erased"
@@ -317,10 +320,10 @@ func (j judge) judgeState(i record.Item) (urgency, string) {
 	return j.judgeWait(i)
 }
 
-func (j judge) judgeWait(i record.Item) (urgency, string) {
+func (j judge) judgeWait(i model.Item) (urgency, string) {
 	wait := jobwait.Wait(i.Wait)
 	isPaused := j.IsKindPaused(idOfJobItem(i))
-	isPaused = isPaused || slices.ContainsFunc(j.items, func(t record.Item) bool {
+	isPaused = isPaused || slices.ContainsFunc(j.items, func(t model.Item) bool {
 		return t.State == record.StatePaused && t.Name == i.Name && t.Tenant == i.Tenant
 	})
 	switch {
@@ -339,7 +342,7 @@ func (j judge) judgeWait(i record.Item) (urgency, string) {
 }
 
 // judgeReason judges a waiting job by the reason of its wait alone.
-func (j judge) judgeReason(i record.Item) (urgency, string) {
+func (j judge) judgeReason(i model.Item) (urgency, string) {
 	if limit, isLimited := inspect.ParseLimitSubject(i.Limit); isLimited && i.Wait != string(jobwait.Retrying) {
 		return stillWaiting, "waits for the " + limit.Label() + phrase(", at least until ", i.LimitedUntil)
 	}
@@ -369,11 +372,11 @@ func (j judge) judgeReason(i record.Item) (urgency, string) {
 	return stillWaiting, "is due, and waits for a worker"
 }
 
-func idOfJobItem(i record.Item) string {
+func idOfJobItem(i model.Item) string {
 	return strings.TrimPrefix(string(i.Subject), countersign.JobSubject+"/")
 }
 
-func (j judge) nextAttempt(i record.Item) string {
+func (j judge) nextAttempt(i model.Item) string {
 	if i.Due.After(j.Now) {
 		return ": the next attempt is at " + wording.FormatTime(i.Due)
 	}
@@ -388,7 +391,7 @@ func phrase(words string, t time.Time) string {
 	return words + wording.FormatTime(t)
 }
 
-func (j judge) judgeMessage(i record.Item) (urgency, string) {
+func (j judge) judgeMessage(i model.Item) (urgency, string) {
 	if status := j.factsOf(i.Subject).httpStatus; status >= http.StatusBadRequest {
 		return hasFailed, fmt.Sprintf("was answered with the HTTP status %d, and each retry gets the same", status)
 	}
@@ -411,7 +414,7 @@ func (j judge) judgeMessage(i record.Item) (urgency, string) {
 	return allDone, "is done"
 }
 
-func (j judge) judgeEffect(i record.Item) (urgency, string) {
+func (j judge) judgeEffect(i model.Item) (urgency, string) {
 	switch {
 	case i.State == record.StateParked:
 		return beenParked, "is parked in the outbox" + phrase(" since ", i.Since) + ": no relay sends it until somebody decides"
@@ -427,13 +430,13 @@ func (j judge) judgeEffect(i record.Item) (urgency, string) {
 	return stillWaiting, "waits in the outbox for a relay"
 }
 
-func (j judge) judgeDelivery(i record.Item) (urgency, string) {
+func (j judge) judgeDelivery(i model.Item) (urgency, string) {
 	_, names, _ := i.Subject.Parse()
 	_, step, isCall := jobstep.ParseCallKey(names[0])
 	switch {
-	case slices.Contains(i.Actions, record.Found) && isCall:
+	case slices.Contains(i.Actions, model.Found) && isCall:
 		return callInDoubt, fmt.Sprintf("is in doubt: nobody knows whether the call %s has happened", inspect.StepLabel(step))
-	case slices.Contains(i.Actions, record.Found):
+	case slices.Contains(i.Actions, model.Found):
 		return callInDoubt, "is in doubt: nobody knows whether its call has happened"
 	case isCall:
 		return noSay, ""
@@ -465,9 +468,9 @@ func (j judge) judgeDelivery(i record.Item) (urgency, string) {
 	return stillWaiting, "has arrived, and is not finished yet"
 }
 
-func (j judge) judgeOwner(i record.Item) (urgency, string) {
+func (j judge) judgeOwner(i model.Item) (urgency, string) {
 	_, owner, _ := i.Subject.Parse()
-	hasUnsent := slices.ContainsFunc(j.items, func(e record.Item) bool {
+	hasUnsent := slices.ContainsFunc(j.items, func(e model.Item) bool {
 		kind, names, _ := e.Subject.Parse()
 		return kind == countersign.EffectSubject && names[0] == owner[0] && e.State != string(durable.Applied)
 	})
@@ -482,7 +485,7 @@ func (j judge) judgeOwner(i record.Item) (urgency, string) {
 	return allDone, "is " + i.State + ", and each of its outbox messages that was found is done"
 }
 
-func judgePartition(i record.Item) (urgency, string) {
+func judgePartition(i model.Item) (urgency, string) {
 	switch i.State {
 	case record.StateQuarantined:
 		return inQuarantine, "is quarantined: its observer has failed at an event, and does not try again by itself"

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/relay"
 )
 
@@ -33,7 +34,7 @@ type facts struct {
 	effects       []relay.EffectStatus // of an owner: see [teller.effectsOf]
 	hasAllEffects bool
 
-	ahead  record.Item         // the job that holds its order key
+	ahead  model.Item          // the job that holds its order key
 	blocks countersign.Subject // the job or the outbox message that waits for this record only because their order is kept
 }
 
