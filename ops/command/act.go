@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 // loginName returns the name of the user, also behind sudo.
@@ -96,13 +97,13 @@ func (c *call) printDone(a ops.Action, i ops.Item) error {
 		}{i, c.dryRun})
 	}
 	state := cmp.Or(i.State, "done")
-	if isUnfinishedFlow(i) {
+	if actionrule.IsUnfinishedFlow(i) {
 		state = cmp.Or(flowEffects[a], state)
 	}
 	switch {
 	case a == ops.Signal:
 		state = "given the signal"
-	case a == ops.Dismiss && isUnfinishedFlow(i):
+	case actionrule.DeletesSignals(i, a):
 		state = "dismissed, and its overlooked signals deleted"
 	case a == ops.Dismiss:
 		state = "dismissed"
@@ -115,7 +116,7 @@ func (c *call) printDone(a ops.Action, i ops.Item) error {
 		text = "would be " + state + "; nothing was changed"
 	}
 	fmt.Fprintln(c.out, clean(fmt.Sprintf("%s %s", i.Subject, text)))
-	if triesAgain(a) {
+	if actionrule.TriesAgain(a) {
 		c.printOldSteps([]ops.Item{i})
 	}
 	return nil

@@ -14,6 +14,8 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // targets are what an action takes from a filter that says no more. An action that is not here takes no filter.
@@ -109,14 +111,14 @@ func (p preview) remarks() []string {
 func (p preview) warningOfDeletion(a ops.Action) string {
 	n := 0
 	for _, i := range p.Items {
-		if a == ops.Dismiss && isUnfinishedFlow(i) && isOffered(i, a) {
+		if actionrule.DeletesSignals(i, a) && isOffered(i, a) {
 			n++
 		}
 	}
 	if n == 0 {
 		return ""
 	}
-	return "dismissing deletes the overlooked signals of " + count(n, "unfinished flow") + " for good"
+	return "dismissing deletes the overlooked signals of " + wording.Plural(n, "unfinished flow") + " for good"
 }
 
 // readPreview reads all records of a filter before any is touched, so that none can come again.
@@ -131,7 +133,7 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 		if !offers && (isOtherKind || isDue) {
 			return nil
 		}
-		if f.State == "" && i.Flow != "" && i.State != stateHeld { // only their own states choose these: they may run well, and one cancellation frees a whole cycle
+		if f.State == "" && actionrule.NeedsStateFilter(i, a) {
 			return nil
 		}
 		if offers && !p.Take(i.Wait) {
@@ -167,7 +169,7 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 	case c.dryRun:
 		return false, c.printPreview(a, p)
 	case !isConfirmed:
-		return false, fmt.Errorf("nothing was changed: to %s %s, add -all; to see them, add -dry-run", c.name, count(p.Offers, "record"))
+		return false, fmt.Errorf("nothing was changed: to %s %s, add -all; to see them, add -dry-run", c.name, wording.Plural(p.Offers, "record"))
 	case c.seen == "" && slices.ContainsFunc(p.Items, func(i ops.Item) bool { return needsSeen(i.Subject) && a != ops.Retry }):
 		return false, errors.New("-seen is missing: it says what you have looked at, and -dry-run prints it")
 	case c.seen != "" && c.seen != p.Seen:
@@ -192,7 +194,7 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 	if err != nil && outcome.Done == 0 && !isRefused {
 		return false, err
 	}
-	if a == ops.Cancel && slices.ContainsFunc(outcome.Refused, func(i ops.Item) bool { return slices.Contains(i.Actions, ops.Abort) }) {
+	if a == ops.Cancel && slices.ContainsFunc(outcome.Refused, actionrule.IsUnfinishedFlow) {
 		c.note("for flows, use " + c.program.Name + " undo, or add -without-undo to end them at once")
 	}
 	c.noteFirst(ctx, a, changedItems(p.Items, outcome))
@@ -201,12 +203,12 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 
 // isOffered reports whether the item of a list may take an action. Only its history says whether a flow has an open step.
 func isOffered(i ops.Item, a ops.Action) bool {
-	return slices.Contains(i.Actions, a) || (a == ops.GiveOutcome && slices.Contains(i.Actions, ops.Abort))
+	return slices.Contains(i.Actions, a) || (a == ops.GiveOutcome && actionrule.IsUnfinishedFlow(i))
 }
 
 func reasonAgainst(i ops.Item, a ops.Action) string {
 	switch {
-	case a == ops.Cancel && slices.Contains(i.Actions, ops.Abort):
+	case a == ops.Cancel && actionrule.IsUnfinishedFlow(i):
 		return "it is a flow: use undo, or add -without-undo"
 	case i.Flow == "" && (a == ops.Undo || a == ops.Abort || a == ops.GiveOutcome || a == ops.Dismiss):
 		return "it is not a flow"
@@ -214,13 +216,6 @@ func reasonAgainst(i ops.Item, a ops.Action) string {
 		return "it has no unread signals, or they are dismissed"
 	}
 	return cmp.Or(i.Note, "it is "+i.State)
-}
-
-func count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
 }
 
 func (c *call) printPreview(a ops.Action, p preview) error {
@@ -231,7 +226,7 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 		return err
 	}
 	if p.Total > 0 {
-		fmt.Fprintf(c.out, "\nwould %s %d of %s; nothing was changed\n", c.name, p.Offers, count(p.Total, "record"))
+		fmt.Fprintf(c.out, "\nwould %s %d of %s; nothing was changed\n", c.name, p.Offers, wording.Plural(p.Total, "record"))
 	}
 	for _, remark := range p.remarks() {
 		fmt.Fprintln(c.out, remark)
@@ -247,7 +242,7 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 	if warning := p.warningOfDeletion(a); warning != "" {
 		fmt.Fprintln(c.out, warning)
 	}
-	if triesAgain(a) {
+	if actionrule.TriesAgain(a) {
 		c.printOldSteps(p.Items)
 	}
 	fmt.Fprintf(c.out, "to do it only if they are still the same, replace -dry-run by: -all -seen %s\n", p.Seen)
@@ -268,6 +263,6 @@ func (c *call) printOutcome(o ops.Outcome, waits *selection.Tally) error {
 		fmt.Fprintln(c.out, clean(fmt.Sprintf("%s was refused: %s", i.Subject, i.Error)))
 	}
 	c.printOldSteps(o.Risked)
-	_, err := fmt.Fprintf(c.out, "%s: %d done, %d changed meanwhile, %d refused\n", count(o.Total, "record"), o.Done, len(o.Changed), len(o.Refused))
+	_, err := fmt.Fprintf(c.out, "%s: %d done, %d changed meanwhile, %d refused\n", wording.Plural(o.Total, "record"), o.Done, len(o.Changed), len(o.Refused))
 	return err
 }

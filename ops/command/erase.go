@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // eraseOptions are the flags that only erase has, and those with which the console gets further rights.
@@ -102,7 +103,7 @@ func (c *call) eraseByID(ctx context.Context, query ops.ErasureQuery) (isIncompl
 		return true
 	})
 	if err != nil && outcome.Erased > 0 {
-		return false, fmt.Errorf("the erasure has stopped after %s; run it again, and it finds the rest: %w", count(outcome.Erased, "record"), err)
+		return false, fmt.Errorf("the erasure has stopped after %s; run it again, and it finds the rest: %w", wording.Plural(outcome.Erased, "record"), err)
 	}
 	if err != nil {
 		return false, err
@@ -144,7 +145,7 @@ func (c *call) decideListed(ctx context.Context, query ops.ErasureQuery) error {
 	if c.dryRun {
 		text = "%s would be %s; nothing was changed\n"
 	}
-	_, err := fmt.Fprintf(c.out, text, count(len(subjects), "record"), done)
+	_, err := fmt.Fprintf(c.out, text, wording.Plural(len(subjects), "record"), done)
 	return err
 }
 
@@ -174,7 +175,7 @@ func (c *call) printErasurePlan(plan ops.ErasurePlan) error {
 	c.printErasureRecords("Can't be erased now", blocked)
 	c.printLimitsOfErasure(plan)
 	c.printSentences("Warnings", plan.Warnings)
-	_, err := fmt.Fprintf(c.out, "would erase %d of %s; nothing was changed\n", len(erasable), count(len(plan.Records), "record"))
+	_, err := fmt.Fprintf(c.out, "would erase %d of %s; nothing was changed\n", len(erasable), wording.Plural(len(plan.Records), "record"))
 	if len(erasable) > 0 && !plan.IsCut {
 		fmt.Fprintf(c.out, "to do it only if they are still the same, replace -dry-run by: -seen %s\n", plan.Seen)
 	}
@@ -209,7 +210,7 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	if o.Erased == 0 && o.IsComplete {
 		verdict += ". If you have expected some, check the id"
 	}
-	_, err := fmt.Fprintf(c.out, "%s erased; %s\n", count(o.Erased, "record"), verdict)
+	_, err := fmt.Fprintf(c.out, "%s erased; %s\n", wording.Plural(o.Erased, "record"), verdict)
 	return err
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 var eraseTenantCommand = command{
@@ -37,7 +38,7 @@ func eraseTenant(ctx context.Context, c *call) (isIncomplete bool, err error) {
 	hasBegun := false
 	outcome, err := ops.EraseTenant(ctx, c.db, d, tenant, func(done int) bool {
 		hasBegun = true
-		progress.print("%s stopped or erased", count(done, "record"))
+		progress.print("%s stopped or erased", wording.Plural(done, "record"))
 		return true
 	})
 	if err != nil && hasBegun {
@@ -125,10 +126,10 @@ func (c *call) printTenantErasure(tenant countersign.Namespace, o ops.TenantEras
 		}{isPreview, tenant.EventStore, tenant.Name, o})
 	}
 	c.printSentences(clean(fmt.Sprintf("Found for the tenant %s in the event store %s, besides its events", tenant.Name, tenant.EventStore)), []string{
-		count(o.Found.Schedules, "schedule"),
-		fmt.Sprintf("%s, %d unfinished", count(o.Found.Jobs, "job"), o.Found.UnfinishedJobs),
-		fmt.Sprintf("%s, %d not published", count(o.Found.OutboxMessages, "outbox message"), o.Found.UnsentMessages),
-		count(o.Found.Messages, "received message"),
+		wording.Plural(o.Found.Schedules, "schedule"),
+		fmt.Sprintf("%s, %d unfinished", wording.Plural(o.Found.Jobs, "job"), o.Found.UnfinishedJobs),
+		fmt.Sprintf("%s, %d not published", wording.Plural(o.Found.OutboxMessages, "outbox message"), o.Found.UnsentMessages),
+		wording.Plural(o.Found.Messages, "received message"),
 	})
 	c.printErasureRecords("The erasure has to wait for", o.Remains)
 	c.printErasureRecords("Left alone", o.LeftAlone)

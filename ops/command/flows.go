@@ -101,9 +101,6 @@ var flowEffects = map[ops.Action]string{
 	ops.GiveOutcome: "given the outcome, and a worker goes on with it",
 }
 
-// isUnfinishedFlow relies on the one action that each such flow offers.
-func isUnfinishedFlow(i ops.Item) bool { return slices.Contains(i.Actions, ops.Abort) }
-
 // printOutcomeCommands prints the commands that give the open steps of a flow their outcomes.
 func (c *call) printOutcomeCommands(flow countersign.Subject, open []ops.OpenStep) {
 	for _, s := range open[:min(len(open), mostStepsShown)] {
@@ -244,6 +241,3 @@ func oldStepWarning(s ops.OpenStep) string {
 
 const isOldStep = "was first sent more than 24 hours ago, and the other system may have forgotten its key. " +
 	"A retry can repeat its effect, so give the step its outcome instead"
-
-// triesAgain reports whether an action leads to another attempt at a flow's step.
-func triesAgain(a ops.Action) bool { return a == ops.Retry || a == ops.Run }

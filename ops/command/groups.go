@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 var errorsCommand = command{
@@ -39,7 +40,7 @@ func printErrors(ctx context.Context, c *call) (bool, error) {
 		return false, err
 	}
 	if found.IsCut {
-		c.note(fmt.Sprintf("it has stopped after %s, so groups can be larger or missing: see -limit, -since and -until", count(found.Read, "record")))
+		c.note(fmt.Sprintf("it has stopped after %s, so groups can be larger or missing: see -limit, -since and -until", wording.Plural(found.Read, "record")))
 	}
 	var groups []printedGroup
 	for _, g := range found.Groups {
@@ -67,7 +68,7 @@ func (c *call) printGroup(g printedGroup) {
 	}
 	fmt.Fprintf(c.out, "   %s: %s\n", clean(cmp.Or(g.Example.Title, string(g.Example.Subject))), clean(firstLine(g.Example.Error)))
 	if g.OldSteps > 0 {
-		fmt.Fprintf(c.out, "   warning: in %s, a step %s. To see which, add -dry-run\n", count(g.OldSteps, "flow"), isOldStep)
+		fmt.Fprintf(c.out, "   warning: in %s, a step %s. To see which, add -dry-run\n", wording.Plural(g.OldSteps, "flow"), isOldStep)
 	}
 	fmt.Fprintf(c.out, "   %s\n", g.Command)
 }

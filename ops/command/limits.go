@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // limitsOptions are the flags that only limits has.
@@ -211,7 +212,7 @@ func describeLimitsAct(act *ops.Act) string {
 	if act == nil {
 		return ""
 	}
-	return fmt.Sprintf("%s at %s UTC: %s", act.Operator, act.At.UTC().Format(time.DateTime), firstLine(act.Reason))
+	return fmt.Sprintf("%s at %s: %s", act.Operator, wording.FormatTime(act.At), firstLine(act.Reason))
 }
 
 func (c *call) changeLimits(ctx context.Context, kinds []ops.KindLimits) error {

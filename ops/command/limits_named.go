@@ -7,12 +7,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 // keysInStatus is how many keys of each limit status prints.
@@ -162,7 +162,7 @@ func kindsOfLimit(l ops.NamedLimit) string {
 func stateOfUse(u ops.LimitUse) string {
 	switch {
 	case !u.PausedUntil.IsZero():
-		return "paused until " + u.PausedUntil.UTC().Format(time.DateTime) + " UTC"
+		return "paused until " + wording.FormatTime(u.PausedUntil)
 	case u.IsFull:
 		return "full"
 	}
@@ -221,5 +221,5 @@ func waitForLimit(i ops.Item) string {
 	if i.LimitedUntil.IsZero() {
 		return "waits for the " + address.Label()
 	}
-	return "waits for the " + address.Label() + ", at least until " + i.LimitedUntil.UTC().Format(time.DateTime) + " UTC"
+	return "waits for the " + address.Label() + ", at least until " + wording.FormatTime(i.LimitedUntil)
 }

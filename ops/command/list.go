@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/wording"
 )
 
 func printList(ctx context.Context, c *call) (bool, error) {
@@ -78,7 +79,7 @@ func remarkOn(i ops.Item) string {
 	case i.IsAbandoned:
 		return strings.TrimSuffix("abandoned, "+dueOf(i)+"; "+firstLine(i.Error), "; ")
 	case i.Unread > 0 && i.OldStep.Name == "":
-		return strings.TrimSuffix(count(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
+		return strings.TrimSuffix(wording.Plural(i.Unread, "unread signal")+"; "+firstLine(i.Error), "; ")
 	case i.Warning != "" && i.Error == "":
 		return i.Warning
 	case i.OldStep.Name != "":

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
@@ -164,9 +165,9 @@ func meaningOf(i ops.Item, a ops.Action) string {
 	switch {
 	case a == ops.Run && kindOf(i.Subject) == countersign.EffectSubject:
 		return "to send it now"
-	case triesAgain(a) && i.OldStep.Name != "":
+	case actionrule.RisksOldStep(i, a):
 		return meanings[a] + ", which can repeat the effect of its step"
-	case a == ops.Dismiss && isUnfinishedFlow(i):
+	case actionrule.DeletesSignals(i, a):
 		return "to delete its overlooked signals for good, once you have dealt with them"
 	case a == ops.Run && i.Wait == string(jobwait.Sleeping):
 		return "to end its sleep now, which can't be taken back"

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 // An actionPage is the data of action.html: the preview of an action on one record.
@@ -99,7 +100,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 		Verb: v, Record: r.record(item), IsOffered: slices.Contains(item.Actions, action), NeedsEvidence: action == ops.Found,
 		Seen: item.Seen, FormURL: extend(actionLink(item.Subject, action), "known", knownUntil(story)), Form: form,
 	}
-	if risksOldStep(item, action) {
+	if actionrule.RisksOldStep(item, action) {
 		data.Verb.IsFinal = true
 		data.Warning = "This flow has a step that was " + oldStepWarning
 		data.OutcomeURL = actionLink(item.Subject, ops.GiveOutcome)

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 const (
@@ -112,7 +113,7 @@ func (p *bulkPage) include(r *request, item ops.Item) {
 	if item.Error != "" && r.operator.MaySeePayloads {
 		p.Preview.byError[p.patternOf(item)]++
 	}
-	if risksOldStep(item, p.action) {
+	if actionrule.RisksOldStep(item, p.action) {
 		p.Preview.addOldStep(r, item)
 	}
 	if len(p.Preview.Samples) < maxShownItems {
@@ -207,8 +208,7 @@ func (p *bulkPage) collect(r *request) (next string, err error) {
 		size += added
 		p.Preview.Unoffered += len(found.Items) - len(offering)
 		for _, item := range offering {
-			// Only their own states choose these. They may run well, and one cancellation frees a whole cycle.
-			if f.State == "" && item.Flow != "" && item.State != string(jobwait.Held) && p.action != ops.Dismiss {
+			if f.State == "" && actionrule.NeedsStateFilter(item, p.action) {
 				continue
 			}
 			if p.Preview.waits.Take(item.Wait) {

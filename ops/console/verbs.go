@@ -1,13 +1,13 @@
 package console
 
 import (
-	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 )
 
 // A verb has the words for an action.
@@ -112,10 +112,9 @@ var recordNow = verb{
 
 // forFlow returns the words for an action on one flow, where they depend on how far that has come.
 func (v verb) forFlow(action ops.Action, story ops.Story) verb {
-	isUnfinished := slices.Contains(story.Items[0].Actions, ops.Abort)
 	isInLaterRound := len(story.Flows) > 0 && story.Flows[0].Subject == story.Items[0].Subject && story.Flows[0].Round > 1
 	switch {
-	case action == ops.Dismiss && isUnfinished:
+	case actionrule.DeletesSignals(story.Items[0], action):
 		v.Confirm = "Delete the signals"
 		v.Consequence = "The signals for which a whole round has not waited are deleted for good, and the flow goes on without them. Its story shows them until then, so deal with them by hand first."
 	case action == ops.Undo && isInLaterRound:
@@ -127,11 +126,6 @@ func (v verb) forFlow(action ops.Action, story ops.Story) verb {
 // oldStepWarning follows the words for a step: see [ops.Item].OldStep.
 const oldStepWarning = "first sent more than 24 hours ago. The other system may have forgotten its key, so another attempt can repeat its effect. " +
 	"Find out what the step has done, and give it its outcome instead."
-
-// risksOldStep reports whether an action tries a step again whose key may be forgotten.
-func risksOldStep(item ops.Item, action ops.Action) bool {
-	return item.OldStep.Name != "" && (action == ops.Retry || action == ops.Run)
-}
 
 // verbFor returns the words for an action on a kind of records, and whether the console offers it.
 func verbFor(kind string, action ops.Action) (verb, bool) {

@@ -30,7 +30,7 @@ var floors = [][]string{
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},
 	{"internal/operating/backlog", "internal/operating/storage", "internal/facade"},
 	{"ops/model"},
-	{"ops/internal/record"},
+	{"ops/internal/record", "ops/internal/actionrule"},
 	{"ops/internal/list", "ops/internal/search", "ops/internal/story", "ops/internal/decision"},
 	{"ops/internal/count", "ops/internal/limits", "ops/internal/bulk", "ops/internal/erasure"},
 	{"ops", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
@@ -108,10 +108,13 @@ var opsArrows = map[string][]string{
 	"decision": {"record"},
 	"count":    {"record", "list"},
 	"limits":   {"record", "list", "wording"},
-	"bulk":     {"record", "decision"},
+	"bulk":     {"record", "decision", "actionrule"},
 	"erasure":  {"record", "decision", "wording"},
 
-	"model": {"wording"},
+	// These must not use a package that reads the store.
+	"model":   {"wording"},
+	"console": {"actionrule"},
+	"command": {"actionrule", "wording"},
 }
 
 func TestOpsHasOnlyItsArrows(t *testing.T) {
@@ -121,7 +124,7 @@ func TestOpsHasOnlyItsArrows(t *testing.T) {
 	require.NoError(t, err)
 	for line := range strings.Lines(string(out)) {
 		packages := strings.Fields(line)
-		if strings.HasSuffix(packages[0], "/ops") { // it uses them all. The console and the command use none
+		if strings.HasSuffix(packages[0], "/ops") { // it uses them all
 			continue
 		}
 		var imported []string

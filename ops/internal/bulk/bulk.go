@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 	"github.com/countersign/countersign/ops/internal/decision"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -49,7 +50,7 @@ func Run(ctx context.Context, s record.Store, d model.Decision, items []model.It
 	for _, seen := range items {
 		item, err := doOne(ctx, v, d, seen)
 		switch {
-		case err == nil && item.OldStep.Name != "" && (d.Action == model.Retry || d.Action == model.Run):
+		case err == nil && actionrule.RisksOldStep(item, d.Action):
 			report(Risked, item)
 		case err == nil:
 			report(Done, item)

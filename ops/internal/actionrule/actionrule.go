@@ -1,0 +1,30 @@
+// Package actionrule says what an action means for an item. The previews of the console and the command use the same rules as
+// ops.DoAll, so that they announce what it does.
+package actionrule
+
+import (
+	"slices"
+
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/ops/model"
+)
+
+// TriesAgain reports whether an action leads to another attempt at a flow's step.
+func TriesAgain(a model.Action) bool { return a == model.Retry || a == model.Run }
+
+// RisksOldStep reports whether an action tries a step again whose key may be forgotten.
+func RisksOldStep(i model.Item, a model.Action) bool { return i.OldStep.Name != "" && TriesAgain(a) }
+
+// IsUnfinishedFlow relies on the one action that each such flow offers.
+func IsUnfinishedFlow(i model.Item) bool { return slices.Contains(i.Actions, model.Abort) }
+
+// DeletesSignals reports whether an action deletes a flow's overlooked signals. A flow that has ended keeps them.
+func DeletesSignals(i model.Item, a model.Action) bool {
+	return a == model.Dismiss && IsUnfinishedFlow(i)
+}
+
+// NeedsStateFilter reports whether a bulk action takes an item only if its filter names a state. A flow that needs attention without
+// being held may be running well, and one cancellation frees a whole deadlock.
+func NeedsStateFilter(i model.Item, a model.Action) bool {
+	return i.Flow != "" && i.State != string(jobwait.Held) && a != model.Dismiss
+}
