@@ -29,9 +29,10 @@ func compareModules(released, current, module string, way packages.LoadMode) ([]
 	if err != nil {
 		return nil, err
 	}
-	var breaks []string
+	breaks := compareModel(before, after)
 	for _, change := range apidiff.ModuleChanges(before, after).Changes {
-		if !change.Compatible && !isOnlyAlias(change.Message) {
+		isAlias := isOnlyAlias(change.Message) || isOnlyModelAlias(after.Path, change.Message)
+		if !change.Compatible && !isAlias {
 			breaks = append(breaks, before.Path+": "+change.Message)
 		}
 	}
