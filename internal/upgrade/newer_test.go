@@ -45,7 +45,7 @@ func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
 			lockOut = refuseWrites
 		}
 		lockOut(t, db, at, true)
-		known := map[string]int{"sqlite": len(sqlite.Migrations()), "postgres": len(postgres.Migrations()), "mongo": 3}[at.Kind]
+		known := map[string]int{"sqlite": len(sqlite.Migrations()), "postgres": len(postgres.Migrations()), "mongo": 4}[at.Kind]
 		for name, request := range requests(db) {
 			err := request(t.Context())
 			if at.Kind == "mongo" && name == "load" {
@@ -95,7 +95,7 @@ func rename(t *testing.T, db processes.Database, at processes.Place, isNext bool
 func refuseWrites(t *testing.T, db processes.Database, _ processes.Place, isNext bool) {
 	database := db.(*mongo.Store).Database()
 	versions := database.Collection(mongo.DefaultPrefix + "schema")
-	next := bson.M{"_id": int64(4), "oldest_library": int64(4)}
+	next := bson.M{"_id": int64(5), "oldest_library": int64(5)}
 	validator := bson.M{}
 	var err error
 	if isNext {

@@ -29,10 +29,14 @@ type step struct {
 	run func(ctx context.Context, s *Store) error
 }
 
-// Steps 2 and 3 only raise the version that this release knows. All releases from 1c69713 to 1d212f7b know version 1, and 72a88a7
-// knows a version 2 of its own. So a later step refuses them all with oldestLibrary 3. A document for either step would let 72a88a7
-// open a converted store, and the conversion keeps its progress under number 2: see convert.go.
-var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}}
+// Steps 2 and 3 have no document. One would let 72a88a7, which knows a version 2 of its own, open a converted store, and the
+// conversion keeps its progress under number 2: see convert.go.
+//
+// Step 4 refuses that release, and those from 1c69713 to 1d212f7b, which know version 1. Release 6918a618 knows version 3.
+var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly}}
+
+// recordOnly is a step whose only effect is its document among the versions.
+func recordOnly(context.Context, *Store) error { return nil }
 
 // createRows makes the collections explicitly, since not every server can do so inside a
 // transaction, and their indexes.

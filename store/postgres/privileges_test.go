@@ -8,12 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A service's role has got its grants under the newest release, and another role migrates.
+// A service's role has got its grants under an earlier release, and another role migrates.
 func TestNewTablesNeedNoGrants(t *testing.T) {
 	parallel(t)
 	admin := emptyDatabase(t, serverDSN(t))
 	steps := postgres.Migrations()
-	released := steps[len(steps)-1].OldestLibrary
+	const released = 7 // the steps of 1d212f7b
 	for _, step := range steps[:released] {
 		require.NoError(t, adminExec(admin, step.SQL))
 	}

@@ -280,6 +280,7 @@ func (v converter) testRelease(t *testing.T) {
 	require.NoError(t, err)
 	do(t, running, peer.Tour)
 	beginWork(t, running)
+	v.run(t, "migrate", where)
 	before := v.run(t, "export", where)
 
 	v.killAfter(t, database, "insert")

@@ -1,0 +1,1 @@
+-- This step changes no table. Its row in the table of versions keeps the releases before 6918a618 from opening the store.
