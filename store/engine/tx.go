@@ -93,7 +93,6 @@ func Join(s Store, db driver.Driver, settlement *countersign.Settlement) (tx Tx,
 		for notice := range pending.Take() {
 			process.shared.Signals.Wake(notice)
 		}
-		h.AwaitDistrust(&base.handle)
 	}
 }
 

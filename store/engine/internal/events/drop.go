@@ -157,7 +157,6 @@ func (e *Events) dropInSteps(ctx context.Context, ns countersign.Namespace) (eve
 	eraser := erasure.Eraser{DB: e.db, Limit: e.maxDeletes, Unknown: func(err error) error {
 		return &eventlog.UnknownOutcomeError{Op: eventlog.OpDropNamespace, Err: err}
 	}}
-	defer e.handle.Outdate() // the namespace gets a new queue
 	return eraser.DropNamespace(ctx, ns)
 }
 

@@ -15,7 +15,6 @@ import (
 // Events implements [eventlog.Store], [eventlog.Observers] and [receipt.Store]. A nil *Events
 // behaves like a closed store.
 type Events struct {
-	handle     *txn.Handle
 	db         driver.Driver
 	rows       *txn.RowCache
 	partition  txn.Partitioner
@@ -35,7 +34,6 @@ type Events struct {
 // New returns the event log of a handle.
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Events {
 	return &Events{
-		handle:     h,
 		db:         h.DB,
 		rows:       h.Rows,
 		partition:  h.Partition,

@@ -41,7 +41,6 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 		req.Triggers[i].Schema = source.Text()
 	}
 	var r trigger.Registered
-	hasRevised := false
 	err = q.change(ctx, "register triggers", func(ctx context.Context, tx driver.Tx) error {
 		r = trigger.Registered{Settlement: q.settlement}
 		read := table.Find(jobqueue.NewestTrigger)
@@ -71,14 +70,10 @@ func (q *Queues) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigg
 				changed.Add(row)
 			} else { // if somebody else has inserted this revision, we must look at it
 				inserted.Add(row)
-				hasRevised = hasRevised || d.Revision > 1
 			}
 		}
 		return tx.Write(ctx, inserted.Write, changed.Write)
 	})
-	if hasRevised {
-		q.handle.Outdate()
-	}
 	if unknown, ok := errors.AsType[*occurrence.UnknownOutcomeError](err); ok {
 		err = &trigger.UnknownOutcomeError{Err: unknown.Err}
 	}

@@ -3,7 +3,6 @@ package txn
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -36,8 +35,7 @@ type Handle struct {
 	MaxDeletes  int
 	Partition   Partitioner
 
-	hasOutdated atomic.Bool                  // see Outdate
-	queues      []interface{ Waiting() int } // of its batchers
+	queues []interface{ Waiting() int } // of its batchers
 }
 
 // AdvanceBackfill goes on with the store's backfill. Claims call it, so that the work of old releases is found even if no
