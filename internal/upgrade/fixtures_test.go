@@ -157,7 +157,7 @@ func TestEveryColumnHasAValue(t *testing.T) {
 				}
 			}
 			for i, c := range table.Columns {
-				isRetired := table.Name == "observers" && c.Name == "paging_from"
+				isRetired := table.Name == "observers" && (c.Name == "paging_fence" || c.Name == "paging_from")
 				assert.True(t, hasValue[i] || isRetired, "%s.%s has no value in any row: add one to fill", table.Name, c.Name)
 			}
 		}

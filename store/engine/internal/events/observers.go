@@ -154,9 +154,6 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		}
 		row.State = plan.State
 		row.State.Key = key
-		if projection.IsKey(key) {
-			row.PagingFence = int64(row.State.Fence) //nolint:gosec // at most countersign.MaxInteger
-		}
 		if row.PagedNext > 0 {
 			*row = row.WithPagedCursor()
 		}

@@ -71,9 +71,6 @@ func (j *endedJob) isErased() bool { return j.isPruned() && j.idRow.Sum == [32]b
 // hasRecords reports whether something other than jobs stays under the job's id.
 func (j *endedJob) hasRecords() bool { return j.hasMoreSteps || j.hasEffects || j.hasCallInDoubt }
 
-// mayHaveEffects is also true if not all of the job's receipts were read.
-func (j *endedJob) mayHaveEffects() bool { return j.hasEffects || j.hasMoreSteps }
-
 func (j *endedJob) canBeDeleted() bool {
 	if !j.row.GivenUpAt.IsZero() && (j.compensation == nil || j.compensation.hasRecords()) {
 		return false

@@ -25,7 +25,7 @@ import (
 // shows the loss, so pruning and erasure note it in the row before they take that history.
 //
 // A flow that was erased, or that an older release has pruned, can lack the count. It is not deleted until a sweep has searched for its
-// children. Release 1d212f7b deletes only children with generated ids, and then lowers the count too.
+// children.
 
 var (
 	candidateAt = table.With(schema.OccurrenceAt, table.Show(candidateColumns))
@@ -160,9 +160,7 @@ func (b *pruneBatch) countChildren(ctx context.Context, jobs []*endedJob) error 
 
 // actsWithCount returns the column acts of a job that stays.
 func (j *endedJob) actsWithCount() []byte {
-	// Release 1d212f7b would delete this flow with its last child, and leave its receipts behind.
-	mustLackCount := j.idRow.IsGenerated && j.mayHaveEffects() && lacksCount(j.row)
-	if !canHaveChildren(j.row) || !j.isCounted || mustLackCount {
+	if !canHaveChildren(j.row) || !j.isCounted {
 		return j.row.Acts
 	}
 	known := j.row.DecodeActs()

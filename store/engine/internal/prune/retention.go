@@ -71,7 +71,7 @@ var parts = []part{
 	(*pruning).limitKeys,
 }
 
-// nothing keeps the number of a part that is gone. Processes of 1d212f7b share the cursors, and still have those parts.
+// nothing keeps the number of a part that is gone. The numbers are stored in cursors, which processes of 6918a618 share.
 func (*pruning) nothing(context.Context) (end bool, err error) { return true, nil }
 
 // Prune implements [retention.Store].

@@ -17,7 +17,7 @@ type (
 		// PagedNext is the cursor of a projection plus one, once any owner has pages. State.Next is then stored as 0.
 		PagedNext int64
 
-		// Only release 1d212f7b reads these. If it finds another fence than PagingFence, it writes no pages until PagingFrom, an hour later.
+		// Nothing uses these. Their columns are stored format.
 		PagingFence int64
 		PagingFrom  time.Time
 	}
