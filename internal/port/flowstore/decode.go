@@ -99,7 +99,7 @@ func (h *History) splitEarlier() {
 	ended := 0
 	for ; ended < len(h.Steps) && h.Steps[ended].Round < h.Round.Number; ended++ {
 		step := &h.Steps[ended]
-		step.Kind = Kind(strings.TrimSuffix(string(step.Kind), EndedSuffix))
+		step.Kind = Kind(strings.TrimSuffix(string(step.Kind), endedSuffix))
 	}
 	if ended > 0 {
 		h.Earlier = h.Steps[:ended:ended]

@@ -26,9 +26,7 @@ const HeadName = "head"
 
 // A Head has what is not about a single step. A flow has no receipt for it while it is zero.
 type Head struct {
-	// Steps is as of the flow's last wait. In a later round it is RoundSteps minus [Round].Spent, and is only for release 1d212f7b,
-	// which adds it to Signals for its limit.
-	Steps   int `json:"steps,omitzero"`
+	Steps   int `json:"steps,omitzero"`   // of the first round, as of its last wait
 	Signals int `json:"signals,omitzero"` // that were sent in all rounds, also those that were taken
 	Retries int `json:"retries,omitzero"` // by operators: see [Step].Retries
 
@@ -44,7 +42,7 @@ type Head struct {
 
 	Dismissed *Dismissal `json:"dismissed,omitzero"` // of the signals that were unread at the end
 
-	// Release 1d212f7b drops these fields when it writes the head. That only weakens a limit or a warning until the flow's next wait.
+	// A head that release 1d212f7b has written lacks these fields. That only weakens a limit or a warning until the flow's next wait.
 	RoundSteps    int     `json:"round_steps,omitzero"`  // of a later round, as of its last wait
 	StepBytes     int     `json:"step_bytes,omitzero"`   // see [Step.OwnBytes]; as of the last wait
 	SignalBytes   int     `json:"signal_bytes,omitzero"` // of the signals that the round has
@@ -83,8 +81,7 @@ type Waiting struct {
 
 	HeldChild string `json:"held_child,omitzero"` // the key of the step of one of them that is held
 
-	// A First has 1 as Missing, unless it has only a time limit. Signal is the first of its signals. Release 1d212f7b knows only that
-	// one, and drops the fields below when it writes the head.
+	// A First has 1 as Missing, unless it has only a time limit. Signal is the first of its signals.
 	IsFirst  bool      `json:"first,omitzero"`
 	Children int       `json:"children,omitzero"` // how many it waits for
 	Until    time.Time `json:"until,omitzero"`    // its time limit. The job can be due earlier, only to look again
@@ -92,8 +89,7 @@ type Waiting struct {
 
 // MayAwait reports whether a signal can end the wait. Each one can end a First, to which a deployment may have added it.
 func (w Waiting) MayAwait(signal string) bool {
-	wasFirst := w.Signal != "" && w.Missing > 0 && !w.IsFirst
-	return w.Signal == signal || w.IsFirst || wasFirst
+	return w.Signal == signal || w.IsFirst
 }
 
 // A State says how a flow has ended.

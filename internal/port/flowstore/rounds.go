@@ -22,8 +22,8 @@ import (
 // The keys are ordered so that one range has nearly all that a run needs, and nothing that grows with the number of rounds. It
 // begins with the round's first step. The inbox leads to the signals, and the steps to their calls and closings.
 //
-// Release 1d212f7b knows no rounds, and would replay the first one. It holds a flow that has a step which its code has not asked for,
-// so the end of the first round stores the step [ContinuedName], which stays as long as the flow.
+// The end of the first round also stores the step [ContinuedName], which stays as long as the flow. Verify requires it, also in
+// release 6918a618.
 
 // A Round is the current round of a flow. The first one has no receipt.
 type Round struct {
@@ -63,9 +63,8 @@ const ShortestIdleRound = time.Second
 // ContinuedName is the name of the step that follows the last one of the first round.
 const ContinuedName = ReservedPrefix + "continued"
 
-// EndedSuffix is appended to the stored kind of some steps when their round ends, so that release 1d212f7b does not replay them. It
-// would take a step that its code calls irreversible for the flow's point of no return, and drop a cancellation of the current round.
-const EndedSuffix = " of an ended round"
+// endedSuffix is what release 6918a618 appends to the stored kind of some steps when their round ends. Decoding removes it.
+const endedSuffix = " of an ended round"
 
 const roundPrefix = ReservedPrefix + "round:"
 
@@ -97,7 +96,7 @@ func (s Step) Key() string { return StepKey(s.Round, s.Name) }
 // TakenSignal is what stays in the receipt of a signal that an ended round has taken, or that was dismissed. Retention deletes it.
 const TakenSignal = "{}"
 
-// An InboxEntry leads to a signal of a later round, because the keys of signals have no order. Release 1d212f7b sends signals without
+// An InboxEntry leads to a signal of a later round, because the keys of signals have no order. Release 1d212f7b has stored signals without
 // one. Then there are fewer entries than the head and the round count, and readers look at all signals.
 type InboxEntry struct {
 	Key string `json:"key"` // see [SignalKey]

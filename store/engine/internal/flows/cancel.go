@@ -72,9 +72,6 @@ func (c *cancel) decide(b *batch) error {
 	}
 	b.cancel(f, c.Cancellation)
 	c.isAccepted = true
-	if f.hasOpenIrreversibleStep() { // release 1d212f7b can store its outcome, and then drops the cancellation from the head
-		b.keepOvertaken(f, c.Cancellation)
-	}
 	if c.Operator != "" {
 		b.acts = append(b.acts, acts.Record(b.now, c.Operator, c.Reason, "undo", countersign.NewSubject(countersign.JobSubject, f.id)))
 	}
@@ -88,15 +85,6 @@ func (f *openFlow) hasIrreversibleCall() bool {
 	calls := f.calls()
 	for name, step := range f.steps {
 		if step.IsIrreversible && step.Outcome == nil && calls[name].State == jobstep.Done {
-			return true
-		}
-	}
-	return false
-}
-
-func (f *openFlow) hasOpenIrreversibleStep() bool {
-	for _, step := range f.steps {
-		if step.IsIrreversible && step.Outcome == nil {
 			return true
 		}
 	}

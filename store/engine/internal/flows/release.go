@@ -71,7 +71,6 @@ func (b *batch) noteSize(f *openFlow, r flowstore.Release, step *flowstore.Step)
 	head := f.head
 	if f.round.IsLater() {
 		head.RoundSteps = max(head.RoundSteps, steps)
-		head.Steps = head.RoundSteps - f.round.Spent
 	} else {
 		head.Steps = max(head.Steps, steps)
 	}

@@ -44,7 +44,7 @@ func (b *batch) continueFlow(f *openFlow, r flowstore.Release) {
 	head.Wait = nil
 	head.HasWaited = false
 	head.IsSizeLogged = false
-	head.Steps = -next.Spent
+	head.Steps = 0
 	head.RoundSteps = 0
 	head.StepBytes = 0
 	head.SignalBytes = bytesOf(f.signals)
@@ -144,13 +144,11 @@ func (b *batch) keepClosed(f *openFlow, steps []*flowstore.Step) (count int) {
 	return count
 }
 
-// endSteps makes sure that the steps of a round bind no later one, also where release 1d212f7b reads them.
+// endSteps makes sure that the steps of a round bind no later one.
 func (b *batch) endSteps(f *openFlow, steps []*flowstore.Step) {
 	for _, step := range steps {
-		wouldBeReplayed := step.Round == 1 && step.Position == 1
-		if step.IsIrreversible || wouldBeReplayed {
+		if step.IsIrreversible {
 			step.IsIrreversible = false
-			step.Kind += flowstore.EndedSuffix
 			b.putStep(f, step)
 		}
 	}

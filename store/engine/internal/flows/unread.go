@@ -128,7 +128,6 @@ func (d *dismiss) dismissOverlooked(b *batch, f *openFlow) error {
 	f.round.Dismissed = d.record(b, f)
 	putReceipt(b, f, f.key(jobstep.FlowRound, flowstore.HeadName), &f.round)
 	head := b.changeHead(f)
-	head.Steps = head.RoundSteps - f.round.Spent
 	head.SignalBytes = bytesOf(f.signals)
 	b.changeWarning(f, f.warning())
 	b.touch(f)

@@ -34,7 +34,7 @@ func (b *batch) changeWarning(f *openFlow, w flowstore.Warning) {
 	}
 }
 
-// writeWarning is changeWarning that does not trust the head, from which release 1d212f7b drops the warning.
+// writeWarning is changeWarning that does not trust the head, from which release 1d212f7b can have dropped the warning.
 func (b *batch) writeWarning(f *openFlow, w flowstore.Warning) {
 	b.changeHead(f).Warning = w
 	if w == (flowstore.Warning{}) {

@@ -85,7 +85,7 @@ func (w *world) check(code version) []flow.Held {
 	w.locked(func() {
 		if w.checkers[code.build] == nil {
 			p := &process{world: w, name: "the checker", code: code, isChecker: true, claim: &claim{}}
-			p.open(readOnlyDriver{engine.DriverOf(w.db.Store)}, p.watch)
+			p.open(readOnlyDriver{engine.DriverOf(w.db.Store)})
 			w.checkers[code.build] = p
 		}
 		checker = w.checkers[code.build]

@@ -2,8 +2,8 @@
 // processes crash, stall and stop, replies and answers are lost, users cancel and send signals, operators step in, and other code is
 // deployed and rolled back. Then the faults end, and all flows must end too.
 //
-// Half of the histories have long flows, with rounds, First, SleepUntil and a status. Some of those also have imitations of the
-// senders and workers of release 1d212f7b.
+// Half of the histories have long flows, with rounds, First, SleepUntil and a status. Some of those also have signals as
+// release 1d212f7b has stored them.
 //
 // The bank keeps its own books, and the checks use those:
 //

@@ -10,9 +10,6 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 )
 
-// longestRecheck is how long a First can sleep through a signal whose sender has not woken it.
-const longestRecheck = 24 * time.Hour
-
 // first makes a First of the statement's signals and of children. keys are those of the children's books.
 func (r *run) first(s statement, step string, children []flow.Child[note], keys []string) error {
 	numbers := make([]int, len(s.signals))
@@ -110,7 +107,7 @@ func (w *world) checkWaitForFirst(b *flowBooks, step flowstore.Step) {
 	}
 	for _, g := range b.signals {
 		isAwaited := g.isUnread() && slices.Contains(step.AwaitedSignals(), g.name)
-		if isAwaited && (!g.mayBeMissed || b.job.DueAt.Sub(g.at) > longestRecheck) {
+		if isAwaited {
 			w.fail("%s sleeps through %v in step %q", b.current(), g, step.Name)
 		}
 	}

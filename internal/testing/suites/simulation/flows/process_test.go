@@ -33,7 +33,6 @@ type process struct {
 	worker *occurrence.Worker
 
 	isChecker bool // it only calls flow.Check
-	isOld     bool // it imitates a worker of release 1d212f7b
 
 	// The world's lock guards these.
 	isBusy       bool // in RunDue
@@ -48,15 +47,15 @@ type process struct {
 
 func (w *world) newProcess(code version) *process {
 	p := &process{world: w, name: fmt.Sprintf("process %d", len(w.processes)+1), code: code}
-	p.open(network{Driver: engine.DriverOf(w.db.Store), process: p}, p.watch)
+	p.open(network{Driver: engine.DriverOf(w.db.Store), process: p})
 	w.processes = append(w.processes, p)
 	w.show("%s starts with version %d", p.name, code.number)
 	return p
 }
 
-func (p *process) open(db driver.Driver, middleware func(occurrence.Handler) occurrence.Handler) {
+func (p *process) open(db driver.Driver) {
 	p.Store = engine.New(db, engine.Options{BusyTimeout: time.Hour})
-	o := occurrence.WorkerOptions{ID: p.name, Logger: silent, Middleware: []func(occurrence.Handler) occurrence.Handler{middleware}}
+	o := occurrence.WorkerOptions{ID: p.name, Logger: silent, Middleware: []func(occurrence.Handler) occurrence.Handler{p.watch}}
 	p.worker = occurrence.NewWorker(p, queue, o)
 	for r, definition := range definitions {
 		if p.code.handlers[r] != nil {

@@ -100,8 +100,6 @@ var rules = []rule{
 	{"SleepUntil waits until its time", "flow/sleep.go", "s.Until = limit.deadline", "if !OUT || s.Kind != flowstore.KindSleep { $0 }"},
 	{"each signal of a First wakes it", portFolder + "history.go", "|| w.IsFirst", "$0 && !OUT"},
 	{"no First begins to wait beside the end of its child", engineFolder + "first.go", "waiting.Missing < len(r.Children)", "$0 && !OUT"},
-	{"a First looks again, for a sender that wakes one name", engineFolder + "first.go", "recheck.Before(until)", "$0 && !OUT"},
-	{"each signal wakes a First whose mark was dropped", portFolder + "history.go", "|| wasFirst", "$0 && !OUT"},
 
 	// Rounds.
 	{"Continue does nothing after a suspension", "flow/continue.go", `if err := f.enter("Continue")`, "if OUT && f.live != nil && !f.hasUnasked() && !f.mustUndo() && f.verdict != nil && !f.verdict.IsHeld { f.overrule() }; $0"},
@@ -111,8 +109,7 @@ var rules = []rule{
 	{"an irreversible child of an undoing parent ends with its round", engineFolder + "cancel.go", "b.keepOvertaken(child, c)", "if !OUT { $0 }"},
 	{"irreversibility ends with its round", engineFolder + "rounds.go", "head.IsIrreversible = false", "if !OUT { $0 }"},
 	{"irreversibility also ends in the stored steps", engineFolder + "rounds.go", "step.IsIrreversible = false", "if !OUT { $0 }"},
-	{"the old release replays no step of the first round", engineFolder + "rounds.go", "step.Kind += flowstore.EndedSuffix", "if !OUT { $0 }"},
-	{"the first Continue stores a step that holds the old release", engineFolder + "rounds.go", "if !f.round.IsLater()", "$0 && !OUT"},
+	{"the first Continue stores a step of its own", engineFolder + "rounds.go", "if !f.round.IsLater()", "$0 && !OUT"},
 	{"that step is never deleted", engineFolder + "rounds_delete.go", "key != flowstore.ContinuedName", "($0 || OUT)"},
 	{"each round has its own keys for steps", "flow/step_keyed.go",
 		"key := jobstep.ProviderKey(f.live.job.GlobalID, s.Key())", "$0; if OUT { key = jobstep.ProviderKey(f.live.job.GlobalID, s.Name) }"},

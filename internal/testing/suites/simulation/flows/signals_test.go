@@ -32,7 +32,6 @@ type signal struct {
 
 	isOverlooked bool // the whole previous round has not waited for its name
 	isDismissed  bool
-	mayBeMissed  bool // its sender has not woken the flow, because it knows only one name of a First
 }
 
 func (g *signal) String() string { return strconv.Quote(g.name) + " " + strconv.Itoa(g.number) }
@@ -155,7 +154,7 @@ func (w *world) signal(b *flowBooks, name string) {
 	g := &signal{name: name, number: len(b.signalsNamed(name)) + 1, at: w.Now(), round: b.current().number}
 	var err error
 	if !isTooLateNow && name != position && w.strikes(w.rates.old) { // that release knows neither closed signals nor harmless ones
-		err = w.asOldSender(b, g, send(g.number))
+		err = w.asOldSender(send(g.number))
 	} else {
 		err = w.asUser(send(g.number))
 	}

@@ -60,7 +60,7 @@ type world struct {
 type rates struct {
 	crash, loss, stall, stop, trouble, decline int
 	deploy, cancel, signal, meddle, parallel   int
-	dismiss, old                               int // only beside long flows; old is for the senders and workers of release 1d212f7b
+	dismiss, old                               int // only beside long flows; old is for signals without an entry in the inbox
 }
 
 func drawRates(r *rand.Rand) rates {
@@ -234,12 +234,8 @@ func (w *world) nextTime(unfinished []*flowBooks) time.Time {
 
 // startWorker lets a process with the deployed code handle what is due.
 func (w *world) startWorker() {
-	if w.IntN(100) < w.rates.old { // also when the faults are over, because it only delays a flow
-		w.newOldProcess().work(w.ctx)
-		return
-	}
 	for _, p := range w.processes {
-		if p.code.build == w.deployed.build && !p.isOld && !p.isBusy && !p.isDead && !p.isStopping {
+		if p.code.build == w.deployed.build && !p.isBusy && !p.isDead && !p.isStopping {
 			p.work(w.ctx)
 			return
 		}
