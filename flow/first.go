@@ -179,6 +179,7 @@ func (w *firstWait) decide() error {
 	}
 	children := w.children()
 	release.Children = f.keysOf(children)
+	release.HasOtherChildren = f.countChildren() > len(children)
 	if err := w.admitBesideChildren(children); err != nil {
 		return err
 	}
@@ -222,6 +223,16 @@ func (w *firstWait) children() (names []string) {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// countChildren returns how many children the round has started.
+func (f *Run) countChildren() (count int) {
+	for _, step := range f.stored {
+		if step.Child != nil {
+			count++
+		}
+	}
+	return count
 }
 
 // describe names the sources for operators.

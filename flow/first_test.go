@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/require"
 )
 
@@ -113,6 +114,64 @@ func TestFirstFindsASignalThatHasComeBeforeItsDeployment(t *testing.T) {
 	w.work(w.deploy(waitFor(settled.Into(nil))), 0)
 	w.work(w.deploy(waitFor(settled.Into(nil), refunded.Into(nil))), day, day)
 	w.requireResult("done")
+}
+
+func TestFirstFindsAChildThatADeploymentHasAdded(t *testing.T) {
+	for name, daysBefore := range map[string]int{"while it runs": 0, "after its end": 3} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			withoutChild := func(f *flow.Run, input string) (string, error) {
+				_, _ = part.StartChild(f, "box", "")
+				return waitFor(settled.Into(nil))(f, input)
+			}
+			w.work(w.deploy(withoutChild, sleepsForADay(nil)), times(daysBefore, day)...)
+			w.work(w.deploy(w.race(flow.After(30*day), nil), sleepsForADay(nil)), day, day)
+			w.requireResult("child packed")
+		})
+	}
+}
+
+// Each run counts against the rate limits of its flow.
+func TestFlowThatOnlyWaitsDoesNotRun(t *testing.T) {
+	for name, wait := range map[string]handler{
+		"for the first signal": waitFor(flow.After(30*day), settled.Into(nil), refunded.Into(nil)),
+		"for a signal or a child": func(f *flow.Run, input string) (string, error) {
+			child, _ := part.StartChild(f, "box", "")
+			return waitFor(settled.Into(nil), child.Into(nil))(f, input)
+		},
+		"for a child": func(f *flow.Run, _ string) (string, error) {
+			child, _ := part.StartChild(f, "box", "")
+			return child.Wait(f, "wait")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			require.NoError(t, settled.Send(t.Context(), w.db, w.start(), "taken before the wait"))
+			parent := func(f *flow.Run, input string) (string, error) {
+				_, _ = settled.Await(f, "deposit", 0)
+				return wait(f, input)
+			}
+			child := func(f *flow.Run, _ string) (string, error) { return "", flow.Sleep(f, "month", 30*day) }
+			worker := w.deploy(parent, child)
+			w.work(worker, 0)
+			require.Zero(t, w.work(worker, times(29, day)...))
+			w.work(worker, day, 0, day)
+			require.NotZero(t, w.job().EndedAt)
+		})
+	}
+}
+
+// The search for deadlocks must find it in front of the flows that sleep for long.
+func TestParentWithAnOrderKeyIsDueWithinADay(t *testing.T) {
+	w := newWorld(t)
+	_, err := checkout.Start(t.Context(), w.db, "", &occurrence.RecordOptions{ID: "order", OrderKey: "ann"})
+	require.NoError(t, err)
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		child, _ := part.StartChild(f, "box", "")
+		return child.Wait(f, "wait")
+	}))
+	require.WithinRange(t, w.job().DueAt, w.Now().Add(time.Hour), w.Now().Add(day))
 }
 
 func TestFirstWhoseWinnerIsNoLongerListedDoesNotMatch(t *testing.T) {

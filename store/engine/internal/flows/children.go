@@ -2,7 +2,6 @@ package flows
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -12,13 +11,6 @@ import (
 
 // A parent that waits marks each child's step with the epoch of its wait, and counts them in its head. So the end of a child reads
 // and writes one step and the head, however many children there are, and only the last one wakes the parent.
-//
-// An older release can cancel or erase a child without telling the parent. So the parent looks again after as long as it has
-// existed, within these limits.
-const (
-	firstRecheck   = time.Hour
-	longestRecheck = 24 * time.Hour
-)
 
 // waitForChildren lets a flow wait, unless all its children have ended, or one of them is lost.
 func (b *batch) waitForChildren(f *openFlow, r flowstore.Release) {
@@ -27,7 +19,7 @@ func (b *batch) waitForChildren(f *openFlow, r flowstore.Release) {
 		b.wait(f, b.now, "", r)
 		return
 	}
-	b.waitFor(f, b.nextRecheck(f), waiting, r)
+	b.waitFor(f, b.nextRecheck(f, r), waiting, r)
 }
 
 // markAwaited marks those of the steps whose children have no outcome, and returns the wait that counts them.
@@ -48,11 +40,6 @@ func (b *batch) markAwaited(f *openFlow, steps []string) (waiting flowstore.Wait
 		}
 	}
 	return waiting, hasLostChild
-}
-
-func (b *batch) nextRecheck(f *openFlow) time.Time {
-	age := b.now.Sub(schema.TimeOfNumber(f.job.Number))
-	return b.now.Add(min(max(age, firstRecheck), longestRecheck))
 }
 
 // describe says what a flow waits for.
@@ -86,7 +73,16 @@ func (f *openFlow) awaits(step *flowstore.Step) *flowstore.Waiting {
 	return nil
 }
 
+// wakeDamagedParent wakes a parent whose history can't take the end of its child. Its run then reports the damage.
+func (b *batch) wakeDamagedParent(child *openFlow) {
+	id, _, _ := jobstep.ParseChildID(child.job.IdempotencyID)
+	if parent := b.byID[id]; parent != nil && parent.isUnfinished() && parent.damage != nil {
+		b.wake(parent)
+	}
+}
+
 func (b *batch) tellParentOfEnd(child *openFlow) {
+	b.wakeDamagedParent(child)
 	parent, step := b.parentOf(child)
 	if parent == nil {
 		return

@@ -8,9 +8,6 @@ import (
 
 // waitForFirst lets a flow wait for the first of its step's sources, unless one of its children has ended since the run has read the
 // history. The caller has ruled out a signal that the run has missed.
-//
-// Release 1d212f7b wakes a flow for one name only, and can end a child without telling the parent. A deployment can also add a source
-// that has come already. So the flow looks again now and then, as a parent does.
 func (b *batch) waitForFirst(f *openFlow, r flowstore.Release, step *flowstore.Step) {
 	waiting, hasLostChild := b.markAwaited(f, r.Children)
 	if hasLostChild || waiting.Missing < len(r.Children) {
@@ -24,7 +21,7 @@ func (b *batch) waitForFirst(f *openFlow, r flowstore.Release, step *flowstore.S
 	until := cmp.Or(step.Until, b.now.Add(longestWait))
 	if len(step.Sources) > 0 {
 		waiting.Missing = 1
-		if recheck := b.nextRecheck(f); recheck.Before(until) {
+		if recheck := b.nextRecheck(f, r); recheck.Before(until) {
 			until = recheck
 		}
 	}

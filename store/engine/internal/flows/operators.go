@@ -67,13 +67,15 @@ func (c Change) decide(b *batch) error {
 	if c.Kind == Aborted {
 		b.listUnread(f)
 	}
+	if c.Kind == Aborted || c.Kind == Erased {
+		b.loseChild(f)
+	}
 	if f.damage != nil { // the operator's request counts all the same
 		return nil
 	}
 	switch c.Kind {
 	case Aborted, Erased:
 		b.deleteReceipt(f, WarningEntry(c.Job).Key)
-		b.loseChild(f)
 		b.notify(EndNotice(f.id))
 	case Retried:
 		b.changeHead(f).Retries++
@@ -85,6 +87,7 @@ func (c Change) decide(b *batch) error {
 
 // loseChild tells the parent of an aborted flow that it will get no outcome.
 func (b *batch) loseChild(child *openFlow) {
+	b.wakeDamagedParent(child)
 	parent, step := b.parentOf(child)
 	if parent == nil {
 		return
