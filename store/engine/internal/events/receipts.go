@@ -11,12 +11,12 @@ import (
 	"github.com/countersign/countersign/receipt"
 	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
-	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var effectReceiptByKey = table.With(jobs.ReceiptByKey, table.Confirmed)
+var effectReceiptByKey = table.With(jobqueue.ReceiptByKey, table.Confirmed)
 
 // AppendWithReceipt implements [receipt.Store].
 func (e *Events) AppendWithReceipt(ctx context.Context, req receipt.AppendWithReceipt) (res receipt.Result, err error) {

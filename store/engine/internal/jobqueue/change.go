@@ -2,6 +2,7 @@ package jobqueue
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -52,4 +53,13 @@ func AssignNumber(added *queuerules.Item, queue int64, last uint64, now time.Tim
 		}
 	}
 	return schema.NewIDRow(queue, added)
+}
+
+// AfterCommit returns the error of a request whose earlier transaction has committed. Only an unknown outcome says that something may
+// have been written. In a user's transaction, nothing has committed yet.
+func AfterCommit(h *txn.Handle, op string, err error) error {
+	if h.Joined || errors.Is(err, countersign.ErrUnknownOutcome) {
+		return err
+	}
+	return &occurrence.UnknownOutcomeError{Op: op, Err: err}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -98,3 +99,50 @@ func (q ReceiptQuery) Each(ctx context.Context, db driver.Reader, ranges Receipt
 	}
 	return nil
 }
+
+var namespacesAfter = table.NewQuery(schema.EffectReceiptTable, "event_store", "namespace", table.Show("event_store namespace"))
+
+// RangesOfJobs returns where some occurrences of a queue can have receipts. Those of an application can have some in each namespace.
+func RangesOfJobs(ctx context.Context, db driver.Reader, scope countersign.Scope, ids []string) (ReceiptRanges, error) {
+	namespaces := []string{scope.Namespace}
+	if scope.Application {
+		namespaces = nil
+		for after := ""; ; after = namespaces[len(namespaces)-1] {
+			next := table.Find(namespacesAfter, receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: after}}})
+			next.Limit = 1
+			if err := db.Read(ctx, &next.Read); err != nil {
+				return nil, err
+			}
+			if next.Found.Len() == 0 {
+				break
+			}
+			namespaces = append(namespaces, next.Row(0).Key.Namespace.Name)
+		}
+	}
+	var keys []receipt.Key
+	for _, name := range namespaces {
+		for _, id := range ids {
+			keys = append(keys, receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id})
+		}
+	}
+	return ReceiptsOf(keys), nil
+}
+
+// ReadJobReceipts reads what was recorded under some occurrences of a queue.
+func ReadJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Scope, ids ...string) ([]receipt.Receipt, error) {
+	ranges, err := RangesOfJobs(ctx, db, scope, ids)
+	if err != nil {
+		return nil, err
+	}
+	read := table.Find(schema.EffectReceiptsOf)
+	for _, key := range ranges {
+		read.Add(receipt.Receipt{Key: key})
+	}
+	if err := db.Read(ctx, &read.Read); err != nil {
+		return nil, err
+	}
+	return read.Rows(), nil
+}
+
+// ReceiptByKey finds one effect receipt.
+var ReceiptByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")

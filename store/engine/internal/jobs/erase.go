@@ -28,17 +28,17 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 		return occurrence.Settled{}, err
 	}
 	var result occurrence.Settled
-	var job storedJob
+	var job jobqueue.StoredJob
 	err := q.change(ctx, "erase", func(ctx context.Context, tx driver.Tx) (err error) {
 		job, err = lockJob(ctx, tx, req.Scope, req.ID)
-		if err != nil || jobstep.IsFlow(job.row.Trigger) {
+		if err != nil || jobstep.IsFlow(job.Row.Trigger) {
 			return err
 		}
 		result, err = eraseJob(ctx, tx, req, job)
 		return err
 	})
-	if err == nil && jobstep.IsFlow(job.row.Trigger) {
-		result, err = q.eraseFlow(ctx, req, job.row)
+	if err == nil && jobstep.IsFlow(job.Row.Trigger) {
+		result, err = q.eraseFlow(ctx, req, job.Row)
 	}
 	if err != nil {
 		return occurrence.Settled{}, err
@@ -49,27 +49,10 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 	return result, nil
 }
 
-// A storedJob is both rows of a job.
-type storedJob struct {
-	id  schema.IDRow
-	row schema.OccurrenceRow
-}
-
-// isErased reports whether an erasure has written the rows. Release 1c69713 leaves the unique key, and 1d212f7b the limit key.
-func (j storedJob) isErased() bool {
-	return j.id.Sum == [32]byte{} && j.row.UniqueKey == "" && j.row.LimitKey == ""
-}
-
-// erasedID returns the row of the id without the hash, from which a short payload could be guessed.
-func (j storedJob) erasedID() schema.IDRow {
-	j.id.Sum = [32]byte{}
-	return j.id
-}
-
 // eraseJob erases a locked job, and the one that compensates for it.
-func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence, job storedJob) (occurrence.Settled, error) {
-	before := job.row
-	found, err := readJobReceipts(ctx, tx, req.Scope, req.ID)
+func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence, job jobqueue.StoredJob) (occurrence.Settled, error) {
+	before := job.Row
+	found, err := jobqueue.ReadJobReceipts(ctx, tx, req.Scope, req.ID)
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
@@ -83,7 +66,7 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence,
 	}
 	row := erasedJob(before, req, eventrules.Microseconds(now))
 	item := row.ToItem(req.Scope)
-	result := occurrence.Settled{State: item.State, Already: job.isErased() && receipts.Len() == 0}
+	result := occurrence.Settled{State: item.State, Already: job.IsErased() && receipts.Len() == 0}
 	if !before.GivenUpAt.IsZero() {
 		giveUpJob := req
 		giveUpJob.ID = item.GiveUpID()
@@ -105,7 +88,7 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence,
 	}
 	tx.Notify(jobqueue.CancelNotice(req.Scope.EventStore))
 	tx.Notify(jobqueue.Notice(req.Scope.EventStore))
-	err = tx.Write(ctx, table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, job.erasedID()).Write, receipts, recordErasure(req, now))
+	err = tx.Write(ctx, table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, job.ErasedID()).Write, receipts, recordErasure(req, now))
 	if err != nil || !before.EndedAt.IsZero() {
 		return result, err
 	}
@@ -150,29 +133,29 @@ func passOnUniqueKey(ctx context.Context, tx driver.Tx, job schema.OccurrenceRow
 }
 
 // lockJob locks an occurrence.
-func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (storedJob, error) {
+func lockJob(ctx context.Context, tx driver.Tx, scope countersign.Scope, id string) (jobqueue.StoredJob, error) {
 	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: scope})
 	if err := tx.Read(ctx, &queue.Read); err != nil {
-		return storedJob{}, err
+		return jobqueue.StoredJob{}, err
 	}
 	ids := table.Find(jobqueue.NumberByID)
 	for row := range queue.Each {
 		ids.Add(schema.IDRow{Queue: row.Key, ID: schema.IDOf(id)})
 	}
 	if err := tx.Read(ctx, &ids.Read); err != nil {
-		return storedJob{}, err
+		return jobqueue.StoredJob{}, err
 	}
-	job := table.Find(lockNumber)
+	job := table.Find(jobqueue.LockWholeJob)
 	for row := range ids.Each {
 		job.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
 	}
 	if err := tx.Read(ctx, &job.Read, &ids.Read); err != nil { // the id again, as it is under the lock
-		return storedJob{}, err
+		return jobqueue.StoredJob{}, err
 	}
 	if job.Found.Len() == 0 || ids.Found.Len() == 0 {
-		return storedJob{}, &occurrence.UnknownOccurrenceError{ID: id}
+		return jobqueue.StoredJob{}, &occurrence.UnknownOccurrenceError{ID: id}
 	}
-	return storedJob{id: ids.Row(0), row: job.Row(0)}, nil
+	return jobqueue.StoredJob{ID: ids.Row(0), Row: job.Row(0)}, nil
 }
 
 // eraseReceipts returns the write that empties receipts of locked jobs. They stay, so that

@@ -53,9 +53,9 @@ func (e *flowErasure) inBatches(ctx context.Context, refs []inspect.JobRef, do f
 // Other receipts stay, because no event may outlive its receipt.
 func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error {
 	for hasMore := true; hasMore; {
-		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
-			jobs = slices.DeleteFunc(jobs, func(job storedJob) bool {
-				return job.row.EndedAt.IsZero() || job.row.IsStopping() && job.row.At > now.UnixMicro()
+		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob, now time.Time) (bool, error) {
+			jobs = slices.DeleteFunc(jobs, func(job jobqueue.StoredJob) bool {
+				return job.Row.EndedAt.IsZero() || job.Row.IsStopping() && job.Row.At > now.UnixMicro()
 			})
 			ranges, err := e.rangesOf(ctx, tx, jobs)
 			if err != nil {
@@ -88,7 +88,7 @@ func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error 
 	return nil
 }
 
-func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []storedJob) error {
+func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob) error {
 	rows := table.Delete(schema.OccurrenceTable)
 	ids := table.Delete(schema.IDTable)
 	var entries []receipt.Receipt
@@ -96,13 +96,13 @@ func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []store
 	isAsked := map[schema.UniqueKeyRow]bool{}
 	isDeleted := map[uint64]bool{}
 	for _, job := range jobs {
-		rows.Add(job.row)
-		ids.Add(job.id)
-		isDeleted[job.row.Number] = true
-		if jobstep.IsFlow(job.row.Trigger) {
-			entries = append(entries, flows.ListEntries(job.row.ToItem(e.req.Scope))...)
+		rows.Add(job.Row)
+		ids.Add(job.ID)
+		isDeleted[job.Row.Number] = true
+		if jobstep.IsFlow(job.Row.Trigger) {
+			entries = append(entries, flows.ListEntries(job.Row.ToItem(e.req.Scope))...)
 		}
-		if key := (schema.UniqueKeyRow{Queue: e.queue, Trigger: job.row.Trigger, Key: job.row.UniqueKey}); key.Key != "" && !isAsked[key] {
+		if key := (schema.UniqueKeyRow{Queue: e.queue, Trigger: job.Row.Trigger, Key: job.Row.UniqueKey}); key.Key != "" && !isAsked[key] {
 			isAsked[key] = true
 			keys.Add(key)
 		}

@@ -48,7 +48,7 @@ func (q *Queues) eraseFlow(ctx context.Context, req occurrence.EraseOccurrence, 
 	err := e.run(ctx, flows.Member{ID: req.ID, Number: row.Number})
 	switch {
 	case err != nil && e.hasWritten:
-		return occurrence.Settled{}, q.afterCommit("erase", err)
+		return occurrence.Settled{}, jobqueue.AfterCommit(q.handle, "erase", err)
 	case err != nil:
 		return occurrence.Settled{}, err
 	case e.state == "": // its namespace was dropped meanwhile
@@ -100,18 +100,18 @@ func (e *flowErasure) firstOfLastBatch(members []flows.Member) int {
 // stop cancels the jobs of some members, without undoing.
 func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 	eventStore := e.req.Scope.EventStore
-	err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
+	err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob, now time.Time) (bool, error) {
 		moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 		var ended []schema.OccurrenceRow
 		var aborted []flows.Change
 		for _, job := range jobs {
-			item := job.row.ToItem(e.req.Scope)
+			item := job.Row.ToItem(e.req.Scope)
 			decision, err := queuerules.DecideCancel(item, occurrence.CancelOccurrence(e.req), now)
 			if err != nil { // it has ended meanwhile
 				continue
 			}
 			moved.Add(schema.NewOccurrenceRow(e.queue, decision.Item, now))
-			ended = append(ended, job.row)
+			ended = append(ended, job.Row)
 			if jobstep.IsFlow(item.Trigger) {
 				aborted = append(aborted, flows.Change{Job: item, Kind: flows.Erased})
 			}
@@ -146,7 +146,7 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
 	var rest, next jobqueue.ReceiptRanges
 	for hasMore := true; hasMore; rest = next {
-		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (_ bool, err error) {
+		err := e.change(ctx, members, func(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob, now time.Time) (_ bool, err error) {
 			ranges := rest
 			if len(rest) == 0 {
 				if ranges, err = e.rangesOf(ctx, tx, jobs); err != nil {
@@ -171,12 +171,12 @@ func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
 	return nil
 }
 
-func (e *flowErasure) rangesOf(ctx context.Context, tx driver.Tx, jobs []storedJob) (jobqueue.ReceiptRanges, error) {
+func (e *flowErasure) rangesOf(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob) (jobqueue.ReceiptRanges, error) {
 	ids := make([]string, len(jobs))
 	for i, job := range jobs {
-		ids[i] = job.row.ToItem(e.req.Scope).ID
+		ids[i] = job.Row.ToItem(e.req.Scope).ID
 	}
-	return rangesOfJobs(ctx, tx, e.req.Scope, ids)
+	return jobqueue.RangesOfJobs(ctx, tx, e.req.Scope, ids)
 }
 
 // emptyReceipts empties as many receipts as fit into a transaction, and returns the ranges in which more have content.
@@ -205,10 +205,10 @@ func (e *flowErasure) emptyReceipts(ctx context.Context, tx driver.Tx, ranges jo
 }
 
 // noteLostChildren keeps in the rows of jobs what only their histories have said: see prune_children.go. It also changes the jobs.
-func noteLostChildren(ctx context.Context, tx driver.Tx, members []flows.Member, jobs []storedJob) error {
+func noteLostChildren(ctx context.Context, tx driver.Tx, members []flows.Member, jobs []jobqueue.StoredJob) error {
 	noted := table.Update(schema.OccurrenceTable, noteFamily)
 	for i := range jobs {
-		row := &jobs[i].row
+		row := &jobs[i].Row
 		if !slices.ContainsFunc(members, func(m flows.Member) bool { return m.Number == row.Number && m.HasLostChildren }) {
 			continue
 		}
@@ -224,31 +224,31 @@ func noteLostChildren(ctx context.Context, tx driver.Tx, members []flows.Member,
 }
 
 // eraseJobs erases the rows of jobs that have ended, and reports whether any of them had something left.
-func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (bool, error) {
+func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob, now time.Time) (bool, error) {
 	rows := table.Put(schema.OccurrenceTable)
 	ids := table.Put(schema.IDTable)
 	var entries []receipt.Receipt
 	for _, job := range jobs {
-		item := job.row.ToItem(e.req.Scope)
+		item := job.Row.ToItem(e.req.Scope)
 		if item.ID == e.req.ID {
 			e.state = item.State
 		}
-		row := erasedFlow(job.row, e.req, now)
-		if job.isErased() && bytes.Equal(row.Acts, job.row.Acts) { // an older release leaves the reasons
+		row := erasedFlow(job.Row, e.req, now)
+		if job.IsErased() && bytes.Equal(row.Acts, job.Row.Acts) { // an older release leaves the reasons
 			continue
 		}
-		if err := passOnUniqueKey(ctx, tx, job.row); err != nil {
+		if err := passOnUniqueKey(ctx, tx, job.Row); err != nil {
 			return false, err
 		}
 		rows.Add(row)
-		ids.Add(job.erasedID())
+		ids.Add(job.ErasedID())
 		entries = append(entries, flows.ListEntries(item)...)
 	}
 	return rows.Rows.Len() > 0, tx.Write(ctx, rows.Write, ids.Write, table.Delete(schema.EffectReceiptTable, entries...).Write)
 }
 
 // A jobsChange changes locked jobs, and reports whether it has written anything.
-type jobsChange func(ctx context.Context, tx driver.Tx, jobs []storedJob, now time.Time) (hasWrites bool, err error)
+type jobsChange func(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob, now time.Time) (hasWrites bool, err error)
 
 // change runs one transaction of the erasure. The first one that writes also records the act.
 func (e *flowErasure) change(ctx context.Context, members []flows.Member, body jobsChange) error {
@@ -273,8 +273,8 @@ func (e *flowErasure) change(ctx context.Context, members []flows.Member, body j
 }
 
 // lock locks the jobs of some members, and leaves out those whose namespace was dropped.
-func (e *flowErasure) lock(ctx context.Context, tx driver.Tx, members []flows.Member) ([]storedJob, error) {
-	rows := table.Find(lockNumber)
+func (e *flowErasure) lock(ctx context.Context, tx driver.Tx, members []flows.Member) ([]jobqueue.StoredJob, error) {
+	rows := table.Find(jobqueue.LockWholeJob)
 	ids := table.Find(jobqueue.NumberByID)
 	for _, m := range members {
 		rows.Add(schema.OccurrenceRowAt(e.queue, m.Number))
@@ -287,10 +287,10 @@ func (e *flowErasure) lock(ctx context.Context, tx driver.Tx, members []flows.Me
 	for id := range ids.Each {
 		byNumber[id.Number] = id
 	}
-	var jobs []storedJob
+	var jobs []jobqueue.StoredJob
 	for row := range rows.Each {
 		if id, isMember := byNumber[row.Number]; isMember {
-			jobs = append(jobs, storedJob{id: id, row: row})
+			jobs = append(jobs, jobqueue.StoredJob{ID: id, Row: row})
 		}
 	}
 	return jobs, nil

@@ -62,7 +62,7 @@ func lockJobsOfWorkers(ctx context.Context, tx driver.Tx, known jobqueue.View, i
 	if err := tx.Read(ctx, &leased.Read, &stopping.Read); err != nil {
 		return nil, err
 	}
-	own := table.Find(lockNumber)
+	own := table.Find(jobqueue.LockWholeJob)
 	for _, row := range slices.Concat(leased.Rows(), stopping.Rows()) {
 		if isOwn(row) {
 			own.Add(row)

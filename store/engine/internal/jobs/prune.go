@@ -136,7 +136,7 @@ func (p *pruner) failure(err error) error {
 	if len(p.isDone) == 0 {
 		return err
 	}
-	return p.queues.afterCommit("prune", err)
+	return jobqueue.AfterCommit(p.queues.handle, "prune", err)
 }
 
 // runBatches runs transactions until no job is left. Each tries twice as many jobs as the last one has finished, so that it reads few

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	lockEnded       = table.With(lockNumber, table.Show("queue_key number trigger_id phase at order_key idempotency_id epoch ended_at acts unique_key given_up_at"))
+	lockEnded       = table.With(jobqueue.LockWholeJob, table.Show("queue_key number trigger_id phase at order_key idempotency_id epoch ended_at acts unique_key given_up_at"))
 	pruneOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key payload last_error ended_at acts event_store wake_at limit_key unique_key")
 )
 
@@ -215,7 +215,7 @@ func (b *pruneBatch) deleteKeysAndSteps(ctx context.Context, jobs []*endedJob) e
 			steps = append(steps, flows.UnreadEntry(j.row.ToItem(b.scope)))
 		}
 	}
-	if err := freeUniqueKeys(ctx, b.tx, withKey); err != nil || len(steps) == 0 {
+	if err := jobqueue.FreeUniqueKeys(ctx, b.tx, withKey); err != nil || len(steps) == 0 {
 		return err
 	}
 	if err := jobqueue.DeleteCalls(ctx, b.tx, steps); err != nil {

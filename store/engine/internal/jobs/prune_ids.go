@@ -178,7 +178,7 @@ func findEffects(ctx context.Context, db driver.Reader, scope countersign.Scope,
 	if len(ids) == 0 {
 		return hasEffects, nil
 	}
-	ranges, err := rangesOfJobs(ctx, db, scope, ids)
+	ranges, err := jobqueue.RangesOfJobs(ctx, db, scope, ids)
 	if err != nil {
 		return nil, err
 	}

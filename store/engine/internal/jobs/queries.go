@@ -6,10 +6,6 @@ import (
 )
 
 var (
-	idsOf = table.NewQuery(schema.IDTable, "queue_key", "")
-)
-
-var (
-	lockNumber = table.With(schema.OccurrenceAt, table.Locked)
-	phaseAt    = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number phase epoch"))
+	idsOf   = table.NewQuery(schema.IDTable, "queue_key", "")
+	phaseAt = table.NewQuery(schema.OccurrenceTable, "queue_key number", "", table.Show("queue_key number phase epoch"))
 )

@@ -2,11 +2,9 @@ package jobs
 
 import (
 	"context"
-	"errors"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/claims"
 	"github.com/countersign/countersign/store/engine/internal/flows"
@@ -82,13 +80,4 @@ func (q *Queues) check(ctx context.Context, err error) error {
 // change runs body in a transaction of its own.
 func (q *Queues) change(ctx context.Context, op string, body func(ctx context.Context, tx driver.Tx) error) error {
 	return jobqueue.Change(ctx, q.db, op, body)
-}
-
-// afterCommit returns the error of a request whose earlier transaction has committed. Only an unknown outcome says that something may
-// have been written. In a user's transaction, nothing has committed yet.
-func (q *Queues) afterCommit(op string, err error) error {
-	if q.handle.Joined || errors.Is(err, countersign.ErrUnknownOutcome) {
-		return err
-	}
-	return &occurrence.UnknownOutcomeError{Op: op, Err: err}
 }

@@ -7,14 +7,11 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
-	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
-
-var namespacesAfter = table.NewQuery(schema.EffectReceiptTable, "event_store", "namespace", table.Show("event_store namespace"))
 
 // ReadOccurrence implements [occurrence.Queue].
 func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurrence) (occurrence.Occurrence, error) {
@@ -64,48 +61,6 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 	return occurrence.Occurrence{}, unknown
 }
 
-// readJobReceipts reads what was recorded under some occurrences of a queue.
-func readJobReceipts(ctx context.Context, db driver.Reader, scope countersign.Scope, ids ...string) ([]receipt.Receipt, error) {
-	ranges, err := rangesOfJobs(ctx, db, scope, ids)
-	if err != nil {
-		return nil, err
-	}
-	read := table.Find(schema.EffectReceiptsOf)
-	for _, key := range ranges {
-		read.Add(receipt.Receipt{Key: key})
-	}
-	if err := db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	return read.Rows(), nil
-}
-
-// rangesOfJobs returns where some occurrences of a queue can have receipts. Those of an application can have some in each namespace.
-func rangesOfJobs(ctx context.Context, db driver.Reader, scope countersign.Scope, ids []string) (jobqueue.ReceiptRanges, error) {
-	namespaces := []string{scope.Namespace}
-	if scope.Application {
-		namespaces = nil
-		for after := ""; ; after = namespaces[len(namespaces)-1] {
-			next := table.Find(namespacesAfter, receipt.Receipt{Key: receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: after}}})
-			next.Limit = 1
-			if err := db.Read(ctx, &next.Read); err != nil {
-				return nil, err
-			}
-			if next.Found.Len() == 0 {
-				break
-			}
-			namespaces = append(namespaces, next.Row(0).Key.Namespace.Name)
-		}
-	}
-	var keys []receipt.Key
-	for _, name := range namespaces {
-		for _, id := range ids {
-			keys = append(keys, receipt.Key{Namespace: countersign.Namespace{EventStore: scope.EventStore, Name: name}, Occurrence: id})
-		}
-	}
-	return jobqueue.ReceiptsOf(keys), nil
-}
-
 // addReceipts adds their receipts to the occurrences of a queue.
 func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all []occurrence.Occurrence) error {
 	ids := make([]string, len(all))
@@ -114,7 +69,7 @@ func (q *Queues) addReceipts(ctx context.Context, scope countersign.Scope, all [
 		ids[i] = o.ID
 		places[o.ID] = i
 	}
-	found, err := readJobReceipts(ctx, q.db, scope, ids...)
+	found, err := jobqueue.ReadJobReceipts(ctx, q.db, scope, ids...)
 	if err != nil {
 		return err
 	}

@@ -14,14 +14,12 @@ import (
 	receiptrules "github.com/countersign/countersign/receipt/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 	"github.com/countersign/countersign/store/internal/group"
 )
-
-// ReceiptByKey finds one effect receipt.
-var ReceiptByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
 
 // Steps records the receipts of steps. Each is written under the lock of its job's row, so no claim can come between the check of the
 // lease and the commit.
@@ -93,7 +91,7 @@ func (r *stepRequest) isRepeatedSleep() bool {
 func executeSteps(h *txn.Handle) txn.ExecuteFunc[*stepRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*stepRequest) error {
 		refs := make([]Ref, len(requests))
-		stored := table.Find(ReceiptByKey)
+		stored := table.Find(jobqueue.ReceiptByKey)
 		drops := erasure.FindDrops(h.MaxDeletes > 0)
 		for i, r := range requests {
 			refs[i] = r.ref()

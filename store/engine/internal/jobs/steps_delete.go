@@ -20,7 +20,7 @@ import (
 const receiptKeyColumns = "event_store namespace occurrence effect"
 
 var (
-	lockReceiptKey = table.With(ReceiptByKey, table.Locked, table.Show(receiptKeyColumns))
+	lockReceiptKey = table.With(jobqueue.ReceiptByKey, table.Locked, table.Show(receiptKeyColumns))
 	namesAndPhase  = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase idempotency_id"))
 )
 
@@ -67,10 +67,10 @@ func (q *Queues) pruneAgain(ctx context.Context, jobs jobsOfSteps, steps []recei
 		kind, _, _ := jobstep.Parse(r.Key.Effect)
 		job := jobs[r.Key.Occurrence]
 		isUnknownToOlder := kind.IsOfFlow() && kind != jobstep.FlowHead && kind != jobstep.FlowStep && kind != jobstep.FlowSignal
-		if job == nil || !isUnknownToOlder || job.row.Phase < schema.Pruned || !job.id.IsGenerated || job.isErased() {
+		if job == nil || !isUnknownToOlder || job.Row.Phase < schema.Pruned || !job.ID.IsGenerated || job.IsErased() {
 			continue
 		}
-		whole := findAt(job.row.Queue, []uint64{job.row.Number})
+		whole := findAt(job.Row.Queue, []uint64{job.Row.Number})
 		if err := q.db.Read(ctx, &whole.Read); err != nil {
 			return err
 		}
@@ -83,12 +83,12 @@ func (q *Queues) pruneAgain(ctx context.Context, jobs jobsOfSteps, steps []recei
 }
 
 // jobsOfSteps has the jobs of some receipts by their ids, with the columns of namesAndPhase. One that does not exist is nil.
-type jobsOfSteps map[string]*storedJob
+type jobsOfSteps map[string]*jobqueue.StoredJob
 
 func (jobs jobsOfSteps) orphans(steps []receipt.Receipt) []receipt.Receipt {
 	return slices.DeleteFunc(slices.Clone(steps), func(r receipt.Receipt) bool {
 		job := jobs[jobOfReceipt(r.Key)]
-		return job != nil && job.row.Phase < schema.Pruned
+		return job != nil && job.Row.Phase < schema.Pruned
 	})
 }
 
@@ -106,8 +106,8 @@ func (jobs jobsOfSteps) mayHaveContinued(steps []receipt.Receipt, isEnd bool) (r
 		}
 		job := jobs[first.Occurrence]
 		isCut := len(steps) == 0 && !isEnd
-		if job != nil && (hasRound || isCut) && jobstep.IsFlow(job.row.Trigger) && job.row.Phase < schema.Completed {
-			running = append(running, flows.Running{Scope: jobstep.Scope(first.Namespace), Job: jobqueue.KeyOf(job.row), Keys: keys})
+		if job != nil && (hasRound || isCut) && jobstep.IsFlow(job.Row.Trigger) && job.Row.Phase < schema.Completed {
+			running = append(running, flows.Running{Scope: jobstep.Scope(first.Namespace), Job: jobqueue.KeyOf(job.Row), Keys: keys})
 		}
 	}
 	return running
@@ -153,7 +153,7 @@ func readJobsOf(ctx context.Context, db driver.Reader, steps []receipt.Receipt) 
 		return nil, err
 	}
 	for row := range rows.Each {
-		jobs[row.ToItem(scopes[row.Queue]).ID] = &storedJob{id: idAt[jobqueue.KeyOf(row)], row: row}
+		jobs[row.ToItem(scopes[row.Queue]).ID] = &jobqueue.StoredJob{ID: idAt[jobqueue.KeyOf(row)], Row: row}
 	}
 	return jobs, nil
 }

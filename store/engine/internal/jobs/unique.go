@@ -1,9 +1,7 @@
 package jobs
 
 import (
-	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -70,7 +68,7 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 	if len(wanted) == 0 {
 		return nil
 	}
-	sortUniqueKeys(wanted)
+	jobqueue.SortUniqueKeys(wanted)
 	keys := table.Find(jobqueue.LockUniqueKey, wanted...)
 	if err := tx.Read(ctx, &keys.Read); err != nil {
 		return err
@@ -140,13 +138,6 @@ func noteRoom(byHolder map[jobqueue.JobKey]*openKey, taken *table.Read[schema.Oc
 	}
 }
 
-// sortUniqueKeys sorts rows in the order of locking.
-func sortUniqueKeys(rows []schema.UniqueKeyRow) {
-	slices.SortFunc(rows, func(a, b schema.UniqueKeyRow) int {
-		return cmp.Or(cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.Trigger, b.Trigger), cmp.Compare(a.Key, b.Key))
-	})
-}
-
 // takeUniqueKey gives a new job its unique key, if it has one. If another job keeps the key, it returns the result of a duplicate.
 func (queue *openQueue) takeUniqueKey(added *openItem, record occurrence.Record, now time.Time) (duplicate occurrence.Recorded, ok bool) {
 	if added.UniqueKey == "" {
@@ -202,34 +193,7 @@ func (b *queueBatch) uniqueKeyWrites() []driver.Write {
 	if added == nil && moved == nil {
 		return nil
 	}
-	sortUniqueKeys(added)
-	sortUniqueKeys(moved)
+	jobqueue.SortUniqueKeys(added)
+	jobqueue.SortUniqueKeys(moved)
 	return []driver.Write{table.Insert(schema.UniqueKeyTable, added...).Write, table.Put(schema.UniqueKeyTable, moved...).Write}
-}
-
-// freeUniqueKeys deletes the keys that still lead to these jobs, which are being pruned or erased.
-func freeUniqueKeys(ctx context.Context, tx driver.Tx, jobs []schema.OccurrenceRow) error {
-	var wanted []schema.UniqueKeyRow
-	isGoing := map[jobqueue.JobKey]bool{}
-	for _, row := range jobs {
-		if row.UniqueKey != "" {
-			isGoing[jobqueue.KeyOf(row)] = true
-			wanted = append(wanted, schema.UniqueKeyRow{Queue: row.Queue, Trigger: row.Trigger, Key: row.UniqueKey})
-		}
-	}
-	if len(wanted) == 0 {
-		return nil
-	}
-	sortUniqueKeys(wanted)
-	keys := table.Find(jobqueue.LockUniqueKey, slices.Compact(wanted)...)
-	if err := tx.Read(ctx, &keys.Read); err != nil {
-		return err
-	}
-	freed := table.Delete(schema.UniqueKeyTable)
-	for row := range keys.Each {
-		if isGoing[jobqueue.JobKey{Queue: row.Queue, Number: row.Number}] {
-			freed.Add(row)
-		}
-	}
-	return tx.Write(ctx, freed.Write)
 }

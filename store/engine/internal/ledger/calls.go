@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -64,7 +65,7 @@ func lockCalls(ctx context.Context, tx driver.Tx, h *txn.Handle, requests []*led
 	}
 	b := &callBatch{calls: calls, drops: erasure.FindDrops(h.MaxDeletes > 0), receipts: receiptrules.Found{}}
 	var refs []jobs.Ref
-	stored := table.Find(jobs.ReceiptByKey)
+	stored := table.Find(jobqueue.ReceiptByKey)
 	for _, r := range requests {
 		if c := calls[r]; c.ref != (jobs.Ref{}) {
 			refs = append(refs, c.ref)

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -62,7 +63,7 @@ func findOrphans(ctx context.Context, db driver.Reader, rows []schema.EvidenceRo
 	if err != nil {
 		return nil, err
 	}
-	notes := table.Find(jobs.ReceiptByKey)
+	notes := table.Find(jobqueue.ReceiptByKey)
 	for _, row := range rows {
 		if ref := refs[row.Key]; ref != (jobs.Ref{}) {
 			id, name, _ := jobstep.ParseCallKey(row.Key)
