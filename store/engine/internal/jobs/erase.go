@@ -1,7 +1,6 @@
 package jobs
 
 import (
-	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -16,20 +15,17 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // erasedReasons replace those of a receipt, because a refusal must have one.
 var erasedReasons = []string{"erased"}
 
-// EraseOccurrence implements [occurrence.Eraser].
-func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
-	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
-		return occurrence.Settled{}, err
-	}
+// Erase erases a job, or a flow with its descendants. The caller has checked the request.
+func Erase(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
 	var result occurrence.Settled
 	var job jobqueue.StoredJob
-	err := q.change(ctx, "erase", func(ctx context.Context, tx driver.Tx) (err error) {
+	err := jobqueue.Change(ctx, h.DB, "erase", func(ctx context.Context, tx driver.Tx) (err error) {
 		job, err = lockJob(ctx, tx, req.Scope, req.ID)
 		if err != nil || jobstep.IsFlow(job.Row.Trigger) {
 			return err
@@ -38,14 +34,14 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 		return err
 	})
 	if err == nil && jobstep.IsFlow(job.Row.Trigger) {
-		result, err = q.eraseFlow(ctx, req, job.Row)
+		result, err = eraseFlow(ctx, h, req, job.Row)
 	}
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
-	q.changed(jobqueue.CancelNotice(req.Scope.EventStore))
-	q.changed(jobqueue.Notice(req.Scope.EventStore))
-	result.Settlement = q.settlement
+	h.Changed(jobqueue.CancelNotice(req.Scope.EventStore))
+	h.Changed(jobqueue.Notice(req.Scope.EventStore))
+	result.Settlement = h.Settlement
 	return result, nil
 }
 

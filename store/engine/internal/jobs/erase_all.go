@@ -15,25 +15,26 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // The erasure of a tenant stops and deletes jobs in the batches of a [flowErasure]. Its caller names the members, and records the act.
 
-// StopAll is the port's StopJobs.
-func StopAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
-	e := &flowErasure{queues: q, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}, hasWritten: true}
+// stopAll cancels the unfinished ones of some jobs, without undoing.
+func stopAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
+	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}, hasWritten: true}
 	return e.inBatches(ctx, refs, e.stop)
 }
 
-// DeleteAll is the port's DeleteJobs.
-func DeleteAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef) error {
-	e := &flowErasure{queues: q, req: occurrence.EraseOccurrence{Scope: scope}, hasWritten: true}
+// deleteAll deletes those of some jobs that can't run any more.
+func deleteAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef) error {
+	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope}, hasWritten: true}
 	return e.inBatches(ctx, refs, e.delete)
 }
 
 func (e *flowErasure) inBatches(ctx context.Context, refs []inspect.JobRef, do func(context.Context, []flows.Member) error) error {
 	queue := table.Find(schema.QueueByScope, schema.QueueRow{Scope: e.req.Scope})
-	if err := e.queues.db.Read(ctx, &queue.Read); err != nil || queue.Found.Len() == 0 {
+	if err := e.handle.DB.Read(ctx, &queue.Read); err != nil || queue.Found.Len() == 0 {
 		return err
 	}
 	e.queue = queue.Row(0).Key

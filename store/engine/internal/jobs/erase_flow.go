@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 const (
@@ -34,7 +35,7 @@ const (
 // So a flow keeps its keys, and its history leads to its children, until all below it is erased. No progress is stored: after a failure,
 // the same request finds what is left.
 type flowErasure struct {
-	queues *Queues
+	handle *txn.Handle
 	req    occurrence.EraseOccurrence
 	queue  int64
 
@@ -43,12 +44,12 @@ type flowErasure struct {
 }
 
 // eraseFlow erases the flow that has this row.
-func (q *Queues) eraseFlow(ctx context.Context, req occurrence.EraseOccurrence, row schema.OccurrenceRow) (occurrence.Settled, error) {
-	e := &flowErasure{queues: q, req: req, queue: row.Queue}
+func eraseFlow(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence, row schema.OccurrenceRow) (occurrence.Settled, error) {
+	e := &flowErasure{handle: h, req: req, queue: row.Queue}
 	err := e.run(ctx, flows.Member{ID: req.ID, Number: row.Number})
 	switch {
 	case err != nil && e.hasWritten:
-		return occurrence.Settled{}, jobqueue.AfterCommit(q.handle, "erase", err)
+		return occurrence.Settled{}, jobqueue.AfterCommit(h, "erase", err)
 	case err != nil:
 		return occurrence.Settled{}, err
 	case e.state == "": // its namespace was dropped meanwhile
@@ -64,7 +65,7 @@ func (e *flowErasure) run(ctx context.Context, root flows.Member) error {
 		}
 		return e.erase(ctx, []flows.Member{root})
 	}
-	family := flows.Family{DB: e.queues.db, Scope: e.req.Scope, Queue: e.queue, Stop: e.stop}
+	family := flows.Family{DB: e.handle.DB, Scope: e.req.Scope, Queue: e.queue, Stop: e.stop}
 	members, err := family.Find(ctx, root)
 	if err != nil {
 		return err
@@ -80,7 +81,7 @@ func (e *flowErasure) run(ctx context.Context, root flows.Member) error {
 }
 
 func (e *flowErasure) mostReceipts() int {
-	return cmp.Or(e.queues.handle.MaxDeletes, receiptsErasedAtOnce)
+	return cmp.Or(e.handle.MaxDeletes, receiptsErasedAtOnce)
 }
 
 // firstOfLastBatch returns where the last members begin that fit into one transaction. If none does, that is the last one.
@@ -127,16 +128,16 @@ func (e *flowErasure) stop(ctx context.Context, members []flows.Member) error {
 		if err := jobqueue.UnblockSuccessors(ctx, tx, eventStore, ended); err != nil || len(aborted) == 0 {
 			return true, err
 		}
-		_, err := flows.Follow(ctx, tx, e.queues.rows, aborted)
+		_, err := flows.Follow(ctx, tx, e.handle.Rows, aborted)
 		return true, err
 	})
 	if err != nil {
 		return err
 	}
-	e.queues.changed(jobqueue.CancelNotice(eventStore))
-	e.queues.changed(jobqueue.Notice(eventStore))
+	e.handle.Changed(jobqueue.CancelNotice(eventStore))
+	e.handle.Changed(jobqueue.Notice(eventStore))
 	for _, m := range members {
-		e.queues.changed(flows.EndNotice(m.ID))
+		e.handle.Changed(flows.EndNotice(m.ID))
 	}
 	return nil
 }
@@ -253,7 +254,7 @@ type jobsChange func(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJo
 // change runs one transaction of the erasure. The first one that writes also records the act.
 func (e *flowErasure) change(ctx context.Context, members []flows.Member, body jobsChange) error {
 	var hasWrites bool
-	err := e.queues.change(ctx, "erase", func(ctx context.Context, tx driver.Tx) error {
+	err := jobqueue.Change(ctx, e.handle.DB, "erase", func(ctx context.Context, tx driver.Tx) error {
 		jobs, err := e.lock(ctx, tx, members)
 		if err != nil {
 			return err

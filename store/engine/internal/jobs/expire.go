@@ -12,19 +12,16 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-// ExpireWorker implements [occurrence.Operations].
-func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) (count int, err error) {
-	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, req.Check()); err != nil {
-		return 0, err
-	}
-	known, err := jobqueue.ReadAll(ctx, q.db, req.Scope)
+// Expire ends a worker's leases, and returns how many. The caller has checked the request.
+func Expire(ctx context.Context, h *txn.Handle, req occurrence.ExpireWorker) (count int, err error) {
+	known, err := jobqueue.ReadAll(ctx, h.DB, req.Scope)
 	if err != nil {
 		return 0, err
 	}
-	err = q.change(ctx, "expire worker", func(ctx context.Context, tx driver.Tx) error {
+	err = jobqueue.Change(ctx, h.DB, "expire worker", func(ctx context.Context, tx driver.Tx) error {
 		own, err := lockJobsOfWorkers(ctx, tx, known, func(row schema.OccurrenceRow) bool { return row.Worker == req.Worker })
 		if err != nil {
 			return err
@@ -42,7 +39,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 	if err != nil {
 		return 0, err
 	}
-	q.changed(jobqueue.Notice(req.Scope.EventStore))
+	h.Changed(jobqueue.Notice(req.Scope.EventStore))
 	return count, nil
 }
 

@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/countersign/countersign"
@@ -9,18 +10,18 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var leaseAt = table.With(schema.OccurrenceAt, table.Show("queue_key number trigger_id phase at idempotency_id epoch worker"))
 
 // FindLeases implements [port.Workers]. No index has the workers, so it reads the names in all leases of the scope.
 func (w *workers) FindLeases(ctx context.Context, scope countersign.Scope, worker string) ([]jobhost.Lease, error) {
-	q := w.queues
-	scope = queueOf(scope)
-	if err := q.check(ctx, occurrence.ExpireWorker{Scope: scope, Worker: worker}.Check()); err != nil {
+	scope = cmp.Or(scope, countersign.DefaultScope())
+	if err := txn.CheckCall(ctx, false, occurrence.ExpireWorker{Scope: scope, Worker: worker}.Check()); err != nil {
 		return nil, err
 	}
-	known, err := jobqueue.ReadAll(ctx, q.db, scope)
+	known, err := jobqueue.ReadAll(ctx, w.handle.DB, scope)
 	if err != nil || len(known.Triggers) == 0 {
 		return nil, err
 	}
@@ -28,7 +29,7 @@ func (w *workers) FindLeases(ctx context.Context, scope countersign.Scope, worke
 	for _, queueTrigger := range known.Triggers {
 		leased.Add(queueTrigger.In(schema.Leased))
 	}
-	if err := q.db.Read(ctx, &leased.Read); err != nil {
+	if err := w.handle.DB.Read(ctx, &leased.Read); err != nil {
 		return nil, err
 	}
 	own := table.Find(leaseAt)
@@ -40,7 +41,7 @@ func (w *workers) FindLeases(ctx context.Context, scope countersign.Scope, worke
 	if own.LookUps.Len() == 0 {
 		return nil, nil
 	}
-	if err := q.db.Read(ctx, &own.Read); err != nil {
+	if err := w.handle.DB.Read(ctx, &own.Read); err != nil {
 		return nil, err
 	}
 	var leases []jobhost.Lease

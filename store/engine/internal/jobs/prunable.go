@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var queuesAfterKey = table.NewQuery(schema.QueueTable, "", "queue_key")
@@ -24,17 +25,17 @@ type PruneSearch struct {
 
 // FindPrunable looks for the first queue after a key that has jobs to prune which ended no later than cut. It gives up after about
 // a page of queues. It begins with one queue, because that is often the one that the caller has not finished.
-func FindPrunable(ctx context.Context, q *Queues, after int64, cut time.Time) (PruneSearch, error) {
+func FindPrunable(ctx context.Context, h *txn.Handle, after int64, cut time.Time) (PruneSearch, error) {
 	search := PruneSearch{Passed: after}
 	stateOf := map[schema.Phase]occurrence.State{schema.Completed: occurrence.Completed, schema.Cancelled: occurrence.Cancelled}
 	for limit := 1; limit <= table.PageRows && !search.End; limit *= 10 {
 		page := table.Find(queuesAfterKey, schema.QueueRow{Key: search.Passed})
 		page.Limit = limit
-		if err := q.db.Read(ctx, &page.Read); err != nil {
+		if err := h.DB.Read(ctx, &page.Read); err != nil {
 			return PruneSearch{}, err
 		}
 		queues := page.Rows()
-		firsts, err := readFirstJobs(ctx, q.db, queues, []schema.Phase{schema.Completed, schema.Cancelled})
+		firsts, err := readFirstJobs(ctx, h.DB, queues, []schema.Phase{schema.Completed, schema.Cancelled})
 		if err != nil {
 			return PruneSearch{}, err
 		}

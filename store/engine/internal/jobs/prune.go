@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // Pruning deletes the payload, the errors and the steps of a job that has ended. It deletes both rows of the job instead if the id is
@@ -34,25 +35,21 @@ var endedAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id ph
 // candidateColumns are what pruning must know of a job before it locks it.
 const candidateColumns = "queue_key number trigger_id phase at idempotency_id epoch acts"
 
-// PruneOccurrences implements [occurrence.Operations].
-func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccurrences) (count int, err error) {
-	req.Scope = queueOf(req.Scope)
-	if err := q.check(ctx, req.Check()); err != nil {
+// Prune prunes the old jobs of a queue, and returns how many. The caller has checked the request.
+func Prune(ctx context.Context, h *txn.Handle, req occurrence.PruneOccurrences) (count int, err error) {
+	if err := h.DB.Writable(ctx); err != nil { // also if there is nothing to prune
 		return 0, err
 	}
-	if err := q.db.Writable(ctx); err != nil { // also if there is nothing to prune
-		return 0, err
-	}
-	known, err := jobqueue.ReadAll(ctx, q.db, req.Scope)
+	known, err := jobqueue.ReadAll(ctx, h.DB, req.Scope)
 	if err != nil {
 		return 0, err
 	}
-	now, err := q.db.Now(ctx)
+	now, err := h.DB.Now(ctx)
 	if err != nil {
 		return 0, err
 	}
 	const most = 1_000
-	p := newPruner(q, req.Scope, now.Add(-req.Age).UnixMicro())
+	p := newPruner(h, req.Scope, now.Add(-req.Age).UnixMicro())
 	old, err := p.findOldest(ctx, known.Triggers, jobqueue.PhasesOf[req.State][0], cmp.Or(req.Limit, most))
 	if err != nil {
 		return 0, err
@@ -70,7 +67,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 
 // A pruner prunes some jobs of one queue, in as many transactions as their steps and children need.
 type pruner struct {
-	queues     *Queues
+	handle     *txn.Handle
 	scope      countersign.Scope
 	cut        int64 // jobs that had ended by this time are old; in µs
 	expiresIDs bool  // the ids of old jobs have expired
@@ -80,8 +77,8 @@ type pruner struct {
 	deleted int
 }
 
-func newPruner(q *Queues, scope countersign.Scope, cut int64) *pruner {
-	return &pruner{queues: q, scope: scope, cut: cut, isDone: map[uint64]bool{}}
+func newPruner(h *txn.Handle, scope countersign.Scope, cut int64) *pruner {
+	return &pruner{handle: h, scope: scope, cut: cut, isDone: map[uint64]bool{}}
 }
 
 // findOldest returns the first old jobs of a phase, in the order in which they have ended.
@@ -100,7 +97,7 @@ func (p *pruner) findOldest(ctx context.Context, triggers []schema.QueueTriggerR
 		Within: func(r schema.OccurrenceRow) bool { return r.At <= p.cut },
 		Until:  p.cut,
 	}
-	return merge.First(ctx, p.queues.db, lookUps, limit)
+	return merge.First(ctx, p.handle.DB, lookUps, limit)
 }
 
 // isPrunable reports whether a job is old, or has been pruned or erased already.
@@ -136,7 +133,7 @@ func (p *pruner) failure(err error) error {
 	if len(p.isDone) == 0 {
 		return err
 	}
-	return jobqueue.AfterCommit(p.queues.handle, "prune", err)
+	return jobqueue.AfterCommit(p.handle, "prune", err)
 }
 
 // runBatches runs transactions until no job is left. Each tries twice as many jobs as the last one has finished, so that it reads few
@@ -145,7 +142,7 @@ func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, ch
 	for size := table.PageRows; len(rows) > 0; {
 		some := rows[:min(size, table.PageRows, len(rows))]
 		var b *pruneBatch
-		err := p.queues.change(ctx, "prune", func(ctx context.Context, tx driver.Tx) error {
+		err := jobqueue.Change(ctx, p.handle.DB, "prune", func(ctx context.Context, tx driver.Tx) error {
 			b = &pruneBatch{pruner: p, tx: tx, queue: some[0].Queue, children: children, lostChildren: map[string]lostChildren{}}
 			return b.run(ctx, some)
 		})

@@ -71,7 +71,7 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 		}
 	}
 	queue := rows[0].Queue
-	family := flows.Family{DB: p.queues.db, Scope: p.scope, Queue: queue}
+	family := flows.Family{DB: p.handle.DB, Scope: p.scope, Queue: queue}
 	started, err := family.FindChildren(ctx, parents, enoughChildren)
 	if err != nil {
 		return families{}, err
@@ -93,7 +93,7 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 	}
 	for some := range slices.Chunk(numbers, table.PageRows) {
 		children := findAt(queue, some)
-		if err := p.queues.db.Read(ctx, &children.Read); err != nil {
+		if err := p.handle.DB.Read(ctx, &children.Read); err != nil {
 			return families{}, err
 		}
 		for child := range children.Each {

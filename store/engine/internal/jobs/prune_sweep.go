@@ -38,20 +38,20 @@ type SweepStep struct {
 }
 
 // DeleteIDs looks at the next pruned jobs that had ended by cut, at most limit, and deletes their rows if it can.
-func DeleteIDs(ctx context.Context, q *Queues, after SweepPosition, cut time.Time, limit int) (SweepStep, error) {
-	s := sweep{queues: q, since: math.MinInt64, cut: cut.UnixMicro(), expiresIDs: true}
+func DeleteIDs(ctx context.Context, h *txn.Handle, after SweepPosition, cut time.Time, limit int) (SweepStep, error) {
+	s := sweep{handle: h, since: math.MinInt64, cut: cut.UnixMicro(), expiresIDs: true}
 	return s.step(ctx, after, limit)
 }
 
 // DeleteLeftChildren is like [DeleteIDs] for the children that are left of pruned flows. It looks only at flows that have ended after
 // since, which is in µs.
-func DeleteLeftChildren(ctx context.Context, q *Queues, after SweepPosition, since int64, cut time.Time, limit int) (SweepStep, error) {
-	s := sweep{queues: q, since: since, cut: cut.UnixMicro()}
+func DeleteLeftChildren(ctx context.Context, h *txn.Handle, after SweepPosition, since int64, cut time.Time, limit int) (SweepStep, error) {
+	s := sweep{handle: h, since: since, cut: cut.UnixMicro()}
 	return s.step(ctx, after, limit)
 }
 
 type sweep struct {
-	queues     *Queues
+	handle     *txn.Handle
 	since, cut int64
 	expiresIDs bool // else it looks only at children
 }
@@ -60,7 +60,7 @@ func (s sweep) step(ctx context.Context, after SweepPosition, limit int) (SweepS
 	for triggers := 10; triggers <= table.PageRows; triggers *= 10 {
 		page := table.Find(queueTriggersAfter, schema.QueueTriggerRow{Queue: after.Queue, Trigger: after.Trigger})
 		page.Limit = triggers
-		if err := s.queues.db.Read(ctx, &page.Read); err != nil {
+		if err := s.handle.DB.Read(ctx, &page.Read); err != nil {
 			return SweepStep{}, err
 		}
 		rows, err := s.readNext(ctx, s.rangesAfter(after, page.Rows()), limit)
@@ -132,7 +132,7 @@ func (s sweep) read(ctx context.Context, ranges []schema.OccurrenceRow, limit in
 	read := table.Find(endedAfter, ranges...)
 	read.Limit = limit
 	read.Until = slices.Repeat([]int64{s.cut}, len(ranges))
-	err := s.queues.db.Read(ctx, &read.Read)
+	err := s.handle.DB.Read(ctx, &read.Read)
 	return slices.DeleteFunc(read.Rows(), func(row schema.OccurrenceRow) bool { return row.At > s.cut }), err
 }
 
@@ -153,10 +153,10 @@ func (s sweep) delete(ctx context.Context, rows []schema.OccurrenceRow) (SweepSt
 		return step, nil
 	}
 	queue := table.Find(jobqueue.QueueByKey, schema.QueueRow{Key: last.Queue})
-	if err := s.queues.db.Read(ctx, &queue.Read); err != nil || queue.Found.Len() == 0 {
+	if err := s.handle.DB.Read(ctx, &queue.Read); err != nil || queue.Found.Len() == 0 {
 		return step, err
 	}
-	p := newPruner(s.queues, queue.Row(0).Scope, s.cut)
+	p := newPruner(s.handle, queue.Row(0).Scope, s.cut)
 	p.expiresIDs = s.expiresIDs
 	rows, err := p.withoutEffects(ctx, rows)
 	if err != nil {
@@ -173,6 +173,6 @@ func (p *pruner) withoutEffects(ctx context.Context, rows []schema.OccurrenceRow
 	for i, row := range rows {
 		ids[i] = p.idOf(row)
 	}
-	hasEffects, err := findEffects(ctx, p.queues.db, p.scope, ids)
+	hasEffects, err := findEffects(ctx, p.handle.DB, p.scope, ids)
 	return slices.DeleteFunc(rows, func(row schema.OccurrenceRow) bool { return hasEffects[p.idOf(row)] }), err
 }

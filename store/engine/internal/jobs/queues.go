@@ -30,7 +30,7 @@ type Queues struct {
 	partition  txn.Partitioner
 	claimer    claims.Claimer
 	scheduler  schedules.Scheduler
-	workers    *workers // nil in a user's transaction
+	workers    port.Workers // nil in a user's transaction
 	unread     flows.Reporter
 	ownCancels flows.OwnCancels
 
@@ -59,7 +59,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	if h.Joined {
 		q.uncommitted = &Cache{}
 	} else {
-		q.workers = newWorkers(q)
+		q.workers = newWorkers(h, &q.claimer)
 	}
 	return q
 }

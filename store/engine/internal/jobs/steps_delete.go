@@ -29,18 +29,18 @@ var (
 //
 //   - It deletes those whose jobs were pruned or dropped. An older release leaves them behind, and so does an interrupted pruning.
 //   - It trims the flows that have continued: see [flows.Trim].
-func SweepSteps(ctx context.Context, q *Queues, steps []receipt.Receipt, isEnd bool, cut time.Time, unknown func(error) error) error {
-	jobs, err := readJobsOf(ctx, q.db, steps)
+func SweepSteps(ctx context.Context, h *txn.Handle, steps []receipt.Receipt, isEnd bool, cut time.Time, unknown func(error) error) error {
+	jobs, err := readJobsOf(ctx, h.DB, steps)
 	if err != nil {
 		return err
 	}
-	if err := q.pruneAgain(ctx, jobs, steps, cut); err != nil {
+	if err := pruneAgain(ctx, h, jobs, steps, cut); err != nil {
 		return err
 	}
-	if err := deleteOrphans(ctx, q.db, jobs.orphans(steps), unknown); err != nil {
+	if err := deleteOrphans(ctx, h.DB, jobs.orphans(steps), unknown); err != nil {
 		return err
 	}
-	return flows.Trim(ctx, q.db, jobs.mayHaveContinued(steps, isEnd), cut, unknown)
+	return flows.Trim(ctx, h.DB, jobs.mayHaveContinued(steps, isEnd), cut, unknown)
 }
 
 func deleteOrphans(ctx context.Context, db driver.Driver, orphans []receipt.Receipt, unknown func(error) error) error {
@@ -62,7 +62,7 @@ func deleteOrphans(ctx context.Context, db driver.Driver, orphans []receipt.Rece
 
 // pruneAgain deletes the pruned flows with generated ids that still have a round or a status. Release 1d212f7b takes those receipts for
 // effects, and keeps the job for them.
-func (q *Queues) pruneAgain(ctx context.Context, jobs jobsOfSteps, steps []receipt.Receipt, cut time.Time) error {
+func pruneAgain(ctx context.Context, h *txn.Handle, jobs jobsOfSteps, steps []receipt.Receipt, cut time.Time) error {
 	for _, r := range steps {
 		kind, _, _ := jobstep.Parse(r.Key.Effect)
 		job := jobs[r.Key.Occurrence]
@@ -71,10 +71,10 @@ func (q *Queues) pruneAgain(ctx context.Context, jobs jobsOfSteps, steps []recei
 			continue
 		}
 		whole := findAt(job.Row.Queue, []uint64{job.Row.Number})
-		if err := q.db.Read(ctx, &whole.Read); err != nil {
+		if err := h.DB.Read(ctx, &whole.Read); err != nil {
 			return err
 		}
-		if err := newPruner(q, jobstep.Scope(r.Key.Namespace), cut.UnixMicro()).prune(ctx, whole.Rows()); err != nil {
+		if err := newPruner(h, jobstep.Scope(r.Key.Namespace), cut.UnixMicro()).prune(ctx, whole.Rows()); err != nil {
 			return err
 		}
 		jobs[r.Key.Occurrence] = nil

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/claims"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -24,7 +25,8 @@ const confirmedAtOnce = 1_000
 
 // workers implements [port.Workers].
 type workers struct {
-	queues     *Queues
+	handle     *txn.Handle
+	claimer    *claims.Claimer
 	arrivals   txn.Executor
 	departures txn.Executor
 
@@ -33,17 +35,15 @@ type workers struct {
 	sweptUntil string     // the cursor of a pass, or ""
 }
 
-func newWorkers(q *Queues) *workers {
-	return &workers{queues: q, arrivals: txn.NewBatcher(q.handle, executeArrivals), departures: txn.NewBatcher(q.handle, executeDepartures)}
+// newWorkers returns the remote workers of a handle, which must not be a joined one.
+func newWorkers(h *txn.Handle, claimer *claims.Claimer) port.Workers {
+	return &workers{handle: h, claimer: claimer, arrivals: txn.NewBatcher(h, executeArrivals), departures: txn.NewBatcher(h, executeDepartures)}
 }
-
-// Workers returns the remote workers of a store's queues.
-func Workers(q *Queues) port.Workers { return q.workers }
 
 // newRequest checks a call.
 func (w *workers) newRequest(ctx context.Context, op string, a port.Attendance) (*workerRequest, error) {
-	a.Scope = queueOf(a.Scope)
-	if err := w.queues.check(ctx, checkAttendance(a)); err != nil {
+	a.Scope = cmp.Or(a.Scope, countersign.DefaultScope())
+	if err := txn.CheckCall(ctx, false, checkAttendance(a)); err != nil {
 		return nil, err
 	}
 	return &workerRequest{Attendance: a, op: op, property: schema.WorkerProperty(a.Scope, a.Worker)}, nil
@@ -86,7 +86,7 @@ func (w *workers) sweep(ctx context.Context) {
 	if time.Since(w.sweptAt) < port.ConfirmInterval {
 		return
 	}
-	next, err := SweepWorkers(ctx, w.queues, w.sweptUntil)
+	next, err := SweepWorkers(ctx, w.handle, w.sweptUntil)
 	if err != nil {
 		return // the next attendance tries again
 	}
@@ -97,16 +97,16 @@ func (w *workers) sweep(ctx context.Context) {
 }
 
 // SweepWorkers deletes the abandoned ones in a page of the rows of workers. after is "" for the first page, and next for the last one.
-func SweepWorkers(ctx context.Context, q *Queues, after string) (next string, err error) {
-	now, err := q.db.Now(ctx)
+func SweepWorkers(ctx context.Context, h *txn.Handle, after string) (next string, err error) {
+	now, err := h.DB.Now(ctx)
 	if err != nil {
 		return "", err
 	}
-	abandoned, next, err := jobqueue.FindAbandonedWorkers(ctx, q.db, after, now)
+	abandoned, next, err := jobqueue.FindAbandonedWorkers(ctx, h.DB, after, now)
 	if err != nil || len(abandoned) == 0 {
 		return next, err
 	}
-	return next, q.change(ctx, "sweep workers", func(ctx context.Context, tx driver.Tx) error {
+	return next, jobqueue.Change(ctx, h.DB, "sweep workers", func(ctx context.Context, tx driver.Tx) error {
 		return jobqueue.DeleteAbandonedWorkers(ctx, tx, abandoned, now)
 	})
 }
@@ -122,7 +122,7 @@ func (w *workers) Confirm(ctx context.Context, open []port.Attendance) error {
 		}
 	}
 	for some := range slices.Chunk(requests, confirmedAtOnce) {
-		err := w.queues.change(ctx, some[0].op, func(ctx context.Context, tx driver.Tx) error { return confirm(ctx, tx, some) })
+		err := jobqueue.Change(ctx, w.handle.DB, some[0].op, func(ctx context.Context, tx driver.Tx) error { return confirm(ctx, tx, some) })
 		if err != nil {
 			return err
 		}
@@ -173,12 +173,13 @@ func (w *workers) ExpireAbsent(ctx context.Context, a port.Attendance) (leases i
 		return 0, err
 	}
 	if r.hadJobs {
-		w.queues.changed(jobqueue.Notice(r.Scope.EventStore))
+		w.handle.Changed(jobqueue.Notice(r.Scope.EventStore))
 	}
 	return r.leases, nil
 }
 
 // WatchCancellations implements [port.Workers].
 func (w *workers) WatchCancellations(ctx context.Context, eventStore string, found func([]port.CancelledJob)) {
-	w.queues.claimer.WatchCancellations(ctx, eventStoreOf(eventStore), found)
+	eventStore = cmp.Or(eventStore, countersign.DefaultScope().EventStore)
+	w.claimer.WatchCancellations(ctx, eventStore, found)
 }

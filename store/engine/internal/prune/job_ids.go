@@ -42,7 +42,7 @@ func (p *pruning) jobIDs(ctx context.Context) (end bool, err error) {
 	if p.policy.JobIDs == 0 {
 		return true, nil
 	}
-	step, err := jobs.DeleteIDs(ctx, p.queues, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), prunedAtOnce)
+	step, err := jobs.DeleteIDs(ctx, p.handle, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), prunedAtOnce)
 	p.pruned.JobIDs += step.Deleted
 	p.saveSweep(sweepCursor{SweepPosition: step.Next})
 	return step.End, err
@@ -62,7 +62,7 @@ func (p *pruning) leftChildren(ctx context.Context) (end bool, err error) {
 	if cursor.Cut == 0 {
 		cursor.Cut = cut.UnixMicro()
 	}
-	step, err := jobs.DeleteLeftChildren(ctx, p.queues, cursor.SweepPosition, p.sweptThrough(stored), cut, prunedAtOnce)
+	step, err := jobs.DeleteLeftChildren(ctx, p.handle, cursor.SweepPosition, p.sweptThrough(stored), cut, prunedAtOnce)
 	if err != nil {
 		return false, err
 	}

@@ -22,6 +22,7 @@ const (
 
 // Retention implements [retention.Store]. A nil *Retention behaves like a closed store.
 type Retention struct {
+	handle *txn.Handle
 	db     driver.Driver
 	rows   *txn.RowCache
 	queues *jobs.Queues
@@ -37,6 +38,7 @@ type Retention struct {
 // New returns the retention of a handle, which must not be a joined one.
 func New(h *txn.Handle, queues *jobs.Queues, evidence *ledger.Ledger) *Retention {
 	return &Retention{
+		handle:     h,
 		db:         h.DB,
 		rows:       h.Rows,
 		queues:     queues,
@@ -171,7 +173,7 @@ func (p *pruning) jobs(ctx context.Context) (end bool, err error) {
 	if p.policy.Jobs == 0 {
 		return true, nil
 	}
-	found, err := jobs.FindPrunable(ctx, p.queues, p.next.Key, p.cut(p.policy.Jobs))
+	found, err := jobs.FindPrunable(ctx, p.handle, p.next.Key, p.cut(p.policy.Jobs))
 	if err != nil {
 		return false, err
 	}
@@ -202,6 +204,6 @@ func (p *pruning) evidence(ctx context.Context) (end bool, err error) {
 
 // workers deletes the rows of processes and of remote workers that nobody confirms any more, with any policy.
 func (p *pruning) workers(ctx context.Context) (end bool, err error) {
-	p.next.Name, err = jobs.SweepWorkers(ctx, p.queues, p.next.Name)
+	p.next.Name, err = jobs.SweepWorkers(ctx, p.handle, p.next.Name)
 	return p.next.Name == "", err
 }

@@ -35,7 +35,7 @@ func (p *pruning) steps(ctx context.Context) (end bool, err error) {
 	if err != nil || len(steps) == 0 {
 		return end, err
 	}
-	return end, jobs.SweepSteps(ctx, p.queues, steps, end, p.cut(p.policy.Jobs), unknownPruning)
+	return end, jobs.SweepSteps(ctx, p.handle, steps, end, p.cut(p.policy.Jobs), unknownPruning)
 }
 
 func (p *pruning) calls(ctx context.Context) (end bool, err error) {

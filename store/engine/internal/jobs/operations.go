@@ -1,0 +1,51 @@
+package jobs
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+)
+
+// PruneOccurrences implements [occurrence.Operations].
+func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccurrences) (count int, err error) {
+	req.Scope = queueOf(req.Scope)
+	if err := q.check(ctx, req.Check()); err != nil {
+		return 0, err
+	}
+	return Prune(ctx, q.handle, req)
+}
+
+// EraseOccurrence implements [occurrence.Eraser].
+func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
+	req.Scope = queueOf(req.Scope)
+	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
+		return occurrence.Settled{}, err
+	}
+	return Erase(ctx, q.handle, req)
+}
+
+// ExpireWorker implements [occurrence.Operations].
+func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) (count int, err error) {
+	req.Scope = queueOf(req.Scope)
+	if err := q.check(ctx, req.Check()); err != nil {
+		return 0, err
+	}
+	return Expire(ctx, q.handle, req)
+}
+
+// Workers returns the remote workers of a store's queues.
+func Workers(q *Queues) port.Workers { return q.workers }
+
+// StopAll is the port's StopJobs.
+func StopAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
+	return stopAll(ctx, q.handle, scope, refs, operator, reason)
+}
+
+// DeleteAll is the port's DeleteJobs.
+func DeleteAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef) error {
+	return deleteAll(ctx, q.handle, scope, refs)
+}
