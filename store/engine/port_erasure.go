@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/outbox"
 )
 
@@ -28,5 +29,5 @@ func (o *operations) DeleteEffects(ctx context.Context, effects []inspect.Effect
 }
 
 func (o *operations) EraseLimitKeys(ctx context.Context, req inspect.EraseLimitKeys) error {
-	return jobs.EraseLimitKeys(ctx, o.db, req)
+	return joberase.EraseLimitKeys(ctx, o.db, req)
 }

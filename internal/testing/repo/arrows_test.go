@@ -48,6 +48,8 @@ var floors = [][]string{
 	{"store/engine/internal/claims/lease"},
 	{"store/engine/internal/claims/longpoll"},
 	{"store/engine/internal/claims", "store/engine/internal/schedules"},
+	{"store/engine/internal/jobs/jobprune", "store/engine/internal/jobs/workers"},
+	{"store/engine/internal/jobs/joberase"},
 	{"store/engine/internal/jobs"},
 	{"store/engine/internal/ledger"},
 	{"store/engine/internal/events"},

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -36,7 +37,7 @@ func (e *Events) DropNamespace(ctx context.Context, ns countersign.Namespace) (e
 		return eventlog.Dropped{}, err
 	}
 	// The namespace's name is the limit key of its jobs, unless they have one of their own.
-	err = jobs.EraseLimitKeys(ctx, e.db, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{{EventStore: ns.EventStore, Key: ns.Name, IsName: true}}})
+	err = joberase.EraseLimitKeys(ctx, e.db, inspect.EraseLimitKeys{Keys: []inspect.LimitKey{{EventStore: ns.EventStore, Key: ns.Name, IsName: true}}})
 	switch {
 	case err == nil:
 		return dropped, nil

@@ -2,7 +2,7 @@
 // with them. Package occurrence/rules and rules.go decide the changes. [Queues] also has the methods for claims and schedules, and
 // forwards these to the packages claims and schedules. What all three share is in package jobqueue.
 //
-// It also keeps the rows of remote workers, and ends the leases of those that are absent: see workers_batch.go.
+// Pruning, erasure and remote workers are in the packages jobprune, joberase and workers below this one: see operations.go.
 //
 // Recording and settling share transactions: see batch.go. Neither locks the row of the trigger, as a claim does.
 //

@@ -8,6 +8,9 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
+	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
+	"github.com/countersign/countersign/store/engine/internal/jobs/workers"
 )
 
 // PruneOccurrences implements [occurrence.Operations].
@@ -16,7 +19,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	return Prune(ctx, q.handle, req)
+	return jobprune.Prune(ctx, q.handle, req)
 }
 
 // EraseOccurrence implements [occurrence.Eraser].
@@ -25,7 +28,7 @@ func (q *Queues) EraseOccurrence(ctx context.Context, req occurrence.EraseOccurr
 	if err := q.check(ctx, cmp.Or(req.Check(), q.checkDryRun(req.DryRun))); err != nil {
 		return occurrence.Settled{}, err
 	}
-	return Erase(ctx, q.handle, req)
+	return joberase.Erase(ctx, q.handle, req)
 }
 
 // ExpireWorker implements [occurrence.Operations].
@@ -34,7 +37,7 @@ func (q *Queues) ExpireWorker(ctx context.Context, req occurrence.ExpireWorker) 
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	return Expire(ctx, q.handle, req)
+	return workers.Expire(ctx, q.handle, req)
 }
 
 // Workers returns the remote workers of a store's queues.
@@ -42,10 +45,10 @@ func Workers(q *Queues) port.Workers { return q.workers }
 
 // StopAll is the port's StopJobs.
 func StopAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
-	return stopAll(ctx, q.handle, scope, refs, operator, reason)
+	return joberase.StopAll(ctx, q.handle, scope, refs, operator, reason)
 }
 
 // DeleteAll is the port's DeleteJobs.
 func DeleteAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef) error {
-	return deleteAll(ctx, q.handle, scope, refs)
+	return joberase.DeleteAll(ctx, q.handle, scope, refs)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/claims"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/jobs/workers"
 	"github.com/countersign/countersign/store/engine/internal/schedules"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -59,7 +60,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	if h.Joined {
 		q.uncommitted = &Cache{}
 	} else {
-		q.workers = newWorkers(h, &q.claimer)
+		q.workers = workers.New(h, &q.claimer)
 	}
 	return q
 }

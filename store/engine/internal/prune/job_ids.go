@@ -7,7 +7,7 @@ import (
 	"strconv"
 
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
@@ -18,7 +18,7 @@ const sweptFlowsProperty = "retention of children"
 
 // A sweepCursor is what a sweep of pruned jobs keeps in a [passState].
 type sweepCursor struct {
-	jobs.SweepPosition
+	jobprune.SweepPosition
 	Cut     int64 `json:"cut,omitzero"` // of the first step, in µs
 	HasSeen bool  `json:"seen,omitzero"`
 }
@@ -42,7 +42,7 @@ func (p *pruning) jobIDs(ctx context.Context) (end bool, err error) {
 	if p.policy.JobIDs == 0 {
 		return true, nil
 	}
-	step, err := jobs.DeleteIDs(ctx, p.handle, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), prunedAtOnce)
+	step, err := jobprune.DeleteIDs(ctx, p.handle, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), prunedAtOnce)
 	p.pruned.JobIDs += step.Deleted
 	p.saveSweep(sweepCursor{SweepPosition: step.Next})
 	return step.End, err
@@ -62,7 +62,7 @@ func (p *pruning) leftChildren(ctx context.Context) (end bool, err error) {
 	if cursor.Cut == 0 {
 		cursor.Cut = cut.UnixMicro()
 	}
-	step, err := jobs.DeleteLeftChildren(ctx, p.handle, cursor.SweepPosition, p.sweptThrough(stored), cut, prunedAtOnce)
+	step, err := jobprune.DeleteLeftChildren(ctx, p.handle, cursor.SweepPosition, p.sweptThrough(stored), cut, prunedAtOnce)
 	if err != nil {
 		return false, err
 	}

@@ -10,6 +10,8 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
+	"github.com/countersign/countersign/store/engine/internal/jobs/workers"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -173,7 +175,7 @@ func (p *pruning) jobs(ctx context.Context) (end bool, err error) {
 	if p.policy.Jobs == 0 {
 		return true, nil
 	}
-	found, err := jobs.FindPrunable(ctx, p.handle, p.next.Key, p.cut(p.policy.Jobs))
+	found, err := jobprune.FindPrunable(ctx, p.handle, p.next.Key, p.cut(p.policy.Jobs))
 	if err != nil {
 		return false, err
 	}
@@ -204,6 +206,6 @@ func (p *pruning) evidence(ctx context.Context) (end bool, err error) {
 
 // workers deletes the rows of processes and of remote workers that nobody confirms any more, with any policy.
 func (p *pruning) workers(ctx context.Context) (end bool, err error) {
-	p.next.Name, err = jobs.SweepWorkers(ctx, p.handle, p.next.Name)
+	p.next.Name, err = workers.Sweep(ctx, p.handle, p.next.Name)
 	return p.next.Name == "", err
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
-	"github.com/countersign/countersign/store/engine/internal/jobs"
+	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -35,7 +35,7 @@ func (p *pruning) steps(ctx context.Context) (end bool, err error) {
 	if err != nil || len(steps) == 0 {
 		return end, err
 	}
-	return end, jobs.SweepSteps(ctx, p.handle, steps, end, p.cut(p.policy.Jobs), unknownPruning)
+	return end, jobprune.SweepSteps(ctx, p.handle, steps, end, p.cut(p.policy.Jobs), unknownPruning)
 }
 
 func (p *pruning) calls(ctx context.Context) (end bool, err error) {

@@ -1,4 +1,4 @@
-package jobs
+package workers
 
 import (
 	"cmp"
@@ -35,8 +35,8 @@ type workers struct {
 	sweptUntil string     // the cursor of a pass, or ""
 }
 
-// newWorkers returns the remote workers of a handle, which must not be a joined one.
-func newWorkers(h *txn.Handle, claimer *claims.Claimer) port.Workers {
+// New returns the remote workers of a handle, which must not be a joined one.
+func New(h *txn.Handle, claimer *claims.Claimer) port.Workers {
 	return &workers{handle: h, claimer: claimer, arrivals: txn.NewBatcher(h, executeArrivals), departures: txn.NewBatcher(h, executeDepartures)}
 }
 
@@ -86,7 +86,7 @@ func (w *workers) sweep(ctx context.Context) {
 	if time.Since(w.sweptAt) < port.ConfirmInterval {
 		return
 	}
-	next, err := SweepWorkers(ctx, w.handle, w.sweptUntil)
+	next, err := Sweep(ctx, w.handle, w.sweptUntil)
 	if err != nil {
 		return // the next attendance tries again
 	}
@@ -96,8 +96,8 @@ func (w *workers) sweep(ctx context.Context) {
 	}
 }
 
-// SweepWorkers deletes the abandoned ones in a page of the rows of workers. after is "" for the first page, and next for the last one.
-func SweepWorkers(ctx context.Context, h *txn.Handle, after string) (next string, err error) {
+// Sweep deletes the abandoned ones in a page of the rows of workers. after is "" for the first page, and next for the last one.
+func Sweep(ctx context.Context, h *txn.Handle, after string) (next string, err error) {
 	now, err := h.DB.Now(ctx)
 	if err != nil {
 		return "", err

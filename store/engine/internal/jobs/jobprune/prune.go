@@ -1,4 +1,4 @@
-package jobs
+package jobprune
 
 import (
 	"cmp"
@@ -28,7 +28,7 @@ import (
 //
 //   - Effect receipts are never pruned, and neither is a call in doubt.
 //   - A job that was given up is deleted together with its compensation, which has ended before it.
-//   - A flow stays until its last child is deleted: see prune_children.go.
+//   - A flow stays until its last child is deleted: see children.go.
 
 var endedAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show(candidateColumns))
 

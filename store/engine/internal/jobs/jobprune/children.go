@@ -1,4 +1,4 @@
-package jobs
+package jobprune
 
 import (
 	"context"
@@ -27,10 +27,10 @@ import (
 // A flow that was erased, or that an older release has pruned, can lack the count. It is not deleted until a sweep has searched for its
 // children.
 
-var (
-	candidateAt = table.With(schema.OccurrenceAt, table.Show(candidateColumns))
-	noteFamily  = table.Setting(&schema.OccurrenceTable.Table, "acts")
-)
+var candidateAt = table.With(schema.OccurrenceAt, table.Show(candidateColumns))
+
+// NoteFamily is the update that stores the result of [ActsWithFamily].
+var NoteFamily = table.Setting(&schema.OccurrenceTable.Table, "acts")
 
 // enoughChildren limits how many flows are pruned together.
 const enoughChildren = 5_000
@@ -187,9 +187,9 @@ func (l lostChildren) with(child *endedJob) lostChildren {
 	return lostChildren{count: l.count + 1, until: max(l.until, end.UnixMicro(), child.familyUntil, child.row.DecodeActs().FamilyUntil)}
 }
 
-// actsWithFamily returns the column acts of a flow that has lost children which ran until a time, or none if that is 0. It stores no
+// ActsWithFamily returns the column acts of a flow that has lost children which ran until a time, or none if that is 0. It stores no
 // time before the flow's own end, so that most flows are written only for their first child.
-func actsWithFamily(flow schema.OccurrenceRow, until int64) (acts []byte, isChanged bool) {
+func ActsWithFamily(flow schema.OccurrenceRow, until int64) (acts []byte, isChanged bool) {
 	if until == 0 {
 		return flow.Acts, false
 	}
@@ -212,13 +212,13 @@ func (b *pruneBatch) lockParents(ctx context.Context) ([]*endedJob, error) {
 	lost := b.lostChildren
 	b.lostChildren = map[string]lostChildren{}
 	var counted []schema.OccurrenceRow
-	noted := table.Update(schema.OccurrenceTable, noteFamily)
+	noted := table.Update(schema.OccurrenceTable, NoteFamily)
 	for _, row := range rows {
 		id := b.idOf(row)
 		if row.DecodeActs().Children > 0 {
 			b.lostChildren[id] = lost[id]
 			counted = append(counted, row)
-		} else if acts, isChanged := actsWithFamily(row, lost[id].until); isChanged {
+		} else if acts, isChanged := ActsWithFamily(row, lost[id].until); isChanged {
 			row.Acts = acts
 			noted.Add(row)
 		}

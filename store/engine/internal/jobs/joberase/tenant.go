@@ -1,4 +1,4 @@
-package jobs
+package joberase
 
 import (
 	"context"
@@ -20,14 +20,14 @@ import (
 
 // The erasure of a tenant stops and deletes jobs in the batches of a [flowErasure]. Its caller names the members, and records the act.
 
-// stopAll cancels the unfinished ones of some jobs, without undoing.
-func stopAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
+// StopAll cancels the unfinished ones of some jobs, without undoing.
+func StopAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
 	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}, hasWritten: true}
 	return e.inBatches(ctx, refs, e.stop)
 }
 
-// deleteAll deletes those of some jobs that can't run any more.
-func deleteAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef) error {
+// DeleteAll deletes those of some jobs that can't run any more.
+func DeleteAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef) error {
 	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope}, hasWritten: true}
 	return e.inBatches(ctx, refs, e.delete)
 }

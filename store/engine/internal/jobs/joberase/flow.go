@@ -1,4 +1,4 @@
-package jobs
+package joberase
 
 import (
 	"bytes"
@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -205,15 +206,15 @@ func (e *flowErasure) emptyReceipts(ctx context.Context, tx driver.Tx, ranges jo
 	return len(found), rest, tx.Write(ctx, table.Put(schema.EffectReceiptTable, found...).Write)
 }
 
-// noteLostChildren keeps in the rows of jobs what only their histories have said: see prune_children.go. It also changes the jobs.
+// noteLostChildren keeps in the rows of jobs what only their histories have said: see jobprune/children.go. It also changes the jobs.
 func noteLostChildren(ctx context.Context, tx driver.Tx, members []flows.Member, jobs []jobqueue.StoredJob) error {
-	noted := table.Update(schema.OccurrenceTable, noteFamily)
+	noted := table.Update(schema.OccurrenceTable, jobprune.NoteFamily)
 	for i := range jobs {
 		row := &jobs[i].Row
 		if !slices.ContainsFunc(members, func(m flows.Member) bool { return m.Number == row.Number && m.HasLostChildren }) {
 			continue
 		}
-		if acts, isChanged := actsWithFamily(*row, row.EndedAt.UnixMicro()); isChanged {
+		if acts, isChanged := jobprune.ActsWithFamily(*row, row.EndedAt.UnixMicro()); isChanged {
 			row.Acts = acts
 			noted.Add(*row)
 		}

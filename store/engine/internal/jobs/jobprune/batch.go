@@ -1,4 +1,4 @@
-package jobs
+package jobprune
 
 import (
 	"bytes"
@@ -278,7 +278,7 @@ func (j *endedJob) prunedRow() schema.OccurrenceRow {
 	}
 	row.UniqueKey = ""
 	row.Acts = j.actsWithCount()
-	row.Acts, _ = actsWithFamily(row, j.familyUntil)
+	row.Acts, _ = ActsWithFamily(row, j.familyUntil)
 	return row
 }
 
