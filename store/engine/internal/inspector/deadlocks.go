@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -38,14 +39,13 @@ var waiterLimits = []int{16, 1024, occurrence.MaxCount}
 var (
 	graphRowAt     = table.With(schema.OccurrenceAt, table.Show(waitColumns+" idempotency_id"))
 	behindOrderKey = table.With(jobqueue.FirstOfOrder, table.Show("queue_key number trigger_id order_key phase idempotency_id"))
-	receiptAt      = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
 )
 
 // A waitGraph has flows, and who waits for whom.
 type waitGraph struct {
 	db     driver.Reader
 	now    time.Time
-	scopes scopesByKey
+	scopes map[int64]countersign.Scope
 
 	nodes    map[jobqueue.JobKey]*waitNode
 	unread   []*waitNode // whose waiters are not known yet
@@ -72,7 +72,7 @@ type deadlockedFlow struct {
 
 // findDeadlocks returns deadlocked flows in the order of their recording. It finds each cycle that has one of the suspects, and reads
 // nothing if there are none.
-func findDeadlocks(ctx context.Context, db driver.Reader, scopes scopesByKey, suspects []schema.OccurrenceRow, now time.Time) ([]deadlockedFlow, error) {
+func findDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, suspects []schema.OccurrenceRow, now time.Time) ([]deadlockedFlow, error) {
 	if len(suspects) == 0 {
 		return nil, nil
 	}
@@ -214,7 +214,7 @@ func (g *waitGraph) readParents(ctx context.Context, nodes []*waitNode) error {
 		return nil
 	}
 	ids := table.Find(numberByID)
-	steps := table.Find(receiptAt)
+	steps := table.Find(jobqueue.ReceiptByKey)
 	numbers := map[parentID]uint64{}
 	for _, link := range links {
 		steps.Add(receipt.Receipt{Key: link.step})

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
@@ -26,7 +27,7 @@ func (g *waitGraph) findClosedCycles(ctx context.Context) ([][]*waitNode, error)
 
 // readFirsts returns the waits of those flows in some cycles that wait in a First.
 func (g *waitGraph) readFirsts(ctx context.Context, cycles [][]*waitNode) (map[*waitNode]*flowstore.Waiting, error) {
-	heads := table.Find(receiptAt)
+	heads := table.Find(jobqueue.ReceiptByKey)
 	parents := map[string]*waitNode{}
 	for _, cycle := range cycles {
 		for _, n := range cycle {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -35,7 +36,7 @@ func suspectsOf(tallies []*tally) (suspects []schema.OccurrenceRow) {
 }
 
 // countDeadlocks gives each trigger its deadlocked flows. tallies has whole queues, and their order keys.
-func countDeadlocks(ctx context.Context, db driver.Reader, scopes scopesByKey, tallies []*tally, now time.Time) error {
+func countDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, tallies []*tally, now time.Time) error {
 	found, err := findDeadlocks(ctx, db, scopes, suspectsOf(tallies), now)
 	if len(found) == 0 {
 		return err
@@ -64,7 +65,11 @@ func (in *inspector) listDeadlocked(ctx context.Context, req inspect.ListJobs) (
 	if len(isChosen) == 0 {
 		return page, nil
 	}
-	found, err := in.findAllDeadlocks(ctx, inspect.ListJobs{Scopes: req.Scopes, Flows: true}) // a cycle can go through other kinds
+	all, err := in.triggersOf(ctx, inspect.ListJobs{Scopes: req.Scopes, Flows: true}) // a cycle can go through other kinds
+	if err != nil {
+		return page, err
+	}
+	found, err := findAllDeadlocks(ctx, in.db, in.scopes, all)
 	if err != nil {
 		return page, err
 	}
@@ -77,43 +82,40 @@ func (in *inspector) listDeadlocked(ctx context.Context, req inspect.ListJobs) (
 	return in.pageByRecording(ctx, req, places)
 }
 
-// findAllDeadlocks counts only the kinds that have a ready flow. In the others, nothing waits for an order key.
-func (in *inspector) findAllDeadlocks(ctx context.Context, req inspect.ListJobs) ([]deadlockedFlow, error) {
-	triggers, err := in.triggersOf(ctx, req)
-	if err != nil {
-		return nil, err
-	}
+// findAllDeadlocks returns the deadlocked flows that a status would count.
+// It counts only the kinds that have a ready flow. In the others, nothing waits for an order key.
+func findAllDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow) ([]deadlockedFlow, error) {
 	ready := table.Find(jobqueue.JobsInPhase)
 	ready.Limit = 1
 	for _, t := range triggers {
 		ready.Add(t.In(schema.Ready))
 	}
-	if err := in.db.Read(ctx, &ready.Read); err != nil || ready.Found.Len() == 0 {
+	if err := db.Read(ctx, &ready.Read); err != nil || ready.Found.Len() == 0 {
 		return nil, err
 	}
 	var tallies []*tally
 	for row := range ready.Each {
 		tallies = append(tallies, &tally{QueueTriggerRow: schema.QueueTriggerRow{Queue: row.Queue, Trigger: row.Trigger}})
 	}
-	now, err := in.Now(ctx)
+	now, err := db.Now(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := countJobs(ctx, in.db, tallies, countedPhases{explained: jobqueue.Unfinished}, now); err != nil {
+	if err := countJobs(ctx, db, tallies, countedPhases{explained: jobqueue.Unfinished}, now); err != nil {
 		return nil, err
 	}
-	if err := countMoreDelayed(ctx, in.db, tallies, now); err != nil {
+	if err := countMoreDelayed(ctx, db, tallies, now); err != nil {
 		return nil, err
 	}
-	return findDeadlocks(ctx, in.db, in.scopes, suspectsOf(tallies), now)
+	return findDeadlocks(ctx, db, scopes, suspectsOf(tallies), now)
 }
 
 // addDeadlocks completes the waits of those jobs that are deadlocked.
-func (in *inspector) addDeadlocks(ctx context.Context, jobs []occurrence.Occurrence, waits map[string]inspect.JobWait, now time.Time) error {
+func (in *inspector) addDeadlocks(ctx context.Context, jobs []occurrence.Occurrence, byID map[string]inspect.JobWait, now time.Time) error {
 	var suspects []schema.OccurrenceRow
 	for _, o := range jobs {
 		_, _, isChild := jobstep.ParseChildID(o.IdempotencyID)
-		reason := waits[o.ID].Reason
+		reason := byID[o.ID].Reason
 		if (reason == jobwait.Children && (isChild || o.OrderKey != "")) || (reason == jobwait.Ordered && isChild) {
 			suspects = append(suspects, schema.OccurrenceRowAt(in.keys[o.Scope], o.Number))
 		}
@@ -121,9 +123,9 @@ func (in *inspector) addDeadlocks(ctx context.Context, jobs []occurrence.Occurre
 	found, err := findDeadlocks(ctx, in.db, in.scopes, suspects, now)
 	for _, flow := range found {
 		id := occurrence.ID(in.scopes[flow.row.Queue], flow.row.Trigger, flow.row.IdempotencyID)
-		if wait, isAsked := waits[id]; isAsked {
+		if wait, isAsked := byID[id]; isAsked {
 			wait.Deadlock = flow.Deadlock
-			waits[id] = wait
+			byID[id] = wait
 		}
 	}
 	return err

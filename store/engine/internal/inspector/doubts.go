@@ -12,11 +12,8 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
-	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
-
-var noteByKey = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence effect", "")
 
 var _ inspect.DoubtReader = (*inspector)(nil)
 
@@ -61,7 +58,7 @@ func (in *inspector) readErrorsInNotes(ctx context.Context, notes []receipt.Rece
 	if len(notes) == 0 {
 		return nil, nil
 	}
-	read := table.Find(noteByKey, notes...)
+	read := table.Find(jobqueue.ReceiptByKey, notes...)
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}

@@ -19,7 +19,7 @@ var _ inspect.FlowNoteReader = (*inspector)(nil)
 
 // ReadFlowNotes implements [inspect.FlowNoteReader]. It passes over damaged receipts, which Verify reports.
 func (in *inspector) ReadFlowNotes(ctx context.Context, jobs []occurrence.Occurrence) (map[string]inspect.FlowNote, error) {
-	read := table.Find(receiptAt)
+	read := table.Find(jobqueue.ReceiptByKey)
 	for _, o := range jobs {
 		read.Add(receipt.Receipt{Key: entryKey(flowstore.ListOfUnread, o)})
 		if isUnfinished(o) { // an older release leaves the entry when it ends the flow
@@ -66,7 +66,7 @@ func (in *inspector) completeUnread(ctx context.Context, jobs []occurrence.Occur
 		return err
 	}
 	phases := table.Find(phaseAt)
-	rounds := table.Find(receiptAt)
+	rounds := table.Find(jobqueue.ReceiptByKey)
 	for _, o := range jobs {
 		phases.Add(schema.OccurrenceRowAt(in.keys[o.Scope], o.Number))
 		if isUnfinished(o) {

@@ -31,16 +31,13 @@ func without[R any](q *table.Query[R], column string) *table.Query[R] {
 	})
 }
 
-// scopesByKey has the scopes of queues.
-type scopesByKey = map[int64]countersign.Scope
-
 // An inspector implements [inspect.Reader].
 type inspector struct {
 	db     driver.Driver
 	sealer *seal.Sealer
 
 	keys     map[countersign.Scope]int64 // of all queues; nil until they are read
-	scopes   scopesByKey
+	scopes   map[int64]countersign.Scope
 	triggers []schema.QueueTriggerRow // of all queues; nil until they are read
 	gaps     gaps
 	outbox   *outboxSample // nil until it is read
@@ -64,7 +61,7 @@ func (in *inspector) keysOf(ctx context.Context, scopes []countersign.Scope) ([]
 			return nil, err
 		}
 		in.keys = map[countersign.Scope]int64{}
-		in.scopes = scopesByKey{}
+		in.scopes = map[int64]countersign.Scope{}
 		for row := range read.Each {
 			in.keys[row.Scope] = row.Key
 			in.scopes[row.Key] = row.Scope

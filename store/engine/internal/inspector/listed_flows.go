@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -19,7 +20,7 @@ import (
 const mostListed = 1_000
 
 // countListed counts the flows with unread signals or a warning. It needs the deadlocked flows, and reads nothing if no trigger has flows.
-func countListed(ctx context.Context, db driver.Reader, scopes scopesByKey, tallies []*tally) error {
+func countListed(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, tallies []*tally) error {
 	var ranges []flows.ListRange
 	for _, t := range tallies {
 		if !jobstep.IsFlow(t.Trigger) {

@@ -155,8 +155,7 @@ func usedKeyOf(use *limits.Use, now time.Time) inspect.LimitKeyUse {
 	key := LimitKeyOf(use.Row, now)
 	key.Running = use.Running()
 	key.PausedUntil = use.PausedUntil(now)
-	_, untilToken := bucketOf(use).Tokens(now)
-	key.IsFull = untilToken > 0 || hasNoPlace(use)
+	key.IsFull = isFull(use, now)
 	return key
 }
 

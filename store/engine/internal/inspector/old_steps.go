@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -79,7 +80,7 @@ func addOldSteps(found map[string]inspect.OldStep, read *table.Read[receipt.Rece
 }
 
 // countOldSteps counts the held and failing flows that have an [inspect.OldStep]. It reads nothing unless one of them is old enough.
-func countOldSteps(ctx context.Context, db driver.Reader, scopes scopesByKey, tallies []*tally, now time.Time) error {
+func countOldSteps(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, tallies []*tally, now time.Time) error {
 	var places []schema.OccurrenceRow
 	for _, t := range tallies {
 		slices.Sort(t.oldFlows)

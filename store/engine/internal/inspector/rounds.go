@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -27,6 +28,9 @@ const (
 	shortestPageOfNames = 16
 	longestPageOfNames  = 4_096
 )
+
+// namesAtOnce is the most rows that one read of [readNames] can return.
+const namesAtOnce = 100_000
 
 func headKey(scope countersign.Scope, job string) receipt.Key {
 	return jobstep.Key(scope, job, jobstep.FlowHead, flowstore.HeadName)
@@ -46,7 +50,7 @@ func readRounds(ctx context.Context, db driver.Reader, flows []occurrence.ReadOc
 	if len(flows) == 0 {
 		return nil, nil
 	}
-	read := table.Find(receiptAt)
+	read := table.Find(jobqueue.ReceiptByKey)
 	for _, flow := range flows {
 		read.Add(receipt.Receipt{Key: jobstep.Key(flow.Scope, flow.ID, jobstep.FlowRound, flowstore.HeadName)})
 	}
@@ -69,7 +73,7 @@ func readNames(ctx context.Context, db driver.Reader, kind jobstep.Kind, starts 
 	names := map[string][]string{}
 	for limit := shortestPageOfNames; len(starts) > 0 && most > 0; limit = min(4*limit, longestPageOfNames) {
 		var next []receipt.Key
-		for some := range slices.Chunk(starts, countedAtOnce/limit) {
+		for some := range slices.Chunk(starts, namesAtOnce/limit) {
 			if most <= 0 {
 				break
 			}

@@ -88,7 +88,7 @@ func (g *queueGroup) readTallies(ctx context.Context, db driver.Reader) error {
 	if err != nil {
 		return err
 	}
-	scopes := make(scopesByKey, len(queues))
+	scopes := make(map[int64]countersign.Scope, len(queues))
 	for _, queue := range queues {
 		scopes[queue.Key] = queue.Scope
 	}

@@ -137,7 +137,7 @@ type countedPhases struct {
 
 // readTallies returns the tallies of triggers by the keys of their queues, with the counts of some states. It leaves out triggers
 // that have neither jobs nor settings.
-func readTallies(ctx context.Context, db driver.Reader, scopes scopesByKey, triggers []schema.QueueTriggerRow, states []occurrence.State) (map[int64][]*tally, error) {
+func readTallies(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow, states []occurrence.State) (map[int64][]*tally, error) {
 	if len(triggers) == 0 {
 		return nil, nil
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -156,18 +157,17 @@ func (c *waitCounts) addFailing(job failingJob) {
 }
 
 // settleReasons moves the jobs that wait for their order key or for a limit out of "due". tallies has whole queues.
-func settleReasons(ctx context.Context, db driver.Reader, scopes scopesByKey, tallies []*tally, now time.Time) error {
+func settleReasons(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, tallies []*tally, now time.Time) error {
 	o := newObstacles(now)
 	due := map[limitedJobs]bool{}
 	for _, t := range tallies {
-		o.triggers[t.Key()] = t.QueueTriggerRow
-		o.running[t.Key()] = t.counts[schema.Leased] - t.abandoned
-		o.orders[t.Key()] = t.orders
+		running := t.counts[schema.Leased] - t.abandoned
+		o.addTrigger(t.QueueTriggerRow, running, t.orders)
 	}
 	for _, t := range tallies {
 		t.settleOrder(o)
 		for limitKey := range t.dueByKey {
-			due[limitedJobs{t.Key(), limitKey}] = true
+			due[limitedJobs{trigger: t.Key(), limitKey: limitKey}] = true
 		}
 	}
 	if err := o.readLimits(ctx, db, scopes, due); err != nil {
@@ -197,7 +197,7 @@ func (t *tally) settleOrder(o *obstacles) {
 func (t *tally) settleLimits(o *obstacles) {
 	isRateLimited := o.isRateLimited(t.Key())
 	for limitKey, due := range t.dueByKey {
-		jobs := limitedJobs{t.Key(), limitKey}
+		jobs := limitedJobs{trigger: t.Key(), limitKey: limitKey}
 		limit, isLimited := o.limitOf(jobs)
 		if isLimited {
 			t.limitedSince = firstOf(t.limitedSince, due.since)

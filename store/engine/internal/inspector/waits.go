@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -108,19 +109,19 @@ func (in *inspector) ReadWaits(ctx context.Context, jobs []occurrence.Occurrence
 	if len(waiting) == 0 {
 		return byID, nil
 	}
-	waits, err := in.explain(ctx, waiting, now)
+	explained, err := explain(ctx, in.db, in.scopes, waiting, now)
 	if err != nil {
 		return nil, err
 	}
 	for i, row := range waiting {
-		byID[asked[jobqueue.KeyOf(row)].ID] = waits[i]
+		byID[asked[jobqueue.KeyOf(row)].ID] = explained[i]
 	}
 	return byID, in.addDeadlocks(ctx, jobs, byID, now)
 }
 
 // explain returns why each of some jobs waits. The rows need the waitColumns. It takes two reads at most, and a few more to find
 // out about named limits.
-func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, now time.Time) ([]inspect.JobWait, error) {
+func explain(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, rows []schema.OccurrenceRow, now time.Time) ([]inspect.JobWait, error) {
 	keys := make([]schema.QueueTriggerKey, len(rows))
 	facts := make([]ownFacts, len(rows))
 	var due []*schema.OccurrenceRow // by their own facts
@@ -132,24 +133,24 @@ func (in *inspector) explain(ctx context.Context, rows []schema.OccurrenceRow, n
 		}
 	}
 	o := newObstacles(now)
-	if err := o.readTriggers(ctx, in.db, keys); err != nil {
+	if err := o.readTriggers(ctx, db, keys); err != nil {
 		return nil, err
 	}
 	mayBeLimited := map[limitedJobs]bool{}
 	for i, f := range facts {
 		if wait := f.Wait(); wait == jobwait.Due || wait == jobwait.Retrying || wait == jobwait.Scheduled {
-			mayBeLimited[limitedJobs{keys[i], rows[i].LimitKey}] = true
+			mayBeLimited[limitedJobs{trigger: keys[i], limitKey: rows[i].LimitKey}] = true
 		}
 	}
-	if err := o.readLimits(ctx, in.db, in.scopes, mayBeLimited); err != nil {
+	if err := o.readLimits(ctx, db, scopes, mayBeLimited); err != nil {
 		return nil, err
 	}
-	if err := o.readJobsAhead(ctx, in.db, due); err != nil {
+	if err := o.readJobsAhead(ctx, db, due); err != nil {
 		return nil, err
 	}
 	waits := make([]inspect.JobWait, len(rows))
 	for i, f := range facts {
-		limit, isLimited := o.limitOf(limitedJobs{keys[i], rows[i].LimitKey})
+		limit, isLimited := o.limitOf(limitedJobs{trigger: keys[i], limitKey: rows[i].LimitKey})
 		f.IsBehindOrderKey = o.isBehind(keys[i], rows[i].OrderKey, rows[i].Number)
 		f.IsRateLimited = isLimited || o.isRateLimited(keys[i])
 		waits[i] = inspect.JobWait{Reason: f.Wait(), IsPaused: o.isPaused(keys[i])}

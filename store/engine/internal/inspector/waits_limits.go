@@ -58,7 +58,7 @@ func (l limitObstacle) outranks(other limitObstacle) bool {
 type limitBooks map[string]*limits.Book
 
 // readLimitBooks reads the limits of some triggers, which can repeat.
-func readLimitBooks(ctx context.Context, db driver.Reader, scopes scopesByKey, triggers []schema.QueueTriggerKey) (limitBooks, error) {
+func readLimitBooks(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerKey) (limitBooks, error) {
 	names := map[string][]string{}
 	for _, t := range triggers {
 		eventStore := scopes[t.Queue].EventStore
@@ -89,7 +89,7 @@ type limitLookUp struct {
 }
 
 // readLimits finds out which of some jobs wait for a named limit. It reads one row for each of their keys. The triggers must be known.
-func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes scopesByKey, asked map[limitedJobs]bool) error {
+func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, asked map[limitedJobs]bool) error {
 	var triggers []schema.QueueTriggerKey
 	for jobs := range asked {
 		triggers = append(triggers, jobs.trigger)
@@ -176,6 +176,12 @@ func bucketOf(use *limits.Use) queuerules.Bucket {
 func wasJustFilled(use *limits.Use, now time.Time) bool {
 	listed, _ := limits.DecodePlaces(use.Row.Places)
 	return use.Options.Concurrency > 0 && len(listed) >= use.Options.Concurrency && now.Sub(use.Row.UsedAt) < refillGrace
+}
+
+// isFull reports whether the rate or the concurrency of a key lets no job begin.
+func isFull(use *limits.Use, now time.Time) bool {
+	_, untilToken := bucketOf(use).Tokens(now)
+	return untilToken > 0 || hasNoPlace(use)
 }
 
 func hasNoPlace(use *limits.Use) bool {

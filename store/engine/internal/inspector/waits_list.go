@@ -6,10 +6,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -67,7 +69,12 @@ func (in *inspector) listByWait(ctx context.Context, req inspect.ListJobs) (page
 			r.after = cursor.last
 		}
 	}
-	if err := s.chooseTriggers(ctx); err != nil {
+	triggers, err := in.triggersOf(ctx, req)
+	if err != nil {
+		return page, err
+	}
+	s.triggers, err = filterTriggers(ctx, in.db, in.scopes, triggers, req.Wait, s.now)
+	if err != nil {
 		return page, err
 	}
 	for n := cursor.section; n < len(ranges) && page.Next == ""; n++ {
@@ -84,40 +91,6 @@ func (in *inspector) listByWait(ctx context.Context, req inspect.ListJobs) (page
 	return page, err
 }
 
-// chooseTriggers sets the triggers of the request whose jobs can have its reason.
-func (s *waitSearch) chooseTriggers(ctx context.Context) (err error) {
-	s.triggers, err = s.triggersOf(ctx, s.req)
-	if err != nil {
-		return err
-	}
-	if s.req.Wait == jobwait.Signal || s.req.Wait == jobwait.Children {
-		s.triggers = slices.DeleteFunc(s.triggers, func(t schema.QueueTriggerRow) bool { return !jobstep.IsFlow(t.Trigger) })
-	}
-	if s.req.Wait != jobwait.RateLimited && s.req.Wait != jobwait.Due {
-		return nil
-	}
-	keys := make([]schema.QueueTriggerKey, len(s.triggers))
-	for i, t := range s.triggers {
-		keys[i] = t.Key()
-	}
-	o := newObstacles(s.now)
-	if err := o.readTriggers(ctx, s.db, keys); err != nil {
-		return err
-	}
-	var books limitBooks
-	if s.req.Wait == jobwait.RateLimited {
-		books, err = readLimitBooks(ctx, s.db, s.scopes, keys)
-	}
-	s.triggers = slices.DeleteFunc(s.triggers, func(t schema.QueueTriggerRow) bool {
-		now, lately := o.hadNoAllowance(t.Key())
-		if s.req.Wait == jobwait.Due {
-			return now
-		}
-		return !lately && len(books.limitsOf(s.scopes[t.Queue], t.Trigger)) == 0
-	})
-	return err
-}
-
 // search adds jobs of a range to the page. If the range can have more, last is where the next page goes on.
 func (s *waitSearch) search(ctx context.Context, r waitRange) (last table.Position, hasMore bool, err error) {
 	jobs := section{s.inspector, s.triggers, []schema.Phase{r.phase}}
@@ -131,13 +104,13 @@ func (s *waitSearch) search(ctx context.Context, r waitRange) (last table.Positi
 		if err != nil {
 			return last, false, err
 		}
-		waits, err := s.reasonsOf(ctx, rows)
+		reasons, err := s.reasonsOf(ctx, rows)
 		if err != nil {
 			return last, false, err
 		}
 		for i, row := range rows {
 			last = positionOf(row)
-			if waits[i] == s.req.Wait {
+			if reasons[i] == s.req.Wait {
 				s.found = append(s.found, row)
 			}
 			if len(s.found) == s.req.Limit {
@@ -160,9 +133,39 @@ func (s *waitSearch) reasonsOf(ctx context.Context, rows []schema.OccurrenceRow)
 		}
 		return reasons, nil
 	}
-	waits, err := s.explain(ctx, rows, s.now)
-	for i, w := range waits {
+	explained, err := explain(ctx, s.db, s.scopes, rows, s.now)
+	for i, w := range explained {
 		reasons[i] = w.Reason
 	}
 	return reasons, err
+}
+
+// filterTriggers returns the triggers whose jobs can wait for a reason. It changes the slice in place.
+func filterTriggers(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow, wait jobwait.Wait, now time.Time) (_ []schema.QueueTriggerRow, err error) {
+	if wait == jobwait.Signal || wait == jobwait.Children {
+		triggers = slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return !jobstep.IsFlow(t.Trigger) })
+	}
+	if wait != jobwait.RateLimited && wait != jobwait.Due {
+		return triggers, nil
+	}
+	keys := make([]schema.QueueTriggerKey, len(triggers))
+	for i, t := range triggers {
+		keys[i] = t.Key()
+	}
+	o := newObstacles(now)
+	if err := o.readTriggers(ctx, db, keys); err != nil {
+		return nil, err
+	}
+	var books limitBooks
+	if wait == jobwait.RateLimited {
+		books, err = readLimitBooks(ctx, db, scopes, keys)
+	}
+	triggers = slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool {
+		isUsedUp, wasUsedUp := o.hadNoAllowance(t.Key())
+		if wait == jobwait.Due {
+			return isUsedUp
+		}
+		return !wasUsedUp && len(books.limitsOf(scopes[t.Queue], t.Trigger)) == 0
+	})
+	return triggers, err
 }

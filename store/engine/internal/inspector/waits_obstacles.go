@@ -46,6 +46,13 @@ func newObstacles(now time.Time) *obstacles {
 	}
 }
 
+// addTrigger adds a trigger whose unfinished jobs the caller has read already.
+func (o *obstacles) addTrigger(t schema.QueueTriggerRow, running int, orders orderKeys) {
+	o.triggers[t.Key()] = t
+	o.running[t.Key()] = running
+	o.orders[t.Key()] = orders
+}
+
 // orderKeys has the order keys of a trigger's unfinished jobs.
 type orderKeys map[string]orderKeyUse
 
