@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/inspector/sizes"
 	"github.com/countersign/countersign/store/engine/internal/prune"
 )
 
@@ -55,7 +55,7 @@ func (p *storePort) NoteForEver(ctx context.Context, kinds ...inspect.RecordKind
 
 // ReadSizes implements [inspect.StorageReader].
 func (p *storePort) ReadSizes(ctx context.Context) ([]inspect.Size, error) {
-	return inspector.ReadSizes(ctx, p.db, p.store.base.sizer)
+	return sizes.Read(ctx, p.db, p.store.base.sizer)
 }
 
 // FindOldSnapshot implements [inspect.StorageReader].

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/inspector/history"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -40,7 +41,7 @@ func (in *inspector) ReadDoubts(ctx context.Context, jobs []occurrence.ReadOccur
 	for i, job := range jobs {
 		starts[i] = jobstep.Key(job.Scope, job.ID, jobstep.Call, "")
 	}
-	calls, err := readNames(ctx, in.db, jobstep.Call, starts, math.MaxInt)
+	calls, err := history.ReadNames(ctx, in.db, jobstep.Call, starts, math.MaxInt)
 	if err != nil {
 		return nil, err
 	}

@@ -12,12 +12,13 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var sumByID = table.With(numberByID, table.Show("queue_key occurrence_id number payload_sum"))
+var sumByID = table.With(jobqueue.PlaceByID, table.Show("queue_key occurrence_id number payload_sum"))
 
 // ReadErasable implements [inspect.ErasureReader].
 func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOccurrence) (found []inspect.ErasableJob, err error) {
@@ -37,7 +38,7 @@ func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOcc
 	for row := range ids.Each {
 		hasSum[row.ID] = row.Sum != [32]byte{}
 	}
-	rows := table.Find(jobHeads, placesOf(ids.Rows())...)
+	rows := table.Find(jobHeads, jobqueue.PlacesOf(ids.Rows())...)
 	if err := in.db.Read(ctx, &rows.Read); err != nil {
 		return nil, err
 	}

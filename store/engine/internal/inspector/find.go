@@ -10,12 +10,12 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	numberByID   = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "", table.Show("queue_key occurrence_id number"))
 	numberByKey  = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "")
 	numbersAfter = table.NewQuery(schema.IDTable, "queue_key", "occurrence_id", table.Show("queue_key occurrence_id number"))
 )
@@ -65,20 +65,12 @@ func (in *inspector) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 
 // placesWithID returns the places of the jobs that some triggers have with an idempotency id.
 func (in *inspector) placesWithID(ctx context.Context, triggers []schema.QueueTriggerRow, id string) ([]schema.OccurrenceRow, error) {
-	read := table.Find(numberByID)
+	read := table.Find(jobqueue.PlaceByID)
 	for _, t := range triggers {
 		read.Add(schema.IDRow{Queue: t.Queue, ID: schema.IDOf(occurrence.ID(in.scopes[t.Queue], t.Trigger, id))})
 	}
 	err := in.db.Read(ctx, &read.Read)
-	return placesOf(read.Rows()), err
-}
-
-func placesOf(ids []schema.IDRow) []schema.OccurrenceRow {
-	places := make([]schema.OccurrenceRow, len(ids))
-	for i, row := range ids {
-		places[i] = schema.OccurrenceRowAt(row.Queue, row.Number)
-	}
-	return places
+	return jobqueue.PlacesOf(read.Rows()), err
 }
 
 // FindJobsAt implements [inspect.Reader].
@@ -86,7 +78,7 @@ func (in *inspector) FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccur
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err
 	}
-	read := table.Find(numberByID)
+	read := table.Find(jobqueue.PlaceByID)
 	for _, job := range jobs {
 		if key, ok := in.keys[job.Scope]; ok {
 			read.Add(schema.IDRow{Queue: key, ID: schema.IDOf(job.ID)})
@@ -95,7 +87,7 @@ func (in *inspector) FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccur
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
-	return in.readJobs(ctx, jobHeads, placesOf(read.Rows()))
+	return in.readJobs(ctx, jobHeads, jobqueue.PlacesOf(read.Rows()))
 }
 
 // FindJobsByID implements [inspect.Reader].
@@ -121,9 +113,9 @@ func (in *inspector) placesByID(ctx context.Context, scopes []countersign.Scope,
 		lookUps[i] = schema.IDRow{Queue: key, ID: least}
 	}
 	if len(prefix) == idDigits {
-		read := table.Find(numberByID, lookUps...)
+		read := table.Find(jobqueue.PlaceByID, lookUps...)
 		err := in.db.Read(ctx, &read.Read)
-		return placesOf(read.Rows()), err
+		return jobqueue.PlacesOf(read.Rows()), err
 	}
 	merge := table.Merge[schema.IDRow, int64]{
 		Query:   numbersAfter,
@@ -132,7 +124,7 @@ func (in *inspector) placesByID(ctx context.Context, scopes []countersign.Scope,
 		Within:  func(r schema.IDRow) bool { return strings.HasPrefix(hex.EncodeToString(r.ID[:]), prefix) },
 	}
 	ids, err := merge.First(ctx, in.db, lookUps, limit)
-	return placesOf(ids), err
+	return jobqueue.PlacesOf(ids), err
 }
 
 // idBefore returns the greatest id that is less than id. The id of zeros stays as it is.

@@ -2,12 +2,14 @@ package inspector
 
 import (
 	"context"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/inspector/history"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -26,7 +28,7 @@ func (in *inspector) ReadFlowNotes(ctx context.Context, jobs []occurrence.Occurr
 			read.Add(receipt.Receipt{Key: entryKey(flowstore.ListOfWarnings, o)})
 		}
 		if o.State == occurrence.Waiting && o.WaitReason != "" {
-			read.Add(receipt.Receipt{Key: headKey(o.Scope, o.ID)})
+			read.Add(receipt.Receipt{Key: history.HeadKey(o.Scope, o.ID)})
 		}
 	}
 	if err := in.db.Read(ctx, &read.Read); err != nil || read.Found.Len() == 0 {
@@ -48,8 +50,8 @@ func (in *inspector) ReadFlowNotes(ctx context.Context, jobs []occurrence.Occurr
 		if entry, isListed := found[entryKey(flowstore.ListOfWarnings, o)]; isListed {
 			note.Warning, _ = flowstore.DecodeAs[flowstore.Warning](entry)
 		}
-		if head, isRead := found[headKey(o.Scope, o.ID)]; isRead {
-			note.First = firstOfHead(head, o.Epoch)
+		if head, isRead := found[history.HeadKey(o.Scope, o.ID)]; isRead {
+			note.First = history.FirstOfHead(head, o.Epoch)
 		}
 		notes[o.ID] = note
 	}
@@ -100,4 +102,11 @@ func isUnfinished(o occurrence.Occurrence) bool {
 
 func entryKey(list flowstore.List, o occurrence.Occurrence) receipt.Key {
 	return list.Key(o.Scope, o.Trigger, o.Number, o.ID)
+}
+
+var _ inspect.OldStepReader = (*inspector)(nil)
+
+// FindOldSteps implements [inspect.OldStepReader].
+func (in *inspector) FindOldSteps(ctx context.Context, flows []occurrence.ReadOccurrence, now time.Time) (map[string]inspect.OldStep, error) {
+	return history.FindOldSteps(ctx, in.db, flows, now)
 }

@@ -1,7 +1,6 @@
 package inspector
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -69,11 +69,6 @@ func readFirstDelayed(ctx context.Context, db driver.Reader, triggers []schema.Q
 
 const recordingCursorFormat = "%d.%d"
 
-// compareRecording orders the jobs of all queues. Unlike the due index, it does not change when a job is tried again.
-func compareRecording(a, b schema.OccurrenceRow) int {
-	return cmp.Or(cmp.Compare(a.Number, b.Number), cmp.Compare(a.Queue, b.Queue))
-}
-
 // parseRecordingCursor returns the place of the last job of the page before.
 func parseRecordingCursor(text string) (after schema.OccurrenceRow, err error) {
 	if text == "" {
@@ -91,8 +86,8 @@ func (in *inspector) pageByRecording(ctx context.Context, req inspect.ListJobs, 
 	if err != nil {
 		return page, err
 	}
-	places = slices.DeleteFunc(places, func(row schema.OccurrenceRow) bool { return compareRecording(row, after) <= 0 })
-	slices.SortFunc(places, compareRecording)
+	places = slices.DeleteFunc(places, func(row schema.OccurrenceRow) bool { return jobqueue.CompareRecording(row, after) <= 0 })
+	slices.SortFunc(places, jobqueue.CompareRecording)
 	if len(places) > req.Limit {
 		places = places[:req.Limit]
 		last := places[req.Limit-1]

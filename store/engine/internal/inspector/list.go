@@ -12,13 +12,13 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	placesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at"))
-	lastPlaces  = table.With(placesAfter, table.Reversed)
+	lastPlaces = table.With(jobqueue.PlacesAfter, table.Reversed)
 
 	errCursor = &countersign.MalformedError{Field: "after", Reason: "is not from another page"}
 )
@@ -161,10 +161,10 @@ var highestPosition = table.Position{math.MaxInt64, math.MaxInt64, math.MaxInt64
 
 // between returns the first places between two positions.
 func (s section) between(ctx context.Context, after, before table.Position, n int) ([]schema.OccurrenceRow, error) {
-	return s.firstRows(ctx, placesAfter, after, before, n)
+	return s.firstRows(ctx, jobqueue.PlacesAfter, after, before, n)
 }
 
-// firstRows is between for a variant of placesAfter that shows more columns.
+// firstRows is between for a variant of jobqueue.PlacesAfter that shows more columns.
 func (s section) firstRows(ctx context.Context, query *table.Query[schema.OccurrenceRow], after, before table.Position, n int) ([]schema.OccurrenceRow, error) {
 	merge := table.Merge[schema.OccurrenceRow, dueRange]{
 		Query:   query,

@@ -8,7 +8,8 @@ import (
 
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -25,7 +26,7 @@ const (
 var (
 	_ inspect.NamedLimitReader = (*inspector)(nil)
 
-	limitKeysAfter = table.With(placesAfter, table.Show("queue_key number trigger_id phase at limit_key"))
+	limitKeysAfter = table.With(jobqueue.PlacesAfter, table.Show("queue_key number trigger_id phase at limit_key"))
 )
 
 // ReadNamedLimits implements [inspect.NamedLimitReader].
@@ -81,7 +82,7 @@ func (in *inspector) ReadLimitKeys(ctx context.Context, limit inspect.NamedLimit
 	if err != nil {
 		return nil, err
 	}
-	uses, err := readUses(ctx, in.db, limitRowOf(limit), keys, now)
+	uses, err := waits.ReadUses(ctx, in.db, limitRowOf(limit), keys, now)
 	stored := map[string]inspect.LimitKeyUse{}
 	for _, use := range uses {
 		stored[use.Row.Key] = usedKeyOf(use, now)
@@ -148,36 +149,13 @@ func (in *inspector) readBusyKeys(ctx context.Context, limit inspect.NamedLimit,
 			}
 		}
 	}
-	return readKeyRows(ctx, in.db, row, slices.Collect(maps.Keys(keys)))
+	return waits.ReadKeyRows(ctx, in.db, row, slices.Collect(maps.Keys(keys)))
 }
 
 func usedKeyOf(use *limits.Use, now time.Time) inspect.LimitKeyUse {
 	key := LimitKeyOf(use.Row, now)
 	key.Running = use.Running()
 	key.PausedUntil = use.PausedUntil(now)
-	key.IsFull = isFull(use, now)
+	key.IsFull = waits.IsFull(use, now)
 	return key
-}
-
-// readUses returns the uses of those keys that are stored.
-func readUses(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string, now time.Time) ([]*limits.Use, error) {
-	rows, err := readKeyRows(ctx, db, limit, keys)
-	if err != nil || len(rows) == 0 {
-		return nil, err
-	}
-	return limits.ReadUses(ctx, db, limit, rows, now)
-}
-
-func readKeyRows(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string) (rows []schema.LimitKeyRow, err error) {
-	for some := range slices.Chunk(keys, table.PageRows) {
-		read := table.Find(limits.KeyByName)
-		for _, key := range some {
-			read.Add(schema.LimitKeyRow{EventStore: limit.EventStore, Limit: limit.Name, Key: key})
-		}
-		if err := db.Read(ctx, &read.Read); err != nil {
-			return nil, err
-		}
-		rows = append(rows, read.Rows()...)
-	}
-	return rows, nil
 }

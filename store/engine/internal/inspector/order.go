@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -21,7 +22,7 @@ func (in *inspector) FindJobAhead(ctx context.Context, job occurrence.ReadOccurr
 		return occurrence.Occurrence{}, false, err
 	}
 	own := schema.QueueTriggerKey{Queue: in.keys[job.Scope], Trigger: behind[0].Trigger}
-	partner, _ := partnerOf(own)
+	partner, _ := waits.PartnerOf(own)
 	firsts := table.Find(jobqueue.FirstOfOrder)
 	firsts.Limit = 1
 	for _, key := range []schema.QueueTriggerKey{own, partner} {
@@ -42,7 +43,7 @@ func (in *inspector) FindJobAhead(ctx context.Context, job occurrence.ReadOccurr
 
 // rankInOrder is lowest for a job that runs, and then for a compensation. Both go before the jobs that were recorded earlier.
 func rankInOrder(row schema.OccurrenceRow) int {
-	_, isCompensation := partnerOf(row.QueueTrigger())
+	_, isCompensation := waits.PartnerOf(row.QueueTrigger())
 	switch {
 	case row.Phase == schema.Leased:
 		return 0

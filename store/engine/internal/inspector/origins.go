@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/inspector/counts"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -255,5 +256,5 @@ func (in *inspector) FindGeneratedIDs(ctx context.Context, jobs []occurrence.Rea
 
 // ListQueues implements [inspect.OriginReader].
 func (in *inspector) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
-	return ListQueues(ctx, in.db, nil)
+	return counts.ListQueues(ctx, in.db, nil)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/receipt"
 	relayrules "github.com/countersign/countersign/relay/rules"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -154,11 +155,11 @@ func (in *inspector) readCauses(ctx context.Context, queues []int64, tenants map
 
 // readPhases adds the phases of those of some jobs that exist.
 func (in *inspector) readPhases(ctx context.Context, wanted []schema.IDRow, phases map[[32]byte]schema.Phase) error {
-	ids := table.Find(numberByID, wanted...)
+	ids := table.Find(jobqueue.PlaceByID, wanted...)
 	if err := in.db.Read(ctx, &ids.Read); err != nil {
 		return err
 	}
-	jobs := table.Find(jobPhaseAt, placesOf(ids.Rows())...)
+	jobs := table.Find(jobPhaseAt, jobqueue.PlacesOf(ids.Rows())...)
 	if err := in.db.Read(ctx, &jobs.Read); err != nil {
 		return err
 	}

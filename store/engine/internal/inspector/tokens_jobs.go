@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/inspector/history"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -206,15 +207,15 @@ func (s *jobSearch) addStepsOfLongJobs(ctx context.Context, jobs []occurrence.Oc
 			starts[jobstep.Result] = append(starts[jobstep.Result], jobstep.Key(o.Scope, o.ID, jobstep.Result, ""))
 		}
 	}
-	rounds, err := readRounds(ctx, s.db, flows)
+	rounds, err := history.ReadRounds(ctx, s.db, flows)
 	if err != nil {
 		return err
 	}
 	for _, flow := range flows {
-		starts[jobstep.FlowStep] = append(starts[jobstep.FlowStep], startOfRound(flow, rounds[flow.ID].Number-1))
+		starts[jobstep.FlowStep] = append(starts[jobstep.FlowStep], history.StartOfRound(flow, rounds[flow.ID].Number-1))
 	}
 	for _, kind := range kindsOfSteps {
-		byJob, err := readNames(ctx, s.db, kind, starts[kind], mostStepsOfLongJobs)
+		byJob, err := history.ReadNames(ctx, s.db, kind, starts[kind], mostStepsOfLongJobs)
 		if err != nil {
 			return err
 		}

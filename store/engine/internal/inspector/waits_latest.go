@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -42,8 +43,8 @@ func (in *inspector) ListLatestFailures(ctx context.Context, req inspect.ListJob
 		}
 		hasMore = hasMore || isCut
 		for i := range rows {
-			facts := readOwnFacts(&rows[i], now)
-			since := facts.failingSince(&rows[i], now)
+			facts := waits.ReadOwnFacts(&rows[i], now)
+			since := facts.FailingSince(&rows[i], now)
 			isInTime := !since.Before(req.Since) && (req.Until.IsZero() || since.Before(req.Until))
 			if facts.Wait() == jobwait.Retrying && isInTime {
 				failures = append(failures, failure{&rows[i], since})
@@ -61,12 +62,12 @@ func (in *inspector) ListLatestFailures(ctx context.Context, req inspect.ListJob
 	return jobs, hasMore || len(failures) > req.Limit, err
 }
 
-// bothEnds returns the first and the last jobs of a section, with the waitColumns. isCut is true if there can be others between them.
+// bothEnds returns the first and the last jobs of a section, with the waits.Columns. isCut is true if there can be others between them.
 func (s section) bothEnds(ctx context.Context) (rows []schema.OccurrenceRow, isCut bool, err error) {
-	rows, err = s.firstRows(ctx, waitsAfter, table.LowestPosition, highestPosition, firstSearchedForLatest)
+	rows, err = s.firstRows(ctx, waits.JobsAfter, table.LowestPosition, highestPosition, firstSearchedForLatest)
 	if err != nil || len(rows) < firstSearchedForLatest {
 		return rows, false, err
 	}
-	last, err := s.lastRows(ctx, lastWaits, positionOf(rows[len(rows)-1]), lastSearchedForLatest)
+	last, err := s.lastRows(ctx, waits.LastJobs, positionOf(rows[len(rows)-1]), lastSearchedForLatest)
 	return append(rows, last...), len(last) == lastSearchedForLatest, err
 }

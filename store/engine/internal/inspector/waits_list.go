@@ -6,12 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -73,7 +71,7 @@ func (in *inspector) listByWait(ctx context.Context, req inspect.ListJobs) (page
 	if err != nil {
 		return page, err
 	}
-	s.triggers, err = filterTriggers(ctx, in.db, in.scopes, triggers, req.Wait, s.now)
+	s.triggers, err = waits.FilterTriggers(ctx, in.db, in.scopes, triggers, req.Wait, s.now)
 	if err != nil {
 		return page, err
 	}
@@ -100,7 +98,7 @@ func (s *waitSearch) search(ctx context.Context, r waitRange) (last table.Positi
 		limits = limits[1:]
 	}
 	for _, limit := range limits {
-		rows, err := jobs.firstRows(ctx, waitsAfter, last, r.before, limit)
+		rows, err := jobs.firstRows(ctx, waits.JobsAfter, last, r.before, limit)
 		if err != nil {
 			return last, false, err
 		}
@@ -129,43 +127,13 @@ func (s *waitSearch) reasonsOf(ctx context.Context, rows []schema.OccurrenceRow)
 	reasons := make([]jobwait.Wait, len(rows))
 	if s.req.Wait != jobwait.Due && s.req.Wait != jobwait.RateLimited && s.req.Wait != jobwait.Ordered {
 		for i := range rows {
-			reasons[i] = readOwnFacts(&rows[i], s.now).Wait()
+			reasons[i] = waits.ReadOwnFacts(&rows[i], s.now).Wait()
 		}
 		return reasons, nil
 	}
-	explained, err := explain(ctx, s.db, s.scopes, rows, s.now)
+	explained, err := waits.Explain(ctx, s.db, s.scopes, rows, s.now)
 	for i, w := range explained {
 		reasons[i] = w.Reason
 	}
 	return reasons, err
-}
-
-// filterTriggers returns the triggers whose jobs can wait for a reason. It changes the slice in place.
-func filterTriggers(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, triggers []schema.QueueTriggerRow, wait jobwait.Wait, now time.Time) (_ []schema.QueueTriggerRow, err error) {
-	if wait == jobwait.Signal || wait == jobwait.Children {
-		triggers = slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool { return !jobstep.IsFlow(t.Trigger) })
-	}
-	if wait != jobwait.RateLimited && wait != jobwait.Due {
-		return triggers, nil
-	}
-	keys := make([]schema.QueueTriggerKey, len(triggers))
-	for i, t := range triggers {
-		keys[i] = t.Key()
-	}
-	o := newObstacles(now)
-	if err := o.readTriggers(ctx, db, keys); err != nil {
-		return nil, err
-	}
-	var books limitBooks
-	if wait == jobwait.RateLimited {
-		books, err = readLimitBooks(ctx, db, scopes, keys)
-	}
-	triggers = slices.DeleteFunc(triggers, func(t schema.QueueTriggerRow) bool {
-		isUsedUp, wasUsedUp := o.hadNoAllowance(t.Key())
-		if wait == jobwait.Due {
-			return isUsedUp
-		}
-		return !wasUsedUp && len(books.limitsOf(scopes[t.Queue], t.Trigger)) == 0
-	})
-	return triggers, err
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/inspector/counts"
 )
 
 // ListQueues implements [occurrence.Operations].
@@ -15,7 +15,7 @@ func (q *Queues) ListQueues(ctx context.Context) ([]countersign.Scope, error) {
 		return nil, err
 	}
 	port.Offer(ctx, port.ListQueues, q.port)
-	return inspector.ListQueues(ctx, q.db, surveyOf(ctx, q))
+	return counts.ListQueues(ctx, q.db, surveyOf(ctx, q))
 }
 
 // ReadQueue implements [occurrence.Operations].
@@ -24,10 +24,10 @@ func (q *Queues) ReadQueue(ctx context.Context, scope countersign.Scope) ([]occu
 	if err := q.check(ctx, scope.Check()); err != nil {
 		return nil, err
 	}
-	return inspector.ReadQueue(ctx, q.db, surveyOf(ctx, q), scope)
+	return counts.ReadQueue(ctx, q.db, surveyOf(ctx, q), scope)
 }
 
 // surveyOf returns nil outside of a survey.
-func surveyOf(ctx context.Context, q *Queues) *inspector.Survey {
-	return port.SurveyState[inspector.Survey](ctx, q.port)
+func surveyOf(ctx context.Context, q *Queues) *counts.Survey {
+	return port.SurveyState[counts.Survey](ctx, q.port)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port/jobhost"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/inspector"
+	"github.com/countersign/countersign/store/engine/internal/inspector/counts"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -47,7 +47,7 @@ func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	if err != nil {
 		return nil, err
 	}
-	counts, err := inspector.CountDueJobs(ctx, b.Handle.DB, triggers, now)
+	dueJobs, err := counts.DueJobs(ctx, b.Handle.DB, triggers, now)
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	}
 	var all []jobhost.Backlog
 	for _, t := range triggers {
-		due := counts[t.Key()]
+		due := dueJobs[t.Key()]
 		if due == 0 {
 			continue
 		}

@@ -1,10 +1,11 @@
-package inspector
+package counts
 
 import (
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/stretchr/testify/assert"
 )
@@ -36,7 +37,7 @@ func TestOnlyStoredFactsDecideAReason(t *testing.T) {
 		{acts(`{"WaitsFor":"a call that is in doubt"}`), jobwait.Scheduled},
 		{acts(`{"Wait":"awaiting_signal","WaitsFor":"the children in step a"}`), jobwait.Signal},
 	} {
-		assert.Equal(t, c.want, readOwnFacts(olderRow(c.change), noon).Wait(), "case %d", n)
+		assert.Equal(t, c.want, waits.ReadOwnFacts(olderRow(c.change), noon).Wait(), "case %d", n)
 	}
 }
 

@@ -1,10 +1,11 @@
-package inspector
+package deadlocks
 
 import (
 	"context"
 
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/store/engine/internal/inspector/history"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -34,7 +35,7 @@ func (g *waitGraph) readFirsts(ctx context.Context, cycles [][]*waitNode) (map[*
 			if n.awaitsChildren {
 				job := n.row.ToItem(g.scopes[n.row.Queue])
 				parents[job.ID] = n
-				heads.Add(receipt.Receipt{Key: headKey(job.Scope, job.ID)})
+				heads.Add(receipt.Receipt{Key: history.HeadKey(job.Scope, job.ID)})
 			}
 		}
 	}
@@ -45,7 +46,7 @@ func (g *waitGraph) readFirsts(ctx context.Context, cycles [][]*waitNode) (map[*
 	firsts := map[*waitNode]*flowstore.Waiting{}
 	for head := range heads.Each {
 		parent := parents[head.Key.Occurrence]
-		firsts[parent] = firstOfHead(head, parent.row.Epoch)
+		firsts[parent] = history.FirstOfHead(head, parent.row.Epoch)
 	}
 	return firsts, err
 }

@@ -1,4 +1,4 @@
-package inspector
+package counts
 
 import (
 	"cmp"
@@ -13,13 +13,14 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 var (
-	waitsInPhase = table.With(jobqueue.JobsInPhase, table.Show(waitColumns))
+	waitsInPhase = table.With(jobqueue.JobsInPhase, table.Show(waits.Columns))
 	errorAt      = table.With(schema.OccurrenceAt, table.Show("queue_key number idempotency_id last_error acts"))
 )
 
@@ -28,7 +29,7 @@ var (
 type waitCounts struct {
 	byWait   map[jobwait.Wait]int // until settleReasons, "due" has all jobs that are due by their own facts
 	ordered  []orderedJob         // those of them that have an order key
-	orders   orderKeys
+	orders   waits.OrderKeys
 	waitsFor map[string]int // see Waits of [port.Detail]
 
 	held, heldLater int    // the held jobs; and of these, those that are not due
@@ -76,7 +77,7 @@ type failingJob struct {
 
 func newWaitCounts() waitCounts {
 	return waitCounts{
-		byWait: map[jobwait.Wait]int{}, orders: orderKeys{}, waitsFor: map[string]int{}, dueByKey: map[string]dueJobs{}, byLimit: map[string]int{},
+		byWait: map[jobwait.Wait]int{}, orders: waits.OrderKeys{}, waitsFor: map[string]int{}, dueByKey: map[string]dueJobs{}, byLimit: map[string]int{},
 	}
 }
 
@@ -93,12 +94,12 @@ func firstOf(a, b time.Time) time.Time {
 	return a
 }
 
-// addUnfinished counts a row with the waitColumns.
+// addUnfinished counts a row with the waits.Columns.
 func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 	if row.OrderKey != "" {
-		c.orders.add(row, now)
+		c.orders.Add(row, now)
 	}
-	f := readOwnFacts(row, now)
+	f := waits.ReadOwnFacts(row, now)
 	if row.Phase == schema.Leased {
 		c.addRunning(row, f, now)
 		if row.At <= now.UnixMicro() {
@@ -112,7 +113,7 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 	case wait == jobwait.Held:
 		c.addHeld(row.Number, f.IsLater)
 	case wait == jobwait.Retrying:
-		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
+		c.addFailing(failingJob{number: row.Number, since: f.FailingSince(row, now)})
 		if !f.IsLater {
 			c.addDue(row.LimitKey, dueJobs{retries: 1, since: dueTime(*row)})
 		}
@@ -127,14 +128,14 @@ func (c *waitCounts) addUnfinished(row *schema.OccurrenceRow, now time.Time) {
 		c.oldFlows = append(c.oldFlows, row.Number)
 	}
 	if f.IsLater && !f.IsHeld && jobstep.IsFlow(row.Trigger) {
-		c.waitsFor[f.acts.WaitsFor]++
+		c.waitsFor[f.Acts.WaitsFor]++
 	}
 }
 
 // addRunning counts a job as failing during its next attempt too. Otherwise health would recover with each attempt.
-func (c *waitCounts) addRunning(row *schema.OccurrenceRow, f ownFacts, now time.Time) {
+func (c *waitCounts) addRunning(row *schema.OccurrenceRow, f waits.OwnFacts, now time.Time) {
 	if f.HasFailed && !f.IsHeld {
-		c.addFailing(failingJob{number: row.Number, since: f.failingSince(row, now)})
+		c.addFailing(failingJob{number: row.Number, since: f.FailingSince(row, now)})
 	}
 }
 
@@ -158,19 +159,19 @@ func (c *waitCounts) addFailing(job failingJob) {
 
 // settleReasons moves the jobs that wait for their order key or for a limit out of "due". tallies has whole queues.
 func settleReasons(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, tallies []*tally, now time.Time) error {
-	o := newObstacles(now)
-	due := map[limitedJobs]bool{}
+	o := waits.NewObstacles(now)
+	due := map[waits.LimitedJobs]bool{}
 	for _, t := range tallies {
 		running := t.counts[schema.Leased] - t.abandoned
-		o.addTrigger(t.QueueTriggerRow, running, t.orders)
+		o.AddTrigger(t.QueueTriggerRow, running, t.orders)
 	}
 	for _, t := range tallies {
 		t.settleOrder(o)
 		for limitKey := range t.dueByKey {
-			due[limitedJobs{trigger: t.Key(), limitKey: limitKey}] = true
+			due[waits.LimitedJobs{Trigger: t.Key(), LimitKey: limitKey}] = true
 		}
 	}
-	if err := o.readLimits(ctx, db, scopes, due); err != nil {
+	if err := o.ReadLimits(ctx, db, scopes, due); err != nil {
 		return err
 	}
 	for _, t := range tallies {
@@ -182,10 +183,10 @@ func settleReasons(ctx context.Context, db driver.Reader, scopes map[int64]count
 	return nil
 }
 
-func (t *tally) settleOrder(o *obstacles) {
+func (t *tally) settleOrder(o *waits.Obstacles) {
 	for _, job := range t.ordered {
 		// The mark of a claim can be out of date, so it counts only where the job before can have been missed.
-		if o.isBehind(t.Key(), job.orderKey, job.number) || (t.isCut && job.isBlocked) {
+		if o.IsBehind(t.Key(), job.orderKey, job.number) || (t.isCut && job.isBlocked) {
 			t.byWait[jobwait.Due]--
 			t.byWait[jobwait.Ordered]++
 		} else {
@@ -194,23 +195,23 @@ func (t *tally) settleOrder(o *obstacles) {
 	}
 }
 
-func (t *tally) settleLimits(o *obstacles) {
-	isRateLimited := o.isRateLimited(t.Key())
+func (t *tally) settleLimits(o *waits.Obstacles) {
+	isRateLimited := o.IsRateLimited(t.Key())
 	for limitKey, due := range t.dueByKey {
-		jobs := limitedJobs{trigger: t.Key(), limitKey: limitKey}
-		limit, isLimited := o.limitOf(jobs)
+		jobs := waits.LimitedJobs{Trigger: t.Key(), LimitKey: limitKey}
+		limit, isLimited := o.LimitOf(jobs)
 		if isLimited {
 			t.limitedSince = firstOf(t.limitedSince, due.since)
 		}
-		switch lastTurn := o.lastTurns[jobs]; {
+		switch lastTurn := o.LastTurns[jobs]; {
 		case isLimited && due.fresh+due.retries == 0:
 			t.otherLimit = max(t.otherLimit, limit.Name)
 		case isLimited:
 			t.byLimit[limit.Name] += due.fresh + due.retries
 		case lastTurn.After(due.since): // a key with a long line has room for a moment after each job
 			t.unlimitedSince = firstOf(t.unlimitedSince, lastTurn)
-			if !isRateLimited && o.hasRoom(t.Key()) {
-				t.otherLimit = max(t.otherLimit, o.justFilled[jobs])
+			if !isRateLimited && o.HasRoom(t.Key()) {
+				t.otherLimit = max(t.otherLimit, o.JustFilled[jobs])
 			}
 		default:
 			t.unlimitedSince = firstOf(t.unlimitedSince, due.since)

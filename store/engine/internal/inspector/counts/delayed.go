@@ -1,4 +1,4 @@
-package inspector
+package counts
 
 import (
 	"context"
@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -26,21 +27,19 @@ const (
 // furtherLimits are how many more jobs of a trigger each round reads on the way to that time.
 var furtherLimits = []int{1024, occurrence.MaxCount}
 
-var lastWaits = table.With(waitsAfter, table.Reversed)
-
 // countMoreDelayed adds to the counts that have not reached the end of the delayed jobs. It reads nothing if there are none.
 func countMoreDelayed(ctx context.Context, db driver.Reader, tallies []*tally, now time.Time) error {
 	horizon := now.Add(occurrence.LongestRetry).UnixMicro()
 	for _, limit := range furtherLimits {
 		near := slices.DeleteFunc(slices.Clone(tallies), func(t *tally) bool { return !t.hasMoreDelayed || t.lastDelayed.at > horizon })
 		for some := range slices.Chunk(near, countedAtOnce/limit) {
-			if err := countNextDelayed(ctx, db, some, waitsAfter, limit, now); err != nil {
+			if err := countNextDelayed(ctx, db, some, waits.JobsAfter, limit, now); err != nil {
 				return err
 			}
 		}
 	}
 	// The sample from the end comes last, because no read can go on from there.
-	for _, query := range []*table.Query[schema.OccurrenceRow]{waitsAfter, lastWaits} {
+	for _, query := range []*table.Query[schema.OccurrenceRow]{waits.JobsAfter, waits.LastJobs} {
 		tallies = slices.DeleteFunc(slices.Clone(tallies), func(t *tally) bool { return !t.hasMoreDelayed })
 		if len(tallies) == 0 {
 			return nil

@@ -1,4 +1,4 @@
-package inspector
+package history
 
 import (
 	"context"
@@ -23,21 +23,21 @@ var (
 	receiptKeysAfter = table.With(receiptsAfter, table.Show("event_store namespace occurrence effect"))
 )
 
-// The pages of [readNames] grow, because most jobs have few steps, and the last page has receipts of other kinds.
+// The pages of [ReadNames] grow, because most jobs have few steps, and the last page has receipts of other kinds.
 const (
 	shortestPageOfNames = 16
 	longestPageOfNames  = 4_096
 )
 
-// namesAtOnce is the most rows that one read of [readNames] can return.
+// namesAtOnce is the most rows that one read of [ReadNames] can return.
 const namesAtOnce = 100_000
 
-func headKey(scope countersign.Scope, job string) receipt.Key {
+func HeadKey(scope countersign.Scope, job string) receipt.Key {
 	return jobstep.Key(scope, job, jobstep.FlowHead, flowstore.HeadName)
 }
 
-// firstOfHead returns the wait in the head of a waiting flow with this epoch, if that is a First. Otherwise it returns nil.
-func firstOfHead(r receipt.Receipt, epoch uint64) *flowstore.Waiting {
+// FirstOfHead returns the wait in the head of a waiting flow with this epoch, if that is a First. Otherwise it returns nil.
+func FirstOfHead(r receipt.Receipt, epoch uint64) *flowstore.Waiting {
 	head, _ := flowstore.DecodeHead(r) // a damaged flow is held
 	if head.Wait == nil || !head.Wait.IsFirst || head.Wait.Epoch != epoch {
 		return nil
@@ -45,8 +45,8 @@ func firstOfHead(r receipt.Receipt, epoch uint64) *flowstore.Waiting {
 	return head.Wait
 }
 
-// readRounds returns the current rounds of some flows, by their ids. One that is in its first round has the zero value.
-func readRounds(ctx context.Context, db driver.Reader, flows []occurrence.ReadOccurrence) (map[string]flowstore.Round, error) {
+// ReadRounds returns the current rounds of some flows, by their ids. One that is in its first round has the zero value.
+func ReadRounds(ctx context.Context, db driver.Reader, flows []occurrence.ReadOccurrence) (map[string]flowstore.Round, error) {
 	if len(flows) == 0 {
 		return nil, nil
 	}
@@ -62,14 +62,14 @@ func readRounds(ctx context.Context, db driver.Reader, flows []occurrence.ReadOc
 	return rounds, err
 }
 
-// startOfRound returns the key after which the steps of a round and of all later ones are. The head and the round follow them.
-func startOfRound(flow occurrence.ReadOccurrence, round int) receipt.Key {
+// StartOfRound returns the key after which the steps of a round and of all later ones are. The head and the round follow them.
+func StartOfRound(flow occurrence.ReadOccurrence, round int) receipt.Key {
 	return jobstep.Key(flow.Scope, flow.ID, jobstep.FlowStep, flowstore.StepKey(round, ""))
 }
 
-// readNames returns the names in the keys of the receipts of one kind, by the ids of their jobs. starts has one key of each job, after
+// ReadNames returns the names in the keys of the receipts of one kind, by the ids of their jobs. starts has one key of each job, after
 // which it begins. It reads no further page once it has most names.
-func readNames(ctx context.Context, db driver.Reader, kind jobstep.Kind, starts []receipt.Key, most int) (map[string][]string, error) {
+func ReadNames(ctx context.Context, db driver.Reader, kind jobstep.Kind, starts []receipt.Key, most int) (map[string][]string, error) {
 	names := map[string][]string{}
 	for limit := shortestPageOfNames; len(starts) > 0 && most > 0; limit = min(4*limit, longestPageOfNames) {
 		var next []receipt.Key

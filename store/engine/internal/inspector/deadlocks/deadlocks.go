@@ -1,4 +1,4 @@
-package inspector
+package deadlocks
 
 import (
 	"cmp"
@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/inspector/waits"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -26,7 +27,7 @@ import (
 //     begun and have no parent, so nothing leads back to them.
 //  2. For each child, it reads the parent, and the parent's step, which says whether the child is awaited.
 //  3. It repeats both for the flows that it has found, and then looks for cycles among all of them.
-//  4. It takes the flows out of the cycles that wait in a First which something else can end: see deadlocks_first.go.
+//  4. It takes the flows out of the cycles that wait in a First which something else can end: see first.go.
 //
 // The reads share no snapshot. But each of these waits lasts until its flow ends or is cancelled, so a cycle that is found has existed.
 
@@ -37,7 +38,7 @@ const mostSearchedForCycles = 100_000
 var waiterLimits = []int{16, 1024, occurrence.MaxCount}
 
 var (
-	graphRowAt     = table.With(schema.OccurrenceAt, table.Show(waitColumns+" idempotency_id"))
+	graphRowAt     = table.With(schema.OccurrenceAt, table.Show(waits.Columns+" idempotency_id"))
 	behindOrderKey = table.With(jobqueue.FirstOfOrder, table.Show("queue_key number trigger_id order_key phase idempotency_id"))
 )
 
@@ -64,15 +65,15 @@ type waitNode struct {
 	isOnStack     bool
 }
 
-// A deadlockedFlow is a flow in a cycle.
-type deadlockedFlow struct {
+// A Flow is a flow in a cycle.
+type Flow struct {
 	inspect.Deadlock
-	row schema.OccurrenceRow // with its trigger and its idempotency id
+	Row schema.OccurrenceRow // with its trigger and its idempotency id
 }
 
-// findDeadlocks returns deadlocked flows in the order of their recording. It finds each cycle that has one of the suspects, and reads
+// Find returns deadlocked flows in the order of their recording. It finds each cycle that has one of the suspects, and reads
 // nothing if there are none.
-func findDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, suspects []schema.OccurrenceRow, now time.Time) ([]deadlockedFlow, error) {
+func Find(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, suspects []schema.OccurrenceRow, now time.Time) ([]Flow, error) {
 	if len(suspects) == 0 {
 		return nil, nil
 	}
@@ -94,11 +95,11 @@ func findDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]count
 	if err != nil {
 		return nil, err
 	}
-	var all []deadlockedFlow
+	var all []Flow
 	for _, cycle := range cycles {
 		all = append(all, g.describe(cycle)...)
 	}
-	slices.SortFunc(all, func(a, b deadlockedFlow) int { return compareRecording(a.row, b.row) })
+	slices.SortFunc(all, func(a, b Flow) int { return jobqueue.CompareRecording(a.Row, b.Row) })
 	return all, nil
 }
 
@@ -106,7 +107,7 @@ func findDeadlocks(ctx context.Context, db driver.Reader, scopes map[int64]count
 func (g *waitGraph) add(row schema.OccurrenceRow) *waitNode {
 	node := g.nodes[jobqueue.KeyOf(row)]
 	if node == nil {
-		node = &waitNode{row: row, awaitsChildren: row.Phase <= schema.Delayed && readOwnFacts(&row, g.now).Wait() == jobwait.Children}
+		node = &waitNode{row: row, awaitsChildren: row.Phase <= schema.Delayed && waits.ReadOwnFacts(&row, g.now).Wait() == jobwait.Children}
 		g.nodes[jobqueue.KeyOf(row)] = node
 		g.unread = append(g.unread, node)
 	}
@@ -213,7 +214,7 @@ func (g *waitGraph) readParents(ctx context.Context, nodes []*waitNode) error {
 	if len(links) == 0 {
 		return nil
 	}
-	ids := table.Find(numberByID)
+	ids := table.Find(jobqueue.PlaceByID)
 	steps := table.Find(jobqueue.ReceiptByKey)
 	numbers := map[parentID]uint64{}
 	for _, link := range links {
@@ -236,7 +237,7 @@ func (g *waitGraph) readParents(ctx context.Context, nodes []*waitNode) error {
 			awaitedIn[r.Key] = step.Child.AwaitedIn
 		}
 	}
-	parents, err := g.readFlows(ctx, placesOf(ids.Rows()))
+	parents, err := g.readFlows(ctx, jobqueue.PlacesOf(ids.Rows()))
 	for _, link := range links {
 		parent := parents[jobqueue.JobKey{Queue: link.parent.queue, Number: numbers[link.parent]}]
 		if parent != nil && parent.awaitsChildren && awaitedIn[link.step] == parent.row.Epoch {
@@ -259,7 +260,7 @@ func (g *waitGraph) linksOf(nodes []*waitNode) []childLink {
 }
 
 // describe returns the flows of a cycle. They are in one queue, and one of them at least is a child behind an order key.
-func (g *waitGraph) describe(cycle []*waitNode) []deadlockedFlow {
+func (g *waitGraph) describe(cycle []*waitNode) []Flow {
 	slices.SortFunc(cycle, func(a, b *waitNode) int { return cmp.Compare(a.row.Number, b.row.Number) })
 	scope := g.scopes[cycle[0].row.Queue]
 	deadlock := inspect.Deadlock{Flows: len(cycle)}
@@ -268,9 +269,9 @@ func (g *waitGraph) describe(cycle []*waitNode) []deadlockedFlow {
 			deadlock.Unbegun = occurrence.ID(scope, n.row.Trigger, n.row.IdempotencyID)
 		}
 	}
-	flows := make([]deadlockedFlow, len(cycle))
+	flows := make([]Flow, len(cycle))
 	for i, n := range cycle {
-		flows[i] = deadlockedFlow{Deadlock: deadlock, row: n.row}
+		flows[i] = Flow{Deadlock: deadlock, Row: n.row}
 	}
 	return flows
 }

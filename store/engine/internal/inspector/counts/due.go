@@ -1,4 +1,4 @@
-package inspector
+package counts
 
 import (
 	"context"
@@ -8,8 +8,8 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 )
 
-// CountDueJobs returns how many jobs of each trigger are due.
-func CountDueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]int, error) {
+// DueJobs returns how many jobs of each trigger are due.
+func DueJobs(ctx context.Context, db driver.Reader, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]int, error) {
 	tallies := make([]*tally, len(triggers))
 	for i, row := range triggers {
 		tallies[i] = &tally{QueueTriggerRow: row}

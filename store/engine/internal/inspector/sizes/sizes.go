@@ -1,4 +1,4 @@
-package inspector
+package sizes
 
 import (
 	"context"
@@ -75,8 +75,8 @@ var firstKeys = func() map[*driver.Table]*driver.Query {
 // lowestKeys are less than every key of their type.
 var lowestKeys = map[driver.Type]any{driver.Integer: int64(math.MinInt64), driver.Text: "", driver.Bytes: []byte{}}
 
-// ReadSizes implements [inspect.StorageReader]. sizer can be nil.
-func ReadSizes(ctx context.Context, db driver.Reader, sizer driver.Sizer) ([]inspect.Size, error) {
+// Read implements [inspect.StorageReader]. sizer can be nil.
+func Read(ctx context.Context, db driver.Reader, sizer driver.Sizer) ([]inspect.Size, error) {
 	all := schema.Tables()
 	sizes, err := askSizer(ctx, sizer, all)
 	if err != nil {

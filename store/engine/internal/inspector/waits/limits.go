@@ -1,4 +1,4 @@
-package inspector
+package waits
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/limits"
 	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
 const (
@@ -28,10 +29,10 @@ const (
 	throttleSlack = time.Minute
 )
 
-// limitedJobs are the jobs of a trigger with one limit key. Named limits treat them all alike.
-type limitedJobs struct {
-	trigger  schema.QueueTriggerKey
-	limitKey string
+// LimitedJobs are the jobs of a trigger with one limit key. Named limits treat them all alike.
+type LimitedJobs struct {
+	Trigger  schema.QueueTriggerKey
+	LimitKey string
 }
 
 // A limitObstacle is a key that keeps jobs waiting.
@@ -85,14 +86,14 @@ func (b limitBooks) limitsOf(queue countersign.Scope, trigger string) []schema.L
 // A limitLookUp has the keys of one limit that some jobs have.
 type limitLookUp struct {
 	limit schema.LimitRow
-	jobs  map[string][]limitedJobs
+	jobs  map[string][]LimitedJobs
 }
 
-// readLimits finds out which of some jobs wait for a named limit. It reads one row for each of their keys. The triggers must be known.
-func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, asked map[limitedJobs]bool) error {
+// ReadLimits finds out which of some jobs wait for a named limit. It reads one row for each of their keys. The triggers must be known.
+func (o *Obstacles) ReadLimits(ctx context.Context, db driver.Reader, scopes map[int64]countersign.Scope, asked map[LimitedJobs]bool) error {
 	var triggers []schema.QueueTriggerKey
 	for jobs := range asked {
-		triggers = append(triggers, jobs.trigger)
+		triggers = append(triggers, jobs.Trigger)
 	}
 	books, err := readLimitBooks(ctx, db, scopes, triggers)
 	if err != nil {
@@ -100,21 +101,21 @@ func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes map
 	}
 	lookUps := map[inspect.LimitAddress]limitLookUp{}
 	for jobs := range asked {
-		if o.isPaused(jobs.trigger) { // no limit is to blame
+		if o.isPaused(jobs.Trigger) { // no limit is to blame
 			continue
 		}
-		queue := scopes[jobs.trigger.Queue]
-		for _, limit := range books.limitsOf(queue, jobs.trigger.Trigger) {
+		queue := scopes[jobs.Trigger.Queue]
+		for _, limit := range books.limitsOf(queue, jobs.Trigger.Trigger) {
 			address := inspect.LimitAddress{EventStore: limit.EventStore, Name: limit.Name}
 			if lookUps[address].jobs == nil {
-				lookUps[address] = limitLookUp{limit, map[string][]limitedJobs{}}
+				lookUps[address] = limitLookUp{limit, map[string][]LimitedJobs{}}
 			}
-			key := limits.KeyOf(limit, queue, jobs.limitKey).Key
+			key := limits.KeyOf(limit, queue, jobs.LimitKey).Key
 			lookUps[address].jobs[key] = append(lookUps[address].jobs[key], jobs)
 		}
 	}
 	for _, l := range lookUps {
-		uses, err := readUses(ctx, db, l.limit, slices.Collect(maps.Keys(l.jobs)), o.now)
+		uses, err := ReadUses(ctx, db, l.limit, slices.Collect(maps.Keys(l.jobs)), o.now)
 		if err != nil {
 			return err
 		}
@@ -122,11 +123,11 @@ func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes map
 			obstacle, isLimited := obstacleOf(l.limit, use, o.now)
 			wasFull := wasJustFilled(use, o.now)
 			for _, jobs := range l.jobs[use.Row.Key] {
-				if (l.limit.PerKey || wasFull) && use.Row.UsedAt.After(o.lastTurns[jobs]) {
-					o.lastTurns[jobs] = use.Row.UsedAt
+				if (l.limit.PerKey || wasFull) && use.Row.UsedAt.After(o.LastTurns[jobs]) {
+					o.LastTurns[jobs] = use.Row.UsedAt
 				}
 				if wasFull {
-					o.justFilled[jobs] = max(o.justFilled[jobs], l.limit.Name)
+					o.JustFilled[jobs] = max(o.JustFilled[jobs], l.limit.Name)
 				}
 				if other, hasOther := o.limits[jobs]; isLimited && (!hasOther || obstacle.outranks(other)) {
 					o.limits[jobs] = obstacle
@@ -137,11 +138,11 @@ func (o *obstacles) readLimits(ctx context.Context, db driver.Reader, scopes map
 	return nil
 }
 
-// limitOf returns the named limit that some jobs wait for. A rate that has room again is not to blame if the concurrency of their
+// LimitOf returns the named limit that some jobs wait for. A rate that has room again is not to blame if the concurrency of their
 // kind leaves that unused. The view unfinished_work has the same rules.
-func (o *obstacles) limitOf(jobs limitedJobs) (_ inspect.LimitWait, isLimited bool) {
+func (o *Obstacles) LimitOf(jobs LimitedJobs) (_ inspect.LimitWait, isLimited bool) {
 	obstacle, exists := o.limits[jobs]
-	return obstacle.LimitWait, exists && (obstacle.expectedEnd.After(o.now) || o.hasRoom(jobs.trigger))
+	return obstacle.LimitWait, exists && (obstacle.expectedEnd.After(o.now) || o.HasRoom(jobs.Trigger))
 }
 
 // obstacleOf reports whether a key keeps its jobs waiting.
@@ -178,8 +179,8 @@ func wasJustFilled(use *limits.Use, now time.Time) bool {
 	return use.Options.Concurrency > 0 && len(listed) >= use.Options.Concurrency && now.Sub(use.Row.UsedAt) < refillGrace
 }
 
-// isFull reports whether the rate or the concurrency of a key lets no job begin.
-func isFull(use *limits.Use, now time.Time) bool {
+// IsFull reports whether the rate or the concurrency of a key lets no job begin.
+func IsFull(use *limits.Use, now time.Time) bool {
 	_, untilToken := bucketOf(use).Tokens(now)
 	return untilToken > 0 || hasNoPlace(use)
 }
@@ -198,4 +199,27 @@ func explainsWait(limit inspect.LimitWait, f jobwait.Facts, due time.Time) bool 
 		return limit.IsPaused && due.Before(limit.Until.Add(throttleSlack))
 	}
 	return true
+}
+
+// ReadUses returns the uses of those keys that are stored.
+func ReadUses(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string, now time.Time) ([]*limits.Use, error) {
+	rows, err := ReadKeyRows(ctx, db, limit, keys)
+	if err != nil || len(rows) == 0 {
+		return nil, err
+	}
+	return limits.ReadUses(ctx, db, limit, rows, now)
+}
+
+func ReadKeyRows(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string) (rows []schema.LimitKeyRow, err error) {
+	for some := range slices.Chunk(keys, table.PageRows) {
+		read := table.Find(limits.KeyByName)
+		for _, key := range some {
+			read.Add(schema.LimitKeyRow{EventStore: limit.EventStore, Limit: limit.Name, Key: key})
+		}
+		if err := db.Read(ctx, &read.Read); err != nil {
+			return nil, err
+		}
+		rows = append(rows, read.Rows()...)
+	}
+	return rows, nil
 }

@@ -1,4 +1,4 @@
-package inspector
+package waits
 
 import (
 	"context"
@@ -19,77 +19,77 @@ const (
 	longestRateGrace  = 5 * time.Minute
 )
 
-// obstacles are what can keep jobs from beginning although their time has come: pauses, limits and order keys. They follow
+// Obstacles are what can keep jobs from beginning although their time has come: pauses, limits and order keys. They follow
 // [queuerules.DecideClaim], in which a compensation shares all three with the jobs that it compensates for.
-type obstacles struct {
+type Obstacles struct {
 	now      time.Time
 	triggers map[schema.QueueTriggerKey]schema.QueueTriggerRow
 	running  map[schema.QueueTriggerKey]int // the leases that have not ended
-	orders   map[schema.QueueTriggerKey]orderKeys
+	orders   map[schema.QueueTriggerKey]OrderKeys
 
-	// These are set by [obstacles.readLimits].
-	limits     map[limitedJobs]limitObstacle
-	justFilled map[limitedJobs]string    // the name of a limit: see [wasJustFilled]
-	lastTurns  map[limitedJobs]time.Time // the last use of their key, or of that limit
+	// These are set by [Obstacles.ReadLimits].
+	limits     map[LimitedJobs]limitObstacle
+	JustFilled map[LimitedJobs]string    // the name of a limit: see [wasJustFilled]
+	LastTurns  map[LimitedJobs]time.Time // the last use of their key, or of that limit
 }
 
-func newObstacles(now time.Time) *obstacles {
-	return &obstacles{
+func NewObstacles(now time.Time) *Obstacles {
+	return &Obstacles{
 		now:      now,
 		triggers: map[schema.QueueTriggerKey]schema.QueueTriggerRow{},
 		running:  map[schema.QueueTriggerKey]int{},
-		orders:   map[schema.QueueTriggerKey]orderKeys{},
+		orders:   map[schema.QueueTriggerKey]OrderKeys{},
 
-		limits:     map[limitedJobs]limitObstacle{},
-		justFilled: map[limitedJobs]string{},
-		lastTurns:  map[limitedJobs]time.Time{},
+		limits:     map[LimitedJobs]limitObstacle{},
+		JustFilled: map[LimitedJobs]string{},
+		LastTurns:  map[LimitedJobs]time.Time{},
 	}
 }
 
-// addTrigger adds a trigger whose unfinished jobs the caller has read already.
-func (o *obstacles) addTrigger(t schema.QueueTriggerRow, running int, orders orderKeys) {
+// AddTrigger adds a trigger whose unfinished jobs the caller has read already.
+func (o *Obstacles) AddTrigger(t schema.QueueTriggerRow, running int, orders OrderKeys) {
 	o.triggers[t.Key()] = t
 	o.running[t.Key()] = running
 	o.orders[t.Key()] = orders
 }
 
-// orderKeys has the order keys of a trigger's unfinished jobs.
-type orderKeys map[string]orderKeyUse
+// OrderKeys has the order keys of a trigger's unfinished jobs.
+type OrderKeys map[string]orderKeyUse
 
 type orderKeyUse struct {
 	first     uint64 // the least number of a job with the key
 	isRunning bool   // one of them has a lease that has not ended
-	hasWaiter bool   // one of them is ready, and has never run
+	HasWaiter bool   // one of them is ready, and has never run
 }
 
-// add notes an unfinished job that has an order key.
-func (k orderKeys) add(row *schema.OccurrenceRow, now time.Time) {
+// Add notes an unfinished job that has an order key.
+func (k OrderKeys) Add(row *schema.OccurrenceRow, now time.Time) {
 	use, isKnown := k[row.OrderKey]
 	if !isKnown || row.Number < use.first {
 		use.first = row.Number
 	}
 	use.isRunning = use.isRunning || (row.Phase == schema.Leased && row.At > now.UnixMicro())
-	use.hasWaiter = use.hasWaiter || (row.Phase == schema.Ready && row.Epoch == 0)
+	use.HasWaiter = use.HasWaiter || (row.Phase == schema.Ready && row.Epoch == 0)
 	k[row.OrderKey] = use
 }
 
-// partnerOf returns the trigger that compensates for the jobs of another one, or the other way round.
-func partnerOf(key schema.QueueTriggerKey) (partner schema.QueueTriggerKey, isCompensation bool) {
+// PartnerOf returns the trigger that compensates for the jobs of another one, or the other way round.
+func PartnerOf(key schema.QueueTriggerKey) (partner schema.QueueTriggerKey, isCompensation bool) {
 	if compensated := jobqueue.CompensatedKey(key); compensated != key {
 		return compensated, true
 	}
 	return schema.QueueTriggerKey{Queue: key.Queue, Trigger: occurrence.GiveUpTrigger(key.Trigger)}, false
 }
 
-// isBehind reports whether another job must end before the one with this order key and number can begin.
-func (o *obstacles) isBehind(trigger schema.QueueTriggerKey, orderKey string, number uint64) bool {
+// IsBehind reports whether another job must end before the one with this order key and number can begin.
+func (o *Obstacles) IsBehind(trigger schema.QueueTriggerKey, orderKey string, number uint64) bool {
 	if orderKey == "" {
 		return false
 	}
 	if own, isKnown := o.orders[trigger][orderKey]; isKnown && (own.first < number || own.isRunning) {
 		return true
 	}
-	partner, isCompensation := partnerOf(trigger)
+	partner, isCompensation := PartnerOf(trigger)
 	other, isKnown := o.orders[partner][orderKey]
 	if isCompensation { // it goes before all waiting jobs of its key
 		return other.isRunning
@@ -97,14 +97,14 @@ func (o *obstacles) isBehind(trigger schema.QueueTriggerKey, orderKey string, nu
 	return isKnown
 }
 
-func (o *obstacles) isPaused(trigger schema.QueueTriggerKey) bool {
+func (o *Obstacles) isPaused(trigger schema.QueueTriggerKey) bool {
 	own := o.triggers[trigger].OwnSettings()
 	compensated := o.triggers[jobqueue.CompensatedKey(trigger)].OwnSettings()
 	return !own.Paused.At.IsZero() || !compensated.Paused.At.IsZero()
 }
 
 // limiting returns the row whose rate limit holds for the jobs of a trigger.
-func (o *obstacles) limiting(trigger schema.QueueTriggerKey) schema.QueueTriggerRow {
+func (o *Obstacles) limiting(trigger schema.QueueTriggerKey) schema.QueueTriggerRow {
 	if compensated := o.triggers[jobqueue.CompensatedKey(trigger)]; compensated.RateLimit.Count > 0 {
 		return compensated
 	}
@@ -112,7 +112,7 @@ func (o *obstacles) limiting(trigger schema.QueueTriggerKey) schema.QueueTrigger
 }
 
 // hadNoAllowance reports whether the rate limit of a trigger lets no job begin now, and whether it has let none until a moment ago.
-func (o *obstacles) hadNoAllowance(trigger schema.QueueTriggerKey) (now, lately bool) {
+func (o *Obstacles) hadNoAllowance(trigger schema.QueueTriggerKey) (now, lately bool) {
 	t := o.limiting(trigger)
 	if t.RateLimit.Count == 0 || t.RateAt.IsZero() || o.isPaused(trigger) {
 		return false, false
@@ -122,20 +122,20 @@ func (o *obstacles) hadNoAllowance(trigger schema.QueueTriggerKey) (now, lately 
 	return wait > grace, wait > 0
 }
 
-// isRateLimited reports whether it is the rate limit that keeps the due jobs of a trigger waiting.
-func (o *obstacles) isRateLimited(trigger schema.QueueTriggerKey) bool {
+// IsRateLimited reports whether it is the rate limit that keeps the due jobs of a trigger waiting.
+func (o *Obstacles) IsRateLimited(trigger schema.QueueTriggerKey) bool {
 	now, lately := o.hadNoAllowance(trigger)
 	t := o.limiting(trigger)
-	return now || (lately && o.hasRoom(t.Key())) // otherwise the concurrency leaves the allowance unused
+	return now || (lately && o.HasRoom(t.Key())) // otherwise the concurrency leaves the allowance unused
 }
 
-// hasRoom reports whether the concurrency of a trigger lets another job begin.
-func (o *obstacles) hasRoom(trigger schema.QueueTriggerKey) bool {
+// HasRoom reports whether the concurrency of a trigger lets another job begin.
+func (o *Obstacles) HasRoom(trigger schema.QueueTriggerKey) bool {
 	return o.running[trigger] < queuerules.WithDefaults(o.triggers[trigger].Settings).LiveLeases
 }
 
 // readTriggers reads the rows of some triggers and of their partners. The keys can repeat.
-func (o *obstacles) readTriggers(ctx context.Context, db driver.Reader, keys []schema.QueueTriggerKey) error {
+func (o *Obstacles) readTriggers(ctx context.Context, db driver.Reader, keys []schema.QueueTriggerKey) error {
 	if len(keys) == 0 {
 		return nil
 	}
@@ -145,7 +145,7 @@ func (o *obstacles) readTriggers(ctx context.Context, db driver.Reader, keys []s
 		if isAsked[key] {
 			continue
 		}
-		partner, _ := partnerOf(key)
+		partner, _ := PartnerOf(key)
 		for _, k := range []schema.QueueTriggerKey{key, partner} {
 			isAsked[k] = true
 			read.Add(schema.QueueTriggerRow{Queue: k.Queue, Trigger: k.Trigger})
@@ -160,8 +160,8 @@ func (o *obstacles) readTriggers(ctx context.Context, db driver.Reader, keys []s
 	return nil
 }
 
-// readJobsAhead reads the other jobs that decide whether some due ones can begin. It follows readTriggers and readLimits.
-func (o *obstacles) readJobsAhead(ctx context.Context, db driver.Reader, due []*schema.OccurrenceRow) error {
+// readJobsAhead reads the other jobs that decide whether some due ones can begin. It follows readTriggers and ReadLimits.
+func (o *Obstacles) readJobsAhead(ctx context.Context, db driver.Reader, due []*schema.OccurrenceRow) error {
 	heads := o.findHeads(due)
 	leases := o.findLeases(due)
 	if heads.LookUps.Len()+leases.LookUps.Len() == 0 {
@@ -172,9 +172,9 @@ func (o *obstacles) readJobsAhead(ctx context.Context, db driver.Reader, due []*
 	}
 	for row := range heads.Each {
 		if o.orders[row.QueueTrigger()] == nil {
-			o.orders[row.QueueTrigger()] = orderKeys{}
+			o.orders[row.QueueTrigger()] = OrderKeys{}
 		}
-		o.orders[row.QueueTrigger()].add(&row, o.now)
+		o.orders[row.QueueTrigger()].Add(&row, o.now)
 	}
 	for row := range leases.Each {
 		if row.At > o.now.UnixMicro() {
@@ -185,7 +185,7 @@ func (o *obstacles) readJobsAhead(ctx context.Context, db driver.Reader, due []*
 }
 
 // findHeads returns the read of the first job in each phase for the order keys of some jobs.
-func (o *obstacles) findHeads(jobs []*schema.OccurrenceRow) *table.Read[schema.OccurrenceRow] {
+func (o *Obstacles) findHeads(jobs []*schema.OccurrenceRow) *table.Read[schema.OccurrenceRow] {
 	type keyInTrigger struct {
 		trigger  schema.QueueTriggerKey
 		orderKey string
@@ -197,7 +197,7 @@ func (o *obstacles) findHeads(jobs []*schema.OccurrenceRow) *table.Read[schema.O
 		if job.OrderKey == "" {
 			continue
 		}
-		partner, _ := partnerOf(job.QueueTrigger())
+		partner, _ := PartnerOf(job.QueueTrigger())
 		for _, trigger := range []schema.QueueTriggerKey{job.QueueTrigger(), partner} {
 			key := keyInTrigger{trigger, job.OrderKey}
 			if row, exists := o.triggers[trigger]; exists && !isAsked[key] {
@@ -210,7 +210,7 @@ func (o *obstacles) findHeads(jobs []*schema.OccurrenceRow) *table.Read[schema.O
 }
 
 // findLeases returns the read of the leases on which it depends whether some jobs are rate-limited.
-func (o *obstacles) findLeases(jobs []*schema.OccurrenceRow) *table.Read[schema.OccurrenceRow] {
+func (o *Obstacles) findLeases(jobs []*schema.OccurrenceRow) *table.Read[schema.OccurrenceRow] {
 	leases := table.Find(jobqueue.JobsInPhase)
 	leases.Limit = occurrence.MaxCount
 	isAsked := map[schema.QueueTriggerKey]bool{}
@@ -222,8 +222,8 @@ func (o *obstacles) findLeases(jobs []*schema.OccurrenceRow) *table.Read[schema.
 		}
 	}
 	for jobs, obstacle := range o.limits {
-		if t, exists := o.triggers[jobs.trigger]; exists && !obstacle.expectedEnd.After(o.now) && !isAsked[jobs.trigger] {
-			isAsked[jobs.trigger] = true
+		if t, exists := o.triggers[jobs.Trigger]; exists && !obstacle.expectedEnd.After(o.now) && !isAsked[jobs.Trigger] {
+			isAsked[jobs.Trigger] = true
 			leases.Add(t.In(schema.Leased))
 		}
 	}

@@ -1,4 +1,4 @@
-package inspector
+package counts
 
 import (
 	"context"
@@ -8,8 +8,6 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/flowstore"
-	"github.com/countersign/countersign/internal/port/inspect"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -72,33 +70,4 @@ func (t *tally) isStuck(flow schema.OccurrenceRow) bool {
 		return false
 	}
 	return (len(flow.Acts) > 0 && !flow.DecodeActs().HeldSince.IsZero()) || slices.Contains(t.deadlocked, flow.IdempotencyID)
-}
-
-// listFlows is ListJobs for the flows in a [flowstore.List].
-func (in *inspector) listFlows(ctx context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
-	after, err := parseRecordingCursor(req.After)
-	if err != nil {
-		return page, err
-	}
-	req.Flows = true
-	chosen, err := in.triggersOf(ctx, req)
-	if err != nil || len(chosen) == 0 {
-		return page, err
-	}
-	ranges := make([]flows.ListRange, len(chosen))
-	for i, t := range chosen {
-		ranges[i] = flows.ListRange{List: req.List, Scope: in.scopes[t.Queue], Queue: t.Queue, Trigger: t.Trigger, After: after.Number}
-		if after.Number > 0 && t.Queue > after.Queue { // in this queue, a job with the same number comes later
-			ranges[i].After--
-		}
-	}
-	found, err := flows.ReadLists(ctx, in.db, ranges, req.Limit+1)
-	if err != nil {
-		return page, err
-	}
-	places := make([]schema.OccurrenceRow, len(found))
-	for i, flow := range found {
-		places[i] = schema.OccurrenceRowAt(flow.Job.Queue, flow.Job.Number)
-	}
-	return in.pageByRecording(ctx, req, places)
 }
