@@ -1,5 +1,4 @@
-// Package inspector has the reads for operators that go across queues, owners and handlers: see [inspect.Reader]. It also counts
-// the jobs of queues, for status and health.
+// Package inspector has the reads for operators that go across queues, owners and handlers: see [inspect.Reader].
 //
 //   - It has no index of its own, so it costs the writers nothing. Only erase.go writes.
 //   - No read walks over finished records without a limit, except to find all that must be erased: see keys.go and scan.go.
@@ -8,5 +7,5 @@
 // Lists merge the ranges of the due index, and a story looks at a limited number of jobs around the time of its cause. Lists by
 // reason or error, error groups and the search for an idempotency key read a bounded number of rows, and say where they have stopped.
 //
-// A deadlock of flows is derived and never stored, because any cancellation ends it: see deadlocks.go.
+// The packages counts, waits, deadlocks, history and sizes have the reads that need no list or search.
 package inspector

@@ -13,6 +13,7 @@ var (
 	PlacesAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Show("queue_key number trigger_id phase at"))
 )
 
+// PlacesOf returns the look-ups for the jobs that some ids belong to.
 func PlacesOf(ids []schema.IDRow) []schema.OccurrenceRow {
 	places := make([]schema.OccurrenceRow, len(ids))
 	for i, row := range ids {

@@ -22,6 +22,7 @@ const (
 
 var someHistories = table.With(receiptsAfter, table.MaxBytes(historyBytesAtOnce))
 
+// FindOldSteps returns the [inspect.OldStep] of each flow that has one, by flow id.
 func FindOldSteps(ctx context.Context, db driver.Reader, flows []occurrence.ReadOccurrence, now time.Time) (map[string]inspect.OldStep, error) {
 	rounds, err := ReadRounds(ctx, db, flows)
 	if err != nil {

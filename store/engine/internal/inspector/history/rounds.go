@@ -15,9 +15,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// The receipts of a long flow grow with its retention, because the ids of its signals and the steps of its children stay. So these
-// functions read only parts of a history.
-
 var (
 	receiptsAfter    = table.NewQuery(schema.EffectReceiptTable, "event_store namespace occurrence", "effect")
 	receiptKeysAfter = table.With(receiptsAfter, table.Show("event_store namespace occurrence effect"))
@@ -32,6 +29,7 @@ const (
 // namesAtOnce is the most rows that one read of [ReadNames] can return.
 const namesAtOnce = 100_000
 
+// HeadKey returns the key of the receipt that holds a flow's head.
 func HeadKey(scope countersign.Scope, job string) receipt.Key {
 	return jobstep.Key(scope, job, jobstep.FlowHead, flowstore.HeadName)
 }

@@ -26,6 +26,7 @@ type OwnFacts struct {
 	Acts schema.OccurrenceActs
 }
 
+// ReadOwnFacts decodes a row that has the [Columns].
 func ReadOwnFacts(row *schema.OccurrenceRow, now time.Time) (f OwnFacts) {
 	if len(row.Acts) > 0 {
 		f.Acts = row.DecodeActs()

@@ -210,6 +210,7 @@ func ReadUses(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys
 	return limits.ReadUses(ctx, db, limit, rows, now)
 }
 
+// ReadKeyRows returns the rows of those keys that are stored.
 func ReadKeyRows(ctx context.Context, db driver.Reader, limit schema.LimitRow, keys []string) (rows []schema.LimitKeyRow, err error) {
 	for some := range slices.Chunk(keys, table.PageRows) {
 		read := table.Find(limits.KeyByName)

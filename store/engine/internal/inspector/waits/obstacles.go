@@ -33,6 +33,7 @@ type Obstacles struct {
 	LastTurns  map[LimitedJobs]time.Time // the last use of their key, or of that limit
 }
 
+// NewObstacles returns obstacles without any trigger.
 func NewObstacles(now time.Time) *Obstacles {
 	return &Obstacles{
 		now:      now,
