@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign/internal/backend/builtin"
 	"github.com/countersign/countersign/internal/backend/firstformat"
+	"github.com/countersign/countersign/internal/backend/reasons"
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/operating/commandhook"
 	"github.com/countersign/countersign/internal/operating/connstring"
@@ -118,7 +119,7 @@ func (c migration) readSchemaState(ctx context.Context) (schemaState, error) {
 	}
 	// Printed SQL can mend only the journal mode. Without -dry-run, Open finds out what it can mend.
 	unusable, ok := errors.AsType[*store.UnusableError](err)
-	if ok && isFile && (!c.DryRun || strings.Contains(unusable.Reason, "not WAL")) {
+	if ok && isFile && (!c.DryRun || reasons.IsNotWAL(unusable.Reason)) {
 		if state, readErr := readFileState(ctx, builtin.FilePath(c.Database), prefix); readErr == nil {
 			return state, nil
 		}

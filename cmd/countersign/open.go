@@ -6,9 +6,11 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/backend/builtin"
+	"github.com/countersign/countersign/internal/backend/reasons"
 	"github.com/countersign/countersign/internal/backend/sqlitename"
 	"github.com/countersign/countersign/internal/operating/connstring"
 	"github.com/countersign/countersign/ops/command"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -92,8 +94,10 @@ func newPostgres(ctx context.Context, config *pgxpool.Config, o *postgres.Option
 	db, err := postgres.New(ctx, pool, o)
 	if err != nil {
 		pool.Close()
-		if config.ConnConfig.DefaultQueryExecMode == pgx.QueryExecModeCacheStatement && strings.Contains(err.Error(), "=cache_describe") {
-			config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe // the pooler would lose prepared statements
+		unusable, ok := errors.AsType[*store.UnusableError](err)
+		losesStatements := ok && unusable.Reason == reasons.SharedSessions
+		if config.ConnConfig.DefaultQueryExecMode == pgx.QueryExecModeCacheStatement && losesStatements {
+			config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeCacheDescribe
 			return newPostgres(ctx, config, o)
 		}
 		return nil, err

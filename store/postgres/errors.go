@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/backend/reasons"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -57,19 +58,16 @@ var passing = map[string]string{
 	"XX000": "the server or its pooler has failed", // hosted poolers use this code for most of their errors, also for a full pool
 }
 
-// sharedSessions is why a prepared statement is missing, or exists already.
-const sharedSessions = "prepared statements do not survive this pooler, use default_query_exec_mode=cache_describe"
-
 // operators says for SQLSTATEs, and for their classes, what an operator must mend.
 var operators = map[string]string{
 	"25":    "the transaction has failed before, or allows no writing",
-	"26":    sharedSessions,
+	"26":    reasons.SharedSessions,
 	"28":    "the user can't log in",
 	"3D":    "there is no such database",
 	"3F":    "there is no such schema",
 	"42501": "the user lacks a permission",
 	"42P01": "a table is missing",
-	"42P05": sharedSessions,
+	"42P05": reasons.SharedSessions,
 	"XX":    "the database is corrupt",
 }
 

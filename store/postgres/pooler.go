@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/backend/reasons"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres/internal/connections"
 	"github.com/jackc/pgx/v5"
@@ -61,7 +62,7 @@ func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
 }
 
 // errSharedSessions says that the pool prepares statements, and that its pooler would lose them.
-var errSharedSessions = &store.UnusableError{Reason: sharedSessions}
+var errSharedSessions = &store.UnusableError{Reason: reasons.SharedSessions}
 
 // checkPooler returns [errSharedSessions] at the start, where otherwise calls would fail at random later. If canSwitch, the caller
 // will do without prepared statements after that error, so a doubt is enough for it. Otherwise it takes a proof.

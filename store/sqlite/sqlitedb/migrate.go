@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/internal/backend/firstformat"
+	"github.com/countersign/countersign/internal/backend/reasons"
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -229,7 +230,7 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 			return err
 		}
 		if mode != "wal" {
-			return &store.UnusableError{Reason: fmt.Sprintf("the journal mode is %q, not WAL: call Migrate, or run PRAGMA journal_mode = WAL, on a database in a file", mode)}
+			return &store.UnusableError{Reason: reasons.NotWAL(mode)}
 		}
 		for _, p := range []struct{ name, bad, why string }{
 			{"read_uncommitted", "1", "reads would show what is not committed"},
