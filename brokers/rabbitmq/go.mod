@@ -3,7 +3,7 @@ module github.com/countersign/countersign/brokers/rabbitmq
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261230070802-f7ac00f82aec
+	github.com/countersign/countersign v0.0.0-20261230095056-3ddfa4a8886b
 	github.com/stretchr/testify v1.12.1
 )
 

@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261230070802-f7ac00f82aec
+	github.com/countersign/countersign v0.0.0-20261230095056-3ddfa4a8886b
 	go.etcd.io/bbolt v1.4.3
 )
 
