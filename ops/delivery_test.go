@@ -107,6 +107,15 @@ func TestJobWaitsForTheDecisionAboutItsDelivery(t *testing.T) {
 	assert.Equal(t, []ops.Action{ops.Retry}, p.items()[p.job].Actions)
 }
 
+func TestJobWithAnOpenCallIsAbandonedWhenItsLeaseEnds(t *testing.T) {
+	p := newPayment(t)
+	assert.False(t, p.items()[p.job].IsAbandoned)
+	p.clock.Advance(time.Hour)
+	job := p.items()[p.job]
+	assert.Contains(t, job.Note, string(p.delivery))
+	assert.True(t, job.IsAbandoned)
+}
+
 func TestJobOfADeliveryThatWasGivenUpIsNotRetried(t *testing.T) {
 	p := newPayment(t)
 	p.records(ack.Step{Event: ack.GiveUp, Value: "the card was declined"})

@@ -73,7 +73,7 @@ type Item struct {
 	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
 	OwnID string `json:"-"`
 
-	// IsAbandoned says that the lease of a claimed job has ended. It is false if Note warns of the job's delivery instead.
+	// IsAbandoned says that the lease of a claimed job has ended.
 	IsAbandoned bool `json:"-"`
 
 	HasStoppedComing bool `json:"-"` // the broker no longer delivers this unfinished message

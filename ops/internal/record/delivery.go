@@ -125,7 +125,6 @@ func checkDelivery(i *model.Item, r ack.Record) {
 		return
 	case state == ack.EffectIndeterminate:
 		i.Actions = nil
-		i.IsAbandoned = false
 		i.Note = fmt.Sprintf("Nobody knows whether its effect has happened. First resolve %s.", delivery)
 		return
 	case state == ack.TerminalFailure:
@@ -136,6 +135,5 @@ func checkDelivery(i *model.Item, r ack.Record) {
 	default:
 		return
 	}
-	i.IsAbandoned = false
 	i.Actions = slices.DeleteFunc(i.Actions, func(a model.Action) bool { return a == useless })
 }
