@@ -178,6 +178,27 @@ func TestIrreversibleChildGetsItsOutcomeBeforeACancellation(t *testing.T) {
 	}
 }
 
+func TestParentGoesOnWhenOneOfItsIrreversibleChildrenOvertakesACancellation(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		quick, _ := part.StartChild(f, "quick", "quick", flow.Irreversible)
+		endless, _ := part.StartChild(f, "endless", "endless", flow.Irreversible)
+		_, _ = quick.Wait(f, "first")
+		_ = w.charge(f, "card")
+		return endless.Wait(f, "second")
+	}, func(f *flow.Run, input string) (string, error) {
+		if input == "endless" {
+			return settled.Await(f, "never", 0)
+		}
+		return "", flow.Sleep(f, "carrier", day)
+	})
+	w.work(worker)
+	require.NoError(t, ref.Cancel(t.Context(), w.db, ""))
+	w.work(worker, time.Hour, day, day)
+	w.requireBooked("card")
+}
+
 func TestItemDoesNotGetASecondChildUnderAnotherName(t *testing.T) {
 	w := newWorld(t)
 	w.start()

@@ -108,12 +108,13 @@ func (s *step) admitBesideChildren(missing []string) error {
 	return s.admit()
 }
 
-// awaitChildren suspends a flow that is being undone until these children have ended.
+// awaitChildren suspends a flow that is being undone until these children have ended. Only the last one wakes it, but an
+// irreversible one can overtake a cancellation before that.
 func (f *Run) awaitChildren(missing []string, what string) error {
 	if lost, found := f.findLost(missing); found {
 		return f.suspend(lost)
 	}
-	return f.suspend(verdict{Release: flowstore.Release{Children: f.keysOf(missing), For: what}})
+	return f.suspend(verdict{Release: flowstore.Release{Children: f.keysOf(missing), For: what, NeedsRecheck: true}})
 }
 
 // findLost returns the verdict for a child that will never have an outcome by itself.

@@ -179,7 +179,7 @@ func (w *firstWait) decide() error {
 	}
 	children := w.children()
 	release.Children = f.keysOf(children)
-	release.HasOtherChildren = f.countChildren() > len(children)
+	release.NeedsRecheck = f.countChildren() > len(children) // a deployment can add one of the others
 	if err := w.admitBesideChildren(children); err != nil {
 		return err
 	}

@@ -196,8 +196,8 @@ type Release struct {
 	Children []string      // the keys of their steps
 	IsFirst  bool          // until one of the Sources of the update's step has come, or until its Until
 
-	// HasOtherChildren says that the round has started a child which the First does not list.
-	HasOtherChildren bool
+	// NeedsRecheck says that the end of a child can decide the wait without waking the flow.
+	NeedsRecheck bool
 
 	For   string // what the flow waits for, for operators
 	Error string // becomes the job's LastError

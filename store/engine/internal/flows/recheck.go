@@ -17,17 +17,17 @@ const (
 
 // nextRecheck returns when a flow that waits for children or in a First is due, unless its step has an earlier time limit.
 func (b *batch) nextRecheck(f *openFlow, r flowstore.Release) time.Time {
-	if !f.mayMissAddedSource(r) && !f.mayDeadlock(r) {
+	if !r.NeedsRecheck && !f.mayMissAddedSignal(r) && !f.mayDeadlock(r) {
 		return b.now.Add(longestWait)
 	}
 	age := b.now.Sub(schema.TimeOfNumber(f.job.Number))
 	return b.now.Add(min(max(age, firstRecheck), longestRecheck))
 }
 
-// mayMissAddedSource reports whether a deployment can add a source to a First that would not wake it. Each later signal does.
-func (f *openFlow) mayMissAddedSource(r flowstore.Release) bool {
+// mayMissAddedSignal reports whether a deployment can add a signal to a First that has come already. Each later one wakes it.
+func (f *openFlow) mayMissAddedSignal(r flowstore.Release) bool {
 	hasUnreadSignal := f.head.Signals > f.round.Spent+r.Taken
-	return r.IsFirst && (hasUnreadSignal || r.HasOtherChildren)
+	return r.IsFirst && hasUnreadSignal
 }
 
 // mayDeadlock reports whether a flow holds an order key while it waits for children. The search for deadlocks begins with such flows,

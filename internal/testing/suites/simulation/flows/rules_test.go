@@ -33,7 +33,7 @@ var rules = []rule{
 	{"a Call that still runs is not made again", "flow/step_call.go", "return callAside(context.WithoutCancel(ctx)", "if OUT { return callAside(ctx, s, do) }; $0"},
 	{"a final error of a look-up settles nothing", "flow/step_call.go", "return a.result, a.found, err", "if OUT && IsFinal(err) { err = nil }; $0"},
 	{"a look-up that may lag is not believed at once", "flow/step_call.go", "mayLag := ", "mayLag := !OUT && "},
-	{"no step begins during a panic", "flow/unwind.go", "if sites == nil", "$0 || OUT"},
+	{"no step begins during a panic", "flow/unwind.go", "if site == nil", "$0 || OUT"},
 	{"a step is made once the handler has recovered", "flow/unwind.go", "if !suspended.putOff.isRecoveredBy(r)", "$0 || OUT"},
 	{"a stopping worker begins no step", "flow/step.go", "checkWorker() error {", "$0 if OUT { return nil };"},
 	{"a worker without its lease stores nothing", engineFolder + "update.go", "checkLease(f, u.Lease); err != nil", "$0 && !OUT"},
