@@ -19,7 +19,7 @@ import (
 // the layout by themselves. docs/run/scaling.md says when to use it.
 //
 // Stop the processes that use the store first: from now on their writes fail. Nobody can open the store until the conversion has
-// ended. If it is interrupted, call Shard again, and it goes on. Several processes may call it at once, and it does nothing to a store
+// ended. If it is interrupted, call Shard again, and it goes on. Several processes may call it at once, and it only migrates a store
 // that has the layout. Releases that don't know the layout refuse to open it.
 //
 // Shard first checks the user's privileges, the documents, and that the cluster commits a transaction on all its shards, which it does
@@ -153,8 +153,9 @@ func (c *sharder) step(ctx context.Context, report func(copied, total int64)) (i
 		return false, c.empty(ctx, progress)
 	case undoing:
 		return false, c.awaitUndo(ctx, progress)
-	default:
-		return true, nil
+	default: // an earlier release may have converted the store
+		_, err := c.migrate(ctx)
+		return err == nil, err
 	}
 	if cause := permanentCause(ctx, err); cause != nil {
 		return false, c.giveUp(ctx, progress, cause)
@@ -176,12 +177,18 @@ func permanentCause(ctx context.Context, err error) *store.UnusableError {
 	return cause
 }
 
+// migrate uses a store of its own, because that takes on the layout that it finds.
+func (c *sharder) migrate(ctx context.Context) (isSharded bool, err error) {
+	current := newStore(c.store.client, c.store.options)
+	current.isRouted = c.store.isRouted
+	err = current.migrate(ctx)
+	return current.isSharded(), err
+}
+
 // begin first does all that can fail for good, while the store can still be used.
 func (c *sharder) begin(ctx context.Context) error {
 	s := c.store
-	current := newStore(s.client, s.options) // if another process is faster, migrate changes its layout
-	current.isRouted = s.isRouted
-	if err := current.migrate(ctx); err != nil || current.isSharded() {
+	if isSharded, err := c.migrate(ctx); err != nil || isSharded { // another process was faster
 		return err
 	}
 	if err := c.checkPrivileges(ctx); err != nil {

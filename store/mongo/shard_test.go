@@ -127,6 +127,16 @@ func TestInterruptedShardingGoesOn(t *testing.T) {
 	}
 }
 
+func TestShardMigratesAStoreThatHasTheLayout(t *testing.T) {
+	t.Parallel()
+	c := newConvertible(t)
+	c.shard()
+	deleted, err := c.collection("schema").DeleteOne(t.Context(), bson.D{{Key: "_id", Value: 4}})
+	require.NoError(t, err)
+	require.EqualValues(t, 1, deleted.DeletedCount)
+	assert.NoError(t, createOwners(t.Context(), c.shard(), "a"))
+}
+
 func TestShardedStoreNeedsItsUniqueIndex(t *testing.T) {
 	t.Parallel()
 	c := newConvertible(t)
