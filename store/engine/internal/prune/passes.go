@@ -17,8 +17,7 @@ import (
 // Old stores can have such a common one in the property "retention".
 const passesProperty = "retention passes"
 
-// passesWithIDsProperty has the cursors of policies that delete the ids of jobs. Processes of 1d212f7b would drop that age, and
-// move the cursor past its part.
+// passesWithIDsProperty has the cursors of policies that delete the ids of jobs.
 const passesWithIDsProperty = "retention passes with job ids"
 
 // maxPolicies is the number of cursors that are kept. A policy that has lost its cursor begins a new pass.
@@ -40,7 +39,7 @@ func newPart(pass int64, part int) passState {
 	return passState{Pass: pass, Part: part, Key: math.MinInt64}
 }
 
-// policyAges is a [retention.Policy] as it is stored. Processes of 1d212f7b read and write the first four.
+// policyAges is a [retention.Policy] as it is stored.
 type policyAges [5]time.Duration
 
 func agesOf(p retention.Policy) policyAges {
@@ -80,7 +79,7 @@ func (a policyAges) passID(pass int64) int64 {
 type passCursor struct {
 	Ages policyAges `json:"ages"`
 
-	// Ended is when the last complete pass has ended, for operators. Processes of 1d212f7b drop it.
+	// Ended is when the last complete pass has ended, for operators.
 	Ended time.Time `json:"ended,omitzero"`
 
 	passState

@@ -8,7 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/clockjump"
 )
 
-// scheduleProperty has the passes of [retention.Run]. Processes of 1d212f7b don't know it, and make passes of their own.
+// scheduleProperty has the passes of [retention.Run].
 const scheduleProperty = "retention schedule"
 
 const (
