@@ -64,12 +64,12 @@ func valueOf(vars []string, name string) string {
 }
 
 func startPgBouncer(ctx context.Context, postgresDSN string) (*server, error) {
-	if postgresDSN == "" {
-		return nil, errors.New("there is no Postgres")
-	}
 	// Ours asks for no password, so it must not lead to a server of the user's.
 	if os.Getenv(postgresVariable) != "" {
 		return nil, fmt.Errorf("with your own Postgres, set %s too", pgBouncerVariable)
+	}
+	if postgresDSN == "" {
+		return nil, errors.New("there is no Postgres")
 	}
 	postgres, err := url.Parse(postgresDSN)
 	if err != nil {
