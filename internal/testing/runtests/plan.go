@@ -8,6 +8,8 @@ import (
 
 const (
 	allTests = "."
+	// largeFlowValues encodes many megabytes in one goroutine. Under the detector, that can outlast the suite's guard against a hang.
+	largeFlowValues = "^Test(Conformance|SoundConcurrentDriverPassesTheCasesOfFlowsAndLimits)$/^flows$/^each_value_can_have_the_size"
 	// longBackendTests leaves TestConcurrentConformance and the backend's own tests to the detector.
 	longBackendTests = "^Test(Conformance|Crash|Killed|Driver|ManyProcesses|PageOf|Plans|Statements)"
 )
@@ -39,7 +41,7 @@ var withoutRace = map[string]string{
 	"ops/command":     "^TestListOfARareError",
 	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|EveryRouteChecks|EveryLinkLeads|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
 	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|VerifyFindsDamage|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves|ReturningJobs|ManyKindsShare)",
-	"store/memory":    "^TestConformance$/^(results|values)$",
+	"store/memory":    "^TestConformance$/^(results|values)$|" + largeFlowValues,
 
 	// These spend their time in other processes, or have tests only for other make targets.
 	"bench":                               allTests,
@@ -95,7 +97,7 @@ var withoutRace = map[string]string{
 	"store/postgres":                                 longBackendTests,
 	"store/sqlite":                                   longBackendTests,
 	"storetest":                                      allTests,
-	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder|FixturesAreRead|SummaryIsPrinted)",
+	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder|FixturesAreRead|SummaryIsPrinted)|" + largeFlowValues,
 }
 
 // longest are the folders whose tests take longest, in that order. They start first, so that no
