@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/rabbitmq"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/memory"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -74,10 +75,17 @@ func TestCrashesDropNoMessage(t *testing.T) {
 		return fmt.Sprint(msg.Exchange, msg.RoutingKey, msg.UserId, msg.MessageId)
 	}
 	keyOf := func(id string) string { return "amq.direct" + q.name + ".eventguest" + id }
+	// Each crash during a move doubles a message. The queue gets empty only if the source can fetch all copies.
+	roomy := port.Mark(t.Context(), func(m *port.Marks) { m.Capacity = func() int { return 1024 } })
 	var s ack.Source
 	for range beyondLimit { // the second message is fetched, and never received
 		s = rabbitmq.Source(q.network.dial, q.name, options)
-		assert.Contains(t, []string{keyOf("a"), keyOf("b")}, receive(t, s, "").Message().Key)
+		ctx, cancel := context.WithTimeout(roomy, patience)
+		d, err := s.Receive(ctx)
+		cancel()
+		require.NoError(t, err)
+		require.Empty(t, d.Message().Payload)
+		assert.Contains(t, []string{keyOf("a"), keyOf("b")}, d.Message().Key)
 		await(t, "the second message", func() bool { return must(q.state(q.name)).Messages == 0 })
 		q.network.cut(nil)
 	}
