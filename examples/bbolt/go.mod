@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261230095056-3ddfa4a8886b
+	github.com/countersign/countersign v0.0.0-20261230111005-f08dcd9bcafd
 	go.etcd.io/bbolt v1.4.3
 )
 
