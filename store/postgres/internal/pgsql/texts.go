@@ -89,7 +89,6 @@ func (t *Texts) keep(how string, shapes []shape, made *text) {
 	node.made = made
 }
 
-// nodeAt adds the node if it is missing.
 // All returns the texts that were made so far.
 func (t *Texts) All() []string {
 	var all []string
@@ -106,6 +105,7 @@ func (t *Texts) All() []string {
 	return all
 }
 
+// nodeAt adds the node if it is missing.
 func (t *Texts) nodeAt(key textKey) *textNode {
 	if t.nodes == nil {
 		t.nodes = map[textKey]*textNode{}
