@@ -8,8 +8,9 @@ import (
 
 const (
 	allTests = "."
-	// largeFlowValues encodes many megabytes in one goroutine. Under the detector, that can outlast the suite's guard against a hang.
-	largeFlowValues = "^Test(Conformance|SoundConcurrentDriverPassesTheCasesOfFlowsAndLimits)$/^flows$/^each_value_can_have_the_size"
+	// largeFlowValues encodes many megabytes while other cases run. Under the detector, that can outlast the suite's guard against a
+	// hang. In store/memory, the same case runs alone and has the detector.
+	largeFlowValues = "^TestSoundConcurrentDriverPassesTheCasesOfFlowsAndLimits$/^flows$/^each_value_can_have_the_size"
 	// longBackendTests leaves TestConcurrentConformance and the backend's own tests to the detector.
 	longBackendTests = "^Test(Conformance|Crash|Killed|Driver|ManyProcesses|PageOf|Plans|Statements)"
 )
@@ -41,7 +42,7 @@ var withoutRace = map[string]string{
 	"ops/command":     "^TestListOfARareError",
 	"ops/console":     "^Test(.*WhenGroupingHasStopped|PayloadsNeedTheirRight|EveryRouteChecks|EveryLinkLeads|Preview(ThatIsTooLarge|OfLongIDs)|ListFindsAnErrorBehind)",
 	"store/engine":    "^Test(NoJobIsHiddenForGood|LargePagesLoseNoEvent|MessagesBesideAnOldSnapshot|LongFlowIsErased|VerifyAcceptsEveryIndex|VerifyFindsDamage|CostOf|SnapshotBehind|UpkeepReadsLarge|StoredSizeOfALongFlow|LongFlowMoves|ReturningJobs|ManyKindsShare)",
-	"store/memory":    "^TestConformance$/^(results|values)$|" + largeFlowValues,
+	"store/memory":    "^TestConformance$/^(results|values)$",
 
 	// These spend their time in other processes, or have tests only for other make targets.
 	"bench":                               allTests,
