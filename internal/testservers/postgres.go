@@ -46,13 +46,29 @@ func startCluster(ctx context.Context) (*server, error) {
 const condaPostgres = "postgresql=18"
 
 func startCondaPostgres(ctx context.Context) (*server, error) {
-	home, err := installConda(ctx, condaPostgres, func(home string) []string {
-		return []string{filepath.Join(home, "bin", "postgres"), "--version"}
-	})
+	works := func(home string) bool { return hasPostgres(filepath.Join(home, "bin")) }
+	home, err := installOnce(condaPostgres, works, func(link string) error { return linkCondaPostgres(ctx, link) })
 	if err != nil {
 		return nil, err
 	}
 	return startClusterFrom(ctx, filepath.Join(home, "bin"))
+}
+
+// linkCondaPostgres installs the package in a folder that stays, because its programs contain that path. Only the link can be renamed.
+func linkCondaPostgres(ctx context.Context, link string) error {
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return err
+	}
+	folder, err := os.MkdirTemp(filepath.Join(cache, "countersign"), "postgres-")
+	if err != nil {
+		return err
+	}
+	home := filepath.Join(folder, "package")
+	if err := createCondaEnvironment(ctx, condaPostgres, home); err != nil {
+		return errors.Join(err, os.RemoveAll(folder))
+	}
+	return os.Symlink(home, link)
 }
 
 func startClusterFrom(ctx context.Context, bin string) (*server, error) {
