@@ -8,9 +8,6 @@ import (
 
 const (
 	allTests = "."
-	// largeFlowValues encodes many megabytes while other cases run. Under the detector, that can outlast the suite's guard against a
-	// hang. In store/memory, the same case runs alone and has the detector.
-	largeFlowValues = "^TestSoundConcurrentDriverPassesTheCasesOfFlowsAndLimits$/^flows$/^each_value_can_have_the_size"
 	// longBackendTests leaves TestConcurrentConformance and the backend's own tests to the detector.
 	longBackendTests = "^Test(Conformance|Crash|Killed|Driver|ManyProcesses|PageOf|Plans|Statements)"
 )
@@ -98,7 +95,7 @@ var withoutRace = map[string]string{
 	"store/postgres":                                 longBackendTests,
 	"store/sqlite":                                   longBackendTests,
 	"storetest":                                      allTests,
-	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder|FixturesAreRead|SummaryIsPrinted)|" + largeFlowValues,
+	"storetest/internal/selftest":                    "^Test(.*Mutant|EveryDamage|Replay|LoggedSeed|BrokenDrivers|GoodStore|NarrowStores|Differ|CrashLadder|FixturesAreRead|SummaryIsPrinted)",
 }
 
 // longest are the folders whose tests take longest, in that order. They start first, so that no
