@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The server takes 16 MiB in one command.
+// The server takes 16 MiB in one command. The test is not parallel: under the race detector it touches a gigabyte of
+// memory, and beside other tests that can take longer than the store waits for a reply.
 func TestWritesThatExceedOneCommand(t *testing.T) {
-	t.Parallel()
 	s := made(t, nil, nil)
 	const answers = 17<<20/once.MaxAnswerBytes + 1
 	answer := bytes.Repeat([]byte("1"), once.MaxAnswerBytes)
