@@ -149,22 +149,25 @@ func TestPostgresBodyThatRollsBack(t *testing.T) {
 func TestOnSQLWaitsAsInTxDoes(t *testing.T) {
 	t.Parallel()
 	t.Run("without a connection for another delivery", func(t *testing.T) {
-		_, db := onSQL(t, 2)
+		_, db := onSQL(t, 3) // handlers leave one connection to short requests
+		begun := make(chan struct{})
 		handled := make(chan struct{})
 		var wg sync.WaitGroup
 		for range 4 {
 			wg.Go(func() {
 				_, err := once.Do(t.Context(), db, id(1), func(context.Context, *postgres.SQLTx) (string, error) {
+					close(begun)
 					<-handled // the other message needs the second connection
 					return "", nil
 				})
 				assert.NoError(t, err)
 			})
 		}
+		<-begun
 		_, err := once.Do(t.Context(), db, id(2), func(context.Context, *postgres.SQLTx) (string, error) { return "", nil })
-		require.NoError(t, err)
 		close(handled)
 		wg.Wait()
+		require.NoError(t, err)
 	})
 	t.Run("not for ever for a connection", func(t *testing.T) {
 		p := onPostgresWithTimeout(t, 2, postgres.DefaultBusyTimeout)
