@@ -19,7 +19,7 @@ import (
 // rowsDatabase is a [suiteDatabase] with an empty table for the hooks of [withRows].
 func rowsDatabase(t storetest.T, server string) string {
 	t.Helper()
-	return usedDatabase(t, server, "CREATE TABLE IF NOT EXISTS public.user_rows (id text PRIMARY KEY); DELETE FROM public.user_rows", deleteRows())
+	return usedDatabase(t, server, "CREATE TABLE IF NOT EXISTS public.user_rows (id text PRIMARY KEY); DELETE FROM public.user_rows")
 }
 
 // withRows adds the hooks for the user's rows to a harness. They work in transactions of pgx and of database/sql.

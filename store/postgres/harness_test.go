@@ -118,8 +118,8 @@ func parallel(t *testing.T) {
 	t.Cleanup(func() { <-running })
 }
 
-// database creates a database, and drops it when the test ends. That is slow: a drop waits for a
-// checkpoint of the whole server.
+// database creates a database, and drops it when the test ends. A drop waits for a checkpoint of the
+// whole server, which is slower than deleting rows, but faster than migrating again.
 func database(t storetest.T, server, options string) string {
 	t.Helper()
 	name := newName()
@@ -134,29 +134,28 @@ func database(t storetest.T, server, options string) string {
 	return named(server, name)
 }
 
-const dropSchemas = `DO $$ DECLARE one name; BEGIN
-	FOR one IN SELECT nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema)' LOOP
-		EXECUTE format('DROP SCHEMA %I CASCADE', one);
-	END LOOP;
-END $$; CREATE SCHEMA public;`
-
 // emptyDatabase returns the connection string of a database without tables.
 func emptyDatabase(t storetest.T, server string) string {
 	t.Helper()
-	return usedDatabase(t, server, dropSchemas, renewSchema())
+	return database(t, server, "ENCODING 'UTF8'")
 }
 
 // migratedDatabase has new tables, without statistics or dead rows. A test may change them.
 func migratedDatabase(t storetest.T, server string) string {
 	t.Helper()
-	return usedDatabase(t, server, renewSchema(), renewSchema())
+	databases.Lock()
+	defer databases.Unlock()
+	name, err := copyTemplate(t.Context(), server)
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, adminExec(server, dropDatabase(name))) })
+	return named(server, name)
 }
 
 // suiteDatabase has empty tables, and is the fastest to get. A test may change their rows, and
 // create the table of [openApplication].
 func suiteDatabase(t storetest.T, server string) string {
 	t.Helper()
-	return usedDatabase(t, server, "", deleteRows())
+	return usedDatabase(t, server, "")
 }
 
 var deleteRows = sync.OnceValue(func() string {
@@ -169,20 +168,12 @@ var deleteRows = sync.OnceValue(func() string {
 	return script
 })
 
-func renewSchema() string {
-	renew := dropSchemas
-	for _, m := range postgres.Migrations() {
-		renew += m.SQL
-	}
-	return renew
-}
-
-// usedDatabase takes one of the databases. It runs prepare now, and renew when the test ends.
-func usedDatabase(t storetest.T, server, prepare, renew string) string {
+// usedDatabase takes one of the databases. It runs prepare now, and deletes the rows when the test ends.
+func usedDatabase(t storetest.T, server, prepare string) string {
 	t.Helper()
 	name, err := takeDatabase(t.Context(), server)
 	require.NoError(t, err)
-	t.Cleanup(func() { assert.NoError(t, returnDatabase(server, name, renew)) })
+	t.Cleanup(func() { assert.NoError(t, returnDatabase(server, name)) })
 	dsn := named(server, name)
 	if prepare != "" {
 		require.NoError(t, janitorExec(dsn, prepare))
@@ -220,6 +211,11 @@ func takeDatabase(ctx context.Context, server string) (string, error) {
 		databases.free[server] = free[1:]
 		return free[0], nil
 	}
+	return copyTemplate(ctx, server)
+}
+
+// copyTemplate creates a database with empty tables. The caller holds the lock of databases.
+func copyTemplate(ctx context.Context, server string) (string, error) {
 	if databases.template[server] == "" {
 		name := newName() + "_template"
 		if err := adminExec(server, "CREATE DATABASE "+name+" TEMPLATE template0 ENCODING 'UTF8'"); err != nil {
@@ -241,9 +237,9 @@ func takeDatabase(ctx context.Context, server string) (string, error) {
 	return name, adminExec(server, "CREATE DATABASE "+name+" TEMPLATE "+databases.template[server])
 }
 
-// returnDatabase ends what still uses the database, and renews it.
-func returnDatabase(server, name, renew string) error {
-	err := janitorExec(named(server, name), untilNone("pg_terminate_backend(pid) "+otherSessions), "SET synchronous_commit = off", renew)
+// returnDatabase ends what still uses the database, and deletes its rows.
+func returnDatabase(server, name string) error {
+	err := janitorExec(named(server, name), untilNone("pg_terminate_backend(pid) "+otherSessions), "SET synchronous_commit = off", deleteRows())
 	if err != nil {
 		return errors.Join(err, adminExec(server, dropDatabase(name)))
 	}

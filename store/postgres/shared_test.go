@@ -28,7 +28,7 @@ const tenantsPoolSize = 4
 // tenantsPool returns a pool on a database that has the default schema and these.
 func tenantsPool(t *testing.T, schemas ...string) *pgxpool.Pool {
 	t.Helper()
-	dsn := usedDatabase(t, serverDSN(t), "", renewSchema())
+	dsn := migratedDatabase(t, serverDSN(t))
 	pool := callersPool(t, setting(dsn, "pool_max_conns", fmt.Sprint(tenantsPoolSize)))
 	for _, schema := range append(schemas, postgres.DefaultSchema) {
 		require.NoError(t, postgres.Migrate(t.Context(), pool, &postgres.Options{Schema: schema, BusyTimeout: patience}))
