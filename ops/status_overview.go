@@ -102,6 +102,9 @@ type Place struct {
 
 	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker
 	DeadLetters int `json:"dead_letters,omitzero"` // of a gate or of new_jobs, the stored messages that have not been handled
+
+	// NoteWithoutCounts has the clauses of Note that still hold for a sum of several places.
+	NoteWithoutCounts string `json:"-"`
 }
 
 // Backlog returns how much work should have been done by now: what is due, and what has failed and waits for its next attempt. It leaves

@@ -115,13 +115,14 @@ func (d *diagnosis) describeDelay(late delay) finding {
 	g := d.group
 	p := late.oldest
 	f := finding{Headline: "Work has waited for " + formatDuration(p.Age(d.now))}
-	if len(d.findings) == 0 { // the note also tells of what the others have said
-		f.Note = p.Note
-	}
+	note := p.Note
 	if g.Tenants > 1 {
-		f.Note = backlog.Place{Note: f.Note}.NoteWithoutCounts()
+		note = p.NoteWithoutCounts
 		f.Tenant = p.Scope.Namespace
 		f.MoreTenants = late.places - 1
+	}
+	if len(d.findings) == 0 { // the note also tells of what the others have said
+		f.Note = note
 	}
 	if g.Outbox() != "" {
 		f.Headline += ": " + g.Outbox()

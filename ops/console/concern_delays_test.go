@@ -73,6 +73,15 @@ func TestCardOfAKindThatIsPausedInAllTenantsBlamesNoWorker(t *testing.T) {
 	assert.NotContains(t, cards, missingWorkerAdvice)
 }
 
+func TestCardOfSeveralTenantsHasTheWholeReasonOfAPause(t *testing.T) {
+	n := newNight(t, occurrence.JobOptions{})
+	n.record("order", 2, "", occurrence.RecordOptions{})
+	n.record("order", 2, "", inTenant("acme"))
+	n.ann.get("").click("Pause").submit("reason", "migration; 3 days at most")
+	n.Advance(time.Hour)
+	assert.Contains(t, cardsOf(n.ann.get("")), "paused by ann: migration; 3 days at most")
+}
+
 func TestCardHasOneFindingForEachCauseAmongTenants(t *testing.T) {
 	n := newNight(t, occurrence.JobOptions{RateLimit: onePerMinute})
 	n.record("order", 30, "", occurrence.RecordOptions{})

@@ -78,7 +78,7 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.addCounts(p)
 	g.Note = cmp.Or(g.Note, p.Note)
 	g.NoListedProcess = g.NoListedProcess || p.NoListedProcess
-	if g.noted.Note == "" && backlog.Place(p).NoteWithoutCounts() != "" {
+	if g.noted.Note == "" && p.NoteWithoutCounts != "" {
 		g.noted = p
 	}
 	g.WaitsFor = cmp.Or(g.WaitsFor, p.WaitsFor)
@@ -130,11 +130,10 @@ func (g *group) noteOf(p ops.Place) string {
 	if g.Tenants == 1 {
 		return p.Note
 	}
-	note := backlog.Place(p).NoteWithoutCounts()
-	if note == "" {
+	if p.NoteWithoutCounts == "" {
 		return ""
 	}
-	return "in the tenant " + cmp.Or(p.Scope.Namespace, p.Scope.EventStore) + ": " + note
+	return "in the tenant " + cmp.Or(p.Scope.Namespace, p.Scope.EventStore) + ": " + p.NoteWithoutCounts
 }
 
 // Number returns one of the group's counts.

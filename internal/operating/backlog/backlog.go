@@ -9,7 +9,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -96,6 +95,8 @@ type Place struct {
 
 	Abandoned   int
 	DeadLetters int
+
+	NoteWithoutCounts string
 }
 
 // A Report is one look at a store.
@@ -201,9 +202,23 @@ func find[I any](r *reader) (I, bool) {
 
 func (r *reader) add(p Place) { r.report.Places = append(r.report.Places, p) }
 
-// addNote adds a clause to the note.
+// addNote adds a clause that still holds when the place is added to others.
 func (p *Place) addNote(format string, args ...any) {
-	p.Note = strings.TrimPrefix(p.Note+"; "+fmt.Sprintf(format, args...), "; ")
+	clause := fmt.Sprintf(format, args...)
+	p.Note = joinClauses(p.Note, clause)
+	p.NoteWithoutCounts = joinClauses(p.NoteWithoutCounts, clause)
+}
+
+// addCountToNote adds a clause about one of the place's counts.
+func (p *Place) addCountToNote(format string, args ...any) {
+	p.Note = joinClauses(p.Note, fmt.Sprintf(format, args...))
+}
+
+func joinClauses(first, second string) string {
+	if first == "" {
+		return second
+	}
+	return first + "; " + second
 }
 
 // noteWaiting keeps the older of the place's oldest item and another one. A zero time is no item.

@@ -42,7 +42,8 @@ func (r *reader) listErasures(ctx context.Context) (all []retention.Erasure, err
 func (r *reader) readErasures(ctx context.Context) error {
 	erasures, err := r.listErasures(ctx)
 	for _, e := range erasures {
-		p := Place{Kind: Erasure, Waiting: 1, Since: e.Since, Note: "if it was interrupted, prune finishes it"}
+		p := Place{Kind: Erasure, Waiting: 1, Since: e.Since}
+		p.addNote("if it was interrupted, prune finishes it")
 		if e.Owner == "" {
 			p.Name = string(countersign.NewSubject("namespace", e.Namespace.EventStore, e.Namespace.Name))
 		} else {

@@ -27,17 +27,17 @@ func (p *Place) describeFlows(detail port.Detail, now time.Time) {
 	if len(detail.Deadlocked) > 0 {
 		p.Deadlocked = len(detail.Deadlocked)
 		p.Stuck += p.Deadlocked
-		p.addNote("%s in a cycle of order keys%s: cancel and undo one flow of the cycle to free the others",
+		p.addCountToNote("%s in a cycle of order keys%s: cancel and undo one flow of the cycle to free the others",
 			p.counted(p.Deadlocked, "flow is deadlocked", "flows are deadlocked"), nameSome(detail.Deadlocked))
 	}
 	p.describeListed(detail.Listed)
 	p.OldSteps = detail.OldSteps
 	if p.OldSteps > 0 {
-		p.addNote("%s first sent more than 24 hours ago, whose key the other system may have forgotten: give the step its outcome instead of a retry",
+		p.addCountToNote("%s first sent more than 24 hours ago, whose key the other system may have forgotten: give the step its outcome instead of a retry",
 			p.counted(p.OldSteps, "flow has a step", "flows have a step"))
 	}
 	if p.Held > 0 { // last, because the error is about it
-		p.addNote("%s", p.counted(p.Held, "flow is held", "flows are held"))
+		p.addCountToNote("%s", p.counted(p.Held, "flow is held", "flows are held"))
 	}
 }
 
@@ -46,17 +46,17 @@ func (p *Place) describeListed(listed port.ListedFlows) {
 	p.Unread = listed.Unread
 	p.Warned = listed.Warned
 	if ended := listed.Unread - listed.Overlooking; ended > 0 {
-		p.addNote("%s ended with unread signals", p.counted(ended, "flow has", "flows have"))
+		p.addCountToNote("%s ended with unread signals", p.counted(ended, "flow has", "flows have"))
 	}
 	if listed.Overlooking > 0 {
-		p.addNote("%s signals for which a whole round has not waited", p.counted(listed.Overlooking, "unfinished flow has", "unfinished flows have"))
+		p.addCountToNote("%s signals for which a whole round has not waited", p.counted(listed.Overlooking, "unfinished flow has", "unfinished flows have"))
 	}
 	if len(listed.Large) > 0 {
-		p.addNote("%s four fifths of a limit of a round%s: end rounds earlier with Continue",
+		p.addCountToNote("%s four fifths of a limit of a round%s: end rounds earlier with Continue",
 			p.counted(len(listed.Large), "flow has reached", "flows have reached"), nameSome(listed.Large))
 	}
 	if len(listed.Idle) > 0 {
-		p.addNote("%s called Continue at least %d times in a row without a wait or a signal%s",
+		p.addCountToNote("%s called Continue at least %d times in a row without a wait or a signal%s",
 			p.counted(len(listed.Idle), "flow has", "flows have"), flowstore.ManyIdleRounds, nameSome(listed.Idle))
 	}
 }

@@ -212,22 +212,22 @@ func (t *gateTally) place(isCut bool) Place {
 	p.DeadLetters = t.letters
 	p.AtLeast = isCut
 	if t.confirmed > 0 {
-		p.addNote("%s confirmed, and not acknowledged yet", p.counted(t.confirmed, "effect", "effects"))
+		p.addCountToNote("%s confirmed, and not acknowledged yet", p.counted(t.confirmed, "effect", "effects"))
 	}
 	if t.silent > 0 {
-		p.addNote("%s stopped coming", p.counted(t.silent, "message has", "messages have"))
+		p.addCountToNote("%s stopped coming", p.counted(t.silent, "message has", "messages have"))
 	}
 	if t.failing > 0 {
-		p.addNote("%s failing", p.counted(t.failing, "message is", "messages are"))
+		p.addCountToNote("%s failing", p.counted(t.failing, "message is", "messages are"))
 	}
 	if t.givenUp > 0 {
-		p.addNote("%s given up", p.counted(t.givenUp, "was", "were"))
+		p.addCountToNote("%s given up", p.counted(t.givenUp, "was", "were"))
 	}
 	if t.Refused > 0 {
-		p.addNote("%s refused", p.counted(t.Refused, "delivery was", "deliveries were"))
+		p.addCountToNote("%s refused", p.counted(t.Refused, "delivery was", "deliveries were"))
 	}
 	if t.letters > 0 {
-		p.addNote("%s kept", p.counted(t.letters, "dead letter is", "dead letters are"))
+		p.addCountToNote("%s kept", p.counted(t.letters, "dead letter is", "dead letters are"))
 	}
 	t.marks.addNotes(&p)
 	return p

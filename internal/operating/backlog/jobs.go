@@ -87,10 +87,10 @@ func TriggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	p.describeLimits(t.Settings.RateLimit)
 	isFlow := jobstep.IsFlow(t.Trigger)
 	if p.Held > 0 && !isFlow {
-		p.addNote("%s", p.counted(p.Held, "job is held", "jobs are held"))
+		p.addCountToNote("%s", p.counted(p.Held, "job is held", "jobs are held"))
 	}
 	if t.Abandoned > 0 {
-		p.addNote("%s", p.counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
+		p.addCountToNote("%s", p.counted(t.Abandoned, "job has lost its worker", "jobs have lost their workers"))
 	}
 	if isFlow {
 		p.describeFlows(detail, now)
@@ -148,7 +148,7 @@ func (p *Place) addNamedLimits(byLimit map[string]int) {
 		jobs := min(byLimit[name], p.RateLimited()-p.Limited) // that count is cut
 		if jobs > 0 {
 			p.Limited += jobs
-			p.addNote("%s for the limit %q, as planned", p.counted(jobs, "job waits", "jobs wait"), name)
+			p.addCountToNote("%s for the limit %q, as planned", p.counted(jobs, "job waits", "jobs wait"), name)
 		}
 	}
 }
@@ -158,12 +158,12 @@ func (p *Place) addNamedLimits(byLimit map[string]int) {
 func (p *Place) describeLimits(limit occurrence.RateLimit) {
 	switch limited := p.RateLimited() - p.Limited; {
 	case limited > 0:
-		p.addNote("%s for the rate limit, as planned", p.counted(limited, "job waits", "jobs wait"))
+		p.addCountToNote("%s for the rate limit, as planned", p.counted(limited, "job waits", "jobs wait"))
 	case limit != (occurrence.RateLimit{}) && p.Waiting > 0:
 		p.addNote("it has a rate limit")
 	}
 	if p.Waits.BehindOrderKey > 0 {
-		p.addNote("%s for an earlier job with the same order key", p.counted(p.Waits.BehindOrderKey, "job waits", "jobs wait"))
+		p.addCountToNote("%s for an earlier job with the same order key", p.counted(p.Waits.BehindOrderKey, "job waits", "jobs wait"))
 	}
 }
 
@@ -180,9 +180,9 @@ func (p *Place) addFailingJobs(detail port.Detail) {
 	p.DueSince = p.Since
 	p.noteWaiting(detail.FailingSince, detail.FailingJob)
 	if jobstep.IsFlow(p.Name) {
-		p.addNote("%s failing", p.counted(p.Failing, "flow is", "flows are"))
+		p.addCountToNote("%s failing", p.counted(p.Failing, "flow is", "flows are"))
 	} else {
-		p.addNote("%s failing", p.counted(p.Failing, "job is", "jobs are"))
+		p.addCountToNote("%s failing", p.counted(p.Failing, "job is", "jobs are"))
 	}
 }
 

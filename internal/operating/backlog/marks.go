@@ -81,7 +81,7 @@ func (t *markTally) add(marks []deadletter.Mark, now time.Time) {
 
 func (t markTally) addNotes(p *Place) {
 	if t.all > 0 {
-		p.addNote("%s marked for replay", p.counted(t.all, "is", "are"))
+		p.addCountToNote("%s marked for replay", p.counted(t.all, "is", "are"))
 	}
 	if t.longest > time.Minute { // also a running consumer can be unable to take it
 		p.addNote("the oldest mark has waited for %s", Counted(int(t.longest/time.Minute), "minute", "minutes"))

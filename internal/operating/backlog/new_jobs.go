@@ -55,7 +55,7 @@ func (r *reader) readNewJobsOf(ctx context.Context, table inspect.NewJobs) error
 		p.addNote("its rows are being turned into jobs")
 	}
 	if counts.Refused > 0 {
-		p.addNote("%s", p.counted(counts.Refused, "row was refused, and is a dead letter", "rows were refused, and are dead letters"))
+		p.addCountToNote("%s", p.counted(counts.Refused, "row was refused, and is a dead letter", "rows were refused, and are dead letters"))
 	}
 	r.add(p)
 	return nil

@@ -3,7 +3,6 @@ package backlog
 import (
 	"cmp"
 	"fmt"
-	"strings"
 
 	"github.com/countersign/countersign/occurrence"
 )
@@ -96,16 +95,4 @@ func (p Place) counted(n int, one, several string) string {
 		return Number(n, true) + " " + several
 	}
 	return Counted(n, one, several)
-}
-
-// NoteWithoutCounts returns the clauses of the note that still hold when the place is added to others: all but those that begin with
-// a count.
-func (p Place) NoteWithoutCounts() string {
-	var kept []string
-	for clause := range strings.SplitSeq(p.Note, "; ") {
-		if strings.IndexAny(clause, "0123456789") != 0 {
-			kept = append(kept, clause)
-		}
-	}
-	return strings.Join(kept, "; ")
 }

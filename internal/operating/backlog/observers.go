@@ -51,7 +51,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		p.addNote("no runner holds it")
 	}
 	if o.Retrying > 0 {
-		p.addNote("%s tried again", p.counted(o.Retrying, "partition is", "partitions are"))
+		p.addCountToNote("%s tried again", p.counted(o.Retrying, "partition is", "partitions are"))
 	}
 	return p
 }

@@ -60,6 +60,7 @@ func Lines(places []ops.Place) []string {
 		p.FailingSince = p.FailingSince.UTC()
 		p.RetryAt = p.RetryAt.UTC()
 		p.NoListedProcess = false // it tells of processes, and not of the work
+		p.NoteWithoutCounts = ""  // it repeats a part of Note
 		lines[i] = fmt.Sprintf("%+v", p)
 	}
 	return lines
