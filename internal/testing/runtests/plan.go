@@ -172,8 +172,8 @@ func planJobs(packages []testPackage, s stage, mode raceMode) []job {
 // withoutCore leaves the tests of the stage core out of those jobs that lack the race detector.
 func withoutCore(jobs []job) (rest []job) {
 	for _, j := range jobs {
-		switch others := testsOutsideCore(j.testPackage); {
-		case j.hasRace || others == allTests:
+		switch others := patternOf(listedSharesOf(j.folder)); {
+		case j.hasRace || j.module != "." || others == allTests:
 			rest = append(rest, j)
 		case others != "":
 			j.filter.run = others

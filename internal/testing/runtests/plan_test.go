@@ -53,6 +53,10 @@ func stagesOf(module, folder, test string) []stage {
 	return found
 }
 
+func foldersOutsideCore() []string {
+	return slices.AppendSeq(slices.Collect(maps.Keys(outsideCore)), maps.Keys(slowWithRace))
+}
+
 func TestEachTestIsInOneStage(t *testing.T) {
 	assert.Equal(t, []stage{core}, stagesOf(".", "new", "TestNew"))
 	assert.Equal(t, []stage{modules}, stagesOf("brokers/new", "brokers/new", "TestNew"))
@@ -60,7 +64,7 @@ func TestEachTestIsInOneStage(t *testing.T) {
 	assert.Equal(t, []stage{modes}, stagesOf(".", "store/postgres", "TestConformanceThroughNew"))
 	assert.Equal(t, []stage{releases}, stagesOf(".", "internal/upgrade", "TestNew"))
 	assert.Equal(t, []stage{slow}, stagesOf(".", "examples/new", "TestNew"))
-	for folder, shares := range outsideCore {
+	for _, folder := range foldersOutsideCore() {
 		assert.DirExists(t, filepath.Join(root, folder))
 		if strings.HasSuffix(folder, "/") {
 			continue
@@ -71,14 +75,14 @@ func TestEachTestIsInOneStage(t *testing.T) {
 			assert.Len(t, found, 1, "%s %s", folder, test)
 			all = append(all, found...)
 		}
-		for _, share := range shares {
+		for _, share := range sharesOf(folder) {
 			assert.Contains(t, all, share.stage, "%s has no test that matches %s", folder, share.tests)
 		}
 	}
 }
 
 func TestRunAfterCoreHasAllOtherTestsOnce(t *testing.T) {
-	for folder := range outsideCore {
+	for _, folder := range foldersOutsideCore() {
 		rest := withoutCore(planJobs([]testPackage{{module: ".", folder: folder, hasTests: true}}, allStages, raceAsPlanned))
 		for _, test := range testsOf(t, folder) {
 			running := slices.DeleteFunc(slices.Clone(rest), func(j job) bool { return !runs(j, test) })

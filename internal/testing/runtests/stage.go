@@ -52,6 +52,12 @@ var outsideCore = map[string][]share{
 	"internal/testservers":           {{slow, allTests}},
 	"storetest/internal/selftest":    {{slow, allTests}},
 
+	"conformance":           {{slow, "^Test(LogSchemasRefuseUnknown|SchemaRefusesMissing)"}},
+	"eventlog/rules":        {{slow, "^TestObserverRulesInRandomHistories"}},
+	"internal/cron":         {{slow, "^TestTicksFollowTheOracle"}},
+	"internal/jsonschema":   {{slow, "^TestValidateBoundsTheWork"}},
+	"internal/testing/repo": {{slow, "^TestUsersCompileNoGenerics"}},
+
 	// What takes too long for the race detector is slow without it too.
 	"countersigntest": {{slow, withoutRace["countersigntest"]}},
 	"flow":            {{slow, withoutRace["flow"]}},
@@ -66,7 +72,28 @@ var outsideCore = map[string][]share{
 
 var backendShares = []share{{modes, modeTests}, {slow, "^Test(Crash|Killed|ManyProcesses|PageOf|Plans|Statements)"}}
 
+// slowWithRace has more tests of the stage slow. Unlike those that outsideCore names for the same folders, they get the race detector.
+var slowWithRace = map[string]string{
+	"countersigntest": "^TestCrashFlows",
+	"eventlog":        "^TestTxObserverInRandomHistories",
+	"occurrence":      "^Test(PausedWorker|JobThatKills)",
+	"once":            "^Test(FreshAndBusy|SQLiteCommitsNoPart|In[A-Z])",
+	"store/engine":    "^Test(VerifyAcceptsFlowsThatChange|ManyRelays|AThousandIdle|QueuesTakeTurns)",
+	"store/mongo":     "^Test(ClaimsForRemote|WritersOfABusyOwner|RandomlyLost)",
+	"store/postgres": "^Test(ClaimsForRemote|WritersOfABusyOwner|Bodies.*InOppositeOrders|ServiceWithoutASuperuser|RelayBesideABackup|" +
+		".*AnOutdatedCache|DeferredRecordGets|KeptPlans|TakersOfNewJobs|ManyOpen|PodThatFreezes)",
+}
+
 func sharesOf(folder string) []share {
+	shares := listedSharesOf(folder)
+	if tests, ok := slowWithRace[folder]; ok {
+		return append(slices.Clone(shares), share{slow, tests})
+	}
+	return shares
+}
+
+// listedSharesOf returns the shares that outsideCore has for a folder.
+func listedSharesOf(folder string) []share {
 	if shares, ok := outsideCore[folder]; ok {
 		return shares
 	}
@@ -78,14 +105,11 @@ func sharesOf(folder string) []share {
 	return nil
 }
 
-// testsOutsideCore returns a pattern for the tests of a package that are not in the stage core, or "" if there are none.
-func testsOutsideCore(p testPackage) string {
-	if p.module != "." {
-		return allTests
-	}
+// patternOf returns a pattern for the tests of all shares, or "" if there are none.
+func patternOf(shares []share) string {
 	var patterns []string
-	for _, other := range sharesOf(p.folder) {
-		patterns = append(patterns, other.tests)
+	for _, s := range shares {
+		patterns = append(patterns, s.tests)
 	}
 	return strings.Join(patterns, "|")
 }
@@ -115,15 +139,11 @@ func (s *stage) filterOf(p testPackage) (filter, bool) {
 	case allStages, modules:
 		return filter{}, true
 	case core:
-		others := testsOutsideCore(p)
+		others := patternOf(sharesOf(p.folder))
 		return filter{skip: others}, others != allTests
 	}
-	for _, other := range sharesOf(p.folder) {
-		if other.stage == *s {
-			return filter{run: other.tests}, true
-		}
-	}
-	return filter{}, false
+	own := slices.DeleteFunc(slices.Clone(sharesOf(p.folder)), func(other share) bool { return other.stage != *s })
+	return filter{run: patternOf(own)}, len(own) > 0
 }
 
 // target returns the make target that runs the stage.
