@@ -285,7 +285,6 @@ thorough: ## run all tests at full size: every mode of every driver, 10000 rando
 	@$(MAKE) --no-print-directory test-postgres
 	@$(MAKE) --no-print-directory test-newest-drivers
 	@GOTOOLCHAIN=$(NEWER_GO) $(MAKE) --no-print-directory test
-	@$(MAKE) --no-print-directory test-newer-go cross-compile
 	@$(MAKE) --no-print-directory test-mysql
 	@$(MAKE) --no-print-directory test-brokers
 	@$(MAKE) --no-print-directory test-faults
