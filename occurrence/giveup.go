@@ -15,13 +15,13 @@ func GiveUpTrigger(trigger string) string { return trigger + jobstep.GiveUpSuffi
 // OnGiveUp sets the handler that compensates for a quarantined job. The worker needs a handler for the
 // job itself, too.
 //
-// The transaction that quarantines a job records another one, of [GiveUpTrigger]. Jobs that are in
-// quarantine already get one when the worker starts. h handles that second job: it gets the payload of
-// the first, and in failed its last error and the results of its steps. Like every handler, h runs at
-// least once, can have steps of its own, and has [DefaultAttemptLimit] attempts.
+// The transaction that quarantines a job records another one, of [GiveUpTrigger]. Jobs that are in quarantine already get one
+// when the worker starts. h handles that second job: it gets the payload of the first, and in failed its last error and the results
+// of its steps. Like every handler, h runs at least once, can have steps of its own, and has [DefaultAttemptLimit] attempts.
 //
 // The second job takes the place of the first. It runs before the next job of the order key, and it shares the Concurrency, the
-// RateLimit and the Limits of these jobs, and their pause. It has the same limit key.
+// RateLimit and the Limits of these jobs, and their pause. It has the same limit key. A job that was quarantined before
+// it had this handler has freed its order key, so the next job can come first.
 //
 // The first job stays quarantined. Its steps may have been undone, so a retry is refused with a
 // [*GivenUpError]. Cancel it once it needs no more attention. A job that is cancelled before it is
