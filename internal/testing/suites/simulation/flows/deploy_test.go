@@ -57,26 +57,11 @@ func (w *world) deployChange() {
 		return all
 	}
 	for _, held := range check(w.deployed) {
-		if c == removeDeclared && hasMadeDeferredStep(before, held) {
-			continue // the error of the removed step has ended its handler, which the new code would go on with
-		}
 		isSame := func(other flow.Held) bool { return other.ID == held.ID }
 		if strings.Contains(held.Reason, "does not match") && !slices.ContainsFunc(check(before), isSame) {
 			w.fail("a deployment that %s holds %s: %s", c, held.ID, held.Reason)
 		}
 	}
-}
-
-// hasMadeDeferredStep reports whether a flow is held because of a step that its handler has made while it returned.
-func hasMadeDeferredStep(code version, held flow.Held) bool {
-	for _, handler := range code.handlers {
-		for _, s := range handler {
-			if s.isDeferred && strings.Contains(held.Reason, `The history has "`+s.name+".") {
-				return true
-			}
-		}
-	}
-	return false
 }
 
 // deployNext tries the next version for flows that are held, with its mistakes repaired.
