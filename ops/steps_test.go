@@ -62,7 +62,7 @@ func TestStoryOfAJobWithSteps(t *testing.T) {
 		s := workAndShow()
 		assert.Equal(t, []string{"step reserve: done", "sleep wait: until 2000-01-01T01:01:00Z"}, steps(s))
 		assert.NotContains(t, stages(s), "receipt receipt")
-		assert.Equal(t, `It sleeps in its step "wait".`, s.Items[0].Note)
+		assert.Equal(t, `"Run now" ends its sleep early, and that can't be taken back. It sleeps in its step "wait".`, s.Items[0].Note)
 		assert.Equal(t, "pick 7", s.Items[2].Title)
 		run := decide(ops.Run)
 		run.Subject = job

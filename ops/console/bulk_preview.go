@@ -146,9 +146,9 @@ func (p *bulkPage) patternOf(item ops.Item) string {
 	return errorgroup.Pattern(item.Error, ownID)
 }
 
-// carried returns what the form keeps of a record. With Title, Name and Tenant, a job is found without a search in all queues.
+// carried returns what the form keeps of a record. With OwnID, Name and Tenant, a job is found without a search in all queues.
 func carried(i ops.Item) ops.Item {
-	return ops.Item{Subject: i.Subject, Seen: i.Seen, Wait: i.Wait, Title: i.Title, Name: i.Name, Tenant: i.Tenant}
+	return ops.Item{Subject: i.Subject, Seen: i.Seen, Wait: i.Wait, Title: i.Title, OwnID: i.OwnID, Name: i.Name, Tenant: i.Tenant}
 }
 
 // offering returns the items that offer the page's action.

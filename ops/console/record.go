@@ -231,11 +231,12 @@ func ownerLabel(owner string) string { return cmp.Or(relay.Publication{Owner: ow
 
 func (r *request) record(item ops.Item) record {
 	rec := recordOf(item.Subject)
-	if rec.Kind == countersign.JobSubject {
+	switch {
+	case rec.Kind == countersign.JobSubject:
 		rec.Label = cmp.Or(item.Title, rec.Label)
-	} else if job, isNamed := strings.CutPrefix(item.Title, rec.Label+" of "); isNamed && rec.Aside != "" { // a call
-		rec.Aside = "of " + job
-	} else {
+	case item.CallerTitle != "":
+		rec.Aside = "of " + item.CallerTitle
+	default:
 		rec.Aside = cmp.Or(rec.Aside, item.Title)
 	}
 	if rec.Kind == countersign.TriggerSubject { // the title of flows begins with their name

@@ -22,6 +22,9 @@ type Item struct {
 	Name   string `json:"name,omitzero"`
 	Tenant string `json:"tenant,omitzero"` // the namespace of a job, a trigger, a schedule, a partition or an outbox message
 
+	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
+	OwnID string `json:"own_id,omitzero"`
+
 	// IsDuplicate is only set by ops.Do. It says that the flow had the signal with this [Decision].SignalID already, so nothing was sent.
 	IsDuplicate bool `json:"duplicate,omitzero"`
 
@@ -70,8 +73,8 @@ type Item struct {
 
 	// The remaining fields are not in the JSON, where Title and Note say the same in words.
 
-	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
-	OwnID string `json:"-"`
+	// CallerTitle is the Title of the job that has made a call. It is empty if Title doesn't name that job.
+	CallerTitle string `json:"-"`
 
 	// IsAbandoned says that the lease of a claimed job has ended.
 	IsAbandoned bool `json:"-"`

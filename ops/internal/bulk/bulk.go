@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -12,7 +11,6 @@ import (
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
-	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/actionrule"
 	"github.com/countersign/countersign/ops/internal/decision"
@@ -128,8 +126,7 @@ func hasOtherWait(seen, now jobwait.Wait) bool {
 
 // locate finds the queue of a job that ops.List has returned, without a search in all queues. Its id is a hash of what the item shows.
 func locate(ctx context.Context, v *record.View, i model.Item) error {
-	idempotencyID, isJob := strings.CutPrefix(i.Title, inspect.Label(i.Name)+" ")
-	if !isJob {
+	if i.OwnID == "" {
 		return nil
 	}
 	scopes, err := v.Scopes(ctx)
@@ -137,7 +134,7 @@ func locate(ctx context.Context, v *record.View, i model.Item) error {
 		if scope.Namespace != i.Tenant {
 			continue
 		}
-		id := occurrence.ID(scope, i.Name, idempotencyID)
+		id := occurrence.ID(scope, i.Name, i.OwnID)
 		if record.JobSubject(id) == i.Subject {
 			v.NotePlace(occurrence.ReadOccurrence{Scope: scope, ID: id})
 		}

@@ -75,7 +75,8 @@ func (v *View) NameJobsOfCalls(ctx context.Context, items []model.Item) error {
 	for n, i := range items {
 		id, _ := JobOfCall(i)
 		if o, isFound := byID[id]; isFound {
-			items[n].Title += " of " + TitleOf(o)
+			items[n].CallerTitle = TitleOf(o)
+			items[n].Title += " of " + items[n].CallerTitle
 			checkCaller(&items[n], o)
 		}
 	}

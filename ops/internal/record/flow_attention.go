@@ -96,7 +96,7 @@ func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, i
 	for n, o := range jobs {
 		note := notes[o.ID]
 		if note.First != nil && o.DueAt.After(v.Now) {
-			describeFirst(&items[n], *note.First, o)
+			describeFirst(&items[n], *note.First)
 		}
 		describeWarning(&items[n], note.Warning)
 		switch {
@@ -112,10 +112,9 @@ func (v *View) addFlowNotes(ctx context.Context, jobs []occurrence.Occurrence, i
 
 // describeFirst corrects what the job of a flow suggests about a First. Its due time can be only that of a look at its sources, and
 // one without a signal or a child is stored as sleeping, although nothing but its time ends it.
-func describeFirst(i *model.Item, first flowstore.Waiting, o occurrence.Occurrence) {
+func describeFirst(i *model.Item, first flowstore.Waiting) {
 	i.Due = first.Until
 	RemoveAction(i, model.Run)
-	i.Note = strings.TrimSpace(strings.TrimPrefix(i.Note, NoteOfWait(jobwait.Sleeping, o)))
 }
 
 // describeWarning does nothing for the zero value.

@@ -124,7 +124,13 @@ func (v *View) JobItemsWith(ctx context.Context, jobs []occurrence.Occurrence, d
 	if err := v.checkOldSteps(ctx, jobs, items); err != nil {
 		return nil, err
 	}
-	return items, v.addFlowNotes(ctx, jobs, items)
+	if err := v.addFlowNotes(ctx, jobs, items); err != nil {
+		return nil, err
+	}
+	for n := range items {
+		warnOfEndingSleep(&items[n])
+	}
+	return items, nil
 }
 
 // findCompensating returns the ids of the unfinished jobs that compensate for some of these.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobwait"
@@ -75,7 +76,7 @@ func (v *View) describeWait(i *model.Item, o occurrence.Occurrence) {
 	i.Wait = string(wait.Reason)
 	i.Due = o.DueAt
 	i.Since = wait.FailingSince
-	i.Note = NoteOfWait(wait.Reason, o)
+	i.Note = noteOfWait(wait.Reason, o)
 	if wait.Limit.Name != "" {
 		i.Limit = wait.Limit.Subject()
 		i.LimitedUntil = wait.Limit.Until
@@ -115,13 +116,18 @@ func endsByRun(wait jobwait.Wait) bool {
 	return wait != jobwait.Signal && wait != jobwait.Children && wait != jobwait.InDoubt
 }
 
-// NoteOfWait returns what an operator could get wrong about a wait, or "".
-func NoteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
+// warnOfEndingSleep comes last, because only then is it known whether the job offers to run early.
+func warnOfEndingSleep(i *model.Item) {
+	if i.Wait == string(jobwait.Sleeping) && slices.Contains(i.Actions, model.Run) {
+		AddNote(i, `"Run now" ends its sleep early, and that can't be taken back.`)
+	}
+}
+
+// noteOfWait returns what an operator could get wrong about a wait, or "".
+func noteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
 	switch wait {
 	case jobwait.Held:
 		return "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."
-	case jobwait.Sleeping:
-		return `"Run now" ends its sleep early, and that can't be taken back.`
 	case jobwait.InDoubt:
 		return "Nobody knows whether one of its calls has happened. It goes on when a look-up or an operator has decided that."
 	case jobwait.RateLimited:

@@ -5,11 +5,9 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
-	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -23,7 +21,6 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *model
 		case s.Kind == jobstep.Result:
 			r.commits = append(r.commits, s.At)
 		case s.Kind == jobstep.Sleep && o.State == occurrence.Waiting && s.Epoch == o.Epoch:
-			i.Note = strings.Replace(i.Note, record.NoteOfWait(jobwait.Sleeping, o), "", 1) // a list does not know the step
 			record.AddNote(i, fmt.Sprintf("It sleeps in its step %q.", s.Name))
 		case s.Kind == jobstep.Call:
 			r.others = append(r.others, record.DeliverySubject(s.Record))
