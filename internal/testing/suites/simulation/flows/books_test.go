@@ -49,6 +49,7 @@ type roundBooks struct {
 	undone  []*effect          // in that order
 
 	outcomes  map[string]string    // that handlers have seen, by step
+	hasFailed map[string]bool      // the steps whose outcome is an error
 	reachedAt map[string]time.Time // of the waits
 	deadlines map[string]time.Time // with which they were first stored
 	cutShort  map[string]bool      // the steps that an operator or a version has passed over
@@ -83,7 +84,7 @@ func (b *flowBooks) beginRound() {
 		flow: b, number: len(b.rounds) + 1,
 		effects: map[string]*effect{}, byStep: map[string]*effect{}, keys: map[string]string{},
 		outcomes: map[string]string{}, reachedAt: map[string]time.Time{}, deadlines: map[string]time.Time{}, cutShort: map[string]bool{},
-		isDecided: map[string]bool{}, closers: map[string]int{}, retriedFailures: map[string]int{},
+		hasFailed: map[string]bool{}, isDecided: map[string]bool{}, closers: map[string]int{}, retriedFailures: map[string]int{},
 	})
 }
 

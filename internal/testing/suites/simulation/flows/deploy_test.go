@@ -57,11 +57,41 @@ func (w *world) deployChange() {
 		return all
 	}
 	for _, held := range check(w.deployed) {
+		if c == removeDeclared && w.isHeldAfterRemovedFailure(held, after) {
+			continue
+		}
 		isSame := func(other flow.Held) bool { return other.ID == held.ID }
 		if strings.Contains(held.Reason, "does not match") && !slices.ContainsFunc(check(before), isSame) {
 			w.fail("a deployment that %s holds %s: %s", c, held.ID, held.Reason)
 		}
 	}
+}
+
+// isHeldAfterRemovedFailure reports whether the error of a removed step has ended a flow's handler, which has then made a deferred
+// step. The new code would go on with other steps first, so the flow is rightly held.
+func (w *world) isHeldAfterRemovedFailure(held flow.Held, code version) bool {
+	for _, b := range w.books {
+		if b.job.IdempotencyID != held.ID {
+			continue
+		}
+		hasRemovedFailure := func(s statement) bool { return s.isRemoved && b.current().hasFailedStatement(s) }
+		isUnasked := func(s statement) bool {
+			return s.isDeferred && strings.Contains(held.Reason, `The history has "`+s.name+".")
+		}
+		handler := code.handlers[b.role]
+		return slices.ContainsFunc(handler, hasRemovedFailure) && slices.ContainsFunc(handler, isUnasked)
+	}
+	return false
+}
+
+// hasFailedStatement reports whether a handler has seen a final error of a statement.
+func (rb *roundBooks) hasFailedStatement(s statement) bool {
+	for pass := range s.times {
+		if rb.hasFailed[s.nameIn(pass)] {
+			return true
+		}
+	}
+	return false
 }
 
 // deployNext tries the next version for flows that are held, with its mistakes repaired.

@@ -43,6 +43,7 @@ func (r *run) compareOutcome(step, value string, err error) {
 	}
 	if !r.isChecker { // that may only pretend
 		r.round.outcomes[step] = value
+		r.round.hasFailed[step] = err != nil
 	}
 }
 
