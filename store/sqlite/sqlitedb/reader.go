@@ -87,6 +87,8 @@ func (s *Store) read(ctx context.Context, f func(session) error) error {
 	started := time.Now()
 	var verdict, end error
 	raw := r.raw(func() error {
+		endRead := s.writer.reads.begin()
+		defer endRead()
 		if verdict = wrap(r.s.exec(ctx, "BEGIN", nil), time.Since(started)); verdict == nil {
 			verdict = f(r.s)
 		}

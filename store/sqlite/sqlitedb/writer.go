@@ -33,7 +33,8 @@ type writer struct {
 	removeHooks func() // nil until the connection has the guard as its hooks
 	isGuarded   bool   // the hooks were seen to work
 
-	logged int // pages that the log may have grown by since the last attempt to restart it, about
+	logged int          // pages that the log may have grown by since the last attempt to restart it, about
+	reads  runningReads // which such an attempt waits for. Anybody may use this field.
 }
 
 // session connects, if there is no connection yet or the last one was lost.
@@ -167,36 +168,6 @@ func (w *writer) raw(f func() error) error {
 		return raw
 	}
 	return err
-}
-
-// The log is restarted when it may have grown by so many pages. SQLite's own
-// checkpoints copy pages back, but as long as readers come and go the log is
-// never begun anew, and would grow without bound.
-const (
-	restartAfter = 2 * autoCheckpoint
-	restartWait  = 50 * time.Millisecond // for readers of the old pages to finish
-)
-
-// wrote says that about so many bytes were committed.
-func (w *writer) wrote(bytes int) { w.logged += 8 + bytes/pageSize }
-
-// tend restarts the log if it is time. It is called before a transaction, when the callers of the last one have their answers.
-//
-// That it could not be done is no error. The next attempt comes only when as much was written again: a long reader, such as a
-// backup, would otherwise make every transaction wait.
-func (w *writer) tend() {
-	if w.logged < restartAfter || w.s == nil {
-		return
-	}
-	w.logged = 0
-	_ = w.raw(func() error {
-		ctx := context.Background()
-		err := setPragma(ctx, w.s, busyTimeout(restartWait))
-		if err == nil {
-			err = setPragma(ctx, w.s, "PRAGMA wal_checkpoint(RESTART)")
-		}
-		return errors.Join(err, setPragma(ctx, w.s, busyTimeout(w.busy)))
-	})
 }
 
 // commit commits the open transaction, which is over then. Of an error it says

@@ -1,0 +1,99 @@
+package sqlitedb
+
+import (
+	"context"
+	"database/sql/driver"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign/internal/timer"
+)
+
+// The log is restarted when it may have grown by so many pages. SQLite's own
+// checkpoints copy pages back, but as long as readers come and go the log is
+// never begun anew, and would grow without bound.
+const (
+	restartAfter = 2 * autoCheckpoint
+	restartWait  = 50 * time.Millisecond // for readers that are not the store's own
+)
+
+// wrote says that about so many bytes were committed.
+func (w *writer) wrote(bytes int) { w.logged += 8 + bytes/pageSize }
+
+// tend restarts the log if it is time. It is called before a transaction, when the callers of the last one have their answers.
+//
+// A restart has to outlast two sets of readers. Those that began before the last commit keep the log from being copied back. Those
+// that began before it was copied back still use it. Later ones read only the database, so no read ever has to wait.
+//
+// The store's own reads are short, so tend waits for each set of them. Any other reader can be a backup, and gets only restartWait.
+// That it could not be done is no error. The next attempt comes only when as much was written again: a long reader would otherwise
+// make every transaction wait.
+func (w *writer) tend() {
+	if w.logged < restartAfter || w.s == nil {
+		return
+	}
+	w.logged = 0
+	for range 2 {
+		hasEnded := w.reads.awaitRunning(w.busy / 4) // other transactions wait for their turn for at most busy
+		if mayHelpAgain := w.restartLog(); !hasEnded || !mayHelpAgain {
+			return
+		}
+	}
+}
+
+// restartLog makes one attempt. It reports whether that has copied the whole log back, but could not restart it.
+func (w *writer) restartLog() (isOnlyCopied bool) {
+	_ = w.raw(func() error {
+		ctx := context.Background()
+		err := setPragma(ctx, w.s, busyTimeout(restartWait))
+		if err == nil {
+			err = w.s.query(ctx, "PRAGMA wal_checkpoint(RESTART)", nil, func(row []driver.Value) error {
+				isBlocked, logged, copied := row[0] != int64(0), row[1], row[2]
+				isOnlyCopied = isBlocked && copied == logged
+				return nil
+			})
+		}
+		return errors.Join(err, setPragma(ctx, w.s, busyTimeout(w.busy)))
+	})
+	return isOnlyCopied
+}
+
+// runningReads are the read transactions of a store. It is safe for concurrent use, and the zero value has none.
+type runningReads struct {
+	mu   sync.Mutex
+	ends []chan struct{} // one for each read, which closes it
+}
+
+// begin adds a read. Call end when its transaction is over.
+func (r *runningReads) begin() (end func()) {
+	ended := make(chan struct{})
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.ends = append(r.ends, ended)
+	return func() {
+		close(ended)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.ends = slices.DeleteFunc(r.ends, func(other chan struct{}) bool { return other == ended })
+	}
+}
+
+// awaitRunning waits for the reads that are running now, and not for later ones. It reports whether they have ended within limit.
+func (r *runningReads) awaitRunning(limit time.Duration) bool {
+	r.mu.Lock()
+	running := slices.Clone(r.ends)
+	r.mu.Unlock()
+
+	due, stop := timer.Start(limit)
+	defer stop()
+	for _, ended := range running {
+		select {
+		case <-ended:
+		case <-due:
+			return false
+		}
+	}
+	return true
+}
