@@ -22,7 +22,7 @@ type CallStore interface {
 //   - [NotDone], [NotReached], [occurrence.Limit.Throttled]: the call has certainly had no effect. Call returns the error, and the next
 //     attempt calls again.
 //   - [Never]: the other system has refused it for good. Call returns the error, and in later attempts one with its [Safe] text.
-//   - Any other error, a panic or a crash: the answer is lost, and the call is in doubt. The error's text is stored with the job.
+//   - Any other error, a panic or a crash: the answer is lost, and the call is in doubt. Only the error's type, or its [Safe] text, is stored.
 //
 // While a call is in doubt, Call returns an [*occurrence.InDoubtError]. The job waits, whatever the handler makes of that. It counts no
 // attempt, and no other step begins, also in later attempts. lookUp is asked at once, and then after growing delays of up to ten minutes. It has [DefaultTimeout].

@@ -3,7 +3,6 @@ package eventlog
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -43,7 +42,7 @@ func (h *hold) fail(e Recorded, attempt int, err error) {
 		h.o.Logger.ErrorContext(h.ctx, "observer: a partition is quarantined, and its events wait until you act: fix the cause and run countersign retry",
 			"subject", subject, "number", e.Number, "attempt", attempt, "error", err)
 	}
-	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number, Failed: true, Error: fmt.Sprint(err), Attempt: attempt, Outage: isOutage}
+	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number, Failed: true, Error: repeat.WithoutURLSecrets(err), Attempt: attempt, Outage: isOutage}
 }
 
 // passOver sets the source of an event aside. The event is the first that was not handled.

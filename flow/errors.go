@@ -68,12 +68,16 @@ func distrust(err error, isCutOff bool) error {
 	return fmt.Errorf("the attempt was cut off, so its error is not final: %s", textOf(err))
 }
 
-// failureOf returns what is stored of a final error.
+// failureOf returns what is stored of a final error. Programs read its text, so that keeps its URLs.
 func failureOf(err error) *flowstore.Failure {
-	return &flowstore.Failure{Text: textOf(err), Names: appendNames(nil, err)}
+	text := repeat.ErrorText(fmt.Sprint(err), occurrence.MaxErrorBytes) // Error can panic
+	return &flowstore.Failure{Text: text, Names: appendNames(nil, err)}
 }
 
-func textOf(err error) string { return repeat.ErrorText(fmt.Sprint(err), occurrence.MaxErrorBytes) } // Error can panic
+// textOf returns what is stored of any other error.
+func textOf(err error) string {
+	return repeat.ErrorText(repeat.WithoutURLSecrets(err), occurrence.MaxErrorBytes)
+}
 
 // appendNames appends the names of the declared errors in the tree of err.
 func appendNames(names []string, err error) []string {

@@ -3,6 +3,7 @@ package ops_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -134,53 +135,56 @@ func TestRetriedPartitionSaysThatItHadMoreAttempts(t *testing.T) {
 
 const expired = "the secret certificate has expired"
 
-// shopsInDoubt call a test with a flow and with a job, each of whose call is in doubt because of an error.
-func shopsInDoubt(t *testing.T, failure error, test func(t *testing.T, s *flowShop, subject countersign.Subject)) {
-	t.Run("flow", func(t *testing.T) {
-		s := newFlowShop(t, func(_ *flowShop, f *flow.Run, _ string) (string, error) {
-			return flow.Call(f, "charge", fails(failure), nil)
-		})
-		test(t, s, s.start("42"))
+// newShopInDoubt returns a flow whose call is in doubt because of an error.
+func newShopInDoubt(t *testing.T, failure error) (*flowShop, countersign.Subject) {
+	s := newFlowShop(t, func(_ *flowShop, f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "charge", fails(failure), nil)
 	})
-	t.Run("job", func(t *testing.T) {
+	return s, s.start("42")
+}
+
+func TestCallInDoubtHasItsErrorEverywhere(t *testing.T) {
+	s, subject := newShopInDoubt(t, errors.New(expired))
+	s.Advance(time.Hour)
+	s.work()
+	story := show(t, s.db, subject)
+	assert.Equal(t, expired, story.Items[0].Error)
+	assert.Equal(t, expired, entryOf(t, story, "call").Error)
+	assert.Equal(t, expired, entryOf(t, story, "attempted").Error)
+	assert.False(t, hasSecret(t, story))
+	assert.Len(t, listAll(t, s.db, ops.Filter{State: "in_doubt", Error: "certificate"}), 1)
+	calls := listAll(t, s.db, ops.Filter{Kind: countersign.DeliverySubject, Error: "certificate"})
+	require.Len(t, calls, 1)
+	assert.Equal(t, expired, s.item(calls[0].Subject).Error)
+
+	require.NoError(t, s.do(subject, ops.Decision{Action: ops.Erase}))
+	assert.NotContains(t, s.item(calls[0].Subject).Error, "certificate")
+	assert.Empty(t, listAll(t, s.db, ops.Filter{Kind: countersign.DeliverySubject, Error: "certificate"}))
+}
+
+func TestCallOfAJobStoresOnlyASafeText(t *testing.T) {
+	for want, failure := range map[string]error{
+		"*errors.errorString (its text is stored only with ack.Safe)": errors.New(expired),
+		"the bank is silent": ack.Safe(errors.New("the bank is silent")),
+	} {
 		s := newFlowShop(t, byInput)
 		job := s.defineScripted()
 		subject := s.add(job.Job, "42", occurrence.RecordOptions{})
-		s.attempt(job, failWith("an earlier error"))
 		s.attempt(job, func(ctx context.Context, c occurrence.Claimed) error {
 			_, err := ack.Call(ctx, s.db, c, "charge", fails(failure), nil)
 			return err
 		})
-		test(t, s, subject)
-	})
-}
-
-func TestCallInDoubtHasItsErrorEverywhere(t *testing.T) {
-	shopsInDoubt(t, errors.New(expired), func(t *testing.T, s *flowShop, subject countersign.Subject) {
-		s.Advance(time.Hour)
-		s.work()
 		story := show(t, s.db, subject)
-		assert.Equal(t, expired, story.Items[0].Error)
-		assert.Equal(t, expired, entryOf(t, story, "call").Error)
-		assert.Equal(t, expired, entryOf(t, story, "attempted").Error)
-		assert.False(t, hasSecret(t, story))
-		assert.Len(t, listAll(t, s.db, ops.Filter{State: "in_doubt", Error: "certificate"}), 1)
-		calls := listAll(t, s.db, ops.Filter{Kind: countersign.DeliverySubject, Error: "certificate"})
-		require.Len(t, calls, 1)
-		assert.Equal(t, expired, s.item(calls[0].Subject).Error)
-
-		require.NoError(t, s.do(subject, ops.Decision{Action: ops.Erase}))
-		assert.NotContains(t, s.item(calls[0].Subject).Error, "certificate")
-		assert.Empty(t, listAll(t, s.db, ops.Filter{Kind: countersign.DeliverySubject, Error: "certificate"}))
-	})
+		assert.Equal(t, want, story.Items[0].Error)
+		assert.NotContains(t, fmt.Sprintf("%+v", story), "certificate")
+	}
 }
 
 func TestErrorOfACallIsBoundedAndIsText(t *testing.T) {
-	shopsInDoubt(t, errors.New("begins\x00\xff"+strings.Repeat("<", 1<<20)+"ends"), func(t *testing.T, s *flowShop, subject countersign.Subject) {
-		text := s.item(subject).Error
-		assert.NoError(t, countersign.CheckText("error", text, occurrence.MaxErrorBytes))
-		assert.Regexp(t, `(?s)^begins.*ends$`, text)
-	})
+	s, subject := newShopInDoubt(t, errors.New("begins\x00\xff"+strings.Repeat("<", 1<<20)+"ends"))
+	text := s.item(subject).Error
+	assert.NoError(t, countersign.CheckText("error", text, occurrence.MaxErrorBytes))
+	assert.Regexp(t, `(?s)^begins.*ends$`, text)
 }
 
 func TestCallThatItsLookUpRulesOutFailsWithItsError(t *testing.T) {

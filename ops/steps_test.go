@@ -82,7 +82,7 @@ func TestStoryOfAJobWithSteps(t *testing.T) {
 		require.Len(t, stuck, 1)
 		assert.Equal(t, job, stuck[0].Cause)
 		assert.Equal(t, "call charge of checkout 42", stuck[0].Title)
-		assert.Equal(t, "timeout", stuck[0].Error)
+		assert.Equal(t, "*errors.errorString (its text is stored only with ack.Safe)", stuck[0].Error)
 		assert.Contains(t, s.Items[0].Note, "Resolve "+string(stuck[0].Subject))
 		_, entries := outline(s)
 		assert.Contains(t, entries, "attempted")

@@ -25,7 +25,7 @@ type Call[T any] struct {
 
 // A Policy has the decisions that are the caller's.
 type Policy struct {
-	// IsOfFlow says that the call has the limits of a flow's step.
+	// IsOfFlow says that the call has the limits of a flow's step, and that the text of its error is stored.
 	IsOfFlow bool
 	// ReadSteps replaces the read of all the job's receipts, unless it is nil.
 	ReadSteps func(ctx context.Context) ([]receipt.Receipt, error)

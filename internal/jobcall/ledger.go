@@ -44,7 +44,7 @@ type Answer struct {
 	State  jobstep.State // Done, NotDone, Refused, or Open if nobody knows
 	Result []byte        // of Done; nil if it can't be stored
 	Reason string        // of the others; it must be redacted
-	Error  string        // of Open: the whole text, which is kept with the job's steps
+	Error  string        // of Open, for the job's steps: in a flow the error's text, and otherwise Reason
 }
 
 // A Description is what the requests to the ledger say about a call.

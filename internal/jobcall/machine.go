@@ -157,8 +157,12 @@ func (m *machine[T]) classify(failure error) (Answer, Kind) {
 	case runner.IsNotDone(failure):
 		return Answer{State: jobstep.NotDone, Reason: reasonOfCall(failure)}, NoEffect
 	}
-	text := repeat.ErrorText(fmt.Sprint(failure), occurrence.MaxErrorBytes) // Error can panic
-	return Answer{State: jobstep.Open, Reason: reasonOfCall(failure), Error: text}, 0
+	reason := reasonOfCall(failure)
+	lost := Answer{State: jobstep.Open, Reason: reason, Error: reason}
+	if m.Policy.IsOfFlow { // ack.Call promises to store no text that is not marked as safe
+		lost.Error = repeat.ErrorText(repeat.WithoutURLSecrets(failure), occurrence.MaxErrorBytes)
+	}
+	return lost, 0
 }
 
 // reasonOfCall returns what the ledger keeps of an error. A bare type would leave an operator puzzled.

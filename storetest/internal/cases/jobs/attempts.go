@@ -74,7 +74,8 @@ func keepErrorOfCall(t suite.T, h suite.Harness) {
 	f := newFlow(t, h, sample.Queue)
 	const text = "no answer for card 4242"
 	charge := func(ctx context.Context, job occurrence.Claimed) error {
-		_, err := ack.Call(ctx, f.Store, job, "charge", func(context.Context, string) (int, error) { return 0, errors.New(text) }, nil)
+		loseAnswer := func(context.Context, string) (int, error) { return 0, ack.Safe(errors.New(text)) }
+		_, err := ack.Call(ctx, f.Store, job, "charge", loseAnswer, nil)
 		return err
 	}
 	expect := func(when, want string) {
