@@ -14,8 +14,8 @@ import (
 //   - nil if the effect was published: its receipt says applied;
 //   - [Rejected] if the receiver has refused it for good: its receipt says rejected;
 //   - [Never] if another attempt can't help: the effect is parked at once;
-//   - any other error if it may work later. A panic is one of them. A [Message] is tried again without a limit,
-//     and any other effect until [Options].AttemptLimit.
+//   - any other error if it may work later. A panic is one of them. The effect is tried again without a limit,
+//     unless it is an owner's and you have set [Options].AttemptLimit.
 //
 // ctx ends after [Options].Timeout, when the relay stops, and when its lease is lost. Publish is called
 // concurrently for different keys: see [Publication.Key]. If it doesn't return soon after ctx has ended, the effect is tried again:

@@ -42,7 +42,6 @@ func (r *Relay) prepare(ctx context.Context) (*run, error) {
 	o.Timeout = min(cmp.Or(o.Timeout, DefaultTimeout), runner.LongestCall)
 	o.StopTimeout = cmp.Or(o.StopTimeout, DefaultStopTimeout)
 	o.Lease = min(cmp.Or(o.Lease, DefaultLease), MaxLease)
-	o.AttemptLimit = cmp.Or(o.AttemptLimit, DefaultAttemptLimit)
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	id := rand.Text()
 	if o.ID != "" {

@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -29,9 +29,10 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 		req.Interrupted = failed.Effect.ID
 	default:
 		req.Failed = failed.Effect.ID
-		req.Error = cmp.Or(fmt.Sprint(failure), "an error without a text")
+		req.Error = cmp.Or(repeat.WithoutURLSecrets(failure), "an error without a text")
 		req.RetryAfter = retryAfter(failure)
-		req.Park = runner.IsNever(failure) || failed.Attempt >= t.o.AttemptLimit && !reserved.IsOwner(t.Owner)
+		hasLimit := t.o.AttemptLimit > 0 && !reserved.IsOwner(t.Owner)
+		req.Park = runner.IsNever(failure) || hasLimit && failed.Attempt >= t.o.AttemptLimit
 		t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
 	}
 	gathered := t.settling.enter()

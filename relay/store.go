@@ -20,7 +20,7 @@ const (
 	DefaultPageLimit = 100
 	MaxErrorBytes    = 4 << 10 // of an error's text; a longer one loses its middle
 
-	DefaultAttemptLimit = 50               // of an effect, before it is parked: after about seven hours
+	DefaultAttemptLimit = 50               // of attempts in a row that end with their relay, before an effect is parked
 	FirstRetry          = time.Second      // the delay after the first failure
 	LongestRetry        = 10 * time.Minute // the delay doubles with each failure, up to this
 )
@@ -93,7 +93,8 @@ type ClaimEffects struct {
 	// With nil, the claim takes owners from among those that have waited longest.
 	KindLimits map[string]int
 
-	// AttemptLimit is after how many attempts an effect is parked. 0 is DefaultAttemptLimit. It does not count for a [Message].
+	// AttemptLimit is after how many attempts an effect is parked. With 0, and for a [Message], only attempts that have ended
+	// without any news count: see [DefaultAttemptLimit].
 	AttemptLimit int
 
 	// SeparateSuspects keeps an effect that kills its process from using up the attempts of others. The claim leaves out

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 )
@@ -117,7 +118,7 @@ func (t *task) attempt(p Publication, publish func(ctx context.Context, p Public
 		return Result{}, fmt.Errorf("the look-up returned the outcome %.40q", string(known))
 	}
 	if _, refused := errors.AsType[*rejected](err); refused {
-		return Result{EffectID: p.Effect.ID, Outcome: durable.Rejected, Reason: fmt.Sprint(err)}, nil
+		return Result{EffectID: p.Effect.ID, Outcome: durable.Rejected, Reason: repeat.WithoutURLSecrets(err)}, nil
 	}
 	return Result{EffectID: p.Effect.ID, Outcome: cmp.Or(known, durable.Applied)}, err
 }

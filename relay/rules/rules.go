@@ -34,9 +34,12 @@ func PublicationID(storeID, owner, effect string) string {
 }
 
 // IsExhausted reports whether the first effect must be parked, because all of its attempts have failed, or
-// have ended without any news.
+// have ended without any news. With a limit of 0, only the latter count. Call it on the result of [OwnerLease.Begin].
 func (l OwnerLease) IsExhausted(limit int) bool {
-	return l.Attempts >= cmp.Or(limit, relay.DefaultAttemptLimit)
+	if limit == 0 {
+		return l.LostAttempts() >= relay.DefaultAttemptLimit
+	}
+	return l.Attempts >= limit
 }
 
 // Reason says why the first effect is parked.

@@ -1,7 +1,6 @@
 package outbox
 
 import (
-	"cmp"
 	"math"
 	"slices"
 	"time"
@@ -79,7 +78,7 @@ func riskOf(lease relayrules.OwnerLease, attemptLimit int) isolation.Risk {
 	case lost > 2: // effects have many more attempts than jobs, so the last one is too many crashes away
 		return isolation.Alone
 	}
-	isLast := lease.Attempts+1 == cmp.Or(attemptLimit, relay.DefaultAttemptLimit)
+	isLast := lease.Attempts+1 == attemptLimit
 	return isolation.RiskOfTakeover(lost, isLast)
 }
 
