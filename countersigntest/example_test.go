@@ -139,8 +139,9 @@ func ExampleDatabase_Set() {
 func ExampleEffects() {
 	type state struct{ Paid bool }
 	machine := durable.Machine[state, string, string]{
-		Version: 1,
-		Apply:   func(state, string) state { return state{Paid: true} },
+		IDPrefix: "order-",
+		Version:  1,
+		Apply:    func(state, string) state { return state{Paid: true} },
 		Decide: func(state, string) (durable.Decision[string], error) {
 			return durable.Decision[string]{Events: []string{"paid"}, Effects: []durable.EffectRequest{{ID: "receipt", Kind: "mail", Payload: Invoice{Cents: 1999}}}}, nil
 		},

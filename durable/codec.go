@@ -84,11 +84,15 @@ func (m Machine[State, Command, Event]) decoders() map[Version]func(data []byte)
 }
 
 // Decode returns the event of a record in an owner's history, also if an older version of the machine has written it. Use it
-// in read models. The errors are those of [Host.Handle]: [*UnsupportedVersionError] and [*DecodeError].
+// in read models. The errors are those of [Host.Handle]: [*UnsupportedVersionError], [*DecodeError], and a
+// [*countersign.MalformedError] for an owner without the machine's IDPrefix.
 func (m Machine[State, Command, Event]) Decode(owner string, r Record) (Event, error) {
 	h := Host[State, Command, Event]{decoders: m.withDefaults().decoders()}
+	var none Event
+	if err := m.checkOwner(owner); err != nil {
+		return none, err
+	}
 	if err := h.checkVersion(owner, "event", r); err != nil {
-		var none Event
 		return none, err
 	}
 	return h.decode(owner, r)

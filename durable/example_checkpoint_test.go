@@ -16,7 +16,8 @@ func ExampleCheckpointOptions() {
 	db := memory.New()
 	applied := 0
 	machine := durable.Machine[int, int, int]{
-		Version: 1,
+		IDPrefix: "account-",
+		Version:  1,
 		Apply: func(balance, amount int) int {
 			applied++ // only to show it here
 			return balance + amount

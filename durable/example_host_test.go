@@ -26,7 +26,8 @@ func payloadOf(body string) durable.Payload {
 
 // orderMachine accepts up to two items for each order.
 var orderMachine = durable.Machine[order, add, added]{
-	Version: 1,
+	IDPrefix: "order-",
+	Version:  1,
 	Apply: func(o order, e added) order {
 		o.Items = append(o.Items, e.Item)
 		return o
@@ -115,14 +116,15 @@ func ExampleHost_Handle() {
 func ExampleMachine_snapshot() {
 	ctx := context.Background()
 	counters := durable.NewHost(memory.New(), durable.Machine[int, int, int]{
-		Version: 1,
-		Mode:    durable.Snapshot,
+		IDPrefix: "counter-",
+		Version:  1,
+		Mode:     durable.Snapshot,
 		Decide: func(n, add int) (durable.Decision[int], error) {
 			fmt.Println("now", n+add)
 			return durable.Decision[int]{Events: []int{n + add}}, nil
 		},
 	}, nil)
-	auth, err := counters.Acquire(ctx, "visits")
+	auth, err := counters.Acquire(ctx, "counter-visits")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -147,7 +149,8 @@ func ExampleUpcast() {
 	db := memory.New()
 	first := durable.NewHost(db, orderMachine, nil)
 	second := durable.NewHost(db, durable.Machine[[]string, add, addedV2]{
-		Version: 2,
+		IDPrefix: "order-",
+		Version:  2,
 		Upcast: durable.Upcast[addedV2]{
 			1: durable.From(func(old added) addedV2 { return addedV2{Article: old.Item} }),
 		},
@@ -212,7 +215,8 @@ func ExampleUpcast_rollingDeploy() {
 	old := durable.NewHost(db, machine, &durable.HostOptions{Create: true})
 
 	nextMachine := durable.Machine[[]string, add, addedV2]{
-		Apply: func(articles []string, e addedV2) []string { return append(articles, e.Article) },
+		IDPrefix: "order-",
+		Apply:    func(articles []string, e addedV2) []string { return append(articles, e.Article) },
 		Decide: func(articles []string, c add) (durable.Decision[addedV2], error) {
 			fmt.Println("has", articles)
 			return durable.Decision[addedV2]{Events: []addedV2{{Article: c.Item}}}, nil
@@ -244,8 +248,9 @@ func ExampleUpcast_rollingDeploy() {
 func ExampleNotYet() {
 	ctx := context.Background()
 	payments := durable.NewHost(memory.New(), durable.Machine[string, string, string]{
-		Version: 1,
-		Apply:   func(_, event string) string { return event },
+		IDPrefix: "order-",
+		Version:  1,
+		Apply:    func(_, event string) string { return event },
 		Decide: func(last, command string) (durable.Decision[string], error) {
 			if command == "paid" && last != "placed" {
 				return durable.Decision[string]{}, durable.NotYet(errors.New("no order"))

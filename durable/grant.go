@@ -31,6 +31,9 @@ func (h *Host[State, Command, Event]) Acquire(ctx context.Context, owner string)
 	if err := h.ready(ctx); err != nil {
 		return Grant{}, err
 	}
+	if err := h.machine.checkOwner(owner); err != nil {
+		return Grant{}, err
+	}
 	create := CreateOwner{Owner: owner, Mode: h.machine.Mode}
 	if _, err := repeat.WhileUnknown(ctx, h.repeats, func() (Head, error) { return h.store.CreateOwner(ctx, create) }); err != nil {
 		return Grant{}, err

@@ -165,6 +165,9 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 	if err := auth.Check(); err != nil {
 		return Committed{}, err
 	}
+	if err := h.machine.checkOwner(auth.Owner); err != nil {
+		return Committed{}, err
+	}
 	if err := checkFingerprint(in.Fingerprint); err != nil {
 		return Committed{}, err
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -24,6 +25,13 @@ import (
 // no side effects. A Host may call them again with the same arguments, and concurrently
 // for different owners, but never concurrently with the same state.
 type Machine[State, Command, Event any] struct {
+	// IDPrefix begins the id of each owner of this machine, as in "order-". All machines
+	// share one space of ids, so without it, order "42" and wallet "42" are one owner. A
+	// [Host] and [Machine.Decode] refuse other ids with a [*countersign.MalformedError].
+	// No machine's prefix may be the beginning of another one's. It is not stored, and
+	// empty allows all ids.
+	IDPrefix string
+
 	// Version is the schema version of the events that this machine writes, from 1
 	// to [MaxVersion]. When you change the type Event, increase it and add the
 	// previous version to Upcast.
@@ -135,6 +143,15 @@ func (m Machine[State, Command, Event]) Check() error {
 		known[c.Version] = true
 	}
 	return nil
+}
+
+// checkOwner refuses the id of another machine's owner.
+func (m Machine[State, Command, Event]) checkOwner(owner string) error {
+	if strings.HasPrefix(owner, m.IDPrefix) {
+		return nil
+	}
+	reason := fmt.Sprintf("%.80q does not begin with %.80q, which is the IDPrefix of its machine", owner, m.IDPrefix)
+	return &countersign.MalformedError{Field: "owner", Reason: reason}
 }
 
 // withDefaults returns the machine with all defaults filled in.

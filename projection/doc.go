@@ -11,7 +11,7 @@
 //
 //	totals := projection.NewTx(db, "totals", func(ctx context.Context, tx *postgres.Tx, owner string, records []durable.Record) error {
 //		return addToTotals(ctx, tx.PGX, owner, records) // commits together with the checkpoint
-//	}, projection.Options{})
+//	}, projection.Options{IDPrefix: "order-"})
 //	err := totals.Run(ctx)
 //
 // The guide is docs/advanced/projections.md. [Store], [SaveCheckpoint] and [ReadProgress] are for authors of backends.

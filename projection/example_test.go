@@ -26,7 +26,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	p := projection.New(db, "stock", stock, projection.Options{})
+	p := projection.New(db, "stock", stock, projection.Options{IDPrefix: "shelf-"})
 	if err := p.CatchUp(ctx); err != nil { // a service calls Run instead
 		log.Fatal(err)
 	}

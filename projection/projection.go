@@ -39,9 +39,13 @@ type Options struct {
 	Concurrency int           // how many owners are followed at the same time; 0 is [eventlog.DefaultConcurrency]
 	Lease       time.Duration // how long others wait before they take over; 0 is [eventlog.DefaultLease]
 	Logger      *slog.Logger  // for failures that are retried; nil is [slog.Default]
+
+	// IDPrefix selects the owners whose ids begin with it: pass that of their [durable.Machine]. Empty selects all. The projection stores
+	// nothing for other owners, so don't [Wait] for them, and ignore what [ReconcileAll] reports about them.
+	IDPrefix string
 }
 
-// A Projection follows the histories of all owners. You can run it in several processes: one of them works, and
+// A Projection follows the histories of all owners, or of those that its [Options] select. You can run it in several processes: one of them works, and
 // another one takes over when that is gone.
 //
 // It finds the owners that have moved in the [Feed]. If the records of an owner can't be applied, that owner is
@@ -173,6 +177,9 @@ func (p *Projection) prepare() *Projection {
 		return p
 	}
 	handle := func(ctx context.Context, d eventlog.Delivery) error {
+		if !strings.HasPrefix(d.Source, p.o.IDPrefix) {
+			return nil
+		}
 		return p.catchUp(ctx, d.Source, runOf(ctx).fence.Load())
 	}
 	p.observer, p.err = eventlog.NewObserver(runLog{p.store}, handle, eventlog.ObserverOptions{

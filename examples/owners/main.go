@@ -38,8 +38,9 @@ var errNotAllowed = errors.New("not allowed")
 
 // orderMachine has the rules of an order. Each of its events is the state after a change.
 var orderMachine = durable.Machine[Order, Command, Order]{
-	Version: 1,
-	Apply:   func(_, changed Order) Order { return changed },
+	IDPrefix: "order-",
+	Version:  1,
+	Apply:    func(_, changed Order) Order { return changed },
 	Decide: func(order Order, c Command) (durable.Decision[Order], error) {
 		switch {
 		case c.Action == "place" && order.Status == "":
@@ -137,7 +138,7 @@ func run(ctx context.Context, out io.Writer) error {
 		}
 	}
 
-	sales := projection.NewTx(db, "sales", countSales, projection.Options{})
+	sales := projection.NewTx(db, "sales", countSales, projection.Options{IDPrefix: orderMachine.IDPrefix})
 	if err := sales.CatchUp(ctx); err != nil { // a service runs it all the time, with service.Add(sales.Run)
 		return err
 	}

@@ -81,8 +81,9 @@ type orders map[string]string
 // functions, which know nothing of where events are stored. What happened to an
 // order is described by the delivery itself, so that is the event.
 var shopMachine = durable.Machine[orders, delivery, delivery]{
-	Version: 1,
-	Initial: func() orders { return orders{} },
+	IDPrefix: "shop",
+	Version:  1,
+	Initial:  func() orders { return orders{} },
 	Apply: func(o orders, event delivery) orders {
 		o[event.Order] = event.Do
 		return o

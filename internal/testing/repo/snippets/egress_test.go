@@ -141,7 +141,7 @@ func TestEgressLatestValue(t *testing.T) {
 
 	p := projection.NewLatest(db, "stock to the shop window", func(ctx context.Context, v durable.LatestValue) error {
 		return shopWindow.Put(ctx, v.Owner, v.Position, v.Payload.Bytes) // must ignore a lower position, which can arrive late
-	}, projection.Options{})
+	}, projection.Options{IDPrefix: "order-"})
 	err := p.Run(ctx)
 	require.ErrorIs(t, err, context.Canceled)
 	assert.Equal(t, "order-42 at 1: 9", shopWindow.shown)

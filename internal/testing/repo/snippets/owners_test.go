@@ -19,7 +19,8 @@ type Add struct{ Item string }   // a command
 type Added struct{ Item string } // an event
 
 var orderMachine = durable.Machine[OrderState, Add, Added]{
-	Version: 1,
+	IDPrefix: "order-", // of every order's id
+	Version:  1,
 	Apply: func(o OrderState, e Added) OrderState { // the state after an event
 		o.Items = append(o.Items, e.Item)
 		return o

@@ -48,7 +48,7 @@ func TestProjectionsEntities(t *testing.T) {
 	})
 
 	service := app.New(db, app.Options{})
-	service.Add(projection.New(db, "stock", stock, projection.Options{}).Run)
+	service.Add(projection.New(db, "stock", stock, projection.Options{IDPrefix: "shelf-"}).Run)
 	require.NoError(t, service.Run(ctx))
 
 	ctx = t.Context()
@@ -99,7 +99,7 @@ func TestProjectionsOwnTables(t *testing.T) {
 			}
 		}
 		return nil
-	}, projection.Options{})
+	}, projection.Options{IDPrefix: orderMachine.IDPrefix}) // only orders
 	service.Add(sales.Run)
 	require.NoError(t, service.Run(ctx))
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM sales WHERE item = 'book'"))
