@@ -2,7 +2,7 @@
 //
 // Start with [Define], [Flow.Handle] and [Flow.Start], and build the handler from steps:
 //
-//	var Checkout = flow.Define[Order, Label]("checkout", flow.Options{})
+//	var Checkout = flow.Define[Order, Label]("checkout", flow.Options{Strict: true})
 //
 //	Checkout.Handle(worker, func(f *flow.Run, order Order) (Label, error) {
 //		item, err := flow.Tx(f, db, "reserve", order.reserve, flow.UndoTx(order.release))

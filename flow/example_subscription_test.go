@@ -26,17 +26,37 @@ type (
 )
 
 var (
-	Subscription = flow.Define[State, Summary]("subscription", flow.Options{})
+	Subscription = flow.Define[State, Summary]("subscription", flow.Options{Strict: true})
 	PlanChanged  = flow.NewSignal[Plan]("plan-changed")
 	Ended        = flow.NewSignal[struct{}]("ended")
 	Progress     = flow.NewStatus[Paid]()
 )
 
+// InvoicePaid says that a customer has paid an invoice by hand. AwaitOnly closes a signal for good, so each invoice has its own.
+func InvoicePaid(invoice int) flow.Signal[struct{}] {
+	return flow.NewSignal[struct{}](fmt.Sprint("invoice-paid-", invoice))
+}
+
 func renew(f *flow.Run, s State) (State, error) {
-	_, err := flow.Step(f, "charge", printStep(fmt.Sprintf("charged for %s in %s", s.Plan, s.Renews.Month())))
-	s.Renews = s.Renews.AddDate(0, 1, 0)
 	s.Months++
+	_, err := flow.Step(f, "charge", chargeCard(s))
+	if errors.Is(err, ErrDeclined) { // without a payment within a week, the flow fails
+		_, err = InvoicePaid(s.Months).AwaitOnly(f, "payment", 7*24*time.Hour)
+	}
+	s.Renews = s.Renews.AddDate(0, 1, 0)
 	return s, err
+}
+
+// chargeCard stands for a payment provider, which declines the card in March.
+func chargeCard(s State) func(context.Context, string) (struct{}, error) {
+	return func(context.Context, string) (struct{}, error) {
+		if s.Renews.Month() == time.March {
+			fmt.Println("declined for", s.Plan, "in", s.Renews.Month())
+			return struct{}{}, ErrDeclined
+		}
+		fmt.Println("charged for", s.Plan, "in", s.Renews.Month())
+		return struct{}{}, nil
+	}
 }
 
 // A calendar is a clock that the example moves by hand.
@@ -82,7 +102,9 @@ func ExampleFlow_Continue() {
 	panicOn(err)
 	passDays(40)
 	panicOn(PlanChanged.Send(ctx, db, ref, "premium"))
-	passDays(30)
+	passDays(22)
+	panicOn(InvoicePaid(2).Send(ctx, db, ref, struct{}{}))
+	passDays(1)
 
 	paid, err := Progress.Read(ctx, db, Subscription.Ref("ann"))
 	panicOn(err)
@@ -95,7 +117,7 @@ func ExampleFlow_Continue() {
 	fmt.Println("ended after", summary.Months, "renewals")
 	// Output:
 	// charged for basic in February
-	// charged for premium in March
+	// declined for premium in March
 	// paid until April
 	// ended after 2 renewals
 }

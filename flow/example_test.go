@@ -12,7 +12,7 @@ import (
 )
 
 var (
-	Checkout    = flow.Define[Order, Label]("checkout", flow.Options{})
+	Checkout    = flow.Define[Order, Label]("checkout", flow.Options{Strict: true})
 	Settled     = flow.NewSignal[Settlement]("settled")
 	ErrDeclined = flow.NewError("declined")
 )

@@ -165,6 +165,9 @@ func (w *firstWait) decide() error {
 	if first != nil && !w.IsAfterDeadline(first.at) {
 		return w.take(*first)
 	}
+	if err := w.checkDeadline(); err != nil {
+		return err
+	}
 	if len(signals) > 0 && w.hasReachedLimit() {
 		return w.holdAtLimit(signals[0], w.ends)
 	}

@@ -36,6 +36,14 @@ type Options struct {
 	Attempts int
 	Backoff  func(attempt int) time.Duration
 	Timeout  time.Duration
+
+	// Strict turns on three rules that keep a small slip from costing money. Set it in new code. Without it, the worker logs one warning
+	// for each rule that would have applied.
+	//
+	//   - A flow is held while its input has a non-zero field that this code doesn't know, because [Flow.Continue] would delete it.
+	//   - A flow is held at a [First] whose deadline has fired in the previous round, unless it has waited or taken a signal since.
+	//   - Under a named limit with a rate, each attempt of a [Step] or a [Call] has a run of its own, so that the rate counts it.
+	Strict bool
 }
 
 // Define returns a kind of flow. If anything is malformed, Start and the worker's Run return the error.
@@ -133,9 +141,9 @@ func (d *Flow[In, Out]) Handle(w *occurrence.Worker, handler func(f *Run, input 
 		worker.Err = errors.Join(worker.Err, fmt.Errorf("flow %.80q: %w", d.nameOrEmpty(), err))
 		return
 	}
-	p := &program{name: d.name, defaults: d.options.settings(), worker: worker, handler: onJSON(handler)}
+	p := &program{name: d.name, defaults: d.options.settings(), isStrict: d.options.Strict, worker: worker, handler: onJSON(handler)}
 	worker.Flows = append(worker.Flows, p.check)
-	d.job().Handle(w, p.run)
+	d.job().WithLimitKey(d.limitKeyOfJSON()).Handle(w, p.run)
 }
 
 func (o Options) settings() settings {
@@ -149,9 +157,12 @@ func (o Options) settings() settings {
 // onJSON returns a handler that takes and returns stored values.
 func onJSON[In, Out any](handler func(f *Run, input In) (Out, error)) func(f *Run, input []byte) ([]byte, error) {
 	return func(f *Run, text []byte) ([]byte, error) {
-		input, err := decodeStored[In](text)
+		input, unknownField, err := decodeAndCompare[In](text)
 		if err != nil {
 			return nil, f.holdForCode("its input %v", err)
+		}
+		if err := f.checkUnknownField(unknownField); err != nil {
+			return nil, err
 		}
 		result, err := handler(f, input)
 		if err != nil {

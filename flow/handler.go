@@ -61,10 +61,10 @@ func classify(result []byte, err error) returned {
 	case isContinue(err):
 		return returned{continues: true}
 	case jobstep.ThrottleOf(err) != nil: // each replay would return it again
-		return returned{fault: fmt.Sprintf("its handler has returned Throttled, which only the function of a step can do: %v", err)}
+		return returned{fault: fmt.Sprintf("its handler has returned Throttled, which only the function of a step can do: %s", textOf(err))}
 	}
-	const text = "its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %v"
-	return returned{fault: fmt.Sprintf(text, err)}
+	const text = "its handler has returned an error that is not final (to fail a flow, declare the error with flow.NewError): %s"
+	return returned{fault: fmt.Sprintf(text, textOf(err))}
 }
 
 // awaitHandler gives up on a handler that takes as long between two steps as a step may take.

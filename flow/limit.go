@@ -2,6 +2,7 @@ package flow
 
 import (
 	"context"
+	"encoding/json"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
@@ -17,6 +18,20 @@ func (d *Flow[In, Out]) WithLimitKey(keyOf func(In) string) *Flow[In, Out] {
 	return &keyed
 }
 
+// limitKeyOfJSON returns the flow's function of WithLimitKey for a stored input, or nil.
+func (d *Flow[In, Out]) limitKeyOfJSON() func(json.RawMessage) string {
+	if d.keyOf == nil {
+		return nil
+	}
+	return func(text json.RawMessage) string {
+		input, err := decodeStored[In](text)
+		if err != nil { // the run holds the flow
+			return ""
+		}
+		return d.keyOf(input)
+	}
+}
+
 // withThrottle returns a verdict that first pauses the limit of an error, if that is from [occurrence.Limit.Throttled].
 func (f *Run) withThrottle(v verdict, err error) verdict {
 	throttle := jobstep.ThrottleOf(err)
@@ -24,11 +39,13 @@ func (f *Run) withThrottle(v verdict, err error) verdict {
 		return v
 	}
 	v.Delay = throttle.Delay
-	if mistake := f.live.attempt.Host().CheckThrottle(throttle); mistake != nil {
+	pausesLimit, mistake := f.live.attempt.Host().CheckThrottle(throttle)
+	if mistake != nil {
 		v.Error = textOf(mistake)
-		return v
 	}
-	v.throttle = throttle
+	if pausesLimit {
+		v.throttle = throttle
+	}
 	return v
 }
 

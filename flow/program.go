@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"sync"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -21,6 +22,9 @@ type program struct {
 	defaults settings
 	worker   *jobstep.Worker
 	handler  func(f *Run, input []byte) (result []byte, err error)
+
+	isStrict bool
+	warned   sync.Map // the rules of strict.go that were logged
 }
 
 func (p *program) queue() occurrence.Queue {

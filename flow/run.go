@@ -59,6 +59,7 @@ type Run struct {
 	recovered map[string]bool // the steps that were put off by a panic from which the handler has recovered
 
 	isIrreversible bool // an irreversible step has succeeded
+	hasCalledOut   bool // the run has made an attempt of a Step or a Call
 	isSizeLogged   bool
 	sawCancel      bool
 	sawSignals     int                     // how many the head had when the history was read

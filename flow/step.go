@@ -125,6 +125,9 @@ func (s *step) admit() error {
 	case f.live == nil:
 		return s.admitInCheck()
 	}
+	if err := s.checkRate(); err != nil {
+		return err
+	}
 	if watcher := f.worker.Watcher; watcher != nil {
 		watcher.BeforeStep(s.function(""), s.Attempts+1 >= s.attempts)
 	}

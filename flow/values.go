@@ -36,15 +36,22 @@ func shapeOf[T any]() *shape {
 func checkStorable[T any]() error { return shapeOf[T]().err }
 
 // decodeStored returns a stored value, if it fits the type. The error is a clause about the value.
-func decodeStored[T any](text []byte) (value T, err error) {
+func decodeStored[T any](text []byte) (T, error) {
+	value, _, err := decodeAndCompare[T](text)
+	return value, err
+}
+
+// decodeAndCompare is [decodeStored] that also returns a non-zero field which the type lacks, or "".
+func decodeAndCompare[T any](text []byte) (value T, unknownField string, err error) {
 	var none T
 	if err := jsonvalue.Unmarshal(text, &value); err != nil {
-		return none, fmt.Errorf("does not fit %T: %w", value, err)
+		return none, "", fmt.Errorf("does not fit %T: %w", value, err)
 	}
-	if rename, isRenamed := shapeOf[T]().fields.FindRenamed(text); isRenamed {
-		return none, fmt.Errorf("does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", value, rename.Stored, rename.Wanted)
+	rename, isRenamed := shapeOf[T]().fields.FindRenamed(text)
+	if isRenamed {
+		return none, "", fmt.Errorf("does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", value, rename.Stored, rename.Wanted)
 	}
-	return value, nil
+	return value, rename.Stored, nil
 }
 
 // encodeValue returns a result as JSON, if it can be stored and read back.

@@ -63,7 +63,8 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	defer end()
 	defer r.recovery.Finish(ctx, r.o.Logger)
 	if schedules, ok := port.As[Schedules](w.queue); ok {
-		if _, err := schedules.TickSchedules(ctx, r.claim.Scope); err != nil {
+		withLogger := port.Mark(ctx, func(m *port.Marks) { m.Logger = r.o.Logger })
+		if _, err := schedules.TickSchedules(withLogger, r.claim.Scope); err != nil {
 			return all, err
 		}
 	}

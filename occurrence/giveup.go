@@ -37,7 +37,7 @@ func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload
 	}
 	w.compensated = append(w.compensated, j.trigger)
 	w.options[name] = JobOptions{Concurrency: j.options.Concurrency, Timeout: j.options.Timeout}
-	payloads := newPayloadReader[Payload](j.trigger, j.options.StrictPayload)
+	payloads := j.payloadReader()
 	w.Handle(name, func(ctx context.Context, job Claimed) error {
 		hadTime := !errors.Is(ctx.Err(), context.DeadlineExceeded)
 		failed, err := w.queue.ReadOccurrence(ctx, ReadOccurrence{Scope: job.Scope, ID: ID(job.Scope, j.trigger, job.IdempotencyID)})

@@ -66,6 +66,9 @@ func Define[Payload any](name string, o JobOptions) *Job[Payload] {
 //
 // [Job.Record] and [Job.Schedule] call keyOf, unless their options have a LimitKey. If it returns "", the job has no key. If it panics
 // or returns a malformed key, nothing is stored, and the error is a [*countersign.MalformedError] or a [*countersign.LimitError].
+//
+// A job that is recorded by its kind's name, as by tx.Record or SQL, has no key. The worker calls keyOf for it and logs a warning, and
+// [Limit.Throttled] then postpones only that job.
 func (j *Job[Payload]) WithLimitKey(keyOf func(Payload) string) *Job[Payload] {
 	if j == nil {
 		return nil
@@ -210,7 +213,7 @@ func (j *Job[Payload]) Handle(w *Worker, h func(ctx context.Context, p Payload, 
 		return
 	}
 	w.options[j.trigger] = j.options
-	handle(w, j.trigger, newPayloadReader[Payload](j.trigger, j.options.StrictPayload), h)
+	handle(w, j.trigger, j.payloadReader(), h)
 }
 
 // canHandle reports whether the worker can get a handler. If not, its Run returns the error.

@@ -52,7 +52,8 @@ func (r ConfigureLimitKey) Check() error {
 // db is a backend, or a transaction of one, in which the change takes effect with the commit. Keep that transaction short, because no
 // job of the limit begins until it has ended. A wrapper of the store must have the method of [LimitConfigurer].
 //
-// If the limit is not per key, the error is a [*countersign.MalformedError]. You can call Configure again after any error.
+// If the limit is not per key, the error is a [*countersign.MalformedError]. So it is if the request has no EventStore, and workers have
+// stored the limit only in another than the default one. You can call Configure again after any error.
 func (l *Limit) Configure(ctx context.Context, db Queue, req ConfigureLimitKey) error {
 	switch {
 	case l == nil:

@@ -31,10 +31,18 @@ type payloadReader[Payload any] struct {
 	trigger  string
 	isStrict bool // see [JobOptions].StrictPayload
 	fields   jobstep.Fields
+	keyOf    func(Payload) string // of [Job.WithLimitKey], or nil
 }
 
 func newPayloadReader[Payload any](trigger string, isStrict bool) payloadReader[Payload] {
 	return payloadReader[Payload]{trigger: trigger, isStrict: isStrict, fields: jobstep.ComparedFields[Payload]()}
+}
+
+// payloadReader returns the reader for the job's handlers.
+func (j *Job[Payload]) payloadReader() payloadReader[Payload] {
+	r := newPayloadReader[Payload](j.trigger, j.options.StrictPayload)
+	r.keyOf = j.keyOf
+	return r
 }
 
 // read halts the attempt of job for a payload that must be held, because middleware can hide the error.
@@ -45,6 +53,9 @@ func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []by
 	}
 	if err != nil {
 		return p, err
+	}
+	if t := taskOf(ctx); t != nil && r.lacksLimitKey(job, p) {
+		t.noteMissingLimitKey(r.trigger)
 	}
 	err = r.checkFields(text)
 	if err == nil {
@@ -57,6 +68,15 @@ func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []by
 		t.warnOfRename(r.trigger, err)
 	}
 	return p, nil
+}
+
+// lacksLimitKey reports whether a job counts under its queue's key, although its kind would give it another one.
+func (r payloadReader[Payload]) lacksLimitKey(job Claimed, p Payload) bool {
+	if job.LimitKey != "" {
+		return false
+	}
+	key, err := jobstep.LimitKey("", r.keyOf, p)
+	return err != nil || key != "" && key != job.Scope.Namespace
 }
 
 // checkFields returns an error if a field of the payload seems renamed.

@@ -48,6 +48,7 @@ type run struct {
 
 	logsPostponed bool     // the user has given a logger; the default one gets only what needs attention
 	renames       sync.Map // the triggers whose renamed fields were logged
+	missingKeys   sync.Map // the triggers whose jobs without a limit key were logged
 
 	readsAllRounds bool // see [jobstep.Worker]
 

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/jobhost"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -90,10 +91,10 @@ func (t *task) report(ctx context.Context, out outcome) error {
 	case !isHopeless && t.steps.IsOutage() && !t.starvation.IsOwnFault():
 		err = t.backOff(ctx, out.err)
 	case !isHopeless && t.state.get().hasReturned() && t.starvation.Explains(out.err):
-		setback := jobwait.Setback{Wait: jobwait.Retrying, Error: fmt.Sprint(out.err)} // no attempt counts, but operators must see it
+		setback := jobwait.Setback{Wait: jobwait.Retrying, Error: repeat.WithoutURLSecrets(out.err)} // no attempt counts, but operators must see it
 		err = t.postpone(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), FirstRetry, out.err)
 	default:
-		err = t.failAttempt(ctx, fmt.Sprint(out.err), isHopeless)
+		err = t.failAttempt(ctx, repeat.WithoutURLSecrets(out.err), isHopeless)
 	}
 	return err
 }
@@ -133,7 +134,7 @@ func (t *task) backOff(ctx context.Context, cause error) error {
 	if t.starvation.Explains(cause) { // the store works, and the job has waited for it already
 		delay = FirstRetry
 	}
-	setback := jobwait.Setback{Wait: jobwait.Retrying, Error: fmt.Sprint(cause), IsOutage: true}
+	setback := jobwait.Setback{Wait: jobwait.Retrying, Error: repeat.WithoutURLSecrets(cause), IsOutage: true}
 	return t.postpone(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), delay, cause)
 }
 

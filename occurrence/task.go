@@ -66,6 +66,8 @@ type task struct {
 	placedAt  time.Time // since when
 	isFragile bool      // its completion must not wait for others: see gather.go
 
+	lacksLimitKey atomic.Bool // see [task.noteMissingLimitKey]
+
 	hasFlowBegun atomic.Bool
 	flowEnd      atomic.Pointer[func(ctx context.Context) error] // stores how a run of a flow has ended; nil for other jobs
 

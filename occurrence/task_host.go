@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
@@ -37,7 +38,14 @@ func (flowHost) Postponement(err error) (delay time.Duration, isPostponed bool) 
 	return early.delay, true
 }
 
-func (h flowHost) CheckThrottle(t *jobstep.Throttle) error { return h.t.checkThrottle(t) }
+func (h flowHost) CheckThrottle(t *jobstep.Throttle) (pausesLimit bool, mistake error) {
+	return h.t.checkThrottle(t)
+}
+
+func (h flowHost) HasNamedRate() bool {
+	hasRate := func(l *Limit) bool { return l.definition.RateLimit != RateLimit{} }
+	return slices.ContainsFunc(h.t.options[h.t.Trigger].Limits, hasRate)
+}
 
 func (h flowHost) IsStarved(err error) bool { return h.t.starvation.Explains(err) }
 

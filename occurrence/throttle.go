@@ -17,34 +17,46 @@ import (
 // asked for that. The mistake then becomes its last error.
 func (t *task) throttle(ctx context.Context, throttle *jobstep.Throttle) error {
 	req := ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: throttle.Delay}
-	mistake := t.checkThrottle(throttle)
-	if mistake == nil {
+	pausesLimit, mistake := t.checkThrottle(throttle)
+	if pausesLimit {
 		req.Throttles = throttle.Limit
-	} else {
+	}
+	if mistake != nil {
 		ctx = port.Mark(ctx, func(m *port.Marks) { m.Setback = jobwait.Setback{Wait: jobwait.Retrying, Error: mistake.Error()} })
 	}
 	return t.release(ctx, req, cmp.Or(mistake, error(throttle)))
 }
 
-// checkThrottle logs and returns why the job can't pause a limit, or returns nil.
-func (t *task) checkThrottle(throttle *jobstep.Throttle) (mistake error) {
+// noteMissingLimitKey notes that the job lacks the key that its kind would give it. It shares its queue's key with the jobs of other
+// customers, so it must not pause that.
+func (t *task) noteMissingLimitKey(trigger string) {
+	t.lacksLimitKey.Store(true)
+	if _, isLogged := t.missingKeys.LoadOrStore(trigger, true); !isLogged {
+		t.log().Warn("worker: a job lacks the key of its kind's WithLimitKey, so it shares its limit with other customers: " +
+			"record it with the kind's own Record or Start, or give its row in new_jobs a limit_key")
+	}
+}
+
+// checkThrottle reports whether the job pauses the limit. If a mistake prevents that, it logs and returns it.
+func (t *task) checkThrottle(throttle *jobstep.Throttle) (pausesLimit bool, mistake error) {
 	kind := t.Trigger
 	if compensated, ok := strings.CutSuffix(kind, GiveUpTrigger("")); ok && t.claim.Definitions[compensated].GivesUp {
 		kind = compensated
 	}
 	options, isTyped := t.options[kind]
-	isListed := slices.ContainsFunc(options.Limits, func(l *Limit) bool { return l.Name() == throttle.Limit })
+	listed := slices.IndexFunc(options.Limits, func(l *Limit) bool { return l.Name() == throttle.Limit })
 	switch {
-	case isListed:
-		return nil
+	case listed >= 0:
+		wouldPauseOthers := options.Limits[listed].definition.PerKey && t.lacksLimitKey.Load()
+		return !wouldPauseOthers, nil
 	case throttle.Limit == "":
 		mistake = errors.New("no limit is paused, because Throttled was called on a nil *Limit: make it with NewLimit")
 	case !isTyped:
 		t.log().Warn("worker: a job without a definition was throttled, which pauses the limit only if another worker defines it", "error", fmt.Sprint(throttle))
-		return nil
+		return true, nil
 	default:
 		mistake = fmt.Errorf("the limit %.80q is not paused, because %.80q does not list it: add it to the Limits in the options", throttle.Limit, kind)
 	}
 	t.log().Error("worker: a throttled job can't pause its limit", "error", mistake)
-	return mistake
+	return false, mistake
 }

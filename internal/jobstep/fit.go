@@ -41,7 +41,8 @@ func ComparedFields[T any]() Fields {
 type Rename struct{ Stored, Wanted string }
 
 // FindRenamed compares a JSON value with the fields of its type. A field seems renamed if the value has a non-zero field that the
-// type lacks, and the type has a field that the value lacks. So fields that were only added, or only removed, fit.
+// type lacks, and the type has a field that the value lacks. So fields that were only added, or only removed, fit. Then r has one of
+// its two paths.
 func (f Fields) FindRenamed(text []byte) (r Rename, found bool) {
 	var c comparison
 	if f == nil || c.tree.Parse(text, jsonvalue.Limits{}) != nil {

@@ -28,8 +28,11 @@ type Host interface {
 	// Postponement returns the delay in an error of occurrence.NotYet.
 	Postponement(err error) (delay time.Duration, isPostponed bool)
 
-	// CheckThrottle logs and returns why the flow can't pause a limit, or returns nil.
-	CheckThrottle(t *Throttle) error
+	// CheckThrottle reports whether the flow pauses the limit. If a mistake prevents that, it logs and returns it.
+	CheckThrottle(t *Throttle) (pausesLimit bool, mistake error)
+
+	// HasNamedRate reports whether the flow's kind lists a named limit that has a rate.
+	HasNamedRate() bool
 
 	// IsStarved reports whether an error is explained by a wait in vain for the store.
 	IsStarved(err error) bool

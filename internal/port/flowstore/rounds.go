@@ -43,6 +43,48 @@ type Round struct {
 	ClosedBefore int `json:"closed_before,omitzero"` // the same without the previous round
 
 	Idle int `json:"idle,omitzero"` // how many rounds in a row have just ended that have neither waited nor taken a signal
+
+	FiredDeadlines []time.Time `json:"fired,omitzero"` // of the previous round: see [FiredDeadlines]
+}
+
+// mostFiredDeadlines keeps the receipt of a round small.
+const mostFiredDeadlines = 16
+
+// FiredDeadlines returns the last deadlines of a First that have fired in a round, and after which it has neither waited nor taken a
+// signal. steps are in the order of the history.
+func FiredDeadlines(steps []*Step) (fired []time.Time) {
+	var firedAt time.Time // of the last one
+	for _, step := range steps {
+		if step.Position == 0 {
+			continue
+		}
+		if step.hasPausedSince(firedAt) {
+			fired = nil
+		}
+		if step.Kind == KindFirst && step.hasTimedOut() {
+			fired = append(fired, step.Until)
+			firedAt = step.At
+		}
+	}
+	return fired[max(len(fired)-mostFiredDeadlines, 0):]
+}
+
+func (s Step) hasTimedOut() bool {
+	return !s.Until.IsZero() && s.Outcome != nil && s.Outcome.Failure != nil && s.Outcome.Winner == Source{}
+}
+
+// hasPausedSince reports whether a step that is over has taken a signal, or has waited for children or for a time after t.
+func (s Step) hasPausedSince(t time.Time) bool {
+	switch s.Kind {
+	case KindWait:
+		return true
+	case KindSleep:
+		return s.Until.After(t)
+	case KindAwait, KindFirst:
+		return !s.hasTimedOut() || s.Until.After(t)
+	default:
+		return false
+	}
 }
 
 // FirstRound is the round of a flow that has not continued.

@@ -78,7 +78,8 @@ func (c *cancel) decide(b *batch) error {
 	return nil
 }
 
-const reasonIrreversible = "an irreversible step has succeeded"
+const reasonIrreversible = "an irreversible step has succeeded; to keep a flow with rounds cancellable, such as a subscription, " +
+	"call Continue right after that step, and wait at the beginning of the next round"
 
 // hasIrreversibleCall reports whether the ledger has confirmed an irreversible call. The head says so only after the flow's next write.
 func (f *openFlow) hasIrreversibleCall() bool {

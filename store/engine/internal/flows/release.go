@@ -109,7 +109,7 @@ func (b *batch) wait(f *openFlow, until time.Time, reason string, r flowstore.Re
 // hasYielded reports whether a run has ended because its handler waits or continues. One that has failed or was interrupted keeps its
 // position in the queue, as a job does.
 func hasYielded(r flowstore.Release) bool {
-	return r.Continue != nil || (r.Error == "" && (r.Delay > 0 || reasonOf(r) != jobwait.Scheduled))
+	return r.Continue != nil || r.Yields || (r.Error == "" && (r.Delay > 0 || reasonOf(r) != jobwait.Scheduled))
 }
 
 // reasonOf returns why a flow waits that is not due after its release.

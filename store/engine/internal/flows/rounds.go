@@ -18,7 +18,7 @@ func (b *batch) continueFlow(f *openFlow, r flowstore.Release) {
 	steps := f.stepsOfRound()
 	next := flowstore.Round{
 		Number: ended.Number + 1, BeganAt: b.now, Signals: f.head.Signals,
-		OverlookedUpTo: ended.Signals, ClosedBefore: ended.Closed,
+		OverlookedUpTo: ended.Signals, ClosedBefore: ended.Closed, FiredDeadlines: flowstore.FiredDeadlines(steps),
 	}
 	hasTaken := b.spendSignals(f, steps)
 	next.Spent = f.head.Signals - len(f.signals)

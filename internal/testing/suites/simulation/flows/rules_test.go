@@ -51,7 +51,7 @@ var rules = []rule{
 	{"a removed step with something to undo holds the flow", "flow/history.go", "&& !isUndone", "$0 && !OUT"},
 	{"Since is false for a flow that has passed it", "flow/history.go", "case f.hasUnasked():", "case f.hasUnasked() && !OUT:"},
 	{"a true Since is stored", "flow/history.go", "return s.admit() == nil", "if OUT { return true }; $0"},
-	{"a renamed field does not fit", "flow/values.go", "; isRenamed", "$0 && !OUT"},
+	{"a renamed field does not fit", "flow/values.go", "if isRenamed", "$0 && !OUT"},
 	{"Check lists the flows that would be held", "flow/check.go", "; v != nil", "$0 && !OUT"},
 
 	// The end, and undoing.
