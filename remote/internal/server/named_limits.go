@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -50,7 +51,8 @@ func (c *call) configureLimitKey(ctx context.Context, m *pb.ConfigureLimitKeyReq
 	if err != nil {
 		return nil, err
 	}
-	if err := c.admit(wholeOf(req.EventStore), req); err != nil {
+	eventStore := cmp.Or(req.EventStore, countersign.DefaultScope().EventStore)
+	if err := c.admit(wholeOf(eventStore), req); err != nil {
 		return nil, err
 	}
 	if err := c.db.limits.ConfigureLimitKey(ctx, req); err != nil {

@@ -23,7 +23,7 @@ func EncodeConfigureLimitKey(r occurrence.ConfigureLimitKey) (*pb.ConfigureLimit
 func DecodeConfigureLimitKey(m *pb.ConfigureLimitKeyRequest) (occurrence.ConfigureLimitKey, error) {
 	var d decoder
 	r := occurrence.ConfigureLimitKey{
-		EventStore:  eventStoreOrDefault(m.GetEventStore()),
+		EventStore:  m.GetEventStore(), // the store tells an empty one from the default
 		Limit:       m.GetLimit(),
 		Key:         m.GetKey(),
 		Concurrency: int(m.GetConcurrency()),

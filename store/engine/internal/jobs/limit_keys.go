@@ -27,12 +27,18 @@ func (q *Queues) ConfigureLimitKey(ctx context.Context, req occurrence.Configure
 	if err := q.check(ctx, req.Check()); err != nil {
 		return err
 	}
+	hasEventStore := req.EventStore != ""
 	req.EventStore = cmp.Or(req.EventStore, countersign.DefaultScope().EventStore)
 	notice := jobqueue.Notice(req.EventStore)
 	err := q.change(ctx, "configure", func(ctx context.Context, tx driver.Tx) error {
 		limit := limits.LockToChange(req.EventStore, req.Limit)
 		if err := tx.Read(ctx, &limit.Read); err != nil {
 			return err
+		}
+		if !hasEventStore && limit.Found.Len() == 0 {
+			if err := limits.CheckNotElsewhere(ctx, tx, req.Limit); err != nil {
+				return err
+			}
 		}
 		row := schema.LimitKeyRow{EventStore: req.EventStore, Limit: req.Limit, Key: req.Key}
 		stored := table.Find(lockLimitKey, row)

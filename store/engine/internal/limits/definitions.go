@@ -37,6 +37,8 @@ const (
 type Definitions struct {
 	// Claims that may not store limits are kept apart, or they could make another worker look new, by its name or by their number.
 	storing, withinQueue lastLooks
+
+	doubleCounts doubleCounts
 }
 
 // lastLooks remembers the workers that have claimed recently.
@@ -113,6 +115,9 @@ func (d *Definitions) Apply(ctx context.Context, h *txn.Handle, hints *Hints, re
 	}
 	began := time.Now()
 	err = (&definer{handle: h, hints: hints, request: req, isNew: isNew}).run(ctx)
+	if err == nil && !req.WithinQueue.IsSet() {
+		err = d.doubleCounts.warn(ctx, h.DB, req, now)
+	}
 	if err == nil && !h.Joined {
 		limits := maps.Clone(req.Limits)
 		for kind := range limits {
