@@ -26,7 +26,10 @@ type Schedules interface {
 func TickSchedules(ctx context.Context, schedules Schedules, scope countersign.Scope, log *slog.Logger) {
 	t := &ticker{log: log, warned: map[string]string{}}
 	defer t.stopListening()
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.ScheduleWatcher = t })
+	ctx = port.Mark(ctx, func(m *port.Marks) {
+		m.ScheduleWatcher = t
+		m.Logger = log
+	})
 	for ctx.Err() == nil {
 		next, err := schedules.TickSchedules(ctx, scope)
 		if errors.Is(err, countersign.ErrClosed) {

@@ -3,6 +3,7 @@ package schedules
 import (
 	"cmp"
 	"context"
+	"sync"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/cron"
@@ -23,11 +24,13 @@ type Scheduler struct {
 	views    *jobqueue.Views
 	recorder Recorder
 	own      *ownSchedules // of the store handle, also in its transactions
+
+	loggedTwins *sync.Map // has the keys of the schedules whose twins this handle has logged
 }
 
 // New returns the scheduler of a handle.
 func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, recorder Recorder) Scheduler {
-	return Scheduler{handle: h, cache: cache, views: views, recorder: recorder, own: &ownSchedules{}}
+	return Scheduler{handle: h, cache: cache, views: views, recorder: recorder, own: &ownSchedules{}, loggedTwins: &sync.Map{}}
 }
 
 // Join makes the scheduler of a transaction share with that of its store which schedules the program has set.

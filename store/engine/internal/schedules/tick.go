@@ -121,6 +121,7 @@ func (sc *Scheduler) tick(ctx context.Context, scopes map[int64]countersign.Scop
 	slices.SortFunc(plans, func(a, b *tickPlan) int {
 		return cmp.Or(cmp.Compare(a.before.Queue, b.before.Queue), cmp.Compare(a.before.ID, b.before.ID))
 	})
+	sc.warnOfTwins(ctx, scopes, plans)
 	if err := sc.skipUnfinished(ctx, plans); err != nil {
 		return 0, err
 	}
