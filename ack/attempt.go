@@ -118,6 +118,7 @@ func (t *task) answer(e Evidence, err error) bool {
 		}
 		err = errors.Join(ErrNoEvidence, err)
 	}
+	t.errorText = t.o.errorTextOf(err, t.c)
 	reason := t.c.redact(err)
 	if errors.Is(err, ErrNoEvidence) {
 		reason = ErrNoEvidence.Error()
@@ -131,10 +132,21 @@ func (t *task) answer(e Evidence, err error) bool {
 		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
 	case runner.IsNotDone(err) && !t.record.Doubtful:
 		return t.recordWithRetry(Step{Event: Denied, Value: reason}) == nil
-	case t.c.Retry.RepeatLost && t.c.Lookup == nil && t.record.canRepeatCall(): // whoever reserves the message next repeats the call with the same key
-		return t.giveBack(reason, t.c.pause(t.record.Attempts))
+	case t.c.Retry.RepeatLost && t.record.canRepeatCall():
+		return t.answerRepeatable(reason)
 	}
 	return t.recordWithRetry(Step{Event: ResponseLost, Value: reason}) == nil
+}
+
+// answerRepeatable follows a lost response of a call that can be repeated under its key. It looks the call up first, because nobody
+// repeats a call once its response is recorded as lost. A look-up without a finding is not [Absent], because the call can still arrive.
+func (t *task) answerRepeatable(reason string) bool {
+	finding, err := t.lookUp(t.stopped, t.record) // a call that has timed out has used up the reservation's context
+	hasFailed := err != nil && t.stopped.Err() == nil
+	if finding.Evidence == "" && !finding.Absent && !hasFailed { // whoever reserves the message next repeats the call
+		return t.giveBack(reason, t.c.pause(t.record.Attempts))
+	}
+	return t.recordWithRetry(Step{Event: ResponseLost, Value: reason}) == nil && t.recordFinding(finding)
 }
 
 // answerLocal records the failure of an attempt that has written nothing.

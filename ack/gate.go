@@ -98,6 +98,7 @@ type task struct {
 	// foundOpen says that this delivery is the first to notice an attempt without an answer.
 	foundOpen bool
 	record    Record // as it was after the latest request
+	errorText string // of the handler, for the dead letter
 
 	// These are also used by renewals, and by handlers that return late.
 	version  atomic.Uint64 // the fencing version of the reservation; 0 before the ledger knows it

@@ -89,10 +89,17 @@ func (t *task) reject(reason string, isKept bool) bool {
 	return err == nil
 }
 
+// letter returns the dead letter of the task's message.
+func (t *task) letter(reason string) deadletter.Letter {
+	letter := t.newLetter(t.delivery, reason)
+	letter.Content.ErrorText = t.errorText
+	return letter
+}
+
 // keepLetter stores the message as a dead letter, and logs a failure.
 func (t *task) keepLetter(reason string) error {
 	// The reservation may have ended, and a letter needs none.
-	_, err := t.letters.Keep(t.stopped, t.newLetter(t.delivery, reason))
+	_, err := t.letters.Keep(t.stopped, t.letter(reason))
 	if port.IsHidden(err) {
 		t.log.ErrorContext(t.ctx, "ack: a message stays at its broker, because nothing can keep its body: "+
 			"set DeadLetter in the contract or the source, or DropRejected", "error", err)
@@ -107,7 +114,7 @@ func (t *task) storeProvisionalLetter(reason string) {
 	if !t.needsProvisionalLetter() {
 		return
 	}
-	err := t.failures.KeepProvisional(t.stopped, "", t.newLetter(t.delivery, reason))
+	err := t.failures.KeepProvisional(t.stopped, "", t.letter(reason))
 	if err != nil {
 		t.log.WarnContext(t.ctx, "ack: the body of a failing message was not stored", "error", err)
 	}

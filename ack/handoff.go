@@ -102,9 +102,9 @@ const (
 // awaitPublication waits until a relay has published the effect, or until the time of the reservation is over.
 func (t *task) awaitPublication() bool {
 	for pause := firstPoll; ; pause = min(2*pause, longestPoll) {
-		f, missing := t.lookUp(t.ctx, t.record)
+		f, err := t.lookUp(t.ctx, t.record)
 		switch {
-		case missing:
+		case errors.Is(err, errEffectMissing):
 			return t.recordWithRetry(Step{Event: ResponseLost, Value: errEffectMissing.Error()}) == nil
 		case f.Evidence != "":
 			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: f.Evidence}, "")...) == nil

@@ -152,7 +152,7 @@ const (
 	EffectConfirmed       State = "effect_confirmed"       // there is evidence that it has happened
 	AcknowledgmentPending State = "acknowledgment_pending" // the broker was told, or will be, and has not confirmed it
 	Acknowledged          State = "acknowledged"           // the broker has confirmed the acknowledgment
-	TerminalFailure       State = "terminal_failure"       // nobody will try again
+	TerminalFailure       State = "terminal_failure"       // nobody will try again, unless an operator reopens it
 )
 
 // A Record is the evidence about one message. It has no part of the message itself.
@@ -180,10 +180,10 @@ type Record struct {
 	Handoff     string    `json:"handoff,omitzero"`      // what was handed over to a relay
 	Attempt     string    `json:"attempt,omitzero"`      // the id of the latest one
 	AttemptedAt time.Time `json:"attempted_at,omitzero"` // when that began; zero if an older release has written the record since
-	Attempts    int       `json:"attempts,omitzero"`
-	Unanswered  bool      `json:"unanswered,omitzero"` // nobody has said how the latest attempt has ended
-	Denied      bool      `json:"denied,omitzero"`     // it certainly had no effect
-	Doubtful    bool      `json:"doubtful,omitzero"`   // an attempt before the latest one had no answer either
+	Attempts    int       `json:"attempts,omitzero"`     // since the record was last reopened
+	Unanswered  bool      `json:"unanswered,omitzero"`   // nobody has said how the latest attempt has ended
+	Denied      bool      `json:"denied,omitzero"`       // it certainly had no effect
+	Doubtful    bool      `json:"doubtful,omitzero"`     // an attempt before the latest one had no answer either
 	Denials     int       `json:"denials,omitzero"`
 	ProviderKey string    `json:"provider_key,omitzero"` // of the latest attempt
 	KeySince    time.Time `json:"key_since,omitzero"`    // when that key was used first
@@ -223,6 +223,16 @@ func (r Record) IsOverdue() bool {
 
 // IsReserved reports whether a worker holds the message.
 func (r Record) IsReserved() bool { return r.Owner != "" && r.LeaseUntil.After(r.AsOf) }
+
+// CanReopen reports whether an operator can give the message new attempts: it has used up its attempts, the last one certainly had no
+// effect, no call is in doubt, and no local transaction has committed a handoff. See [Resolution].
+func (r Record) CanReopen() bool {
+	isExhausted := r.Terms.AttemptLimit > 0 && r.Attempts >= r.Terms.AttemptLimit
+	return r.State == TerminalFailure && isExhausted && r.Denied && !r.Unanswered && !r.isHandedOver()
+}
+
+// isHandedOver reports whether a local transaction has committed the record's handoff.
+func (r Record) isHandedOver() bool { return r.Handoff != "" && r.Terms.Effect == LocalWithOutbox }
 
 // hasOpenCall reports whether a call to another system has no answer, although the state does not say so yet.
 func (r Record) hasOpenCall() bool {

@@ -1,8 +1,6 @@
 package ack
 
 import (
-	"fmt"
-
 	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
 )
@@ -16,10 +14,25 @@ func Safe(err error) error { return redact.Safe(err) }
 func (c Contract) redact(err error) string {
 	err = redact.Unmarked(err)
 	if c.Redact != nil {
-		return repeat.ErrorText(c.Redact(fmt.Sprint(err)), MaxReasonBytes)
+		return repeat.ErrorText(c.Redact(repeat.WithoutURLSecrets(err)), MaxReasonBytes)
 	}
 	text, _ := redact.Describe(err)
 	return repeat.ErrorText(text, MaxReasonBytes)
+}
+
+// maxErrorTextBytes limits the text of an error in a dead letter.
+const maxErrorTextBytes = 4 << 10
+
+// errorTextOf returns what a dead letter keeps of a handler's error: see [Options].StoreErrorText.
+func (o Options) errorTextOf(err error, c Contract) string {
+	if !o.StoreErrorText {
+		return ""
+	}
+	text := repeat.WithoutURLSecrets(err)
+	if c.Redact != nil {
+		text = c.Redact(text)
+	}
+	return repeat.ErrorText(text, maxErrorTextBytes)
 }
 
 // refusedLine is logged when a message leaves its broker unhandled.

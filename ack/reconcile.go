@@ -15,13 +15,13 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// lookUp asks the system that decides. Without an answer, the finding is zero. missing says that no relay will publish the handoff.
-func (g *Gate) lookUp(ctx context.Context, r Record) (_ Finding, missing bool) {
+// lookUp asks the system that decides. Without an answer, the finding is zero. It logs its error.
+func (g *Gate) lookUp(ctx context.Context, r Record) (Finding, error) {
 	if r.isHarmless() { // only an older release makes such an attempt indeterminate
-		return Finding{Absent: true}, false
+		return Finding{Absent: true}, nil
 	}
 	if g.c.Lookup == nil {
-		return Finding{}, false
+		return Finding{}, nil
 	}
 	var f Finding
 	err := runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) (err error) {
@@ -33,9 +33,9 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (_ Finding, missing bool) {
 	}
 	if err != nil {
 		g.o.Logger.WarnContext(ctx, "ack: an effect could not be looked up", "subject", countersign.NewSubject(countersign.DeliverySubject, r.Key), "error", g.c.redact(err))
-		return Finding{}, errors.Is(err, errEffectMissing)
+		return Finding{}, err
 	}
-	return f, false
+	return f, nil
 }
 
 // reconcile looks up an effect whose outcome is unknown.
@@ -48,6 +48,11 @@ func (t *task) reconcile() bool {
 		return t.recordWithRetry(Step{Event: ResponseLost}) == nil
 	}
 	f, _ := t.lookUp(t.ctx, t.record)
+	return t.recordFinding(f)
+}
+
+// recordFinding follows the look-up of an indeterminate effect. It returns false when the delivery has ended.
+func (t *task) recordFinding(f Finding) bool {
 	switch {
 	case f.Evidence != "":
 		return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Found, Value: f.Evidence}, "")...) == nil
@@ -147,7 +152,8 @@ func (g *Gate) reconcileRecord(ctx context.Context, r Record, all *Reconciled) e
 	if ctx.Err() != nil {
 		return countersign.ContextError(ctx)
 	}
-	f, missing := g.lookUp(ctx, r)
+	f, err := g.lookUp(ctx, r)
+	missing := errors.Is(err, errEffectMissing) // no relay will publish the handoff
 	count := &all.Unknown
 	steps := []Step{{Event: Reserve}}
 	if missing {

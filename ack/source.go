@@ -67,6 +67,10 @@ type Options struct {
 	// a limit, the handler's context ends after MaxExtension, so that a handler that hangs fails too. A gate ignores it, and takes the
 	// AttemptLimit of its contract.
 	AttemptLimit int
+
+	// StoreErrorText stores the text of a handler's latest error with the body of its dead letter, after the contract's Redact. Only
+	// operators who may see payloads can read it, and it is deleted with the letter. The ledger and the log still get only its type.
+	StoreErrorText bool
 }
 
 // Defaults of [Options].

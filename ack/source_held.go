@@ -19,6 +19,7 @@ type heldDelivery struct {
 
 	handledAs string // the key that the handler of Once got
 	failures  int    // of that handler, with this delivery
+	errorText string // of its latest failure, for the dead letter
 }
 
 // heldOf returns the delivery of a gate's task as the loop holds it, or nil.

@@ -134,6 +134,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	isOwnFailure := tried.isOwnFailure()
 	switch {
 	case isOwnFailure:
+		d.errorText = c.options.errorTextOf(failure, Contract{})
 		attempts, err := c.countFailure(ctx, d, text)
 		if err != nil { // the handler has probably met the same outage
 			isOwnFailure = false

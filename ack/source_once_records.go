@@ -84,6 +84,7 @@ func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDeliv
 func (c *onceConsumer[Answer, T]) newLetter(h *heldDelivery, reason string) deadletter.Letter {
 	content := contentOf(h)
 	content.Received = receivedOf(h, content)
+	content.ErrorText = h.errorText
 	letter := newLetter(keys.Refusal(c.name, h.message.Key, h.message.ID), h.message, content, reason, c.options.KeepRefusals)
 	letter.Handler = c.name
 	if h.handledAs != h.message.Key { // the second key of a position

@@ -59,7 +59,7 @@ func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s ReplaySource, h 
 	case tried.isOwnFailure():
 		text := Contract{}.redact(tried.err)
 		c.logFailure(ctx, m, "kept as a dead letter", tried, text)
-		return deadletter.Result{Failure: text}, nil
+		return deadletter.Result{Failure: text, ErrorText: c.options.errorTextOf(tried.err, Contract{})}, nil
 	case tried.wasCancelled: // its error can be the handler's
 		return deadletter.Result{}, context.Canceled
 	}

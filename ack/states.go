@@ -29,6 +29,7 @@ const (
 	AcknowledgmentFailed    Event = "acknowledgment_failed" // the acknowledgment has failed: the reason
 	GiveUp                  Event = "give_up"               // nobody may try again: the reason
 	DeadLettered            Event = "dead_lettered"         // the message was stored as a dead letter: its id
+	Reopen                  Event = "reopen"                // a person gives a message new attempts: see [Record.CanReopen]. It needs no reservation
 )
 
 const (
@@ -41,6 +42,7 @@ const (
 var values = map[Event]string{
 	Reserve: "", Renew: "", GiveBack: reasonValue, Intent: "handoff", HandoffCommitted: "", AttemptBegun: "attempt", Evidenced: evidenceValue, Denied: reasonValue, ResponseLost: reasonValue, Interrupted: reasonValue,
 	Found: evidenceValue, Absent: "", LocalCommitted: "reference", Acknowledging: "", AcknowledgmentConfirmed: deliveryValue, AcknowledgmentFailed: reasonValue, GiveUp: reasonValue, DeadLettered: evidenceValue,
+	Reopen: "",
 }
 
 // A Transition is an event that can happen in a state.
@@ -84,6 +86,7 @@ func Transitions() []Transition {
 		{AcknowledgmentPending, AcknowledgmentConfirmed, Acknowledged, ""},
 		{AcknowledgmentPending, AcknowledgmentFailed, AcknowledgmentPending, ""},
 		{TerminalFailure, DeadLettered, TerminalFailure, ""},
+		{TerminalFailure, Reopen, Reserved, "the last attempt was denied"},
 	}
 	for _, s := range []State{Received, Reserved, PendingEffect, EffectIndeterminate, EffectConfirmed, AcknowledgmentPending, Acknowledged, TerminalFailure} {
 		all = append(all, Transition{s, Admit, s, ""})
@@ -94,7 +97,7 @@ func Transitions() []Transition {
 	return all
 }
 
-// IsFinished reports whether nobody can reserve the message any more.
+// IsFinished reports whether nobody can reserve the message any more, unless a person reopens it.
 func (s State) IsFinished() bool { return s == Acknowledged || s == TerminalFailure }
 
 // Diagram returns the transitions between different states as a Mermaid diagram.

@@ -157,10 +157,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} messages of {{ $labels.gate }} keep failing, have stopped coming, or are in doubt"
+          summary: "{{ $value }} messages of {{ $labels.gate }} keep failing, have stopped coming, are in doubt, or are dead letters"
           description: >-
             `countersign list` has their subjects, and `countersign show SUBJECT` the last error of one. If the handler fails, correct the
-            cause: the next delivery then succeeds.
+            cause: the next delivery then succeeds. A dead letter counts until you replay it with `countersign replay`, or erase it.
 
       - alert: CountersignMessagesFail
         expr: max by (job, gate) (countersign_messages_failing) > 0

@@ -17,7 +17,7 @@ import (
 
 // Limits say when a store that answers is unhealthy all the same. The zero Limits ask only whether it answers. An age counts from the
 // moment when the work could first have run, by the store's clock. That of a job that keeps failing counts from its first failure. A
-// job that waits for a rate limit ages like any other.
+// job that waits for a rate limit ages like any other, unless it waits only for its own key of a named limit.
 type Limits struct {
 	JobAge    time.Duration // how long a job, a row of new_jobs or a schedule's tick may wait for a worker; 0 is Age, and a negative one is no limit
 	EffectAge time.Duration // how long an effect or a timer may wait for its publication; 0 is Age, and a negative one is no limit
@@ -27,9 +27,9 @@ type Limits struct {
 	Age time.Duration
 
 	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
-	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of new_jobs, or a delivery that is
-	// in doubt or has stopped coming. It also does so for an hour after a delivery was refused or given up. Flows with unread signals
-	// or a warning are only counted.
+	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of new_jobs, a dead letter that can be
+	// replayed, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a delivery was refused or given up.
+	// Flows with unread signals or a warning are only counted.
 	Stuck bool
 }
 
@@ -276,7 +276,7 @@ func (w *waiting) addCauses(p backlog.Place, now time.Time) {
 	for _, part := range p.WithoutFailures().SplitByLimit() {
 		switch {
 		case part.Limit != "":
-			note(causeNamedLimit, part.Since)
+			note(causeNamedLimit, p.SharedLimitSince) // one customer who waits for their own key is no fault of the service
 		case part.RateLimited() > 0:
 			note(causeRateLimit, part.Since)
 		default:

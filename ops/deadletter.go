@@ -22,6 +22,9 @@ type DeadLetter struct {
 	Reason   string    `json:"reason"`   // why it was given up
 	At       time.Time `json:"at"`       // when it was kept last, by the store's clock
 
+	// ErrorText is the handler's latest error, if its consumer has set ack.Options.StoreErrorText.
+	ErrorText string `json:"error_text,omitzero"`
+
 	// Provisional says that the message has failed, and that its broker was asked to deliver it again. The letter disappears when the
 	// message is handled. If it stays, the broker has deleted the message, for example because of its age.
 	Provisional bool `json:"provisional,omitzero"`
@@ -116,7 +119,7 @@ func isShownRow(ctx context.Context, db store.Backend, key string) (bool, error)
 func newDeadLetter(h deadletter.Head, c deadletter.Content, handledAt time.Time) DeadLetter {
 	letter := DeadLetter{
 		ID: h.ID, Delivery: h.Delivery, Reason: h.Reason, At: h.KeptAt, Provisional: h.Provisional, PublishedAt: h.PublishedAt, SchemaVersion: h.SchemaVersion,
-		Subject: c.Subject, Key: c.Key, OrderKey: c.OrderKey, Body: c.Body, HandledAt: handledAt,
+		Subject: c.Subject, Key: c.Key, OrderKey: c.OrderKey, Body: c.Body, ErrorText: c.ErrorText, HandledAt: handledAt,
 	}
 	for _, header := range c.Headers {
 		letter.Headers = append(letter.Headers, Header(header))

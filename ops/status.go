@@ -44,6 +44,8 @@ type Backlog struct {
 	LimitedSince   time.Time `json:"limited_since,omitzero"`
 	UnlimitedSince time.Time `json:"unlimited_since,omitzero"`
 
+	SharedLimitSince time.Time `json:"shared_limit_since,omitzero"`
+
 	Deadlocked int `json:"deadlocked,omitzero"`
 	OldSteps   int `json:"old_steps,omitzero"`
 	Unread     int `json:"unread,omitzero"`
@@ -109,6 +111,8 @@ func backlogOf(p Place) Backlog {
 		Limit:          p.Limit,
 		LimitedSince:   p.LimitedSince,
 		UnlimitedSince: p.UnlimitedSince,
+
+		SharedLimitSince: p.SharedLimitSince,
 
 		Deadlocked: p.Deadlocked,
 		OldSteps:   p.OldSteps,

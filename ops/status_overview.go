@@ -86,6 +86,9 @@ type Place struct {
 	LimitedSince   time.Time `json:"limited_since,omitzero"`   // when the oldest job that a named limit holds back became due
 	UnlimitedSince time.Time `json:"unlimited_since,omitzero"` // since when one of the other due jobs could have begun
 
+	// SharedLimitSince is LimitedSince without the jobs that wait only for their own key: see [Place.AlertAge].
+	SharedLimitSince time.Time `json:"shared_limit_since,omitzero"`
+
 	// These are of a relay. Its Waiting counts keys, and each key can have many messages.
 	Messages int       `json:"messages,omitzero"` // the outbox messages that are due
 	RetryAt  time.Time `json:"retry_at,omitzero"` // the first of the next attempts of Failing
@@ -102,6 +105,7 @@ type Place struct {
 
 	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker
 	DeadLetters int `json:"dead_letters,omitzero"` // of a gate or of new_jobs, the stored messages that have not been handled
+	Replayable  int `json:"replayable,omitzero"`   // of a gate's Stuck, the messages whose dead letters await a replay. They are also among Refused
 
 	// NoteWithoutCounts has the clauses of Note that still hold for a sum of several places.
 	NoteWithoutCounts string `json:"-"`
@@ -117,6 +121,13 @@ func (p Place) Age(now time.Time) time.Duration {
 		return 0
 	}
 	return max(now.Sub(p.Since), 0)
+}
+
+// AlertAge is [Place.Age] without the jobs that wait only for their own key of a named limit. Use it for alerts, because one customer's
+// backlog is no fault of the service.
+func (p Place) AlertAge(now time.Time) time.Duration {
+	p.Since = backlog.Place(p).AlertSince()
+	return p.Age(now)
 }
 
 // ReadOverview returns all places of a store, also idle ones. A kind of effects is there only while some are pending, and a trigger

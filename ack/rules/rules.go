@@ -178,7 +178,8 @@ func Advance(known *ack.Record, req ack.RecordEvidence, now time.Time) (ack.Reco
 			version = r.FencingVersion
 			continue
 		}
-		if r.Owner != req.Owner || r.FencingVersion != version || r.Owner == "" && s.Event != ack.GiveUp {
+		isOwner := r.Owner == req.Owner && (r.Owner != "" || s.Event == ack.GiveUp)
+		if r.FencingVersion != version || !isOwner && s.Event != ack.Reopen {
 			refused.Reason = ack.StaleOwner
 			return *known, refused
 		}
@@ -297,10 +298,27 @@ func step(r *ack.Record, s ack.Step, now time.Time) bool {
 		r.State, r.Reason = ack.TerminalFailure, s.Value
 	case ack.DeadLettered:
 		r.Evidence, r.EvidencedAt = s.Value, now
+	case ack.Reopen:
+		if !r.CanReopen() {
+			return false
+		}
+		reopen(r, now)
 	default:
 		return false
 	}
 	return true
+}
+
+// reopen gives a record new attempts. It keeps Denials, so that no idempotency key of a denied attempt is used again, and the fencing
+// version, so that no earlier worker becomes current again.
+func reopen(r *ack.Record, now time.Time) {
+	r.State = ack.Reserved
+	r.Attempts = 0
+	r.Owner = ""
+	r.ReservedAt = now
+	r.LeaseUntil = time.Time{}
+	r.Evidence = "" // the id of its dead letter
+	r.EvidencedAt = time.Time{}
 }
 
 // deny records that the latest attempt had no effect.

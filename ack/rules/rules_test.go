@@ -53,7 +53,7 @@ func TestRandomHistoriesFollowTheTable(t *testing.T) {
 					require.Equal(t, before, r, "a refusal changes nothing")
 					continue
 				}
-				require.False(t, stale && event != ack.Reserve && owner != before.Owner, "%s by %s, who has not reserved %+v", event, owner, before)
+				require.False(t, stale && event != ack.Reserve && event != ack.Reopen && owner != before.Owner, "%s by %s, who has not reserved %+v", event, owner, before)
 				known = &r
 			}
 			step := fmt.Sprint(before.State, " ", event, " ", known.State)

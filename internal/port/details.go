@@ -48,6 +48,8 @@ type Detail struct {
 
 	// These say since when the oldest due job has waited that a named limit holds back, and the oldest one that none does.
 	LimitedSince, UnlimitedSince time.Time
+	// SharedLimitSince is LimitedSince without the jobs that wait only for their own key.
+	SharedLimitSince time.Time
 
 	// These are of a kind of effects.
 	Pending      int       // the effects that are due and have no receipt, also those behind another one of their owner

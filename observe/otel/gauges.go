@@ -86,7 +86,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 			counts: []placeCount{
 				unlessZero("countersign.messages.waiting", "{message}", "Unfinished messages that wait for their next delivery, and are not stuck.", ops.Place.Backlog),
 				unlessZero("countersign.messages.failing", "{message}", "Messages of ack.Once whose handler has failed, and that have no answer.", failingOf),
-				unlessZero("countersign.messages.stuck", "{message}", "Messages and calls that keep failing, have stopped coming, or are in doubt.", stuckOf),
+				unlessZero("countersign.messages.stuck", "{message}", "Messages and calls that keep failing, have stopped coming, are in doubt, or await a replay.", stuckOf),
 				unlessZero("countersign.messages.dead_letters", "{message}", "Messages that are stored as dead letters, and have not been handled.",
 					func(p ops.Place) int { return p.DeadLetters }),
 			},
@@ -276,7 +276,7 @@ func (g *gauges) observeSeries(o metric.Observer, series placeSeries, places []o
 	var oldest time.Duration
 	byReason := map[string]int64{}
 	for _, p := range places {
-		oldest = max(oldest, p.Age(now))
+		oldest = max(oldest, p.AlertAge(now))
 		for reason, count := range countsByReason(p) {
 			byReason[reason] += int64(count)
 		}

@@ -107,6 +107,8 @@ func (c *call) printDone(a ops.Action, i ops.Item) error {
 		state = "dismissed, and its overlooked signals deleted"
 	case a == ops.Dismiss:
 		state = "dismissed"
+	case reopensDelivery(i, a):
+		state = "reopened"
 	}
 	text := "is now " + state
 	switch {
@@ -116,6 +118,9 @@ func (c *call) printDone(a ops.Action, i ops.Item) error {
 		text = "would be " + state + "; nothing was changed"
 	}
 	fmt.Fprintln(c.out, clean(fmt.Sprintf("%s %s", i.Subject, text)))
+	if reopensDelivery(i, a) {
+		fmt.Fprintln(c.out, actionrule.ReopenWarning)
+	}
 	if actionrule.TriesAgain(a) {
 		c.printOldSteps([]ops.Item{i})
 	}

@@ -107,6 +107,18 @@ func (p preview) remarks() []string {
 	return remarks
 }
 
+// warning says what an operator can easily overlook about the action, or is empty.
+func (p preview) warning(a ops.Action) string {
+	if slices.ContainsFunc(p.Items, func(i ops.Item) bool { return reopensDelivery(i, a) && isOffered(i, a) }) {
+		return actionrule.ReopenWarning
+	}
+	return p.warningOfDeletion(a)
+}
+
+func reopensDelivery(i ops.Item, a ops.Action) bool {
+	return actionrule.ReopensDelivery(kindOf(i.Subject), a)
+}
+
 // warningOfDeletion says from how many flows the action deletes signals, or is empty.
 func (p preview) warningOfDeletion(a ops.Action) string {
 	n := 0
@@ -134,6 +146,9 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 			return nil
 		}
 		if f.State == "" && actionrule.NeedsStateFilter(i, a) {
+			return nil
+		}
+		if isOtherKind && f.Name == "" && reopensDelivery(i, a) { // a script that retries everything must not reopen payments
 			return nil
 		}
 		if offers && !p.Take(i.Wait) {
@@ -183,7 +198,7 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 			c.note(remark)
 		}
 	}
-	if warning := p.warningOfDeletion(a); warning != "" {
+	if warning := p.warning(a); warning != "" {
 		c.note(warning)
 	}
 	progress := c.progress()
@@ -239,7 +254,7 @@ func (c *call) printPreview(a ops.Action, p preview) error {
 			fmt.Fprintln(c.out, clean(fmt.Sprintf("not %s: %s", i.Subject, reasonAgainst(i, a))))
 		}
 	}
-	if warning := p.warningOfDeletion(a); warning != "" {
+	if warning := p.warning(a); warning != "" {
 		fmt.Fprintln(c.out, warning)
 	}
 	if actionrule.TriesAgain(a) {

@@ -76,7 +76,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "retry", args: "SUBJECT... | TRIGGER", about: "Try quarantined jobs, held flows, parked effects or partitions again, or all such jobs of a trigger.", example: `-reason "the mail server is back" send-invoice`,
+		name: "retry", args: "SUBJECT... | TRIGGER", about: "Try quarantined jobs, held flows, parked effects or partitions again, or all such jobs of a trigger. For a message of a gate that has used up its attempts, reopen its record.", example: `-reason "the mail server is back" send-invoice`,
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Retry), flags: selecting,
 	},
 	{

@@ -39,7 +39,7 @@ func TestStatusNamesDeadlockedFlows(t *testing.T) {
 func TestUnreadSignalsAreDismissed(t *testing.T) {
 	s, db := newServerAt(t, &stillClock{time.Now()})
 	incident.NewFlowTrouble(db).LeaveUnread(t, "bill-1", "bill-2", "bill-3")
-	out := s.run(1, "status")
+	out := s.run(0, "status")
 	for _, want := range []string{"3 flows have ended with unread signals", "flow:bill bill-3", " dismiss -reason WHY ", "3 need attention"} {
 		assert.Contains(t, out, want)
 	}

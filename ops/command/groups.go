@@ -89,6 +89,10 @@ func (c *call) commandFor(f ops.Filter, g ops.ErrorGroup) string {
 	flags := []string{"-reason", placeholderReason, "-all"}
 	switch g.Remedy {
 	case ops.Retry:
+		if reopensDelivery(g.Example, ops.Retry) { // the preview has a warning
+			f.Kind = countersign.DeliverySubject
+			flags = []string{"-reason", placeholderReason, "-dry-run"}
+		}
 		return c.filterLine("retry", f, flags...)
 	case ops.Run:
 		f.Kind = kindOf(g.Example.Subject)

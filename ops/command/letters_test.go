@@ -39,7 +39,7 @@ func TestDeadLettersAreReplayedOneOrAll(t *testing.T) {
 	assert.Contains(t, preview, "because it belongs to a gate")
 	out := s.run(1, "replay -reason fixed -name orders "+regexp.MustCompile(`-all -seen \w+`).FindString(preview))
 	assert.Contains(t, out, "2 done, 0 changed meanwhile, 1 refused")
-	assert.Contains(t, s.run(0, "status"), "2 are marked for replay")
+	assert.Contains(t, s.run(1, "status"), "2 are marked for replay")
 	assert.Contains(t, s.run(0, "withdraw -reason early -all -dry-run"), "would withdraw 2 of 2 records")
 }
 

@@ -68,7 +68,7 @@ func TestDismissSaysThatItDeletes(t *testing.T) {
 	app.Send(t, "plna", "gold")
 	app.Send(t, "plan", "basic", "basic")
 	assert.Regexp(t, `(?s)to delete its overlooked signals.*plna +- +unread +carried over, overlooked`, s.run(0, "show sub-1"))
-	assert.Contains(t, s.run(1, "status"), "to delete its overlooked signals")
+	assert.Contains(t, s.run(0, "status"), "to delete its overlooked signals")
 	assert.Contains(t, s.run(0, "dismiss -dry-run -reason typo"+subject), "its overlooked signals deleted")
 	assert.Contains(t, s.run(0, "dismiss -all -dry-run -reason typo"), "deletes the overlooked signals of 1 unfinished flow")
 	assert.Contains(t, s.run(0, "dismiss -all -reason typo"), "1 done")

@@ -46,8 +46,8 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 	needy := 0
 	var late []ops.Backlog
 	for _, b := range all {
-		needy += b.Stuck + b.Unread + b.Warned
-		if !b.Since.IsZero() && now.Sub(b.Since) > maxAge {
+		needy += b.Stuck + b.Warned
+		if since := alertSince(b); !since.IsZero() && now.Sub(since) > maxAge {
 			late = append(late, b)
 		}
 	}
@@ -96,6 +96,12 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 	return found, nil
 }
 
+// alertSince is [backlog.Place.AlertSince] for a backlog.
+func alertSince(b ops.Backlog) time.Time {
+	p := backlog.Place{Since: b.Since, FailingSince: b.FailingSince, Limit: b.Limit, UnlimitedSince: b.UnlimitedSince, SharedLimitSince: b.SharedLimitSince}
+	return p.AlertSince()
+}
+
 // printTotals prints the numbers that the console has above its chart.
 func (c *call) printTotals(all []ops.Backlog) {
 	var t backlog.Totals
@@ -108,7 +114,7 @@ func (c *call) printTotals(all []ops.Backlog) {
 
 // hasOtherListed reports whether list can have records of a backlog that are not stuck.
 func hasOtherListed(b ops.Backlog) bool {
-	return b.Kind == countersign.DeliverySubject || (b.Kind == countersign.PartitionSubject && b.Failing > 0)
+	return b.Unread > 0 || b.Kind == countersign.DeliverySubject || (b.Kind == countersign.PartitionSubject && b.Failing > 0)
 }
 
 // printNeedy says how many records list prints. That is more than what is stuck: it also has refused messages, for example.

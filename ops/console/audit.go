@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -146,6 +147,7 @@ func recordOfAct(act ops.Act) record {
 // otherActs are the words for the acts that have no button of their own among the verbs.
 var otherActs = map[string]string{
 	string(ops.Erase): "Erased", string(ops.Close): "Closed", "configure": "Limits changed", string(ops.Keep): "Kept", "resolve": "Resolved",
+	string(ack.Reopen): reopen.Done,
 }
 
 // actLabel names what an operator has done with a record. Applications can record actions of their own.

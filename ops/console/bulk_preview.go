@@ -32,6 +32,8 @@ type preview struct {
 	NumOldSteps int      // included flows for which the action can repeat the effect of a step
 	OldSteps    []record // the first of these
 
+	reopensAmongOthers bool // the list has all kinds of records, so the words of the action don't warn of that
+
 	filter  ops.Filter
 	waits   *selection.Tally
 	byState map[string]int
@@ -76,7 +78,10 @@ func (p *preview) NumRareErrors() int {
 func (p *preview) Warnings() []string {
 	sentences := p.waits.Sentences()
 	if len(p.waits.Included) > 0 { // the first sentence says the same as States
-		return sentences[1:]
+		sentences = sentences[1:]
+	}
+	if p.reopensAmongOthers {
+		sentences = append(sentences, "Some of these are messages of a gate. "+actionrule.ReopenWarning)
 	}
 	return sentences
 }
@@ -112,6 +117,9 @@ func (p *bulkPage) include(r *request, item ops.Item) {
 	p.Preview.byState[badgeOf(item)]++
 	if item.Error != "" && r.operator.MaySeePayloads {
 		p.Preview.byError[p.patternOf(item)]++
+	}
+	if p.Filter.Kind == "" && actionrule.ReopensDelivery(recordOf(item.Subject).Kind, p.action) {
+		p.Preview.reopensAmongOthers = true
 	}
 	if actionrule.RisksOldStep(item, p.action) {
 		p.Preview.addOldStep(r, item)

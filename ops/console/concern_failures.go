@@ -26,7 +26,7 @@ const (
 func (d *diagnosis) checkStuck() error {
 	g := d.group
 	stuck := backlog.Place(g.Place).Stopped()
-	if stuck+g.Failed == 0 {
+	if stuck+g.Failed+g.Replayable == 0 {
 		return nil
 	}
 	f := finding{Headline: stuckHeadline(g, stuck), Tooltip: stuckInAPIWords(g, stuck)}
@@ -62,8 +62,8 @@ func stuckHeadline(g *group, stuck int) string {
 	} else if stuck > 0 {
 		parts = append(parts, g.count(stuck, g.words.oneStuck, g.words.stuck))
 	}
-	if g.Failed > 0 {
-		parts = append(parts, g.count(g.Failed, "message was", "messages were")+" refused or given up")
+	if failed := max(g.Failed, g.Replayable); failed > 0 {
+		parts = append(parts, g.count(failed, "message was", "messages were")+" refused or given up")
 	}
 	return strings.Join(parts, ". ")
 }
@@ -293,7 +293,7 @@ func (d *diagnosis) addCalls(f *finding) error {
 	if err := d.offerReplay(f); err != nil {
 		return err
 	}
-	if d.group.Stuck+d.group.Failed > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
+	if d.group.Stuck-d.group.Replayable+d.group.Failed > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
 		f.Buttons = append(f.Buttons, button{Label: "See all", URL: filterLink("list", filter)})
 	}
 	return nil

@@ -103,6 +103,12 @@ var sendNow = verb{
 	Consequence: "The delay after its last failure ends. A relay sends it at once, and then the messages that wait behind it.",
 }
 
+// reopen has the words for [ops.Retry] on the delivery of a gate.
+var reopen = verb{
+	Label: "Retry", Confirm: "Reopen", BulkLabel: "Retry all", Done: "Reopened", isRemedy: true,
+	Consequence: "The message gets all its attempts again. " + actionrule.ReopenWarning,
+}
+
 // recordNow has the words for [ops.Replay] on a refused row of new_jobs.
 var recordNow = verb{
 	Label: "Replay", Confirm: "Record the job", BulkLabel: "Replay all", Done: "Replayed", isRemedy: true,
@@ -131,6 +137,9 @@ const oldStepWarning = "first sent more than 24 hours ago. The other system may 
 func verbFor(kind string, action ops.Action) (verb, bool) {
 	if kind == countersign.EffectSubject && action == ops.Run {
 		return sendNow, true
+	}
+	if actionrule.ReopensDelivery(kind, action) {
+		return reopen, true
 	}
 	v, isOffered := verbs[action]
 	return v, isOffered

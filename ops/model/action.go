@@ -6,7 +6,7 @@ import "github.com/countersign/countersign"
 type Action string
 
 const (
-	Retry  Action = "retry"   // try a quarantined job, a held flow, a parked effect or a partition again
+	Retry  Action = "retry"   // try a quarantined job, a held flow, a parked effect or a partition again, or reopen an exhausted delivery of a gate
 	Skip   Action = "skip"    // give up a parked effect, or leave out the event at which a partition fails
 	Cancel Action = "cancel"  // end a job for good. A flow takes Undo or Abort instead
 	Found  Action = "found"   // the effect of a delivery has happened: see Decision.Evidence

@@ -83,6 +83,8 @@ type Place struct {
 	LimitedSince   time.Time
 	UnlimitedSince time.Time
 
+	SharedLimitSince time.Time
+
 	Messages int
 	RetryAt  time.Time
 
@@ -95,6 +97,7 @@ type Place struct {
 
 	Abandoned   int
 	DeadLetters int
+	Replayable  int
 
 	NoteWithoutCounts string
 }

@@ -31,6 +31,7 @@ type gateTally struct {
 
 	failing, poisoned int // messages of ack.Once, and those of them that are stuck
 	letters           int
+	replayable        int // messages with a letter that awaits its replay
 	marks             markTally
 }
 
@@ -206,7 +207,8 @@ func (t *gateTally) addUnlisted(counts map[ack.State]int) {
 func (t *gateTally) place(isCut bool) Place {
 	p := t.Place
 	p.Kind = Gate
-	p.Stuck = t.unknown + t.silent + t.poisoned
+	p.Stuck = t.unknown + t.silent + t.poisoned + t.replayable
+	p.Replayable = t.replayable
 	p.Failed = t.givenUp + t.Refused
 	p.Failing = t.failing
 	p.DeadLetters = t.letters

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -83,6 +84,7 @@ func TriggerPlace(scope countersign.Scope, t occurrence.TriggerStatus, detail po
 	if p.Limit != "" {
 		p.LimitedSince = detail.LimitedSince
 		p.UnlimitedSince = detail.UnlimitedSince
+		p.SharedLimitSince = detail.SharedLimitSince
 	}
 	p.describeLimits(t.Settings.RateLimit)
 	isFlow := jobstep.IsFlow(t.Trigger)
@@ -114,6 +116,20 @@ func (p Place) WithoutFailures() Place {
 		p.Oldest = ""
 	}
 	return p
+}
+
+// AlertSince is Since without the jobs that wait only for their own key of a named limit. One customer's backlog is no fault of the
+// service.
+func (p Place) AlertSince() (since time.Time) {
+	if p.Limit == "" {
+		return p.Since
+	}
+	for _, t := range []time.Time{p.FailingSince, p.UnlimitedSince, p.SharedLimitSince} {
+		if !t.IsZero() && (since.IsZero() || t.Before(since)) {
+			since = t
+		}
+	}
+	return since
 }
 
 // SplitByLimit returns the parts of a place whose waits have different causes: the jobs that wait for named limits, and the others.
@@ -194,8 +210,16 @@ func (r *reader) readSchedules(ctx context.Context, scope countersign.Scope) err
 	schedules, err := ask(ctx, r, func(ctx context.Context) ([]occurrence.ScheduleStatus, error) {
 		return lister.ListSchedules(ctx, scope)
 	})
+	firstIDs := map[inspect.ScheduleKey]string{}
 	for _, s := range schedules {
-		r.add(schedulePlace(scope, s, r.report.Now))
+		p := schedulePlace(scope, s, r.report.Now)
+		key := inspect.KeyOfSchedule(s.Schedule)
+		if twin, hasTwin := firstIDs[key]; hasTwin {
+			p.addNote("it records the same job at the same times as the schedule %q: remove one with Unschedule", twin)
+		} else {
+			firstIDs[key] = s.ID
+		}
+		r.add(p)
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package backlog
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -86,6 +87,9 @@ func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gate
 			if dead > 0 {
 				for _, t := range gates.of(key) {
 					t.letters += dead
+					if slices.ContainsFunc(reviews, awaitsReplay) {
+						t.replayable++
+					}
 				}
 			}
 		}
@@ -95,6 +99,11 @@ func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gate
 	}
 	gates.isCut = gates.isCut || page.After != ""
 	return nil
+}
+
+// awaitsReplay reports whether a letter is stuck until somebody replays it. The message of a provisional one counts as failing instead.
+func awaitsReplay(letter deadletter.Review) bool {
+	return !letter.Provisional && (letter.Obstacle == "" || letter.Obstacle == deadletter.Marked)
 }
 
 func countDead(reviews deadletter.Reviews, now time.Time) (n int) {

@@ -31,7 +31,7 @@ func (p Place) AllWaiting() int {
 }
 
 // Stopped returns the stuck records that have no other name: quarantined jobs and partitions, parked outbox messages, and so on.
-func (p Place) Stopped() int { return p.Stuck - p.Held - p.Deadlocked }
+func (p Place) Stopped() int { return p.Stuck - p.Held - p.Deadlocked - p.Replayable }
 
 // CountJobs returns [Place.AllWaiting] and Running of a trigger. A job whose lease has ended does not run: it waits for another worker.
 func CountJobs(t occurrence.TriggerStatus) (waiting, running int) {
@@ -77,6 +77,7 @@ func (p *Place) AddCounts(other Place) {
 	p.Warned += other.Warned
 	p.Abandoned += other.Abandoned
 	p.DeadLetters += other.DeadLetters
+	p.Replayable += other.Replayable
 	p.AtLeast = p.AtLeast || other.AtLeast
 }
 

@@ -110,6 +110,10 @@ type Content struct {
 	Body     []byte
 
 	Received *Received `json:",omitzero"` // nil in the letters of gates and of 1d212f7b
+
+	// ErrorText is the handler's latest error. It can quote the message, so it is stored with that. If a letter is kept again, an empty
+	// text leaves the stored one as it is.
+	ErrorText string `json:"-"`
 }
 
 // Received has what a replay needs of a message, besides its origin and what its source decodes. Its JSON is stored format. It has

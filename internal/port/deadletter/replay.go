@@ -129,12 +129,14 @@ type Decision struct {
 	By   Operator
 }
 
-// A Result is the end of a replay. Exactly one of its fields is set.
+// A Result is the end of a replay. Exactly one of its first four fields is set.
 type Result struct {
 	HandledAs string   // the id of the message's answer
 	Failure   string   // the handler's error, redacted
 	Obstacle  Obstacle // why the handler did not run
 	Undecoded string   // why the source has made no message of the letter, redacted
+
+	ErrorText string // of a Failure, or empty: see [Content]
 }
 
 // An Obstacle says why a letter can't be marked or replayed, or why its mark can't be withdrawn. Users see its values.

@@ -5,6 +5,7 @@ package actionrule
 import (
 	"slices"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -22,6 +23,16 @@ func IsUnfinishedFlow(i model.Item) bool { return slices.Contains(i.Actions, mod
 func DeletesSignals(i model.Item, a model.Action) bool {
 	return a == model.Dismiss && IsUnfinishedFlow(i)
 }
+
+// ReopensDelivery reports whether an action on a kind of records gives a gate's message new attempts.
+func ReopensDelivery(kind string, a model.Action) bool {
+	return a == model.Retry && kind == countersign.DeliverySubject
+}
+
+// ReopenWarning belongs in each preview of such an action.
+const ReopenWarning = "Your application may have compensated for the failed message, or may have sent it again under a new key. " +
+	"Check that first, or a customer can be charged twice. " +
+	"A retry only reopens the record: afterwards, send the message again, or retry its job."
 
 // NeedsStateFilter reports whether a bulk action takes an item only if its filter names a state. A flow that needs attention without
 // being held may be running well, and one cancellation frees a whole deadlock.

@@ -34,7 +34,7 @@ var acts = map[string]map[model.Action]act{
 	countersign.ScheduleSubject:  {model.Erase: eraseSchedule},
 	countersign.DeliverySubject: {
 		model.Found: resolveDelivery, model.Absent: resolveDelivery, model.GiveUp: resolveDelivery, model.Erase: eraseDelivery,
-		model.Replay: changeMarks, model.Withdraw: changeMarks,
+		model.Retry: reopenDelivery, model.Replay: changeMarks, model.Withdraw: changeMarks,
 	},
 	countersign.TriggerSubject: {model.Pause: configureTrigger, model.Resume: configureTrigger},
 	countersign.OwnerSubject:   {model.Close: endOwner, model.Erase: endOwner},
@@ -158,6 +158,21 @@ func resolveDelivery(ctx context.Context, v *record.View, d model.Decision, name
 		resolution.Evidence = d.Evidence
 	}
 	_, err = ack.Resolve(ctx, v.DB, resolution)
+	return err
+}
+
+// reopenDelivery gives the record of a gate new attempts.
+func reopenDelivery(ctx context.Context, v *record.View, d model.Decision, names []string) error {
+	delivery, err := v.ReadDelivery(ctx, names[0])
+	switch {
+	case err != nil:
+		return err
+	case d.Seen != "" && d.Seen != delivery.Item.Seen:
+		return v.ChangedError(d.Subject)
+	case !delivery.Record.CanReopen():
+		return NotOffered(model.Retry, delivery.Item)
+	}
+	_, err = ack.Resolve(ctx, v.DB, ack.Resolution{Record: delivery.Record, Operator: d.Operator, Reason: d.Reason, Reopen: true})
 	return err
 }
 

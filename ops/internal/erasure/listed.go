@@ -127,7 +127,7 @@ func (p *planner) whySuspect(ctx context.Context, letters deadletter.Store, head
 	if _, isDamaged := errors.AsType[*store.UnusableError](err); isDamaged {
 		return "Its dead letter is damaged, and can't be searched for the id.", nil
 	}
-	texts := []string{string(content.Body), content.Subject, content.Key, string(content.OrderKey), head.OrderKey, head.Reason}
+	texts := []string{string(content.Body), content.Subject, content.Key, string(content.OrderKey), head.OrderKey, head.Reason, content.ErrorText}
 	for _, header := range content.Headers {
 		texts = append(texts, string(header.Value))
 	}

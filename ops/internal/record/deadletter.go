@@ -174,6 +174,9 @@ func letterItem(all deadletter.Reviews) model.Item {
 	default:
 		AddNote(&i, "It can't be replayed, because "+r.Obstacle.Cause()+".")
 	}
+	if hasTypeName(i.Error) {
+		AddNote(&i, "Its error is only a type. If the consumer sets ack.Options.StoreErrorText, the letter keeps the text, and shows it together with the payload.")
+	}
 	i.Actions = append(i.Actions, model.Erase)
 	return i
 }

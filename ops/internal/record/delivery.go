@@ -58,6 +58,9 @@ const (
 // isTypeName matches what is stored of an error whose text is not safe, such as *errors.errorString.
 var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
 
+// hasTypeName also matches such a name at the end of the library's own text.
+var hasTypeName = regexp.MustCompile(`(^|: )\*\w+\.\w+( \(SQLSTATE \w+\))?$`).MatchString
+
 // messageDeliveryItem returns the item of a record as that of a message.
 func messageDeliveryItem(r ack.Record) model.Item {
 	i := model.Item{Subject: DeliverySubject(r.Key), State: string(r.State), Since: r.ReceivedAt, Error: r.Reason, Name: GateOf(r.Key), Attempts: r.Attempts}
@@ -70,11 +73,18 @@ func messageDeliveryItem(r ack.Record) model.Item {
 		if HasOpenCall(r) && !r.IsReserved() { // a delivery may repeat the call, but none may come
 			i.Actions = []model.Action{model.Found, model.Absent, model.GiveUp}
 		}
+	case ack.TerminalFailure:
+		if r.CanReopen() {
+			i.Actions = []model.Action{model.Retry}
+		}
 	case ack.Acknowledged:
 		i.Since, i.Error = r.AcknowledgedAt, ""
 	}
 	if i.Note = deliveryNotes[state]; r.IsReserved() && state != ack.EffectIndeterminate && !state.IsFinished() {
 		i.Note = "A worker handles it."
+	}
+	if r.CanReopen() {
+		i.Note = "It has used up its attempts, and none has had an effect. To have it handled, retry it, and then send the message again or retry its job."
 	}
 	if r.IsOverdue() {
 		i.HasStoppedComing = true
@@ -127,6 +137,9 @@ func checkDelivery(i *model.Item, r ack.Record) {
 		i.Actions = nil
 		i.Note = fmt.Sprintf("Nobody knows whether its effect has happened. First resolve %s.", delivery)
 		return
+	case r.CanReopen():
+		useless = model.Retry
+		i.Note = fmt.Sprintf("Its gate has used up its attempts, so a retry of the job alone can't help. First retry %s.", delivery)
 	case state == ack.TerminalFailure:
 		useless = model.Retry
 		i.Note = fmt.Sprintf("A retry can't help, because %s was given up. If the work is still needed, record a new job with another id.", delivery)

@@ -49,6 +49,9 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 		read += h.Stored
 		kept.Payload = content.Body
 		t.add(kept)
+		if content.ErrorText != "" {
+			t.add(model.Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "last error", Error: content.ErrorText, Failed: true})
+		}
 		if headers := formatHeaders(content); len(headers) > 0 {
 			t.add(model.Entry{At: kept.At, Subject: kept.Subject, Stage: kept.Stage, What: "headers", Payload: headers})
 		}

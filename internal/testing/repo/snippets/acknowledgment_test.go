@@ -64,7 +64,7 @@ func runPaymentGate(ctx context.Context, db store.Backend, source ack.Source, pr
 		Confirms:       source.Confirms(), // whether the broker confirms acknowledgments
 		Retry:          ack.RetryPolicy{AttemptLimit: 10},
 		Retention:      ack.Retention{Redelivery: 7 * 24 * time.Hour, Evidence: 30 * 24 * time.Hour},
-	}, ack.Options{})
+	}, ack.Options{StoreErrorText: true})
 	if err != nil {
 		return err // names everything that is wrong with the contract
 	}

@@ -122,18 +122,17 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 			}
 		}
 	}
-	parts := table.Put(schema.LetterPartTable)
-	add := func(bytes []byte) {
-		for part := range slices.Chunk(bytes, schema.LetterPartBytes) {
-			parts.Add(schema.LetterPartRow{Key: head.Key, Letter: head.ID, Start: head.Stored, Bytes: slices.Clone(part)})
-			head.Stored += len(part)
+	if !head.IsPartial() {
+		if err := replaceErrorText(ctx, tx, &head, w.Content.ErrorText); err != nil {
+			return false, err
 		}
 	}
+	parts := table.Put(schema.LetterPartTable)
 	if head.Stored < len(body) {
-		add(body[head.Stored:min(head.Stored+partsAtOnce*schema.LetterPartBytes, len(body))])
+		addParts(parts, &head, body[head.Stored:min(head.Stored+partsAtOnce*schema.LetterPartBytes, len(body))])
 	}
 	if head.Stored == len(body) {
-		add(w.envelope)
+		addParts(parts, &head, w.envelope)
 	}
 	row.Add(head)
 	return !head.IsPartial(), tx.Write(ctx, row.Write, parts.Write)
@@ -226,7 +225,7 @@ func (l letters) ReadLetter(ctx context.Context, h deadletter.Head) (deadletter.
 		return content, false, err
 	}
 	for now := range again.Each {
-		if now.KeptAt.Equal(h.KeptAt) && !now.IsPartial() { // so nobody has deleted it meanwhile
+		if now.KeptAt.Equal(h.KeptAt) && now.Stored == h.Stored { // so nobody has deleted it or changed its error meanwhile
 			return content, false, &store.UnusableError{Reason: fmt.Sprintf("the dead letter %s of message %.80q is damaged", h.ID, h.Key), Err: deadletter.ErrDamaged}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"slices"
 
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/port/deadletter"
@@ -27,10 +28,12 @@ type envelope struct {
 	Headers  [][2][]byte `json:"headers,omitempty"` // names and values
 
 	Received *deadletter.Received `json:"received,omitempty"`
+
+	ErrorText []byte `json:"error,omitempty"`
 }
 
 func encodeEnvelope(c deadletter.Content) []byte {
-	e := envelope{Subject: []byte(c.Subject), Key: []byte(c.Key), OrderKey: c.OrderKey, Received: c.Received}
+	e := envelope{Subject: []byte(c.Subject), Key: []byte(c.Key), OrderKey: c.OrderKey, Received: c.Received, ErrorText: []byte(c.ErrorText)}
 	for _, h := range c.Headers {
 		e.Headers = append(e.Headers, [2][]byte{[]byte(h.Name), h.Value})
 	}
@@ -43,7 +46,7 @@ func decodeContent(body, encodedEnvelope []byte) (deadletter.Content, error) {
 	if err := json.Unmarshal(encodedEnvelope, &e); err != nil {
 		return deadletter.Content{}, err
 	}
-	c := deadletter.Content{Subject: string(e.Subject), Key: string(e.Key), OrderKey: e.OrderKey, Body: body, Received: e.Received}
+	c := deadletter.Content{Subject: string(e.Subject), Key: string(e.Key), OrderKey: e.OrderKey, Body: body, Received: e.Received, ErrorText: string(e.ErrorText)}
 	for _, h := range e.Headers {
 		c.Headers = append(c.Headers, deadletter.Header{Name: string(h[0]), Value: h[1]})
 	}
@@ -58,24 +61,64 @@ func letterID(c deadletter.Content) string {
 
 // ReadContent reads the parts of a letter, and reports whether they are all of its content.
 func ReadContent(ctx context.Context, db driver.Reader, h deadletter.Head) (c deadletter.Content, isIntact bool, err error) {
-	var all []byte
-	for after := -1; ; {
+	all, err := readParts(ctx, db, h, 0)
+	if err != nil || len(all) != h.Stored || h.BodySize < 0 || h.BodySize > len(all) {
+		return c, false, err
+	}
+	c, damage := decodeContent(all[:h.BodySize:h.BodySize], all[h.BodySize:])
+	return c, damage == nil && letterID(c) == h.ID, nil
+}
+
+// readParts returns the stored bytes of a letter, from the part that begins at start.
+func readParts(ctx context.Context, db driver.Reader, h deadletter.Head, start int) (all []byte, err error) {
+	for after := start - 1; ; {
 		parts := table.Find(partsAfter, schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: after})
 		parts.Limit = partsAtOnce
 		if err := db.Read(ctx, &parts.Read); err != nil {
-			return c, false, err
+			return nil, err
 		}
 		for part := range parts.Each {
 			all = append(all, part.Bytes...)
 			after = part.Start
 		}
 		if parts.Found.Len() < partsAtOnce {
-			break
+			return all, nil
 		}
 	}
-	if len(all) != h.Stored || h.BodySize < 0 || h.BodySize > len(all) {
-		return c, false, nil
+}
+
+// addParts adds the parts for the next bytes of a letter to a write, and counts them in its head.
+func addParts(parts *table.Write[schema.LetterPartRow], h *deadletter.Head, bytes []byte) {
+	for part := range slices.Chunk(bytes, schema.LetterPartBytes) {
+		parts.Add(schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: h.Stored, Bytes: slices.Clone(part)})
+		h.Stored += len(part)
 	}
-	c, damage := decodeContent(all[:h.BodySize:h.BodySize], all[h.BodySize:])
-	return c, damage == nil && letterID(c) == h.ID, nil
+}
+
+// replaceErrorText gives the envelope of a whole, locked letter a new error. The caller must write the head. An empty text changes
+// nothing, and so does a damaged envelope, which Verify reports.
+func replaceErrorText(ctx context.Context, tx driver.Tx, h *deadletter.Head, text string) error {
+	if text == "" {
+		return nil
+	}
+	stored, err := readParts(ctx, tx, *h, h.BodySize)
+	if err != nil {
+		return err
+	}
+	content, damage := decodeContent(nil, stored)
+	if damage != nil || content.ErrorText == text {
+		return nil
+	}
+	content.ErrorText = text
+	oldEnd := h.Stored
+	h.Stored = h.BodySize
+	parts := table.Put(schema.LetterPartTable)
+	addParts(parts, h, encodeEnvelope(content))
+	unused := table.Delete(schema.LetterPartTable)
+	for start := h.BodySize; start < oldEnd; start += schema.LetterPartBytes {
+		if start >= h.Stored {
+			unused.Add(schema.LetterPartRow{Key: h.Key, Letter: h.ID, Start: start})
+		}
+	}
+	return tx.Write(ctx, parts.Write, unused.Write)
 }

@@ -177,6 +177,9 @@ func (o outcomes) letterHandledAt(h deadletter.Head) time.Time {
 	if r, isRefused := o.refusals[refusalID{h.Key, h.Delivery}]; isRefused {
 		return o.gateHandledAt(r)
 	}
+	if isReopened := !o.records[h.Key].OperatorAt.Before(h.KeptAt); isReopened && !h.Provisional {
+		return o.gateHandledAt(ack.RefusedDelivery{Key: h.Key, Refusal: ack.Exhausted})
+	}
 	return time.Time{}
 }
 

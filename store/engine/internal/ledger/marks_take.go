@@ -173,6 +173,9 @@ func endMark(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.
 	h.Provisional = false
 	h.KeptAt = now
 	h.Reason = reasonAfter(r, h.Reason)
+	if err := replaceErrorText(ctx, tx, &h, r.ErrorText); err != nil {
+		return err
+	}
 	if err := refuseAgain(ctx, tx, h, refusalAfter(r)); err != nil {
 		return err
 	}

@@ -212,6 +212,7 @@ func (t *tally) detail(scope countersign.Scope) port.Detail {
 	d.ByLimit = t.byLimit
 	d.OtherLimit = t.otherLimit
 	d.LimitedSince = t.limitedSince
+	d.SharedLimitSince = t.sharedSince
 	d.UnlimitedSince = t.unlimitedSince
 	if t.failing > 0 {
 		d.Failing = min(t.failing, occurrence.MaxCount)

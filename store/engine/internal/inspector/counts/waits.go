@@ -46,6 +46,7 @@ type waitCounts struct {
 	byLimit        map[string]int
 	otherLimit     string
 	limitedSince   time.Time
+	sharedSince    time.Time
 	unlimitedSince time.Time
 
 	orderedParents []orderedJob // the flows that have an order key, and await children
@@ -202,6 +203,9 @@ func (t *tally) settleLimits(o *waits.Obstacles) {
 		limit, isLimited := o.LimitOf(jobs)
 		if isLimited {
 			t.limitedSince = firstOf(t.limitedSince, due.since)
+		}
+		if o.WaitsForSharedLimit(jobs) {
+			t.sharedSince = firstOf(t.sharedSince, due.since)
 		}
 		switch lastTurn := o.LastTurns[jobs]; {
 		case isLimited && due.fresh+due.retries == 0:

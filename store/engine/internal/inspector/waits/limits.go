@@ -122,7 +122,11 @@ func (o *Obstacles) ReadLimits(ctx context.Context, db driver.Reader, scopes map
 		for _, use := range uses {
 			obstacle, isLimited := obstacleOf(l.limit, use, o.now)
 			wasFull := wasJustFilled(use, o.now)
+			isShared := !l.limit.PerKey || use.Row.Key == countersign.DefaultScope().Namespace // that key has all jobs without one
 			for _, jobs := range l.jobs[use.Row.Key] {
+				if isShared && (isLimited || wasFull) {
+					o.hasSharedLimit[jobs] = true
+				}
 				if (l.limit.PerKey || wasFull) && use.Row.UsedAt.After(o.LastTurns[jobs]) {
 					o.LastTurns[jobs] = use.Row.UsedAt
 				}
@@ -144,6 +148,9 @@ func (o *Obstacles) LimitOf(jobs LimitedJobs) (_ inspect.LimitWait, isLimited bo
 	obstacle, exists := o.limits[jobs]
 	return obstacle.LimitWait, exists && (obstacle.expectedEnd.After(o.now) || o.HasRoom(jobs.Trigger))
 }
+
+// WaitsForSharedLimit reports whether some jobs are held back by a named limit, other than by their own customer's key.
+func (o *Obstacles) WaitsForSharedLimit(jobs LimitedJobs) bool { return o.hasSharedLimit[jobs] }
 
 // obstacleOf reports whether a key keeps its jobs waiting.
 func obstacleOf(limit schema.LimitRow, use *limits.Use, now time.Time) (l limitObstacle, isLimited bool) {

@@ -29,8 +29,10 @@ type Obstacles struct {
 
 	// These are set by [Obstacles.ReadLimits].
 	limits     map[LimitedJobs]limitObstacle
-	JustFilled map[LimitedJobs]string    // the name of a limit: see [wasJustFilled]
-	LastTurns  map[LimitedJobs]time.Time // the last use of their key, or of that limit
+	JustFilled map[LimitedJobs]string // the name of a limit: see [wasJustFilled]
+
+	hasSharedLimit map[LimitedJobs]bool
+	LastTurns      map[LimitedJobs]time.Time // the last use of their key, or of that limit
 }
 
 // NewObstacles returns obstacles without any trigger.
@@ -43,7 +45,9 @@ func NewObstacles(now time.Time) *Obstacles {
 
 		limits:     map[LimitedJobs]limitObstacle{},
 		JustFilled: map[LimitedJobs]string{},
-		LastTurns:  map[LimitedJobs]time.Time{},
+
+		hasSharedLimit: map[LimitedJobs]bool{},
+		LastTurns:      map[LimitedJobs]time.Time{},
 	}
 }
 
