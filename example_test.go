@@ -143,8 +143,9 @@ func Example_state() {
 		Added struct{ Item string }
 	)
 	orderMachine := durable.Machine[Order, Add, Added]{
-		Version: 1,
-		Apply:   func(o Order, e Added) Order { return Order{append(o.Items, e.Item)} },
+		IDPrefix: "order-",
+		Version:  1,
+		Apply:    func(o Order, e Added) Order { return Order{append(o.Items, e.Item)} },
 		Decide: func(o Order, c Add) (durable.Decision[Added], error) {
 			fmt.Println("has", o.Items)
 			return durable.Decision[Added]{Events: []Added{{c.Item}}}, nil
@@ -227,7 +228,7 @@ func Example_externalCall() {
 		}
 	}()
 
-	gate, err := ack.NewGate(db, contract, ack.Options{}) // the contract says what must happen, and how that is proved
+	gate, err := ack.NewGate(db, contract, ack.Options{StoreErrorText: true}) // the contract says what must happen, and how that is proved
 	if err != nil {
 		log.Fatal(err)
 	}

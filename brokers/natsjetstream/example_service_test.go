@@ -53,7 +53,7 @@ func runShipping(ctx context.Context, db *sqlite.Store, url string) error {
 
 	service := app.New(db, app.Options{Publisher: publisher, Keep: 30 * 24 * time.Hour})
 	service.Add(func(ctx context.Context) error {
-		return ack.Once(ctx, source, db, "shipping", handleOrder, ack.Options{AttemptLimit: 20})
+		return ack.Once(ctx, source, db, "shipping", handleOrder, ack.Options{AttemptLimit: 20, StoreErrorText: true})
 	})
 	return service.Run(ctx)
 }

@@ -30,7 +30,7 @@ func (t Task) progress(proposal string) Progress {
 }
 
 var (
-	agent    = flow.Define[Task, string]("agent", flow.Options{})
+	agent    = flow.Define[Task, string]("agent", flow.Options{Strict: true})
 	progress = flow.NewStatus[Progress]()
 
 	errOverBudget = flow.NewError("the budget is used up")

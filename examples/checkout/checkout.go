@@ -19,7 +19,7 @@ type Order struct {
 }
 
 var (
-	checkout = flow.Define[Order, Label]("checkout", flow.Options{})
+	checkout = flow.Define[Order, Label]("checkout", flow.Options{Strict: true})
 	settled  = flow.NewSignal[Settlement]("settled")
 
 	errSoldOut  = flow.NewError("sold out")

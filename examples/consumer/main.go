@@ -62,7 +62,7 @@ func run(ctx context.Context, address, file string) error {
 	if err != nil {
 		return err
 	}
-	gate, err := ack.NewGate(db, contract, ack.Options{})
+	gate, err := ack.NewGate(db, contract, ack.Options{StoreErrorText: true})
 	if err != nil {
 		return err
 	}

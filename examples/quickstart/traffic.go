@@ -37,7 +37,7 @@ var bouncingOrders = []string{orderID(1001), orderID(1003), orderID(1005)} // th
 func orderID(n int) string { return fmt.Sprint("order-", n) }
 
 var (
-	checkout    = flow.Define[Order, string]("checkout", flow.Options{Concurrency: 3})
+	checkout    = flow.Define[Order, string]("checkout", flow.Options{Strict: true, Concurrency: 3})
 	askToReview = occurrence.Define[Order]("ask-for-review", occurrence.JobOptions{})
 	salesReport = occurrence.Define[struct{}]("sales-report", occurrence.JobOptions{})
 )
@@ -73,7 +73,7 @@ func (s *liveShop[T]) runners() []func(context.Context) error {
 		s.placeOrders,
 		worker.Run,
 		relay.New(s.db, relay.PublisherFunc(s.publish), relay.Options{Logger: quiet}).Run,
-		projection.New(s.db, "parcels", parcelFact, projection.Options{Logger: quiet}).Run,
+		projection.New(s.db, "parcels", parcelFact, projection.Options{IDPrefix: shopMachine.IDPrefix, Logger: quiet}).Run,
 	}
 }
 

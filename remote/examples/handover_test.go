@@ -32,7 +32,7 @@ type Score struct {
 }
 
 var (
-	Review     = flow.Define[Order, Score]("review", flow.Options{})
+	Review     = flow.Define[Order, Score]("review", flow.Options{Strict: true})
 	ScoreOrder = occurrence.Define[Order]("score-order", occurrence.JobOptions{})
 	Scored     = flow.NewSignal[Score]("scored")
 )

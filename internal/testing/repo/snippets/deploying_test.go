@@ -20,7 +20,7 @@ import (
 
 var (
 	checkoutJob  = occurrence.Define[Order]("checkout", occurrence.JobOptions{})
-	checkoutFlow = flow.Define[Order, bool]("checkout", flow.Options{})
+	checkoutFlow = flow.Define[Order, bool]("checkout", flow.Options{Strict: true})
 )
 
 // A movingShop moves its checkouts from a job to a flow. Each charges, sleeps for a day, and ships.

@@ -29,8 +29,8 @@ func consumeAsInReadme(t *testing.T, msg *brokerMessage, order Order) {
 			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", order.Item); err != nil {
 				return Confirmation{}, err
 			}
-			err := tx.Record(ctx, "send-invoice", order.ID, order) // a job for a worker, after the commit
-			return Confirmation{Order: order.ID}, err              // the answer to this delivery and to every later one
+			_, err := SendInvoice.Record(ctx, tx, Invoice{Order: order.ID}, nil) // a job for a worker, after the commit
+			return Confirmation{Order: order.ID}, err                            // the answer to this delivery and to every later one
 		})
 	switch {
 	case once.AckSafe(err): // handled now or before, or refused for good
@@ -62,5 +62,5 @@ func TestReadmeConsumer(t *testing.T) {
 	assert.Equal(t, "ack", deliver("book"))
 	assert.Equal(t, "reject", deliver("pen"))
 	assert.Equal(t, 9, queryNumber(t, db.DB(), "SELECT quantity FROM stock"))
-	countersigntest.Jobs[Order](t, db, "send-invoice", 1)
+	countersigntest.Jobs[Invoice](t, db, "send-invoice", 1)
 }

@@ -46,7 +46,7 @@ func TestEachTickStartsAFlow(t *testing.T) {
 	db := test.Open()
 	service := app.New(db, app.Options{})
 	monthly := occurrence.Define[struct{}]("monthly", occurrence.JobOptions{})
-	billing := flow.Define[time.Time, bool]("billing", flow.Options{})
+	billing := flow.Define[time.Time, bool]("billing", flow.Options{Strict: true})
 	var billed []time.Time
 	billing.Handle(service.Worker, func(f *flow.Run, tick time.Time) (bool, error) {
 		return flow.Step(f, "bill", func(context.Context, string) (bool, error) {
