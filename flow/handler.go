@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
 )
@@ -38,7 +39,8 @@ func (f *Run) callHandler(input []byte) returned {
 		r := returned{fault: "its handler has ended its goroutine"}
 		defer func() {
 			if p := recover(); p != nil {
-				r = returned{fault: "its handler has panicked: " + errorgroup.DescribePanic(p, debug.Stack())}
+				text := repeat.WithoutRequestURLs(errorgroup.DescribePanic(p, debug.Stack()))
+				r = returned{fault: "its handler has panicked: " + text}
 			}
 			if r.fault != "" {
 				r.site = panicSite(callers())

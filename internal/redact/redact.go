@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/errorgroup"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
@@ -66,7 +67,7 @@ func Describe(err error) (text string, hasText bool) {
 		}
 	}()
 	if marked, ok := errors.AsType[*safe](err); ok {
-		return marked.Error(), true
+		return repeat.WithoutURLSecrets(marked), true
 	}
 	if panicked, ok := errors.AsType[*runner.PanicError](err); ok {
 		return describePanic(panicked), true

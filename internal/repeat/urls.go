@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// requestURL matches how net/http names a request in its errors. So it also finds a [*url.Error] that was wrapped with %v.
-var requestURL = regexp.MustCompile(`\b(Get|Head|Post|Put|Patch|Delete|Options) ("https?://(?:[^"\\]|\\.)*"): `)
+// requestURL matches how net/http and net/url name a URL in their errors. So it finds a [*url.Error] that was wrapped with %v.
+var requestURL = regexp.MustCompile(`\b(Get|Head|Post|Put|Patch|Delete|Options|parse) ("https?://(?:[^"\\]|\\.)*"): `)
 
 // WithoutURLSecrets returns the text of an error, in which the URL of each [*url.Error] has only its scheme and host. Any other part
 // can be a token, and stored errors end up in backups. It does not panic if the error's methods do.
@@ -19,6 +19,11 @@ func WithoutURLSecrets(err error) string {
 	if address, isFound := urlOf(err); isFound {
 		text = strings.ReplaceAll(text, strconv.Quote(address), strconv.Quote(originOf(address)))
 	}
+	return WithoutRequestURLs(text)
+}
+
+// WithoutRequestURLs is [WithoutURLSecrets] for a text that may quote an error, such as that of a panic.
+func WithoutRequestURLs(text string) string {
 	return requestURL.ReplaceAllStringFunc(text, func(request string) string {
 		quoted := requestURL.FindStringSubmatch(request)[2]
 		address, _ := strconv.Unquote(quoted) // without an address, nothing is kept

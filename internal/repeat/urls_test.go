@@ -1,0 +1,29 @@
+package repeat_test
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"testing"
+
+	"github.com/countersign/countersign/internal/repeat"
+	"github.com/stretchr/testify/assert"
+)
+
+func TestURLsOfErrorsKeepOnlySchemeAndHost(t *testing.T) {
+	failed := func(op, address string) error { return &url.Error{Op: op, URL: address, Err: errors.New("EOF")} }
+	post := failed("Post", "https://ann:secret@bank.example:8443/hooks/secret?key=secret#secret")
+	const safe = `Post "https://bank.example:8443": EOF`
+	for want, err := range map[string]error{
+		safe:                              post,
+		"wrapped: " + safe:                fmt.Errorf("wrapped: %w", post),
+		"as text: " + safe:                errors.New("as text: " + post.Error()),
+		safe + "\n" + safe:                errors.Join(post, failed("Post", "https://bank.example:8443/other-secret")),
+		`dial "wss://chat": EOF`:          failed("dial", "wss://chat/secret"),
+		`parse "": EOF`:                   failed("parse", "::secret"),
+		"see https://docs.example/limits": errors.New("see https://docs.example/limits"),
+		"<nil>":                           (*url.Error)(nil),
+	} {
+		assert.Equal(t, want, repeat.WithoutURLSecrets(err))
+	}
+}
