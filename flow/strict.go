@@ -56,7 +56,7 @@ func (w *firstWait) checkDeadline() error {
 	if err := w.admitForward(); err != nil {
 		return err
 	}
-	return f.holdForCode("%s: set the date, and move it before Continue", problem)
+	return f.holdForCode("%s: deploy code that moves the date before Continue, and that also gives this round its next date", problem)
 }
 
 // checkRate ends the run before its second attempt of a Step or a Call, because a rate counts only runs.

@@ -73,11 +73,14 @@ func (s Step) hasTimedOut() bool {
 	return !s.Until.IsZero() && s.Outcome != nil && s.Outcome.Failure != nil && s.Outcome.Winner == Source{}
 }
 
+// shortestWaitForChildren tells a pause from a child that only makes the round's call, which is the usual way to limit that call.
+const shortestWaitForChildren = time.Minute
+
 // hasPausedSince reports whether a step that is over has taken a signal, or has waited for children or for a time after t.
 func (s Step) hasPausedSince(t time.Time) bool {
 	switch s.Kind {
 	case KindWait:
-		return true
+		return s.At.Sub(t) >= shortestWaitForChildren
 	case KindSleep:
 		return s.Until.After(t)
 	case KindAwait, KindFirst:

@@ -1,0 +1,199 @@
+package flow_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// defineCheckout returns the kind of the world's flow, with another type of input.
+func defineCheckout[In any](options flow.Options) *flow.Flow[In, string] {
+	return flow.Define[In, string]("checkout", options)
+}
+
+func (w *world) newLoggingWorker() (*occurrence.Worker, *bytes.Buffer) {
+	var log bytes.Buffer
+	options := occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	return occurrence.NewWorker(w.db, countersign.DefaultScope(), options), &log
+}
+
+func startWith[In any](w *world, kind *flow.Flow[In, string], input In) {
+	w.t.Helper()
+	_, err := kind.Start(w.t.Context(), w.db, input, &occurrence.RecordOptions{ID: "order"})
+	require.NoError(w.t, err)
+}
+
+func countWarnings(log *bytes.Buffer) int { return strings.Count(log.String(), "flow.Options.Strict") }
+
+type (
+	oldAccount struct{ Plan struct{ Name string } }
+	newAccount struct {
+		Plan struct {
+			Name  string
+			Seats int
+		}
+	}
+)
+
+func withSeats(seats int) (account newAccount) {
+	account.Plan.Seats = seats
+	return account
+}
+
+func billOld(*flow.Run, oldAccount) (string, error) { return "by old code", nil }
+
+func TestStrictFlowWithAnUnknownFieldWaitsForNewerCode(t *testing.T) {
+	w := newWorld(t)
+	strict := flow.Options{Strict: true}
+	startWith(w, defineCheckout[newAccount](strict), withSeats(5))
+	old := w.newWorker()
+	defineCheckout[oldAccount](strict).Handle(old, billOld)
+
+	assert.Len(t, w.checkWorker(old), 1)
+	w.work(old)
+	w.requireHeld("Seats")
+
+	newer := w.newWorker()
+	defineCheckout[newAccount](strict).Handle(newer, func(_ *flow.Run, a newAccount) (string, error) { return fmt.Sprint(a.Plan.Seats), nil })
+	w.work(newer, time.Hour)
+	w.requireResult("5")
+}
+
+func TestUnknownFieldThatIsZeroOrNotStrictHoldsNothing(t *testing.T) {
+	for _, c := range []struct {
+		isStrict        bool
+		seats, warnings int
+	}{{true, 0, 0}, {false, 0, 0}, {false, 5, 1}} {
+		w := newWorld(t)
+		options := flow.Options{Strict: c.isStrict}
+		startWith(w, defineCheckout[newAccount](options), withSeats(c.seats))
+		old, log := w.newLoggingWorker()
+		defineCheckout[oldAccount](options).Handle(old, billOld)
+
+		assert.Empty(t, w.checkWorker(old))
+		w.work(old)
+		w.requireResult("by old code")
+		assert.Equal(t, c.warnings, countWarnings(log))
+	}
+}
+
+// subscribe starts a flow that charges at a date, and then continues with the next one. It works for ten seconds.
+func (w *world) subscribe(options flow.Options, first time.Time, next func(time.Time) time.Time) *bytes.Buffer {
+	kind := defineCheckout[time.Time](options)
+	worker, log := w.newLoggingWorker()
+	kind.Handle(worker, func(f *flow.Run, renews time.Time) (string, error) {
+		if _, err := flow.First(f, "wait", flow.Until(renews), settled.Into(nil)); !errors.Is(err, flow.ErrTimeout) {
+			return "", err
+		}
+		if _, err := flow.Step(f, "charge", w.book("charge")); err != nil {
+			return "", err
+		}
+		return kind.Continue(f, next(renews))
+	})
+	startWith(w, kind, first)
+	w.work(worker, times(10, time.Second)...)
+	return log
+}
+
+func sameDate(date time.Time) time.Time { return date }
+
+func TestStrictFlowIsHeldAtADeadlineThatHasFired(t *testing.T) {
+	for name, first := range map[string]func(now time.Time) time.Time{
+		"not moved": func(now time.Time) time.Time { return now.Add(2 * time.Second) },
+		"not set":   func(time.Time) time.Time { return time.Time{} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.subscribe(flow.Options{Strict: true}, first(w.Now()), sameDate)
+			w.requireBooked("charge")
+			w.requireHeld("already fired")
+		})
+	}
+}
+
+func TestStrictFlowCatchesUpOnMissedDates(t *testing.T) {
+	w := newWorld(t)
+	w.subscribe(flow.Options{Strict: true}, w.Now().Add(-60*time.Hour), func(date time.Time) time.Time { return date.Add(day) })
+	w.requireBooked("charge", "charge", "charge")
+	assert.Zero(t, w.job().HeldSince)
+}
+
+func TestDeadlineThatHasFiredIsLoggedOnceWithoutStrict(t *testing.T) {
+	w := newWorld(t)
+	log := w.subscribe(flow.Options{}, w.Now(), sameDate)
+	assert.Greater(t, len(w.booked), 3)
+	assert.Equal(t, 1, countWarnings(log))
+}
+
+func TestNamedRateCountsEachCallOfAStrictFlow(t *testing.T) {
+	twoPerMinute := occurrence.NewLimit("mail", occurrence.LimitOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Minute, Burst: 2}})
+	for _, c := range []struct {
+		isStrict         bool
+		atOnce, warnings int
+	}{{true, 2, 0}, {false, 6, 1}} {
+		w := newWorld(t)
+		kind := defineCheckout[string](flow.Options{Strict: c.isStrict, Limits: []*occurrence.Limit{twoPerMinute}})
+		worker, log := w.newLoggingWorker()
+		kind.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+			for n := range 3 {
+				if _, err := flow.Step(f, fmt.Sprint("step ", n), w.book("mail")); err != nil {
+					return "", err
+				}
+				if _, err := flow.Call(f, fmt.Sprint("call ", n), w.book("mail"), w.find); err != nil {
+					return "", err
+				}
+			}
+			return "sent", nil
+		})
+		startWith(w, kind, "")
+
+		w.work(worker)
+		assert.Len(t, w.booked, c.atOnce)
+		w.work(worker, time.Minute, time.Minute)
+		assert.Len(t, w.booked, 6)
+		w.requireResult("sent")
+		assert.Equal(t, c.warnings, countWarnings(log))
+	}
+}
+
+func TestChildThatOnlyChargesIsNoPause(t *testing.T) {
+	for work, charges := range map[time.Duration]int{0: 1, time.Hour: 3} {
+		w := newWorld(t)
+		kind := defineCheckout[time.Time](flow.Options{Strict: true})
+		worker := w.newWorker()
+		kind.Handle(worker, func(f *flow.Run, renews time.Time) (string, error) {
+			if _, err := flow.First(f, "wait", flow.Until(renews), settled.Into(nil)); !errors.Is(err, flow.ErrTimeout) {
+				return "", err
+			}
+			child, err := part.StartChild(f, "charge", "")
+			if err == nil {
+				_, err = child.Wait(f, "charged")
+			}
+			if err != nil {
+				return "", err
+			}
+			return kind.Continue(f, renews)
+		})
+		part.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+			if err := flow.Sleep(f, "work", work); err != nil {
+				return "", err
+			}
+			return flow.Step(f, "charge", w.book("charge"))
+		})
+		startWith(w, kind, w.Now())
+
+		w.work(worker, times(3, time.Hour)...)
+
+		assert.Len(t, w.booked, charges)
+	}
+}
