@@ -41,7 +41,7 @@ type Options struct {
 	Logger      *slog.Logger  // for failures that are retried; nil is [slog.Default]
 
 	// IDPrefix selects the owners whose ids begin with it: pass that of their [durable.Machine]. Empty selects all. The projection stores
-	// nothing for other owners, so don't [Wait] for them, and ignore what [ReconcileAll] reports about them.
+	// nothing for other owners, so don't [Wait] for them.
 	IDPrefix string
 }
 
@@ -57,6 +57,7 @@ type Projection struct {
 	store    Backend
 	name     string
 	o        Options
+	facts    FactFunc // of [New]
 	catchUp  func(ctx context.Context, owner string, fence uint64) error
 	observer *eventlog.Observer
 	err      error
@@ -65,7 +66,7 @@ type Projection struct {
 // New returns a projection that keeps its entities in the store: see [Read]. If anything is malformed,
 // [Projection.Run] returns the error.
 func New(s Backend, name string, facts FactFunc, o Options) *Projection {
-	p := &Projection{store: s, name: name, o: o}
+	p := &Projection{store: s, name: name, o: o, facts: facts}
 	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
 		return p.project(ctx, owner, fence, facts)
 	}

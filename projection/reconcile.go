@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -24,12 +25,24 @@ func Reconcile(ctx context.Context, s Backend, name string, facts FactFunc, owne
 // ReconcileAll reconciles all owners that have a history, one after another. If that fails for one of them, its report has
 // only the owner, and the iteration goes on. An owner that a transaction holds at this moment can be left out.
 func ReconcileAll(ctx context.Context, s Backend, name string, facts FactFunc) iter.Seq2[proof.Report, error] {
+	return reconcileSome(ctx, s, name, facts, "")
+}
+
+// ReconcileAll is like the function [ReconcileAll], but only for the owners that the projection selects.
+func (p *Projection) ReconcileAll(ctx context.Context) iter.Seq2[proof.Report, error] {
+	return reconcileSome(ctx, p.store, p.name, p.facts, p.o.IDPrefix)
+}
+
+func reconcileSome(ctx context.Context, s Backend, name string, facts FactFunc, idPrefix string) iter.Seq2[proof.Report, error] {
 	return func(yield func(proof.Report, error) bool) {
 		if s == nil {
 			yield(proof.Report{}, &countersign.MalformedError{Field: "store", Reason: "is nil"})
 			return
 		}
 		for m, err := range Moves(ctx, s, 0) {
+			if err == nil && !strings.HasPrefix(m.Owner, idPrefix) {
+				continue
+			}
 			var r proof.Report
 			if err == nil {
 				r, err = Reconcile(ctx, s, name, facts, m.Owner)
