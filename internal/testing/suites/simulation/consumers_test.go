@@ -29,12 +29,13 @@ var (
 	handoffConsumer = &consumer{name: "handoff", shape: ack.LocalWithOutbox, commitsLocally: true}
 	repeatConsumer  = &consumer{name: "repeat", shape: ack.ExternalWithKey, commitsLocally: true}
 	lookupConsumer  = &consumer{name: "lookup", shape: ack.ExternalWithKey, commitsLocally: true}
+	searchConsumer  = &consumer{name: "search", shape: ack.ExternalWithKey, commitsLocally: true}
 	reviewConsumer  = &consumer{name: "review", shape: ack.ExternalWithoutLookup, commitsLocally: true}
 	renderConsumer  = &consumer{name: "render", shape: ack.Reproducible}
 
 	consumers = []*consumer{
 		onceConsumer, inboxConsumer, atomicConsumer, outboxConsumer, handoffConsumer,
-		repeatConsumer, lookupConsumer, reviewConsumer, renderConsumer,
+		repeatConsumer, lookupConsumer, reviewConsumer, renderConsumer, searchConsumer,
 	}
 )
 
@@ -78,6 +79,10 @@ func (w *world) contractOf(p *process, c *consumer) ack.Contract {
 		contract.Retry.RepeatLost = true
 	case lookupConsumer:
 		contract.Lookup = w.provider.lookUp
+	case searchConsumer:
+		contract.Retry.RepeatLost = true
+		contract.Retry.AttemptLimit = 2 // so that the operator has records to reopen
+		contract.Lookup = w.provider.search
 	case renderConsumer:
 		contract.OutputVersion = func(ack.Message) (uint64, error) { return 1, nil }
 		contract.MaxInputAge = w.horizon

@@ -41,6 +41,7 @@ func (w *world) operate(ctx context.Context, p *process) error {
 			return err
 		}
 		w.resolveDoubts(ctx, p)
+		w.reopenExhausted(ctx, p)
 		w.pauseOrResume(ctx, p)
 		w.sendNow(ctx, p)
 		if w.goesWrong("retry", 4) {
@@ -68,8 +69,10 @@ func (w *world) decide(ctx context.Context, p *process, d ops.Decision) bool {
 	return err == nil
 }
 
-// resolveDoubts decides about calls without an answer. It leaves those with a look-up to the
-// reconciler.
+var reviewedConsumers = []*consumer{repeatConsumer, reviewConsumer, searchConsumer}
+
+// resolveDoubts decides about calls without an answer. It leaves those to the reconciler whose
+// look-up can rule a charge out.
 func (w *world) resolveDoubts(ctx context.Context, p *process) {
 	page, err := ops.List(ctx, w.db, ops.Filter{Kind: countersign.DeliverySubject})
 	if err != nil {
@@ -78,7 +81,7 @@ func (w *world) resolveDoubts(ctx context.Context, p *process) {
 	for _, item := range page.Items {
 		_, names, _ := item.Subject.Parse()
 		o := w.orderOfRecord(names[0])
-		if !slices.Contains(item.Actions, ops.Found) || o.consumer != repeatConsumer && o.consumer != reviewConsumer {
+		if !slices.Contains(item.Actions, ops.Found) || o == nil || !slices.Contains(reviewedConsumers, o.consumer) {
 			continue
 		}
 		decision := ops.Decision{Action: ops.Absent, Subject: item.Subject, Seen: item.Seen}
@@ -87,6 +90,27 @@ func (w *world) resolveDoubts(ctx context.Context, p *process) {
 			decision.Evidence = "charge of " + o.key
 		}
 		w.decide(ctx, p, decision)
+	}
+}
+
+// reopenExhausted gives each order new attempts once, if it has used up its own, and has the broker send it again.
+func (w *world) reopenExhausted(ctx context.Context, p *process) {
+	page, err := ops.List(ctx, w.db, ops.Filter{Kind: countersign.DeliverySubject, State: "terminal_failure"})
+	if err != nil {
+		return
+	}
+	for _, item := range page.Items {
+		_, names, _ := item.Subject.Parse()
+		o := w.orderOfRecord(names[0])
+		if !slices.Contains(item.Actions, ops.Retry) || o.mayBeReopened.Swap(true) {
+			continue
+		}
+		if o.effects.Load() > 0 && o.consumer.shape != ack.Reproducible {
+			w.fail("order %s was charged, and can be reopened", o.key)
+		}
+		if w.decide(ctx, p, ops.Decision{Action: ops.Retry, Subject: item.Subject, Seen: item.Seen}) {
+			w.broker.publish(o)
+		}
 	}
 }
 

@@ -16,11 +16,12 @@ type order struct {
 	key      string
 	consumer *consumer
 
-	effects      atomic.Int32 // charges of the provider, or committed rows of the user
-	isMarkedPaid atomic.Bool  // by CommitLocally
-	isPublished  atomic.Bool  // the receiver has accepted its effect
-	mayBeErased  atomic.Bool  // the operator has tried it
-	isUnwanted   bool         // the receiver rejects its effect
+	effects       atomic.Int32 // charges of the provider, or committed rows of the user
+	isMarkedPaid  atomic.Bool  // by CommitLocally
+	isPublished   atomic.Bool  // the receiver has accepted its effect
+	mayBeErased   atomic.Bool  // the operator has tried it
+	mayBeReopened atomic.Bool  // likewise
+	isUnwanted    bool         // the receiver rejects its effect
 }
 
 func (o *order) jobPayload() []byte { return fmt.Appendf(nil, "%q", o.key) }
@@ -67,7 +68,7 @@ func (w *world) checkRecorded(p *publication) {
 	}
 	ctx := context.Background()
 	record, err := w.db.GetEvidence(ctx, p.order.recordKey())
-	if err == nil && record.State == ack.TerminalFailure {
+	if err == nil && (record.State == ack.TerminalFailure || p.order.mayBeReopened.Load()) {
 		return
 	}
 	refused, err := w.db.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{Key: p.order.recordKey()})

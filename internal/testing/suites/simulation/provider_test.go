@@ -69,3 +69,12 @@ func (pr *provider) lookUp(_ context.Context, r ack.Record) (ack.Finding, error)
 	}
 	return ack.Finding{Evidence: "charge of " + o.key}, nil
 }
+
+// search is a look-up in an index that lags. It can miss a charge, and never says that there is none.
+func (pr *provider) search(ctx context.Context, r ack.Record) (ack.Finding, error) {
+	finding, err := pr.lookUp(ctx, r)
+	if finding.Absent || pr.world.goesWrong(r.Key, 2) {
+		return ack.Finding{}, err
+	}
+	return finding, err
+}

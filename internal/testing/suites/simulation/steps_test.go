@@ -188,7 +188,7 @@ func (w *world) chargeCard(p *process, n int) (string, error) {
 func (w *world) timeOut(n int) error {
 	err := fmt.Errorf("%w of checkout %d at %v", errTimeout, n, time.Now())
 	w.changeBooks(n, func(b *checkoutBooks) { b.lastError = err.Error() })
-	return err
+	return ack.Safe(err)
 }
 
 // checkErrorOfCall compares the stored error of a call in doubt with the books. Only a call whose answer was never stored may lack it.
@@ -196,7 +196,7 @@ func (w *world) checkErrorOfCall(ctx context.Context, n int, r ack.Record) {
 	books := w.booksOf(n)
 	job, err := w.db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: flowQueue, ID: books.id})
 	call := jobstep.ByName(job.Receipts)["charge"]
-	mayLack := call.Error == "" && (books.lastError == "" || !strings.Contains(r.Reason, "ack.Safe"))
+	mayLack := call.Error == "" && (books.lastError == "" || !strings.Contains(r.Reason, "of checkout"))
 	if err == nil && call.State == jobstep.Open && call.Error != books.lastError && !mayLack {
 		w.fail("checkout %d is in doubt with the error %q, and has had %q", n, call.Error, books.lastError)
 	}
