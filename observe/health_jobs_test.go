@@ -118,3 +118,25 @@ func TestHealthCountsOutboxMessagesAndNotKeys(t *testing.T) {
 		assert.Contains(t, body, `"parked":0,"messages":5`)
 	})
 }
+
+func TestOneCustomersOwnKeyDoesNotMakeJobsLate(t *testing.T) {
+	for isPerKey, want := range map[bool]int{true: http.StatusOK, false: http.StatusServiceUnavailable} {
+		test := countersigntest.Memory(t)
+		db := test.Open()
+		endpoint := occurrence.NewLimit("endpoint", occurrence.LimitOptions{Concurrency: 1, PerKey: isPerKey})
+		hook := occurrence.Define[int]("hook", occurrence.JobOptions{Limits: []*occurrence.Limit{endpoint}})
+		worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+		hook.Handle(worker, func(context.Context, int, occurrence.Claimed) error { return endpoint.Throttled(time.Hour, nil) })
+		for n := range 2 {
+			_, err := hook.Record(t.Context(), db, n, &occurrence.RecordOptions{LimitKey: "acme"})
+			require.NoError(t, err)
+		}
+		_, err := worker.RunDue(t.Context())
+		require.NoError(t, err)
+		test.Advance(30 * time.Minute)
+
+		code, body := checkAge(t, db)
+
+		assert.Equal(t, want, code, body)
+	}
+}

@@ -59,3 +59,23 @@ func TestNameOfAHandlerCanHaveAColon(t *testing.T) {
 	}
 	assert.Contains(t, s.run(0, "replay -reason fixed -name shop:orders -dry-run"), "would replay 1 of 1 record")
 }
+
+func TestRetryReopensExhaustedMessagesOfAGate(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	for _, key := range []string{"shop/payments:1", "shop/payments:2"} {
+		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+			Key: key, Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Owner: "worker", Attempt: "1",
+			Terms: ack.Terms{Effect: ack.ExternalWithKey, Lease: time.Minute, AttemptLimit: 1},
+			Steps: []ack.Step{{Event: ack.Denied, Value: "the bank is down"}},
+		})
+		require.NoError(t, err)
+	}
+	assert.Contains(t, s.run(0, "retry -reason everything -all"), "0 records", "a script that retries all jobs reopens no payment")
+
+	preview := s.run(0, "retry -reason back -name shop/payments -dry-run deliveries")
+	assert.Contains(t, preview, "would retry 2")
+	assert.Contains(t, preview, "may have compensated")
+	confirmation := regexp.MustCompile(`-all -seen \w+`).FindString(preview)
+	assert.Contains(t, s.run(0, "retry -reason back -name shop/payments "+confirmation+" deliveries"), "2 done")
+	assert.Contains(t, s.run(1, "retry -reason again delivery/shop%2Fpayments:1"), "somebody was first")
+}

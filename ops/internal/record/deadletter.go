@@ -175,7 +175,7 @@ func letterItem(all deadletter.Reviews) model.Item {
 		AddNote(&i, "It can't be replayed, because "+r.Obstacle.Cause()+".")
 	}
 	if hasTypeName(i.Error) {
-		AddNote(&i, "Its error is only a type. If the consumer sets ack.Options.StoreErrorText, the letter keeps the text, and shows it together with the payload.")
+		AddNote(&i, "The text of its error is shown together with the payload. If it is missing there, set ack.Options.StoreErrorText in the consumer.")
 	}
 	i.Actions = append(i.Actions, model.Erase)
 	return i

@@ -4,7 +4,9 @@ import (
 	"database/sql"
 	"os"
 	"path/filepath"
+	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/sqlite/sqlitedb"
@@ -48,4 +50,33 @@ func TestLogIsRestartedFromTimeToTime(t *testing.T) {
 	var timeout string
 	require.NoError(t, s.DB().QueryRow("PRAGMA busy_timeout").Scan(&timeout))
 	assert.Equal(t, "5000", timeout)
+}
+
+// The store's own reads can take longer than the writer waits for other readers.
+func TestOwnReadsDoNotKeepTheLogFromRestarting(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "log.db")
+	synctest.Test(t, func(t *testing.T) {
+		s, err := sqlitedb.Open(t.Context(), path, nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, s.Close()) }()
+		var running sync.WaitGroup
+		endOfRead := make(chan struct{})
+		running.Go(func() { assert.NoError(t, s.ReadUntil(t.Context(), endOfRead)) })
+		synctest.Wait()
+		_, err = s.DB().ExecContext(t.Context(), "CREATE TABLE large AS SELECT zeroblob(17 << 20)")
+		require.NoError(t, err)
+
+		s.LogIsLong()
+		running.Go(func() {
+			_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "owner", Mode: durable.EventHistory})
+			assert.NoError(t, err)
+		})
+		synctest.Wait()
+		close(endOfRead)
+		running.Wait()
+
+		info, err := os.Stat(path + "-wal")
+		require.NoError(t, err)
+		assert.LessOrEqual(t, info.Size(), int64(16<<20))
+	})
 }

@@ -18,6 +18,8 @@ var doubtCases = []suite.Case{
 	{Group: "acknowledgment", Name: "a_rejected_handoff_is_not_committed_again", Needs: []suite.Need{suite.NeedLedger, suite.NeedOwners}, Run: rejectHandoff},
 	{Group: "acknowledgment", Name: "the_reconciler_takes_the_calls_of_dead_workers", Needs: gateNeeds, Run: reconcileDeadWorkers},
 	{Group: "acknowledgment", Name: "an_operator_grants_one_more_attempt", Needs: gateNeeds, Run: grantOneAttempt},
+	{Group: "acknowledgment", Name: "a_lost_call_is_looked_up_and_then_repeated", Needs: gateNeeds, Run: lookUpAndRepeat},
+	{Group: "acknowledgment", Name: "an_operator_reopens_an_exhausted_record", Needs: gateNeeds, Run: reopenRecord},
 }
 
 // newReviewed returns a session whose lost calls only a person can settle.
@@ -140,5 +142,50 @@ func grantOneAttempt(t suite.T, h suite.Harness) {
 	g.deliver(g.message(), g.charge, "rejected")
 	if r := g.expect(0, ack.TerminalFailure); r.Attempts != 3 {
 		t.Errorf("%d attempts, want one and two that were granted", r.Attempts)
+	}
+}
+
+func lookUpAndRepeat(t suite.T, h suite.Harness) {
+	g := newGated(t, h, ack.ExternalWithKey)
+	g.contract.Retry.RepeatLost = true
+	g.contract.Retention.ProviderWindow = 24 * time.Hour
+	var finding ack.Finding
+	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return finding, nil }
+	keys := map[string]int{}
+	loseAnswer := func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		keys[a.ProviderKey]++
+		return timeOut(ctx, a)
+	}
+	g.deliver(g.message(), loseAnswer, "given back")
+	finding.Evidence = "charge-1"
+	g.deliver(g.message(), loseAnswer, "acknowledged")
+	if r := g.expect(0, ack.Acknowledged); keys[r.ProviderKey] != 2 {
+		t.Errorf("the calls had the keys %v, want one key twice", keys)
+	}
+}
+
+func reopenRecord(t suite.T, h suite.Harness) {
+	g := newGated(t, h, ack.ExternalWithKey)
+	g.contract.Retry = ack.RetryPolicy{AttemptLimit: 2, RepeatLost: true}
+	g.contract.Retention.ProviderWindow = 24 * time.Hour
+	keys := map[string]bool{}
+	deny := func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		keys[a.ProviderKey] = true
+		return ack.Evidence{}, ack.NotDone(errors.New("the provider is down"))
+	}
+	for range 2 {
+		g.deliver(g.message(), deny, "given back")
+		g.deliver(g.message(), deny, "rejected")
+		g.deliver(g.message(), g.charge, "rejected") // a delivery reopens nothing
+		exhausted := g.expect(0, ack.TerminalFailure)
+		g.resolve(ack.Resolution{Record: exhausted, Reopen: true})
+		if r := g.expect(0, ack.Reserved); r.Denials != exhausted.Denials || r.FencingVersion < exhausted.FencingVersion {
+			t.Errorf("the reopened record is %+v, want the denials and the fence of %+v", r, exhausted)
+		}
+	}
+	g.deliver(g.message(), g.charge, "acknowledged")
+	g.expect(1, ack.Acknowledged)
+	if len(keys) != 4 {
+		t.Errorf("the denied calls had the keys %v, want four", keys)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -28,6 +29,7 @@ var listingNeeds = []suite.Need{suite.NeedEvidence, suite.NeedQueueOperations}
 // LetterCases are about dead letters.
 var LetterCases = []suite.Case{
 	{Group: "evidence", Name: "dead_letters_come_back_byte_by_byte", Needs: listingNeeds, Run: withLetters(readLettersBack)},
+	{Group: "evidence", Name: "dead_letter_has_its_latest_error", Needs: listingNeeds, Run: withLetters(replaceErrorTexts)},
 	{Group: "evidence", Name: "dead_letters_are_erased_and_expire", Needs: suite.OperationsNeeds, Run: withLetters(eraseLetters)},
 	{Group: "evidence", Name: "provisional_letters_end_with_their_failure", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, listingNeeds...), Run: withLetters(keepProvisionally)},
 	{Group: "evidence", Name: "failed_attempts_count_until_the_answer", Needs: append([]suite.Need{suite.NeedAnswers, suite.NeedRetention}, suite.OperationsNeeds...), Run: withLetters(countFailures)},
@@ -109,6 +111,18 @@ func (l letterTest) expectListed(f ops.Filter, want ...countersign.Subject) {
 	}
 	if !slices.Equal(want, slices.Compact(got)) {
 		l.Errorf("%s: want %q, got %q", f.State, want, got)
+	}
+}
+
+func replaceErrorTexts(l letterTest) {
+	long := strings.Repeat("no such table ", 200)
+	for _, c := range []struct{ kept, want string }{{"", ""}, {long, long}, {"short", "short"}, {"", "short"}} {
+		l.keep("a", deadletter.Content{Body: []byte("body"), ErrorText: c.kept}, 0)
+		got, err := ops.ReadDeadLetters(l.Context(), l.operator, letterSubject("a"))
+		l.must("ReadDeadLetters", err)
+		if len(got) != 1 || got[0].ErrorText != c.want || string(got[0].Body) != "body" {
+			l.Fatalf("want one letter with the error %.20q, got %+v", c.want, got)
+		}
 	}
 }
 

@@ -35,6 +35,7 @@ var Cases = []suite.Case{
 	{Group: "limits", Name: "newest_worker_decides", Needs: needJobs, Run: followNewestWorker},
 	{Group: "limits", Name: "deployment_counts_the_running_jobs", Needs: needJobs, Run: deployBesideRunningJobs},
 	{Group: "limits", Name: "key_keeps_its_own_values", Needs: []suite.Need{suite.NeedJobs, suite.NeedLimitKeys}, Run: configureKeys},
+	{Group: "limits", Name: "key_is_not_configured_in_the_wrong_event_store", Needs: []suite.Need{suite.NeedJobs, suite.NeedLimitKeys}, Run: forgetEventStore},
 	{Group: "limits", Name: "overrides_come_first_and_outlast_deployments", Needs: []suite.Need{suite.NeedJobs, suite.NeedLimitKeys, suite.NeedFlows}, Run: overrideLimits},
 
 	{Group: "limits", Name: "random_histories_agree_with_the_books", Needs: needJobs, Run: runRandomHistories},

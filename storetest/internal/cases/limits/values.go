@@ -71,6 +71,21 @@ func overrideLimits(t suite.T, h suite.Harness) {
 	w.expect("free3 free4 free5")
 }
 
+func forgetEventStore(t suite.T, h suite.Harness) {
+	w := newWorld(t, h, deployment{"a": {perKey(concurrent("endpoint", 1))}})
+	w.record(north, "a", "paid", "paid1")
+	w.expect("paid1")
+	configure := func(eventStore, limit string) error {
+		req := occurrence.ConfigureLimitKey{EventStore: eventStore, Limit: limit, Key: "paid", Concurrency: 2}
+		return w.Store.Backend.(occurrence.LimitConfigurer).ConfigureLimitKey(w.Context(), req)
+	}
+	if err := configure("", "endpoint"); !errors.Is(err, countersign.ErrMalformed) {
+		w.failf("a request without an event store, for a limit that only another one has: want a malformed request, got %v", err)
+	}
+	w.must("configure a limit that no worker has stored yet", configure("", "unknown"))
+	w.must("configure in the default event store by its name", configure(countersign.DefaultScope().EventStore, "endpoint"))
+}
+
 func configureKeys(t suite.T, h suite.Harness) {
 	w := newWorld(t, h, deployment{"a": {perKey(concurrent("endpoint", 1))}})
 	paid := counter{"endpoint", "paid"}
