@@ -95,6 +95,9 @@ func (w *world) resolveDoubts(ctx context.Context, p *process) {
 
 // reopenExhausted gives each order new attempts once, if it has used up its own, and has the broker send it again.
 func (w *world) reopenExhausted(ctx context.Context, p *process) {
+	if w.isLastDay { // the broker could run out of deliveries for the new publication, and nobody would replay it
+		return
+	}
 	page, err := ops.List(ctx, w.db, ops.Filter{Kind: countersign.DeliverySubject, State: "terminal_failure"})
 	if err != nil {
 		return
