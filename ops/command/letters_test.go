@@ -72,6 +72,8 @@ func TestRetryReopensExhaustedMessagesOfAGate(t *testing.T) {
 	}
 	assert.Contains(t, s.run(0, "retry -reason everything -all"), "0 records", "a script that retries all jobs reopens no payment")
 
+	assert.NotContains(t, s.run(0, "show delivery/shop%2Fpayments:1"), "never handled again")
+
 	preview := s.run(0, "retry -reason back -name shop/payments -dry-run deliveries")
 	assert.Contains(t, preview, "would retry 2")
 	assert.Contains(t, preview, "may have compensated")
