@@ -30,6 +30,9 @@ func ReconcileAll(ctx context.Context, s Backend, name string, facts FactFunc) i
 
 // ReconcileAll is like the function [ReconcileAll], but only for the owners that the projection selects.
 func (p *Projection) ReconcileAll(ctx context.Context) iter.Seq2[proof.Report, error] {
+	if p == nil {
+		p = &Projection{} // it has no store, which is reported
+	}
 	return reconcileSome(ctx, p.store, p.name, p.facts, p.o.IDPrefix)
 }
 
