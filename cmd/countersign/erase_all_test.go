@@ -138,7 +138,7 @@ func TestDeadLettersNeedTheFlagForPayloads(t *testing.T) {
 		assert.Contains(s, out, "dead_letter", line)
 		assert.False(s, hasMarker(out), line)
 	}
-	assert.Contains(s, s.run(0, "status"), "1 dead letter is kept")
+	assert.Contains(s, s.run(exitFound, "status"), "1 dead letter is kept")
 	assert.Equal(s, 2, strings.Count(s.run(0, "show -payload delivery/orders:1"), marker), "the body and the header")
 	assert.False(s, hasMarker(s.run(exitError, "letters delivery/orders:1")))
 	var letter ops.DeadLetter

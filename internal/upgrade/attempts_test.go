@@ -67,12 +67,14 @@ func (p pair) keepFailuresOfAStep() {
 
 // deleteErrorsOfCalls lets the release erase and prune jobs whose calls are in doubt.
 func (p pair) deleteErrorsOfCalls() {
+	const typeOfError = "its text is stored only with ack.Safe"
 	for _, verb := range []peer.Verb{peer.EraseOrder, peer.PruneOrder} {
 		order := "doubt/" + string(verb)
 		p.do(p.newer, peer.Order, order)
 		p.do(p.newer, peer.Run, "charge")
-		require.Equal(p, []string{"effect_receipts"}, tablesWith(p.T, p.db, "timeout"))
+		assert.Empty(p, tablesWith(p.T, p.db, "timeout"), "the text of the error")
+		require.Contains(p, tablesWith(p.T, p.db, typeOfError), "effect_receipts")
 		p.do(p.older, verb, order)
-		assert.Empty(p, tablesWith(p.T, p.db, "timeout"), verb)
+		assert.NotContains(p, tablesWith(p.T, p.db, typeOfError), "effect_receipts", verb)
 	}
 }

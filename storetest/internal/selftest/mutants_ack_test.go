@@ -59,6 +59,12 @@ var ackMutants = []mutant{
 		}
 	})},
 	{"lists only uncertain effects", gates + "the_reconciler_takes_the_calls_of_dead_workers", sends(func(_ *broken, r *ack.ListEvidence) { r.State = ack.EffectIndeterminate })},
+	{"forgets how long a provider knows its keys", gates + "a_lost_call_is_looked_up_and_then_repeated", sends(func(_ *broken, r *ack.AdmitDelivery) { r.Terms.ProviderWindow = 0 })},
+	{"hides the denials of a reopened record", gates + "an_operator_reopens_an_exhausted_record", returns(func(_ *broken, _ string, r *ack.Record, _ *error) {
+		if r.Attempts == 0 {
+			r.Denials = 0
+		}
+	})},
 	{"takes an operator for a look-up", gates + "an_operator_grants_one_more_attempt", sends(func(_ *broken, r *ack.RecordEvidence) { r.Operator = "" })},
 	{"refuses old messages that have a record", gates + "unfinished_records_outlive_their_retention fixtures/deliveries", returns(func(b *broken, r ack.AdmitDelivery, res *ack.Admitted, _ *error) {
 		if !r.PublishedAt.IsZero() && b.clock.Now().Sub(r.PublishedAt) > r.Terms.KeepFor {

@@ -21,7 +21,7 @@ const (
 type brokenLetters struct {
 	deadletter.Store
 	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures bool
-	ignoresLeases, ignoresAnswers                              bool
+	ignoresLeases, ignoresAnswers, dropsErrors                 bool
 }
 
 // A brokenPort hands out broken letters.
@@ -57,6 +57,9 @@ func (l brokenLetters) asFault() fault {
 func (l brokenLetters) KeepLetter(ctx context.Context, letter deadletter.Letter) (string, error) {
 	if l.dropsHeaders {
 		letter.Content.Headers = nil
+	}
+	if l.dropsErrors {
+		letter.Content.ErrorText = ""
 	}
 	if l.keepsForGood {
 		letter.Provisional = false
@@ -98,6 +101,7 @@ func (l brokenLetters) ReviewLetters(ctx context.Context, keys []string) (map[st
 }
 
 var letterMutants = []mutant{
+	{"drops the error of a dead letter", "evidence/dead_letter_has_its_latest_error", brokenLetters{dropsErrors: true}.asFault()},
 	{"a dead letter has no headers", inLetterBytes, brokenLetters{dropsHeaders: true}.asFault()},
 	{"no dead letter is provisional", inProvisional, brokenLetters{keepsForGood: true}.asFault()},
 	{"erases no dead letters", inLetterErasure, brokenLetters{erasesNothing: true}.asFault()},

@@ -117,6 +117,9 @@ var limitMutants = []mutant{
 	{"forgets the values of keys", inKeyValues + " " + inLimits, losesColumn("limit_keys", "configured")},
 	{"forgets the override of a limit", inOverrides + " " + inLimits, losesColumn("limits", "overridden")},
 	{"forgets the override of a key", inOverrides, losesColumn("limit_keys", "overridden")},
+	{"takes an empty event store for the default one", "limits/key_is_not_configured_in_the_wrong_event_store", sends(func(_ *broken, r *occurrence.ConfigureLimitKey) {
+		r.EventStore = cmp.Or(r.EventStore, countersign.DefaultScope().EventStore)
+	})},
 	{"never takes the values of a key back", inKeyValues, sends(func(_ *broken, r *occurrence.ConfigureLimitKey) { r.Concurrency = cmp.Or(r.Concurrency, 4) })},
 	{"a claim without limits removes them", "limits/stored_limits_bind_all_claims " + inLimits, sends(func(_ *broken, r *claiming) {
 		if r.Limits == nil {

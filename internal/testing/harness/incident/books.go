@@ -21,6 +21,8 @@ type Account struct {
 type Books struct {
 	Numbers map[Account]Numbers // without the accounts that have only zeros
 	Lists   map[string]int      // the length of each list that is not empty, as in "job/waiting". "job/" is the default list
+
+	Replayable []Account // one for each dead letter that is stuck
 }
 
 // Total returns the sum of all accounts.

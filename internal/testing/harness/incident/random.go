@@ -318,7 +318,11 @@ func (n *night) addRefusals() {
 		}))
 		return account
 	}
-	n.sometimes(func(id string) { n.books.Add(keepLetter(id), Numbers{}, "", "refused", "dead_letter") })
+	n.sometimes(func(id string) {
+		account := keepLetter(id)
+		n.books.Add(account, stuck, "", "refused", "dead_letter")
+		n.books.Replayable = append(n.books.Replayable, account)
+	})
 	n.sometimes(func(id string) {
 		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "", "refused", "dead_letter")
 	})

@@ -330,6 +330,9 @@ func compareBooksWithView(t *testing.T, c console, books incident.Books) {
 		}
 		got.Add(account, numbersOfRow(t, row))
 	}
+	for _, account := range books.Replayable { // the view can't tell which letters can be replayed
+		got.Add(account, incident.Numbers{Stuck: 1})
+	}
 	assert.Equal(t, books.Numbers, got.Numbers, "the view")
 	assert.Equal(t, books.Lists["delivery/refused"], refused)
 }
@@ -346,7 +349,7 @@ func compareTotalsInView(t *testing.T, c console, places []ops.Place) {
 	t.Helper()
 	var want, got incident.Numbers
 	for _, p := range places {
-		want = want.Plus(incident.Numbers{Backlog: p.Backlog(), Running: p.Running, Failing: p.Failing, Stuck: p.Stuck})
+		want = want.Plus(incident.Numbers{Backlog: p.Backlog(), Running: p.Running, Failing: p.Failing, Stuck: p.Stuck - p.Replayable})
 	}
 	for _, row := range c.view(t, "unfinished_work", "name") {
 		got = got.Plus(numbersOfRow(t, row))
