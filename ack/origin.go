@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/tenant"
 )
 
@@ -13,5 +14,18 @@ func withOrigin(ctx context.Context, cause countersign.Subject, d Delivery) cont
 	if j := jobOf(d); j != nil {
 		ctx = tenant.NewContext(ctx, j.Scope.Namespace)
 	}
-	return countersign.WithCause(ctx, cause)
+	return countersign.WithCause(withLabel(ctx, d), cause)
+}
+
+// withLabel returns a context with the data subject that the handler has named for a delivery, or will name. A held delivery keeps
+// that, because its dead letter can be stored after the try. Until then, a job has its own subject.
+func withLabel(ctx context.Context, d Delivery) context.Context {
+	label := datasubject.Of(ctx)
+	if j := jobOf(d); j != nil {
+		label = tenant.LabelToPassOn(j.Label, j.Scope.EventStore, j.Scope.Namespace)
+	}
+	if h := heldOf(d); h != nil {
+		return datasubject.WithSlot(ctx, label, &h.dataSubject)
+	}
+	return datasubject.WithSlot(ctx, label, new(datasubject.Slot))
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/datasubject"
 )
 
 // A heldDelivery is a [Delivery] whose answers go through the loop that holds it. It implements [receiver.Handler].
@@ -20,6 +21,8 @@ type heldDelivery struct {
 	handledAs string // the key that the handler of Once got
 	failures  int    // of that handler, with this delivery
 	errorText string // of its latest failure, for the dead letter
+
+	dataSubject datasubject.Slot // see [withLabel]
 }
 
 // heldOf returns the delivery of a gate's task as the loop holds it, or nil.
@@ -47,11 +50,11 @@ func (h *heldDelivery) CountTry() { h.message.ReceiveCount = max(h.message.Recei
 func (h *heldDelivery) SetDeadline(deadline time.Time) { h.message.Deadline = deadline }
 
 func (h *heldDelivery) Retire(ctx context.Context, reason string) error {
-	return h.consumer.retire(ctx, h, h.keeper(Exhausted), Exhausted, reason)
+	return h.consumer.retire(withLabel(ctx, h), h, h.keeper(Exhausted), Exhausted, reason)
 }
 
 func (h *heldDelivery) StoreCopy(ctx context.Context) error {
-	return h.consumer.recorder.storeCopy(ctx, h)
+	return h.consumer.recorder.storeCopy(withLabel(ctx, h), h)
 }
 
 func (h *heldDelivery) ID() string { return keys.Identity(h.message.ID) }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/position"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/once"
@@ -74,6 +75,12 @@ func (c *onceConsumer[Answer, T]) do(ctx context.Context, d *heldDelivery, t *on
 	run := func(ctx context.Context, tx T, key string) (Answer, error) {
 		t.runs++
 		d.handledAs = key
+		inherited := datasubject.Of(ctx)
+		defer func() { // also after a panic
+			if named := datasubject.Of(ctx); named != inherited {
+				d.dataSubject.Fill(named)
+			}
+		}()
 		own := m
 		own.Key = key
 		own.Payload = bytes.Clone(m.Payload) // the next run and the dead letter need what was sent

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/tenant"
 )
@@ -55,6 +56,7 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		events = b.events
 	}
 	ctx = tenant.NewContext(ctx, b.hold.key().tenant())
+	label := tenant.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
 	partitionOf := b.hold.key().partitionSubjects()
 	for i, e := range events {
 		if b.hold.lease.Ready(ctx) != nil || !b.claimed.CompareAndSwap(int64(i), int64(i+1)) {
@@ -62,6 +64,7 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		}
 		d := Delivery{Recorded: e, Replay: e.Number < b.replay, Attempt: b.attempt(e)}
 		runner.Call(ctx, b.hold.o.DeliveryTimeout, &b.err, func(ctx context.Context) error {
+			ctx = datasubject.WithSlot(ctx, label, new(datasubject.Slot))
 			return b.hold.handler(countersign.WithCause(ctx, partitionOf(e.Source)), d, b.progress)
 		})
 		if b.err != nil {

@@ -120,7 +120,7 @@ func (s *step) startChild(input []byte) error {
 		return err
 	}
 	stored := s.Step
-	start := &flowstore.Start{Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey}
+	start := &flowstore.Start{Input: input, OrderKey: s.orderKey, LimitKey: s.limitKey, Label: s.run.live.job.Label}
 	updated, err := f.update(flowstore.Update{Step: &stored, IsForward: !s.isUndo(), Start: start})
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
@@ -287,7 +288,7 @@ func (s *step) suspend(v verdict) error {
 func callAside[T any](ctx context.Context, s *step, do func(ctx context.Context) (T, error)) (T, error) {
 	var result, none T
 	err := runner.CallAside(ctx, s.limit(), func(ctx context.Context) (err error) {
-		result, err = do(ctx)
+		result, err = do(datasubject.ForHandler(ctx)) // a later run skips the step, so what it names must end with it
 		return err
 	})
 	if err != nil { // the function may still be running

@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jobcall"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -155,7 +156,7 @@ func callToItsEnd[T any](ctx context.Context, s *step, do func(ctx context.Conte
 	return callAside(context.WithoutCancel(ctx), s, func(context.Context) (T, error) {
 		ctx, cancel := context.WithTimeout(ctx, s.limit())
 		defer cancel()
-		return do(ctx)
+		return do(datasubject.ForHandler(ctx))
 	})
 }
 

@@ -83,7 +83,7 @@ func (x *exchange[T]) respond() response {
 	}
 	body := fingerprint(x.r, x.r.Header.Get("Content-Type"), x.content.identity)
 	message := once.Message{Handler: x.id.handler, ID: x.id.id, Body: body, PublishedNow: true}
-	stored, err := once.Do(tracedContext(x.r, x.answers.Telemetry()), &x.answers, message, x.runHandler)
+	stored, err := once.Do(x.context(), &x.answers, message, x.runHandler)
 	ran := x.last != nil && x.last.sent.Run == stored.Run
 	_, isRefusal := errors.AsType[*once.RefusedError](err)
 	isReplay := err == nil && !ran || isRefusal && x.last == nil
@@ -100,6 +100,18 @@ func (x *exchange[T]) respond() response {
 	}
 	stored.Header.Set(replayedHeader, "true")
 	return stored
+}
+
+// context returns that of the request, with its trace and its data subject.
+func (x *exchange[T]) context() context.Context {
+	ctx := tracedContext(x.r, x.answers.Telemetry())
+	if x.o.DataSubject == nil {
+		return ctx
+	}
+	if subject := x.o.DataSubject(x.r); subject != "" {
+		return countersign.WithDataSubject(ctx, subject)
+	}
+	return ctx
 }
 
 // shape returns that of the route in the request's identity.

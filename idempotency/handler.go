@@ -21,6 +21,10 @@ type Options struct {
 	// see the same responses.
 	Caller func(r *http.Request) string
 
+	// DataSubject returns whom the request is about, for an erasure: see [github.com/countersign/countersign.WithDataSubject].
+	// It is often the same function as Caller. If it returns "", the request keeps the subject of its context.
+	DataSubject func(r *http.Request) string
+
 	KeyOptional  bool         // handle requests without a key too; each of them is new
 	MaxBodyBytes int64        // of a request; the default is 1 MiB
 	DocsURL      string       // your documentation for clients. Problems have a Link to it

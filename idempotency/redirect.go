@@ -53,7 +53,7 @@ func (x *exchange[T]) storeRedirect() response {
 		return x.failure(err)
 	}
 	key := x.redirectKey()
-	err = x.db.InTx(x.r.Context(), func(ctx context.Context, tx T) error {
+	err = x.db.InTx(x.context(), func(ctx context.Context, tx T) error {
 		if known, err := tx.LockMessage(ctx, key); known != nil || err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/once"
@@ -83,6 +84,7 @@ func (a *answers[T]) registerNames(ctx context.Context, tx once.Tx, key once.Key
 	if err != nil {
 		return nil, err
 	}
+	ctx = countersign.WithDataSubject(ctx, "") // the list serves all callers
 	return names, tx.RecordAnswer(ctx, once.Record{Key: key, Answer: text})
 }
 

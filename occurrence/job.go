@@ -148,6 +148,10 @@ type RecordOptions struct {
 	// priority, keys take turns. The default is that of [Job.WithLimitKey].
 	LimitKey string
 
+	// DataSubject replaces that of the context: see [countersign.WithDataSubject]. A job with a UniqueKey has only this one, so set it
+	// if the key is that of one person.
+	DataSubject string
+
 	Priority int               // as in [Record]
 	OrderKey string            // as in [Record]
 	Scope    countersign.Scope // its queue; the default is [countersign.DefaultScope]
@@ -186,7 +190,7 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 	record := Record{
 		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
 		Priority: o.Priority, OrderKey: o.OrderKey, UniqueKey: o.UniqueKey, Replace: o.Replace, MaxDelay: o.MaxDelay,
-		LimitKey: limitKey,
+		LimitKey: limitKey, DataSubject: o.DataSubject,
 	}
 	client := Client{queue: tx, scope: queueOf(o.Scope)}
 	if o.ID == "" {

@@ -180,6 +180,10 @@ type Claimed struct {
 	OrderKey string `json:",omitzero"` // as in [Record]
 	LimitKey string `json:",omitzero"` // likewise
 
+	// Label stands for the job's data subject, and for a tenant that it has inherited. It has only hashes. A worker passes it on to
+	// what the handler records. If you claim jobs yourself, give it to [countersign.WithDataSubject].
+	Label string `json:",omitzero"`
+
 	// GlobalID is the idempotency key to send to another system, such as a broker or a payment
 	// provider: 64 hexadecimal digits. It is the same in each attempt, and in a restored or imported
 	// copy of the database. Unlike ID, it differs between two databases that have recorded the same

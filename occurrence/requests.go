@@ -41,6 +41,9 @@ type Record struct {
 
 	// LimitKey is its key in a limit per key: see [RecordOptions].
 	LimitKey string `json:",omitzero"`
+
+	// DataSubject replaces that of the context: see [RecordOptions].
+	DataSubject string `json:",omitzero"`
 }
 
 // Check returns the first error in the record: a [*countersign.MalformedError], a

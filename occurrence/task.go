@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -133,6 +134,7 @@ func (t *task) work() {
 		ctx = context.WithValue(ctx, taskKey{}, t)
 		ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.JobSubject, t.ID))
 		ctx = tenant.NewContext(ctx, t.Scope.Namespace)
+		ctx = datasubject.WithSlot(ctx, tenant.LabelToPassOn(t.Label, t.Scope.EventStore, t.Scope.Namespace), new(datasubject.Slot))
 		op := countersign.Operation{Name: countersign.HandleJob, Kind: t.Trigger, ID: t.ID, Trace: t.Trace}
 		return telemetry.Call(ctx, telemetry.Of(t.queue), op, t.callHandler)
 	})

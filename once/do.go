@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -110,8 +111,10 @@ func (e *handlerFailed) Unwrap() error { return e.err }
 
 // handleOnce returns the record that the message has in the end.
 func handleOnce[T Tx](ctx context.Context, db Database[T], key Key, handle func(ctx context.Context, tx T) ([]byte, error)) (*Record, error) {
+	var label datasubject.Label // as the last run has left it
 	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx T) (Record, error) {
 		answer, err := handle(ctx, tx)
+		label = datasubject.Of(ctx)
 		return Record{Key: key, Answer: answer}, err
 	})
 	failed, ok := errors.AsType[*handlerFailed](err)
@@ -126,7 +129,7 @@ func handleOnce[T Tx](ctx context.Context, db Database[T], key Key, handle func(
 	}
 	// What the handler wrote is rolled back. The refusal needs a transaction of its
 	// own; another delivery may have been answered in between, and then that counts.
-	return recordOnce(ctx, db, key, func(context.Context, T) (Record, error) {
+	return recordOnce(datasubject.With(ctx, label), db, key, func(context.Context, T) (Record, error) {
 		return Record{Key: key, Refused: true, Answer: reasonOf(failed.err)}, nil
 	})
 }
@@ -140,6 +143,7 @@ func recordOnce[T Tx](ctx context.Context, db Database[T], key Key, newRecord fu
 		if record, err = tx.LockMessage(ctx, key); record != nil || err != nil {
 			return err
 		}
+		ctx = datasubject.ForHandler(ctx)
 		made, err := newRecord(ctx, tx)
 		if err != nil {
 			return err

@@ -19,7 +19,8 @@ type TenantRecords = model.TenantRecords
 // nothing that was recorded for the tenant before is run or sent. It can't be taken back. It has three phases:
 //
 //  1. It pauses the tenant's job kinds, cancels its jobs and flows without undoing or compensating anything, removes its schedules, and
-//     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant.
+//     discards its unpublished outbox messages. That includes the jobs that the tenant has caused in queues without a tenant,
+//     which inherit it for this purpose, unless they have a unique key.
 //     It deletes the rows of new_jobs that ask for such jobs, also those that are dead letters.
 //  2. When no handler or relay holds a lease for any of these, it erases the records outside of the namespace:
 //     those jobs, outbox messages, answers, dead letters and the keys of named limits. Until then it returns with Remains.

@@ -188,6 +188,9 @@ type Publication struct {
 	CommittedAt time.Time
 
 	Trace string // of the commit, as it is stored. Send the [TraceHeaders] instead
+
+	// Label stands for the effect's data subject and tenant. A relay passes it on to what the publisher records. It is not for receivers.
+	Label string `json:"-"`
 }
 
 // A Result is how the publication of an effect has ended.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -123,9 +124,10 @@ func (t *task) attempt(p Publication, publish func(ctx context.Context, p Public
 	return Result{EffectID: p.Effect.ID, Outcome: cmp.Or(known, durable.Applied)}, err
 }
 
-// call calls a publisher with the effect's trace, and with the effect as the cause of what it records.
+// call calls a publisher with the effect's trace and label, and with the effect as the cause of what it records.
 func (t *task) call(ctx context.Context, p Publication, publish func(ctx context.Context, p Publication) error) error {
 	ctx = countersign.WithCause(ctx, t.subject(p.Effect.ID))
+	ctx = datasubject.WithSlot(ctx, datasubject.Parse(p.Label), new(datasubject.Slot))
 	op := countersign.Operation{Name: countersign.PublishEffect, Kind: p.Effect.Kind, ID: p.ID, Trace: p.Trace}
 	return telemetry.Call(ctx, telemetry.Of(t.store), op, func(ctx context.Context) error { return publish(ctx, p) })
 }

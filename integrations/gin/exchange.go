@@ -41,6 +41,7 @@ func (x *exchange) run(w http.ResponseWriter, r *http.Request) error {
 		c.Writer = outerWriter
 		c.Request = outerRequest
 		c.Delete(string(httpchain.RunKey))
+		c.Delete(httpchain.DataSubjectKey)
 	}()
 	x.writer = newWriter(r.Context(), w, outerWriter.Status())
 	r.Pattern = c.FullPath() // for the log
@@ -60,9 +61,10 @@ func (x *exchange) run(w http.ResponseWriter, r *http.Request) error {
 	return x.failure
 }
 
-// shareRun puts the run into c, for the handlers that follow.
+// shareRun puts the run and its data subject into c, for the handlers that follow.
 func (x *exchange) shareRun() {
 	x.c.Set(string(httpchain.RunKey), x.c.Request.Context().Value(httpchain.RunKey))
+	x.c.Set(httpchain.DataSubjectKey, x.c.Request.Context().Value(httpchain.DataSubjectKey))
 	x.outerKeys = countKeys(x.c)
 }
 

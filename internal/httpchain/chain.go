@@ -6,11 +6,16 @@ package httpchain
 import (
 	"errors"
 	"net/http"
+
+	"github.com/countersign/countersign/internal/datasubject"
 )
 
 // RunKey is the key of a run in the context of its request. A *gin.Context passes on only keys of
 // type string, so the run is also looked for under string(RunKey).
 const RunKey key = "github.com/countersign/countersign/idempotency"
+
+// DataSubjectKey is the key under which a *gin.Context must pass on the data subject of its request.
+const DataSubjectKey = datasubject.Key
 
 type key string
 

@@ -42,6 +42,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 		withPair(t, program, at, func(p pair) {
 			p.do(p.older, peer.Prepare)
 			p.limitBesideTheRelease(at)
+			p.keepDataSubjects()
 			p.keepFactsOfAttempts()
 			p.keepFailuresOfAStep()
 			p.deleteErrorsOfCalls()

@@ -108,6 +108,7 @@ func (f *filling) secondPart() {
 	f.flows()
 	f.turns()
 	f.namedLimits()
+	f.dataSubjects()
 	f.newJob()
 }
 

@@ -116,3 +116,46 @@ type TenantRecords struct {
 	UnsentMessages int `json:"unsent_messages"` // of those
 	Messages       int `json:"messages"`        // answered messages, requests and deliveries that have data
 }
+
+// A DataSubjectErasure says what ops.EraseDataSubject has done, or would do.
+type DataSubjectErasure struct {
+	Hash string `json:"hash"` // of the subject, as the store and the audit log have it
+
+	// Erased counts the records whose data this call has deleted. After a dry run, it counts those that carry the subject.
+	Erased DataSubjectRecords `json:"erased"`
+
+	// IsComplete says that no record with the subject has data left, apart from the Caller. It is false after a dry run.
+	IsComplete bool `json:"complete"`
+	IsStopped  bool `json:"stopped,omitzero"` // progress has returned false, so there is more to do
+
+	// Remains are the first 100 records that the erasure waits for. Each has an Obstacle. It can be empty although the erasure is not
+	// complete, if the subject keeps getting new work.
+	Remains []ErasureRecord `json:"remains"`
+
+	// LeftAlone are the first 100 calls in doubt, which stay without data, and the records that the Caller needs. Their Why says why.
+	LeftAlone []ErasureRecord `json:"left_alone,omitempty"`
+
+	// Caller is the job whose handler has called EraseDataSubject, if it has that subject. It keeps its data.
+	Caller countersign.Subject `json:"caller,omitzero"`
+
+	Warnings []string `json:"warnings,omitempty"` // what a person should know, in sentences
+	Kept     []string `json:"kept"`               // what the erasure does not touch, and which calls do, in sentences
+}
+
+// DataSubjectRecords counts the records of a data subject.
+type DataSubjectRecords struct {
+	Answers        int `json:"answers"`         // to messages and to HTTP requests
+	Jobs           int `json:"jobs"`            // with flows, their children, and the rows of new_jobs
+	UnfinishedJobs int `json:"unfinished_jobs"` // those among them that the erasure ends
+	OutboxMessages int `json:"outbox_messages"`
+	UnsentMessages int `json:"unsent_messages"` // those among them that are never published
+	DeadLetters    int `json:"dead_letters"`
+	Errors         int `json:"errors"` // the reasons of failed and refused deliveries
+}
+
+// RecordsWithoutSubject counts the records of one handler, or of one kind of job or outbox message, that have no data subject.
+type RecordsWithoutSubject struct {
+	Records string `json:"records"` // "answers", "dead letters", "jobs" or "outbox messages"
+	Name    string `json:"name"`    // of the handler or the kind
+	Count   int    `json:"count"`
+}

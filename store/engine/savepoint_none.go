@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
@@ -62,6 +63,7 @@ func (w *wholeTransaction) Settlement() *countersign.Settlement { return &w.refu
 // A lateRefusal is stored after the transaction in which the handler has refused its message.
 type lateRefusal struct {
 	record     once.Record
+	label      datasubject.Label
 	settlement countersign.Settlement
 }
 
@@ -69,8 +71,9 @@ type lateRefusal struct {
 func (*lateRefusal) LockMessage(context.Context, once.Key) (*once.Record, error) { return nil, nil }
 
 // RecordAnswer implements [once.Tx].
-func (r *lateRefusal) RecordAnswer(_ context.Context, record once.Record) error {
+func (r *lateRefusal) RecordAnswer(ctx context.Context, record once.Record) error {
 	r.record = record
+	r.label = datasubject.Of(ctx)
 	return nil
 }
 
@@ -85,7 +88,7 @@ func (r *lateRefusal) store(ctx context.Context, s Store) {
 		if other, err = tx.LockMessage(ctx, r.record.Key); other != nil || err != nil {
 			return err
 		}
-		return tx.RecordAnswer(ctx, r.record)
+		return tx.RecordAnswer(datasubject.With(ctx, r.label), r.record)
 	})
 	if err == nil && other == nil {
 		r.settlement.Commit()

@@ -7,6 +7,8 @@ import (
 	"crypto/sha256"
 	"errors"
 	"time"
+
+	"github.com/countersign/countersign/internal/datasubject"
 )
 
 // A Store keeps dead letters and failed attempts. Only ReadLetter returns a part of a message.
@@ -74,7 +76,8 @@ const PayloadVersion = 1
 type Letter struct {
 	Origin
 	Content Content
-	KeepFor time.Duration // 0 is for ever
+	KeepFor time.Duration     // 0 is for ever
+	Label   datasubject.Label // KeepLetter takes it from the context. Without a subject, the letter keeps the one that it has
 }
 
 // An Origin says where a letter comes from. It has names, and nothing else of the message's content.

@@ -168,6 +168,7 @@ type Start struct {
 	Input    []byte
 	OrderKey string
 	LimitKey string // empty is that of the parent
+	Label    string // that of the parent, as its claim has it
 }
 
 // A Release ends a run. At most one of End, Continue, IsHeld, Delay, IsSleep, IsFirst, Signal and Children is set, but Signal can go

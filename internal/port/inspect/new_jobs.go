@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -77,6 +78,7 @@ type NewJob struct {
 	Kind, ID                      string
 	UniqueKey, OrderKey, LimitKey string
 	Cause                         countersign.Subject
+	Label                         datasubject.Label
 	InsertedAt                    time.Time
 	IsRefused                     bool
 }

@@ -17,6 +17,7 @@ type Port interface {
 	port.Port
 	Eraser
 	NewJobs
+	Labels
 
 	// NewReader returns a reader for one look at the store.
 	NewReader() Reader

@@ -55,6 +55,7 @@ func (n NewJobs) Run(t *testing.T) {
 	t.Run("awkward payloads", n.insertAwkwardPayloads)
 	t.Run("transactions", n.insertInTransactions)
 	t.Run("statements", n.insertByEachStatement)
+	t.Run("data subjects", n.insertWithDataSubjects)
 }
 
 func (n NewJobs) isPostgres() bool { return strings.Contains(n.Name, ".") }

@@ -13,9 +13,11 @@ import (
 // floors are all packages, from the ground up. A package may
 // import those on lower floors only.
 var floors = [][]string{
-	{"ops/internal/wording", "internal/isolation", "internal/remedy", "internal/backend/reasons", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/buildinfo", "internal/tenant"},
-	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/digest", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
-	{"audit", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
+	{"internal/digest"},
+	{"internal/datasubject"},
+	{"ops/internal/wording", "internal/isolation", "internal/remedy", "internal/backend/reasons", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/buildinfo"},
+	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
+	{"audit", "internal/tenant", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port", "internal/failurelog"},
 	{"internal/telemetry", "internal/runner"},
 	{"store/engine/internal/registration", "internal/backend/mongouri"},
@@ -59,7 +61,7 @@ var floors = [][]string{
 	{"store/engine/internal/ownerrows"},
 	{"store/engine/internal/outbox", "store/engine/internal/projections"},
 	{"store/engine/internal/owners"},
-	{"store/engine/internal/backfill"},
+	{"store/engine/internal/backfill", "store/engine/internal/labels"},
 	{"store/engine/internal/prune", "store/engine/internal/transfer"},
 	{"store/engine/internal/verify"},
 	{"store/engine"},

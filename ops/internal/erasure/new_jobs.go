@@ -73,7 +73,8 @@ func (s *tenantSearch) noteNeighboursOfNewJobs() {
 func (s *tenantSearch) followToNewJobs(context.Context) error {
 	for _, row := range s.allNewJobs {
 		hasTenant := row.Scope == s.tenant.Scope() || namesTenant(row.Scope.Namespace)
-		if !hasTenant && s.leadsTo(row.Cause, row.ID, row.UniqueKey, row.OrderKey) {
+		isHeir := slices.Contains(s.hashes(), row.Label.Tenant)
+		if !hasTenant && (isHeir || s.leadsTo(row.Cause, row.ID, row.UniqueKey, row.OrderKey)) {
 			s.newJobs = append(s.newJobs, row)
 		}
 	}
@@ -108,7 +109,7 @@ func (r *tenantRun) deleteNewJobs(ctx context.Context) error {
 		}
 	}
 	r.memory.erasedLinks = s.links
-	return inSteps(r, keys, jobsOfStep, func(some []string) error { return s.Port.DeleteNewJobs(ctx, some) })
+	return inSteps(&r.progress, keys, jobsOfStep, func(some []string) error { return s.Port.DeleteNewJobs(ctx, some) })
 }
 
 // subjectsOf returns the subjects of the first rows.

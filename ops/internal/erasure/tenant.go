@@ -40,29 +40,25 @@ type tenantRun struct {
 	store    record.Store
 	decision model.Decision
 	tenant   countersign.Namespace
-	progress func(done int) bool
+	progress
 
 	search     *tenantSearch // the latest one
 	leftAlone  notes         // of all searches, because erased records no longer lead to them
 	memory     tenantMemory
-	done       int
 	hasBegun   bool
 	hasDropped bool
 	outcome    model.TenantErasure
 }
 
-// errStopped ends a run whose caller wants no more.
-var errStopped = errors.New("erasure: stopped")
-
 // EraseTenant erases a namespace and what it has caused: see ops.EraseTenant.
-func EraseTenant(ctx context.Context, s record.Store, d model.Decision, tenant countersign.Namespace, progress func(done int) bool) (model.TenantErasure, error) {
+func EraseTenant(ctx context.Context, s record.Store, d model.Decision, tenant countersign.Namespace, report func(done int) bool) (model.TenantErasure, error) {
 	d.Action = cmp.Or(d.Action, model.Erase)
 	seen := record.Mark(string(model.Erase), string(tenantSubject(tenant)))
 	if err := cmp.Or(checkNamespace(tenant), checkTenantDecision(d, seen)); err != nil {
 		return model.TenantErasure{}, err
 	}
 	d.Seen = "" // it is not that of a record
-	r := &tenantRun{store: s, decision: d, tenant: tenant, progress: progress, memory: newTenantMemory()}
+	r := &tenantRun{store: s, decision: d, tenant: tenant, progress: progress{report: report}, memory: newTenantMemory()}
 	r.outcome = model.TenantErasure{Seen: seen, Unknown: withoutTenant(), Kept: keptOfTenant()}
 	err := r.run(ctx)
 	r.outcome.IsStopped = errors.Is(err, errStopped)
@@ -136,7 +132,7 @@ func (r *tenantRun) searchAgain(ctx context.Context) error {
 	if _, err := v.NewJobs(ctx, true); err != nil { // before the view knows the queues
 		return err
 	}
-	if err := checkWholeStore(ctx, v); err != nil {
+	if err := checkWholeStore(ctx, v, "a tenant"); err != nil {
 		return err
 	}
 	s, err := searchTenant(ctx, v, r.tenant, r.memory)
@@ -158,8 +154,8 @@ func (r *tenantRun) searchAgain(ctx context.Context) error {
 	return nil
 }
 
-// checkWholeStore refuses a store in which the search could not follow all causes, or whose writes would share one transaction.
-func checkWholeStore(ctx context.Context, v *record.View) error {
+// checkWholeStore refuses a store in which an erasure could not see all records, or whose writes would share one transaction.
+func checkWholeStore(ctx context.Context, v *record.View, erased string) error {
 	if _, err := v.Letters(ctx); err != nil {
 		return err
 	}
@@ -168,11 +164,11 @@ func checkWholeStore(ctx context.Context, v *record.View) error {
 	case err != nil:
 		return err
 	case v.Port == nil || v.Ledger != v.Port:
-		return record.Unsupported(v.DB, "the erasure of a tenant")
+		return record.Unsupported(v.DB, "the erasure of "+erased)
 	case v.Port.IsTx():
-		return &countersign.MalformedError{Field: "store", Reason: "is a transaction, but the erasure of a tenant needs several: pass the store"}
+		return &countersign.MalformedError{Field: "store", Reason: "is a transaction, but the erasure of " + erased + " needs several: pass the store"}
 	case isLimited:
-		return &store.UnsupportedError{Capability: "the erasure of a tenant (a wrapper hides queues in which it can have caused jobs)"}
+		return &store.UnsupportedError{Capability: "the erasure of " + erased + " (a wrapper hides queues in which it can have caused jobs)"}
 	}
 	return nil
 }
@@ -204,28 +200,6 @@ func (r *tenantRun) begin(ctx context.Context) error {
 	return nil
 }
 
-// advance counts records that are done, and returns errStopped if the caller wants no more.
-func (r *tenantRun) advance(records int) error {
-	r.done += records
-	if r.progress != nil && !r.progress(r.done) {
-		return errStopped
-	}
-	return nil
-}
-
-// inSteps calls do for some items at a time.
-func inSteps[T any](r *tenantRun, items []T, size int, do func([]T) error) error {
-	for some := range slices.Chunk(items, size) {
-		if err := do(some); err != nil {
-			return err
-		}
-		if err := r.advance(len(some)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 func (r *tenantRun) stop(ctx context.Context) error {
 	s := r.search
 	if err := r.begin(ctx); err != nil {
@@ -234,7 +208,7 @@ func (r *tenantRun) stop(ctx context.Context) error {
 	if err := r.deleteNewJobs(ctx); err != nil {
 		return err
 	}
-	err := inSteps(r, s.pending, jobsOfStep, func(effects []inspect.EffectRef) error {
+	err := inSteps(&r.progress, s.pending, jobsOfStep, func(effects []inspect.EffectRef) error {
 		leased, err := s.Port.RejectEffects(ctx, effects)
 		for _, e := range leased {
 			s.refuse(note{subject: effectSubject(e), obstacle: obstacleLeased})
@@ -245,7 +219,7 @@ func (r *tenantRun) stop(ctx context.Context) error {
 		return err
 	}
 	for scope, unfinished := range s.unfinished {
-		err := inSteps(r, unfinished, jobsOfStep, func(jobs []inspect.JobRef) error {
+		err := inSteps(&r.progress, unfinished, jobsOfStep, func(jobs []inspect.JobRef) error {
 			return s.Port.StopJobs(ctx, scope, jobs, r.decision.Operator, r.decision.Reason)
 		})
 		if err != nil {
@@ -258,7 +232,7 @@ func (r *tenantRun) stop(ctx context.Context) error {
 	if err := r.eraseLimitKeys(ctx); err != nil { // a schedule can be all that leads to its key
 		return err
 	}
-	return inSteps(r, s.schedules, 1, func(ids []string) error {
+	return inSteps(&r.progress, s.schedules, 1, func(ids []string) error {
 		return s.DB.RemoveSchedule(ctx, occurrence.RemoveSchedule{Scope: r.tenant.Scope(), ID: ids[0]})
 	})
 }
@@ -289,7 +263,7 @@ func (r *tenantRun) eraseCaused(ctx context.Context) error {
 			effects = append(effects, rest[len(rest)-1].effect)
 			rest = rest[:len(rest)-1]
 		}
-		err := inSteps(r, effects, messagesOfStep, func(some []inspect.EffectRef) error { return s.Port.DeleteEffects(ctx, some) })
+		err := inSteps(&r.progress, effects, messagesOfStep, func(some []inspect.EffectRef) error { return s.Port.DeleteEffects(ctx, some) })
 		if decision.IsRefusal(err) { // a message was sent again under the same id, and the next round stops it
 			return nil
 		}
@@ -333,7 +307,7 @@ func (r *tenantRun) drop(ctx context.Context) error {
 	if err := r.eraseLimitKeys(ctx); err != nil {
 		return err
 	}
-	err := inSteps(r, s.own, jobsOfStep, func(jobs []inspect.JobRef) error { return s.Port.DeleteJobs(ctx, r.tenant.Scope(), jobs) })
+	err := inSteps(&r.progress, s.own, jobsOfStep, func(jobs []inspect.JobRef) error { return s.Port.DeleteJobs(ctx, r.tenant.Scope(), jobs) })
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
@@ -19,8 +20,8 @@ import (
 // A tenantSearch finds the records of a tenant. It keeps their names and no graph, and reads tables in these steps:
 //
 //  1. It takes all jobs in the tenant's queue, and the rows of new_jobs for it.
-//  2. It takes the outbox messages that name the tenant, and the jobs and messages without a tenant to which a taken record leads. One
-//     can lead to a record that was read before it, so this is repeated until nothing is added.
+//  2. It takes the outbox messages that name the tenant, and the jobs and messages without a tenant that have inherited it, or to
+//     which a taken record leads. One can lead to a record that was read before it, so this is repeated until nothing is added.
 //  3. It reads the queues of the other tenants. They show which requests have worked for others too, and whose an outbox message is
 //     if two event stores have the tenant's name. If that adds anything, step 2 is repeated.
 //  4. It takes the messages and deliveries that are named after a taken record, and the requests that have worked for the tenant alone.
@@ -36,6 +37,7 @@ type tenantSearch struct {
 	isJudged map[countersign.Subject]bool // the jobs and outbox messages outside of the queue about which it has decided
 	isShared map[countersign.Subject]bool // taken jobs that can have worked for others too, and so lead nowhere
 	isClean  map[countersign.Subject]bool // see [tenantMemory]
+	heirs    map[countersign.Subject]bool // the jobs and outbox messages that have inherited the tenant
 
 	requests map[countersign.Subject]bool // that have caused work of the tenant; false if also that of another one
 	unclear  []inspect.SentMessage        // they name the tenant, but so do those of its namesakes
@@ -102,7 +104,7 @@ func searchTenant(ctx context.Context, v *record.View, tenant countersign.Namesp
 	s.allNewJobs = rows.Rows
 	maps.Copy(s.links, memory.erasedLinks)
 	steps := []func(context.Context) error{
-		s.findCaller, s.noteOwnNewJobs, s.readNamespace, s.follow, s.readNeighbours, s.followToNewJobs, s.skipErased, s.findReceived, s.checkObservers,
+		s.findCaller, s.noteOwnNewJobs, s.readNamespace, s.findHeirs, s.follow, s.readNeighbours, s.followToNewJobs, s.skipErased, s.findReceived, s.checkObservers,
 	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
@@ -265,6 +267,30 @@ func (s *tenantSearch) otherQueues(ctx context.Context, ofTenants bool) ([]count
 	}), err
 }
 
+// hashes returns those under which records have inherited the tenant. What a publisher records knows only its name.
+func (s *tenantSearch) hashes() []string {
+	hashes := []string{datasubject.HashTenant(s.tenant.EventStore, s.tenant.Name)}
+	if len(s.namesakes) == 0 {
+		hashes = append(hashes, datasubject.HashTenant("", s.tenant.Name))
+	}
+	return hashes
+}
+
+// findHeirs belongs to step 2. Their labels outlast the causes that retention deletes.
+func (s *tenantSearch) findHeirs(ctx context.Context) error {
+	s.heirs = map[countersign.Subject]bool{}
+	for _, hash := range s.hashes() {
+		heirs, err := s.Port.ListLabelled(ctx, datasubject.Label{Tenant: hash})
+		if err != nil {
+			return err
+		}
+		for _, heir := range heirs {
+			s.heirs[heir.Record] = true
+		}
+	}
+	return nil
+}
+
 // follow is step 2.
 func (s *tenantSearch) follow(ctx context.Context) error {
 	scopes, err := s.otherQueues(ctx, false)
@@ -289,7 +315,7 @@ func (s *tenantSearch) judgeJob(job inspect.LinkedJob) {
 	whole := wholeOf(job.Scope, job.Trigger, job.IdempotencyID)
 	isLinked := s.links[whole] || s.isShared[whole]
 	if whole == "" {
-		isLinked = s.leadsTo(job.Cause, job.IdempotencyID, job.UniqueKey, job.OrderKey)
+		isLinked = s.leadsTo(job.Cause, job.IdempotencyID, job.UniqueKey, job.OrderKey) || s.isHeir(job)
 	}
 	if !isLinked {
 		if s.isShared[job.Cause] {
@@ -308,13 +334,17 @@ func (s *tenantSearch) judgeJob(job inspect.LinkedJob) {
 	}
 }
 
+func (s *tenantSearch) isHeir(job inspect.LinkedJob) bool {
+	return len(s.heirs) > 0 && s.heirs[record.JobSubject(job.ID())] // the id costs a hash
+}
+
 func (s *tenantSearch) judgeSent(m inspect.SentMessage) {
 	subject := m.Subject()
 	if s.isJudged[subject] {
 		return
 	}
 	cause := m.Origin.Cause
-	isLinked := s.leadsTo(cause, nameOfOwner(m.Owner), m.ID)
+	isLinked := s.leadsTo(cause, nameOfOwner(m.Owner), m.ID) || s.heirs[subject]
 	isNamed := m.Origin.Tenant == s.tenant.Name
 	switch {
 	case !isNamed && namesTenant(m.Origin.Tenant):

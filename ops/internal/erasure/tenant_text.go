@@ -35,7 +35,7 @@ func withoutTenant() []string {
 		"Messages, HTTP requests, deliveries and dead letters have no tenant. They are only found if they have caused work of this tenant and of no other, " +
 			"or have the id of one of its jobs or outbox messages.",
 		"Jobs and schedules in an application's queue or in the default namespace have no tenant, and neither have outbox messages that name none. " +
-			"Such jobs and messages are only found if a stored cause leads to them from the tenant. Retention deletes some of these links.",
+			"Such jobs and messages are only found if they have inherited the tenant from the work that has caused them, or if a stored cause leads to them.",
 		"Durable owners and their projections have no tenant. Only their outbox messages are found.",
 		"To erase such records, also erase the ids under which you know the tenant.",
 	}

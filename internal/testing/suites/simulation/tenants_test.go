@@ -2,6 +2,7 @@ package simulation
 
 import (
 	"context"
+	"encoding/base64"
 	"fmt"
 	"strings"
 	"sync"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -76,7 +78,7 @@ func (w *world) runTenants(ctx context.Context) {
 	b := &tenantBooks{world: w, effects: map[saleEffect]bool{}}
 	for _, tenant := range []string{leavingTenant, stayingTenant} {
 		first := tenantSale{Tenant: tenant}
-		if _, err := saleOfTenant.Record(ctx, w.db, first, first.inQueue()); err != nil {
+		if _, err := saleOfTenant.Record(b.withSubject(ctx, tenant), w.db, first, first.inQueue()); err != nil {
 			w.fail("%v", err)
 		}
 	}
@@ -97,6 +99,27 @@ func (w *world) runTenants(ctx context.Context) {
 	runners.Wait()
 	time.Sleep(2 * pause) // groups without their callers go on
 	b.checkStore(context.WithoutCancel(ctx))
+}
+
+// erasesSubject reports whether each tenant has one customer, and the erasure is that of this data subject.
+func (b *tenantBooks) erasesSubject() bool { return b.seed/64%2 == 1 && b.fault == none }
+
+func (b *tenantBooks) withSubject(ctx context.Context, tenant string) context.Context {
+	if !b.erasesSubject() {
+		return ctx
+	}
+	return countersign.WithDataSubject(ctx, tenant+"/customer")
+}
+
+// erase makes one call of the erasure.
+func (b *tenantBooks) erase(ctx context.Context, p *process) (isComplete bool, remains int, err error) {
+	decision := ops.Decision{Operator: "operator", Reason: "simulation"}
+	if b.erasesSubject() {
+		outcome, err := ops.EraseDataSubject(ctx, p, decision, leavingTenant+"/customer", nil)
+		return outcome.IsComplete, len(outcome.Remains), err
+	}
+	outcome, err := ops.EraseTenant(ctx, p, decision, countersign.Namespace{EventStore: limitedStore.EventStore, Name: leavingTenant}, nil)
+	return outcome.IsComplete, len(outcome.Remains), err
 }
 
 // cause notes an effect, unless the context has ended.
@@ -187,13 +210,12 @@ func (b *tenantBooks) relay(ctx context.Context) {
 // the first calls of every other history meet them, while the workers and the relay always do.
 func (b *tenantBooks) eraseTenant(ctx context.Context) {
 	const mostErasures = 200
-	tenant := countersign.Namespace{EventStore: limitedStore.EventStore, Name: leavingTenant}
 	for n := range mostErasures {
 		p := b.newProcess(eraserRole)
 		p.network.isSpared = n >= faultyErasures || b.seed/32%2 == 0
-		outcome, err := ops.EraseTenant(b.named(ctx, p.name), p, ops.Decision{Operator: "operator", Reason: "simulation"}, tenant, nil)
-		b.show("the erasure is complete: %v, with %d records that remain: %v", outcome.IsComplete, len(outcome.Remains), err)
-		if outcome.IsComplete {
+		isComplete, remains, err := b.erase(b.named(ctx, p.name), p)
+		b.show("the erasure is complete: %v, with %d records that remain: %v", isComplete, remains, err)
+		if isComplete {
 			b.booksMu.Lock()
 			b.isErased = true
 			b.booksMu.Unlock()
@@ -226,11 +248,26 @@ func (b *tenantBooks) checkStore(ctx context.Context) {
 	}
 	for line := range strings.Lines(export.String()) {
 		keepsName := strings.Contains(line, `"table":"queues"`) || strings.Contains(line, `"table":"acts"`)
-		if !keepsName && strings.Contains(strings.ReplaceAll(line, stayingTenant, ""), leavingTenant) {
+		isLeft := !keepsName && strings.Contains(strings.ReplaceAll(line, stayingTenant, ""), leavingTenant)
+		if b.erasesSubject() { // the namespace stays
+			isLeft = hasLeavingPayload(line) || strings.Contains(line, datasubject.Hash(leavingTenant+"/customer")) && !keepsName
+		}
+		if isLeft {
 			b.fail("the erasure has left %s", line)
 		}
 	}
 	if violations, err := engine.Verify(ctx, b.db.Store, nil); err != nil || len(violations) > 0 {
 		b.fail("verify: %+v, %v", violations, err)
 	}
+}
+
+// hasLeavingPayload reports whether a line of an export has the payload of a job or a message of the leaving tenant, in base64.
+func hasLeavingPayload(line string) bool {
+	for text := range strings.SplitSeq(line, `"`) {
+		payload, _ := base64.StdEncoding.DecodeString(text) // most texts are none
+		if strings.Contains(string(payload), `"`+leavingTenant+`"`) || strings.HasPrefix(string(payload), leavingTenant+" ") {
+			return true
+		}
+	}
+	return false
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
@@ -109,6 +110,7 @@ func (a *Answers) RecordAnswer(ctx context.Context, r once.Record) error {
 	if err := a.db.Writable(ctx); err != nil {
 		return err
 	}
+	label := datasubject.Of(ctx)
 	return a.db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
 		now, err := tx.Now(ctx)
 		if err != nil {
@@ -118,6 +120,8 @@ func (a *Answers) RecordAnswer(ctx context.Context, r once.Record) error {
 		if r.PublishedNow {
 			row.PublishedAt = now
 		}
-		return tx.Write(ctx, table.Insert(schema.AnswerTable, row).Write)
+		var labels schema.LabelRows
+		labels.Add(schema.AnswerLabelKey(row), label)
+		return tx.Write(ctx, table.Insert(schema.AnswerTable, row).Write, labels.Put())
 	})
 }

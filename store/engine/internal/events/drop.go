@@ -126,6 +126,8 @@ func drop(ctx context.Context, tx driver.Tx, ns countersign.Namespace) (dropped 
 		}
 		dropped.Occurrences += int64(occurrences)
 	}
+	var labels int64
+	count(&labels, &schema.LabelTable.Table, string(inspect.LabelledJob), ns.EventStore, ns.Name)
 	// Once a sequence is locked, nobody adds a receipt to it. Those of sequences that
 	// others have created meanwhile may be deleted here, so these must go as well.
 	for locked := -1; err == nil && locked != sequences.Found.Len(); {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -290,6 +291,7 @@ func (u *update) newChild(parent *openFlow) jobqueue.NewJob {
 		Scope: parent.scope,
 		Cause: countersign.NewSubject(countersign.JobSubject, parent.id),
 		Trace: u.trace,
+		Label: datasubject.Parse(u.Start.Label),
 		Record: occurrence.Record{
 			Trigger: jobstep.FlowTrigger(child.Name), IdempotencyID: child.ID, Payload: u.Start.Input,
 			Priority: parent.job.Priority, OrderKey: u.Start.OrderKey, LimitKey: cmp.Or(u.Start.LimitKey, parent.job.LimitKey),

@@ -18,8 +18,11 @@ import (
 
 var _ inspect.TenantReader = (*inspector)(nil)
 
+// LinkColumns are those of an [inspect.LinkedJob].
+const LinkColumns = "queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"
+
 var (
-	jobLinksAfter = table.With(jobNamesAfter, table.Show("queue_key number trigger_id phase at order_key idempotency_id ended_at cause unique_key limit_key"))
+	jobLinksAfter = table.With(jobNamesAfter, table.Show(LinkColumns))
 	ownerRowByKey = table.NewQuery(schema.OwnerTable, "owner_key", "")
 
 	sequencesOfNamespace = table.NewQuery(schema.SequenceTable, "event_store namespace", "")
@@ -34,7 +37,7 @@ func (in *inspector) ScanJobs(ctx context.Context, scopes []countersign.Scope, v
 	for _, queue := range queues {
 		err := table.EachPage(ctx, in.db, jobLinksAfter, schema.OccurrenceRowAt(queue, 0), func(page *table.Read[schema.OccurrenceRow]) error {
 			for row := range page.Each {
-				visit(linkedJobOf(in.scopes[queue], row))
+				visit(LinkedJobOf(in.scopes[queue], row))
 			}
 			return nil
 		})
@@ -45,7 +48,8 @@ func (in *inspector) ScanJobs(ctx context.Context, scopes []countersign.Scope, v
 	return nil
 }
 
-func linkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.LinkedJob {
+// LinkedJobOf needs the [LinkColumns] of a job.
+func LinkedJobOf(scope countersign.Scope, r schema.OccurrenceRow) inspect.LinkedJob {
 	job := inspect.LinkedJob{
 		Scope: scope, Number: r.Number, Trigger: r.Trigger, IdempotencyID: r.IdempotencyID,
 		UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey, Cause: r.Cause,

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -20,6 +21,7 @@ type NewJob struct {
 	Scope countersign.Scope
 	Cause countersign.Subject
 	Trace string
+	Label datasubject.Label
 
 	Parent string // the id of the flow that starts it, or empty. The child's id counts as generated if that one does
 
@@ -42,6 +44,7 @@ func Add(ctx context.Context, tx driver.Tx, jobs []NewJob, now time.Time) (numbe
 	queueTriggers := table.Insert(schema.QueueTriggerTable)
 	added := table.Insert(schema.OccurrenceTable)
 	ids := table.Insert(schema.IDTable)
+	var labels schema.LabelRows
 	for _, j := range jobs {
 		if number, exists := known.numbers[j.id()]; exists {
 			numbers = append(numbers, number)
@@ -70,10 +73,11 @@ func Add(ctx context.Context, tx driver.Tx, jobs []NewJob, now time.Time) (numbe
 		known.numbers[id.ID] = job.Number
 		numbers = append(numbers, job.Number)
 		ids.Add(id)
+		labels.AddJob(job.Occurrence, j.Label)
 		added.Add(schema.NewOccurrenceRow(j.Queue, *job, now))
 		tx.Notify(Notice(name.EventStore))
 	}
-	return numbers, tx.Write(ctx, triggers.Write, queueTriggers.Write, added.Write, ids.Write)
+	return numbers, tx.Write(ctx, triggers.Write, queueTriggers.Write, added.Write, ids.Write, labels.Put())
 }
 
 // addReads say which rows of the new jobs exist.

@@ -35,6 +35,14 @@ func GiveUp(ctx context.Context, tx driver.Tx, failed []FailedJob, now time.Time
 	if len(failed) == 0 {
 		return nil
 	}
+	found := table.Find(schema.LabelByKey)
+	for _, f := range failed {
+		found.Add(schema.LabelRow{LabelledKey: schema.JobLabelKey(f.Scope, f.Number)})
+	}
+	if err := tx.Read(ctx, &found.Read); err != nil {
+		return err
+	}
+	labels := schema.LabelsByKey(found)
 	jobs := make([]NewJob, len(failed))
 	marked := table.Update(schema.OccurrenceTable, markGivenUp)
 	for i, f := range failed {
@@ -43,6 +51,7 @@ func GiveUp(ctx context.Context, tx driver.Tx, failed []FailedJob, now time.Time
 		record := occurrence.Record{Trigger: occurrence.GiveUpTrigger(f.Trigger), IdempotencyID: f.IdempotencyID, Payload: []byte("{}"), Priority: f.Priority, OrderKey: f.OrderKey}
 		record.LimitKey = f.LimitKey
 		jobs[i] = NewJob{Record: record, Queue: f.Queue, Scope: f.Scope, Cause: countersign.NewSubject(countersign.JobSubject, f.ID)}
+		jobs[i].Label = labels[schema.JobLabelKey(f.Scope, f.Number)]
 	}
 	if _, err := Add(ctx, tx, jobs, now); err != nil {
 		return err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -29,6 +30,7 @@ type queueRequest struct {
 	scope   countersign.Scope
 	cause   countersign.Subject // of the records
 	trace   string
+	label   datasubject.Label // that the records inherit
 	records []queuerules.Prepared
 	results []occurrence.Recorded
 
@@ -150,7 +152,8 @@ type openItem struct {
 	exists bool // in the database
 	dirty  bool
 
-	isBlocked bool // a new job: see blockRecords
+	isBlocked bool              // a new job: see blockRecords
+	label     datasubject.Label // of a new job
 
 	isCompensating bool // it was given up, and that job has not ended: see readCompensations
 }
@@ -378,6 +381,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 	ids := table.Insert(schema.IDTable)
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 	done := table.Update(schema.OccurrenceTable, jobqueue.CompleteOccurrence)
+	var labels schema.LabelRows
 	for scope, queue := range b.queues {
 		var dirty []*openItem
 		for _, i := range queue.items {
@@ -401,6 +405,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			if !i.exists {
 				write = added
 				ids.Add(schema.NewIDRow(queue.key, &i.Item))
+				labels.AddJob(i.Occurrence, i.label)
 			}
 			table.Grow(&write.Write, len(dirty)-n)
 			row := schema.NewOccurrenceRow(queue.key, i.Item, now)
@@ -421,7 +426,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			tx.Notify(jobqueue.CancelNotice(scope.EventStore))
 		}
 	}
-	writes := []driver.Write{queues.Write, queueTriggers.Write, added.Write, ids.Write, moved.Write, done.Write}
+	writes := []driver.Write{queues.Write, queueTriggers.Write, added.Write, ids.Write, labels.Put(), moved.Write, done.Write}
 	if len(b.blockers) > 0 {
 		writes = append(writes, jobqueue.Touch(b.blockers))
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/jobs/joberase"
 	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/jobs/workers"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 // PruneOccurrences implements [occurrence.Operations].
@@ -52,3 +53,6 @@ func StopAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []ins
 func DeleteAll(ctx context.Context, q *Queues, scope countersign.Scope, refs []inspect.JobRef) error {
 	return joberase.DeleteAll(ctx, q.handle, scope, refs)
 }
+
+// HandleOf returns the handle that the queues work on.
+func HandleOf(q *Queues) *txn.Handle { return q.handle }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -93,6 +94,7 @@ func (q *Queues) recordAll(ctx context.Context, req occurrence.RecordOccurrences
 		}
 		results := make([]occurrence.Recorded, len(req.Records))
 		r := &queueRequest{scope: req.Scope, op: "record", followUp: f, triggers: triggers, cause: countersign.CauseOf(ctx), trace: q.traceOf(ctx)}
+		r.label = datasubject.Of(ctx)
 		var batch jsonschema.Batch // the records share its limits
 		var places []int           // of what is sent to the database
 		for i, record := range req.Records {
@@ -152,7 +154,7 @@ func (b *queueBatch) record(r *queueRequest, now time.Time) {
 		if added == nil {
 			continue
 		}
-		item := &openItem{Item: *added, dirty: true}
+		item := &openItem{Item: *added, label: r.labelOf(p.Record), dirty: true}
 		if duplicate, ok := queue.takeUniqueKey(item, p.Record, now); !ok {
 			r.results[n] = duplicate
 			continue
@@ -177,4 +179,16 @@ func (r *queueRequest) stamp(added *queuerules.Item, queue int64, last uint64, n
 	added.Cause = r.cause
 	added.Trace = r.trace
 	return jobqueue.AssignNumber(added, queue, last, now)
+}
+
+// labelOf returns the label of a new job. One with a unique key inherits none, because the records of others can be merged into it.
+func (r *queueRequest) labelOf(record occurrence.Record) datasubject.Label {
+	label := r.label
+	if record.UniqueKey != "" {
+		label = datasubject.Label{}
+	}
+	if record.DataSubject != "" {
+		label = label.Named(record.DataSubject)
+	}
+	return label
 }

@@ -116,8 +116,13 @@ func (q *Queues) recordSingle(ctx context.Context, tx driver.Tx, queue int64, r 
 	r.HasWrites = true
 	tx.Notify(jobqueue.Notice(r.scope.EventStore))
 	rows := []driver.Write{table.Insert(schema.OccurrenceTable, schema.NewOccurrenceRow(queue, *added, now)).Write, table.Insert(schema.IDTable, id).Write}
+	var labels schema.LabelRows
+	labels.AddJob(added.Occurrence, r.labelOf(p.Record))
 	if assumed == nil {
-		return tx.Write(ctx, rows...)
+		return tx.Write(ctx, append(rows, labels.Put())...)
+	}
+	if len(labels) > 0 {
+		rows = append(rows, table.Insert(schema.LabelTable, labels...).Write)
 	}
 
 	insert := deferred.Insert{Assumed: assumed, Rows: rows}

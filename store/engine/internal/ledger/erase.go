@@ -115,3 +115,33 @@ func recordErasure(ctx context.Context, tx driver.Tx, subject countersign.Subjec
 	}
 	return tx.Write(ctx, acts.Record(now, by.Name, by.Reason, "erase", subject))
 }
+
+// EraseLetter deletes one dead letter, and the refusal and the failed attempts that repeat its reason. The other letters of its key stay.
+func EraseLetter(ctx context.Context, tx driver.Tx, key, id string) error {
+	held := table.Find(lockLetter, deadletter.Head{Origin: deadletter.Origin{Key: key}, ID: id})
+	if err := tx.Read(ctx, &held.Read); err != nil || held.Found.Len() == 0 {
+		return err
+	}
+	if err := checkNotReplaying(ctx, tx, held.Rows()); err != nil {
+		return err
+	}
+	if err := deleteLetters(ctx, tx, held.Rows()); err != nil {
+		return err
+	}
+	h := held.Row(0)
+	refusal := table.Delete(schema.RefusedTable, refusedRowOf(refusalID{h.Key, h.Delivery}))
+	return tx.Write(ctx, refusal.Write, table.Delete(schema.FailureTable, deadletter.Failure{Message: h.Message()}).Write)
+}
+
+// EraseReason erases the reason in the evidence with a key, and reports whether it had one.
+func EraseReason(ctx context.Context, tx driver.Tx, key string) (hadData bool, err error) {
+	evidence := table.Find(lockEvidence, schema.EvidenceRow{Key: key})
+	if err := tx.Read(ctx, &evidence.Read); err != nil {
+		return false, err
+	}
+	cleared, err := withoutReasons(evidence.Rows())
+	if err != nil {
+		return false, err
+	}
+	return len(cleared) > 0, tx.Write(ctx, table.Put(schema.EvidenceTable, cleared...).Write)
+}

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
@@ -40,6 +41,7 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 	if err := cmp.Or(checkMessage(m), countersign.CheckText("reason", reason, ack.MaxReasonBytes)); err != nil {
 		return 0, err
 	}
+	label := datasubject.Of(ctx)
 	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error {
 		attempts = 0
 		known := table.Find(lockFailure, deadletter.Failure{Message: m})
@@ -62,7 +64,9 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 		row.LastAt = now
 		write.Add(row)
 		attempts = row.Attempts
-		return tx.Write(ctx, write.Write)
+		var labels schema.LabelRows
+		labels.Add(schema.FailureLabelKey(row), label)
+		return tx.Write(ctx, write.Write, labels.Put())
 	})
 	if err != nil {
 		return 0, err

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -41,6 +42,7 @@ func (l letters) KeepLetter(ctx context.Context, letter deadletter.Letter) (stri
 	if err := checkOrigin(letter.Origin); err != nil {
 		return "", err
 	}
+	letter.Label = datasubject.Of(ctx)
 	w := newLetterWrite(letter)
 	for isWhole := false; !isWhole; {
 		err := l.change(ctx, letter.Key, func(ctx context.Context, tx driver.Tx) (err error) {
@@ -135,7 +137,9 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 		addParts(parts, &head, w.envelope)
 	}
 	row.Add(head)
-	return !head.IsPartial(), tx.Write(ctx, row.Write, parts.Write)
+	var labels schema.LabelRows
+	labels.Add(schema.LetterLabelKey(head), w.Label)
+	return !head.IsPartial(), tx.Write(ctx, row.Write, parts.Write, labels.Put())
 }
 
 // ListLetters implements [deadletter.Store].

@@ -16,7 +16,7 @@ import (
 
 // This file has the reads of [inspect.NewJobs], which documents them.
 
-const newJobNames = "number kind id order_key unique_key limit_key tenant event_store cause inserted_at"
+const newJobNames = "number kind id order_key unique_key limit_key tenant event_store cause inserted_at data_subject"
 
 var (
 	newJobsAfter       = table.With(schema.NewJobsAfter, table.Show(newJobNames))
@@ -55,7 +55,7 @@ func onlyOfNewJobs(heads []deadletter.Head) []deadletter.Head {
 func newJobOf(key string, r schema.NewJobRow) inspect.NewJob {
 	return inspect.NewJob{
 		Key: key, Scope: r.Scope(), Kind: r.Kind, ID: r.ID, UniqueKey: r.UniqueKey, OrderKey: r.OrderKey, LimitKey: r.LimitKey,
-		Cause: countersign.Subject(r.Cause), InsertedAt: r.InsertedAt,
+		Cause: countersign.Subject(r.Cause), Label: r.Label(), InsertedAt: r.InsertedAt,
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	ackrules "github.com/countersign/countersign/ack/rules"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -49,6 +50,7 @@ func (l *Ledger) RecordEvidence(ctx context.Context, req ack.RecordEvidence) (ac
 }
 
 func execute(ctx context.Context, l *Ledger, r *ledgerRequest) error {
+	r.label = datasubject.Of(ctx)
 	err := l.batcher.Execute(ctx, r)
 	if err == nil && r.notice != "" {
 		l.handle.Changed(r.notice)
@@ -62,6 +64,7 @@ type ledgerRequest struct {
 	key     string
 	admit   *ack.AdmitDelivery
 	advance ack.RecordEvidence // if admit is nil
+	label   datasubject.Label  // for the reasons that it stores, which can quote the message
 
 	txn.Outcome
 	record  ack.Record
@@ -182,7 +185,11 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 		before[row.Key] = &record
 	}
 	var refused []*ledgerRequest
+	labelOf := map[string]datasubject.Label{}
 	for _, r := range requests {
+		if r.label.Subject != "" {
+			labelOf[r.key] = r.label
+		}
 		records[r.key] = r.decide(calls, records[r.key], watermarks[watermarkOf(r.key)], now)
 		if r.isListed() {
 			refused = append(refused, r)
@@ -190,6 +197,7 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 	}
 	created := table.Insert(schema.EvidenceTable)
 	changed := table.Put(schema.EvidenceTable)
+	var labels schema.LabelRows
 	for key, record := range records {
 		if record == before[key] {
 			continue
@@ -199,15 +207,18 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 			return err
 		}
 		c.add(row, *record)
+		if record.Reason != "" && (before[key] == nil || record.Reason != before[key].Reason) {
+			labels.Add(schema.EvidenceLabelKey(*record), labelOf[key])
+		}
 		if before[key] == nil {
 			created.Add(row)
 		} else {
 			changed.Add(row)
 		}
 	}
-	retained, err := storeRefused(ctx, tx, refused, now)
+	retained, err := storeRefused(ctx, tx, refused, &labels, now)
 	if err != nil {
 		return err
 	}
-	return tx.Write(ctx, created.Write, changed.Write, retained.Write)
+	return tx.Write(ctx, created.Write, changed.Write, retained.Write, labels.Put())
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -20,8 +21,8 @@ var (
 	refusedOf    = table.NewQuery(schema.RefusedTable, "message_key", "delivery")
 )
 
-// storeRefused keeps deliveries that were not admitted.
-func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, now time.Time) (*table.Write[schema.RefusedRow], error) {
+// storeRefused keeps deliveries that were not admitted, and adds their labels.
+func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, labels *schema.LabelRows, now time.Time) (*table.Write[schema.RefusedRow], error) {
 	known := table.Find(refusedByID)
 	retained := table.Put(schema.RefusedTable)
 	if len(refused) == 0 {
@@ -43,8 +44,10 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, n
 	for row := range known.Each {
 		rows[[2]string{row.Key, row.Delivery}] = &row
 	}
+	labelOf := map[*schema.RefusedRow]datasubject.Label{}
 	for _, r := range refused {
 		row := rows[[2]string{r.key, r.admit.Delivery}]
+		labelOf[row] = r.label
 		row.Refusal = r.refused
 		row.Reason = r.admit.Malformed
 		row.LastAt = now
@@ -59,6 +62,7 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, n
 	}
 	for _, id := range order {
 		retained.Add(*rows[id])
+		labels.Add(schema.RefusalLabelKey(*rows[id]), labelOf[rows[id]])
 	}
 	return retained, nil
 }

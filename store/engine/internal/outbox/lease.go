@@ -168,12 +168,12 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 	for _, owner := range free {
 		queued.Add(schema.EffectRow{Owner: owner, Phase: schema.EffectQueued})
 	}
-	if err := tx.Read(ctx, &queued.Read); err != nil {
+	rows, labels, err := c.readWithLabels(ctx, tx, queued)
+	if err != nil {
 		return nil, err
 	}
 	byOwner := map[int64][]schema.EffectRow{}
-	var last int64 // if the read is cut, it has only some effects of this owner
-	rows := queued.Rows()
+	var last int64             // if the read is cut, it has only some effects of this owner
 	for i, row := range rows { // an owner's rows are next to each other
 		byOwner[row.Owner] = rows[i-len(byOwner[row.Owner]) : i+1]
 		last = row.Owner
@@ -215,7 +215,7 @@ func (c *effectClaim) lease(ctx context.Context, tx driver.Tx, w *relayWrites, f
 			tx.Notify(ownerrows.EffectsNotice)
 		}
 		if len(chosen.effects) > 0 {
-			c.claimed = append(c.claimed, chosen.claimed(c.storeID, c.owners[owner].ID))
+			c.claimed = append(c.claimed, chosen.claimed(c.storeID, c.owners[owner].ID, labels))
 		}
 		w.leases.Add(schema.RelayLeaseRow{Owner: owner, OwnerLease: chosen.lease})
 	}

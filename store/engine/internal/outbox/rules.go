@@ -87,7 +87,7 @@ func serves(req relay.ClaimEffects, kind string) bool {
 }
 
 // claimed returns the chosen effects as the relay gets them.
-func (c choice) claimed(storeID, owner string) relay.Claimed {
+func (c choice) claimed(storeID, owner string, labels effectLabels) relay.Claimed {
 	claimed := relay.Claimed{Lease: relay.Lease{Owner: owner, Epoch: c.lease.Epoch}}
 	for i, row := range c.effects {
 		p := relay.Publication{
@@ -98,6 +98,7 @@ func (c choice) claimed(storeID, owner string) relay.Claimed {
 			Repeated:    c.lease.IsRepeated(row.Effect),
 			CommittedAt: row.CommittedAt,
 			Trace:       row.Trace,
+			Label:       labels.toPassOn(owner, row),
 		}
 		if i == 0 { // the lease counts only the attempts of the first effect
 			p.Attempt = c.lease.Attempts

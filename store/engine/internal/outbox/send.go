@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -34,6 +35,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 	}
 	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.Trace(ctx, r.telemetry))
 	s.partition = r.partition
+	s.label = datasubject.Of(ctx)
 	_, err := repeat.WhileUnknown(ctx, sendRepeats, func() (struct{}, error) {
 		err := r.change(ctx, "send", s.execute)
 		s.isRepeated = true
@@ -49,6 +51,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 type sending struct {
 	owners     []ownerMessages // sorted by id, so that all transactions lock them in one order
 	trace      string
+	label      datasubject.Label
 	partition  txn.Partitioner
 	isRepeated bool // an earlier transaction may have committed
 }
@@ -123,6 +126,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 	snapshots := table.Put(schema.SnapshotTable)
 	marks := table.Put(schema.MarkTable)
 	outbox := table.Insert(schema.OutboxTable)
+	var labels schema.LabelRows
 	for _, o := range s.owners {
 		owner, exists := owners[o.id]
 		if !exists {
@@ -138,6 +142,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 		for _, row := range added {
 			row.Trace = s.trace
 			outbox.Add(row)
+			labels.AddMessage(o.id, row, s.label)
 		}
 		owner.Position += uint64(len(added))
 		if exists {
@@ -152,7 +157,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 		return nil
 	}
 	tx.Notify(ownerrows.EffectsNotice)
-	return tx.Write(ctx, created.Write, advanced.Write, snapshots.Write, outbox.Write, marks.Write)
+	return tx.Write(ctx, created.Write, advanced.Write, snapshots.Write, outbox.Write, marks.Write, labels.Put())
 }
 
 // lockOwners returns the owners that exist, by id. It reads nothing if all are new.

@@ -213,6 +213,7 @@ func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 	receipts := table.Insert(schema.ReceiptTable)
 	marks := table.Put(schema.MarkTable)
 	latest := table.Put(schema.LatestTable)
+	var labels schema.LabelRows
 
 	newReceipts := map[schema.EffectKey]string{} // ids of receipts, by effect
 	for _, r := range b.Requests {
@@ -238,6 +239,7 @@ func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 			row.Origin = r.Origin
 			added = append(added, row)
 			outbox.Add(row)
+			labels.AddMessage(r.Touch.Owner, row, r.Label)
 			delete(newReceipts, schema.EffectKey{Owner: key, ID: e.ID})
 		}
 		for _, m := range marksFor(key, added) {
@@ -258,7 +260,7 @@ func (b *Batch) Write(ctx context.Context, tx driver.Tx, now time.Time) error {
 			}
 		}
 	}
-	writes = append(writes, history.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write)
+	writes = append(writes, history.Write, inbox.Write, outbox.Write, received.Write, receipts.Write, latest.Write, marks.Write, labels.Put())
 	return tx.Write(ctx, append(writes, b.republishedWrites()...)...)
 }
 

@@ -3,6 +3,7 @@ package ownerrows
 import (
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/internal/group"
 )
@@ -16,7 +17,8 @@ type Request struct {
 	Trace string
 	Rule  func(ownerrules.Slice) (ownerrules.Plan, error)
 
-	Origin relay.Origin // of its effects
+	Origin relay.Origin      // of its effects
+	Label  datasubject.Label // likewise
 
 	// The verdict: what the rule said, or what became of the transaction.
 	Plan  ownerrules.Plan

@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	ownerrules "github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/store"
@@ -49,6 +50,7 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 	if len(c.Effects) > 0 && o != nil && ctx != nil {
 		r.Trace = telemetry.Trace(ctx, o.telemetry)
 		r.Origin = schema.OriginOf(ctx, c.Tenant)
+		r.Label = datasubject.Of(ctx)
 	}
 	if err := o.write(ctx, r); err != nil {
 		return durable.Committed{}, err

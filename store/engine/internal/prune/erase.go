@@ -14,50 +14,33 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/erasure"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
-	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
-var lockWholeAnswer = table.With(schema.AnswerByID, table.Locked)
-
-// EraseAnswer implements [once.Eraser]. An erased answer is empty, which no JSON is. So older
-// releases report it as unreadable, too, and don't run the handler either.
+// EraseAnswer implements [once.Eraser].
 func (r *Retention) EraseAnswer(ctx context.Context, req once.EraseAnswer) (found bool, err error) {
 	if err := txn.CheckCall(ctx, r == nil, req.Check()); err != nil {
 		return false, err
 	}
 	key := once.Key{Handler: req.Handler, ID: req.ID}
 	err = r.change(ctx, func(ctx context.Context, tx driver.Tx) error {
-		// A delivery that has read the answer could otherwise write it back: see answers.notePublication.
-		if err := answers.ReserveMessage(ctx, tx, key); err != nil {
+		row, err := answers.LockToErase(ctx, tx, key)
+		found = row != nil
+		if err != nil || !found {
 			return err
-		}
-		read := table.Find(lockWholeAnswer, schema.AnswerRow{Record: once.Record{Key: key}})
-		if err := tx.Read(ctx, &read.Read); err != nil {
-			return err
-		}
-		found = read.Found.Len() > 0
-		if !found {
-			return nil
 		}
 		if _, err := ledger.DeleteFailuresOf(ctx, tx, deadletter.Message{Handler: req.Handler, ID: req.ID}); err != nil {
 			return err
 		}
-		row := read.Row(0)
-		if len(row.Answer) == 0 {
-			return nil
-		}
-		if err := answers.EraseLinked(ctx, tx, row); err != nil {
+		if hadData, err := answers.Erase(ctx, tx, *row); err != nil || !hadData {
 			return err
 		}
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
 		}
-		row.Answer = nil
 		subject := countersign.NewSubject(countersign.MessageSubject, req.Handler, req.ID)
-		return tx.Write(ctx, table.Put(schema.AnswerTable, row).Write, acts.Record(now, req.Operator, req.Reason, "erase", subject))
+		return tx.Write(ctx, acts.Record(now, req.Operator, req.Reason, "erase", subject))
 	})
 	return found && err == nil, err
 }

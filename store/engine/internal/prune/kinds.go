@@ -40,7 +40,7 @@ var kinds = []struct {
 
 var leftoverParts = []part{
 	(*pruning).calls, (*pruning).failures, (*pruning).provisionalLetters, (*pruning).workers, (*pruning).handledLetters, (*pruning).strayMarks,
-	(*pruning).limitKeys,
+	(*pruning).limitKeys, (*pruning).labels,
 }
 
 const (

@@ -21,8 +21,9 @@ import (
 const LoweredProperty = "inbox marks lowered from"
 
 var (
-	lockOwner   = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked)
-	nextHandler = table.NewQuery(schema.AnswerTable, "", "handler", table.Show("handler message_id published_at"))
+	lockOwner       = table.NewQuery(schema.OwnerTable, "owner_key", "", table.Locked)
+	lockWholeAnswer = table.With(schema.AnswerByID, table.Locked)
+	nextHandler     = table.NewQuery(schema.AnswerTable, "", "handler", table.Show("handler message_id published_at"))
 )
 
 // A markStore has the marks of one kind in rows of one table.

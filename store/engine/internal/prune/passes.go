@@ -31,7 +31,7 @@ type passState struct {
 	Name   string `json:"name,omitzero"` // the last handler or record
 	Second string `json:"second,omitzero"`
 
-	Store     string `json:"store,omitzero"` // of the last receipt
+	Store     string `json:"store,omitzero"` // of the last receipt; the sweep of labels keeps its key in these four texts
 	Namespace string `json:"namespace,omitzero"`
 }
 

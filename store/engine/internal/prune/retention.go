@@ -73,6 +73,7 @@ var parts = []part{
 	(*pruning).handledLetters, (*pruning).strayMarks,
 	(*pruning).leftChildren, (*pruning).jobIDs,
 	(*pruning).limitKeys,
+	(*pruning).labels,
 }
 
 // nothing keeps the number of a part that is gone. The numbers are stored in cursors, which processes of 6918a618 share.

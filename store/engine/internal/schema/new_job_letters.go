@@ -55,7 +55,7 @@ func (r NewJobRow) Letter(refusal error) deadletter.Letter {
 		PublishedAt: r.InsertedAt,
 		Handler:     deadletter.NewJobs,
 	}
-	return deadletter.Letter{Origin: origin, Content: deadletter.Content{Subject: r.Kind, Headers: r.headers(), Body: []byte(r.Payload)}}
+	return deadletter.Letter{Origin: origin, Label: r.Label(), Content: deadletter.Content{Subject: r.Kind, Headers: r.headers(), Body: []byte(r.Payload)}}
 }
 
 // NewJobOfLetter returns the row that a letter was made of, without its number.
@@ -68,6 +68,7 @@ func NewJobOfLetter(o deadletter.Origin, c deadletter.Content) NewJobRow {
 		Kind: c.Subject, Payload: string(c.Body), ID: values["id"], Tenant: values["tenant"], EventStore: values["event_store"],
 		OrderKey: values["order_key"], UniqueKey: values["unique_key"], LimitKey: values["limit_key"],
 		Cause: values["cause"], Traceparent: values["traceparent"], Tracestate: values["tracestate"], InsertedAt: o.PublishedAt,
+		DataSubject: values["data_subject"],
 	}
 	r.Priority, _ = strconv.Atoi(values["priority"]) // both are zero without their header
 	r.DueAt, _ = time.Parse(time.RFC3339Nano, values["run_at"])
@@ -87,6 +88,7 @@ func (r NewJobRow) headers() (all []deadletter.Header) {
 	add("unique_key", r.UniqueKey)
 	add("limit_key", r.LimitKey)
 	add("cause", r.Cause)
+	add("data_subject", r.Label().Text())
 	add("traceparent", r.Traceparent)
 	add("tracestate", r.Tracestate)
 	if r.Priority != 0 {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
@@ -33,6 +34,8 @@ type NewJobRow struct {
 	Traceparent string
 	Tracestate  string
 
+	DataSubject string // in plain text, or the text of a label
+
 	InsertedAt time.Time
 	DueAt      time.Time // zero is at once
 }
@@ -56,6 +59,7 @@ var (
 			table.Optional("tracestate", &r.Tracestate).Max(countersign.MaxTraceBytes),
 			table.Optional("inserted_at", &r.InsertedAt),
 			table.Optional("due_at", &r.DueAt),
+			table.Optional("data_subject", &r.DataSubject).Max(idBytes),
 		}
 	})
 
@@ -76,6 +80,9 @@ func (r NewJobRow) Scope() countersign.Scope {
 func (r NewJobRow) Record() occurrence.Record {
 	return occurrence.Record{
 		Trigger: r.Kind, IdempotencyID: r.ID, Payload: []byte(r.Payload), NotBefore: r.DueAt,
-		Priority: r.Priority, OrderKey: r.OrderKey, UniqueKey: r.UniqueKey, LimitKey: r.LimitKey,
+		Priority: r.Priority, OrderKey: r.OrderKey, UniqueKey: r.UniqueKey, LimitKey: r.LimitKey, DataSubject: r.DataSubject,
 	}
 }
+
+// Label returns that of the row's job.
+func (r NewJobRow) Label() datasubject.Label { return datasubject.Label{}.Named(r.DataSubject) }

@@ -33,6 +33,9 @@ func withPartitions(tables []*driver.Table) []*driver.Table {
 	table.PartitionBy(&ObserverTable.Table, "event_store namespace")
 	table.PartitionBy(&QueueTable.Table, "event_store namespace")
 
+	// The labels of jobs and answers are with their records. Those of the other kinds are not, because these have only one name.
+	table.PartitionBy(&LabelTable.Table, "key_a key_b")
+
 	for _, parent := range tables {
 		for _, child := range Children[parent.Name] {
 			child.Partition = driver.Partition{Parent: parent}

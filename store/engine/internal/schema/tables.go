@@ -18,7 +18,7 @@ var tables = withPartitions([]*driver.Table{
 	&EvidenceTable.Table, &RefusedTable.Table, &ClosingTable.Table, &ActTable.Table, &KeyTable.Table,
 	&PagedTable.Table, &PageTable.Table, &UniqueKeyTable.Table,
 	&LetterTable.Table, &LetterPartTable.Table, &FailureTable.Table,
-	&LimitTable.Table, &LimitedTriggerTable.Table, &LimitKeyTable.Table, &NewJobTable.Table,
+	&LimitTable.Table, &LimitedTriggerTable.Table, &LimitKeyTable.Table, &NewJobTable.Table, &LabelTable.Table,
 })
 
 // Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished erasure stores

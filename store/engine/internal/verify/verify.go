@@ -192,7 +192,7 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 	if err := each(ctx, v, schema.EffectReceiptTable, v.effectReceipt); err != nil {
 		return err
 	}
-	for _, check := range []func(context.Context) error{v.checkpoints, v.pagedCheckpoints, v.strayPages, v.marks, v.storeID, v.letters, v.strayLetterParts, v.failures, v.limits, v.newJobs} {
+	for _, check := range []func(context.Context) error{v.checkpoints, v.pagedCheckpoints, v.strayPages, v.marks, v.storeID, v.letters, v.strayLetterParts, v.failures, v.limits, v.newJobs, v.labels} {
 		if err := check(ctx); err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
@@ -55,7 +56,7 @@ func sendLongestNames(t suite.T, h suite.Harness) {
 		{l.Met.Meets(suite.NeedJobs), "limits limited_triggers limit_keys occurrences", keepLongLimit},
 		{has.Events, "store", dropLongNamespace},
 		{has.Evidence, "evidence refused_deliveries", keepLongEvidence},
-		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
+		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts data_subjects", keepLongLetter},
 		{has.Transactions, "answers", keepLongAnswer},
 		{true, "subject_keys", keepLongSubject},
 	} {
@@ -354,7 +355,7 @@ func keepLongEvidence(l lengthTest) {
 }
 
 func keepLongLetter(l lengthTest) {
-	ctx := l.Context()
+	ctx := datasubject.With(l.Context(), datasubject.Label{Subject: datasubject.Hash("person")})
 	p, err := port.Reach(ctx, l.Handle, port.GetEvidence, func(ctx context.Context) error {
 		_, err := l.GetEvidence(ctx, "key")
 		return err

@@ -44,9 +44,11 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 		counts = c.findLeases(c.isNearLimit)
 		reads = slices.Concat(reads, prefetch.reads(), counts.reads())
 	}
-	if err := tx.Read(ctx, reads...); err != nil {
+	anyLabel := c.findAnyLabel()
+	if err := tx.Read(ctx, append(reads, &anyLabel.Read)...); err != nil {
 		return err
 	}
+	c.noteAnyLabel(anyLabel)
 	if isQueued { // the wait can be longer than a lease
 		c.began = time.Now()
 		if err := c.readTime(ctx, tx); err != nil {

@@ -60,7 +60,9 @@ type claim struct {
 	lastLeased jobqueue.JobKey
 	// locked has the whole rows that the current round has locked.
 	locked map[jobqueue.JobKey]schema.OccurrenceRow
-	// fragile are some of them: see [jobhost.Report].
+	// hasNoLabels says that none of the jobs has a label which the round has locked with its windows.
+	hasNoLabels bool
+	// fragile are some of the leases: see [jobhost.Report].
 	fragile map[jobhost.Job]bool
 	// bytes is the size of all, and isFull says that the next job did not fit. Only a remote worker has such a limit.
 	bytes  int

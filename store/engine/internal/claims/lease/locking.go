@@ -118,9 +118,11 @@ func (c *claim) readWithoutTriggers(ctx context.Context, tx driver.Tx) error {
 	if isolation != nil {
 		reads = append(reads, &isolation.Read)
 	}
-	if err := tx.Read(ctx, reads...); err != nil {
+	anyLabel := c.findAnyLabel()
+	if err := tx.Read(ctx, append(reads, &anyLabel.Read)...); err != nil {
 		return err
 	}
+	c.noteAnyLabel(anyLabel)
 	c.addCandidates(windows)
 	c.noteLockedWindows(windows)
 	if slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return !t.locksWindows }) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -25,16 +26,20 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		byLane[&t.lane] = t
 	}
 	locked := table.Find(jobqueue.LockJobIfFree)
+	labelled := table.Find(schema.LabelByKey)
 	for _, p := range picks {
 		job := schema.OccurrenceRowAt(byLane[p.Lane].Queue, p.Number)
-		if _, isLocked := c.locked[jobqueue.KeyOf(job)]; !isLocked {
+		_, isLocked := c.locked[jobqueue.KeyOf(job)]
+		if !isLocked {
 			locked.Add(job)
 		}
+		c.addLabel(labelled, byLane[p.Lane], p.Number, isLocked)
 	}
-	if err := tx.Read(ctx, &locked.Read); err != nil {
+	if err := tx.Read(ctx, &locked.Read, &labelled.Read); err != nil {
 		return false, err
 	}
 	c.noteLocked(locked)
+	labels := schema.LabelsByKey(labelled)
 
 	moved := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
 	table.Grow(&moved.Write, len(picks))
@@ -72,7 +77,7 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 			c.book.Release(jobqueue.KeyOf(row))
 			leased.HasPlaces = c.book.Take(t.Queue, leased, c.now)
 			moved.Add(schema.NewOccurrenceRow(t.Queue, leased, c.now))
-			c.claimed = append(c.claimed, claimedOf(leased))
+			c.claimed = append(c.claimed, claimedOf(leased, labels[schema.JobLabelKey(t.Scope, p.Number)]))
 			c.lastLeased = jobqueue.KeyOf(row)
 			if c.isIsolated() {
 				c.noteLease(schema.JobLease{Queue: t.Queue, Number: p.Number, Epoch: leased.Epoch}, t.riskOf(p.Candidate))
@@ -146,11 +151,12 @@ func (c *claim) skipLocked(ctx context.Context, tx driver.Tx) error {
 	return nil
 }
 
-func claimedOf(i queuerules.Item) occurrence.Claimed {
+func claimedOf(i queuerules.Item, label datasubject.Label) occurrence.Claimed {
 	return occurrence.Claimed{
 		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
 		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
 		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
 		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey, LimitKey: i.LimitKey,
+		Label: label.Text(),
 	}
 }

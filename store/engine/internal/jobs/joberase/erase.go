@@ -23,6 +23,20 @@ var erasedReasons = []string{"erased"}
 
 // Erase erases a job, or a flow with its descendants. The caller has checked the request.
 func Erase(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
+	return erase(ctx, h, request{EraseOccurrence: req, isAudited: true})
+}
+
+// EraseUnaudited is [Erase] for a caller that writes the audit log itself, so that no entry names the job.
+func EraseUnaudited(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence) (occurrence.Settled, error) {
+	return erase(ctx, h, request{EraseOccurrence: req})
+}
+
+type request struct {
+	occurrence.EraseOccurrence
+	isAudited bool
+}
+
+func erase(ctx context.Context, h *txn.Handle, req request) (occurrence.Settled, error) {
 	var result occurrence.Settled
 	var job jobqueue.StoredJob
 	err := jobqueue.Change(ctx, h.DB, "erase", func(ctx context.Context, tx driver.Tx) (err error) {
@@ -46,7 +60,7 @@ func Erase(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence) (
 }
 
 // eraseJob erases a locked job, and the one that compensates for it.
-func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence, job jobqueue.StoredJob) (occurrence.Settled, error) {
+func eraseJob(ctx context.Context, tx driver.Tx, req request, job jobqueue.StoredJob) (occurrence.Settled, error) {
 	before := job.Row
 	found, err := jobqueue.ReadJobReceipts(ctx, tx, req.Scope, req.ID)
 	if err != nil {
@@ -60,7 +74,7 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence,
 	if err != nil {
 		return occurrence.Settled{}, err
 	}
-	row := erasedJob(before, req, eventrules.Microseconds(now))
+	row := erasedJob(before, req.EraseOccurrence, eventrules.Microseconds(now))
 	item := row.ToItem(req.Scope)
 	result := occurrence.Settled{State: item.State, Already: job.IsErased() && receipts.Len() == 0}
 	if !before.GivenUpAt.IsZero() {
@@ -84,7 +98,11 @@ func eraseJob(ctx context.Context, tx driver.Tx, req occurrence.EraseOccurrence,
 	}
 	tx.Notify(jobqueue.CancelNotice(req.Scope.EventStore))
 	tx.Notify(jobqueue.Notice(req.Scope.EventStore))
-	err = tx.Write(ctx, table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, job.ErasedID()).Write, receipts, recordErasure(req, now))
+	writes := []driver.Write{table.Put(schema.OccurrenceTable, row).Write, table.Put(schema.IDTable, job.ErasedID()).Write, receipts}
+	if req.isAudited {
+		writes = append(writes, recordErasure(req.EraseOccurrence, now))
+	}
+	err = tx.Write(ctx, writes...)
 	if err != nil || !before.EndedAt.IsZero() {
 		return result, err
 	}

@@ -40,13 +40,15 @@ type flowErasure struct {
 	req    occurrence.EraseOccurrence
 	queue  int64
 
+	isAudited bool // the first transaction that writes also records the act
+
 	state      occurrence.State // of the flow itself, once it is erased
-	hasWritten bool             // a transaction has committed, and with it the entry in the audit log
+	hasWritten bool             // a transaction has committed
 }
 
 // eraseFlow erases the flow that has this row.
-func eraseFlow(ctx context.Context, h *txn.Handle, req occurrence.EraseOccurrence, row schema.OccurrenceRow) (occurrence.Settled, error) {
-	e := &flowErasure{handle: h, req: req, queue: row.Queue}
+func eraseFlow(ctx context.Context, h *txn.Handle, req request, row schema.OccurrenceRow) (occurrence.Settled, error) {
+	e := &flowErasure{handle: h, req: req.EraseOccurrence, queue: row.Queue, isAudited: req.isAudited}
 	err := e.run(ctx, flows.Member{ID: req.ID, Number: row.Number})
 	switch {
 	case err != nil && e.hasWritten:
@@ -252,7 +254,7 @@ func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []jobque
 // A jobsChange changes locked jobs, and reports whether it has written anything.
 type jobsChange func(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob, now time.Time) (hasWrites bool, err error)
 
-// change runs one transaction of the erasure. The first one that writes also records the act.
+// change runs one transaction of the erasure.
 func (e *flowErasure) change(ctx context.Context, members []flows.Member, body jobsChange) error {
 	var hasWrites bool
 	err := jobqueue.Change(ctx, e.handle.DB, "erase", func(ctx context.Context, tx driver.Tx) error {
@@ -265,7 +267,7 @@ func (e *flowErasure) change(ctx context.Context, members []flows.Member, body j
 			return err
 		}
 		hasWrites, err = body(ctx, tx, jobs, eventrules.Microseconds(now))
-		if err != nil || !hasWrites || e.hasWritten {
+		if err != nil || !hasWrites || e.hasWritten || !e.isAudited {
 			return err
 		}
 		return tx.Write(ctx, recordErasure(e.req, now))

@@ -22,13 +22,13 @@ import (
 
 // StopAll cancels the unfinished ones of some jobs, without undoing.
 func StopAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef, operator, reason string) error {
-	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}, hasWritten: true}
+	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope, Operator: operator, Reason: reason}}
 	return e.inBatches(ctx, refs, e.stop)
 }
 
 // DeleteAll deletes those of some jobs that can't run any more.
 func DeleteAll(ctx context.Context, h *txn.Handle, scope countersign.Scope, refs []inspect.JobRef) error {
-	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope}, hasWritten: true}
+	e := &flowErasure{handle: h, req: occurrence.EraseOccurrence{Scope: scope}}
 	return e.inBatches(ctx, refs, e.delete)
 }
 
@@ -92,6 +92,7 @@ func (e *flowErasure) delete(ctx context.Context, members []flows.Member) error 
 func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []jobqueue.StoredJob) error {
 	rows := table.Delete(schema.OccurrenceTable)
 	ids := table.Delete(schema.IDTable)
+	labels := table.Delete(schema.LabelTable)
 	var entries []receipt.Receipt
 	keys := table.Find(jobqueue.LockUniqueKey)
 	isAsked := map[schema.UniqueKeyRow]bool{}
@@ -99,6 +100,7 @@ func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []jobqu
 	for _, job := range jobs {
 		rows.Add(job.Row)
 		ids.Add(job.ID)
+		labels.Add(schema.LabelRow{LabelledKey: schema.JobLabelKey(e.req.Scope, job.Row.Number)})
 		isDeleted[job.Row.Number] = true
 		if jobstep.IsFlow(job.Row.Trigger) {
 			entries = append(entries, flows.ListEntries(job.Row.ToItem(e.req.Scope))...)
@@ -117,5 +119,5 @@ func (e *flowErasure) deleteJobs(ctx context.Context, tx driver.Tx, jobs []jobqu
 			freed.Add(key)
 		}
 	}
-	return tx.Write(ctx, freed.Write, ids.Write, rows.Write, table.Delete(schema.EffectReceiptTable, entries...).Write)
+	return tx.Write(ctx, freed.Write, ids.Write, rows.Write, labels.Write, table.Delete(schema.EffectReceiptTable, entries...).Write)
 }

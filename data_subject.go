@@ -1,0 +1,37 @@
+package countersign
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/countersign/countersign/internal/datasubject"
+)
+
+// WithDataSubject returns a context for work that is about one person, such as "customer-7". The answers, HTTP responses, jobs, flows,
+// outbox messages and dead letters that are stored with it carry that data subject, and so does all that they cause.
+// ops.EraseDataSubject erases exactly those records.
+//
+// Subjects are global, so with tenants write "acme/customer-7". Only a hash is stored. Pass "" for work that serves many people.
+//
+// Schedules, and jobs with a unique key, take no subject from their context, because others can share them. A duplicate or a signal
+// does not change the subject of a record, and a child flow has that of its parent.
+func WithDataSubject(ctx context.Context, subject string) context.Context {
+	return datasubject.With(ctx, datasubject.Of(ctx).Named(subject))
+}
+
+// SetDataSubject is [WithDataSubject] for a handler of a message or of an HTTP request, which learns the subject only from its input.
+// It labels the answer, what the handler records from now on, and the dead letter if the handler fails. So call it first.
+//
+// In the handler of a job, of an event or of an outbox message, and in a step of a flow, it labels only what that function records
+// from now on. If ctx belongs to none of these, it logs a warning to [log/slog.Default], and does nothing else.
+func SetDataSubject(ctx context.Context, subject string) {
+	var slot *datasubject.Slot
+	if ctx != nil {
+		slot = datasubject.SlotOf(ctx)
+	}
+	if slot == nil {
+		slog.Warn("countersign: SetDataSubject has no effect, because its context is not that of a handler: pass that, or use WithDataSubject")
+		return
+	}
+	slot.Fill(datasubject.Of(ctx).Named(subject))
+}

@@ -1,0 +1,69 @@
+// Package datasubject says whom work is about, so that an erasure need not search for it.
+//
+// A program names a data subject, and only its hash goes on from there, in a [Label]. The store writes the label in the transaction of
+// each record. A claim reads it back, and the runner puts it into the context of the user's function, so what that causes inherits it.
+package datasubject
+
+import (
+	"strings"
+
+	"github.com/countersign/countersign/internal/digest"
+)
+
+// HashDigits is the length of a hash.
+const HashDigits = 32
+
+// A Label has the hashes by which an erasure finds a record. Each can be empty.
+type Label struct {
+	Subject string
+	Tenant  string // for work that a tenant has caused outside of its namespace
+}
+
+// Hash returns the hash of a data subject, or "" for an empty one. It ignores white space at both ends, which is easily pasted along.
+// It is stored format.
+func Hash(subject string) string {
+	subject = strings.TrimSpace(subject)
+	if subject == "" {
+		return ""
+	}
+	return digest.Of("countersign/data-subject/v1", subject)[:HashDigits]
+}
+
+// HashTenant returns the hash of a tenant. An outbox message does not know its event store, and passes "". It is stored format.
+func HashTenant(eventStore, namespace string) string {
+	return digest.Of("countersign/tenant/v1", eventStore, namespace)[:HashDigits]
+}
+
+// IsHash reports whether a text can be one of the hashes in a label.
+func IsHash(text string) bool {
+	return text == "" || len(text) == HashDigits && strings.Trim(text, "0123456789abcdef") == ""
+}
+
+const textPrefix = "countersign.label:"
+
+// Text returns the form in which a label travels in a claim, over the network, or in a row of new_jobs. It is "" for the zero label.
+func (l Label) Text() string {
+	if l == (Label{}) {
+		return ""
+	}
+	return textPrefix + l.Subject + "/" + l.Tenant
+}
+
+// Parse is the inverse of [Label.Text]. For any other text, it returns the zero label.
+func Parse(text string) Label {
+	hashes, hasPrefix := strings.CutPrefix(text, textPrefix)
+	subject, tenant, hasBoth := strings.Cut(hashes, "/")
+	if !hasPrefix || !hasBoth || !IsHash(subject) || !IsHash(tenant) {
+		return Label{}
+	}
+	return Label{Subject: subject, Tenant: tenant}
+}
+
+// Named returns the label with another data subject. The text of a whole label replaces the tenant too.
+func (l Label) Named(subject string) Label {
+	if whole := Parse(subject); whole != (Label{}) {
+		return whole
+	}
+	l.Subject = Hash(subject)
+	return l
+}

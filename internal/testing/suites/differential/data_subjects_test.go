@@ -1,0 +1,141 @@
+package differential
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/countersign/countersign/storetest"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// Two people with the same customer and order numbers in two tenants use every feature that carries a data subject, in a random order,
+// while time passes and retention runs. One is erased. An export then has none of their markers and all of the other's, and none of
+// their jobs starts.
+func TestErasureOfADataSubjectTakesAllOfItAndNothingElse(t *testing.T) {
+	t.Parallel()
+	inMemory, onDisk := 12, 2
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+		inMemory, onDisk = 500, 16
+	}
+	t.Run("memory", func(t *testing.T) {
+		eraseOneSubject(t, memoryHarness(), func(s *memory.Store) engine.Store { return s.Store }, inMemory)
+	})
+	t.Run("sqlite", func(t *testing.T) {
+		eraseOneSubject(t, sqliteHarness(), func(s *sqlite.Store) engine.Store { return s.Store }, onDisk)
+	})
+	t.Run("postgres", func(t *testing.T) {
+		eraseOneSubject(t, postgresHarness(serverenv.Postgres.Address(t)), func(s *postgres.Store) engine.Store { return s.Store }, onDisk)
+	})
+	t.Run("mongo", func(t *testing.T) {
+		eraseOneSubject(t, mongoHarness(serverenv.Mongo.Address(t)), func(s *mongo.Store) engine.Store { return s.Store }, onDisk)
+	})
+}
+
+func eraseOneSubject[S erasableStore[T], T once.Tx](t *testing.T, h storetest.Harness, engineOf func(S) engine.Store, seeds int) {
+	for seed := range seeds {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			open := h.New(t)
+			database := countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (S, error) {
+				db, err := open(ctx, storetest.OpenOptions{Clock: o.Clock})
+				typed, _ := db.(S)
+				return typed, err
+			})
+			db := database.Open()
+			b := newBazaar[T](t, db, db, database)
+			random := rand.New(rand.NewPCG(uint64(seed), 67))
+			prune := func() {
+				database.Advance(2 * time.Hour)
+				policy := retention.Policy{Jobs: time.Hour, Effects: time.Hour, Answers: time.Duration(random.IntN(2)) * time.Hour}
+				_, err := retention.PruneAll(t.Context(), any(db).(retention.Store), policy, nil)
+				require.NoError(t, err)
+			}
+			actions := slices.Concat(b.features(ada), b.features(bea), []func(){b.work, b.work, b.publish})
+			if seed%2 == 1 {
+				actions = append(actions, prune, prune)
+			}
+			random.Shuffle(len(actions), func(i, j int) { actions[i], actions[j] = actions[j], actions[i] })
+			for _, act := range actions {
+				act()
+			}
+			if seed%4 != 2 { // else much is still unfinished
+				b.work()
+				b.publish()
+				b.work()
+			}
+			if seed%4 == 1 {
+				prune()
+			}
+			b.eraseAda(engineOf(db), random)
+
+			b.started = map[string]int{}
+			database.Advance(100 * 24 * time.Hour)
+			b.work()
+			b.publish()
+			assert.Zero(t, b.started[ada.Name], "work of the erased person has begun")
+			assert.NotZero(t, b.started[bea.Name], "the other's reminders are sent")
+			violations, err := engine.Verify(t.Context(), engineOf(db), nil)
+			require.NoError(t, err)
+			assert.Empty(t, violations)
+		})
+	}
+}
+
+// eraseAda is interrupted once. Only the outbox message of an owner can make it wait.
+func (b *bazaar[T]) eraseAda(raw engine.Store, random *rand.Rand) {
+	markersOf := func(c customer) []string {
+		var export strings.Builder
+		require.NoError(b, engine.Export(b.Context(), raw, &export))
+		require.NotContains(b, export.String(), c.subject(), "only a hash is stored")
+		found := map[string]bool{}
+		addMarkers(found, export.String())
+		return slices.DeleteFunc(slices.Sorted(maps.Keys(found)), func(m string) bool { return !strings.HasPrefix(m, "secret."+c.Name) })
+	}
+	erase := func(goesOn func(int) bool) ops.DataSubjectErasure {
+		others := markersOf(bea)
+		outcome, err := ops.EraseDataSubject(b.Context(), b.db, ops.Decision{Operator: "ann", Reason: "asked"}, ada.subject(), goesOn)
+		require.NoError(b, err)
+		require.Equal(b, others, markersOf(bea))
+		return outcome
+	}
+	require.Greater(b, len(markersOf(ada)), 3)
+
+	stopAt := 1 + random.IntN(15)
+	erase(func(done int) bool { return done < stopAt })
+	outcome := erase(nil)
+	if !outcome.IsComplete {
+		require.NotEmpty(b, outcome.Remains)
+		for _, remains := range outcome.Remains {
+			require.Contains(b, remains.Obstacle, "its owner waits")
+		}
+		b.publish()
+		outcome = erase(nil)
+	}
+	require.True(b, outcome.IsComplete, "%+v", outcome.Remains)
+	require.Empty(b, markersOf(ada))
+
+	log, err := b.db.ListActs(b.Context(), audit.ListActs{})
+	require.NoError(b, err)
+	for _, act := range log.Acts {
+		assert.Equal(b, countersign.NewSubject("data-subject", outcome.Hash), act.Subject)
+	}
+}

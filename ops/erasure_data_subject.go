@@ -1,0 +1,52 @@
+package ops
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/ops/internal/erasure"
+	"github.com/countersign/countersign/ops/model"
+	"github.com/countersign/countersign/store"
+)
+
+// A DataSubjectErasure says what [EraseDataSubject] has done, or would do. See [model.DataSubjectErasure] for the fields.
+type DataSubjectErasure = model.DataSubjectErasure
+
+// DataSubjectRecords counts the records of a data subject. See [model.DataSubjectRecords] for the fields.
+type DataSubjectRecords = model.DataSubjectRecords
+
+// RecordsWithoutSubject is a result of [ListWithoutSubject]. See [model.RecordsWithoutSubject] for the fields.
+type RecordsWithoutSubject = model.RecordsWithoutSubject
+
+// EraseDataSubject erases exactly the records that carry a data subject: see [github.com/countersign/countersign.WithDataSubject]. It
+// matches no names, times or payloads. Call it until the result IsComplete. It can't be taken back.
+//
+// It cancels the subject's jobs and flows without undoing or compensating anything, and discards its unpublished messages of relay.Send.
+// Then it deletes payloads, steps, answers, errors, outbox messages and dead letters. The ids of jobs and messages stay, so that no
+// work is repeated, and so does a call in doubt, without its data. Events and owners are untouched.
+//
+// The erasure is not complete while a handler or a relay still works on one of the records, or while an owner waits for the
+// publication of one. A job can erase its own subject: pass its handler's context, and it is spared. New work is not refused.
+//
+// Of d it needs the Operator and the Reason. A call that erases something adds one entry to the audit log, with the subject's hash and
+// the counts. With DryRun it needs neither, and changes nothing. After an error or a crash, call it again. progress is called with the
+// number of records that it has dealt with, and can be nil. If it returns false, EraseDataSubject stops.
+//
+// For an empty subject, and for a transaction as db, the error matches [github.com/countersign/countersign.ErrMalformed]. A store that
+// is not built on package engine, or whose wrapper hides queues, gets a [*store.UnsupportedError].
+func EraseDataSubject(ctx context.Context, db store.Backend, d Decision, subject string, progress func(done int) bool) (DataSubjectErasure, error) {
+	if err := check(ctx, db); err != nil {
+		return DataSubjectErasure{}, err
+	}
+	return erasure.EraseDataSubject(ctx, storeOf(db), d, subject, progress)
+}
+
+// ListWithoutSubject lists the handlers, and the kinds of jobs and outbox messages, that have records without a data subject.
+// [EraseDataSubject] never touches those, so each should be shared work, or else the program has forgotten to name a subject.
+//
+// It reads all these records, so its time grows with the store. It needs the same store as EraseDataSubject.
+func ListWithoutSubject(ctx context.Context, db store.Backend) ([]RecordsWithoutSubject, error) {
+	if err := check(ctx, db); err != nil {
+		return nil, err
+	}
+	return erasure.ListWithoutSubject(ctx, storeOf(db))
+}

@@ -1,0 +1,51 @@
+package labels
+
+import (
+	"context"
+	"slices"
+
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+var labelsAfter = table.NewQuery(schema.LabelTable, "", "kind key_a key_b key_c")
+
+const sweptAtOnce = 500
+
+// A Change runs body in a transaction.
+type Change func(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error
+
+// Sweep looks at a page of labels, and deletes those whose records are gone. next is the zero key after the last page.
+func Sweep(ctx context.Context, db driver.Reader, change Change, after inspect.LabelledKey) (next inspect.LabelledKey, err error) {
+	page := table.Find(labelsAfter, schema.LabelRow{LabelledKey: after})
+	page.Limit = sweptAtOnce
+	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
+		return next, err
+	}
+	rows := page.Rows()
+	if len(rows) == sweptAtOnce {
+		next = rows[len(rows)-1].LabelledKey
+	}
+	orphans, err := orphansAmong(ctx, db, rows)
+	if err != nil || len(orphans) == 0 {
+		return next, err
+	}
+	return next, change(ctx, func(ctx context.Context, tx driver.Tx) error {
+		held := table.Find(lockLabel, orphans...)
+		if err := tx.Read(ctx, &held.Read); err != nil {
+			return err
+		}
+		gone, err := orphansAmong(ctx, tx, held.Rows()) // an id can have been used again since
+		if err != nil {
+			return err
+		}
+		return tx.Write(ctx, table.Delete(schema.LabelTable, gone...).Write)
+	})
+}
+
+func orphansAmong(ctx context.Context, db driver.Reader, rows []schema.LabelRow) ([]schema.LabelRow, error) {
+	found, err := readRecords(ctx, db, rows)
+	return slices.DeleteFunc(rows, func(row schema.LabelRow) bool { return !row.Kind.IsKnown() || found[row.LabelledKey].Record != "" }), err
+}

@@ -1,0 +1,45 @@
+package outbox
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/tenant"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/internal/contended"
+)
+
+// effectLabels are those of the effects that a claim has read.
+type effectLabels map[inspect.LabelledKey]datasubject.Label
+
+// readWithLabels reads effects, and then their labels. A server that answers several reads in one round trip is also asked whether any
+// effect has a label, which saves the second one.
+func (c *effectClaim) readWithLabels(ctx context.Context, tx driver.Tx, queued *table.Read[schema.EffectRow]) ([]schema.EffectRow, effectLabels, error) {
+	anyLabel := table.Find(schema.LabelsOfKind)
+	anyLabel.Limit = 1
+	_, asksFirst := tx.(contended.Tx)
+	if asksFirst && queued.LookUps.Len() > 0 {
+		anyLabel.Add(schema.LabelRow{LabelledKey: inspect.LabelledKey{Kind: inspect.LabelledMessage}})
+	}
+	if err := tx.Read(ctx, &queued.Read, &anyLabel.Read); err != nil {
+		return nil, nil, err
+	}
+	rows := queued.Rows()
+	if len(rows) == 0 || asksFirst && anyLabel.Found.Len() == 0 {
+		return rows, nil, nil
+	}
+	labels := table.Find(schema.LabelByKey)
+	for _, row := range rows {
+		labels.Add(schema.LabelRow{LabelledKey: schema.MessageLabelKey(c.owners[row.Owner].ID, row)})
+	}
+	err := tx.Read(ctx, &labels.Read)
+	return rows, schema.LabelsByKey(labels), err
+}
+
+// toPassOn returns the text of the label that the publisher of an effect gets.
+func (l effectLabels) toPassOn(owner string, e schema.EffectRow) string {
+	return tenant.LabelToPassOn(l[schema.MessageLabelKey(owner, e)].Text(), "", e.Origin.Tenant).Text()
+}

@@ -1,0 +1,134 @@
+package schema
+
+import (
+	"strconv"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/tenant"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine/internal/table"
+)
+
+// A LabelRow says whom a record is about. It is written in the record's transaction, and only if there is something to say.
+//
+// Labels have a table of their own, because release 6918a618 writes the column acts anew, and a new column would make SQLite read its
+// large tables. A label can outlast its record, until retention sweeps it.
+type LabelRow struct {
+	inspect.LabelledKey
+	datasubject.Label
+}
+
+// The table of labels, and its queries. With two indexes, MongoDB keeps it in the collection of the jobs, so a claim reads both at once.
+var (
+	LabelTable = table.New("data_subjects", func(r *LabelRow) []table.Column {
+		return []table.Column{
+			table.Key("kind", (*string)(&r.Kind)).Max(wordBytes),
+			table.Key("key_a", &r.A).Max(idBytes),
+			table.Key("key_b", &r.B).Max(idBytes),
+			table.Key("key_c", &r.C).Max(idBytes),
+			table.Required("created_at", &r.CreatedAt),
+			table.Optional("subject_hash", &r.Subject).Max(datasubject.HashDigits),
+			table.Optional("tenant_hash", &r.Tenant).Max(datasubject.HashDigits),
+		}
+	},
+		table.Index{Name: "data_subjects_subject", Columns: "subject_hash kind key_a key_b key_c"},
+		table.Index{Name: "data_subjects_tenant", Columns: "tenant_hash kind key_a key_b key_c"})
+
+	LabelByKey = table.NewQuery(LabelTable, "kind key_a key_b key_c", "")
+
+	// LabelsOfKind and LabelsOfQueue tell with a limit of 1 whether there are any.
+	LabelsOfKind  = table.NewQuery(LabelTable, "kind", "", table.Show("kind"))
+	LabelsOfQueue = table.NewQuery(LabelTable, "kind key_a key_b", "", table.Show("kind"))
+)
+
+// JobLabelKey returns the key of a job's label. It needs no time, because the numbers of a queue grow with its clock.
+func JobLabelKey(scope countersign.Scope, number uint64) inspect.LabelledKey {
+	key := QueueOfLabels(scope)
+	key.C = strconv.FormatUint(number, 10)
+	return key
+}
+
+// QueueOfLabels returns the beginning of the keys of a queue's jobs.
+func QueueOfLabels(scope countersign.Scope) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledJob, A: scope.EventStore, B: scope.Namespace}
+}
+
+// AnswerLabelKey returns the key of an answer's label.
+func AnswerLabelKey(r AnswerRow) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledAnswer, A: r.Handler, B: r.ID, CreatedAt: r.AnsweredAt.UnixMicro()}
+}
+
+// FailureLabelKey returns the key of the label of a message's failed attempts.
+func FailureLabelKey(f deadletter.Failure) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledFailure, A: f.Handler, B: f.ID, CreatedAt: f.FirstAt.UnixMicro()}
+}
+
+// LetterLabelKey returns the key of a dead letter's label. It needs no time, because the letter's id is a hash of its content.
+func LetterLabelKey(h deadletter.Head) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledLetter, A: h.Key, C: h.ID}
+}
+
+// RefusalLabelKey returns the key of a refused delivery's label.
+func RefusalLabelKey(r RefusedRow) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledRefusal, A: r.Key, C: r.Delivery, CreatedAt: r.FirstAt.UnixMicro()}
+}
+
+// EvidenceLabelKey returns the key of the label of a record in the ledger.
+func EvidenceLabelKey(r ack.Record) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledEvidence, A: r.Key, CreatedAt: r.ReceivedAt.UnixMicro()}
+}
+
+// MessageLabelKey returns the key of an outbox message's label.
+func MessageLabelKey(owner string, e EffectRow) inspect.LabelledKey {
+	return inspect.LabelledKey{Kind: inspect.LabelledMessage, A: owner, C: e.ID, CreatedAt: e.CommittedAt.UnixMicro()}
+}
+
+// LabelRows collects the labels that a transaction writes. It leaves out those that say nothing.
+type LabelRows []LabelRow
+
+// AddJob adds the label of a job. A tenant's queue says by itself whose its jobs are.
+func (rows *LabelRows) AddJob(job occurrence.Occurrence, l datasubject.Label) {
+	if tenant.IsName(job.Scope.Namespace) {
+		l.Tenant = ""
+	}
+	if l != (datasubject.Label{}) {
+		*rows = append(*rows, LabelRow{JobLabelKey(job.Scope, job.Number), l})
+	}
+}
+
+// AddMessage adds the label of an outbox message, whose origin can name its tenant.
+func (rows *LabelRows) AddMessage(owner string, e EffectRow, l datasubject.Label) {
+	if tenant.IsName(e.Origin.Tenant) {
+		l.Tenant = ""
+	}
+	if l != (datasubject.Label{}) {
+		*rows = append(*rows, LabelRow{MessageLabelKey(owner, e), l})
+	}
+}
+
+// Add adds the label of another record. Those inherit no tenant.
+func (rows *LabelRows) Add(key inspect.LabelledKey, l datasubject.Label) {
+	if l.Subject != "" {
+		*rows = append(*rows, LabelRow{key, datasubject.Label{Subject: l.Subject}})
+	}
+}
+
+// Put returns the write. It replaces what a deleted record with the same id has left.
+func (rows *LabelRows) Put() driver.Write { return table.Put(LabelTable, *rows...).Write }
+
+// LabelsByKey returns what a read of whole labels has found. A key includes the time, so it never leads to the label of an earlier record.
+func LabelsByKey(found *table.Read[LabelRow]) map[inspect.LabelledKey]datasubject.Label {
+	if found.Found.Len() == 0 {
+		return nil
+	}
+	labels := make(map[inspect.LabelledKey]datasubject.Label, found.Found.Len())
+	for row := range found.Each {
+		labels[row.LabelledKey] = row.Label
+	}
+	return labels
+}
