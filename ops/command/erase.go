@@ -14,19 +14,23 @@ import (
 
 // eraseOptions are the flags that only erase has, and those with which the console gets further rights.
 type eraseOptions struct {
-	eraseID     string
-	wholeID     bool
-	listed      string
-	eventStore  string
-	allowErase  bool
-	allowLimits bool
+	dataSubject         string
+	listsWithoutSubject bool
+	eraseID             string
+	wholeID             bool
+	listed              string
+	eventStore          string
+	allowErase          bool
+	allowLimits         bool
 }
 
 var eraseCommand = command{
-	name: "erase", args: "SUBJECT... | -id ID", example: `-reason "request 17 of the customer" -dry-run -id customer-9`,
-	about:  "Delete the data of records, or of all that have an id: answers, dead letters and errors. Owners, jobs and schedules end for good.",
+	name: "erase", args: "-data-subject NAME | SUBJECT... | -id ID", example: `-reason "request 17 of the customer" -dry-run -data-subject customer-9`,
+	about:  "Delete the data of a person, of single records, or of all that have an id: answers, dead letters and errors. Owners, jobs and schedules end for good.",
 	access: Write, own: (*call).isRecord, most: anyNumber, run: erase, flags: func(o *options, f *flag.FlagSet) {
 		acting(o, f)
+		singleFlag(f, &o.dataSubject, "data-subject", "erase the records that carry the data subject with this `name`. The exit code is 1 if something remains")
+		f.BoolVar(&o.listsWithoutSubject, "without-subject", false, "list the handlers and kinds that have records without a data subject; this reads all records")
 		singleFlag(f, &o.eraseID, "id", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
 		singleFlag(f, &o.seen, "seen", "the `mark` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
 		singleFlag(f, &o.tenant, "tenant", "with -id: only the records of this `namespace`")
@@ -53,11 +57,16 @@ func singleFlag(f *flag.FlagSet, target *string, name, usage string) {
 
 func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
 	query := ops.ErasureQuery{ID: c.eraseID, Tenant: c.tenant, Scan: c.scan, WholeID: c.wholeID, Limit: c.limit}
+	isOfSubject := c.dataSubject != "" || c.listsWithoutSubject
 	switch {
+	case isOfSubject && (query != ops.ErasureQuery{Scan: true} || len(c.args) > 0 || c.listed != "" || c.seen != ""):
+		return false, c.misused("-data-subject and -without-subject take no subjects, no -id, and none of its flags")
+	case isOfSubject:
+		return c.eraseDataSubject(ctx)
 	case c.listed != "":
 		return false, c.decideListed(ctx, query)
 	case (c.eraseID == "") == (len(c.args) == 0):
-		return false, c.misused("name either subjects, or an id with -id")
+		return false, c.misused("name a person with -data-subject, or else either subjects, or an id with -id")
 	case c.eraseID != "":
 		return c.eraseByID(ctx, query)
 	case query != ops.ErasureQuery{Scan: true}:

@@ -30,7 +30,7 @@ type Operator struct {
 	// because they can quote a payload. Every operator sees ids, and the reasons in the audit log.
 	MaySeePayloads bool
 
-	// MayErase lets the operator erase the data of an id for good. MayAct does not include it.
+	// MayErase lets the operator erase the data of a data subject or of an id for good. MayAct does not include it.
 	MayErase bool
 
 	// MayChangeLimits lets the operator change the concurrency and the rate limit of job kinds and of named limits, and end the pause
@@ -124,18 +124,19 @@ func needsMayAct(o Operator) error {
 }
 
 var routes = map[string]route{
-	"overview":     {get: showOverview},
-	"list":         {get: showList},
-	"search":       {get: showSearch},
-	"story":        {get: showStory},
-	"audit":        {get: showAudit},
-	"processes":    {get: showProcesses},
-	"storage":      {get: showStorage},
-	"action":       {get: previewAction, post: doAction, refuse: needsMayAct, maxForm: maxValueFormBytes},
-	"bulk":         {get: previewBulk, post: doBulk, refuse: needsMayAct},
-	"erase":        eraseRoute,
-	"limits":       limitsRoute,
-	"named-limits": namedLimitsRoute,
+	"overview":      {get: showOverview},
+	"list":          {get: showList},
+	"search":        {get: showSearch},
+	"story":         {get: showStory},
+	"audit":         {get: showAudit},
+	"processes":     {get: showProcesses},
+	"storage":       {get: showStorage},
+	"action":        {get: previewAction, post: doAction, refuse: needsMayAct, maxForm: maxValueFormBytes},
+	"bulk":          {get: previewBulk, post: doBulk, refuse: needsMayAct},
+	"erase":         eraseRoute,
+	"erase-subject": eraseSubjectRoute,
+	"limits":        limitsRoute,
+	"named-limits":  namedLimitsRoute,
 }
 
 // ServeHTTP implements [http.Handler].

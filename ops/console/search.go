@@ -10,15 +10,16 @@ import (
 
 // A searchPage is the data of search.html. It has a story if all matches belong together, and otherwise lists them.
 type searchPage struct {
-	Text         string
-	Story        *storyPage
-	Verdicts     []*verdictCard // of several stories
-	Records      []record
-	HasUntold    bool // some of the records have the id itself, and are not in the story
-	HasMore      bool
-	Note         string
-	FindArgument string // the text as a word of a shell, if the search has not looked at all jobs
-	EraseURL     string
+	Text            string
+	Story           *storyPage
+	Verdicts        []*verdictCard // of several stories
+	Records         []record
+	HasUntold       bool // some of the records have the id itself, and are not in the story
+	HasMore         bool
+	Note            string
+	FindArgument    string // the text as a word of a shell, if the search has not looked at all jobs
+	EraseURL        string
+	EraseSubjectURL string
 }
 
 func showSearch(r *request) (response, error) {
@@ -53,6 +54,7 @@ func showSearch(r *request) (response, error) {
 	}
 	if r.operator.MayErase { // that page also finds the id as a part of a name
 		data.EraseURL = link("page", "erase", "id", id)
+		data.EraseSubjectURL = subjectErasureLink(id)
 	}
 	return res, nil
 }

@@ -1,0 +1,39 @@
+package main
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func TestEraseDataSubjectLeavesNoDataAndListsWhatHasNoSubject(t *testing.T) {
+	onEachBackend(t, func(s *shell) {
+		ctx := countersign.WithDataSubject(s.Context(), "acme/customer-7")
+		s.recordMarked(ctx, occurrence.Record{Trigger: "hook", IdempotencyID: "1", LimitKey: marker})
+		require.NoError(s, relay.Send(ctx, s.db, relay.Message{Kind: "mail", Key: marker, Payload: markedJSON}))
+		require.NoError(s, relay.Send(s.Context(), s.db, relay.Message{Kind: "forgotten"}))
+		marked := s.markedTables()
+
+		var preview ops.DataSubjectErasure
+		require.NoError(s, json.Unmarshal(s.stdout("erase -dry-run -json -data-subject acme/customer-7"), &preview))
+		assert.Equal(s, ops.DataSubjectRecords{Jobs: 1, UnfinishedJobs: 1, OutboxMessages: 1, UnsentMessages: 1}, preview.Erased)
+		assert.Contains(s, s.run(exitError, "erase -data-subject acme/customer-7"), "-reason")
+		s.run(exitError, "erase -reason asked -data-subject acme/customer-7 -tenant acme")
+		assert.Contains(s, s.run(0, "erase -reason asked -data-subject customer-7"), "No record has this data subject")
+		assert.Contains(s, s.run(0, "erase -without-subject"), "outbox messages of forgotten: 1")
+		require.Equal(s, marked, s.markedTables())
+
+		out := s.run(0, "erase -reason asked -data-subject acme/customer-7")
+		for _, text := range []string{"complete: no record", "DestroySubjectKey", "EraseOwner"} {
+			assert.Contains(s, out, text)
+		}
+		assert.Empty(s, s.markedTables())
+		assert.Contains(s, s.run(0, "log"), preview.Hash)
+	})
+}
