@@ -25,7 +25,7 @@ func (c *Client) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) ([]
 	return call(ctx, c, req, wire.EncodeReadTriggers, client.Store.ReadTriggers, wire.DecodeTriggerDefinitions)
 }
 
-// RecordOccurrences implements [occurrence.Queue]. The jobs are stored with the cause and the trace of the context.
+// RecordOccurrences implements [occurrence.Queue]. The jobs are stored with the cause, the trace and the data subject of the context.
 func (c *Client) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
 	m, refused, err := wire.EncodeRecordOccurrences(req)
 	if err := c.check(ctx, err); err != nil {
@@ -51,18 +51,26 @@ func (c *Client) record(ctx context.Context, req occurrence.RecordOccurrences, m
 	}
 	m.Cause = wire.Text(string(countersign.CauseOf(ctx)))
 	m.Trace = facade.TraceOf(ctx, c.telemetry)
+	dataSubject, tenantHash := facade.LabelOf(ctx)
 	for _, r := range m.Records {
+		if r.DataSubject == "" && r.UniqueKey == "" {
+			r.DataSubject = dataSubject
+		}
 		r.IdIsRandom = facade.HasGeneratedID(ctx, r.Trigger, r.IdempotencyId)
 	}
 	results, err := client.Call[*pb.RecordOccurrencesRequest, *pb.RecordOccurrencesResponse, []occurrence.Recorded]{
-		Request: req,
-		Message: m,
-		Trace:   m.Trace,
-		Send:    client.Store.RecordOccurrences,
+		Request:    req,
+		Message:    m,
+		Trace:      m.Trace,
+		TenantHash: tenantHash,
+		Send:       client.Store.RecordOccurrences,
 		Decode: func(reply *pb.RecordOccurrencesResponse) ([]occurrence.Recorded, error) {
 			return wire.DecodeRecorded(reply, refused)
 		},
 	}.Do(ctx, c.conn)
+	if wire.IsUnknownField(err) && slices.ContainsFunc(m.Records, func(r *pb.Record) bool { return r.DataSubject != "" }) {
+		return nil, &store.UnsupportedError{Capability: "data subjects at this server: upgrade all servers before you name them"}
+	}
 	if slices.ContainsFunc(m.Records, func(r *pb.Record) bool { return r.LimitKey != "" }) {
 		err = client.ExplainLackOfLimits(err)
 	}

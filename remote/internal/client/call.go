@@ -31,12 +31,13 @@ const (
 
 // A Call is one request that its caller can abandon at any time.
 type Call[Message, Reply, Result any] struct {
-	Request any // of the core, which decides the type of an unknown outcome; can be nil for a read
-	Message Message
-	Trace   string        // as it is stored; can be empty
-	Wait    time.Duration // for which the message asks the server; usually 0
-	Send    func(Store, context.Context, Message) (Reply, error)
-	Decode  func(Reply) (Result, error)
+	Request    any // of the core, which decides the type of an unknown outcome; can be nil for a read
+	Message    Message
+	Trace      string        // as it is stored; can be empty
+	TenantHash string        // that recorded jobs inherit; can be empty
+	Wait       time.Duration // for which the message asks the server; usually 0
+	Send       func(Store, context.Context, Message) (Reply, error)
+	Decode     func(Reply) (Result, error)
 }
 
 // Do sends the request once.
@@ -45,7 +46,7 @@ func (call Call[Message, Reply, Result]) Do(ctx context.Context, c *Conn) (Resul
 	if err := c.Check(ctx); err != nil {
 		return none, err
 	}
-	e := &exchange{}
+	e := &exchange{tenantHash: call.TenantHash}
 	_, e.isForCapabilities = any(call.Message).(*pb.ReadCapabilitiesRequest)
 	_, e.isForRecovery = any(call.Message).(*pb.ListLeasesRequest)
 	_, e.isUnrepeatable = call.Request.(eventlog.AppendEvents)

@@ -19,6 +19,7 @@ type exchange struct {
 	isForRecovery           bool
 	isUnrepeatable          bool
 	traceparent, tracestate string
+	tenantHash              string
 
 	began time.Time
 	trace httptrace.ClientTrace

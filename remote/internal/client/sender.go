@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/timer"
+	"github.com/countersign/countersign/remote/internal/wire"
 )
 
 const (
@@ -90,6 +91,9 @@ func (s *sender) Do(r *http.Request) (*http.Response, error) {
 	}
 	if e.tracestate != "" {
 		r.Header.Set("Tracestate", e.tracestate)
+	}
+	if e.tenantHash != "" {
+		r.Header.Set(wire.TenantHashHeader, e.tenantHash)
 	}
 	r.Header.Set("Accept-Encoding", "identity") // a proxy that compresses a stream holds its messages back
 	r.Close = s.isSingleUse

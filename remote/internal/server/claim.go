@@ -131,6 +131,7 @@ func (c *call) encodeClaimed(jobs []occurrence.Claimed) *pb.ClaimOccurrencesResp
 	res := wire.EncodeClaimed(jobs)
 	for i, job := range jobs {
 		res.Jobs[i].Traceparent, res.Jobs[i].Tracestate = facade.TraceHeaders(job.Trace)
+		res.Jobs[i].DataSubject, res.Jobs[i].TenantHash = facade.LabelToPassOn(job)
 		if c.caller().visibleCause(job.Cause) == "" {
 			res.Jobs[i].Cause = ""
 		}

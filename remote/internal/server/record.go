@@ -56,7 +56,7 @@ func (c *call) record(ctx context.Context, m *pb.RecordOccurrencesRequest) ([]oc
 	return results, err
 }
 
-// withOrigin returns a context with what an embedded caller would have in its own: the cause, the trace, and which ids are random.
+// withOrigin returns a context with what an embedded caller would have in its own: the cause, the trace, the tenant, and which ids are random.
 func (c *call) withOrigin(ctx context.Context, m *pb.RecordOccurrencesRequest) (context.Context, error) {
 	if err := countersign.CheckText("cause", m.GetCause(), maxCauseBytes); err != nil {
 		return nil, err
@@ -68,6 +68,7 @@ func (c *call) withOrigin(ctx context.Context, m *pb.RecordOccurrencesRequest) (
 	// is no reason to refuse the jobs.
 	ctx = countersign.WithCause(ctx, c.caller().visibleCause(countersign.Subject(m.GetCause())))
 	ctx = facade.WithTrace(ctx, m.GetTrace(), c.request.Header.Get("Traceparent"), c.request.Header.Get("Tracestate"))
+	ctx = facade.WithTenantHash(ctx, c.request.Header.Get(wire.TenantHashHeader))
 	var random []occurrence.Record
 	for _, record := range m.GetRecords() {
 		if record.GetIdIsRandom() {

@@ -95,6 +95,7 @@ func encodeClaimedJob(c occurrence.Claimed) *pb.Claimed {
 		GlobalId:          c.GlobalID,
 		Cause:             string(c.Cause),
 		Trace:             c.Trace,
+		Label:             c.Label,
 	}
 }
 
@@ -125,5 +126,6 @@ func (d *decoder) claimedJob(m *pb.Claimed) occurrence.Claimed {
 		GlobalID:          m.GetGlobalId(),
 		Cause:             countersign.Subject(m.GetCause()),
 		Trace:             m.GetTrace(),
+		Label:             m.GetLabel(),
 	}
 }

@@ -42,6 +42,7 @@ func encodeRecord(r occurrence.Record) *pb.Record {
 		Replace:       r.Replace,
 		MaxDelay:      EncodeDuration(r.MaxDelay),
 		LimitKey:      r.LimitKey,
+		DataSubject:   Text(r.DataSubject),
 	}
 }
 
@@ -66,6 +67,7 @@ func (d *decoder) record(m *pb.Record) occurrence.Record {
 		Replace:       m.GetReplace(),
 		MaxDelay:      d.duration("max delay", m.GetMaxDelay()),
 		LimitKey:      m.GetLimitKey(),
+		DataSubject:   m.GetDataSubject(),
 	}
 }
 
@@ -85,6 +87,7 @@ func BatchOf(m *pb.RecordOccurrenceRequest) *pb.RecordOccurrencesRequest {
 		MaxDelay:      m.GetMaxDelay(),
 		IdIsRandom:    m.GetIdIsRandom(),
 		LimitKey:      m.GetLimitKey(),
+		DataSubject:   m.GetDataSubject(),
 	}
 	return &pb.RecordOccurrencesRequest{Scope: m.GetScope(), Records: []*pb.Record{record}, Cause: m.GetCause()}
 }
@@ -139,3 +142,6 @@ func (d *decoder) recorded(m *pb.Recorded) occurrence.Recorded {
 	err := DecodeDetail(occurrence.RecordOccurrences{}, m.GetError())
 	return occurrence.Recorded{ID: m.GetId(), AlreadyRecorded: m.GetAlreadyRecorded(), Err: err}
 }
+
+// TenantHashHeader has the tenant that the jobs of a request inherit.
+const TenantHashHeader = "Countersign-Tenant-Hash"

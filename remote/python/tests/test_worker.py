@@ -390,6 +390,26 @@ def test_the_cause_and_the_trace_travel_along(server: Server, worker: Worker, ki
     assert trace.format_trace_id(span.get_span_context().trace_id) in last.trace
 
 
+def test_the_data_subject_and_the_tenant_travel_along(server: Server, kind: str) -> None:
+    def handle(_: object) -> None:
+        server.client.record(kind + "next", 1, id="inherited")
+        server.client.record(kind + "next", 1, id="shared", data_subject="")
+        server.client.record(kind + "next", 1, id="unique", unique_key="index")
+
+    worker = Worker(server.url, token=TOKEN, tenant="eu")
+    worker.job(kind)(handle)
+    server.client.record(kind, 1, id="a", tenant="eu", data_subject="customer-7")
+    with working(worker):
+        server.job(kind, "a", lambda job: job.state == "completed", "eu")
+    inherited = {}
+    for _ in range(3):
+        claim = pb.ClaimOccurrencesRequest(scope=pb.Scope(event_store="default", namespace="default"), worker="w", triggers=[kind + "next"])
+        job = server.client.store.claim_occurrences(claim).jobs[0]
+        server.client.store.complete_occurrence(pb.CompleteOccurrenceRequest(lease=job.lease))
+        inherited[job.idempotency_id] = (bool(job.data_subject), bool(job.tenant_hash))
+    assert inherited == {"inherited": (True, True), "shared": (False, True), "unique": (False, False)}
+
+
 @pytest.mark.parametrize(("token", "message"), [("wrong", "token"), (WORK_TOKEN, "define")])
 def test_a_refusal_ends_the_run(server: Server, kind: str, token: str, message: str) -> None:
     worker = Worker(server.url, token=token)

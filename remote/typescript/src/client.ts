@@ -3,9 +3,9 @@ import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { abortSignal, check, checkOptions, flag, milliseconds, name, text } from "./check.js";
 import { type CallSettings, Connection, type ConnectionOptions, connectionRules } from "./connection.js";
 import type { Method, Reply, Request, StoreClient } from "./connection.js";
-import { currentOrigin } from "./context.js";
+import { currentJob, currentOrigin } from "./context.js";
 import { CountersignError, FlowError, isStray, isTransient, RefusedError, UnknownOutcomeError } from "./errors.js";
-import { checkNewJob, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
+import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
 import { decodePayload, encodePayload } from "./payload.js";
 import { backoffMs, now, sleep, toDuration } from "./time.js";
 
@@ -64,12 +64,14 @@ export class Client {
     checkNewJob(kind, options);
     const { id, delayMs, runAt, priority = 0, orderKey = "", uniqueKey = "", limitKey = "", signal } = options;
     const { cause, ...trace } = currentOrigin();
-    const headers = Object.entries(trace).filter(([, value]) => value);
+    const tenantHash = currentJob.getStore()?.tenantHash ?? "";
+    const headers = Object.entries({ ...trace, "countersign-tenant-hash": tenantHash }).filter(([, value]) => value);
     const idempotencyId = id || randomId();
     const scope = this.#scope(options);
     const due = runAt ? { notBefore: timestampFromDate(runAt) } : { delay: toDuration(delayMs ?? 0) };
     const job = { trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), priority, orderKey, uniqueKey, limitKey };
-    const send = () => this.#repeat("recordOccurrence", { ...job, ...due, scope, cause }, { signal, headers });
+    const dataSubject = dataSubjectOf(options);
+    const send = () => this.#repeat("recordOccurrence", { ...job, ...due, scope, cause, dataSubject }, { signal, headers });
     const reply = await send().catch(async (error: unknown) => {
       if (!(error instanceof RefusedError && error.type === "unknown_trigger")) throw error;
       const triggers = [{ id: kind, schema: "true" }];

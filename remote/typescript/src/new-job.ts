@@ -1,4 +1,5 @@
 import { check, date, integer, milliseconds, name, text } from "./check.js";
+import { currentJob } from "./context.js";
 import { malformed } from "./errors.js";
 
 /** The options of a new job or flow, whether you record it by a call or by SQL. */
@@ -17,16 +18,24 @@ export interface NewJobOptions {
   uniqueKey?: string | undefined;
   /** The job's key in a named limit per key, such as the host that it calls. */
   limitKey?: string | undefined;
+  /** Whom the job is about, for an erasure. In a handler, a job without a `uniqueKey` inherits that of its job, unless this is empty. */
+  dataSubject?: string | undefined;
   tenant?: string | undefined;
   eventStore?: string | undefined;
 }
 
-const keyRules = { id: text, orderKey: text, uniqueKey: text, limitKey: text, tenant: text, eventStore: text };
+const keyRules = { id: text, orderKey: text, uniqueKey: text, limitKey: text, dataSubject: text, tenant: text, eventStore: text };
 export const newJobRules = { ...keyRules, delayMs: milliseconds(0), runAt: date, priority: integer(-1_000_000, 1_000_000) };
 
 export function checkNewJob(kind: string, { delayMs, runAt }: NewJobOptions): void {
   check("the kind", kind, name);
   if (delayMs && runAt) throw malformed("a job can have delayMs or runAt, but not both");
+}
+
+/** The data subject of a job that is recorded now. An empty string is none. */
+export function dataSubjectOf({ dataSubject, uniqueKey }: NewJobOptions): string {
+  const inherited = uniqueKey ? "" : currentJob.getStore()?.dataSubject;
+  return dataSubject ?? inherited ?? "";
 }
 
 /** The kind of the job that starts a flow. */

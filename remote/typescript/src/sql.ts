@@ -1,7 +1,7 @@
 import { check, checkOptions, func, name } from "./check.js";
 import { currentOrigin } from "./context.js";
 import { malformed } from "./errors.js";
-import { checkNewJob, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
+import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
 import { encodePayload } from "./payload.js";
 
 /** A `Client` or `PoolClient` of the package `pg`. */
@@ -32,6 +32,7 @@ export async function insertJob(connection: SqlConnection, kind: string, payload
     order_key: options.orderKey,
     unique_key: options.uniqueKey,
     limit_key: options.limitKey,
+    data_subject: dataSubjectOf(options),
     tenant: options.tenant,
     event_store: options.eventStore,
     ...currentOrigin(),

@@ -174,6 +174,28 @@ describe("a worker", { concurrency: true }, () => {
     assert.match(trace, /1{32}/);
   });
 
+  it("gives the data subject and the tenant to the jobs of a handler", async (t) => {
+    const [kind, next] = [newKind(), newKind()];
+    const recorded = gate();
+    startWorker(t, { url, tenant: "eu" }, kind, async () => {
+      await client.record(next, 1, { id: "inherited" });
+      await client.record(next, 1, { id: "shared", dataSubject: "" });
+      await client.record(next, 1, { id: "unique", uniqueKey: "index" });
+      recorded.open();
+    });
+    await client.record(kind, 1, { tenant: "eu", dataSubject: "customer-7" });
+    await recorded.opened;
+    const inherited: Record<string, boolean[]> = {};
+    for (let claims = 0; claims < 3; claims++) {
+      const scope = { eventStore: "default", namespace: "default" };
+      for (const job of (await client.store.claimOccurrences({ scope, worker: "w", triggers: [next] })).jobs) {
+        await client.store.completeOccurrence({ lease: job.lease });
+        inherited[job.idempotencyId] = [Boolean(job.dataSubject), Boolean(job.tenantHash)];
+      }
+    }
+    assert.deepEqual(inherited, { inherited: [true, true], shared: [false, true], unique: [false, false] });
+  });
+
   it("ends if the server refuses it", async (t) => {
     const handler = () => undefined;
     await assert.rejects(startWorker(t, { url, token: "wrong" }, "k", handler).ended, { name: "RefusedError", type: "unauthenticated" });

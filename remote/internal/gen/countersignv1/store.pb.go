@@ -663,7 +663,10 @@ type Record struct {
 	IdIsRandom bool `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
 	// Its key in a named limit per key, such as the host that it calls. The default is the name of its
 	// queue's namespace. Within a trigger, a queue and a priority, keys take turns.
-	LimitKey      string `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	LimitKey string `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	// Whom the job is about, such as "customer-7", for an erasure. Only a hash is stored. In a handler, pass
+	// Claimed.data_subject, unless the new job has a unique key or serves many people.
+	DataSubject   string `protobuf:"bytes,14,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -789,24 +792,32 @@ func (x *Record) GetLimitKey() string {
 	return ""
 }
 
-// The fields 1 to 13 are those of Record.
+func (x *Record) GetDataSubject() string {
+	if x != nil {
+		return x.DataSubject
+	}
+	return ""
+}
+
+// The fields 1 to 14 are those of Record.
 type RecordOccurrenceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Trigger       string                 `protobuf:"bytes,1,opt,name=trigger,proto3" json:"trigger,omitempty"`
 	IdempotencyId string                 `protobuf:"bytes,2,opt,name=idempotency_id,json=idempotencyId,proto3" json:"idempotency_id,omitempty"`
 	// JSON text.
-	Payload    string                 `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
-	Kind       string                 `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
-	NotBefore  *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=not_before,json=notBefore,proto3" json:"not_before,omitempty"`
-	Delay      *durationpb.Duration   `protobuf:"bytes,6,opt,name=delay,proto3" json:"delay,omitempty"`
-	Priority   int32                  `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`
-	OrderKey   string                 `protobuf:"bytes,8,opt,name=order_key,json=orderKey,proto3" json:"order_key,omitempty"`
-	UniqueKey  string                 `protobuf:"bytes,9,opt,name=unique_key,json=uniqueKey,proto3" json:"unique_key,omitempty"`
-	Replace    bool                   `protobuf:"varint,10,opt,name=replace,proto3" json:"replace,omitempty"`
-	MaxDelay   *durationpb.Duration   `protobuf:"bytes,11,opt,name=max_delay,json=maxDelay,proto3" json:"max_delay,omitempty"`
-	IdIsRandom bool                   `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
-	LimitKey   string                 `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
-	Scope      *Scope                 `protobuf:"bytes,100,opt,name=scope,proto3" json:"scope,omitempty"`
+	Payload     string                 `protobuf:"bytes,3,opt,name=payload,proto3" json:"payload,omitempty"`
+	Kind        string                 `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`
+	NotBefore   *timestamppb.Timestamp `protobuf:"bytes,5,opt,name=not_before,json=notBefore,proto3" json:"not_before,omitempty"`
+	Delay       *durationpb.Duration   `protobuf:"bytes,6,opt,name=delay,proto3" json:"delay,omitempty"`
+	Priority    int32                  `protobuf:"varint,7,opt,name=priority,proto3" json:"priority,omitempty"`
+	OrderKey    string                 `protobuf:"bytes,8,opt,name=order_key,json=orderKey,proto3" json:"order_key,omitempty"`
+	UniqueKey   string                 `protobuf:"bytes,9,opt,name=unique_key,json=uniqueKey,proto3" json:"unique_key,omitempty"`
+	Replace     bool                   `protobuf:"varint,10,opt,name=replace,proto3" json:"replace,omitempty"`
+	MaxDelay    *durationpb.Duration   `protobuf:"bytes,11,opt,name=max_delay,json=maxDelay,proto3" json:"max_delay,omitempty"`
+	IdIsRandom  bool                   `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
+	LimitKey    string                 `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	DataSubject string                 `protobuf:"bytes,14,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
+	Scope       *Scope                 `protobuf:"bytes,100,opt,name=scope,proto3" json:"scope,omitempty"`
 	// As in RecordOccurrencesRequest.
 	Cause         string `protobuf:"bytes,101,opt,name=cause,proto3" json:"cause,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -930,6 +941,13 @@ func (x *RecordOccurrenceRequest) GetIdIsRandom() bool {
 func (x *RecordOccurrenceRequest) GetLimitKey() string {
 	if x != nil {
 		return x.LimitKey
+	}
+	return ""
+}
+
+func (x *RecordOccurrenceRequest) GetDataSubject() string {
+	if x != nil {
+		return x.DataSubject
 	}
 	return ""
 }
@@ -2118,7 +2136,13 @@ type Claimed struct {
 	Traceparent string `protobuf:"bytes,19,opt,name=traceparent,proto3" json:"traceparent,omitempty"`
 	Tracestate  string `protobuf:"bytes,20,opt,name=tracestate,proto3" json:"tracestate,omitempty"`
 	// As it was recorded.
-	LimitKey      string `protobuf:"bytes,21,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	LimitKey string `protobuf:"bytes,21,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
+	// The hashes of its data subject and of a tenant that it has inherited, as they are stored.
+	Label string `protobuf:"bytes,22,opt,name=label,proto3" json:"label,omitempty"`
+	// What the jobs that its handler records inherit. Both are opaque, and can be empty. Pass the first as
+	// Record.data_subject, and the second as the header Countersign-Tenant-Hash.
+	DataSubject   string `protobuf:"bytes,23,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
+	TenantHash    string `protobuf:"bytes,24,opt,name=tenant_hash,json=tenantHash,proto3" json:"tenant_hash,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2296,6 +2320,27 @@ func (x *Claimed) GetTracestate() string {
 func (x *Claimed) GetLimitKey() string {
 	if x != nil {
 		return x.LimitKey
+	}
+	return ""
+}
+
+func (x *Claimed) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
+func (x *Claimed) GetDataSubject() string {
+	if x != nil {
+		return x.DataSubject
+	}
+	return ""
+}
+
+func (x *Claimed) GetTenantHash() string {
+	if x != nil {
+		return x.TenantHash
 	}
 	return ""
 }
@@ -7765,7 +7810,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x0fTriggerRevision\x121\n" +
 	"\atrigger\x18\x01 \x01(\v2\x17.countersign.v1.TriggerR\atrigger\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\rR\brevision\x12?\n" +
-	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\xcc\x03\n" +
+	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\xef\x03\n" +
 	"\x06Record\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -7783,7 +7828,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\tmax_delay\x18\v \x01(\v2\x19.google.protobuf.DurationR\bmaxDelay\x12 \n" +
 	"\fid_is_random\x18\f \x01(\bR\n" +
 	"idIsRandom\x12\x1b\n" +
-	"\tlimit_key\x18\r \x01(\tR\blimitKey\"\xa0\x04\n" +
+	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12!\n" +
+	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\"\xc3\x04\n" +
 	"\x17RecordOccurrenceRequest\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -7801,7 +7847,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\tmax_delay\x18\v \x01(\v2\x19.google.protobuf.DurationR\bmaxDelay\x12 \n" +
 	"\fid_is_random\x18\f \x01(\bR\n" +
 	"idIsRandom\x12\x1b\n" +
-	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12+\n" +
+	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12!\n" +
+	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\x12+\n" +
 	"\x05scope\x18d \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x14\n" +
 	"\x05cause\x18e \x01(\tR\x05cause\"U\n" +
 	"\x18RecordOccurrenceResponse\x12\x0e\n" +
@@ -7887,7 +7934,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\atrigger\x18\x02 \x01(\tR\atrigger\x12\x12\n" +
 	"\x04jobs\x18\x03 \x01(\x05R\x04jobs\x123\n" +
 	"\anext_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06nextAt\x12-\n" +
-	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xc0\x05\n" +
+	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x9a\x06\n" +
 	"\aClaimed\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12+\n" +
 	"\x05scope\x18\x02 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -7915,7 +7962,11 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\n" +
 	"tracestate\x18\x14 \x01(\tR\n" +
 	"tracestate\x12\x1b\n" +
-	"\tlimit_key\x18\x15 \x01(\tR\blimitKey\"f\n" +
+	"\tlimit_key\x18\x15 \x01(\tR\blimitKey\x12\x14\n" +
+	"\x05label\x18\x16 \x01(\tR\x05label\x12!\n" +
+	"\fdata_subject\x18\x17 \x01(\tR\vdataSubject\x12\x1f\n" +
+	"\vtenant_hash\x18\x18 \x01(\tR\n" +
+	"tenantHash\"f\n" +
 	"\x1bRenewOccurrenceLeaseRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x121\n" +
 	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\"1\n" +

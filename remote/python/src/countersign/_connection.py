@@ -18,7 +18,7 @@ from connectrpc.request import RequestContext
 from protobuf import Message
 
 from ._errors import ConflictError, CountersignError, RefusedError, RetryableError, UnknownOutcomeError
-from ._record import trace_headers
+from ._record import tenant_header, trace_headers
 from .v1 import store_pb as pb
 from .v1.store_connect import StoreClient, StoreClientSync
 
@@ -85,7 +85,7 @@ class Connection:
         return self.sync_store.execute_unary(request=request, method=_method(request, reply), timeout_ms=int(timeout * 1000))
 
     def on_start_sync(self, ctx: RequestContext[Any, Any], /) -> None:
-        ctx.request_headers.update(self._headers | trace_headers())
+        ctx.request_headers.update(self._headers | trace_headers() | tenant_header())
 
     def on_end_sync(self, _token: None, _ctx: RequestContext[Any, Any], error: Exception | None, /) -> None:
         if isinstance(error, ConnectError):

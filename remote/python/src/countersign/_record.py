@@ -1,4 +1,4 @@
-"""A new job with its options, its cause and its trace, whether it is recorded by a call or by SQL."""
+"""A new job with its options and what it inherits, whether it is recorded by a call or by SQL."""
 
 from contextvars import ContextVar
 from datetime import datetime
@@ -13,7 +13,7 @@ from .v1 import store_pb as pb
 
 FLOW_PREFIX = "countersign.flow:"
 
-_cause = ContextVar("countersign.cause", default="")
+_current_job: ContextVar[pb.Claimed | None] = ContextVar("countersign.job", default=None)
 _propagator = TraceContextTextMapPropagator()
 
 
@@ -33,6 +33,8 @@ class JobOptions(TypedDict, total=False):
     """While a job with the same kind and key waits for its first attempt, this one is its duplicate."""
     limit_key: Key
     """The job's key in a limit per key."""
+    data_subject: Key
+    """Whom the job is about, for an erasure. In a handler, a job without a unique key inherits that of its job, unless this is empty."""
     tenant: Key
     event_store: str | None
 
@@ -44,6 +46,11 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
     run_at = options.get("run_at")
     if run_at is not None and (not isinstance(run_at, datetime) or run_at.utcoffset() is None):
         raise ValueError(f"run_at must be a datetime with a time zone, as from datetime.now(UTC), not {run_at!r}")
+    job = _current_job.get()
+    unique_key = text("unique_key", options.get("unique_key"))
+    data_subject = options.get("data_subject")
+    if data_subject is None and job and not unique_key:
+        data_subject = job.data_subject
     return pb.RecordOccurrenceRequest(
         trigger=text("kind", kind),
         payload=to_json(payload),
@@ -52,10 +59,11 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
         not_before=None if run_at is None else Timestamp.from_datetime(run_at),
         priority=count("priority", options.get("priority", 0), -1_000_000, 1_000_000),
         order_key=text("order_key", options.get("order_key")),
-        unique_key=text("unique_key", options.get("unique_key")),
+        unique_key=unique_key,
         limit_key=text("limit_key", options.get("limit_key")),
+        data_subject=text("data_subject", data_subject),
         scope=scope(options.get("tenant"), options.get("event_store")),
-        cause=_cause.get(),
+        cause=f"job/{job.id}" if job else "",
     )
 
 
@@ -65,7 +73,13 @@ def trace_headers() -> dict[str, str]:
     return headers
 
 
+def tenant_header() -> dict[str, str]:
+    """Lets a job outside of its tenant's queue inherit that tenant, for an erasure."""
+    job = _current_job.get()
+    return {"countersign-tenant-hash": job.tenant_hash} if job and job.tenant_hash else {}
+
+
 def enter_job(job: pb.Claimed) -> None:
     """Continues a job's trace in the current context, which must be its own, and makes it the cause of new jobs."""
-    _cause.set(f"job/{job.id}")
+    _current_job.set(job)
     context.attach(_propagator.extract({"traceparent": job.traceparent, "tracestate": job.tracestate}, context.Context()))

@@ -106,6 +106,7 @@ def _insert(dialect: str, placeholder: str, kind: str, payload: object, options:
         "order_key": job.order_key,
         "unique_key": job.unique_key,
         "limit_key": job.limit_key,
+        "data_subject": job.data_subject,
         "tenant": text("tenant", options.get("tenant")),
         "event_store": options.get("event_store"),
         "cause": job.cause,
