@@ -28,8 +28,8 @@ type ErasureOutcome = model.ErasureOutcome
 // or a handler with that name. Causes are only followed downwards, so the other jobs of a batch are not taken either. Under a key that
 // people share, single outbox messages are taken, and with each of them what a consumer has stored under the id of its publication.
 //
-// A time or a payload is never a reason to erase. A scan only lists the dead letters that have the id in their content, and the outbox
-// messages without a cause that have it in their payload or were sent while one of the records was handled: see [DecideErasure].
+// A payload is never a reason to erase. A scan only lists the dead letters that have the id in their content, and the outbox
+// messages that have it in their payload and to which no cause leads: see [DecideErasure].
 //
 // An id that names a tenant gets a warning, and its erasure is not complete while that tenant has work: see [EraseTenant].
 //

@@ -64,43 +64,6 @@ func TestErasureTakesWhatAllRoundsHaveCaused(t *testing.T) {
 	})
 }
 
-func TestErasureListsWhatTheDeletedChildOfARunningFlowHasLeft(t *testing.T) {
-	for name, c := range map[string]struct {
-		rounds int
-		isOver bool
-	}{"with its step": {1, false}, "without its step": {3, false}, "pruned with its step": {1, true}, "pruned without its step": {3, true}} {
-		t.Run(name, func(t *testing.T) {
-			d := newPrivacyDesk(t)
-			roundsChild.Handle(d.worker, d.leaveJob)
-			next := d.startRounds(occurrence.RecordOptions{ID: person}, personalData, func(f *flow.Run, in erasedRound) {
-				if in.Number == 2 {
-					_, _ = roundsChild.StartChild(f, "child", in.Data)
-				}
-			})
-			next(c.rounds, personalData)
-			d.pruneJobsAfter(time.Hour)
-			if c.isOver {
-				next(1, "end")
-				d.pruneJobsAfter(time.Hour)
-			}
-			assert.False(t, d.erase(d.plan(fullScan)).IsComplete)
-			assert.False(t, d.erase(d.plan(fullScan)).IsComplete, "nor when the flow is erased")
-			d.decideAll(ops.Erase, fullScan, 1)
-			d.requireErased(fullScan)
-		})
-	}
-}
-
-func TestLongFlowWithoutDeletedChildrenListsNothing(t *testing.T) {
-	d := newPrivacyDesk(t)
-	next := d.startRounds(occurrence.RecordOptions{ID: person}, personalData, func(*flow.Run, erasedRound) {})
-	d.record(d.define("stranger", d.recordForLater), strangersData, occurrence.RecordOptions{})
-	next(3, personalData)
-	d.pruneJobsAfter(time.Hour)
-	d.requireErased(fullScan)
-	assert.Equal(t, 1, d.copiesOf(strangersData))
-}
-
 func TestErasureOfAChildWaitsForTheCopyInItsEndedRound(t *testing.T) {
 	for name, delay := range map[string]time.Duration{"it ends in its round": 0, "it ends after its round was deleted": time.Hour} {
 		t.Run(name, func(t *testing.T) {

@@ -65,17 +65,15 @@ func (d *privacyDesk) keepLetter(id, body string) countersign.Subject {
 	return countersign.NewSubject(countersign.DeliverySubject, origin.Key)
 }
 
-func TestTimeAndPayloadOnlyListAMessageWithoutACause(t *testing.T) {
+func TestPayloadOnlyListsAMessageWithoutACause(t *testing.T) {
 	for _, c := range []struct{ key, payload string }{
-		{"", personalData},
-		{"order-1", personalData},
+		{"", mailTo(person, personalData)},
 		{"order-1", mailTo(person, personalData)},
 		{person + "0", mailTo(person, personalData)},
 		{"digest", mailTo(person, personalData) + mailTo(person+"0", "")},
 	} {
 		d := newPrivacyDesk(t)
 		d.send(c.key, strangersData)
-		d.advance(time.Hour)
 		d.send(c.key, c.payload)
 		d.send(c.key, mailTo(person+"0", strangersData))
 		require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, plainJob, nil))
@@ -102,25 +100,10 @@ func TestMessageWithAnotherCauseIsNeitherErasedNorListed(t *testing.T) {
 	assert.Equal(t, 1, d.copiesOf(strangersData))
 }
 
-func TestSenderStaysWhileOnlyItsTimeListsAMessage(t *testing.T) {
-	d := newPrivacyDesk(t)
-	d.record(plainJob, personalData, occurrence.RecordOptions{UniqueKey: person})
-	d.work()
-	d.send("order-1", strangersData)
-	for _, q := range []ops.ErasureQuery{quickSearch, fullScan} {
-		outcome := d.erase(d.plan(q))
-		assert.Zero(t, outcome.Erased)
-		assert.Len(t, listedIn(outcome.Remains), 1)
-	}
-	require.ErrorContains(t, d.decide(ops.Erase, fullScan, listedIn(d.plan(fullScan))...), "not published yet")
-	d.decideAll(ops.Keep, fullScan, 1)
-	d.requireErased(fullScan)
-}
-
 func TestMessageOfAJobThatRetentionHasDeletedIsListed(t *testing.T) {
 	d := newPrivacyDesk(t)
 	require.NoError(t, d.handle(t.Context(), "checkout", person, personalData, d.define("mail", func(ctx context.Context, data string) error {
-		return relay.Send(ctx, d.db, relay.Message{Kind: "mail", Payload: []byte(data)})
+		return relay.Send(ctx, d.db, relay.Message{Kind: "mail", Payload: []byte(mailTo(person, data))})
 	}), nil))
 	d.work()
 	d.publish()
@@ -241,32 +224,6 @@ func TestErasureWithoutItsScanIsNotComplete(t *testing.T) {
 	assert.Equal(t, 2, outcome.Erased)
 	assert.False(t, outcome.IsComplete)
 	assert.True(t, outcome.Remains.IsPartial)
-}
-
-func TestErasureListsTheMessageOfAStepInTheMiddleOfAFlow(t *testing.T) {
-	d := newPrivacyDesk(t)
-	trial := flow.Define[string, string]("trial", flow.Options{})
-	trial.Handle(d.worker, func(f *flow.Run, data string) (string, error) {
-		if err := flow.Sleep(f, "first", time.Hour); err != nil {
-			return "", err
-		}
-		_, err := flow.Step(f, "remind", func(ctx context.Context, _ string) (string, error) {
-			return "", relay.Send(countersign.WithCause(ctx, ""), d.db, relay.Message{Kind: "mail", Payload: []byte(data)})
-		})
-		if err != nil {
-			return "", err
-		}
-		return "", flow.Sleep(f, "second", time.Hour)
-	})
-	_, err := trial.Start(t.Context(), d.db, personalData, &occurrence.RecordOptions{ID: person})
-	require.NoError(t, err)
-	for range 3 {
-		d.work()
-		d.advance(2 * time.Hour)
-	}
-	d.publish()
-	d.decideAll(ops.Erase, fullScan, 1)
-	d.requireErased(fullScan)
 }
 
 func TestErasureReadsAllOfManyLargeMessages(t *testing.T) {

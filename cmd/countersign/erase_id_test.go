@@ -61,7 +61,8 @@ func (s *shell) removeObstacles(flags string) {
 func TestEraseByIDWaitsForTheDecisionsAboutListedRecords(t *testing.T) {
 	s := newShell(t, "sqlite")
 	job := s.recordMarked(s.Context(), occurrence.Record{Trigger: "a", IdempotencyID: customer})
-	s.publish(relay.Message{Kind: "mail", Key: "shop", ID: "own", Payload: markedJSON}, relay.Message{Kind: "mail", Key: "shop", ID: "other"})
+	s.publish(relay.Message{Kind: "mail", Key: "shop", ID: "own", Payload: append([]byte(customer+" "), markedJSON...)},
+		relay.Message{Kind: "mail", Key: "shop", ID: "other", Payload: []byte("a printer named " + customer)})
 	s.complete(job)
 	erase := "erase -reason asked -id " + customer
 	assert.Contains(s, s.run(exitFound, erase), "1 record erased; NOT complete: 0 remaining, and 2 listed")

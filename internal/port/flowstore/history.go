@@ -209,9 +209,6 @@ type Step struct {
 	Child   *Child    `json:"child,omitzero"`
 	Outcome *Outcome  `json:"outcome,omitzero"` // for a child, a copy of how it has ended
 
-	// HasDeletedChildren is only of [ContinuedName]. It says that retention has deleted a child of the flow, and then the child's step.
-	HasDeletedChildren bool `json:"deleted_children,omitzero"`
-
 	// IsClosing says that an Await closes its signal. It is stored as a [Closing].
 	IsClosing bool `json:"-"`
 

@@ -26,9 +26,6 @@ type ErasureReader interface {
 	// ScanUnlinked visits the outbox messages that no cause may lead to: they have none, or it is a job that was pruned or erased.
 	ScanUnlinked(ctx context.Context, scopes []countersign.Scope, visit func(UnlinkedMessage)) error
 
-	// ScanOrphans returns the jobs whose cause is a job that is no longer stored, if isWanted accepts their scope and time.
-	ScanOrphans(ctx context.Context, scopes []countersign.Scope, isWanted func(scope countersign.Scope, recordedAt time.Time) bool) ([]occurrence.ReadOccurrence, error)
-
 	// ScanSteps reads the names of all steps that can have a result, and returns those that have the id as a part, job by job.
 	ScanSteps(ctx context.Context, id string) ([]receipt.Key, error)
 }
@@ -60,8 +57,7 @@ func (m SentMessage) Subject() countersign.Subject {
 // An UnlinkedMessage is a result of [ErasureReader.ScanUnlinked].
 type UnlinkedMessage struct {
 	SentMessage
-	Payload   []byte
-	HasSender bool // its cause is still stored, but has lost its keys
+	Payload []byte
 }
 
 // An ErasableJob is a job without its payload, and with what only an erasure needs to know.
@@ -70,9 +66,6 @@ type ErasableJob struct {
 	IsErased  bool      // a pruned job is not: it keeps the hash of its payload, and its effect receipts
 	HeldUntil time.Time // the end of its lease, if it was cancelled while it ran and its worker has not given it back
 	Schedule  string    // the id of the schedule whose tick it is, or ""
-
-	IsPruned    bool      // also if it is erased
-	FamilyUntil time.Time // until when the descendants of a flow ran that retention has deleted; zero if it has deleted none
 }
 
 // ErasedText replaces the error of a partition or of a delivery, which would else look as if it had not failed.

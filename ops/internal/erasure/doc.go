@@ -2,7 +2,7 @@
 //
 //   - A record is erased because it has the id, or because a stored link leads to it: its cause, or the id of a job or of a
 //     publication in its name. See judge.go.
-//   - What may be the person's for any other reason is only listed, until an operator decides. See listed.go, orphans.go and decide.go.
+//   - What may be the person's for any other reason is only listed, until an operator decides. See listed.go and decide.go.
 //   - The erasure is complete when a scan finds no record with data that is taken or listed. See run.go.
 //
 // An erasure stores no progress. It erases each record before the one that leads to it, and keeps a record that is the only link to one

@@ -85,11 +85,8 @@ type node struct {
 	hasData     bool
 	version     string             // changes when its subject gets other content
 	from, until time.Time          // when it was handled; until is zero if it never was
-	stepTimes   []time.Time        // when the steps of a job were stored; not known for a completed one that is no flow
 	letters     deadletter.Reviews // of a delivery
 	limitKey    inspect.LimitKey   // of a job or a schedule
-
-	hasLostChildren bool // the history of this flow shows that retention has deleted one
 
 	// The walk sets these.
 	standing         standing
@@ -358,7 +355,7 @@ func (p *planner) holdBackOne(n *node) {
 		case n.obstacle != "":
 		case isIncluded:
 			n.holdBack(obstacleIncludes, stays)
-		case isOnlyLink && stays.isListed && !p.keepsTimesAfterErasure(n):
+		case isOnlyLink && stays.isListed && !p.isFoundAfterErasure(n):
 			n.holdBack("It stays until you have decided about %s, because only it leads there.", stays)
 		case isOnlyLink && !p.isFoundAfterErasure(n):
 			n.holdBack("It stays until %s is erased, because only it leads there.", stays)

@@ -410,7 +410,7 @@ func (p *planner) findBelowJob(ctx context.Context, n *node) error {
 	if _, err := p.addNamed(ctx, job.ID); err != nil {
 		return err
 	}
-	var places, children []occurrence.ReadOccurrence
+	var places []occurrence.ReadOccurrence
 	if !job.GivenUpAt.IsZero() {
 		places = append(places, record.GiveUpOf(job))
 	}
@@ -422,32 +422,22 @@ func (p *planner) findBelowJob(ctx context.Context, n *node) error {
 		if err := p.addCallsInDoubt(ctx, whole); err != nil {
 			return err
 		}
-		for _, r := range whole.Receipts {
-			n.stepTimes = append(n.stepTimes, r.RecordedAt)
-		}
 		if n.isFlow() {
-			children, n.hasLostChildren = childrenOf(whole)
+			places = append(places, childrenOf(whole)...)
 		}
 	}
-	if err := p.addJobs(ctx, slices.Concat(places, children)); err != nil {
-		return err
-	}
-	isDeleted := func(child occurrence.ReadOccurrence) bool { return p.nodes[record.JobSubject(child.ID)] == nil }
-	n.hasLostChildren = n.hasLostChildren || slices.ContainsFunc(children, isDeleted)
-	return nil
+	return p.addJobs(ctx, places)
 }
 
-// childrenOf returns the children that the history of a flow names, and whether it has had others. If it is damaged, the store's erasure
-// searches for those that are stored.
-func childrenOf(flow occurrence.Occurrence) (children []occurrence.ReadOccurrence, hasHadOthers bool) {
+// childrenOf returns the children that the history of a flow names. If it is damaged, the store's erasure searches for those that are stored.
+func childrenOf(flow occurrence.Occurrence) (children []occurrence.ReadOccurrence) {
 	history, _ := flowstore.Decode(flow.Receipts)
 	for _, step := range history.AllSteps() {
-		hasHadOthers = hasHadOthers || step.HasDeletedChildren
 		if step.Child != nil {
 			children = append(children, occurrence.ReadOccurrence{Scope: flow.Scope, ID: flowstore.ChildOf(flow.Scope, flow.ID, step).Job()})
 		}
 	}
-	return children, hasHadOthers
+	return children
 }
 
 func (p *planner) addCallsInDoubt(ctx context.Context, job occurrence.Occurrence) error {

@@ -33,8 +33,6 @@ type Member struct {
 	ID       string // of its job
 	Number   uint64
 	Receipts int // how many it had when it had ended
-
-	HasLostChildren bool // its history says that it had a child which retention has deleted
 }
 
 // A Family finds a flow and all its descendants, for an erasure, and the children of flows, for pruning.
@@ -50,7 +48,6 @@ type Family struct {
 // Find returns the family of a flow, each member before its children. All of them have ended by then.
 func (f Family) Find(ctx context.Context, root Member) ([]Member, error) {
 	var all []Member
-	var above generation
 	for next := []Member{root}; len(next) > 0; {
 		g := generation{unlinked: map[string]bool{}}
 		for some := range slices.Chunk(next, flowsAtOnce) {
@@ -61,9 +58,7 @@ func (f Family) Find(ctx context.Context, root Member) ([]Member, error) {
 		if err := f.search(ctx, &g); err != nil {
 			return nil, err
 		}
-		above.markLosses(all[len(all)-len(above.members):], g.members)
 		all = append(all, g.members...)
-		above = g
 		next = slices.SortedFunc(slices.Values(g.children), compareNumbers) // the order of locking
 	}
 	return all, nil
@@ -71,17 +66,11 @@ func (f Family) Find(ctx context.Context, root Member) ([]Member, error) {
 
 func compareNumbers(a, b Member) int { return cmp.Compare(a.Number, b.Number) }
 
-// Children are those that a flow has started, and still names.
-type Children struct {
-	Numbers      []uint64
-	HasLostOther bool // retention has deleted another one, and its step
-}
-
-// FindChildren returns the children that some flows have started, by the ids of those flows, which must have ended. It
-// leaves out the last flows once it has found enough children. Each of the others has an entry.
-func (f Family) FindChildren(ctx context.Context, parents []Member, enough int) (map[string]Children, error) {
+// FindChildren returns the numbers of the children that some flows have started, by the ids of those flows, which must have ended.
+// It leaves out the last flows once it has found enough children. Each of the others has an entry.
+func (f Family) FindChildren(ctx context.Context, parents []Member, enough int) (map[string][]uint64, error) {
 	parents = slices.SortedFunc(slices.Values(parents), compareNumbers)
-	children := map[string]Children{}
+	children := map[string][]uint64{}
 	g := generation{unlinked: map[string]bool{}}
 	for some := range slices.Chunk(parents, flowsAtOnce) {
 		if len(g.children) >= enough {
@@ -91,19 +80,14 @@ func (f Family) FindChildren(ctx context.Context, parents []Member, enough int) 
 			return nil, err
 		}
 		for _, m := range some {
-			children[m.ID] = Children{}
+			children[m.ID] = nil
 		}
 	}
 	if err := f.search(ctx, &g); err != nil {
 		return nil, err
 	}
-	for _, m := range g.members {
-		children[m.ID] = Children{HasLostOther: m.HasLostChildren}
-	}
 	for i, parent := range g.parents {
-		known := children[parent]
-		known.Numbers = append(known.Numbers, g.children[i].Number)
-		children[parent] = known
+		children[parent] = append(children[parent], g.children[i].Number)
 	}
 	return children, nil
 }
@@ -121,27 +105,11 @@ type generation struct {
 	until    time.Time
 }
 
-// markLosses marks those of the generation's members that have a child which is not among the stored ones.
-func (g *generation) markLosses(members, stored []Member) {
-	isStored := map[string]bool{}
-	for _, child := range stored {
-		isStored[child.ID] = true
-	}
-	hasLost := map[string]bool{}
-	for i, child := range g.children {
-		hasLost[g.parents[i]] = hasLost[g.parents[i]] || !isStored[child.ID]
-	}
-	for i, m := range members {
-		members[i].HasLostChildren = m.HasLostChildren || hasLost[m.ID]
-	}
-}
-
 // A lineage is what the receipts of a member say about its children.
 type lineage struct {
-	receipts           int
-	children           []Member
-	isUnreadable       bool // a step is erased or damaged
-	hasDeletedChildren bool
+	receipts     int
+	children     []Member
+	isUnreadable bool // a step is erased or damaged
 }
 
 func (l *lineage) add(scope countersign.Scope, r receipt.Receipt) {
@@ -152,7 +120,6 @@ func (l *lineage) add(scope countersign.Scope, r receipt.Receipt) {
 	}
 	step, err := flowstore.DecodeStep(r)
 	l.isUnreadable = l.isUnreadable || err != nil
-	l.hasDeletedChildren = l.hasDeletedChildren || step.HasDeletedChildren
 	if step.Child != nil {
 		l.children = append(l.children, Member{ID: flowstore.ChildOf(scope, r.Key.Occurrence, step).Job(), Number: step.Child.Number})
 	}
@@ -208,7 +175,6 @@ func (f Family) read(ctx context.Context, members []Member, g *generation) error
 // add adds a member that has ended, and the children that its history names.
 func (g *generation) add(m Member, job schema.OccurrenceRow, l *lineage) {
 	m.Receipts = l.receipts
-	m.HasLostChildren = l.hasDeletedChildren
 	g.members = append(g.members, m)
 	if job.Epoch == 0 { // it has never run
 		return

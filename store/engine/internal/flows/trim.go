@@ -20,8 +20,8 @@ import (
 // Two kinds of receipts outlast the deletion of their round, and would let a flow grow for as long as it runs. Retention trims them:
 //
 //   - The id of a taken signal is deleted when it is old.
-//   - The step of a child is deleted when the child is, which is only after its descendants. The step [flowstore.ContinuedName] notes that,
-//     for erasures. Until then the step loses an outcome that has come after the deletion of its round.
+//   - The step of a child is deleted when the child is, which is only after its descendants. Until then the step loses an outcome that has
+//     come after the deletion of its round.
 //
 // No run reads either of them.
 
@@ -90,7 +90,6 @@ type trimmings struct {
 
 	deleted  []receipt.Receipt
 	replaced []receipt.Receipt
-	markers  []receipt.Receipt // the keys of those whose flows lose the step of a child
 }
 
 // A keptChild is the step of a child whose round is deleted.
@@ -127,7 +126,7 @@ func findTrimmings(ctx context.Context, db driver.Reader, running []Running, cut
 	if err != nil {
 		return t, err
 	}
-	t.addChildren(byID, children, ids.Rows())
+	t.addChildren(children, ids.Rows())
 	t.addFlows(running)
 	return t, nil
 }
@@ -198,21 +197,15 @@ func keptChildOf(f Running, r receipt.Receipt) (_ keptChild, isChild bool) {
 	return child, true
 }
 
-func (t *trimmings) addChildren(flows map[string]Running, children []keptChild, stored []schema.IDRow) {
+func (t *trimmings) addChildren(children []keptChild, stored []schema.IDRow) {
 	isStored := map[[32]byte]bool{}
 	for _, id := range stored {
 		isStored[id.ID] = true
 	}
-	hasLost := map[string]bool{}
 	for _, child := range children {
-		parent := child.emptied.Key.Occurrence
 		switch {
 		case !isStored[child.id.ID]:
 			t.deleted = append(t.deleted, child.emptied)
-			if !hasLost[parent] {
-				hasLost[parent] = true
-				t.markers = append(t.markers, flows[parent].lookUp(jobstep.FlowStep, flowstore.ContinuedName))
-			}
 		case child.hasContent:
 			t.replaced = append(t.replaced, child.emptied)
 		}
@@ -237,15 +230,5 @@ func (t *trimmings) addFlows(running []Running) {
 
 func (t trimmings) write(ctx context.Context, tx driver.Tx) error {
 	replaced := table.Put(schema.EffectReceiptTable, t.replaced...)
-	err := eachByKey(ctx, tx, t.markers, func(r receipt.Receipt) {
-		if marker, err := flowstore.DecodeStep(r); err == nil && !marker.HasDeletedChildren {
-			marker.HasDeletedChildren = true
-			r.Response, _ = json.Marshal(marker) // it was JSON before
-			replaced.Add(r)
-		}
-	})
-	if err != nil {
-		return err
-	}
 	return tx.Write(ctx, replaced.Write, table.Delete(schema.EffectReceiptTable, t.deleted...).Write)
 }

@@ -3,7 +3,6 @@ package inspector
 import (
 	"cmp"
 	"context"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
@@ -46,10 +45,6 @@ func (in *inspector) ReadErasable(ctx context.Context, jobs []occurrence.ReadOcc
 		item := row.ToItem(in.scopes[row.Queue])
 		job := inspect.ErasableJob{Occurrence: item.Public(), HeldUntil: item.HeldUntil}
 		job.IsErased = !hasSum[schema.IDOf(item.ID)] && row.UniqueKey == "" && row.LimitKey == "" // older releases leave these keys
-		job.IsPruned = row.Phase > schema.Pruned
-		if until := row.DecodeActs().FamilyUntil; until != 0 {
-			job.FamilyUntil = time.UnixMicro(until)
-		}
 		if schedule, isTick := scheduleOfTick(row.IdempotencyID); isTick {
 			job.Schedule = schedule
 		}

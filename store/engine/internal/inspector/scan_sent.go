@@ -95,10 +95,8 @@ func (in *inspector) ScanUnlinked(ctx context.Context, scopes []countersign.Scop
 			return err
 		}
 		return in.readPayloads(ctx, rows, func(r schema.EffectRow) {
-			job, _ := sendingJob(r.Origin.Cause)
-			_, hasSender := phases[job]
 			if owner := owners[r.Owner]; owner != "" {
-				visit(inspect.UnlinkedMessage{SentMessage: sentMessageOf(owner, r), Payload: r.Payload.Bytes, HasSender: hasSender})
+				visit(inspect.UnlinkedMessage{SentMessage: sentMessageOf(owner, r), Payload: r.Payload.Bytes})
 			}
 		})
 	})
@@ -119,7 +117,8 @@ func sendingJob(cause countersign.Subject) (id [32]byte, isJob bool) {
 	return id, false
 }
 
-// readSenders returns the phases of the jobs that have caused some effects and are still stored, by their ids.
+// readSenders returns the phases of the jobs that have caused some effects and are still stored, by their ids. It looks for a job
+// in the tenant of its effect, and only then everywhere, because a job can name another tenant.
 func (in *inspector) readSenders(ctx context.Context, queues []int64, effects []schema.EffectRow) (map[[32]byte]schema.Phase, error) {
 	tenants := map[[32]byte]string{} // by job
 	for _, row := range effects {
@@ -127,12 +126,6 @@ func (in *inspector) readSenders(ctx context.Context, queues []int64, effects []
 			tenants[job] = row.Origin.Tenant
 		}
 	}
-	return in.readCauses(ctx, queues, tenants)
-}
-
-// readCauses returns the phases of those of some jobs that are stored. It looks for a job in the tenant of the record that it has caused,
-// and only then everywhere, because a job can name another tenant.
-func (in *inspector) readCauses(ctx context.Context, queues []int64, tenants map[[32]byte]string) (map[[32]byte]schema.Phase, error) {
 	phases := map[[32]byte]schema.Phase{}
 	for _, isOwnTenant := range []bool{true, false} {
 		var ids []schema.IDRow

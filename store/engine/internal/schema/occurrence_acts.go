@@ -41,10 +41,6 @@ type OccurrenceActs struct {
 	// A pruned flow can't be deleted before its children. Without either of these fields, it is not known how many are still stored.
 	Children      int  `json:",omitzero"`
 	HasNoChildren bool `json:",omitzero"`
-
-	// FamilyUntil is set once pruning has deleted a child of this flow. It is until when the deleted descendants can have recorded
-	// something, as Unix time in µs.
-	FamilyUntil int64 `json:",omitzero"`
 }
 
 // claimPrefix begins the JSON of a job that has nothing but ClaimedAt. Each claim writes such a text, and each completion reads it, so

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	eventrules "github.com/countersign/countersign/eventlog/rules"
@@ -15,7 +14,6 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
-	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
@@ -162,8 +160,8 @@ func (e *flowErasure) erase(ctx context.Context, members []flows.Member) error {
 				return false, err
 			}
 			hasMore = len(rest)+len(next) > 0 && !e.req.DryRun.IsSet()
-			if err := noteLostChildren(ctx, tx, members, jobs); err != nil || hasMore {
-				return emptied > 0, err
+			if hasMore {
+				return emptied > 0, nil
 			}
 			hasErased, err := e.eraseJobs(ctx, tx, jobs, now)
 			return hasErased || emptied > 0, err
@@ -206,25 +204,6 @@ func (e *flowErasure) emptyReceipts(ctx context.Context, tx driver.Tx, ranges jo
 		return 0, nil, err
 	}
 	return len(found), rest, tx.Write(ctx, table.Put(schema.EffectReceiptTable, found...).Write)
-}
-
-// noteLostChildren keeps in the rows of jobs what only their histories have said: see jobprune/children.go. It also changes the jobs.
-func noteLostChildren(ctx context.Context, tx driver.Tx, members []flows.Member, jobs []jobqueue.StoredJob) error {
-	noted := table.Update(schema.OccurrenceTable, jobprune.NoteFamily)
-	for i := range jobs {
-		row := &jobs[i].Row
-		if !slices.ContainsFunc(members, func(m flows.Member) bool { return m.Number == row.Number && m.HasLostChildren }) {
-			continue
-		}
-		if acts, isChanged := jobprune.ActsWithFamily(*row, row.EndedAt.UnixMicro()); isChanged {
-			row.Acts = acts
-			noted.Add(*row)
-		}
-	}
-	if noted.Rows.Len() == 0 {
-		return nil
-	}
-	return tx.Write(ctx, noted.Write)
 }
 
 // eraseJobs erases the rows of jobs that have ended, and reports whether any of them had something left.

@@ -33,9 +33,9 @@ type pruneBatch struct {
 	*pruner
 	tx       driver.Tx
 	queue    int64
-	children map[string]flows.Children // see [families]
+	children map[string][]uint64 // see [families]
 
-	lostChildren map[string]lostChildren // by the ids of parents whose rows don't reflect the loss yet
+	lostChildren map[string]int // counts deleted children, by the ids of parents whose rows don't reflect the loss yet
 
 	done      []uint64               // the numbers of the jobs that it has pruned or deleted
 	left      []schema.OccurrenceRow // the jobs that need another transaction
@@ -58,7 +58,6 @@ type endedJob struct {
 	isCounted bool // storedChildren is known
 	// storedChildren includes those that this transaction deletes, until [pruneBatch.decide] takes them off.
 	storedChildren int
-	familyUntil    int64 // of the children that this transaction deletes: see [lostChildren]
 
 	isDeleted bool
 }
@@ -228,11 +227,7 @@ func (b *pruneBatch) deleteKeysAndSteps(ctx context.Context, jobs []*endedJob) e
 func (b *pruneBatch) decide(jobs []*endedJob) {
 	slices.SortFunc(jobs, func(x, y *endedJob) int { return cmp.Compare(y.row.Number, x.row.Number) })
 	for _, j := range jobs {
-		j.storedChildren = max(0, j.storedChildren-b.lostChildren[j.id].count)
-		j.familyUntil = b.lostChildren[j.id].until
-		if b.children[j.id].HasLostOther {
-			j.familyUntil = max(j.familyUntil, j.row.EndedAt.UnixMicro())
-		}
+		j.storedChildren = max(0, j.storedChildren-b.lostChildren[j.id])
 		delete(b.lostChildren, j.id)
 		if !j.canBeDeleted() {
 			continue
@@ -242,7 +237,7 @@ func (b *pruneBatch) decide(jobs []*endedJob) {
 			j.compensation.isDeleted = true
 		}
 		if parent, isChild := parentOf(j.row); isChild {
-			b.lostChildren[parent] = b.lostChildren[parent].with(j)
+			b.lostChildren[parent]++
 		}
 	}
 }
@@ -278,7 +273,6 @@ func (j *endedJob) prunedRow() schema.OccurrenceRow {
 	}
 	row.UniqueKey = ""
 	row.Acts = j.actsWithCount()
-	row.Acts, _ = ActsWithFamily(row, j.familyUntil)
 	return row
 }
 

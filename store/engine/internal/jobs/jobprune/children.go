@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/store/engine/internal/flows"
@@ -20,17 +19,10 @@ import (
 //   - Pruning deletes that history, so the row of a pruned flow counts the children that are still stored. The count is set and lowered
 //     under the lock of that row.
 //
-// The transaction that deletes a child also notes in the parent's row until when the child ran. An erasure of the parent needs that to
-// list what the child may have caused. A child with a generated id can be deleted while its parent runs. Then only the parent's history
-// shows the loss, so pruning and erasure note it in the row before they take that history.
-//
 // A flow that was erased, or that an older release has pruned, can lack the count. It is not deleted until a sweep has searched for its
 // children.
 
 var candidateAt = table.With(schema.OccurrenceAt, table.Show(candidateColumns))
-
-// NoteFamily is the update that stores the result of [ActsWithFamily].
-var NoteFamily = table.Setting(&schema.OccurrenceTable.Table, "acts")
 
 // enoughChildren limits how many flows are pruned together.
 const enoughChildren = 5_000
@@ -58,9 +50,9 @@ func lacksCount(row schema.OccurrenceRow) bool {
 // are found outside of a transaction.
 type families struct {
 	jobs           []schema.OccurrenceRow
-	children       map[string]flows.Children // those that were still stored, by the id of the parent
-	prunedChildren []schema.OccurrenceRow    // those that may have waited only for their parent
-	left           []schema.OccurrenceRow    // the flows whose children were not looked for
+	children       map[string][]uint64    // the numbers of those that were still stored, by the id of the parent
+	prunedChildren []schema.OccurrenceRow // those that may have waited only for their parent
+	left           []schema.OccurrenceRow // the flows whose children were not looked for
 }
 
 func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) (families, error) {
@@ -76,7 +68,7 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 	if err != nil {
 		return families{}, err
 	}
-	found := families{jobs: make([]schema.OccurrenceRow, 0, len(rows)), children: map[string]flows.Children{}}
+	found := families{jobs: make([]schema.OccurrenceRow, 0, len(rows)), children: map[string][]uint64{}}
 	var numbers []uint64
 	for _, row := range rows {
 		if lacksCount(row) {
@@ -86,8 +78,8 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 				found.left = append(found.left, row)
 				continue
 			}
-			found.children[id] = flows.Children{}
-			numbers = append(numbers, children.Numbers...)
+			found.children[id] = nil
+			numbers = append(numbers, children...)
 		}
 		found.jobs = append(found.jobs, row)
 	}
@@ -100,10 +92,6 @@ func (p *pruner) findFamilies(ctx context.Context, rows []schema.OccurrenceRow) 
 			found.addChild(child)
 		}
 	}
-	for id, stored := range found.children {
-		stored.HasLostOther = started[id].HasLostOther || len(stored.Numbers) < len(started[id].Numbers)
-		found.children[id] = stored
-	}
 	return found, nil
 }
 
@@ -113,8 +101,7 @@ func (f *families) addChild(child schema.OccurrenceRow) {
 	if !isWanted { // another job has the number now
 		return
 	}
-	stored.Numbers = append(stored.Numbers, child.Number)
-	f.children[parent] = stored
+	f.children[parent] = append(stored, child.Number)
 	if child.Phase > schema.Pruned && !lacksCount(child) {
 		f.prunedChildren = append(f.prunedChildren, child)
 	}
@@ -141,7 +128,7 @@ func (b *pruneBatch) countChildren(ctx context.Context, jobs []*endedJob) error 
 		case isSearched:
 			j.isCounted = true
 			counting[j.id] = j
-			numbers = append(numbers, children.Numbers...)
+			numbers = append(numbers, children...)
 		}
 	}
 	for some := range slices.Chunk(numbers, table.PageRows) {
@@ -170,62 +157,21 @@ func (j *endedJob) actsWithCount() []byte {
 	return text
 }
 
-// lostChildren are the children of one flow that a transaction has deleted.
-type lostChildren struct {
-	count int
-	until int64 // they and their descendants have recorded nothing later; in µs
-}
-
-// stoppingTime is how long a handler is taken to go on after its job was cancelled.
-const stoppingTime = time.Minute
-
-func (l lostChildren) with(child *endedJob) lostChildren {
-	end := child.row.EndedAt
-	if child.row.Phase == schema.Cancelled || child.row.Phase == schema.Cancelled+schema.Pruned {
-		end = end.Add(stoppingTime)
-	}
-	return lostChildren{count: l.count + 1, until: max(l.until, end.UnixMicro(), child.familyUntil, child.row.DecodeActs().FamilyUntil)}
-}
-
-// ActsWithFamily returns the column acts of a flow that has lost children which ran until a time, or none if that is 0. It stores no
-// time before the flow's own end, so that most flows are written only for their first child.
-func ActsWithFamily(flow schema.OccurrenceRow, until int64) (acts []byte, isChanged bool) {
-	if until == 0 {
-		return flow.Acts, false
-	}
-	known := flow.DecodeActs()
-	if until <= known.FamilyUntil {
-		return flow.Acts, false
-	}
-	known.FamilyUntil = max(until, flow.EndedAt.UnixMicro())
-	acts, _ = json.Marshal(known) // texts and times can always be encoded
-	return acts, true
-}
-
 // lockParents returns the flows whose counts include children that were just deleted. It locks those without a count too, so that
-// nobody counts these children before the commit, and notes their loss.
+// nobody counts these children before the commit.
 func (b *pruneBatch) lockParents(ctx context.Context) ([]*endedJob, error) {
 	rows, err := b.lockFinished(ctx, slices.Sorted(maps.Keys(b.lostChildren)))
 	if err != nil {
 		return nil, err
 	}
 	lost := b.lostChildren
-	b.lostChildren = map[string]lostChildren{}
+	b.lostChildren = map[string]int{}
 	var counted []schema.OccurrenceRow
-	noted := table.Update(schema.OccurrenceTable, NoteFamily)
 	for _, row := range rows {
-		id := b.idOf(row)
 		if row.DecodeActs().Children > 0 {
+			id := b.idOf(row)
 			b.lostChildren[id] = lost[id]
 			counted = append(counted, row)
-		} else if acts, isChanged := ActsWithFamily(row, lost[id].until); isChanged {
-			row.Acts = acts
-			noted.Add(row)
-		}
-	}
-	if noted.Rows.Len() > 0 {
-		if err := b.tx.Write(ctx, noted.Write); err != nil {
-			return nil, err
 		}
 	}
 	return b.load(ctx, counted)

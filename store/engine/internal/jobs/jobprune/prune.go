@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/flows"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -138,12 +137,12 @@ func (p *pruner) failure(err error) error {
 
 // runBatches runs transactions until no job is left. Each tries twice as many jobs as the last one has finished, so that it reads few
 // steps for which it has no room.
-func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, children map[string]flows.Children) error {
+func (p *pruner) runBatches(ctx context.Context, rows []schema.OccurrenceRow, children map[string][]uint64) error {
 	for size := table.PageRows; len(rows) > 0; {
 		some := rows[:min(size, table.PageRows, len(rows))]
 		var b *pruneBatch
 		err := jobqueue.Change(ctx, p.handle.DB, "prune", func(ctx context.Context, tx driver.Tx) error {
-			b = &pruneBatch{pruner: p, tx: tx, queue: some[0].Queue, children: children, lostChildren: map[string]lostChildren{}}
+			b = &pruneBatch{pruner: p, tx: tx, queue: some[0].Queue, children: children, lostChildren: map[string]int{}}
 			return b.run(ctx, some)
 		})
 		if err != nil {
