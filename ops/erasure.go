@@ -31,6 +31,10 @@ type ErasureOutcome = model.ErasureOutcome
 // A payload is never a reason to erase. A scan only lists the dead letters that have the id in their content, and the outbox
 // messages that have it in their payload and to which no cause leads: see [DecideErasure].
 //
+// Retention can delete a job or an outbox message that is the only link to a record, which the search then misses. Once retention has
+// run on those, [ErasurePlan].Unknown says so. An erasure by data subject does not depend on links.
+//
+// An id of digits only gets a warning if its erasure would end unfinished work, because an order can have the same number as a customer.
 // An id that names a tenant gets a warning, and its erasure is not complete while that tenant has work: see [EraseTenant].
 //
 // White space around the id is removed, with a warning, unless a record has the id with it. A tenant that the store does not know, and
@@ -61,6 +65,9 @@ func PlanErasure(ctx context.Context, db store.Backend, q ErasureQuery) (Erasure
 // not complete.
 //
 // progress is called after each record with the number of erased ones, and can be nil. If it returns false, EraseAll stops.
+//
+// If the outcome is not complete, or records with data are left alone, EraseAll logs a warning to [log/slog.Default]. The line has
+// counts, but neither the id nor the names of records. Nothing is logged after an error, or if progress has stopped the erasure.
 //
 // If the id has more records than the plan's limit, the error is a [*countersign.LimitError], and nothing is erased. After any other
 // error, the outcome has the number of records that were erased until then.

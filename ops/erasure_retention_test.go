@@ -3,6 +3,8 @@ package ops_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,4 +63,36 @@ func TestFlowWithADeletedChildListsNoStrangers(t *testing.T) {
 		d.requireErased(q)
 		assert.Equal(d, 2, d.copiesOf(strangersData))
 	})
+}
+
+func TestErasureSaysThatRetentionMayHaveCutALink(t *testing.T) {
+	const advice = "ops.EraseDataSubject"
+	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
+		d.record(plainJob, personalData, occurrence.RecordOptions{ID: person, Delay: muchLater})
+		_, err := retention.PruneAll(d.Context(), d.db.(retention.Store), retention.Policy{Inbox: time.Hour}, nil)
+		require.NoError(d, err)
+		assert.NotContains(d, fmt.Sprint(d.plan(q).Unknown), advice, "an inbox has no links")
+		assert.Empty(d, d.erase(d.plan(ops.ErasureQuery{ID: "nobody", Scan: q.Scan})).Remains.Warnings)
+
+		d.pruneJobsAfter(time.Hour)
+		plan := d.plan(q)
+		assert.Contains(d, fmt.Sprint(plan.Unknown), advice)
+		assert.Empty(d, plan.Warnings, "the command would need -seen")
+		outcome := d.erase(plan)
+		assert.True(d, outcome.IsComplete)
+		assert.Contains(d, fmt.Sprint(outcome.Remains.Warnings), advice)
+	})
+}
+
+func TestErasureKnowsOfScheduledRetention(t *testing.T) {
+	d := newPrivacyDesk(t)
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error)
+	go func() { done <- retention.Run(ctx, d.db.(retention.Store), retention.Policy{Effects: time.Hour}, nil) }()
+	assert.Eventually(t, func() bool {
+		plan, err := ops.PlanErasure(ctx, d.db, quickSearch)
+		return err == nil && strings.Contains(fmt.Sprint(plan.Unknown), "Retention has run")
+	}, time.Minute, 10*time.Millisecond)
+	stop()
+	<-done
 }

@@ -69,14 +69,15 @@ type ErasureOutcome struct {
 	IsStopped bool `json:"stopped,omitzero"` // progress has returned false, so there is more to do, and Remains is empty
 
 	// IsComplete says that no record which has the id, or to which a stored cause leads, has data left, and that no listed record waits
-	// for a decision. Remains still says what was left alone, what no search can find, and what every erasure keeps.
+	// for a decision. Remains still says what was left alone, what no search can find, and what every erasure keeps. It can be true
+	// although retention has deleted the only link to a record: Remains.Warnings says if that is possible.
 	IsComplete bool `json:"complete"`
 
 	// Caller is the job whose handler has called EraseAll, if the search has met it. It keeps its data, and the erasure can be complete
 	// all the same. Remains.LeftAlone lists it, with the records that it needs, such as the children of a flow.
 	Caller countersign.Subject `json:"caller,omitzero"`
 
-	// Remains is the plan after the erasure. Each of its records has an Obstacle.
+	// Remains is the plan after the erasure. Each of its records has an Obstacle, and its Warnings say what the erasure can have missed.
 	Remains ErasurePlan `json:"remains"`
 }
 

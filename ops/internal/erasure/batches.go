@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
@@ -65,8 +64,7 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 }
 
 func (p *planner) namesStep(name string) bool {
-	isNumber := strings.Trim(p.query.ID, "0123456789") == "" // many steps are numbered
-	return name == p.query.ID || (!p.query.WholeID && !isNumber && inspect.HasPart(name, p.query.ID))
+	return name == p.query.ID || (!p.query.WholeID && !isNumber(p.query.ID) && inspect.HasPart(name, p.query.ID)) // many steps are numbered
 }
 
 // adviceFor says until when a job keeps the outcomes of its steps.

@@ -3,6 +3,7 @@ package erasure
 import (
 	"cmp"
 	"context"
+	"log/slog"
 
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -44,6 +45,19 @@ func Erase(ctx context.Context, s record.Store, d model.Decision, plan model.Era
 	if err := r.eraseInOrder(ctx, progress); err != nil || r.outcome.IsStopped {
 		return r.outcome, err
 	}
-	err = r.lookAgain(ctx, plan)
-	return r.outcome, err
+	if err := r.lookAgain(ctx, plan); err != nil {
+		return r.outcome, err
+	}
+	logRemains(ctx, r.outcome)
+	return r.outcome, nil
+}
+
+// logRemains warns if an erasure has left data behind, because a program may look only at the error. The line has neither the id nor
+// the name of a record: logs outlive the erasure.
+func logRemains(ctx context.Context, o model.ErasureOutcome) {
+	if o.IsComplete && len(o.Remains.LeftAlone) == 0 {
+		return
+	}
+	slog.WarnContext(ctx, "ops: an erasure by id has left data behind: read Remains in the outcome of EraseAll, or run countersign erase -dry-run -id with the same id",
+		"complete", o.IsComplete, "erased", o.Erased, "remaining", len(o.Remains.Records), "left_alone", len(o.Remains.LeftAlone))
 }

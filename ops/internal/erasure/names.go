@@ -130,6 +130,8 @@ func hasOtherID(names []string, id string) bool {
 	return !isBare && slices.ContainsFunc(names, func(name string) bool { return inspect.HasPart(shapeOf(name), shape) })
 }
 
+func isNumber(id string) bool { return strings.Trim(id, "0123456789") == "" }
+
 // isChosenName reports whether the application has chosen a name, and has not made it from the id of a job.
 func isChosenName(name string) bool {
 	return name != "" && !generatedID.MatchString(name) && len(jobsNamedIn([]string{name})) == 0

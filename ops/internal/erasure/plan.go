@@ -50,6 +50,8 @@ type planner struct {
 	hidesTenants bool // a wrapper of the store does
 	isUnscanned  bool // an erasure had to do without its scan
 
+	mayHaveLostLinks bool // see [hasPrunedLinks]; only [planner.plan] sets it
+
 	callers []countersign.Subject // see [callersOf]
 	caller  countersign.Subject   // the one that was met
 
@@ -390,11 +392,16 @@ func (p *planner) plan(ctx context.Context) (plan model.ErasurePlan, err error) 
 			break
 		}
 	}
-	plan = model.ErasurePlan{ErasureQuery: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Warnings: p.warnings(toErase), Unknown: p.unknown(), Kept: keptByErasure()}
+	p.mayHaveLostLinks, err = hasPrunedLinks(ctx, p.View)
+	if err != nil {
+		return plan, err
+	}
+	plan = model.ErasurePlan{ErasureQuery: p.query, IsCut: p.isCut, IsPartial: len(p.gaps()) > 0, Unknown: p.unknown(), Kept: keptByErasure()}
 	plan.Records, err = p.recordsOf(ctx, toErase)
 	if err != nil {
 		return model.ErasurePlan{}, err
 	}
+	plan.Warnings = p.warnings(toErase, plan.Records)
 	plan.LeftAlone, err = p.recordsOf(ctx, slices.Concat(toDecide[:min(len(toDecide), mostListed)], others))
 	if err != nil {
 		return model.ErasurePlan{}, err

@@ -37,6 +37,21 @@ func readErasable(ctx context.Context, v *record.View, places []occurrence.ReadO
 	return byID, err
 }
 
+// hasPrunedLinks reports whether the store has a record of a retention pass over jobs or outbox messages, which are the links between
+// records. It does not ask what the pass has deleted. A store that keeps no such record reports false.
+func hasPrunedLinks(ctx context.Context, v *record.View) (bool, error) {
+	reader, canTell := v.Port.(inspect.StorageReader)
+	if !canTell {
+		return false, nil
+	}
+	passes, err := reader.ReadPruning(ctx)
+	return slices.ContainsFunc(passes, func(p inspect.Pruning) bool {
+		isLink := p.Kind == inspect.JobRecords || p.Kind == inspect.JobIDRecords || p.Kind == inspect.OutboxRecords
+		hasBegun := !p.Ended.IsZero() || !p.Due.IsZero() // Due is set once the first scheduled pass begins
+		return isLink && hasBegun
+	}), err
+}
+
 // readItems sets the items of the jobs, rows of new_jobs and outbox messages among some nodes.
 func (p *planner) readItems(ctx context.Context, nodes []*node) error {
 	var jobs []occurrence.Occurrence

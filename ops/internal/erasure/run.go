@@ -245,8 +245,11 @@ func (r *run) lookAgain(ctx context.Context, preview model.ErasurePlan) error {
 		}
 	}
 	remains.Warnings = nil
+	if p.mayHaveLostLinks {
+		remains.Warnings = append(remains.Warnings, warningOfRetention)
+	}
 	if p.isTenantID() {
-		remains.Warnings = []string{warningOfTenant}
+		remains.Warnings = append(remains.Warnings, warningOfTenant)
 		work, err := p.findWorkOfTenant(ctx)
 		if err != nil {
 			return err

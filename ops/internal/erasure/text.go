@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
+	"github.com/countersign/countersign/ops/model"
 )
 
 // The values of [model.ErasureRecord].Obstacle that name no other record.
@@ -59,6 +60,11 @@ const (
 	whyOfCaller = "It can only be erased together with %s, which has asked for this erasure."
 )
 
+// warningOfRetention is in [model.ErasurePlan].Unknown, and among the Warnings only after the erasure. Before it, a warning would make the
+// command ask for -seen on every store that has retention.
+const warningOfRetention = "Retention has run on this store and may have deleted a link to some of this person's records, which an erasure by id then misses: " +
+	"erase by data subject (countersign erase -data-subject, ops.EraseDataSubject), which does not depend on links."
+
 // The sentences of [model.ErasurePlan].Unknown that go with IsPartial.
 const (
 	unknownCauses = "Too many jobs were recorded at the same time to look at all of them, so jobs that these records have caused can be missing. " +
@@ -89,6 +95,9 @@ func (p *planner) unknown() []string {
 			"order key, most jobs and all schedules that have it only as their limit key, dead letters and older outbox messages under other keys, and some jobs that were recorded by a publisher, a slow handler or a pruned record. "+
 			"So an erasure scans before it begins.")
 	}
+	if p.mayHaveLostLinks {
+		all = append(all, warningOfRetention)
+	}
 	if p.Port == nil {
 		all = append(all, "This store can't search for unique keys, order keys or the jobs of schedules.")
 	}
@@ -112,7 +121,7 @@ func (p *planner) gaps() (all []string) {
 	return all
 }
 
-func (p *planner) warnings(toErase []*node) (all []string) {
+func (p *planner) warnings(toErase []*node, records []model.ErasureRecord) (all []string) {
 	tenants := map[string]bool{}
 	for _, n := range p.order {
 		isErasedWithOwner := n.isTaken && n.kind == countersign.EffectSubject
@@ -135,6 +144,9 @@ func (p *planner) warnings(toErase []*node) (all []string) {
 	if foreign := countForeignWork(toErase); foreign > 0 {
 		all = append(all, fmt.Sprintf("The erasure ends %s under another id, which can be somebody else's.", wording.Plural(foreign, "unfinished job")))
 	}
+	if ended := countEndedWork(records); ended > 0 && isNumber(p.query.ID) {
+		all = append(all, fmt.Sprintf("The id is a number, which an order or anything else can have too, and the erasure ends %s for good.", wording.Plural(ended, "unfinished record")))
+	}
 	if len(tenants) > 1 {
 		all = append(all, fmt.Sprintf("The records belong to %d tenants, in which the id can mean different people.", len(tenants)))
 	}
@@ -145,6 +157,15 @@ func (p *planner) warnings(toErase []*node) (all []string) {
 		all = append(all, "The search has not looked at all jobs that can have this unique key. Scan to find the older ones.")
 	}
 	return all
+}
+
+func countEndedWork(records []model.ErasureRecord) (count int) {
+	for _, rec := range records {
+		if rec.EndsWork && rec.Obstacle == "" {
+			count++
+		}
+	}
+	return count
 }
 
 // countForeignWork counts the jobs that an erasure would end although the application has named them after something else.
