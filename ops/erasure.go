@@ -23,6 +23,7 @@ type ErasureOutcome = model.ErasureOutcome
 
 // PlanErasure finds the records that have an id, and all that they have caused: messages, deliveries and their dead letters, jobs and
 // flows, schedules, owners, outbox messages and the errors of partitions. It changes nothing. Show the plan, and pass it to [EraseAll].
+// It is for records without a data subject: prefer [EraseDataSubject].
 //
 // A record is taken because it has the id, or because a stored cause leads to it. "customer-7" never takes "customer-70", or a job kind
 // or a handler with that name. Causes are only followed downwards, so the other jobs of a batch are not taken either. Under a key that

@@ -1,4 +1,7 @@
-// Package erasure finds the records of one person, and erases them in an order that keeps the rest findable. It has three rules:
+// Package erasure erases the records of a data subject, of an id, or of a tenant. A data subject needs no search: see subject.go.
+//
+// The erasure by id is for records without one. It finds those of one person, and erases them in an order that keeps the rest findable.
+// It has three rules:
 //
 //   - A record is erased because it has the id, or because a stored link leads to it: its cause, or the id of a job or of a
 //     publication in its name. See judge.go.
