@@ -45,7 +45,12 @@ func (s ourLife) start(b *testing.B, pool *pgxpool.Pool, l load, work func(lifeJ
 	ended := make(chan error, 1)
 	go func() { ended <- service.Run(ctx) }()
 	return lifeService{
-		handle: func(ctx context.Context, id string) error { return answerOnce(ctx, db, id, l.hasIDs) },
+		handle: func(ctx context.Context, id string) error {
+			if l.hasSubjects {
+				ctx = countersign.WithDataSubject(ctx, "customer-"+id)
+			}
+			return answerOnce(ctx, db, id, l.hasIDs)
+		},
 		stop: func() error {
 			cancel()
 			return errors.Join(<-ended, db.Close())

@@ -32,6 +32,7 @@ const (
 type load struct {
 	rate           int // messages a second; 0 is as many as the worker keeps up with
 	hasIDs         bool
+	hasSubjects    bool // each message names a data subject
 	warmUp, length time.Duration
 	keep           time.Duration
 	stored         int           // finished messages that the database has at the start
@@ -110,6 +111,14 @@ func BenchmarkLife(b *testing.B) {
 		run(fmt.Sprint("full/river-tuned-", cooldown), tunedRiver(cooldown), full)
 	}
 	run("full/countersign-3", ourLife{}, full)
+
+	// The cost of a data subject. The two loads alternate, so that a slow minute of the machine hits both.
+	labelled := full
+	labelled.hasSubjects = true
+	for pair := range 3 {
+		run(fmt.Sprint("subjects/without-", pair), ourLife{}, full)
+		run(fmt.Sprint("subjects/with-", pair), ourLife{}, labelled)
+	}
 }
 
 func measureLife(b *testing.B, s lifeSide, l load) {

@@ -6,6 +6,7 @@ import (
 	"go/token"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -45,7 +46,7 @@ func TestLogKeysAreDocumented(t *testing.T) {
 				if method == nil {
 					return true
 				}
-				if receiver, _ := method.X.(*ast.Ident); receiver != nil && receiver.Name == "http" { // http.Error logs nothing
+				if receiver, _ := method.X.(*ast.Ident); receiver != nil && slices.Contains([]string{"http", "datasubject"}, receiver.Name) { // no loggers
 					return true
 				}
 				first, logs := firstKey[method.Sel.Name]

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -196,6 +197,7 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 		return c.printJSON(o)
 	}
 	c.printErasureRecords("Remains", o.Remains.Records)
+	o.Remains.Unknown = slices.DeleteFunc(o.Remains.Unknown, func(text string) bool { return slices.Contains(o.Remains.Warnings, text) })
 	c.printLimitsOfErasure(o.Remains)
 	c.printSentences("Warnings", o.Remains.Warnings)
 	verdict := "complete: no record that has the id, or to which a stored cause leads, has data any more"

@@ -156,7 +156,7 @@ func (s *owningStore) Close() error {
 // that outlives the store.
 func TestConformanceThroughTx(t *testing.T) {
 	d := serverDatabases(t)
-	backendtest.RunMode(t, withRows(storetest.Harness{
+	backendtest.RunInCallersTx(t, withRows(storetest.Harness{
 		Parallel: true,
 		Rounds:   backendtest.Limit(5),
 		New: func(t storetest.T) storetest.Opener {
@@ -191,7 +191,9 @@ func TestConformanceOnCallersClient(t *testing.T) {
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 				opts := opts
 				opts.Clock = o.Clock
-				return mongo.New(ctx, callersClient(t, d.uri, weak), &opts)
+				client := callersClient(t, d.uri, weak)
+				s, err := mongo.New(ctx, client, &opts)
+				return &owningStore{Store: s, client: client}, err // the suite would take an open client for a leak
 			}
 		},
 	}, "random")

@@ -383,10 +383,10 @@ func TestDriver(t *testing.T) {
 func TestConformanceThroughTx(t *testing.T) {
 	server := serverDSN(t)
 	t.Run("pgx", func(t *testing.T) {
-		backendtest.RunMode(t, withRows(throughTx(server, beginPgx)), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn, backendtest.EndingsInOnceIn)
+		backendtest.RunInCallersTx(t, withRows(throughTx(server, beginPgx)), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn, backendtest.EndingsInOnceIn)
 	})
 	t.Run("sql", func(t *testing.T) {
-		backendtest.RunMode(t, throughTx(server, beginSQL), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests)
+		backendtest.RunInCallersTx(t, throughTx(server, beginSQL), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests)
 	})
 }
 

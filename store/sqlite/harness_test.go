@@ -66,7 +66,7 @@ func TestConformanceThroughTx(t *testing.T) {
 	}, sqlOf)
 	// The store has no hooks on a caller's connection, so after a rollback it can't stop the caller's own statements.
 	h.Endings = nil
-	backendtest.RunMode(t, h, backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn)
+	backendtest.RunInCallersTx(t, h, backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn)
 }
 
 // TestConformanceOnCallersHandle runs on a handle that the store was given, with
@@ -84,11 +84,21 @@ func TestConformanceOnCallersHandle(t *testing.T) {
 				t.Fatalf("migrate: %v", err)
 			}
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
-				return sqlite.New(ctx, callersDB(t, path), &sqlite.Options{Clock: o.Clock, Prefix: prefix, BusyTimeout: patience})
+				db := callersDB(t, path)
+				s, err := sqlite.New(ctx, db, &sqlite.Options{Clock: o.Clock, Prefix: prefix, BusyTimeout: patience})
+				return closingBoth{s, db}, err
 			}
 		},
 	}, "random")
 }
+
+// closingBoth closes the caller's handle after the store, as a program does. The suite would take that handle for a leak.
+type closingBoth struct {
+	*sqlite.Store
+	handle *sql.DB
+}
+
+func (s closingBoth) Close() error { return errors.Join(s.Store.Close(), s.handle.Close()) }
 
 // template is a file with the tables of the store and one of the user's, and without the id of a store.
 var template struct {

@@ -63,6 +63,27 @@ func RunMode(t *testing.T, h storetest.Harness, changed ...string) {
 	RunCases(t, h, changed...)
 }
 
+// ofOwnTransactions are the cases about how a store begins a transaction: with a bad context, or inside of another one.
+var ofOwnTransactions = []string{"handle/calls_that_can_not_be_carried_out_leave_no_trace", "transactions/do_not_wait_for_themselves"}
+
+// RunInCallersTx is [RunMode] for a harness whose Atomically begins a transaction of the caller's, so that the store has no say in that.
+func RunInCallersTx(t *testing.T, h storetest.Harness, changed ...string) {
+	t.Helper()
+	if isThorough() {
+		changed = nil
+		for _, c := range storetest.Cases() {
+			switch {
+			case slices.Contains(ofOwnTransactions, c.String()):
+			case c.Group == "handle" || c.Group == "transactions":
+				changed = append(changed, c.String())
+			case !slices.Contains(changed, c.Group):
+				changed = append(changed, c.Group)
+			}
+		}
+	}
+	RunCases(t, h, changed...)
+}
+
 // SkipRareMode skips the test of a mode that few users have, except under make thorough.
 func SkipRareMode(t *testing.T) {
 	t.Helper()

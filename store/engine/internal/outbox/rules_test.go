@@ -110,7 +110,7 @@ func TestOnlyTheFirstPublicationHasEarlierAttempts(t *testing.T) {
 	assert.Equal(t, relay.Claimed{Lease: relay.Lease{Owner: "o", Epoch: 7}, Publications: []relay.Publication{
 		{ID: relayrules.PublicationID("s", "o", "a"), Owner: "o", Effect: queued[0].Effect, Attempt: 3, Repeated: true},
 		{ID: relayrules.PublicationID("s", "o", "b"), Owner: "o", Effect: queued[1].Effect, Attempt: 1, Trace: "trace"},
-	}}, c.claimed("s", "o"))
+	}}, c.claimed("s", "o", effectLabels{}))
 }
 
 func TestRouteLease(t *testing.T) {
