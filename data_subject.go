@@ -19,8 +19,8 @@ func WithDataSubject(ctx context.Context, subject string) context.Context {
 	return datasubject.With(ctx, datasubject.Of(ctx).Named(subject))
 }
 
-// SetDataSubject is [WithDataSubject] for a handler of a message or of an HTTP request, which learns the subject only from its input.
-// It labels the answer, what the handler records from now on, and the dead letter if the handler fails. So call it first.
+// SetDataSubject is [WithDataSubject] for a handler of once.Do, ack.Once or package idempotency, which learns the subject only from its
+// input. It labels the answer, what the handler records from now on, and the dead letter if the handler fails. So call it first.
 //
 // In the handler of a job, of an event or of an outbox message, and in a step of a flow, it labels only what that function records
 // from now on. If ctx belongs to none of these, it logs a warning to [log/slog.Default], and does nothing else.

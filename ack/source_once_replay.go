@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/once"
@@ -59,7 +60,8 @@ func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s ReplaySource, h 
 	case tried.isOwnFailure():
 		text := Contract{}.redact(tried.err)
 		c.logFailure(ctx, m, "kept as a dead letter", tried, text)
-		return deadletter.Result{Failure: text, ErrorText: c.options.errorTextOf(tried.err, Contract{})}, nil
+		label := datasubject.Of(withLabel(ctx, d))
+		return deadletter.Result{Failure: text, ErrorText: c.options.errorTextOf(tried.err, Contract{}), Label: label}, nil
 	case tried.wasCancelled: // its error can be the handler's
 		return deadletter.Result{}, context.Canceled
 	}

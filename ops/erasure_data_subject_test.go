@@ -85,11 +85,11 @@ func (s *subjectShop) answer(ctx context.Context, id string, handle func(context
 	return err
 }
 
-func (s *subjectShop) countLabels() (n int) {
+func (s *subjectShop) countRows(name string) (n int) {
 	for _, table := range engine.Tables() {
 		for _, err := range engine.Rows(s.Context(), s.db.Store, table) {
 			require.NoError(s, err)
-			if table.Name == "data_subjects" {
+			if table.Name == name {
 				n++
 			}
 		}
@@ -151,7 +151,7 @@ func TestErasureOfADataSubjectHasOneEntryInTheAuditLog(t *testing.T) {
 	assert.EqualValues(t, "data-subject/"+again.Hash, log.Acts[0].Subject)
 	assert.Equal(t, "request 17 (erased 1 answer, 1 job, 1 outbox message, 0 dead letters and 0 errors; ended 1 unfinished job)", log.Acts[0].Reason)
 	assert.ErrorIs(t, s.answer(t.Context(), "1", func(context.Context) { t.Error("it is handled again") }), once.ErrErased)
-	assert.Zero(t, s.countLabels())
+	assert.Zero(t, s.countRows("data_subjects"))
 }
 
 func TestIDThatIsUsedAgainKeepsNoDataSubject(t *testing.T) {
@@ -163,7 +163,7 @@ func TestIDThatIsUsedAgainKeepsNoDataSubject(t *testing.T) {
 		require.NoError(t, err)
 		pruned = step.Answers
 	}
-	require.Equal(t, 1, s.countLabels())
+	require.Equal(t, 1, s.countRows("data_subjects"))
 	require.NoError(t, s.answer(t.Context(), "1", func(context.Context) {}))
 
 	assert.Zero(t, s.erase(t.Context(), "ada").Erased)
@@ -179,7 +179,7 @@ func TestRetentionDeletesDataSubjectsWithTheirRecords(t *testing.T) {
 	require.NoError(t, s.answer(s.ofAda, "1", func(context.Context) {}))
 	s.workAfter(0)
 	s.prune()
-	assert.Equal(t, 1, s.countLabels())
+	assert.Equal(t, 1, s.countRows("data_subjects"))
 }
 
 func TestErasureOfADataSubjectWaitsForAHandlerAndTakesWhatItRecords(t *testing.T) {

@@ -34,6 +34,6 @@ func TestEraseDataSubjectLeavesNoDataAndListsWhatHasNoSubject(t *testing.T) {
 			assert.Contains(s, out, text)
 		}
 		assert.Empty(s, s.markedTables())
-		assert.Contains(s, s.run(0, "log"), preview.Hash)
+		assert.Contains(s, s.run(0, "acts"), preview.Hash)
 	})
 }

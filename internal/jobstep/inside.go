@@ -5,6 +5,8 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+
+	"github.com/countersign/countersign/internal/datasubject"
 )
 
 // A step that begins inside another one is known by its context. But a function literal can use the context of the handler as easily
@@ -16,6 +18,7 @@ type insideKey struct{}
 func Inside[T any](ctx context.Context, a *Attempt, do func(ctx context.Context) (T, error)) (result T, err error) {
 	a.functions.Add(1)
 	defer a.functions.Add(-1)
+	ctx = datasubject.ForHandler(ctx) // a later attempt skips the step, so what it names must end with it
 	MarkStack(func() { result, err = do(context.WithValue(ctx, insideKey{}, true)) })
 	return result, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/runner"
@@ -135,6 +136,9 @@ func (r *Replayer) handleLeased(ctx context.Context, taken deadletter.Review) (d
 		return deadletter.Result{}, err
 	case !found:
 		return deadletter.Result{}, errDeleted
+	}
+	if taken.Label.Subject != "" {
+		ctx = datasubject.With(ctx, taken.Label)
 	}
 	return r.Handle(ctx, taken.Head, content)
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/digest"
 )
 
@@ -90,6 +91,8 @@ type Review struct {
 	HandledAt time.Time // zero unless the message was handled after all
 	Obstacle  Obstacle  // to marking it
 	Mark      Mark      // zero unless it is marked
+
+	Label datasubject.Label // only from TakeMark
 }
 
 // IsMarked reports whether the letter waits for a consumer. An obstacle that has come since does not end its mark.
@@ -136,7 +139,8 @@ type Result struct {
 	Obstacle  Obstacle // why the handler did not run
 	Undecoded string   // why the source has made no message of the letter, redacted
 
-	ErrorText string // of a Failure, or empty: see [Content]
+	ErrorText string            // of a Failure, or empty: see [Content]
+	Label     datasubject.Label // of a Failure: as in [Letter]
 }
 
 // An Obstacle says why a letter can't be marked or replayed, or why its mark can't be withdrawn. Users see its values.

@@ -81,6 +81,9 @@ type EraseLimitKeys struct {
 	// IsErased reports whether the caller is about to erase a schedule or a finished job, which then is no use of its key. It can be nil.
 	IsErased func(countersign.Subject) bool
 
+	// KeepsValues spares a key that is paused or has values of its own, unless it IsName.
+	KeepsValues bool
+
 	// Act has the operator and the reason for the audit log. Without an operator, nothing is recorded.
 	Act audit.Act
 }

@@ -36,7 +36,8 @@ type subjectRun struct {
 	decision model.Decision
 	outcome  model.DataSubjectErasure
 
-	round     *subjectRound // the latest one
+	round     *subjectRound     // the latest one
+	caller    inspect.LinkedJob // zero unless a job of the subject has asked for the erasure
 	refused   map[inspect.LabelledKey]note
 	leftAlone notes
 }
@@ -174,10 +175,12 @@ func (r *subjectRun) erase(ctx context.Context) error {
 	for _, l := range round.free {
 		isFree[l.Record] = true
 		if l.Job.LimitKey != "" {
-			keys[inspect.LimitKey{EventStore: l.Job.Scope.EventStore, Key: l.Job.LimitKey}] = true
+			isSubject := datasubject.Hash(l.Job.LimitKey) == r.outcome.Hash
+			keys[inspect.LimitKey{EventStore: l.Job.Scope.EventStore, Key: l.Job.LimitKey, IsName: isSubject}] = true
 		}
 	}
 	req := inspect.EraseLimitKeys{Keys: slices.Collect(maps.Keys(keys)), IsErased: func(s countersign.Subject) bool { return isFree[s] }}
+	req.KeepsValues = true // they can be those of the person's company
 	if err := round.Port.EraseLimitKeys(ctx, req); err != nil {
 		return err
 	}

@@ -61,12 +61,14 @@ func (r *subjectRun) list(ctx context.Context) (*subjectRound, error) {
 	if err != nil {
 		return nil, err
 	}
-	slices.SortStableFunc(labelled, func(a, b inspect.Labelled) int { return cmp.Compare(a.Job.Number, b.Job.Number) })
+	slices.SortStableFunc(labelled, func(a, b inspect.Labelled) int { return cmp.Compare(rankOf(a), rankOf(b)) })
 	spared := r.spareCaller(ctx, labelled, v.Now)
 	for _, l := range labelled {
 		refusal, isRefused := r.refused[l.LabelledKey]
 		switch {
 		case spared[l.Record]:
+		case isEarlierEraser(l, r.caller, v.Now):
+			round.blocked.add(note{subject: l.Record, obstacle: obstacleEarlierEraser})
 		case isRefused:
 			round.blocked.add(refusal)
 		default:
@@ -74,6 +76,21 @@ func (r *subjectRun) list(ctx context.Context) (*subjectRound, error) {
 		}
 	}
 	return round, nil
+}
+
+// rankOf orders the records, which are erased from the last to the first. A letter would take its errors along uncounted.
+func rankOf(l inspect.Labelled) uint64 {
+	if l.Kind == inspect.LabelledLetter {
+		return 0
+	}
+	return l.Job.Number + 1
+}
+
+// isEarlierEraser reports whether a job runs beside the calling one, has its kind, and is older. After a double click, two such jobs
+// would cancel each other, and none would be left to finish the erasure.
+func isEarlierEraser(l inspect.Labelled, caller inspect.LinkedJob, now time.Time) bool {
+	isRunning := !l.Job.HasEnded && l.Job.LeaseUntil.After(now)
+	return isRunning && l.Job.Scope == caller.Scope && l.Job.Trigger == caller.Trigger && l.Job.Number < caller.Number
 }
 
 func (round *subjectRound) add(l inspect.Labelled) {
@@ -107,6 +124,7 @@ func (r *subjectRun) spareCaller(ctx context.Context, labelled []inspect.Labelle
 		return nil
 	}
 	caller := labelled[at].Record
+	r.caller = labelled[at].Job
 	r.outcome.Caller = caller
 	r.leftAlone.add(note{subject: caller, why: whyCallerOfSubject})
 
@@ -164,6 +182,14 @@ func ListWithoutSubject(ctx context.Context, s record.Store) ([]model.RecordsWit
 		return nil, err
 	}
 	counts, err := v.Port.CountUnlabelled(ctx)
+	if err != nil {
+		return nil, err
+	}
+	_, err = inspect.VisitNewJobs(ctx, v.Port, math.MaxInt, func(row inspect.NewJob) {
+		if row.Label.Subject == "" && !row.IsRefused { // that is a dead letter
+			counts[inspect.Unlabelled{Kind: inspect.LabelledJob, Name: row.Kind}]++
+		}
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -10,6 +10,8 @@ import (
 const (
 	obstacleOfOwner = "It is not published yet, and its owner waits for that. Wait until a relay has sent it, let the owner cancel it, or erase the owner."
 
+	obstacleEarlierEraser = "It is running, and has the kind of the job that has asked for this erasure, so it may be erasing the subject too. Wait until it has ended."
+
 	whyCallerOfSubject = "It is the job that has asked for this erasure. Erase the subject again once it has ended, or let retention delete it."
 )
 
@@ -35,6 +37,9 @@ func (r *subjectRun) warnings() (all []string) {
 	}
 	if found.UnsentMessages > 0 {
 		all = append(all, fmt.Sprintf("The erasure discards %s.", wording.Plural(found.UnsentMessages, "unpublished outbox message")))
+	}
+	if found.DeadLetters+found.Errors > 0 {
+		all = append(all, "Messages of this subject have failed. If a broker still delivers one, it is stored again: erase once more after it was handled or rejected.")
 	}
 	return all
 }

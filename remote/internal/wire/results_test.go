@@ -56,7 +56,7 @@ func TestEachFieldOfAResultArrives(t *testing.T) {
 	sendResults(t, c, wire.EncodeReceipts, wire.DecodeReceipts, result[[]receipt.Receipt]())
 
 	assert.ElementsMatch(t, []string{
-		"ClaimOccurrencesResponse.waited", "ClaimOccurrencesResponse.backlogs", "Claimed.traceparent", "Claimed.tracestate", // the server adds them
+		"ClaimOccurrencesResponse.waited", "ClaimOccurrencesResponse.backlogs", "Claimed.traceparent", "Claimed.tracestate", "Claimed.data_subject", "Claimed.tenant_hash", // the server adds them
 		"AppendEventsResponse.error", // likewise
 		"Recorded.error",             // see TestABadRecordDoesNotStopTheOthers
 	}, c.unset(), "convert each new field")

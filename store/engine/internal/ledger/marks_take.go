@@ -98,6 +98,11 @@ func take(ctx context.Context, tx driver.Tx, seen deadletter.Mark, taker string)
 	}
 	r.Mark.Taker = taker
 	r.Mark.Until = now.Add(deadletter.MarkLease)
+	label := table.Find(schema.LabelByKey, schema.LabelRow{LabelledKey: schema.LetterLabelKey(r.Head)})
+	if err := tx.Read(ctx, &label.Read); err != nil {
+		return r, false, err
+	}
+	r.Label = schema.LabelsByKey(label)[schema.LetterLabelKey(r.Head)]
 	return r, true, putMark(ctx, tx, r.Mark)
 }
 
@@ -176,14 +181,14 @@ func endMark(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.
 	if err := replaceErrorText(ctx, tx, &h, r.ErrorText); err != nil {
 		return err
 	}
-	if err := refuseAgain(ctx, tx, h, refusalAfter(r)); err != nil {
+	if err := refuseAgain(ctx, tx, h, r); err != nil {
 		return err
 	}
 	return unmark(ctx, tx, h, m)
 }
 
-// refuseAgain stores the refusal of a letter whose replay has not succeeded.
-func refuseAgain(ctx context.Context, tx driver.Tx, h deadletter.Head, why ack.Refusal) error {
+// refuseAgain stores the refusal of a letter whose replay has not succeeded, and the data subject that its handler has named.
+func refuseAgain(ctx context.Context, tx driver.Tx, h deadletter.Head, r deadletter.Result) error {
 	row := refusedRowOf(refusalID{h.Key, h.Delivery})
 	row.FirstAt = h.KeptAt
 	known := table.Find(lockRefusal, row)
@@ -193,12 +198,14 @@ func refuseAgain(ctx context.Context, tx driver.Tx, h deadletter.Head, why ack.R
 	if known.Found.Len() > 0 {
 		row = known.Row(0)
 	}
-	row.Refusal = why
+	row.Refusal = refusalAfter(r)
 	row.Reason = h.Reason
 	row.Fingerprint = ack.Fingerprint{Version: deadletter.PayloadVersion, Sum: h.PayloadSum}
 	row.LastAt = h.KeptAt
 	row.Count++
-	return tx.Write(ctx, table.Put(schema.RefusedTable, row).Write)
+	var labels schema.LabelRows
+	labels.Add(schema.LetterLabelKey(h), r.Label)
+	return tx.Write(ctx, table.Put(schema.RefusedTable, row).Write, labels.Put())
 }
 
 func refusalAfter(r deadletter.Result) ack.Refusal {

@@ -135,6 +135,10 @@ func (e *keyErasure) readRows(ctx context.Context, names []string) error {
 			return err
 		}
 		for row := range read.Each {
+			hasValues := row.Configured != "" || row.Override != "" || !row.PausedUntil.IsZero()
+			if e.req.KeepsValues && hasValues && !e.isName[row.Key] {
+				continue
+			}
 			e.unused[row.Key] = append(e.unused[row.Key], row)
 		}
 	}
