@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"regexp"
 	"strconv"
 	"strings"
 	"testing"
@@ -88,6 +89,9 @@ func IsPayload(payload string) bool {
 	return record.Check() == nil && jsonvalue.Check(record.Payload, jsonvalue.Limits{Values: jsonschema.MaxValues}) == nil
 }
 
+// longFraction finds the one of someScalars that Postgres rounds, outside of strings.
+var longFraction = regexp.MustCompile(`(^|[^"])0\.1234567890123456789`)
+
 func (n NewJobs) insertEachPayload(t *testing.T) {
 	insert, err := n.SQL.PrepareContext(t.Context(), n.in("INSERT INTO {table} (kind, payload) VALUES ('any payload', $1)"))
 	require.NoError(t, err)
@@ -101,6 +105,9 @@ func (n NewJobs) insertEachPayload(t *testing.T) {
 	var accepted, recorded []string
 	for _, payload := range payloads {
 		_, err := insert.ExecContext(t.Context(), payload)
+		if n.isPostgres() {
+			payload = longFraction.ReplaceAllString(payload, "${1}0.12345678901234568")
+		}
 		assert.Equal(t, IsPayload(payload), err == nil, "%.200s: %v", payload, err)
 		if err == nil {
 			accepted = append(accepted, payload)

@@ -1,0 +1,1 @@
+-- This step changes nothing. On Postgres, the step of this number rounds the fractions in the payloads of new_jobs.
