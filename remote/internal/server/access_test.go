@@ -57,6 +57,8 @@ func samples(s countersign.Scope) map[string]proto.Message {
 		"RetryQuarantinedOccurrence": &pb.RetryQuarantinedOccurrenceRequest{Scope: scope, Id: id},
 		"CancelOccurrence":           &pb.CancelOccurrenceRequest{Scope: scope, Id: id},
 		"ConfigureLimitKey":          &pb.ConfigureLimitKeyRequest{EventStore: s.EventStore, Limit: "endpoint", Key: "a", Concurrency: 2},
+		"SetSchedule":                &pb.SetScheduleRequest{Scope: scope, Trigger: "mail", Cron: "@daily"},
+		"RemoveSchedule":             &pb.RemoveScheduleRequest{Scope: scope, Trigger: "mail"},
 		"SignalFlow":                 &pb.SignalFlowRequest{Scope: scope, Flow: "checkout", FlowId: "1", Signal: "paid", SignalId: "1", Payload: "{}"},
 		"CancelFlow":                 &pb.CancelFlowRequest{Scope: scope, Flow: "checkout", FlowId: "1"},
 		"GetFlowStatus":              &pb.GetFlowStatusRequest{Scope: scope, Flow: "checkout", FlowId: "1"},

@@ -40,6 +40,7 @@ type backend struct {
 	events     eventStore
 	receipts   receipt.Store
 	limits     occurrence.LimitConfigurer
+	scheduler  occurrence.Schedules // for the requests of callers
 	transactor store.Transactor
 	schedules  occurrence.Schedules
 	workers    facade.Workers
@@ -53,6 +54,7 @@ func backendOf(db Store) backend {
 	b.events, _ = db.(eventStore)
 	b.receipts, _ = db.(receipt.Store)
 	b.limits, _ = db.(occurrence.LimitConfigurer)
+	b.scheduler, _ = db.(occurrence.Schedules)
 	if store.CapabilitiesOf(db).Transactions {
 		b.transactor, _ = db.(store.Transactor)
 	}
@@ -73,6 +75,7 @@ const (
 	effectReceipts     capability = "effect-receipts"
 	namedLimits        capability = "limits"
 	limitConfiguration capability = "limit-configuration"
+	schedules          capability = "schedules"
 	flows              capability = "flows"
 )
 
@@ -88,6 +91,8 @@ func (b backend) has(c capability) bool {
 		return b.receipts != nil
 	case limitConfiguration:
 		return b.limits != nil
+	case schedules:
+		return b.scheduler != nil
 	default:
 		return true
 	}
@@ -104,7 +109,7 @@ func (b backend) require(c capability) error {
 func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*pb.ReadCapabilitiesResponse, error) {
 	caller := c.caller()
 	res := &pb.ReadCapabilitiesResponse{Caller: caller.Name}
-	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts, namedLimits, limitConfiguration, flows} {
+	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts, namedLimits, limitConfiguration, schedules, flows} {
 		// A worker that is offered Attend waits for its first message, which would never leave a buffer.
 		isUsable := offered != attendance || c.response.canFlush()
 		if isUsable && c.db.has(offered) {

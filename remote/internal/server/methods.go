@@ -43,6 +43,9 @@ var methods = map[string]method{
 
 	"ConfigureLimitKey": {limitConfiguration, ordinary, anyOf(Define), unary((*call).configureLimitKey)},
 
+	"SetSchedule":    {schedules, ordinary, anyOf(Define), unary((*call).setSchedule)},
+	"RemoveSchedule": {schedules, ordinary, anyOf(Define), unary((*call).removeSchedule)},
+
 	"SignalFlow":    {flows, ordinary, anyOf(SignalFlows), unary(withNewJobs((*call).signalFlow))},
 	"CancelFlow":    {flows, ordinary, anyOf(CancelFlows), unary(withNewJobs((*call).cancelFlow))},
 	"GetFlowStatus": {flows, reads, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowStatus))},

@@ -121,7 +121,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 	type narrow struct{ Store }
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
-		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration", "flows"}
+		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration", "schedules", "flows"}
 		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "flows"}
 		for i, c := range []struct {
 			db              Store
@@ -148,7 +148,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 			"Attend": "attendance", "ListLeases": "recovery", "ObserveOccurrences": "operations", "RetryQuarantinedOccurrence": "operations", "CancelOccurrence": "operations",
 			"RegisterEventTypes": "events", "AppendEvents": "events", "ReadEvents": "events",
 			"RecordEffectReceipt": "effect-receipts", "GetEffectReceipt": "effect-receipts", "ListReceipts": "effect-receipts",
-			"ConfigureLimitKey": "limit-configuration",
+			"ConfigureLimitKey": "limit-configuration", "SetSchedule": "schedules", "RemoveSchedule": "schedules",
 		} {
 			assert.Equal(t, capability, requireError(t, "refused unsupported", admin.try(name, samples(home)[name])).GetUnsupported().GetCapability())
 		}

@@ -2,50 +2,55 @@ package server
 
 import (
 	"context"
-	"log/slog"
-	"time"
+	"errors"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
+	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
+	"github.com/countersign/countersign/remote/internal/wire"
+	"github.com/countersign/countersign/trigger"
 )
 
-// tickerLinger is how long a ticker outlasts its last call. So it keeps running between the claims of a worker that does not attend.
-const tickerLinger = 5 * time.Second
-
-// A ticker ticks the schedules of a scope for all its remote workers.
-type ticker struct {
-	schedules occurrence.Schedules
-	scope     countersign.Scope
-	log       *slog.Logger
+func (c *call) setSchedule(ctx context.Context, m *pb.SetScheduleRequest) (*pb.SetScheduleResponse, error) {
+	kind := m.GetTrigger()
+	req := occurrence.SetSchedule{Scope: wire.DecodeScope(m.GetScope()), Schedule: occurrence.Schedule{ID: kind, Trigger: kind, Cron: m.GetCron()}}
+	if err := c.admitSchedule(req.Scope, kind, req); err != nil {
+		return nil, err
+	}
+	err := c.db.scheduler.SetSchedule(ctx, req)
+	if _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); isUnknown {
+		anyPayload := []trigger.Trigger{{ID: kind, Schema: []byte("true")}}
+		if _, err := c.db.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: req.Scope.EventStore, KeepExisting: true, Triggers: anyPayload}); err != nil {
+			return nil, err
+		}
+		err = c.db.scheduler.SetSchedule(ctx, req)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &pb.SetScheduleResponse{Id: kind}, nil
 }
 
-func (t *ticker) run(ctx context.Context) { facade.TickSchedules(ctx, t.schedules, t.scope, t.log) }
-
-// keepTicking has the schedules of a scope ticked during a long call. Call leave when that is over.
-func (c *call) keepTicking(scope countersign.Scope) (leave func()) {
-	if c.db.schedules == nil {
-		return func() {}
+func (c *call) removeSchedule(ctx context.Context, m *pb.RemoveScheduleRequest) (*pb.RemoveScheduleResponse, error) {
+	kind := m.GetTrigger()
+	req := occurrence.RemoveSchedule{Scope: wire.DecodeScope(m.GetScope()), ID: kind, Trigger: kind}
+	if err := c.admitSchedule(req.Scope, kind, req); err != nil {
+		return nil, err
 	}
-	_, leaveTicker := c.tickers.join(c.Server, scope, func() *ticker {
-		return &ticker{schedules: c.db.schedules, scope: scope, log: c.log}
-	})
-	stopped := c.host.ctx
-	return func() {
-		lingering, cancel := context.WithTimeout(stopped, tickerLinger)
-		context.AfterFunc(lingering, func() {
-			cancel()
-			leaveTicker()
-		})
+	if err := c.db.scheduler.RemoveSchedule(ctx, req); err != nil {
+		return nil, err
 	}
+	return &pb.RemoveScheduleResponse{Id: kind}, nil
 }
 
-// tickOnce records the ticks that are due, for a claim that does not wait. A ticker that started now would come too late for it.
-func (c *call) tickOnce(ctx context.Context, scope countersign.Scope) {
-	if c.db.schedules == nil || c.tickers.isRunning(scope) {
-		return
+// admitSchedule is admit, and keeps a caller from starting flows or recording reserved kinds by a schedule.
+func (c *call) admitSchedule(scope countersign.Scope, kind string, req request) error {
+	if err := c.admit(scope, req); err != nil {
+		return err
 	}
-	if _, err := c.db.schedules.TickSchedules(ctx, scope); err != nil && ctx.Err() == nil {
-		c.log.WarnContext(ctx, "remote: schedules could not be looked at", "error", err.Error())
+	if facade.IsFlow(kind) {
+		return &countersign.MalformedError{Field: "trigger", Reason: "is that of a flow: schedule a job that starts it"}
 	}
+	return facade.CheckRecord(occurrence.Record{Trigger: kind})
 }

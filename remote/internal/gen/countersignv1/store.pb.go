@@ -221,6 +221,7 @@ type ReadCapabilitiesResponse struct {
 	// - "effect-receipts": the calls for receipts, and the field effect_receipt. Send none without it.
 	// - "limits": named limits, with the fields limit_key, limits, has_begun and throttles.
 	// - "limit-configuration": ConfigureLimitKey.
+	// - "schedules": SetSchedule and RemoveSchedule.
 	// - "flows": SignalFlow, CancelFlow, GetFlowStatus and GetFlowResult.
 	Capabilities []string `protobuf:"bytes,1,rep,name=capabilities,proto3" json:"capabilities,omitempty"`
 	// The caller's name, as the server has authenticated it.
@@ -3550,6 +3551,211 @@ func (x *CancelOccurrenceRequest) GetReason() string {
 }
 
 // A value that is left out is that of the limit. So a request with neither takes back what the key has had.
+type SetScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One queue.
+	Scope   *Scope `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	Trigger string `protobuf:"bytes,2,opt,name=trigger,proto3" json:"trigger,omitempty"`
+	// Such as "@daily" or "CRON_TZ=Europe/Berlin 0 8 * * MON-FRI". Without a zone, times are in UTC.
+	Cron          string `protobuf:"bytes,3,opt,name=cron,proto3" json:"cron,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetScheduleRequest) Reset() {
+	*x = SetScheduleRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetScheduleRequest) ProtoMessage() {}
+
+func (x *SetScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetScheduleRequest.ProtoReflect.Descriptor instead.
+func (*SetScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *SetScheduleRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *SetScheduleRequest) GetTrigger() string {
+	if x != nil {
+		return x.Trigger
+	}
+	return ""
+}
+
+func (x *SetScheduleRequest) GetCron() string {
+	if x != nil {
+		return x.Cron
+	}
+	return ""
+}
+
+type SetScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The schedule's id.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetScheduleResponse) Reset() {
+	*x = SetScheduleResponse{}
+	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetScheduleResponse) ProtoMessage() {}
+
+func (x *SetScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetScheduleResponse.ProtoReflect.Descriptor instead.
+func (*SetScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *SetScheduleResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type RemoveScheduleRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One queue.
+	Scope         *Scope `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
+	Trigger       string `protobuf:"bytes,2,opt,name=trigger,proto3" json:"trigger,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveScheduleRequest) Reset() {
+	*x = RemoveScheduleRequest{}
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveScheduleRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveScheduleRequest) ProtoMessage() {}
+
+func (x *RemoveScheduleRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveScheduleRequest.ProtoReflect.Descriptor instead.
+func (*RemoveScheduleRequest) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
+}
+
+func (x *RemoveScheduleRequest) GetScope() *Scope {
+	if x != nil {
+		return x.Scope
+	}
+	return nil
+}
+
+func (x *RemoveScheduleRequest) GetTrigger() string {
+	if x != nil {
+		return x.Trigger
+	}
+	return ""
+}
+
+type RemoveScheduleResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The schedule's id.
+	Id            string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemoveScheduleResponse) Reset() {
+	*x = RemoveScheduleResponse{}
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemoveScheduleResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemoveScheduleResponse) ProtoMessage() {}
+
+func (x *RemoveScheduleResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemoveScheduleResponse.ProtoReflect.Descriptor instead.
+func (*RemoveScheduleResponse) Descriptor() ([]byte, []int) {
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *RemoveScheduleResponse) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
 type ConfigureLimitKeyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Empty is "default".
@@ -3567,7 +3773,7 @@ type ConfigureLimitKeyRequest struct {
 
 func (x *ConfigureLimitKeyRequest) Reset() {
 	*x = ConfigureLimitKeyRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3579,7 +3785,7 @@ func (x *ConfigureLimitKeyRequest) String() string {
 func (*ConfigureLimitKeyRequest) ProtoMessage() {}
 
 func (x *ConfigureLimitKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[45]
+	mi := &file_countersign_v1_store_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3592,7 +3798,7 @@ func (x *ConfigureLimitKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureLimitKeyRequest.ProtoReflect.Descriptor instead.
 func (*ConfigureLimitKeyRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{45}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ConfigureLimitKeyRequest) GetEventStore() string {
@@ -3640,7 +3846,7 @@ type ConfigureLimitKeyResponse struct {
 
 func (x *ConfigureLimitKeyResponse) Reset() {
 	*x = ConfigureLimitKeyResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3652,7 +3858,7 @@ func (x *ConfigureLimitKeyResponse) String() string {
 func (*ConfigureLimitKeyResponse) ProtoMessage() {}
 
 func (x *ConfigureLimitKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[46]
+	mi := &file_countersign_v1_store_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3665,7 +3871,7 @@ func (x *ConfigureLimitKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigureLimitKeyResponse.ProtoReflect.Descriptor instead.
 func (*ConfigureLimitKeyResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{46}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ConfigureLimitKeyResponse) GetKey() string {
@@ -3698,7 +3904,7 @@ type SignalFlowRequest struct {
 
 func (x *SignalFlowRequest) Reset() {
 	*x = SignalFlowRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3916,7 @@ func (x *SignalFlowRequest) String() string {
 func (*SignalFlowRequest) ProtoMessage() {}
 
 func (x *SignalFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[47]
+	mi := &file_countersign_v1_store_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3929,7 @@ func (x *SignalFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignalFlowRequest.ProtoReflect.Descriptor instead.
 func (*SignalFlowRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{47}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *SignalFlowRequest) GetScope() *Scope {
@@ -3787,7 +3993,7 @@ type SignalFlowResponse struct {
 
 func (x *SignalFlowResponse) Reset() {
 	*x = SignalFlowResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3799,7 +4005,7 @@ func (x *SignalFlowResponse) String() string {
 func (*SignalFlowResponse) ProtoMessage() {}
 
 func (x *SignalFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[48]
+	mi := &file_countersign_v1_store_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3812,7 +4018,7 @@ func (x *SignalFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SignalFlowResponse.ProtoReflect.Descriptor instead.
 func (*SignalFlowResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{48}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *SignalFlowResponse) GetFlowId() string {
@@ -3843,7 +4049,7 @@ type CancelFlowRequest struct {
 
 func (x *CancelFlowRequest) Reset() {
 	*x = CancelFlowRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3855,7 +4061,7 @@ func (x *CancelFlowRequest) String() string {
 func (*CancelFlowRequest) ProtoMessage() {}
 
 func (x *CancelFlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[49]
+	mi := &file_countersign_v1_store_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3868,7 +4074,7 @@ func (x *CancelFlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelFlowRequest.ProtoReflect.Descriptor instead.
 func (*CancelFlowRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{49}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *CancelFlowRequest) GetScope() *Scope {
@@ -3909,7 +4115,7 @@ type CancelFlowResponse struct {
 
 func (x *CancelFlowResponse) Reset() {
 	*x = CancelFlowResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3921,7 +4127,7 @@ func (x *CancelFlowResponse) String() string {
 func (*CancelFlowResponse) ProtoMessage() {}
 
 func (x *CancelFlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[50]
+	mi := &file_countersign_v1_store_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3934,7 +4140,7 @@ func (x *CancelFlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelFlowResponse.ProtoReflect.Descriptor instead.
 func (*CancelFlowResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{50}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CancelFlowResponse) GetFlowId() string {
@@ -3956,7 +4162,7 @@ type GetFlowStatusRequest struct {
 
 func (x *GetFlowStatusRequest) Reset() {
 	*x = GetFlowStatusRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3968,7 +4174,7 @@ func (x *GetFlowStatusRequest) String() string {
 func (*GetFlowStatusRequest) ProtoMessage() {}
 
 func (x *GetFlowStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[51]
+	mi := &file_countersign_v1_store_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3981,7 +4187,7 @@ func (x *GetFlowStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowStatusRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{51}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *GetFlowStatusRequest) GetScope() *Scope {
@@ -4017,7 +4223,7 @@ type FlowStatus struct {
 
 func (x *FlowStatus) Reset() {
 	*x = FlowStatus{}
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4029,7 +4235,7 @@ func (x *FlowStatus) String() string {
 func (*FlowStatus) ProtoMessage() {}
 
 func (x *FlowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[52]
+	mi := &file_countersign_v1_store_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4042,7 +4248,7 @@ func (x *FlowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowStatus.ProtoReflect.Descriptor instead.
 func (*FlowStatus) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{52}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *FlowStatus) GetFlowId() string {
@@ -4074,7 +4280,7 @@ type GetFlowResultRequest struct {
 
 func (x *GetFlowResultRequest) Reset() {
 	*x = GetFlowResultRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4086,7 +4292,7 @@ func (x *GetFlowResultRequest) String() string {
 func (*GetFlowResultRequest) ProtoMessage() {}
 
 func (x *GetFlowResultRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[53]
+	mi := &file_countersign_v1_store_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4099,7 +4305,7 @@ func (x *GetFlowResultRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFlowResultRequest.ProtoReflect.Descriptor instead.
 func (*GetFlowResultRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{53}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GetFlowResultRequest) GetScope() *Scope {
@@ -4147,7 +4353,7 @@ type FlowResult struct {
 
 func (x *FlowResult) Reset() {
 	*x = FlowResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4159,7 +4365,7 @@ func (x *FlowResult) String() string {
 func (*FlowResult) ProtoMessage() {}
 
 func (x *FlowResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[54]
+	mi := &file_countersign_v1_store_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4172,7 +4378,7 @@ func (x *FlowResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FlowResult.ProtoReflect.Descriptor instead.
 func (*FlowResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{54}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *FlowResult) GetState() string {
@@ -4217,7 +4423,7 @@ type EventType struct {
 
 func (x *EventType) Reset() {
 	*x = EventType{}
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4229,7 +4435,7 @@ func (x *EventType) String() string {
 func (*EventType) ProtoMessage() {}
 
 func (x *EventType) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[55]
+	mi := &file_countersign_v1_store_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4242,7 +4448,7 @@ func (x *EventType) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EventType.ProtoReflect.Descriptor instead.
 func (*EventType) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{55}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *EventType) GetId() string {
@@ -4278,7 +4484,7 @@ type RegisterEventTypesRequest struct {
 
 func (x *RegisterEventTypesRequest) Reset() {
 	*x = RegisterEventTypesRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4290,7 +4496,7 @@ func (x *RegisterEventTypesRequest) String() string {
 func (*RegisterEventTypesRequest) ProtoMessage() {}
 
 func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[56]
+	mi := &file_countersign_v1_store_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4303,7 +4509,7 @@ func (x *RegisterEventTypesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesRequest.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{56}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RegisterEventTypesRequest) GetEventStore() string {
@@ -4332,7 +4538,7 @@ type RegisterEventTypesResponse struct {
 
 func (x *RegisterEventTypesResponse) Reset() {
 	*x = RegisterEventTypesResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4344,7 +4550,7 @@ func (x *RegisterEventTypesResponse) String() string {
 func (*RegisterEventTypesResponse) ProtoMessage() {}
 
 func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[57]
+	mi := &file_countersign_v1_store_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4357,7 +4563,7 @@ func (x *RegisterEventTypesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterEventTypesResponse.ProtoReflect.Descriptor instead.
 func (*RegisterEventTypesResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{57}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *RegisterEventTypesResponse) GetRevision() uint64 {
@@ -4403,7 +4609,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4415,7 +4621,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[58]
+	mi := &file_countersign_v1_store_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4428,7 +4634,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{58}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *Event) GetType() string {
@@ -4533,7 +4739,7 @@ type Tag struct {
 
 func (x *Tag) Reset() {
 	*x = Tag{}
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4545,7 +4751,7 @@ func (x *Tag) String() string {
 func (*Tag) ProtoMessage() {}
 
 func (x *Tag) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[59]
+	mi := &file_countersign_v1_store_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4558,7 +4764,7 @@ func (x *Tag) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tag.ProtoReflect.Descriptor instead.
 func (*Tag) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{59}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *Tag) GetName() string {
@@ -4602,7 +4808,7 @@ type ConcurrencyScope struct {
 
 func (x *ConcurrencyScope) Reset() {
 	*x = ConcurrencyScope{}
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4614,7 +4820,7 @@ func (x *ConcurrencyScope) String() string {
 func (*ConcurrencyScope) ProtoMessage() {}
 
 func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[60]
+	mi := &file_countersign_v1_store_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4627,7 +4833,7 @@ func (x *ConcurrencyScope) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConcurrencyScope.ProtoReflect.Descriptor instead.
 func (*ConcurrencyScope) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{60}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ConcurrencyScope) GetLabel() string {
@@ -4741,7 +4947,7 @@ type AppendEventsRequest struct {
 
 func (x *AppendEventsRequest) Reset() {
 	*x = AppendEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4753,7 +4959,7 @@ func (x *AppendEventsRequest) String() string {
 func (*AppendEventsRequest) ProtoMessage() {}
 
 func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[61]
+	mi := &file_countersign_v1_store_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4766,7 +4972,7 @@ func (x *AppendEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsRequest.ProtoReflect.Descriptor instead.
 func (*AppendEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{61}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AppendEventsRequest) GetNamespace() *Namespace {
@@ -4830,7 +5036,7 @@ type EffectReceipt struct {
 
 func (x *EffectReceipt) Reset() {
 	*x = EffectReceipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4842,7 +5048,7 @@ func (x *EffectReceipt) String() string {
 func (*EffectReceipt) ProtoMessage() {}
 
 func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[62]
+	mi := &file_countersign_v1_store_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4855,7 +5061,7 @@ func (x *EffectReceipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EffectReceipt.ProtoReflect.Descriptor instead.
 func (*EffectReceipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{62}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *EffectReceipt) GetOccurrence() string {
@@ -4913,7 +5119,7 @@ type AppendEventsResponse struct {
 
 func (x *AppendEventsResponse) Reset() {
 	*x = AppendEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4925,7 +5131,7 @@ func (x *AppendEventsResponse) String() string {
 func (*AppendEventsResponse) ProtoMessage() {}
 
 func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[63]
+	mi := &file_countersign_v1_store_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4938,7 +5144,7 @@ func (x *AppendEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AppendEventsResponse.ProtoReflect.Descriptor instead.
 func (*AppendEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{63}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *AppendEventsResponse) GetSequence() string {
@@ -5008,7 +5214,7 @@ type Filter struct {
 
 func (x *Filter) Reset() {
 	*x = Filter{}
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5020,7 +5226,7 @@ func (x *Filter) String() string {
 func (*Filter) ProtoMessage() {}
 
 func (x *Filter) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[64]
+	mi := &file_countersign_v1_store_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5033,7 +5239,7 @@ func (x *Filter) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Filter.ProtoReflect.Descriptor instead.
 func (*Filter) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{64}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Filter) GetSource() string {
@@ -5105,7 +5311,7 @@ type ReadEventsRequest struct {
 
 func (x *ReadEventsRequest) Reset() {
 	*x = ReadEventsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5323,7 @@ func (x *ReadEventsRequest) String() string {
 func (*ReadEventsRequest) ProtoMessage() {}
 
 func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[65]
+	mi := &file_countersign_v1_store_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5336,7 @@ func (x *ReadEventsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsRequest.ProtoReflect.Descriptor instead.
 func (*ReadEventsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{65}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ReadEventsRequest) GetNamespace() *Namespace {
@@ -5199,7 +5405,7 @@ type ReadEventsResponse struct {
 
 func (x *ReadEventsResponse) Reset() {
 	*x = ReadEventsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5211,7 +5417,7 @@ func (x *ReadEventsResponse) String() string {
 func (*ReadEventsResponse) ProtoMessage() {}
 
 func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[66]
+	mi := &file_countersign_v1_store_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5224,7 +5430,7 @@ func (x *ReadEventsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadEventsResponse.ProtoReflect.Descriptor instead.
 func (*ReadEventsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{66}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ReadEventsResponse) GetEvents() []*RecordedEvent {
@@ -5275,7 +5481,7 @@ type RecordedEvent struct {
 
 func (x *RecordedEvent) Reset() {
 	*x = RecordedEvent{}
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5287,7 +5493,7 @@ func (x *RecordedEvent) String() string {
 func (*RecordedEvent) ProtoMessage() {}
 
 func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[67]
+	mi := &file_countersign_v1_store_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5300,7 +5506,7 @@ func (x *RecordedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordedEvent.ProtoReflect.Descriptor instead.
 func (*RecordedEvent) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{67}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RecordedEvent) GetNumber() uint64 {
@@ -5338,7 +5544,7 @@ type RecordEffectReceiptRequest struct {
 
 func (x *RecordEffectReceiptRequest) Reset() {
 	*x = RecordEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5350,7 +5556,7 @@ func (x *RecordEffectReceiptRequest) String() string {
 func (*RecordEffectReceiptRequest) ProtoMessage() {}
 
 func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[68]
+	mi := &file_countersign_v1_store_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5363,7 +5569,7 @@ func (x *RecordEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*RecordEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{68}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RecordEffectReceiptRequest) GetNamespace() *Namespace {
@@ -5408,7 +5614,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5420,7 +5626,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[69]
+	mi := &file_countersign_v1_store_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5433,7 +5639,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{69}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *Step) GetWorker() string {
@@ -5468,7 +5674,7 @@ type GetEffectReceiptRequest struct {
 
 func (x *GetEffectReceiptRequest) Reset() {
 	*x = GetEffectReceiptRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5480,7 +5686,7 @@ func (x *GetEffectReceiptRequest) String() string {
 func (*GetEffectReceiptRequest) ProtoMessage() {}
 
 func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[70]
+	mi := &file_countersign_v1_store_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5493,7 +5699,7 @@ func (x *GetEffectReceiptRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetEffectReceiptRequest.ProtoReflect.Descriptor instead.
 func (*GetEffectReceiptRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{70}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *GetEffectReceiptRequest) GetNamespace() *Namespace {
@@ -5528,7 +5734,7 @@ type ReceiptResult struct {
 
 func (x *ReceiptResult) Reset() {
 	*x = ReceiptResult{}
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5540,7 +5746,7 @@ func (x *ReceiptResult) String() string {
 func (*ReceiptResult) ProtoMessage() {}
 
 func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[71]
+	mi := &file_countersign_v1_store_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5553,7 +5759,7 @@ func (x *ReceiptResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReceiptResult.ProtoReflect.Descriptor instead.
 func (*ReceiptResult) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{71}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ReceiptResult) GetReceipt() *Receipt {
@@ -5580,7 +5786,7 @@ type ListReceiptsRequest struct {
 
 func (x *ListReceiptsRequest) Reset() {
 	*x = ListReceiptsRequest{}
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +5798,7 @@ func (x *ListReceiptsRequest) String() string {
 func (*ListReceiptsRequest) ProtoMessage() {}
 
 func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[72]
+	mi := &file_countersign_v1_store_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +5811,7 @@ func (x *ListReceiptsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsRequest.ProtoReflect.Descriptor instead.
 func (*ListReceiptsRequest) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{72}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListReceiptsRequest) GetNamespace() *Namespace {
@@ -5631,7 +5837,7 @@ type ListReceiptsResponse struct {
 
 func (x *ListReceiptsResponse) Reset() {
 	*x = ListReceiptsResponse{}
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5643,7 +5849,7 @@ func (x *ListReceiptsResponse) String() string {
 func (*ListReceiptsResponse) ProtoMessage() {}
 
 func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[73]
+	mi := &file_countersign_v1_store_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5656,7 +5862,7 @@ func (x *ListReceiptsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReceiptsResponse.ProtoReflect.Descriptor instead.
 func (*ListReceiptsResponse) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{73}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *ListReceiptsResponse) GetReceipts() []*Receipt {
@@ -5692,7 +5898,7 @@ type Receipt struct {
 
 func (x *Receipt) Reset() {
 	*x = Receipt{}
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5704,7 +5910,7 @@ func (x *Receipt) String() string {
 func (*Receipt) ProtoMessage() {}
 
 func (x *Receipt) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[74]
+	mi := &file_countersign_v1_store_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5717,7 +5923,7 @@ func (x *Receipt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Receipt.ProtoReflect.Descriptor instead.
 func (*Receipt) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{74}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *Receipt) GetNamespace() *Namespace {
@@ -5864,7 +6070,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5876,7 +6082,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[75]
+	mi := &file_countersign_v1_store_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5889,7 +6095,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Error) GetKind() string {
@@ -6429,7 +6635,7 @@ type Error_NoDetails struct {
 
 func (x *Error_NoDetails) Reset() {
 	*x = Error_NoDetails{}
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6441,7 +6647,7 @@ func (x *Error_NoDetails) String() string {
 func (*Error_NoDetails) ProtoMessage() {}
 
 func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[78]
+	mi := &file_countersign_v1_store_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6454,7 +6660,7 @@ func (x *Error_NoDetails) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_NoDetails.ProtoReflect.Descriptor instead.
 func (*Error_NoDetails) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 0}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 0}
 }
 
 type Error_Denied struct {
@@ -6472,7 +6678,7 @@ type Error_Denied struct {
 
 func (x *Error_Denied) Reset() {
 	*x = Error_Denied{}
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6484,7 +6690,7 @@ func (x *Error_Denied) String() string {
 func (*Error_Denied) ProtoMessage() {}
 
 func (x *Error_Denied) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[79]
+	mi := &file_countersign_v1_store_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6497,7 +6703,7 @@ func (x *Error_Denied) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Denied.ProtoReflect.Descriptor instead.
 func (*Error_Denied) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 1}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 1}
 }
 
 func (x *Error_Denied) GetCaller() string {
@@ -6537,7 +6743,7 @@ type Error_Unsupported struct {
 
 func (x *Error_Unsupported) Reset() {
 	*x = Error_Unsupported{}
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6549,7 +6755,7 @@ func (x *Error_Unsupported) String() string {
 func (*Error_Unsupported) ProtoMessage() {}
 
 func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[80]
+	mi := &file_countersign_v1_store_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6562,7 +6768,7 @@ func (x *Error_Unsupported) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unsupported.ProtoReflect.Descriptor instead.
 func (*Error_Unsupported) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 2}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 2}
 }
 
 func (x *Error_Unsupported) GetCapability() string {
@@ -6584,7 +6790,7 @@ type Error_Malformed struct {
 
 func (x *Error_Malformed) Reset() {
 	*x = Error_Malformed{}
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6596,7 +6802,7 @@ func (x *Error_Malformed) String() string {
 func (*Error_Malformed) ProtoMessage() {}
 
 func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[81]
+	mi := &file_countersign_v1_store_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6609,7 +6815,7 @@ func (x *Error_Malformed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Malformed.ProtoReflect.Descriptor instead.
 func (*Error_Malformed) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 3}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 3}
 }
 
 func (x *Error_Malformed) GetField() string {
@@ -6639,7 +6845,7 @@ type Error_Limit struct {
 
 func (x *Error_Limit) Reset() {
 	*x = Error_Limit{}
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6651,7 +6857,7 @@ func (x *Error_Limit) String() string {
 func (*Error_Limit) ProtoMessage() {}
 
 func (x *Error_Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[82]
+	mi := &file_countersign_v1_store_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6664,7 +6870,7 @@ func (x *Error_Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Limit.ProtoReflect.Descriptor instead.
 func (*Error_Limit) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 4}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 4}
 }
 
 func (x *Error_Limit) GetField() string {
@@ -6704,7 +6910,7 @@ type Error_Busy struct {
 
 func (x *Error_Busy) Reset() {
 	*x = Error_Busy{}
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6716,7 +6922,7 @@ func (x *Error_Busy) String() string {
 func (*Error_Busy) ProtoMessage() {}
 
 func (x *Error_Busy) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[83]
+	mi := &file_countersign_v1_store_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6729,7 +6935,7 @@ func (x *Error_Busy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Busy.ProtoReflect.Descriptor instead.
 func (*Error_Busy) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 5}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 5}
 }
 
 func (x *Error_Busy) GetWaited() *durationpb.Duration {
@@ -6748,7 +6954,7 @@ type Error_Unavailable struct {
 
 func (x *Error_Unavailable) Reset() {
 	*x = Error_Unavailable{}
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6760,7 +6966,7 @@ func (x *Error_Unavailable) String() string {
 func (*Error_Unavailable) ProtoMessage() {}
 
 func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[84]
+	mi := &file_countersign_v1_store_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6773,7 +6979,7 @@ func (x *Error_Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Unavailable.ProtoReflect.Descriptor instead.
 func (*Error_Unavailable) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 6}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 6}
 }
 
 func (x *Error_Unavailable) GetReason() string {
@@ -6795,7 +7001,7 @@ type Error_BadSchema struct {
 
 func (x *Error_BadSchema) Reset() {
 	*x = Error_BadSchema{}
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6807,7 +7013,7 @@ func (x *Error_BadSchema) String() string {
 func (*Error_BadSchema) ProtoMessage() {}
 
 func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[85]
+	mi := &file_countersign_v1_store_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6820,7 +7026,7 @@ func (x *Error_BadSchema) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_BadSchema.ProtoReflect.Descriptor instead.
 func (*Error_BadSchema) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 7}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 7}
 }
 
 func (x *Error_BadSchema) GetId() string {
@@ -6855,7 +7061,7 @@ type Error_Compliance struct {
 
 func (x *Error_Compliance) Reset() {
 	*x = Error_Compliance{}
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6867,7 +7073,7 @@ func (x *Error_Compliance) String() string {
 func (*Error_Compliance) ProtoMessage() {}
 
 func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[86]
+	mi := &file_countersign_v1_store_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6880,7 +7086,7 @@ func (x *Error_Compliance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Compliance.ProtoReflect.Descriptor instead.
 func (*Error_Compliance) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 8}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 8}
 }
 
 func (x *Error_Compliance) GetTrigger() string {
@@ -6907,7 +7113,7 @@ type Error_UnknownTrigger struct {
 
 func (x *Error_UnknownTrigger) Reset() {
 	*x = Error_UnknownTrigger{}
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6919,7 +7125,7 @@ func (x *Error_UnknownTrigger) String() string {
 func (*Error_UnknownTrigger) ProtoMessage() {}
 
 func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[87]
+	mi := &file_countersign_v1_store_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6932,7 +7138,7 @@ func (x *Error_UnknownTrigger) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_UnknownTrigger.ProtoReflect.Descriptor instead.
 func (*Error_UnknownTrigger) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 9}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 9}
 }
 
 func (x *Error_UnknownTrigger) GetEventStore() string {
@@ -6959,7 +7165,7 @@ type Error_IdConflict struct {
 
 func (x *Error_IdConflict) Reset() {
 	*x = Error_IdConflict{}
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6971,7 +7177,7 @@ func (x *Error_IdConflict) String() string {
 func (*Error_IdConflict) ProtoMessage() {}
 
 func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[88]
+	mi := &file_countersign_v1_store_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6984,7 +7190,7 @@ func (x *Error_IdConflict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_IdConflict.ProtoReflect.Descriptor instead.
 func (*Error_IdConflict) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 10}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 10}
 }
 
 func (x *Error_IdConflict) GetTrigger() string {
@@ -7012,7 +7218,7 @@ type Error_PayloadInvalid struct {
 
 func (x *Error_PayloadInvalid) Reset() {
 	*x = Error_PayloadInvalid{}
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7024,7 +7230,7 @@ func (x *Error_PayloadInvalid) String() string {
 func (*Error_PayloadInvalid) ProtoMessage() {}
 
 func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[89]
+	mi := &file_countersign_v1_store_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7037,7 +7243,7 @@ func (x *Error_PayloadInvalid) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadInvalid.ProtoReflect.Descriptor instead.
 func (*Error_PayloadInvalid) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 11}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 11}
 }
 
 func (x *Error_PayloadInvalid) GetTrigger() string {
@@ -7074,7 +7280,7 @@ type Error_PayloadViolation struct {
 
 func (x *Error_PayloadViolation) Reset() {
 	*x = Error_PayloadViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7086,7 +7292,7 @@ func (x *Error_PayloadViolation) String() string {
 func (*Error_PayloadViolation) ProtoMessage() {}
 
 func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[90]
+	mi := &file_countersign_v1_store_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7099,7 +7305,7 @@ func (x *Error_PayloadViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_PayloadViolation.ProtoReflect.Descriptor instead.
 func (*Error_PayloadViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 12}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 12}
 }
 
 func (x *Error_PayloadViolation) GetPointer() string {
@@ -7133,7 +7339,7 @@ type Error_OccurrenceState struct {
 
 func (x *Error_OccurrenceState) Reset() {
 	*x = Error_OccurrenceState{}
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7145,7 +7351,7 @@ func (x *Error_OccurrenceState) String() string {
 func (*Error_OccurrenceState) ProtoMessage() {}
 
 func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[91]
+	mi := &file_countersign_v1_store_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7158,7 +7364,7 @@ func (x *Error_OccurrenceState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_OccurrenceState.ProtoReflect.Descriptor instead.
 func (*Error_OccurrenceState) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 13}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 13}
 }
 
 func (x *Error_OccurrenceState) GetId() string {
@@ -7188,7 +7394,7 @@ type Error_LeaseLost struct {
 
 func (x *Error_LeaseLost) Reset() {
 	*x = Error_LeaseLost{}
-	mi := &file_countersign_v1_store_proto_msgTypes[92]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7200,7 +7406,7 @@ func (x *Error_LeaseLost) String() string {
 func (*Error_LeaseLost) ProtoMessage() {}
 
 func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[92]
+	mi := &file_countersign_v1_store_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7213,7 +7419,7 @@ func (x *Error_LeaseLost) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_LeaseLost.ProtoReflect.Descriptor instead.
 func (*Error_LeaseLost) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 14}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 14}
 }
 
 func (x *Error_LeaseLost) GetLease() string {
@@ -7250,7 +7456,7 @@ type Error_GivenUp struct {
 
 func (x *Error_GivenUp) Reset() {
 	*x = Error_GivenUp{}
-	mi := &file_countersign_v1_store_proto_msgTypes[93]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7262,7 +7468,7 @@ func (x *Error_GivenUp) String() string {
 func (*Error_GivenUp) ProtoMessage() {}
 
 func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[93]
+	mi := &file_countersign_v1_store_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7275,7 +7481,7 @@ func (x *Error_GivenUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_GivenUp.ProtoReflect.Descriptor instead.
 func (*Error_GivenUp) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 15}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 15}
 }
 
 func (x *Error_GivenUp) GetId() string {
@@ -7308,7 +7514,7 @@ type Error_Violations struct {
 
 func (x *Error_Violations) Reset() {
 	*x = Error_Violations{}
-	mi := &file_countersign_v1_store_proto_msgTypes[94]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7320,7 +7526,7 @@ func (x *Error_Violations) String() string {
 func (*Error_Violations) ProtoMessage() {}
 
 func (x *Error_Violations) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[94]
+	mi := &file_countersign_v1_store_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7333,7 +7539,7 @@ func (x *Error_Violations) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_Violations.ProtoReflect.Descriptor instead.
 func (*Error_Violations) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 16}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 16}
 }
 
 func (x *Error_Violations) GetViolations() []*Error_EventViolation {
@@ -7366,7 +7572,7 @@ type Error_EventViolation struct {
 
 func (x *Error_EventViolation) Reset() {
 	*x = Error_EventViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[95]
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7378,7 +7584,7 @@ func (x *Error_EventViolation) String() string {
 func (*Error_EventViolation) ProtoMessage() {}
 
 func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[95]
+	mi := &file_countersign_v1_store_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7391,7 +7597,7 @@ func (x *Error_EventViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_EventViolation.ProtoReflect.Descriptor instead.
 func (*Error_EventViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 17}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 17}
 }
 
 func (x *Error_EventViolation) GetEvent() int32 {
@@ -7473,7 +7679,7 @@ type Error_ScopesViolated struct {
 
 func (x *Error_ScopesViolated) Reset() {
 	*x = Error_ScopesViolated{}
-	mi := &file_countersign_v1_store_proto_msgTypes[96]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7485,7 +7691,7 @@ func (x *Error_ScopesViolated) String() string {
 func (*Error_ScopesViolated) ProtoMessage() {}
 
 func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[96]
+	mi := &file_countersign_v1_store_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7498,7 +7704,7 @@ func (x *Error_ScopesViolated) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopesViolated.ProtoReflect.Descriptor instead.
 func (*Error_ScopesViolated) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 18}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 18}
 }
 
 func (x *Error_ScopesViolated) GetViolations() []*Error_ScopeViolation {
@@ -7521,7 +7727,7 @@ type Error_ScopeViolation struct {
 
 func (x *Error_ScopeViolation) Reset() {
 	*x = Error_ScopeViolation{}
-	mi := &file_countersign_v1_store_proto_msgTypes[97]
+	mi := &file_countersign_v1_store_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7533,7 +7739,7 @@ func (x *Error_ScopeViolation) String() string {
 func (*Error_ScopeViolation) ProtoMessage() {}
 
 func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[97]
+	mi := &file_countersign_v1_store_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7546,7 +7752,7 @@ func (x *Error_ScopeViolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ScopeViolation.ProtoReflect.Descriptor instead.
 func (*Error_ScopeViolation) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 19}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 19}
 }
 
 func (x *Error_ScopeViolation) GetScope() *ConcurrencyScope {
@@ -7584,7 +7790,7 @@ type Error_SequenceMismatch struct {
 
 func (x *Error_SequenceMismatch) Reset() {
 	*x = Error_SequenceMismatch{}
-	mi := &file_countersign_v1_store_proto_msgTypes[98]
+	mi := &file_countersign_v1_store_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7596,7 +7802,7 @@ func (x *Error_SequenceMismatch) String() string {
 func (*Error_SequenceMismatch) ProtoMessage() {}
 
 func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[98]
+	mi := &file_countersign_v1_store_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7609,7 +7815,7 @@ func (x *Error_SequenceMismatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_SequenceMismatch.ProtoReflect.Descriptor instead.
 func (*Error_SequenceMismatch) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 20}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 20}
 }
 
 func (x *Error_SequenceMismatch) GetNamespace() *Namespace {
@@ -7653,7 +7859,7 @@ type Error_FlowRefusal struct {
 
 func (x *Error_FlowRefusal) Reset() {
 	*x = Error_FlowRefusal{}
-	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	mi := &file_countersign_v1_store_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7665,7 +7871,7 @@ func (x *Error_FlowRefusal) String() string {
 func (*Error_FlowRefusal) ProtoMessage() {}
 
 func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[99]
+	mi := &file_countersign_v1_store_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7678,7 +7884,7 @@ func (x *Error_FlowRefusal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_FlowRefusal.ProtoReflect.Descriptor instead.
 func (*Error_FlowRefusal) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 21}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 21}
 }
 
 func (x *Error_FlowRefusal) GetScope() *Scope {
@@ -7720,7 +7926,7 @@ type Error_ReceiptKey struct {
 
 func (x *Error_ReceiptKey) Reset() {
 	*x = Error_ReceiptKey{}
-	mi := &file_countersign_v1_store_proto_msgTypes[100]
+	mi := &file_countersign_v1_store_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7732,7 +7938,7 @@ func (x *Error_ReceiptKey) String() string {
 func (*Error_ReceiptKey) ProtoMessage() {}
 
 func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
-	mi := &file_countersign_v1_store_proto_msgTypes[100]
+	mi := &file_countersign_v1_store_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7745,7 +7951,7 @@ func (x *Error_ReceiptKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error_ReceiptKey.ProtoReflect.Descriptor instead.
 func (*Error_ReceiptKey) Descriptor() ([]byte, []int) {
-	return file_countersign_v1_store_proto_rawDescGZIP(), []int{75, 22}
+	return file_countersign_v1_store_proto_rawDescGZIP(), []int{79, 22}
 }
 
 func (x *Error_ReceiptKey) GetNamespace() *Namespace {
@@ -8071,7 +8277,18 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x17CancelOccurrenceRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"\xbf\x01\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"o\n" +
+	"\x12SetScheduleRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x18\n" +
+	"\atrigger\x18\x02 \x01(\tR\atrigger\x12\x12\n" +
+	"\x04cron\x18\x03 \x01(\tR\x04cron\"%\n" +
+	"\x13SetScheduleResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"^\n" +
+	"\x15RemoveScheduleRequest\x12+\n" +
+	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x18\n" +
+	"\atrigger\x18\x02 \x01(\tR\atrigger\"(\n" +
+	"\x16RemoveScheduleResponse\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\xbf\x01\n" +
 	"\x18ConfigureLimitKeyRequest\x12\x1f\n" +
 	"\vevent_store\x18\x01 \x01(\tR\n" +
 	"eventStore\x12\x14\n" +
@@ -8413,7 +8630,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"occurrence\x18\x02 \x01(\tR\n" +
 	"occurrence\x12\x16\n" +
 	"\x06effect\x18\x03 \x01(\tR\x06effectB\t\n" +
-	"\adetails2\xba\x14\n" +
+	"\adetails2\xf3\x15\n" +
 	"\x05Store\x12e\n" +
 	"\x10ReadCapabilities\x12'.countersign.v1.ReadCapabilitiesRequest\x1a(.countersign.v1.ReadCapabilitiesResponse\x12e\n" +
 	"\x10RegisterTriggers\x12'.countersign.v1.RegisterTriggersRequest\x1a(.countersign.v1.RegisterTriggersResponse\x12Y\n" +
@@ -8433,7 +8650,9 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x12ObserveOccurrences\x12).countersign.v1.ObserveOccurrencesRequest\x1a\x18.countersign.v1.Snapshot0\x01\x12h\n" +
 	"\x1aRetryQuarantinedOccurrence\x121.countersign.v1.RetryQuarantinedOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12T\n" +
 	"\x10CancelOccurrence\x12'.countersign.v1.CancelOccurrenceRequest\x1a\x17.countersign.v1.Settled\x12h\n" +
-	"\x11ConfigureLimitKey\x12(.countersign.v1.ConfigureLimitKeyRequest\x1a).countersign.v1.ConfigureLimitKeyResponse\x12S\n" +
+	"\x11ConfigureLimitKey\x12(.countersign.v1.ConfigureLimitKeyRequest\x1a).countersign.v1.ConfigureLimitKeyResponse\x12V\n" +
+	"\vSetSchedule\x12\".countersign.v1.SetScheduleRequest\x1a#.countersign.v1.SetScheduleResponse\x12_\n" +
+	"\x0eRemoveSchedule\x12%.countersign.v1.RemoveScheduleRequest\x1a&.countersign.v1.RemoveScheduleResponse\x12S\n" +
 	"\n" +
 	"SignalFlow\x12!.countersign.v1.SignalFlowRequest\x1a\".countersign.v1.SignalFlowResponse\x12S\n" +
 	"\n" +
@@ -8460,7 +8679,7 @@ func file_countersign_v1_store_proto_rawDescGZIP() []byte {
 	return file_countersign_v1_store_proto_rawDescData
 }
 
-var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 101)
+var file_countersign_v1_store_proto_msgTypes = make([]protoimpl.MessageInfo, 105)
 var file_countersign_v1_store_proto_goTypes = []any{
 	(*Scope)(nil),                             // 0: countersign.v1.Scope
 	(*Namespace)(nil),                         // 1: countersign.v1.Namespace
@@ -8507,271 +8726,281 @@ var file_countersign_v1_store_proto_goTypes = []any{
 	(*Snapshot)(nil),                          // 42: countersign.v1.Snapshot
 	(*RetryQuarantinedOccurrenceRequest)(nil), // 43: countersign.v1.RetryQuarantinedOccurrenceRequest
 	(*CancelOccurrenceRequest)(nil),           // 44: countersign.v1.CancelOccurrenceRequest
-	(*ConfigureLimitKeyRequest)(nil),          // 45: countersign.v1.ConfigureLimitKeyRequest
-	(*ConfigureLimitKeyResponse)(nil),         // 46: countersign.v1.ConfigureLimitKeyResponse
-	(*SignalFlowRequest)(nil),                 // 47: countersign.v1.SignalFlowRequest
-	(*SignalFlowResponse)(nil),                // 48: countersign.v1.SignalFlowResponse
-	(*CancelFlowRequest)(nil),                 // 49: countersign.v1.CancelFlowRequest
-	(*CancelFlowResponse)(nil),                // 50: countersign.v1.CancelFlowResponse
-	(*GetFlowStatusRequest)(nil),              // 51: countersign.v1.GetFlowStatusRequest
-	(*FlowStatus)(nil),                        // 52: countersign.v1.FlowStatus
-	(*GetFlowResultRequest)(nil),              // 53: countersign.v1.GetFlowResultRequest
-	(*FlowResult)(nil),                        // 54: countersign.v1.FlowResult
-	(*EventType)(nil),                         // 55: countersign.v1.EventType
-	(*RegisterEventTypesRequest)(nil),         // 56: countersign.v1.RegisterEventTypesRequest
-	(*RegisterEventTypesResponse)(nil),        // 57: countersign.v1.RegisterEventTypesResponse
-	(*Event)(nil),                             // 58: countersign.v1.Event
-	(*Tag)(nil),                               // 59: countersign.v1.Tag
-	(*ConcurrencyScope)(nil),                  // 60: countersign.v1.ConcurrencyScope
-	(*AppendEventsRequest)(nil),               // 61: countersign.v1.AppendEventsRequest
-	(*EffectReceipt)(nil),                     // 62: countersign.v1.EffectReceipt
-	(*AppendEventsResponse)(nil),              // 63: countersign.v1.AppendEventsResponse
-	(*Filter)(nil),                            // 64: countersign.v1.Filter
-	(*ReadEventsRequest)(nil),                 // 65: countersign.v1.ReadEventsRequest
-	(*ReadEventsResponse)(nil),                // 66: countersign.v1.ReadEventsResponse
-	(*RecordedEvent)(nil),                     // 67: countersign.v1.RecordedEvent
-	(*RecordEffectReceiptRequest)(nil),        // 68: countersign.v1.RecordEffectReceiptRequest
-	(*Step)(nil),                              // 69: countersign.v1.Step
-	(*GetEffectReceiptRequest)(nil),           // 70: countersign.v1.GetEffectReceiptRequest
-	(*ReceiptResult)(nil),                     // 71: countersign.v1.ReceiptResult
-	(*ListReceiptsRequest)(nil),               // 72: countersign.v1.ListReceiptsRequest
-	(*ListReceiptsResponse)(nil),              // 73: countersign.v1.ListReceiptsResponse
-	(*Receipt)(nil),                           // 74: countersign.v1.Receipt
-	(*Error)(nil),                             // 75: countersign.v1.Error
-	nil,                                       // 76: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	nil,                                       // 77: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
-	(*Error_NoDetails)(nil),                   // 78: countersign.v1.Error.NoDetails
-	(*Error_Denied)(nil),                      // 79: countersign.v1.Error.Denied
-	(*Error_Unsupported)(nil),                 // 80: countersign.v1.Error.Unsupported
-	(*Error_Malformed)(nil),                   // 81: countersign.v1.Error.Malformed
-	(*Error_Limit)(nil),                       // 82: countersign.v1.Error.Limit
-	(*Error_Busy)(nil),                        // 83: countersign.v1.Error.Busy
-	(*Error_Unavailable)(nil),                 // 84: countersign.v1.Error.Unavailable
-	(*Error_BadSchema)(nil),                   // 85: countersign.v1.Error.BadSchema
-	(*Error_Compliance)(nil),                  // 86: countersign.v1.Error.Compliance
-	(*Error_UnknownTrigger)(nil),              // 87: countersign.v1.Error.UnknownTrigger
-	(*Error_IdConflict)(nil),                  // 88: countersign.v1.Error.IdConflict
-	(*Error_PayloadInvalid)(nil),              // 89: countersign.v1.Error.PayloadInvalid
-	(*Error_PayloadViolation)(nil),            // 90: countersign.v1.Error.PayloadViolation
-	(*Error_OccurrenceState)(nil),             // 91: countersign.v1.Error.OccurrenceState
-	(*Error_LeaseLost)(nil),                   // 92: countersign.v1.Error.LeaseLost
-	(*Error_GivenUp)(nil),                     // 93: countersign.v1.Error.GivenUp
-	(*Error_Violations)(nil),                  // 94: countersign.v1.Error.Violations
-	(*Error_EventViolation)(nil),              // 95: countersign.v1.Error.EventViolation
-	(*Error_ScopesViolated)(nil),              // 96: countersign.v1.Error.ScopesViolated
-	(*Error_ScopeViolation)(nil),              // 97: countersign.v1.Error.ScopeViolation
-	(*Error_SequenceMismatch)(nil),            // 98: countersign.v1.Error.SequenceMismatch
-	(*Error_FlowRefusal)(nil),                 // 99: countersign.v1.Error.FlowRefusal
-	(*Error_ReceiptKey)(nil),                  // 100: countersign.v1.Error.ReceiptKey
-	(*timestamppb.Timestamp)(nil),             // 101: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),               // 102: google.protobuf.Duration
+	(*SetScheduleRequest)(nil),                // 45: countersign.v1.SetScheduleRequest
+	(*SetScheduleResponse)(nil),               // 46: countersign.v1.SetScheduleResponse
+	(*RemoveScheduleRequest)(nil),             // 47: countersign.v1.RemoveScheduleRequest
+	(*RemoveScheduleResponse)(nil),            // 48: countersign.v1.RemoveScheduleResponse
+	(*ConfigureLimitKeyRequest)(nil),          // 49: countersign.v1.ConfigureLimitKeyRequest
+	(*ConfigureLimitKeyResponse)(nil),         // 50: countersign.v1.ConfigureLimitKeyResponse
+	(*SignalFlowRequest)(nil),                 // 51: countersign.v1.SignalFlowRequest
+	(*SignalFlowResponse)(nil),                // 52: countersign.v1.SignalFlowResponse
+	(*CancelFlowRequest)(nil),                 // 53: countersign.v1.CancelFlowRequest
+	(*CancelFlowResponse)(nil),                // 54: countersign.v1.CancelFlowResponse
+	(*GetFlowStatusRequest)(nil),              // 55: countersign.v1.GetFlowStatusRequest
+	(*FlowStatus)(nil),                        // 56: countersign.v1.FlowStatus
+	(*GetFlowResultRequest)(nil),              // 57: countersign.v1.GetFlowResultRequest
+	(*FlowResult)(nil),                        // 58: countersign.v1.FlowResult
+	(*EventType)(nil),                         // 59: countersign.v1.EventType
+	(*RegisterEventTypesRequest)(nil),         // 60: countersign.v1.RegisterEventTypesRequest
+	(*RegisterEventTypesResponse)(nil),        // 61: countersign.v1.RegisterEventTypesResponse
+	(*Event)(nil),                             // 62: countersign.v1.Event
+	(*Tag)(nil),                               // 63: countersign.v1.Tag
+	(*ConcurrencyScope)(nil),                  // 64: countersign.v1.ConcurrencyScope
+	(*AppendEventsRequest)(nil),               // 65: countersign.v1.AppendEventsRequest
+	(*EffectReceipt)(nil),                     // 66: countersign.v1.EffectReceipt
+	(*AppendEventsResponse)(nil),              // 67: countersign.v1.AppendEventsResponse
+	(*Filter)(nil),                            // 68: countersign.v1.Filter
+	(*ReadEventsRequest)(nil),                 // 69: countersign.v1.ReadEventsRequest
+	(*ReadEventsResponse)(nil),                // 70: countersign.v1.ReadEventsResponse
+	(*RecordedEvent)(nil),                     // 71: countersign.v1.RecordedEvent
+	(*RecordEffectReceiptRequest)(nil),        // 72: countersign.v1.RecordEffectReceiptRequest
+	(*Step)(nil),                              // 73: countersign.v1.Step
+	(*GetEffectReceiptRequest)(nil),           // 74: countersign.v1.GetEffectReceiptRequest
+	(*ReceiptResult)(nil),                     // 75: countersign.v1.ReceiptResult
+	(*ListReceiptsRequest)(nil),               // 76: countersign.v1.ListReceiptsRequest
+	(*ListReceiptsResponse)(nil),              // 77: countersign.v1.ListReceiptsResponse
+	(*Receipt)(nil),                           // 78: countersign.v1.Receipt
+	(*Error)(nil),                             // 79: countersign.v1.Error
+	nil,                                       // 80: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	nil,                                       // 81: countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	(*Error_NoDetails)(nil),                   // 82: countersign.v1.Error.NoDetails
+	(*Error_Denied)(nil),                      // 83: countersign.v1.Error.Denied
+	(*Error_Unsupported)(nil),                 // 84: countersign.v1.Error.Unsupported
+	(*Error_Malformed)(nil),                   // 85: countersign.v1.Error.Malformed
+	(*Error_Limit)(nil),                       // 86: countersign.v1.Error.Limit
+	(*Error_Busy)(nil),                        // 87: countersign.v1.Error.Busy
+	(*Error_Unavailable)(nil),                 // 88: countersign.v1.Error.Unavailable
+	(*Error_BadSchema)(nil),                   // 89: countersign.v1.Error.BadSchema
+	(*Error_Compliance)(nil),                  // 90: countersign.v1.Error.Compliance
+	(*Error_UnknownTrigger)(nil),              // 91: countersign.v1.Error.UnknownTrigger
+	(*Error_IdConflict)(nil),                  // 92: countersign.v1.Error.IdConflict
+	(*Error_PayloadInvalid)(nil),              // 93: countersign.v1.Error.PayloadInvalid
+	(*Error_PayloadViolation)(nil),            // 94: countersign.v1.Error.PayloadViolation
+	(*Error_OccurrenceState)(nil),             // 95: countersign.v1.Error.OccurrenceState
+	(*Error_LeaseLost)(nil),                   // 96: countersign.v1.Error.LeaseLost
+	(*Error_GivenUp)(nil),                     // 97: countersign.v1.Error.GivenUp
+	(*Error_Violations)(nil),                  // 98: countersign.v1.Error.Violations
+	(*Error_EventViolation)(nil),              // 99: countersign.v1.Error.EventViolation
+	(*Error_ScopesViolated)(nil),              // 100: countersign.v1.Error.ScopesViolated
+	(*Error_ScopeViolation)(nil),              // 101: countersign.v1.Error.ScopeViolation
+	(*Error_SequenceMismatch)(nil),            // 102: countersign.v1.Error.SequenceMismatch
+	(*Error_FlowRefusal)(nil),                 // 103: countersign.v1.Error.FlowRefusal
+	(*Error_ReceiptKey)(nil),                  // 104: countersign.v1.Error.ReceiptKey
+	(*timestamppb.Timestamp)(nil),             // 105: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),               // 106: google.protobuf.Duration
 }
 var file_countersign_v1_store_proto_depIdxs = []int32{
 	0,   // 0: countersign.v1.ReadCapabilitiesResponse.scopes:type_name -> countersign.v1.Scope
 	4,   // 1: countersign.v1.RegisterTriggersRequest.triggers:type_name -> countersign.v1.Trigger
 	9,   // 2: countersign.v1.ReadTriggersResponse.revisions:type_name -> countersign.v1.TriggerRevision
 	4,   // 3: countersign.v1.TriggerRevision.trigger:type_name -> countersign.v1.Trigger
-	101, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
-	101, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
-	102, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
-	102, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
-	101, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
-	102, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	102, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
+	105, // 4: countersign.v1.TriggerRevision.registered_at:type_name -> google.protobuf.Timestamp
+	105, // 5: countersign.v1.Record.not_before:type_name -> google.protobuf.Timestamp
+	106, // 6: countersign.v1.Record.delay:type_name -> google.protobuf.Duration
+	106, // 7: countersign.v1.Record.max_delay:type_name -> google.protobuf.Duration
+	105, // 8: countersign.v1.RecordOccurrenceRequest.not_before:type_name -> google.protobuf.Timestamp
+	106, // 9: countersign.v1.RecordOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	106, // 10: countersign.v1.RecordOccurrenceRequest.max_delay:type_name -> google.protobuf.Duration
 	0,   // 11: countersign.v1.RecordOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 12: countersign.v1.RecordOccurrencesRequest.scope:type_name -> countersign.v1.Scope
 	10,  // 13: countersign.v1.RecordOccurrencesRequest.records:type_name -> countersign.v1.Record
 	15,  // 14: countersign.v1.RecordOccurrencesResponse.results:type_name -> countersign.v1.Recorded
-	75,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
+	79,  // 15: countersign.v1.Recorded.error:type_name -> countersign.v1.Error
 	0,   // 16: countersign.v1.AttendRequest.scope:type_name -> countersign.v1.Scope
-	101, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
+	105, // 17: countersign.v1.AttendRequest.sent_at:type_name -> google.protobuf.Timestamp
 	18,  // 18: countersign.v1.AttendResponse.cancelled:type_name -> countersign.v1.CancelledOccurrence
-	102, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
+	106, // 19: countersign.v1.AttendResponse.age:type_name -> google.protobuf.Duration
 	0,   // 20: countersign.v1.CancelledOccurrence.scope:type_name -> countersign.v1.Scope
 	0,   // 21: countersign.v1.ClaimOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	102, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
-	102, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
-	76,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
-	77,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
+	106, // 22: countersign.v1.ClaimOccurrencesRequest.lease:type_name -> google.protobuf.Duration
+	106, // 23: countersign.v1.ClaimOccurrencesRequest.wait:type_name -> google.protobuf.Duration
+	80,  // 24: countersign.v1.ClaimOccurrencesRequest.definitions:type_name -> countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry
+	81,  // 25: countersign.v1.ClaimOccurrencesRequest.limits:type_name -> countersign.v1.ClaimOccurrencesRequest.LimitsEntry
 	0,   // 26: countersign.v1.ListLeasesRequest.scope:type_name -> countersign.v1.Scope
 	22,  // 27: countersign.v1.ListLeasesResponse.jobs:type_name -> countersign.v1.Leased
 	26,  // 28: countersign.v1.Definition.rate_limit:type_name -> countersign.v1.RateLimit
 	25,  // 29: countersign.v1.LimitList.items:type_name -> countersign.v1.LimitDefinition
 	26,  // 30: countersign.v1.LimitDefinition.rate_limit:type_name -> countersign.v1.RateLimit
-	102, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
+	106, // 31: countersign.v1.RateLimit.period:type_name -> google.protobuf.Duration
 	29,  // 32: countersign.v1.ClaimOccurrencesResponse.jobs:type_name -> countersign.v1.Claimed
-	102, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
+	106, // 33: countersign.v1.ClaimOccurrencesResponse.waited:type_name -> google.protobuf.Duration
 	28,  // 34: countersign.v1.ClaimOccurrencesResponse.backlogs:type_name -> countersign.v1.Backlog
 	0,   // 35: countersign.v1.Backlog.scope:type_name -> countersign.v1.Scope
-	101, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
-	102, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
+	105, // 36: countersign.v1.Backlog.next_at:type_name -> google.protobuf.Timestamp
+	106, // 37: countersign.v1.Backlog.wait:type_name -> google.protobuf.Duration
 	0,   // 38: countersign.v1.Claimed.scope:type_name -> countersign.v1.Scope
-	101, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
-	101, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
-	101, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
-	102, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
+	105, // 39: countersign.v1.Claimed.recorded_at:type_name -> google.protobuf.Timestamp
+	105, // 40: countersign.v1.Claimed.not_before:type_name -> google.protobuf.Timestamp
+	105, // 41: countersign.v1.Claimed.lease_until:type_name -> google.protobuf.Timestamp
+	106, // 42: countersign.v1.RenewOccurrenceLeaseRequest.length:type_name -> google.protobuf.Duration
 	34,  // 43: countersign.v1.CompleteOccurrencesResponse.results:type_name -> countersign.v1.Completion
 	37,  // 44: countersign.v1.Completion.settled:type_name -> countersign.v1.Settled
-	75,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
-	102, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	102, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
-	101, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
-	101, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
-	101, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
+	79,  // 45: countersign.v1.Completion.error:type_name -> countersign.v1.Error
+	106, // 46: countersign.v1.FailOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	106, // 47: countersign.v1.ReleaseOccurrenceRequest.delay:type_name -> google.protobuf.Duration
+	105, // 48: countersign.v1.ReleaseOccurrenceRequest.until:type_name -> google.protobuf.Timestamp
+	105, // 49: countersign.v1.Settled.lease_until:type_name -> google.protobuf.Timestamp
+	105, // 50: countersign.v1.Settled.due_at:type_name -> google.protobuf.Timestamp
 	0,   // 51: countersign.v1.GetOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 52: countersign.v1.Occurrence.scope:type_name -> countersign.v1.Scope
-	101, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
-	101, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
-	101, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
-	101, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
-	101, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
-	101, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
-	101, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
+	105, // 53: countersign.v1.Occurrence.recorded_at:type_name -> google.protobuf.Timestamp
+	105, // 54: countersign.v1.Occurrence.not_before:type_name -> google.protobuf.Timestamp
+	105, // 55: countersign.v1.Occurrence.lease_until:type_name -> google.protobuf.Timestamp
+	105, // 56: countersign.v1.Occurrence.due_at:type_name -> google.protobuf.Timestamp
+	105, // 57: countersign.v1.Occurrence.ended_at:type_name -> google.protobuf.Timestamp
+	105, // 58: countersign.v1.Occurrence.given_up_at:type_name -> google.protobuf.Timestamp
+	105, // 59: countersign.v1.Occurrence.held_since:type_name -> google.protobuf.Timestamp
 	40,  // 60: countersign.v1.Occurrence.retried_by:type_name -> countersign.v1.Act
 	40,  // 61: countersign.v1.Occurrence.cancelled_by:type_name -> countersign.v1.Act
-	74,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
-	101, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
-	101, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
-	101, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
+	78,  // 62: countersign.v1.Occurrence.receipts:type_name -> countersign.v1.Receipt
+	105, // 63: countersign.v1.Occurrence.failing_since:type_name -> google.protobuf.Timestamp
+	105, // 64: countersign.v1.Occurrence.claimed_at:type_name -> google.protobuf.Timestamp
+	105, // 65: countersign.v1.Act.at:type_name -> google.protobuf.Timestamp
 	0,   // 66: countersign.v1.ObserveOccurrencesRequest.scope:type_name -> countersign.v1.Scope
-	102, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
-	101, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
+	106, // 67: countersign.v1.ObserveOccurrencesRequest.period:type_name -> google.protobuf.Duration
+	105, // 68: countersign.v1.Snapshot.now:type_name -> google.protobuf.Timestamp
 	39,  // 69: countersign.v1.Snapshot.occurrences:type_name -> countersign.v1.Occurrence
 	0,   // 70: countersign.v1.RetryQuarantinedOccurrenceRequest.scope:type_name -> countersign.v1.Scope
 	0,   // 71: countersign.v1.CancelOccurrenceRequest.scope:type_name -> countersign.v1.Scope
-	26,  // 72: countersign.v1.ConfigureLimitKeyRequest.rate_limit:type_name -> countersign.v1.RateLimit
-	0,   // 73: countersign.v1.SignalFlowRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 74: countersign.v1.CancelFlowRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 75: countersign.v1.GetFlowStatusRequest.scope:type_name -> countersign.v1.Scope
-	0,   // 76: countersign.v1.GetFlowResultRequest.scope:type_name -> countersign.v1.Scope
-	102, // 77: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
-	55,  // 78: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
-	59,  // 79: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
-	101, // 80: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
-	1,   // 81: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	58,  // 82: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
-	60,  // 83: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
-	62,  // 84: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	74,  // 85: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
-	75,  // 86: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
-	59,  // 87: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
-	1,   // 88: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
-	64,  // 89: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
-	67,  // 90: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
-	58,  // 91: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
-	1,   // 92: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	62,  // 93: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
-	69,  // 94: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
-	102, // 95: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
-	1,   // 96: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
-	74,  // 97: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
-	1,   // 98: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
-	74,  // 99: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
-	1,   // 100: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
-	101, // 101: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
-	78,  // 102: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
-	79,  // 103: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
-	80,  // 104: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
-	81,  // 105: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
-	82,  // 106: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
-	83,  // 107: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
-	84,  // 108: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
-	85,  // 109: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
-	86,  // 110: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
-	87,  // 111: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
-	88,  // 112: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
-	89,  // 113: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
-	91,  // 114: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
-	92,  // 115: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
-	91,  // 116: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
-	91,  // 117: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
-	93,  // 118: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
-	85,  // 119: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
-	85,  // 120: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
-	94,  // 121: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
-	96,  // 122: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
-	98,  // 123: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
-	98,  // 124: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
-	98,  // 125: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
-	100, // 126: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
-	100, // 127: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
-	99,  // 128: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
-	99,  // 129: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
-	99,  // 130: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
-	82,  // 131: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
-	99,  // 132: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
-	23,  // 133: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
-	24,  // 134: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
-	0,   // 135: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
-	102, // 136: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
-	90,  // 137: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
-	95,  // 138: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
-	97,  // 139: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
-	60,  // 140: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
-	1,   // 141: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
-	0,   // 142: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
-	1,   // 143: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
-	2,   // 144: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
-	5,   // 145: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
-	7,   // 146: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
-	11,  // 147: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
-	13,  // 148: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
-	16,  // 149: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
-	19,  // 150: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
-	20,  // 151: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
-	30,  // 152: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
-	31,  // 153: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
-	32,  // 154: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
-	35,  // 155: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
-	36,  // 156: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
-	38,  // 157: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
-	41,  // 158: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
-	43,  // 159: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
-	44,  // 160: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
-	45,  // 161: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
-	47,  // 162: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
-	49,  // 163: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
-	51,  // 164: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
-	53,  // 165: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
-	56,  // 166: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
-	61,  // 167: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
-	65,  // 168: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
-	68,  // 169: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
-	70,  // 170: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
-	72,  // 171: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
-	3,   // 172: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
-	6,   // 173: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
-	8,   // 174: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
-	12,  // 175: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
-	14,  // 176: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
-	17,  // 177: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
-	27,  // 178: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
-	21,  // 179: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
-	37,  // 180: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
-	37,  // 181: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
-	33,  // 182: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
-	37,  // 183: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
-	37,  // 184: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
-	39,  // 185: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
-	42,  // 186: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
-	37,  // 187: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
-	37,  // 188: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
-	46,  // 189: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
-	48,  // 190: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
-	50,  // 191: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
-	52,  // 192: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
-	54,  // 193: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
-	57,  // 194: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
-	63,  // 195: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
-	66,  // 196: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
-	71,  // 197: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	71,  // 198: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
-	73,  // 199: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
-	172, // [172:200] is the sub-list for method output_type
-	144, // [144:172] is the sub-list for method input_type
-	144, // [144:144] is the sub-list for extension type_name
-	144, // [144:144] is the sub-list for extension extendee
-	0,   // [0:144] is the sub-list for field type_name
+	0,   // 72: countersign.v1.SetScheduleRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 73: countersign.v1.RemoveScheduleRequest.scope:type_name -> countersign.v1.Scope
+	26,  // 74: countersign.v1.ConfigureLimitKeyRequest.rate_limit:type_name -> countersign.v1.RateLimit
+	0,   // 75: countersign.v1.SignalFlowRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 76: countersign.v1.CancelFlowRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 77: countersign.v1.GetFlowStatusRequest.scope:type_name -> countersign.v1.Scope
+	0,   // 78: countersign.v1.GetFlowResultRequest.scope:type_name -> countersign.v1.Scope
+	106, // 79: countersign.v1.GetFlowResultRequest.wait:type_name -> google.protobuf.Duration
+	59,  // 80: countersign.v1.RegisterEventTypesRequest.types:type_name -> countersign.v1.EventType
+	63,  // 81: countersign.v1.Event.tags:type_name -> countersign.v1.Tag
+	105, // 82: countersign.v1.Event.occurred:type_name -> google.protobuf.Timestamp
+	1,   // 83: countersign.v1.AppendEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	62,  // 84: countersign.v1.AppendEventsRequest.events:type_name -> countersign.v1.Event
+	64,  // 85: countersign.v1.AppendEventsRequest.concurrency_scopes:type_name -> countersign.v1.ConcurrencyScope
+	66,  // 86: countersign.v1.AppendEventsRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	78,  // 87: countersign.v1.AppendEventsResponse.receipt:type_name -> countersign.v1.Receipt
+	79,  // 88: countersign.v1.AppendEventsResponse.error:type_name -> countersign.v1.Error
+	63,  // 89: countersign.v1.Filter.tags:type_name -> countersign.v1.Tag
+	1,   // 90: countersign.v1.ReadEventsRequest.namespace:type_name -> countersign.v1.Namespace
+	68,  // 91: countersign.v1.ReadEventsRequest.filter:type_name -> countersign.v1.Filter
+	71,  // 92: countersign.v1.ReadEventsResponse.events:type_name -> countersign.v1.RecordedEvent
+	62,  // 93: countersign.v1.RecordedEvent.event:type_name -> countersign.v1.Event
+	1,   // 94: countersign.v1.RecordEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	66,  // 95: countersign.v1.RecordEffectReceiptRequest.effect_receipt:type_name -> countersign.v1.EffectReceipt
+	73,  // 96: countersign.v1.RecordEffectReceiptRequest.step:type_name -> countersign.v1.Step
+	106, // 97: countersign.v1.Step.sleep:type_name -> google.protobuf.Duration
+	1,   // 98: countersign.v1.GetEffectReceiptRequest.namespace:type_name -> countersign.v1.Namespace
+	78,  // 99: countersign.v1.ReceiptResult.receipt:type_name -> countersign.v1.Receipt
+	1,   // 100: countersign.v1.ListReceiptsRequest.namespace:type_name -> countersign.v1.Namespace
+	78,  // 101: countersign.v1.ListReceiptsResponse.receipts:type_name -> countersign.v1.Receipt
+	1,   // 102: countersign.v1.Receipt.namespace:type_name -> countersign.v1.Namespace
+	105, // 103: countersign.v1.Receipt.recorded_at:type_name -> google.protobuf.Timestamp
+	82,  // 104: countersign.v1.Error.unauthenticated:type_name -> countersign.v1.Error.NoDetails
+	83,  // 105: countersign.v1.Error.denied:type_name -> countersign.v1.Error.Denied
+	84,  // 106: countersign.v1.Error.unsupported:type_name -> countersign.v1.Error.Unsupported
+	85,  // 107: countersign.v1.Error.malformed:type_name -> countersign.v1.Error.Malformed
+	86,  // 108: countersign.v1.Error.limit:type_name -> countersign.v1.Error.Limit
+	87,  // 109: countersign.v1.Error.busy:type_name -> countersign.v1.Error.Busy
+	88,  // 110: countersign.v1.Error.unavailable:type_name -> countersign.v1.Error.Unavailable
+	89,  // 111: countersign.v1.Error.trigger_schema:type_name -> countersign.v1.Error.BadSchema
+	90,  // 112: countersign.v1.Error.compliance:type_name -> countersign.v1.Error.Compliance
+	91,  // 113: countersign.v1.Error.unknown_trigger:type_name -> countersign.v1.Error.UnknownTrigger
+	92,  // 114: countersign.v1.Error.id_conflict:type_name -> countersign.v1.Error.IdConflict
+	93,  // 115: countersign.v1.Error.payload_invalid:type_name -> countersign.v1.Error.PayloadInvalid
+	95,  // 116: countersign.v1.Error.unknown_occurrence:type_name -> countersign.v1.Error.OccurrenceState
+	96,  // 117: countersign.v1.Error.lease_lost:type_name -> countersign.v1.Error.LeaseLost
+	95,  // 118: countersign.v1.Error.not_quarantined:type_name -> countersign.v1.Error.OccurrenceState
+	95,  // 119: countersign.v1.Error.finished:type_name -> countersign.v1.Error.OccurrenceState
+	97,  // 120: countersign.v1.Error.given_up:type_name -> countersign.v1.Error.GivenUp
+	89,  // 121: countersign.v1.Error.event_schema:type_name -> countersign.v1.Error.BadSchema
+	89,  // 122: countersign.v1.Error.schema_changed:type_name -> countersign.v1.Error.BadSchema
+	98,  // 123: countersign.v1.Error.violations:type_name -> countersign.v1.Error.Violations
+	100, // 124: countersign.v1.Error.scopes_violated:type_name -> countersign.v1.Error.ScopesViolated
+	102, // 125: countersign.v1.Error.sequence_overflow:type_name -> countersign.v1.Error.SequenceMismatch
+	102, // 126: countersign.v1.Error.incarnation:type_name -> countersign.v1.Error.SequenceMismatch
+	102, // 127: countersign.v1.Error.ahead:type_name -> countersign.v1.Error.SequenceMismatch
+	104, // 128: countersign.v1.Error.unknown_receipt:type_name -> countersign.v1.Error.ReceiptKey
+	104, // 129: countersign.v1.Error.unsettled:type_name -> countersign.v1.Error.ReceiptKey
+	103, // 130: countersign.v1.Error.unknown_flow:type_name -> countersign.v1.Error.FlowRefusal
+	103, // 131: countersign.v1.Error.too_late:type_name -> countersign.v1.Error.FlowRefusal
+	103, // 132: countersign.v1.Error.signal_closed:type_name -> countersign.v1.Error.FlowRefusal
+	86,  // 133: countersign.v1.Error.flow_full:type_name -> countersign.v1.Error.Limit
+	103, // 134: countersign.v1.Error.flow_gone:type_name -> countersign.v1.Error.FlowRefusal
+	23,  // 135: countersign.v1.ClaimOccurrencesRequest.DefinitionsEntry.value:type_name -> countersign.v1.Definition
+	24,  // 136: countersign.v1.ClaimOccurrencesRequest.LimitsEntry.value:type_name -> countersign.v1.LimitList
+	0,   // 137: countersign.v1.Error.Denied.scope:type_name -> countersign.v1.Scope
+	106, // 138: countersign.v1.Error.Busy.waited:type_name -> google.protobuf.Duration
+	94,  // 139: countersign.v1.Error.PayloadInvalid.violations:type_name -> countersign.v1.Error.PayloadViolation
+	99,  // 140: countersign.v1.Error.Violations.violations:type_name -> countersign.v1.Error.EventViolation
+	101, // 141: countersign.v1.Error.ScopesViolated.violations:type_name -> countersign.v1.Error.ScopeViolation
+	64,  // 142: countersign.v1.Error.ScopeViolation.scope:type_name -> countersign.v1.ConcurrencyScope
+	1,   // 143: countersign.v1.Error.SequenceMismatch.namespace:type_name -> countersign.v1.Namespace
+	0,   // 144: countersign.v1.Error.FlowRefusal.scope:type_name -> countersign.v1.Scope
+	1,   // 145: countersign.v1.Error.ReceiptKey.namespace:type_name -> countersign.v1.Namespace
+	2,   // 146: countersign.v1.Store.ReadCapabilities:input_type -> countersign.v1.ReadCapabilitiesRequest
+	5,   // 147: countersign.v1.Store.RegisterTriggers:input_type -> countersign.v1.RegisterTriggersRequest
+	7,   // 148: countersign.v1.Store.ReadTriggers:input_type -> countersign.v1.ReadTriggersRequest
+	11,  // 149: countersign.v1.Store.RecordOccurrence:input_type -> countersign.v1.RecordOccurrenceRequest
+	13,  // 150: countersign.v1.Store.RecordOccurrences:input_type -> countersign.v1.RecordOccurrencesRequest
+	16,  // 151: countersign.v1.Store.Attend:input_type -> countersign.v1.AttendRequest
+	19,  // 152: countersign.v1.Store.ClaimOccurrences:input_type -> countersign.v1.ClaimOccurrencesRequest
+	20,  // 153: countersign.v1.Store.ListLeases:input_type -> countersign.v1.ListLeasesRequest
+	30,  // 154: countersign.v1.Store.RenewOccurrenceLease:input_type -> countersign.v1.RenewOccurrenceLeaseRequest
+	31,  // 155: countersign.v1.Store.CompleteOccurrence:input_type -> countersign.v1.CompleteOccurrenceRequest
+	32,  // 156: countersign.v1.Store.CompleteOccurrences:input_type -> countersign.v1.CompleteOccurrencesRequest
+	35,  // 157: countersign.v1.Store.FailOccurrence:input_type -> countersign.v1.FailOccurrenceRequest
+	36,  // 158: countersign.v1.Store.ReleaseOccurrence:input_type -> countersign.v1.ReleaseOccurrenceRequest
+	38,  // 159: countersign.v1.Store.GetOccurrence:input_type -> countersign.v1.GetOccurrenceRequest
+	41,  // 160: countersign.v1.Store.ObserveOccurrences:input_type -> countersign.v1.ObserveOccurrencesRequest
+	43,  // 161: countersign.v1.Store.RetryQuarantinedOccurrence:input_type -> countersign.v1.RetryQuarantinedOccurrenceRequest
+	44,  // 162: countersign.v1.Store.CancelOccurrence:input_type -> countersign.v1.CancelOccurrenceRequest
+	49,  // 163: countersign.v1.Store.ConfigureLimitKey:input_type -> countersign.v1.ConfigureLimitKeyRequest
+	45,  // 164: countersign.v1.Store.SetSchedule:input_type -> countersign.v1.SetScheduleRequest
+	47,  // 165: countersign.v1.Store.RemoveSchedule:input_type -> countersign.v1.RemoveScheduleRequest
+	51,  // 166: countersign.v1.Store.SignalFlow:input_type -> countersign.v1.SignalFlowRequest
+	53,  // 167: countersign.v1.Store.CancelFlow:input_type -> countersign.v1.CancelFlowRequest
+	55,  // 168: countersign.v1.Store.GetFlowStatus:input_type -> countersign.v1.GetFlowStatusRequest
+	57,  // 169: countersign.v1.Store.GetFlowResult:input_type -> countersign.v1.GetFlowResultRequest
+	60,  // 170: countersign.v1.Store.RegisterEventTypes:input_type -> countersign.v1.RegisterEventTypesRequest
+	65,  // 171: countersign.v1.Store.AppendEvents:input_type -> countersign.v1.AppendEventsRequest
+	69,  // 172: countersign.v1.Store.ReadEvents:input_type -> countersign.v1.ReadEventsRequest
+	72,  // 173: countersign.v1.Store.RecordEffectReceipt:input_type -> countersign.v1.RecordEffectReceiptRequest
+	74,  // 174: countersign.v1.Store.GetEffectReceipt:input_type -> countersign.v1.GetEffectReceiptRequest
+	76,  // 175: countersign.v1.Store.ListReceipts:input_type -> countersign.v1.ListReceiptsRequest
+	3,   // 176: countersign.v1.Store.ReadCapabilities:output_type -> countersign.v1.ReadCapabilitiesResponse
+	6,   // 177: countersign.v1.Store.RegisterTriggers:output_type -> countersign.v1.RegisterTriggersResponse
+	8,   // 178: countersign.v1.Store.ReadTriggers:output_type -> countersign.v1.ReadTriggersResponse
+	12,  // 179: countersign.v1.Store.RecordOccurrence:output_type -> countersign.v1.RecordOccurrenceResponse
+	14,  // 180: countersign.v1.Store.RecordOccurrences:output_type -> countersign.v1.RecordOccurrencesResponse
+	17,  // 181: countersign.v1.Store.Attend:output_type -> countersign.v1.AttendResponse
+	27,  // 182: countersign.v1.Store.ClaimOccurrences:output_type -> countersign.v1.ClaimOccurrencesResponse
+	21,  // 183: countersign.v1.Store.ListLeases:output_type -> countersign.v1.ListLeasesResponse
+	37,  // 184: countersign.v1.Store.RenewOccurrenceLease:output_type -> countersign.v1.Settled
+	37,  // 185: countersign.v1.Store.CompleteOccurrence:output_type -> countersign.v1.Settled
+	33,  // 186: countersign.v1.Store.CompleteOccurrences:output_type -> countersign.v1.CompleteOccurrencesResponse
+	37,  // 187: countersign.v1.Store.FailOccurrence:output_type -> countersign.v1.Settled
+	37,  // 188: countersign.v1.Store.ReleaseOccurrence:output_type -> countersign.v1.Settled
+	39,  // 189: countersign.v1.Store.GetOccurrence:output_type -> countersign.v1.Occurrence
+	42,  // 190: countersign.v1.Store.ObserveOccurrences:output_type -> countersign.v1.Snapshot
+	37,  // 191: countersign.v1.Store.RetryQuarantinedOccurrence:output_type -> countersign.v1.Settled
+	37,  // 192: countersign.v1.Store.CancelOccurrence:output_type -> countersign.v1.Settled
+	50,  // 193: countersign.v1.Store.ConfigureLimitKey:output_type -> countersign.v1.ConfigureLimitKeyResponse
+	46,  // 194: countersign.v1.Store.SetSchedule:output_type -> countersign.v1.SetScheduleResponse
+	48,  // 195: countersign.v1.Store.RemoveSchedule:output_type -> countersign.v1.RemoveScheduleResponse
+	52,  // 196: countersign.v1.Store.SignalFlow:output_type -> countersign.v1.SignalFlowResponse
+	54,  // 197: countersign.v1.Store.CancelFlow:output_type -> countersign.v1.CancelFlowResponse
+	56,  // 198: countersign.v1.Store.GetFlowStatus:output_type -> countersign.v1.FlowStatus
+	58,  // 199: countersign.v1.Store.GetFlowResult:output_type -> countersign.v1.FlowResult
+	61,  // 200: countersign.v1.Store.RegisterEventTypes:output_type -> countersign.v1.RegisterEventTypesResponse
+	67,  // 201: countersign.v1.Store.AppendEvents:output_type -> countersign.v1.AppendEventsResponse
+	70,  // 202: countersign.v1.Store.ReadEvents:output_type -> countersign.v1.ReadEventsResponse
+	75,  // 203: countersign.v1.Store.RecordEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	75,  // 204: countersign.v1.Store.GetEffectReceipt:output_type -> countersign.v1.ReceiptResult
+	77,  // 205: countersign.v1.Store.ListReceipts:output_type -> countersign.v1.ListReceiptsResponse
+	176, // [176:206] is the sub-list for method output_type
+	146, // [146:176] is the sub-list for method input_type
+	146, // [146:146] is the sub-list for extension type_name
+	146, // [146:146] is the sub-list for extension extendee
+	0,   // [0:146] is the sub-list for field type_name
 }
 
 func init() { file_countersign_v1_store_proto_init() }
@@ -8779,11 +9008,11 @@ func file_countersign_v1_store_proto_init() {
 	if File_countersign_v1_store_proto != nil {
 		return
 	}
-	file_countersign_v1_store_proto_msgTypes[60].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[64].OneofWrappers = []any{
 		(*ConcurrencyScope_Seen)(nil),
 		(*ConcurrencyScope_NoneYet)(nil),
 	}
-	file_countersign_v1_store_proto_msgTypes[75].OneofWrappers = []any{
+	file_countersign_v1_store_proto_msgTypes[79].OneofWrappers = []any{
 		(*Error_Unauthenticated)(nil),
 		(*Error_Denied_)(nil),
 		(*Error_Unsupported_)(nil),
@@ -8822,7 +9051,7 @@ func file_countersign_v1_store_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_countersign_v1_store_proto_rawDesc), len(file_countersign_v1_store_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   101,
+			NumMessages:   105,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

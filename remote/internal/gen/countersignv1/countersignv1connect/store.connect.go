@@ -95,6 +95,10 @@ const (
 	StoreCancelOccurrenceProcedure = "/countersign.v1.Store/CancelOccurrence"
 	// StoreConfigureLimitKeyProcedure is the procedure name of the Store's ConfigureLimitKey RPC.
 	StoreConfigureLimitKeyProcedure = "/countersign.v1.Store/ConfigureLimitKey"
+	// StoreSetScheduleProcedure is the procedure name of the Store's SetSchedule RPC.
+	StoreSetScheduleProcedure = "/countersign.v1.Store/SetSchedule"
+	// StoreRemoveScheduleProcedure is the procedure name of the Store's RemoveSchedule RPC.
+	StoreRemoveScheduleProcedure = "/countersign.v1.Store/RemoveSchedule"
 	// StoreSignalFlowProcedure is the procedure name of the Store's SignalFlow RPC.
 	StoreSignalFlowProcedure = "/countersign.v1.Store/SignalFlow"
 	// StoreCancelFlowProcedure is the procedure name of the Store's CancelFlow RPC.
@@ -242,6 +246,20 @@ var (
 			StreamType: connect.StreamTypeUnary,
 			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("ConfigureLimitKey"),
 			Procedure:  StoreConfigureLimitKeyProcedure,
+		}
+	})
+	storeSetScheduleSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("SetSchedule"),
+			Procedure:  StoreSetScheduleProcedure,
+		}
+	})
+	storeRemoveScheduleSpec = sync.OnceValue(func() connect.Spec {
+		return connect.Spec{
+			StreamType: connect.StreamTypeUnary,
+			Schema:     countersignv1.File_countersign_v1_store_proto.Services().ByName("Store").Methods().ByName("RemoveSchedule"),
+			Procedure:  StoreRemoveScheduleProcedure,
 		}
 	})
 	storeSignalFlowSpec = sync.OnceValue(func() connect.Spec {
@@ -419,6 +437,18 @@ type StoreClient interface {
 	//
 	// Right: define, and all scopes of the event store.
 	ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error)
+	// SetSchedule lets the server record a job of a trigger at each tick of a cron expression. The schedule's
+	// id is the trigger, and the payload of its jobs is null. It replaces the schedule with that id, and loses
+	// no tick that is due, so send it at each start of a worker. A trigger that is not registered is registered
+	// with a schema that accepts any payload. It can be repeated.
+	//
+	// Right: define.
+	SetSchedule(context.Context, *countersignv1.SetScheduleRequest) (*countersignv1.SetScheduleResponse, error)
+	// RemoveSchedule removes the schedule whose id is a trigger, if there is one. The jobs of earlier ticks
+	// stay. It can be repeated.
+	//
+	// Right: define.
+	RemoveSchedule(context.Context, *countersignv1.RemoveScheduleRequest) (*countersignv1.RemoveScheduleResponse, error)
 	// SignalFlow sends a signal to a flow, which keeps it until it waits for it. It can be repeated: if the
 	// flow has got the signal with this id before, the call succeeds, even if it is now too late. Among its
 	// errors are unknown_flow, too_late, signal_closed and flow_full.
@@ -621,6 +651,18 @@ type StoreHandler interface {
 	//
 	// Right: define, and all scopes of the event store.
 	ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error)
+	// SetSchedule lets the server record a job of a trigger at each tick of a cron expression. The schedule's
+	// id is the trigger, and the payload of its jobs is null. It replaces the schedule with that id, and loses
+	// no tick that is due, so send it at each start of a worker. A trigger that is not registered is registered
+	// with a schema that accepts any payload. It can be repeated.
+	//
+	// Right: define.
+	SetSchedule(context.Context, *countersignv1.SetScheduleRequest) (*countersignv1.SetScheduleResponse, error)
+	// RemoveSchedule removes the schedule whose id is a trigger, if there is one. The jobs of earlier ticks
+	// stay. It can be repeated.
+	//
+	// Right: define.
+	RemoveSchedule(context.Context, *countersignv1.RemoveScheduleRequest) (*countersignv1.RemoveScheduleResponse, error)
 	// SignalFlow sends a signal to a flow, which keeps it until it waits for it. It can be repeated: if the
 	// flow has got the signal with this id before, the call succeeds, even if it is now too late. Among its
 	// errors are unknown_flow, too_late, signal_closed and flow_full.
@@ -696,6 +738,8 @@ func RegisterStoreHandler(server *connect.Server, svc StoreHandler) {
 		connect.Method{Spec: storeRetryQuarantinedOccurrenceSpec(), Handler: adapter.retryQuarantinedOccurrence},
 		connect.Method{Spec: storeCancelOccurrenceSpec(), Handler: adapter.cancelOccurrence},
 		connect.Method{Spec: storeConfigureLimitKeySpec(), Handler: adapter.configureLimitKey},
+		connect.Method{Spec: storeSetScheduleSpec(), Handler: adapter.setSchedule},
+		connect.Method{Spec: storeRemoveScheduleSpec(), Handler: adapter.removeSchedule},
 		connect.Method{Spec: storeSignalFlowSpec(), Handler: adapter.signalFlow},
 		connect.Method{Spec: storeCancelFlowSpec(), Handler: adapter.cancelFlow},
 		connect.Method{Spec: storeGetFlowStatusSpec(), Handler: adapter.getFlowStatus},
@@ -812,6 +856,14 @@ func (UnimplementedStoreHandler) CancelOccurrence(context.Context, *countersignv
 
 func (UnimplementedStoreHandler) ConfigureLimitKey(context.Context, *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.ConfigureLimitKey is not implemented")
+}
+
+func (UnimplementedStoreHandler) SetSchedule(context.Context, *countersignv1.SetScheduleRequest) (*countersignv1.SetScheduleResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.SetSchedule is not implemented")
+}
+
+func (UnimplementedStoreHandler) RemoveSchedule(context.Context, *countersignv1.RemoveScheduleRequest) (*countersignv1.RemoveScheduleResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, "countersign.v1.Store.RemoveSchedule is not implemented")
 }
 
 func (UnimplementedStoreHandler) SignalFlow(context.Context, *countersignv1.SignalFlowRequest) (*countersignv1.SignalFlowResponse, error) {
@@ -997,6 +1049,22 @@ func (c *storeClient) CancelOccurrence(ctx context.Context, req *countersignv1.C
 func (c *storeClient) ConfigureLimitKey(ctx context.Context, req *countersignv1.ConfigureLimitKeyRequest) (*countersignv1.ConfigureLimitKeyResponse, error) {
 	var res countersignv1.ConfigureLimitKeyResponse
 	if err := c.client.CallUnary(ctx, storeConfigureLimitKeySpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) SetSchedule(ctx context.Context, req *countersignv1.SetScheduleRequest) (*countersignv1.SetScheduleResponse, error) {
+	var res countersignv1.SetScheduleResponse
+	if err := c.client.CallUnary(ctx, storeSetScheduleSpec(), req, &res); err != nil {
+		return nil, err
+	}
+	return &res, nil
+}
+
+func (c *storeClient) RemoveSchedule(ctx context.Context, req *countersignv1.RemoveScheduleRequest) (*countersignv1.RemoveScheduleResponse, error) {
+	var res countersignv1.RemoveScheduleResponse
+	if err := c.client.CallUnary(ctx, storeRemoveScheduleSpec(), req, &res); err != nil {
 		return nil, err
 	}
 	return &res, nil
@@ -1286,6 +1354,30 @@ func (h storeHandler) configureLimitKey(ctx context.Context, _ connect.Spec, str
 		return err
 	}
 	res, err := h.svc.ConfigureLimitKey(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) setSchedule(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.SetScheduleRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.SetSchedule(ctx, &req)
+	if err != nil {
+		return err
+	}
+	return stream.Send(res)
+}
+
+func (h storeHandler) removeSchedule(ctx context.Context, _ connect.Spec, stream connect.ServerStream) error {
+	var req countersignv1.RemoveScheduleRequest
+	if err := stream.Receive(&req); err != nil {
+		return err
+	}
+	res, err := h.svc.RemoveSchedule(ctx, &req)
 	if err != nil {
 		return err
 	}

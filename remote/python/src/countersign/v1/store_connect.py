@@ -19,7 +19,7 @@ from connectrpc.server import ConnectASGIApplication, ConnectWSGIApplication, DE
 from protobuf import DescService
 
 from . import store_pb
-from .store_pb import AppendEventsRequest, AppendEventsResponse, AttendRequest, AttendResponse, CancelFlowRequest, CancelFlowResponse, CancelOccurrenceRequest, ClaimOccurrencesRequest, ClaimOccurrencesResponse, CompleteOccurrenceRequest, CompleteOccurrencesRequest, CompleteOccurrencesResponse, ConfigureLimitKeyRequest, ConfigureLimitKeyResponse, FailOccurrenceRequest, FlowResult, FlowStatus, GetEffectReceiptRequest, GetFlowResultRequest, GetFlowStatusRequest, GetOccurrenceRequest, ListLeasesRequest, ListLeasesResponse, ListReceiptsRequest, ListReceiptsResponse, ObserveOccurrencesRequest, Occurrence, ReadCapabilitiesRequest, ReadCapabilitiesResponse, ReadEventsRequest, ReadEventsResponse, ReadTriggersRequest, ReadTriggersResponse, ReceiptResult, RecordEffectReceiptRequest, RecordOccurrenceRequest, RecordOccurrenceResponse, RecordOccurrencesRequest, RecordOccurrencesResponse, RegisterEventTypesRequest, RegisterEventTypesResponse, RegisterTriggersRequest, RegisterTriggersResponse, ReleaseOccurrenceRequest, RenewOccurrenceLeaseRequest, RetryQuarantinedOccurrenceRequest, Settled, SignalFlowRequest, SignalFlowResponse, Snapshot
+from .store_pb import AppendEventsRequest, AppendEventsResponse, AttendRequest, AttendResponse, CancelFlowRequest, CancelFlowResponse, CancelOccurrenceRequest, ClaimOccurrencesRequest, ClaimOccurrencesResponse, CompleteOccurrenceRequest, CompleteOccurrencesRequest, CompleteOccurrencesResponse, ConfigureLimitKeyRequest, ConfigureLimitKeyResponse, FailOccurrenceRequest, FlowResult, FlowStatus, GetEffectReceiptRequest, GetFlowResultRequest, GetFlowStatusRequest, GetOccurrenceRequest, ListLeasesRequest, ListLeasesResponse, ListReceiptsRequest, ListReceiptsResponse, ObserveOccurrencesRequest, Occurrence, ReadCapabilitiesRequest, ReadCapabilitiesResponse, ReadEventsRequest, ReadEventsResponse, ReadTriggersRequest, ReadTriggersResponse, ReceiptResult, RecordEffectReceiptRequest, RecordOccurrenceRequest, RecordOccurrenceResponse, RecordOccurrencesRequest, RecordOccurrencesResponse, RegisterEventTypesRequest, RegisterEventTypesResponse, RegisterTriggersRequest, RegisterTriggersResponse, ReleaseOccurrenceRequest, RemoveScheduleRequest, RemoveScheduleResponse, RenewOccurrenceLeaseRequest, RetryQuarantinedOccurrenceRequest, SetScheduleRequest, SetScheduleResponse, Settled, SignalFlowRequest, SignalFlowResponse, Snapshot
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping
@@ -207,6 +207,26 @@ class Store(Protocol):
         need not be stored yet. The values have an effect while it is per key. It can be repeated.
 
         Right: define, and all scopes of the event store.
+        """
+        raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
+
+    async def set_schedule(self, request: SetScheduleRequest, ctx: RequestContext[SetScheduleRequest, SetScheduleResponse], /) -> SetScheduleResponse:
+        """
+        SetSchedule lets the server record a job of a trigger at each tick of a cron expression. The schedule's
+        id is the trigger, and the payload of its jobs is null. It replaces the schedule with that id, and loses
+        no tick that is due, so send it at each start of a worker. A trigger that is not registered is registered
+        with a schema that accepts any payload. It can be repeated.
+
+        Right: define.
+        """
+        raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
+
+    async def remove_schedule(self, request: RemoveScheduleRequest, ctx: RequestContext[RemoveScheduleRequest, RemoveScheduleResponse], /) -> RemoveScheduleResponse:
+        """
+        RemoveSchedule removes the schedule whose id is a trigger, if there is one. The jobs of earlier ticks
+        stay. It can be repeated.
+
+        Right: define.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
@@ -516,6 +536,28 @@ class StoreASGIApplication(ConnectASGIApplication[Store]):
                         stream_type=StreamType.UNARY,
                     ),
                     function=svc.configure_limit_key,
+                ),
+                "/countersign.v1.Store/SetSchedule": Endpoint.unary(
+                    method=MethodInfo(
+                        name="SetSchedule",
+                        service_name="countersign.v1.Store",
+                        input=SetScheduleRequest,
+                        output=SetScheduleResponse,
+                        idempotency_level=IdempotencyLevel.UNKNOWN,
+                        stream_type=StreamType.UNARY,
+                    ),
+                    function=svc.set_schedule,
+                ),
+                "/countersign.v1.Store/RemoveSchedule": Endpoint.unary(
+                    method=MethodInfo(
+                        name="RemoveSchedule",
+                        service_name="countersign.v1.Store",
+                        input=RemoveScheduleRequest,
+                        output=RemoveScheduleResponse,
+                        idempotency_level=IdempotencyLevel.UNKNOWN,
+                        stream_type=StreamType.UNARY,
+                    ),
+                    function=svc.remove_schedule,
                 ),
                 "/countersign.v1.Store/SignalFlow": Endpoint.unary(
                     method=MethodInfo(
@@ -1126,6 +1168,60 @@ class StoreClient(ConnectClient):
             headers=headers,
             timeout_ms=timeout_ms,
         )
+    async def set_schedule(
+        self,
+        request: SetScheduleRequest,
+        *,
+        headers: Headers | Mapping[str, str] | None = None, 
+        timeout_ms: int | None = None,
+    ) -> SetScheduleResponse:
+        """
+        SetSchedule lets the server record a job of a trigger at each tick of a cron expression. The schedule's
+        id is the trigger, and the payload of its jobs is null. It replaces the schedule with that id, and loses
+        no tick that is due, so send it at each start of a worker. A trigger that is not registered is registered
+        with a schema that accepts any payload. It can be repeated.
+
+        Right: define.
+        """
+        return await self.execute_unary(
+            request=request,
+            method=MethodInfo(
+                name="SetSchedule",
+                service_name="countersign.v1.Store",
+                input=SetScheduleRequest,
+                output=SetScheduleResponse,
+                idempotency_level=IdempotencyLevel.UNKNOWN,
+                stream_type=StreamType.UNARY,
+            ),
+            headers=headers,
+            timeout_ms=timeout_ms,
+        )
+    async def remove_schedule(
+        self,
+        request: RemoveScheduleRequest,
+        *,
+        headers: Headers | Mapping[str, str] | None = None, 
+        timeout_ms: int | None = None,
+    ) -> RemoveScheduleResponse:
+        """
+        RemoveSchedule removes the schedule whose id is a trigger, if there is one. The jobs of earlier ticks
+        stay. It can be repeated.
+
+        Right: define.
+        """
+        return await self.execute_unary(
+            request=request,
+            method=MethodInfo(
+                name="RemoveSchedule",
+                service_name="countersign.v1.Store",
+                input=RemoveScheduleRequest,
+                output=RemoveScheduleResponse,
+                idempotency_level=IdempotencyLevel.UNKNOWN,
+                stream_type=StreamType.UNARY,
+            ),
+            headers=headers,
+            timeout_ms=timeout_ms,
+        )
     async def signal_flow(
         self,
         request: SignalFlowRequest,
@@ -1568,6 +1664,26 @@ class StoreSync(Protocol):
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
+    def set_schedule(self, request: SetScheduleRequest, ctx: RequestContext[SetScheduleRequest, SetScheduleResponse], /) -> SetScheduleResponse:
+        """
+        SetSchedule lets the server record a job of a trigger at each tick of a cron expression. The schedule's
+        id is the trigger, and the payload of its jobs is null. It replaces the schedule with that id, and loses
+        no tick that is due, so send it at each start of a worker. A trigger that is not registered is registered
+        with a schema that accepts any payload. It can be repeated.
+
+        Right: define.
+        """
+        raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
+
+    def remove_schedule(self, request: RemoveScheduleRequest, ctx: RequestContext[RemoveScheduleRequest, RemoveScheduleResponse], /) -> RemoveScheduleResponse:
+        """
+        RemoveSchedule removes the schedule whose id is a trigger, if there is one. The jobs of earlier ticks
+        stay. It can be repeated.
+
+        Right: define.
+        """
+        raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
+
     def signal_flow(self, request: SignalFlowRequest, ctx: RequestContext[SignalFlowRequest, SignalFlowResponse], /) -> SignalFlowResponse:
         """
         SignalFlow sends a signal to a flow, which keeps it until it waits for it. It can be repeated: if the
@@ -1872,6 +1988,28 @@ class StoreWSGIApplication(ConnectWSGIApplication):
                         stream_type=StreamType.UNARY,
                     ),
                     function=service.configure_limit_key,
+                ),
+                "/countersign.v1.Store/SetSchedule": EndpointSync.unary(
+                    method=MethodInfo(
+                        name="SetSchedule",
+                        service_name="countersign.v1.Store",
+                        input=SetScheduleRequest,
+                        output=SetScheduleResponse,
+                        idempotency_level=IdempotencyLevel.UNKNOWN,
+                        stream_type=StreamType.UNARY,
+                    ),
+                    function=service.set_schedule,
+                ),
+                "/countersign.v1.Store/RemoveSchedule": EndpointSync.unary(
+                    method=MethodInfo(
+                        name="RemoveSchedule",
+                        service_name="countersign.v1.Store",
+                        input=RemoveScheduleRequest,
+                        output=RemoveScheduleResponse,
+                        idempotency_level=IdempotencyLevel.UNKNOWN,
+                        stream_type=StreamType.UNARY,
+                    ),
+                    function=service.remove_schedule,
                 ),
                 "/countersign.v1.Store/SignalFlow": EndpointSync.unary(
                     method=MethodInfo(
@@ -2476,6 +2614,60 @@ class StoreClientSync(ConnectClientSync):
                 service_name="countersign.v1.Store",
                 input=ConfigureLimitKeyRequest,
                 output=ConfigureLimitKeyResponse,
+                idempotency_level=IdempotencyLevel.UNKNOWN,
+                stream_type=StreamType.UNARY,
+            ),
+            headers=headers,
+            timeout_ms=timeout_ms,
+        )
+    def set_schedule(
+        self,
+        request: SetScheduleRequest,
+        *,
+        headers: Headers | Mapping[str, str] | None = None, 
+        timeout_ms: int | None = None,
+    ) -> SetScheduleResponse:
+        """
+        SetSchedule lets the server record a job of a trigger at each tick of a cron expression. The schedule's
+        id is the trigger, and the payload of its jobs is null. It replaces the schedule with that id, and loses
+        no tick that is due, so send it at each start of a worker. A trigger that is not registered is registered
+        with a schema that accepts any payload. It can be repeated.
+
+        Right: define.
+        """
+        return self.execute_unary(
+            request=request,
+            method=MethodInfo(
+                name="SetSchedule",
+                service_name="countersign.v1.Store",
+                input=SetScheduleRequest,
+                output=SetScheduleResponse,
+                idempotency_level=IdempotencyLevel.UNKNOWN,
+                stream_type=StreamType.UNARY,
+            ),
+            headers=headers,
+            timeout_ms=timeout_ms,
+        )
+    def remove_schedule(
+        self,
+        request: RemoveScheduleRequest,
+        *,
+        headers: Headers | Mapping[str, str] | None = None, 
+        timeout_ms: int | None = None,
+    ) -> RemoveScheduleResponse:
+        """
+        RemoveSchedule removes the schedule whose id is a trigger, if there is one. The jobs of earlier ticks
+        stay. It can be repeated.
+
+        Right: define.
+        """
+        return self.execute_unary(
+            request=request,
+            method=MethodInfo(
+                name="RemoveSchedule",
+                service_name="countersign.v1.Store",
+                input=RemoveScheduleRequest,
+                output=RemoveScheduleResponse,
                 idempotency_level=IdempotencyLevel.UNKNOWN,
                 stream_type=StreamType.UNARY,
             ),
