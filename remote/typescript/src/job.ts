@@ -2,7 +2,7 @@ import { check, milliseconds, name } from "./check.js";
 
 /** One attempt at a job. */
 export interface Job<Payload = unknown> {
-  /** The parsed JSON. The type is your promise, and nothing checks it. An integer that a number would round is a bigint. */
+  /** The parsed JSON. The type is your promise, and nothing checks it. An integer beyond the safe range is a bigint. */
   readonly payload: Payload;
   /** The job's id in the store, which is the same in each attempt. */
   readonly id: string;
@@ -19,25 +19,30 @@ export interface Job<Payload = unknown> {
 }
 
 /**
- * Does a job. If it returns, the job is completed, even if the signal was aborted. If it throws, the job is tried again.
- * The signal is aborted at the timeout, after a cancellation, when the worker stops, and when it may lose the job.
+ * Does a job. If it returns, the job is completed. If it throws, the job is tried again.
+ * The signal is aborted at the timeout, after a cancellation, when the worker stops, and when it may lose the job. A handler that has
+ * read `context.signal`, and returns after that, has not finished, because the signal may have cut its calls off.
  */
 export type Handler<Payload = unknown> = (job: Job<Payload>, context: { readonly signal: AbortSignal }) => unknown;
 
 /** The `concurrency` of a job kind whose throughput grows with its workers. Each worker still has its own limit. */
 export const UNLIMITED = 1_000_000;
 
-/** The options of a job kind. All but `timeoutMs` are stored, and hold for all workers together. */
+/** The options of a job kind. All but `timeoutMs` and `retryDelayMs` are stored, and hold for all workers together. */
 export interface JobOptions {
   /** After so many failed attempts, the job is quarantined. The default is 10. */
   attempts?: number | undefined;
   /** How many jobs of the kind can run at the same time in a queue, or {@link UNLIMITED}. The default is 32. */
   concurrency?: number | undefined;
-  /** When the handler's signal is aborted. The default is that of the worker. */
+  /** When the handler's signal is aborted. If it ignores that, the attempt fails ten seconds later. The default is that of the worker. */
   timeoutMs?: number | undefined;
   rateLimit?: RateLimit | undefined;
   /** Limits that the kind shares with others. Without the option, those that are stored hold. An empty list removes them. */
   limits?: readonly Limit[] | undefined;
+  /** A cron expression, such as `CRON_TZ=Europe/Berlin 0 8 * * *`. Each tick records a job. It stays stored until you pass `false`. */
+  schedule?: string | false | undefined;
+  /** The wait after a failed attempt. The default is a second, doubled with each attempt up to ten minutes. */
+  retryDelayMs?: number | ((attempt: number) => number) | undefined;
 }
 
 /** Lets `count` jobs begin in each period. */

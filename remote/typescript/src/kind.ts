@@ -6,12 +6,16 @@ import { toDuration } from "./time.js";
 export type Kind = ReturnType<typeof defineKind>;
 
 const list: Rule = ["an array", Array.isArray];
+const cron: Rule = ["a cron expression, or false to remove the stored one", (v) => v === false || name[1](v)];
+const delay: Rule = [`a function or ${milliseconds(0)[0]}`, (v) => func[1](v) || milliseconds(0)[1](v)];
+const rules = { attempts: integer(1), concurrency: integer(1), timeoutMs: milliseconds(1), rateLimit: object, limits: list };
 
 export function defineKind(handler: Handler, options: JobOptions) {
   check("the handler", handler, func);
-  checkOptions(options, { attempts: integer(1), concurrency: integer(1), timeoutMs: milliseconds(1), rateLimit: object, limits: list });
-  const { attempts = 0, concurrency = 0, timeoutMs, rateLimit, limits } = options; // 0 is the server's default
-  return { handler, timeoutMs, definition: { attempts, concurrency, ...encodeRate(rateLimit) }, limits: limits?.map(encodeLimit) };
+  checkOptions(options, { ...rules, schedule: cron, retryDelayMs: delay });
+  const { attempts = 0, concurrency = 0, timeoutMs, rateLimit, limits, schedule, retryDelayMs } = options; // 0 is the server's default
+  const definition = { attempts, concurrency, ...encodeRate(rateLimit) };
+  return { handler, timeoutMs, schedule, retryDelayMs, definition, limits: limits?.map(encodeLimit) };
 }
 
 function encodeLimit(limit: Limit) {

@@ -35,10 +35,10 @@ function findProblem(original: unknown, value: unknown): string | undefined {
 
 const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
-/** Parses JSON. An integer that a number would round, such as a 64-bit id from another language, becomes a bigint. */
+/** Parses JSON. An integer beyond the safe range, such as a 64-bit id, becomes a bigint. */
 export function decodePayload(json: string): unknown {
   if (!/\d{16}/.test(json)) return JSON.parse(json);
-  const isRounded = (token: string) => /^-?\d{16,}$/.test(token) && String(Number(token)) !== token;
-  const marked = json.replace(stringOrNumber, (token) => (isRounded(token) ? `"${mark}${token}"` : token));
+  const isUnsafe = (token: string) => /^-?\d{16,}$/.test(token) && !Number.isSafeInteger(Number(token));
+  const marked = json.replace(stringOrNumber, (token) => (isUnsafe(token) ? `"${mark}${token}"` : token));
   return JSON.parse(marked, (_, v: unknown) => (typeof v === "string" && v.startsWith(mark) ? BigInt(v.slice(mark.length)) : v));
 }

@@ -6,7 +6,9 @@ import type { Connection } from "./connection.js";
 import { CountersignError, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
 import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
 import type { Kind } from "./kind.js";
+import type { Log } from "./log.js";
 import { Recovery } from "./recovery.js";
+import { storeSchedules } from "./schedules.js";
 import { Settler } from "./settler.js";
 import { Task } from "./task.js";
 import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
@@ -16,7 +18,9 @@ const claimWaitMs = 10_000;
 const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlasts one request that gets no reply
 
 /** A worker's options with their defaults, and what it derives from them for one run. */
-export interface Settings extends Record<"concurrency" | "leaseMs" | "timeoutMs" | "stopTimeoutMs", number>, Record<"define" | "attend", boolean> {
+export interface Settings extends Record<"concurrency" | "leaseMs" | "stopTimeoutMs", number>, Record<"define" | "attend", boolean> {
+  /** Is undefined unless the program has set it. */
+  timeoutMs: number | undefined;
   connection: Connection;
   scope: { eventStore: string; namespace: string };
   /** The name under which the run claims. No other run has it. */
@@ -24,7 +28,7 @@ export interface Settings extends Record<"concurrency" | "leaseMs" | "timeoutMs"
   /** The headers that tell operators where the worker runs. */
   origin: Record<string, string>;
   kinds: ReadonlyMap<string, Kind>;
-  log: (level: "warn" | "error", message: string, fields: Record<string, unknown>) => void;
+  log: Log;
 }
 
 /**
@@ -38,7 +42,7 @@ export interface Settings extends Record<"concurrency" | "leaseMs" | "timeoutMs"
  */
 export class Run {
   readonly tasks = new Set<Task>();
-  /** The tasks whose handlers have not returned. */
+  /** The tasks whose handlers have neither returned nor been given up. */
   readonly running = new Set<Task>();
   readonly changes = new Changes();
   readonly attendance = new Attendance(this);
@@ -81,7 +85,8 @@ export class Run {
       if (this.running.size === 0) await closed;
     }
     const stuck = [...this.running].map(({ job }) => `${job.trigger} ${job.idempotencyId}`).join(", ");
-    if (stuck) throw new CountersignError(`the worker has stopped, but these handlers ignore their signals: ${stuck}`, "overrun");
+    const advice = "If the process ends now, each loses an attempt. To give handlers more time, raise the worker's stopTimeoutMs.";
+    if (stuck) throw new CountersignError(`the worker has stopped, but these handlers ignore their signals: ${stuck}. ${advice}`, "overrun");
   }
 
   async #claimUntilStopped(): Promise<void> {
@@ -118,10 +123,11 @@ export class Run {
 
   async #connect(): Promise<void> {
     const { connection, define, attend } = this.settings;
-    const { caller, rights } = await connection.call("readCapabilities", {}, { signal: this.stopping });
+    const { caller, rights, capabilities } = await connection.call("readCapabilities", {}, { signal: this.stopping });
     if (define && rights.includes("work") && !rights.includes("define")) {
       throw new RefusedError(`${caller} lacks the right define: grant it, or set define: false if another worker defines the kinds`, "denied");
     }
+    await storeSchedules(this.settings, capabilities, this.stopping);
     this.#isConnected = true;
     if (attend) void this.attendance.keep(this.#closing.signal);
     else this.attendance.termBeganAt = now();

@@ -1,8 +1,8 @@
-import { inspect } from "node:util";
 import { type Connection, repeat, type Request } from "./connection.js";
 import { fromDetail, RefusedError, UnknownOutcomeError } from "./errors.js";
 import type { CompleteOccurrencesResponse } from "./gen/countersign/v1/store_pb.js";
 import { Never, type NotYet, Throttled } from "./job.js";
+import { describeError } from "./log.js";
 import { sleep, toDuration } from "./time.js";
 
 const mostLeases = 1_000; // of one call
@@ -32,8 +32,10 @@ export class Settler {
     }, this.signal);
   }
 
-  fail(lease: string, error: unknown): Promise<string> {
-    return this.#send("failOccurrence", { lease, error: describe(error), never: error instanceof Never });
+  /** Without a delay, the server's growing one holds. It would take 0 for none. */
+  fail(lease: string, error: unknown, delayMs: number | undefined): Promise<string> {
+    const delay = delayMs === undefined ? {} : { delay: toDuration(Math.max(delayMs, 1)) };
+    return this.#send("failOccurrence", { lease, error: describeError(error), never: error instanceof Never, ...delay });
   }
 
   /** Gives a job back, so that the attempt does not count. */
@@ -59,16 +61,5 @@ export class Settler {
     await sleep(gatherMs);
     if (this.#batch?.leases === leases) this.#batch = undefined;
     return this.connection.call("completeOccurrences", { leases }, { signal: this.signal });
-  }
-}
-
-/** The text that operators see. It leaves out the properties of an error, where HTTP clients keep their credentials. */
-function describe(error: unknown, depth = 0): string {
-  try {
-    if (!(error instanceof Error)) return (typeof error === "string" && error ? error : inspect(error, { depth: 1 })).slice(0, 4_096);
-    const cause = error.cause === undefined || depth === 4 ? "" : `: ${describe(error.cause, depth + 1)}`;
-    return (String(error) + cause).slice(0, 4_096);
-  } catch {
-    return "an error that can't be printed";
   }
 }

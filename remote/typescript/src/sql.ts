@@ -1,10 +1,10 @@
-import { check, checkOptions, func, name } from "./check.js";
+import { checkOptions, name } from "./check.js";
 import { currentOrigin } from "./context.js";
 import { malformed } from "./errors.js";
 import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
 import { encodePayload } from "./payload.js";
 
-/** A `Client` or `PoolClient` of the package `pg`. */
+/** A `Client` or `PoolClient` of the package `pg`, or an adapter of another library's transaction, as in the README. */
 export interface SqlConnection {
   query: (text: string, values: unknown[]) => Promise<unknown>;
   /** Only a `Pool` has this. It would insert the job on another connection, outside of your transaction. */
@@ -18,7 +18,9 @@ export interface InsertOptions extends NewJobOptions {
 
 /** Records a job on your own Postgres connection, so that it exists exactly if your transaction commits. */
 export async function insertJob(connection: SqlConnection, kind: string, payload: unknown, options: InsertOptions = {}): Promise<void> {
-  check("the connection's method query", (connection as Partial<SqlConnection> | undefined)?.query, func);
+  if (typeof (connection as Partial<SqlConnection> | undefined)?.query !== "function") {
+    throw malformed("the connection has no method query: pass a client of pg, or one of the README's adapters for other libraries");
+  }
   if ("totalCount" in connection) throw malformed("a Pool would insert the job outside of your transaction: pass a client of it");
   checkOptions(options, { ...newJobRules, schema: name });
   checkNewJob(kind, options);
@@ -38,14 +40,17 @@ export async function insertJob(connection: SqlConnection, kind: string, payload
     ...currentOrigin(),
   };
   const given = Object.entries(row).filter(([, value]) => value); // a role may have the right to insert only some columns
-  const schema = (options.schema ?? "countersign").replaceAll('"', '""');
   const columns = given.map(([column]) => column).join(", ");
   const parameters = given.map((_, i) => `$${i + 1}`).join(", ");
   const values = given.map(([, value]) => value);
-  await connection.query(`INSERT INTO "${schema}".new_jobs (${columns}) VALUES (${parameters})`, values);
+  await connection.query(`INSERT INTO ${quoteSchema(options.schema)}.new_jobs (${columns}) VALUES (${parameters})`, values);
 }
 
 /** Starts a flow in the same way. Give it an `id` if you want to signal it, cancel it or wait for it. */
 export async function insertFlow(connection: SqlConnection, flow: string, input: unknown, options?: InsertOptions): Promise<void> {
   await insertJob(connection, kindOfFlow(flow), input, options);
+}
+
+export function quoteSchema(schema = "countersign"): string {
+  return `"${schema.replaceAll('"', '""')}"`;
 }

@@ -1,36 +1,38 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
+import { check, milliseconds } from "./check.js";
 import { runInJob } from "./context.js";
 import type { Claimed } from "./gen/countersign/v1/store_pb.js";
 import { type Job, Never, NotYet } from "./job.js";
+import type { Kind } from "./kind.js";
 import { Lease } from "./lease.js";
+import type { Log } from "./log.js";
 import { decodePayload } from "./payload.js";
-import type { Run, Settings } from "./run.js";
+import type { Run } from "./run.js";
 import { Alarm, now, sleep } from "./time.js";
 
-const overtimeMs = 10_000; // for which a handler can ignore its signal before that is logged
+const defaultTimeoutMs = 300_000;
+const overtimeMs = 10_000; // after its timeout, until a handler counts as hung
 
 /** Why a handler is told to stop. After `stop`, the job is not to blame for an error. */
 type Cause = "timeout" | "lease" | "cancellation" | "stop";
 
-type Outcome = "not begun" | "done" | { error: unknown };
+type Outcome = "not begun" | "done" | { error: unknown; isHung?: true };
 
 /**
  * One attempt at a claimed job, from the claim until its outcome is stored.
  *
  * - The lease is renewed all that time.
- * - Nothing can end a handler, so {@link abort} only asks it to. The job is not given back before the handler has returned.
- * - A handler that returns has done its work, whatever has happened meanwhile, unless it has seen `signal.aborted` to be true.
+ * - Nothing can end a handler, so {@link abort} only asks it to. The job is not given back before the handler has returned,
+ *   unless that hangs past a timeout which the program has set.
+ * - A handler that returns has done its work, unless it has taken the signal, and that is aborted.
  * - An attempt does not count if the handler has not begun, or throws after the worker has stopped it for reasons of its own.
  */
 export class Task {
   readonly lease: Lease;
   #cause: Cause | undefined;
+  #alarm: Alarm | undefined; // for the timeout, and then for the overtime
   readonly #controller = new AbortController();
-  readonly #timeout = new Alarm(() => {
-    if (this.#cause) this.#log("error", "a handler ignores its signal, and keeps its job until it returns", {});
-    else this.abort("timeout", "the job's timeout has passed");
-  });
 
   constructor(private readonly run: Run, readonly job: Claimed, leasedAt: number) {
     this.lease = new Lease(run.settings, job.lease, (reason, err) => {
@@ -45,18 +47,18 @@ export class Task {
   abort(cause: Cause, message: string): void {
     if (this.#cause) return;
     this.#cause = cause;
-    this.#timeout.set(now() + overtimeMs);
     this.#controller.abort(new DOMException(message, cause === "timeout" ? "TimeoutError" : "AbortError"));
   }
 
   /** Calls the handler and stores the outcome. It never rejects. */
   async work(): Promise<void> {
     const outcome = await this.#handle();
-    this.#timeout.set(Infinity);
+    this.#alarm?.set(Infinity);
     this.run.running.delete(this);
     this.run.changes.notify();
+    const failure = typeof outcome === "object" ? { err: outcome.error } : {};
     try {
-      if ((await this.#settle(outcome)) === "quarantined") this.#log("error", "a job is quarantined", {});
+      if ((await this.#settle(outcome)) === "quarantined") this.#log("error", "a job is quarantined", failure);
     } catch (err) {
       this.#log("warn", this.#cause === "cancellation" ? "a running job was cancelled" : "the outcome of an attempt does not count", { err });
     }
@@ -73,17 +75,50 @@ export class Task {
     // Another handler may have blocked the event loop since the claim. The lease and the stream soon recover, or abort the task.
     while (!isCalledOff() && !(this.lease.isFresh && attendance.isTrusted)) await sleep(10);
     if (!kind || isCalledOff()) return "not begun";
-    this.#timeout.set(now() + (kind.timeoutMs ?? settings.timeoutMs));
+    return Promise.race([this.#watchTimeout(kind.timeoutMs ?? settings.timeoutMs), this.#call(kind)]);
+  }
+
+  async #call(kind: Kind): Promise<Outcome> {
+    const { signal } = this.#controller;
     setMaxListeners(0, signal); // a handler may pass it to any number of calls
-    const hasSeenAbort = watchAborted(signal);
+    const use = { hasSignal: false };
+    const context = {
+      get signal() {
+        use.hasSignal = true;
+        return signal;
+      },
+    };
     try {
-      const result = await runInJob(this.job, () => kind.handler(toJob(this.job), { signal }));
-      if (hasSeenAbort() && !(result instanceof Error)) throw signal.reason;
+      const result = await runInJob(this.job, () => kind.handler(toJob(this.job), context));
+      if (result instanceof Never || result instanceof NotYet) throw result; // Go's handlers return these
+      if (use.hasSignal) signal.throwIfAborted(); // it may have left a loop, or caught the errors of calls that were cut off
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, whose code has not run");
-      return result instanceof Never || result instanceof NotYet ? { error: result } : "done"; // Go's handlers return these
+      return "done";
     } catch (error) {
       return { error };
     }
+  }
+
+  /** Aborts the handler's signal at its timeout. It resolves only if the handler is given up. */
+  #watchTimeout(timeoutMs: number | undefined): Promise<Outcome> {
+    return new Promise((giveUp) => {
+      this.#after(timeoutMs ?? defaultTimeoutMs, () => {
+        this.abort("timeout", "the job's timeout has passed");
+        this.#after(overtimeMs, () => {
+          if (timeoutMs === undefined) {
+            this.#log("error", "a handler does not return, and keeps its job: set the option timeoutMs to fail such attempts", {});
+            return;
+          }
+          this.#log("error", "a handler does not return, and is given up", {});
+          giveUp({ error: new DOMException(`the handler did not return within ${overtimeMs} ms after its timeout`, "TimeoutError"), isHung: true });
+        });
+      });
+    });
+  }
+
+  #after(ms: number, ring: () => void): void {
+    this.#alarm = new Alarm(ring);
+    this.#alarm.set(now() + ms);
   }
 
   async #settle(outcome: Outcome): Promise<string> {
@@ -91,24 +126,30 @@ export class Task {
     const { lease } = this.job;
     if (outcome === "not begun" || this.#cause === "cancellation") return settler.release(lease); // which frees its order key
     if (outcome === "done") return settler.complete(lease);
-    const { error } = outcome;
+    const { error, isHung } = outcome;
     if (error instanceof NotYet) return settler.postpone(lease, error);
-    if (this.#cause === "stop" && !(error instanceof Never)) return settler.release(lease);
+    if (this.#cause === "stop" && !isHung && !(error instanceof Never)) return settler.release(lease);
     this.#log("warn", "an attempt has failed", { err: error });
-    return settler.fail(lease, error);
+    return settler.fail(lease, error, this.#retryDelayMs());
   }
 
-  readonly #log: Settings["log"] = (level, message, fields) => {
+  #retryDelayMs(): number | undefined {
+    const option = this.run.settings.kinds.get(this.job.trigger)?.retryDelayMs;
+    if (typeof option !== "function") return option;
+    try {
+      const delayMs = option(this.job.attempt);
+      check("its result", delayMs, milliseconds(0));
+      return delayMs;
+    } catch (err) {
+      this.#log("error", "retryDelayMs has failed, so the default holds", { err });
+      return undefined;
+    }
+  }
+
+  readonly #log: Log = (level, message, fields) => {
     const { id, trigger, idempotencyId, attempt } = this.job;
     this.run.settings.log(level, message, { job: id, kind: trigger, idempotencyId, attempt, ...fields });
   };
-}
-
-/** A loop such as `while (!signal.aborted)` returns with half of its work undone, and nothing else tells that from its normal end. */
-function watchAborted(signal: AbortSignal): () => boolean {
-  let isSeen = false;
-  Object.defineProperty(signal, "aborted", { get: () => (isSeen = Reflect.get(AbortSignal.prototype, "aborted", signal)) });
-  return () => isSeen;
 }
 
 function toJob({ payload, id, globalId, idempotencyId, trigger, attempt, scope, orderKey, limitKey }: Claimed): Job {

@@ -7,17 +7,18 @@ import { currentJob } from "./context.js";
 import { malformed } from "./errors.js";
 import type { Handler, JobOptions } from "./job.js";
 import { defineKind, type Kind } from "./kind.js";
+import { type Logger, logTo } from "./log.js";
 import { Run, type Settings } from "./run.js";
-
-/** Gets what needs attention. `console` and pino fit. The field `err` has the error, if there is one. */
-export type Logger = Record<"warn" | "error", (fields: Record<string, unknown>, message: string) => void>;
 
 export interface WorkerOptions extends ConnectionOptions {
   /** How many handlers this worker runs at the same time. The default is 32. Each kind has a limit for all workers, too. */
   concurrency?: number | undefined;
   /** How long others wait before they take over from a worker that has vanished. The default is a minute. */
   leaseMs?: number | undefined;
-  /** When the signal of a handler is aborted. The default is five minutes. */
+  /**
+   * When the signal of a handler is aborted. The default is five minutes. If you set it, the attempt of a handler that ignores its
+   * signal fails ten seconds later.
+   */
   timeoutMs?: number | undefined;
   /** How long handlers can go on after a stop, before their signals are aborted. The default is ten seconds. */
   stopTimeoutMs?: number | undefined;
@@ -54,8 +55,10 @@ export class Worker {
     check("the kind", kind, name);
     if (this.#work) throw malformed(`the handler of ${kind} comes too late: set it before run()`);
     if (this.#kinds.has(kind)) throw malformed(`the kind ${kind} has two handlers`);
-    const isStored = options.attempts ?? options.concurrency ?? options.rateLimit ?? options.limits;
-    if (isStored && this.#options.define === false) throw malformed(`with define: false, the kind ${kind} can have no option but timeoutMs`);
+    const isStored = options.attempts ?? options.concurrency ?? options.rateLimit ?? options.limits ?? options.schedule;
+    if (isStored !== undefined && this.#options.define === false) {
+      throw malformed(`with define: false, the kind ${kind} can have no option but timeoutMs and retryDelayMs`);
+    }
     this.#kinds.set(kind, defineKind(handler as Handler, options));
     return this;
   }
@@ -94,7 +97,7 @@ export class Worker {
   }
 
   #settings(): Settings {
-    const { concurrency = 32, leaseMs = 60_000, timeoutMs = 300_000, stopTimeoutMs = 10_000, define = true, attend = true } = this.#options;
+    const { concurrency = 32, leaseMs = 60_000, timeoutMs, stopTimeoutMs = 10_000, define = true, attend = true } = this.#options;
     const { tenant, allTenants, eventStore, logger = console } = this.#options;
     const program = printable(basename(process.argv[1] ?? "node"));
     return {
@@ -104,14 +107,7 @@ export class Worker {
       worker: `${program}-${randomBytes(8).toString("hex")}`,
       origin: { "countersign-program": program, "countersign-host": printable(hostname()), "countersign-pid": String(process.pid) },
       kinds: new Map(this.#kinds),
-      log: (level, message, fields) => {
-        try {
-          if (logger === console) console[level](`countersign: ${message}`, fields);
-          else logger[level](fields, message);
-        } catch {
-          // A logger that fails must not keep a job from being settled.
-        }
-      },
+      log: logTo(logger),
     };
   }
 }

@@ -17,7 +17,7 @@ async function run(cwd: string, command: string, ...args: string[]): Promise<str
 }
 
 async function workUntil(file: string, output: string): Promise<void> {
-  const worker = startNode([file], url, folder);
+  const worker = startNode([file], url, folder, { PORT: "0" });
   await worker.prints(output);
   worker.child.kill("SIGTERM");
   assert.equal((await worker.ended).code, 0);
@@ -44,6 +44,7 @@ it("installs from a tarball, and runs the README and the example", async () => {
   assert.deepEqual(await startNode(["required.cjs"], url, folder).ended, { code: 0, output: "Worker\n" });
   assert.deepEqual(await startNode(["record.mjs"], url, folder).ended, { code: 0, output: "" });
   await workUntil("work.mjs", "Hello, Ada");
+  await workUntil("serve.mjs", "listening");
   const { output } = await startNode(["producer.mjs", "43", "43"], url, folder).ended;
   assert.match(output, /^order 43: recorded as (\w+)\norder 43: already recorded as \1\n$/);
   await workUntil("worker.mjs", "order 43: sent the invoice");

@@ -3,6 +3,7 @@ import { randomBytes } from "node:crypto";
 import { after, describe, it } from "node:test";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { insertFlow, insertJob, type Job } from "countersign-client";
+import { createTable, insertedJobs } from "countersign-client/testing";
 import pg from "pg";
 import { eventually, gate, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
@@ -78,6 +79,15 @@ describe("insertJob", { concurrency: true }, () => {
     startWorker(t, { url }, kind, () => transaction("COMMIT", (db) => insertJob(db, childKind, 1, { schema, id: "child" })));
     const { id } = await client.record(kind, 1);
     assert.equal((await eventually(() => find(childKind, "child"))).cause, `job/${id}`);
+  });
+
+  it("keeps its row if a test prepares the table of a real store", async () => {
+    const kind = newKind();
+    await transaction("ROLLBACK", async (db) => {
+      await insertJob(db, kind, 1, { schema });
+      await createTable(db, { schema });
+      assert((await insertedJobs(db, { schema })).some((job) => job.kind === kind));
+    });
   });
 
   it("refuses a pool and a bad row", async () => {

@@ -33,7 +33,7 @@ describe("a payload", () => {
   });
 
   it("can be anything else", () => {
-    for (const payload of [null, false, 0, "", "😀\0", [], [null], { "": 1 }, 1e20, 0.1 + 0.2]) {
+    for (const payload of [null, false, 0, "", "😀\0", [], [null], { "": 1 }, 1e21, 0.1 + 0.2]) {
       assert.deepEqual(decodePayload(encodePayload(payload)), payload);
     }
     assert.equal(encodePayload({ absent: undefined, at: new Date(0) }), '{"at":"1970-01-01T00:00:00.000Z"}');
@@ -42,6 +42,11 @@ describe("a payload", () => {
   it("keeps the integers of other languages", () => {
     const json = '[9007199254740993, -18446744073709551615, 9007199254740991, "\\"9007199254740993", 0.9007199254740993, 1e30]';
     assert.deepEqual(decodePayload(json), [9007199254740993n, -18446744073709551615n, 9007199254740991, '"9007199254740993', 0.9007199254740993, 1e30]);
+  });
+
+  it("has a bigint for each integer beyond the safe range", () => {
+    const unsafe = [2n ** 53n, -(2n ** 53n), 1_300_000_000_000_000_000n, 1_300_000_000_982_451_700n, 10n ** 20n];
+    assert.deepEqual(decodePayload(encodePayload(unsafe)), unsafe);
   });
 
   it("can be passed on with those integers", () => {

@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
+import { PassThrough } from "node:stream";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { timestampMs } from "@bufbuild/protobuf/wkt";
 import { type Job, Never, NotYet, Throttled, UNLIMITED } from "countersign-client";
 import { pino } from "pino";
+import winston from "winston";
 import { startHttpProxy } from "./proxies.mjs";
 import { eventually, gate, newKind, startServer, tenantToken, workToken } from "./server.mjs";
 import { aborted, startWorker } from "./workers.mjs";
@@ -103,7 +106,77 @@ describe("a worker", { concurrency: true }, () => {
     assert.equal((await reaches(id, "quarantined")).attempt, 1);
     await stop();
     assert.match(lines[0] ?? "", new RegExp(`"job":"${id}".*"err":{"type":"Never".*"msg":"an attempt has failed"`));
-    assert.match(lines[1] ?? "", /a job is quarantined/);
+    assert.match(lines[1] ?? "", /"error":"Never: gone","stack":".*worker\.test.*a job is quarantined/);
+  });
+
+  it("logs the message, the error and its stack with winston", async (t) => {
+    const kind = newKind();
+    const lines: Record<string, string>[] = [];
+    const stream = new PassThrough().on("data", (line) => lines.push(JSON.parse(String(line)) as Record<string, string>));
+    const logger = winston.createLogger();
+    logger.pipe(new winston.transports.Stream({ stream }));
+    startWorker(t, { url, logger: logger.child({}) }, kind, () => Promise.reject(new Error("full")), { attempts: 1 });
+    const { id } = await client.record(kind, 1);
+    const { level, job, error, stack = "" } = await eventually(() => lines.find(({ message }) => message === "a job is quarantined"));
+    assert.deepEqual({ level, job, error }, { level: "error", job: id, error: "Error: full" });
+    assert.match(stack, /worker\.test/);
+  });
+
+  it("waits for the retry delay of the kind", async (t) => {
+    const hourMs = 3_600_000;
+    const cases: [number | ((attempt: number) => number), number][] = [[hourMs, 1], [(attempt) => (attempt - 1) * hourMs, 2]];
+    for (const [retryDelayMs, attempts] of cases) {
+      const kind = newKind();
+      startWorker(t, { url }, kind, () => Promise.reject(new Error("down")), { retryDelayMs });
+      const { id } = await client.record(kind, 1);
+      await eventually(async () => {
+        const { attempt, state, dueAt } = await read(id);
+        return attempt === attempts && state === "waiting" && dueAt && timestampMs(dueAt) > Date.now() + hourMs / 2;
+      });
+    }
+  });
+
+  it("keeps the default delay if the function gives none", async (t) => {
+    const kind = newKind();
+    const { logged } = startWorker(t, { url }, kind, (job) => assert(job.attempt > 1), { retryDelayMs: () => NaN });
+    await reaches((await client.record(kind, 1)).id, "completed");
+    assert(logged.includes("retryDelayMs has failed, so the default holds"));
+  });
+
+  it("stores a schedule, keeps it without the option, and removes it for false", async (t) => {
+    const kind = newKind();
+    const proxy = await startHttpProxy(t, url, () => undefined);
+    for (const schedule of ["CRON_TZ=Europe/Berlin * * * * * *", undefined]) {
+      const since = Date.now();
+      const ticked = gate<Job>();
+      const handler = (job: Job) => Date.parse(job.idempotencyId.split("/")[2] ?? "") > since && (ticked.open(job), true);
+      const { stop } = startWorker(t, { url: proxy.url, allTenants: true }, kind, handler, { schedule });
+      const { payload, tenant } = await ticked.opened;
+      assert.deepEqual({ payload, tenant }, { payload: null, tenant: "default" });
+      await stop();
+    }
+    startWorker(t, { url: proxy.url }, kind, () => undefined, { schedule: false });
+    await reaches((await client.record(kind, 1)).id, "completed");
+    assert.deepEqual([proxy.count("SetSchedule"), proxy.count("RemoveSchedule")], [1, 1]);
+  });
+
+  it("ends if its schedule is refused", async (t) => {
+    const { ended } = startWorker(t, { url }, "report", () => undefined, { schedule: "nightly" });
+    await assert.rejects(ended, { name: "RefusedError", type: "malformed", message: /the schedule of report/ });
+    assert.throws(() => startWorker(t, { url }, "report", () => undefined, { schedule: "" }), /schedule must be a cron expression/);
+    assert.throws(() => startWorker(t, { url, define: false }, "report", () => undefined, { schedule: false }), /define: false/);
+  });
+
+  it("gives up a handler that hangs past its timeout, and takes no notice of its late return", async (t) => {
+    const kind = newKind();
+    const end = gate();
+    const { stop } = startWorker(t, { url, concurrency: 1 }, kind, ({ payload }) => payload === "hangs" && end.opened, { timeoutMs: 1, attempts: 1 });
+    const { id } = await client.record(kind, "hangs");
+    assert.match((await reaches(id, "quarantined")).lastError, /did not return/);
+    await reaches((await client.record(kind, "next")).id, "completed");
+    end.open();
+    await stop();
+    assert.equal((await read(id)).state, "quarantined");
   });
 
   it("counts no attempt after NotYet", async (t) => {
@@ -215,20 +288,22 @@ describe("a worker", { concurrency: true }, () => {
 });
 
 describe("a worker that stops", { concurrency: true }, () => {
-  it("completes the jobs that end, and gives the others back", async (t) => {
+  it("completes only the jobs whose handlers have not taken the signal", async (t) => {
     const kind = newKind();
-    const [done, undone] = [await client.record(kind, "done"), await client.record(kind, "undone")];
+    const payloads = ["ignores", "throws", "tolerates"];
+    const jobs = await Promise.all(payloads.map((payload) => client.record(kind, payload)));
+    const stopped = gate();
     let begun = 0;
-    const { stop } = startWorker(t, { url }, kind, async ({ payload }, { signal }) => {
+    const { stop } = startWorker(t, { url }, kind, async ({ payload }, context) => {
       begun++;
-      await aborted(signal);
-      if (payload === "undone") signal.throwIfAborted();
+      if (payload === "ignores") await stopped.opened;
+      else if (payload === "throws") await sleep(1e6, undefined, context).finally(stopped.open);
+      else await Promise.allSettled([sleep(1e6, undefined, { signal: context.signal })]);
     });
-    await eventually(() => begun === 2);
+    await eventually(() => begun === payloads.length);
     await stop();
-    assert.equal((await read(done.id)).state, "completed");
-    const { state, attempt } = await read(undone.id);
-    assert.deepEqual({ state, attempt }, { state: "waiting", attempt: 0 });
+    const outcomes = await Promise.all(jobs.map(({ id }) => read(id).then(({ state, attempt }) => `${state} ${attempt}`)));
+    assert.deepEqual(outcomes, ["completed 1", "waiting 0", "waiting 0"]);
   });
 
   it("gives back the job of a handler that has seen the stop and returned", async (t) => {
@@ -262,7 +337,7 @@ describe("a worker that stops", { concurrency: true }, () => {
     const { stop } = startWorker(t, { url }, kind, () => (begun.open(), end.opened));
     const { id } = await client.record(kind, 1, { id: "stubborn" });
     await begun.opened;
-    await assert.rejects(stop(), { type: "overrun", message: /stubborn/ });
+    await assert.rejects(stop(), { type: "overrun", message: /stubborn.*stopTimeoutMs/ });
     assert.equal((await read(id)).state, "claimed");
     end.open();
     await reaches(id, "completed");
