@@ -8,10 +8,14 @@ import socket
 import subprocess
 import sys
 import threading
+from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
+from uuid import UUID
 
+import pydantic
 import pytest
 from support import HANG, TOKEN, Proxy, Server, serve, working
 
@@ -56,6 +60,27 @@ def test_payloads_are_stored_exactly(server: Server, kind: str) -> None:
         server.client.record(kind, 2**64 + 1)
 
 
+@dataclass
+class Line:
+    price: Decimal
+
+
+class Invoice(pydantic.BaseModel):
+    order_id: UUID = pydantic.Field(alias="orderId")
+    lines: list[Line]
+
+
+def test_a_payload_can_have_the_values_of_models(server: Server, kind: str) -> None:
+    order = UUID(int=7)
+    line = Line(Decimal("19.90"))
+    invoice = Invoice(orderId=order, lines=[line])
+    at = datetime(2030, 1, 31, 9, tzinfo=timezone(timedelta(hours=1)))
+    server.client.record(kind, [order, at, at.date(), line, invoice], id="a")
+    *plain, model = json.loads(server.job(kind, "a").payload)
+    assert plain == [str(order), "2030-01-31T09:00:00+01:00", "2030-01-31", {"price": "19.90"}]
+    assert Invoice.model_validate(model) == invoice
+
+
 NAIVE = datetime(2030, 1, 1)  # noqa: DTZ001
 
 
@@ -65,7 +90,8 @@ NAIVE = datetime(2030, 1, 1)  # noqa: DTZ001
         (math.nan, {}, "not JSON compliant"),
         ("\ud800", {}, "surrogates"),
         ({1, 2}, {}, "type set"),
-        ([NAIVE], {}, "type datetime"),
+        ([b"bytes"], {}, "type bytes"),
+        (Line, {}, "type type"),
         (1, {"run_at": NAIVE}, "with a time zone"),
         (1, {"run_at": 5}, "must be a datetime"),
         (1, {"delay": "5m"}, "a timedelta or a number"),

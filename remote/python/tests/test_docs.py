@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import venv
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -72,32 +73,52 @@ countersign-server() { "$PWD/go/bin/countersign-server" -listen 127.0.0.1:0 "$@"
 if not os.getenv("COUNTERSIGN_TEST_THOROUGH"):
     STAND_INS += """
 python3() { mkdir -p .venv/bin && echo 'export PYTHONPATH=.venv/site' >.venv/bin/activate; }
-pip() { python -m pip "$@" --no-deps --no-build-isolation --target .venv/site; }
+pip() { [ "$2" = django ] || python -m pip "$@" --no-deps --no-build-isolation --target .venv/site; }
 """
+
+
+GUIDE = ROOT / "docs/guides/python.md"
+
+
+@contextlib.contextmanager
+def following_the_guide(folder: Path, preparation: str, commands: str) -> Iterator[subprocess.Popen[str]]:
+    """Installs, starts the server, saves the programs, and runs the commands. A program is added to a file that exists."""
+    install, serve, *_ = blocks(GUIDE, "sh")
+    names = re.findall(r"(?:Save this as|Add this to) `(.*?)`", GUIDE.read_text())
+    script = f"{STAND_INS}{install}{preparation}{serve}read -r saved\n{commands}"
+    variables = os.environ | {"ROOT": str(ROOT), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    pipe = subprocess.PIPE
+    with subprocess.Popen(["bash", "-ec", script], cwd=folder, env=variables, stdin=pipe, stdout=pipe, text=True, process_group=0) as shell:
+        try:
+            url = read_line(shell).removeprefix("listening on ")
+            for name, program in zip(names, blocks(GUIDE, "python"), strict=True):
+                (folder / name).parent.mkdir(exist_ok=True)
+                with (folder / name).open("a") as file:
+                    file.write(program.replace(ADDRESS, url))
+            assert shell.stdin
+            shell.stdin.write("\n")
+            shell.stdin.flush()
+            yield shell
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(shell.pid, signal.SIGKILL)
 
 
 @pytest.mark.usefixtures("as_user")
 def test_the_guide_works(tmp_path: Path) -> None:
-    guide = ROOT / "docs/guides/python.md"
-    install, serve, run = blocks(guide, "sh")
-    programs = dict(zip(re.findall(r"Save this as `(.*?)`", guide.read_text()), blocks(guide, "python"), strict=True))
-    script = f"{STAND_INS}{install}{serve}read -r saved\n{run}"
-    variables = os.environ | {"ROOT": str(ROOT), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
-    pipe = subprocess.PIPE
-    with subprocess.Popen(
-        ["bash", "-ec", script], cwd=tmp_path, env=variables, stdin=pipe, stdout=pipe, text=True, process_group=0
-    ) as shell:
-        try:
-            url = read_line(shell).removeprefix("listening on ")
-            for name, program in programs.items():
-                (tmp_path / name).write_text(program.replace(ADDRESS, url))
-            assert shell.stdin
-            shell.stdin.write("\n")
-            shell.stdin.flush()
-            assert read_line(shell) == "invoice for order 1"
-        finally:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(shell.pid, signal.SIGKILL)
+    with following_the_guide(tmp_path, "", blocks(GUIDE, "sh")[2]) as shell:
+        assert read_line(shell) == "invoice for order 1"
+
+
+@pytest.mark.usefixtures("as_user")
+def test_the_guide_works_with_django(tmp_path: Path) -> None:
+    start_project, commands = blocks(GUIDE, "sh")[3:]
+    with following_the_guide(tmp_path, start_project, commands) as shell:
+        output: list[str] = []
+        while not output or output[-1] != "Welcome, ada":
+            output.append(read_line(shell))
+            assert len(output) < 100, output
+    assert "Found 1 test(s)." in output
 
 
 def test_the_examples_append_each_event_once(server: Server) -> None:

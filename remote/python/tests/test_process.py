@@ -10,7 +10,7 @@ import pytest
 from support import HANG, TOKEN, Server, read_line, running
 
 PROGRAM = """
-import asyncio, multiprocessing, sys, time, countersign
+import asyncio, ctypes, multiprocessing, sys, time, countersign
 url, token, kind, stop_timeout, run = sys.argv[1:]
 worker = countersign.Worker(url, token=token, stop_timeout=float(stop_timeout))
 
@@ -21,6 +21,10 @@ def handle(job):
         job.stopped.wait()
     elif job.payload == "is stuck":
         time.sleep(3600)
+    elif job.payload == "holds the GIL":
+        ctypes.PyDLL(None).sleep(5)
+        ctypes.PyDLL(None).sleep(5)
+        print("stopped" if job.stopped.wait(1) else "finished", flush=True)
     elif job.payload == "forks":
         context = multiprocessing.get_context("fork")
         is_ready = context.Event()
@@ -71,3 +75,10 @@ def test_a_stuck_handler_lets_the_process_exit_and_is_not_given_back(server: Ser
 def test_a_handler_can_end_a_process_that_it_has_forked(server: Server, kind: str) -> None:
     with begun(server, kind, "forks", 0) as process:
         assert read_line(process) == str(-signal.SIGTERM)
+
+
+def test_a_handler_that_holds_the_gil_keeps_its_job(server: Server, kind: str) -> None:
+    with begun(server, kind, "holds the GIL", 0) as process:
+        assert read_line(process) == "finished"
+        job = server.ended(kind, "a")
+    assert (job.state, job.epoch) == ("completed", 1)

@@ -6,17 +6,21 @@ import gc
 import json
 import queue
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator
 from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
 from uuid import UUID
 
+import asyncpg
 import django
 import django.conf
 import django.db
 import django.db.transaction
 import psycopg
+import psycopg2
+import psycopg2.extras
 import pytest
 import sqlalchemy
 from asgiref.sync import sync_to_async
@@ -24,7 +28,7 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 from sqlalchemy import orm
 from sqlalchemy.ext import asyncio as sqlalchemy_async
-from support import HANG, TOKEN, Server, serve, working
+from support import HANG, TOKEN, Server, eventually, serve, working
 
 import countersign
 from countersign import insert_job, insert_job_async
@@ -120,6 +124,28 @@ def test_psycopg_async(postgres: Server, kind: str, with_cursor: bool) -> None:
     check(postgres, kind, lambda kind, options: asyncio.run(transact(kind, options)))
 
 
+@pytest.mark.parametrize("with_cursor", [False, True])
+def test_psycopg2(postgres: Server, kind: str, with_cursor: bool) -> None:
+    def transact(kind: str, options: countersign.InsertOptions) -> None:
+        connection = psycopg2.connect(postgres.database, cursor_factory=psycopg2.extras.RealDictCursor)
+        with contextlib.closing(connection), connection, connection.cursor() as cursor:
+            cursor.execute("SELECT 1 AS one")
+            insert(cursor if with_cursor else connection, kind, options)
+            assert cursor.fetchone() == {"one": 1}
+
+    check(postgres, kind, transact)
+
+
+def test_asyncpg(postgres: Server, kind: str) -> None:
+    async def transact(kind: str, options: countersign.InsertOptions) -> None:
+        async with asyncpg.create_pool(postgres.database, min_size=1) as pool, pool.acquire() as connection, connection.transaction():
+            with pytest.raises(TypeError, match="not an engine or a pool"):
+                await insert_job_async(pool, kind, 1)
+            await insert_async(connection, kind, options)
+
+    check(postgres, kind, lambda kind, options: asyncio.run(transact(kind, options)))
+
+
 @pytest.mark.parametrize("sort", ["connection", "session", "scoped"])
 def test_sqlalchemy(store: Server, kind: str, sort: str) -> None:
     engine = sqlalchemy.create_engine(engine_url(store, "pysqlite"), poolclass=sqlalchemy.NullPool)
@@ -161,11 +187,9 @@ def test_django(store: Server, django_aliases: dict[str, str], kind: str) -> Non
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_broken_django_connection_does_not_outlive_its_job(postgres: Server, kind: str, is_async: bool) -> None:
     worker = countersign.Worker(postgres.url, token=TOKEN, concurrency=1)
-    connections: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
     def query(job: countersign.Job) -> None:
         with django.db.connection.cursor() as cursor:
-            connections.put(django.db.connection.connection)
             cursor.execute(job.payload)
 
     worker.job(kind, attempts=1)(sync_to_async(query) if is_async else query)
@@ -174,8 +198,54 @@ def test_a_broken_django_connection_does_not_outlive_its_job(postgres: Server, k
         assert postgres.ended(kind, "breaks").state == "quarantined"
         postgres.client.record(kind, "SELECT 1", id="next")
         assert postgres.ended(kind, "next").state == "completed"
-        while not connections.empty():
-            connections.get().close()
+
+
+def backend_pid() -> int:
+    with django.db.connection.cursor() as cursor:
+        cursor.execute("SELECT pg_backend_pid()")
+        return int(cursor.fetchone()[0])
+
+
+def are_closed(postgres: Server, pids: set[int]) -> bool:
+    with psycopg.connect(postgres.database) as connection:
+        return not connection.execute("SELECT FROM pg_stat_activity WHERE pid = ANY(%s)", [list(pids)]).fetchall()
+
+
+@pytest.mark.usefixtures("django_aliases")
+def test_jobs_in_a_row_share_django_connections_until_the_worker_is_idle(postgres: Server, kind: str) -> None:
+    worker = countersign.Worker(postgres.url, token=TOKEN)
+    pids: set[int] = set()
+    worker.job(kind)(lambda _: pids.add(backend_pid()))
+    for number in range(20):
+        postgres.client.record(kind, 1, id=number, order_key="one after another")
+    with working(worker):
+        postgres.ended(kind, "19")
+        assert len(pids) <= 3
+        eventually(lambda: are_closed(postgres, pids))
+
+
+@pytest.mark.usefixtures("django_aliases")
+def test_async_jobs_have_django_connections_of_their_own(postgres: Server, kind: str) -> None:
+    worker = countersign.Worker(postgres.url, token=TOKEN)
+    pids: queue.SimpleQueue[int] = queue.SimpleQueue()
+    go_on = threading.Event()
+
+    @worker.job(kind)
+    async def query_twice(job: countersign.Job) -> None:
+        pids.put(await sync_to_async(backend_pid)())
+        if job.payload == "slow":
+            await asyncio.to_thread(go_on.wait, HANG)
+            pids.put(await sync_to_async(backend_pid)())
+
+    with working(worker):
+        postgres.client.record(kind, "slow", id="slow")
+        slow = pids.get(timeout=HANG)
+        postgres.client.record(kind, "quick", id="quick")
+        postgres.ended(kind, "quick")
+        go_on.set()
+        quick = pids.get(timeout=HANG)
+        assert pids.get(timeout=HANG) == slow != quick
+        eventually(lambda: are_closed(postgres, {slow, quick}))
 
 
 def test_what_is_no_transaction_is_refused() -> None:

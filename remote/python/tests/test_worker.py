@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -261,6 +262,105 @@ def test_a_timeout_fails_the_attempt(server: Server, worker: Worker, kind: str) 
             assert "timeout" in server.ended(name, "a").last_error
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_hung_handler_is_given_up(server: Server, kind: str, monkeypatch: pytest.MonkeyPatch, is_async: bool) -> None:
+    monkeypatch.setattr("countersign._attempts._OVERTIME", 0.05)
+    worker = Worker(server.url, token=TOKEN, concurrency=1, timeout=1)
+    go_on = threading.Event()
+    has_returned = threading.Event()
+
+    def hang(_: Job) -> None:
+        go_on.wait(HANG)
+        has_returned.set()
+
+    async def hang_async(job: Job) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            await asyncio.to_thread(hang, job)
+
+    worker.job(kind, attempts=1)(hang_async if is_async else hang)
+    worker.job(kind + "next")(lambda _: None)
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert "did not return" in server.ended(kind, "a").last_error
+        server.client.record(kind + "next", 1, id="a")
+        assert server.ended(kind + "next", "a").state == "completed"
+        go_on.set()
+        assert has_returned.wait(HANG)
+    assert server.job(kind, "a").state == "quarantined"
+
+
+def test_the_default_timeout_gives_no_handler_up(
+    server: Server, worker: Worker, kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("countersign._attempts._DEFAULT_TIMEOUT", 1)
+    monkeypatch.setattr("countersign._attempts._OVERTIME", 0.05)
+    go_on = threading.Event()
+    worker.job(kind)(lambda _: go_on.wait(HANG))
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        eventually(lambda: "set the option timeout" in caplog.text)
+        go_on.set()
+        job = server.ended(kind, "a")
+    assert (job.state, job.attempt) == ("completed", 1)
+
+
+def test_a_quarantine_is_an_error_with_the_traceback(server: Server, worker: Worker, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    @worker.job(kind, attempts=1)
+    def find_address(job: Job) -> object:
+        return job.payload["email"]
+
+    caplog.set_level("ERROR")
+    server.client.record(kind, {}, id="a")
+    with working(worker):
+        server.ended(kind, "a")
+    assert "in find_address" in caplog.text
+
+
+@pytest.mark.parametrize(("delay", "attempts"), [(timedelta(hours=1), 1), (lambda attempt: (attempt - 1) * 3600, 2)])
+def test_the_retry_delay_of_a_kind(server: Server, worker: Worker, kind: str, delay: timedelta, attempts: int) -> None:
+    worker.job(kind, retry_delay=delay)(lambda job: job.payload["email"])
+    server.client.record(kind, {}, id="a")
+    with working(worker):
+        job = server.job(kind, "a", lambda job: job.state == "waiting" and job.due_at and job.due_at.to_seconds() > time.time() + 3000)
+    assert job.attempt == attempts
+
+
+def test_a_retry_delay_that_fails_leaves_the_default(server: Server, worker: Worker, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    worker.job(kind, retry_delay=lambda _: -1)(lambda job: 1 / (job.attempt - 1))
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert server.ended(kind, "a").state == "completed"
+    assert "so the default holds" in caplog.text
+
+
+def test_a_schedule_ticks_until_it_is_removed(server: Server, proxy: Proxy, kind: str) -> None:
+    jobs: queue.SimpleQueue[Job] = queue.SimpleQueue()
+    proxy.faults["SetSchedule"] = [0]
+    for schedule in ("CRON_TZ=Europe/Berlin * * * * * *", None):
+        since = datetime.now(UTC)
+        worker = Worker(proxy.url, token=TOKEN, all_tenants=True, attend=False)
+        worker.job(kind, schedule=schedule)(jobs.put)
+        with working(worker):
+            while datetime.fromisoformat((job := jobs.get(timeout=HANG)).idempotency_id.rpartition("/")[2]) < since:
+                pass
+        assert (job.payload, job.tenant) == (None, "default")
+    worker = Worker(proxy.url, token=TOKEN, attend=False)
+    worker.job(kind, schedule=False)(jobs.put)
+    with working(worker):
+        server.ended(kind, server.client.record(kind, 1).idempotency_id)
+    assert (proxy.calls.count("SetSchedule"), proxy.calls.count("RemoveSchedule")) == (2, 1)
+
+
+def test_a_bad_schedule_ends_the_run(worker: Worker, kind: str) -> None:
+    with pytest.raises(ValueError, match="schedule must be a cron expression"):
+        worker.job(kind, schedule="")
+    worker.job(kind, schedule="nightly")(print)
+    with pytest.raises(countersign.RefusedError, match=f"the schedule of '{kind}'"):
+        worker.run()
+
+
 def test_a_stop_is_not_lost_in_the_handlers_own_cancellation(server: Server, worker: Worker, kind: str) -> None:
     @worker.job(kind, attempts=1, timeout=0.2)
     async def handle(_: Job) -> None:
@@ -335,7 +435,7 @@ def test_a_handler_that_ignores_the_stop_keeps_its_job(server: Server, kind: str
         go_on.wait(HANG)
 
     server.client.record(kind, 1, id="a")
-    with pytest.raises(countersign.CountersignError, match="still run") as overrun:
+    with pytest.raises(countersign.CountersignError, match=r"still run.*stop_timeout") as overrun:
         worker.run()
     assert overrun.value.type == "overrun"
     granted = server.job(kind, "a").lease_until

@@ -1,5 +1,6 @@
 """Record and work on the jobs of a countersign store."""
 
+from . import testing
 from ._client import AsyncClient, Client, Recorded
 from ._errors import ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._job import UNLIMITED, Job, Limit, Never, NotYet, RateLimit, Throttled
@@ -12,4 +13,5 @@ __all__ = [  # noqa: RUF022
     "ConflictError", "CountersignError", "FlowError", "RefusedError", "RetryableError", "UnknownOutcomeError",
     "Job", "Limit", "Never", "NotYet", "RateLimit", "Throttled", "UNLIMITED", "Worker",
     "InsertOptions", "insert_flow", "insert_flow_async", "insert_job", "insert_job_async",
+    "testing",
 ]  # fmt: skip

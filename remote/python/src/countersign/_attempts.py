@@ -1,11 +1,13 @@
 """Keeps the leases of claimed jobs, stops their handlers, and stores their outcomes.
 
 A lease is renewed until the outcome is stored, and an outcome is stored only after the handler has returned. So a handler that ignores
-a stop keeps its job and its place. A settlement is repeated until a server answers, so a lost reply never runs a handler again.
+a stop keeps its job and its place. The one exception is a handler that hangs past a timeout which the program has set: it is given up.
+A settlement is repeated until a server answers, so a lost reply never runs a handler again.
 """
 
 import asyncio
 import contextlib
+import math
 import traceback
 from dataclasses import dataclass
 from time import monotonic as now
@@ -14,25 +16,32 @@ from protobuf.wkt import Duration
 
 from ._attendant import Attendant
 from ._errors import CountersignError
-from ._handlers import Call, Handlers, Interrupted, Mailbox
+from ._handlers import Call, Handlers, Interrupted, Kind, Mailbox
 from ._job import Never, NotYet, Throttled
 from ._link import Link, backoff, log
+from ._values import seconds
 from .v1 import store_pb as pb
 
 MOST_IN_A_CALL = 1000
 _QUICK = 0.005  # for how long the handlers of a claim are awaited together
 _OVERTAKE_AFTER = 0.05  # a slow batch of completions holds up the next one only so long
+_DEFAULT_TIMEOUT = 300.0
+_OVERTIME = 10.0  # after its timeout, until a handler counts as hung
 
 _TIMEOUT = "its timeout has passed"
 _CANCELLED = "it was cancelled"
+
+_Return = pb.FailOccurrenceRequest | pb.ReleaseOccurrenceRequest
 
 
 @dataclass(eq=False)
 class Attempt:
     job: pb.Claimed
+    kind: Kind
     term: int  # in which the lease was last granted
     granted_at: float  # no later than the store has granted it
     deadline: float  # of the handler
+    hung_at: float | None = None  # is set when the worker sees that the deadline has passed
     stop_reason: str = ""
     is_lost: bool = False
     is_renewing: bool = False
@@ -63,13 +72,14 @@ class Attempts:
         self._are_gathered.set()
 
     def _begin(self, job: pb.Claimed, term: int, granted_at: float) -> Attempt:
-        attempt = Attempt(job, term, granted_at, now() + self._handlers.kinds[job.trigger].timeout)
+        kind = self._handlers.kinds[job.trigger]
+        attempt = Attempt(job, kind, term, granted_at, now() + (kind.timeout or _DEFAULT_TIMEOUT))
         self.unsettled.add(attempt)
         if self._link.is_stopping() or self._reason_to_stop(attempt) or now() > granted_at + self._link.lease / 2:
             log.info("%s is given back, because its claim was answered too late", attempt)
             self._settle(attempt, Interrupted())
         else:
-            self.running[attempt] = Call(self._handlers, job, lambda error: self._mailbox.post(lambda: self._settle(attempt, error)))
+            self.running[attempt] = Call(self._handlers, job, lambda error: self._mailbox.post(lambda: self._end(attempt, error)))
         return attempt
 
     def are_safe(self) -> bool:
@@ -78,6 +88,8 @@ class Attempts:
 
     def tick(self) -> None:
         self.stop_handlers()
+        for attempt in [attempt for attempt in self.running if now() >= attempt.deadline]:
+            self._watch_overtime(attempt)
         for attempt in self.unsettled:
             is_due = now() >= attempt.granted_at + self._link.lease / 3
             has_new_term = attempt.term != self._attendant.term and self._attendant.is_attending()
@@ -91,6 +103,22 @@ class Attempts:
                 log.warning("the handler of %s must stop, because %s", attempt, reason)
                 attempt.stop_reason = reason
                 call.stop()
+
+    def _watch_overtime(self, attempt: Attempt) -> None:
+        if attempt.hung_at is None:
+            attempt.hung_at = now() + _OVERTIME
+        if now() < attempt.hung_at:
+            return
+        attempt.hung_at = math.inf
+        if attempt.kind.timeout is None:
+            log.error("the handler of %s does not return, and keeps its job: set the option timeout to fail such attempts", attempt)
+            return
+        log.error("the handler of %s does not return, and is given up", attempt)
+        call = self.running.pop(attempt)
+        hang = TimeoutError(f"the handler did not return within {_OVERTIME:g} seconds after its timeout")
+        # One that waits behind another handler which blocks the event loop is not to blame.
+        request = _fail(attempt, hang) if call.has_begun else pb.ReleaseOccurrenceRequest(lease=attempt.job.lease)
+        self._link.tasks.create_task(self._give_back(attempt, request, hang))
 
     def _is_held(self, attempt: Attempt) -> bool:
         """An eighth of the lease is kept back, as the handler's time to return."""
@@ -119,11 +147,14 @@ class Attempts:
             await asyncio.sleep(min(lease / 20, 1))
         attempt.is_renewing = False
 
+    def _end(self, attempt: Attempt, error: BaseException | None) -> None:
+        if self.running.pop(attempt, None):  # else it was given up
+            self._settle(attempt, error)
+
     def _settle(self, attempt: Attempt, error: BaseException | None) -> None:
-        self.running.pop(attempt, None)
         self._link.changed.set()
         if error is not None:
-            self._link.tasks.create_task(self._give_back(attempt, _request_after(attempt, error)))
+            self._link.tasks.create_task(self._give_back(attempt, _request_after(attempt, error), error))
             return
         if len(self._batch) in (0, MOST_IN_A_CALL):
             self._batch = []
@@ -151,12 +182,12 @@ class Attempts:
                 failures += 1
                 await asyncio.sleep(backoff(failures, 1))
 
-    async def _give_back(self, attempt: Attempt, request: pb.FailOccurrenceRequest | pb.ReleaseOccurrenceRequest) -> None:
+    async def _give_back(self, attempt: Attempt, request: _Return, cause: BaseException) -> None:
         failures = 0
         while attempt in self.unsettled:
             try:
                 if (await self._link.call(request, pb.Settled)).state == "quarantined":
-                    log.error("%s is quarantined", attempt)
+                    log.error("%s is quarantined", attempt, exc_info=cause)
                 self._forget(attempt, None)
             except CountersignError as error:
                 if not self._link.is_final(error, "give a job back"):
@@ -175,16 +206,33 @@ class Attempts:
         self._link.changed.set()
 
 
-def _request_after(attempt: Attempt, error: BaseException) -> pb.FailOccurrenceRequest | pb.ReleaseOccurrenceRequest:
+def _request_after(attempt: Attempt, error: BaseException) -> _Return:
     """An attempt counts unless the handler has asked for a delay, or was stopped by no fault of its own."""
     lease = attempt.job.lease
     if isinstance(error, NotYet | Throttled):
         delay = Duration.from_seconds(max(error.delay, 0.001))  # without a delay, the store would not count the postponements
         return pb.ReleaseOccurrenceRequest(lease=lease, delay=delay, throttles=error.limit if isinstance(error, Throttled) else "")
     if attempt.stop_reason == _TIMEOUT and isinstance(error, Interrupted):
-        error = TimeoutError("the handler was stopped at its timeout")
-    elif isinstance(error, Interrupted) or (attempt.stop_reason not in ("", _TIMEOUT) and not isinstance(error, Never)):
+        return _fail(attempt, TimeoutError("the handler was stopped at its timeout"))
+    if isinstance(error, Interrupted) or (attempt.stop_reason not in ("", _TIMEOUT) and not isinstance(error, Never)):
         return pb.ReleaseOccurrenceRequest(lease=lease)
+    return _fail(attempt, error)
+
+
+def _fail(attempt: Attempt, error: BaseException) -> pb.FailOccurrenceRequest:
     log.warning("%s has failed", attempt, exc_info=error)
     reason = "".join(traceback.format_exception_only(error)).strip()[:4096].encode(errors="backslashreplace").decode()
-    return pb.FailOccurrenceRequest(lease=lease, error=reason, never=isinstance(error, Never))
+    return pb.FailOccurrenceRequest(lease=attempt.job.lease, error=reason, never=isinstance(error, Never), delay=_retry_delay(attempt))
+
+
+def _retry_delay(attempt: Attempt) -> Duration | None:
+    """None is the server's growing delay."""
+    option = attempt.kind.retry_delay
+    if option is None:
+        return None
+    try:
+        delay = seconds("retry_delay", option(attempt.job.attempt) if callable(option) else option)
+    except Exception:
+        log.exception("the retry_delay of %s has failed, so the default holds", attempt)
+        return None
+    return Duration.from_seconds(max(delay, 0.001))  # the server would take 0 for its default

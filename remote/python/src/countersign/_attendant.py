@@ -10,6 +10,9 @@ at the time s proves that no lease is ended before s + 5. A term is a time that 
 
 s is the time of the request plus the age that the message states, and never that of its arrival: it may have waited in a proxy while
 the stream broke. A stream whose request was slow would look late for good, so it is replaced. A term that has run out is never extended.
+
+The process can stand still, as while a handler holds the GIL. A stream that is still open has ended no lease meanwhile, and its messages
+wait to be read. So the worker's own pauses count neither as silence nor against the term, until it has caught up or the stream breaks.
 """
 
 import asyncio
@@ -44,13 +47,27 @@ class Attendant:
         self._until = math.inf  # the end of the term; it is in the past between two terms, and infinite while the leases alone decide
         self._is_open = True
         self._is_late = False
+        self._counted_pauses = 0.0  # the part of the link's pauses that no longer excuses anything
+        self._watchdog: asyncio.Timeout | None = None  # of the current stream
+        self._silent_at = math.inf  # without the pauses
         self.cancelled: set[str] = set()  # ids of jobs
 
     def is_in(self, term: int) -> bool:
-        return term == self.term and now() < self._until
+        return term == self.term and now() < self._until + self._excuse()
 
     def is_attending(self) -> bool:
+        """No pause is an excuse here, because a claim could take over the worker's own jobs if the stream has broken meanwhile."""
         return self._is_open and now() < self._until
+
+    def tick(self) -> None:
+        """Ends a stream that is silent. A timer would do so right after a pause, before the waiting messages are read."""
+        if now() - self._link.paused() >= self._silent_at and self._watchdog:
+            self._watchdog.reschedule(0)
+            self._watchdog = None
+
+    def _excuse(self) -> float:
+        """Returns how far the worker can be behind its stream because of its own pauses."""
+        return self._link.paused() - self._counted_pauses if self._is_open else 0
 
     async def attend(self, claim: pb.ClaimOccurrencesRequest) -> None:
         request = pb.AttendRequest(scope=claim.scope, worker=claim.worker, process=secrets.token_hex(16))
@@ -90,25 +107,35 @@ class Attendant:
         age = 0.0
         origin = {"program": os.path.basename(sys.argv[0]), "host": socket.gethostname(), "pid": str(os.getpid())}  # for operators
         headers = {f"countersign-{name}": quote(os.fsencode(value)) for name, value in origin.items()}
+        self._silent_at = now() - self._link.paused() + _FIRST_MESSAGE_TIMEOUT
         try:
-            async with asyncio.timeout(_FIRST_MESSAGE_TIMEOUT) as watchdog:
+            async with asyncio.timeout(None) as self._watchdog:
                 async for message in self._link.connection.store.attend(request, headers=headers):
-                    watchdog.reschedule(asyncio.get_running_loop().time() + _SILENCE)
+                    self._silent_at = now() - self._link.paused() + _SILENCE
                     passed = (message.age.to_seconds() if message.age else 0) - age
                     age += passed
                     sent = min(sent + passed * _DRIFT, now())
                     self.cancelled.update(job.id for job in message.cancelled)
-                    if now() >= self._until:
-                        self.term += 1
-                    self._until = max(self._until, sent + _TRUST)
-                    self._is_late = now() - sent > (_TRUST if self._is_open else most_lag)
+                    self._note_message(sent, most_lag)
                     if self._is_late:
                         break
-                    self._is_open = True
-                    self._link.changed.set()
         except TimeoutError:
             self._link.connection.reset()  # the other connections have probably died with this one
+        finally:
+            self._watchdog = None
         raise UnknownOutcomeError("its stream is silent or late: if a proxy holds streams back, pass attend=False")
+
+    def _note_message(self, sent: float, most_lag: float) -> None:
+        if not self.is_in(self.term):
+            self.term += 1
+        self._until = max(self._until, sent + _TRUST)
+        lag = now() - sent
+        excuse = min(self._excuse(), lag)
+        self._counted_pauses = self._link.paused() - excuse
+        self._is_late = lag - excuse > (_TRUST if self._is_open else most_lag)
+        if not self._is_late:
+            self._is_open = True
+            self._link.changed.set()
 
 
 def _is_shutdown(error: CountersignError) -> bool:

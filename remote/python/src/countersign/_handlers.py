@@ -5,23 +5,26 @@ import contextlib
 import contextvars
 import inspect
 import json
-import queue
-import sys
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import NamedTuple
 
+from . import _django
 from ._job import Job, Never, NotYet, Throttled
 from ._record import enter_job
+from ._threads import Threads
+from ._values import Seconds
 from .v1 import store_pb as pb
 
 Handler = Callable[[Job], object]
+RetryDelay = Seconds | Callable[[int], Seconds]
 
 
 class Kind(NamedTuple):
     handler: Handler
-    timeout: float
+    timeout: float | None  # None if the program has set none
+    retry_delay: RetryDelay | None
     is_async: bool
 
 
@@ -66,25 +69,13 @@ class Mailbox:
 
 
 class Handlers:
-    """Its threads are daemons. Those of a ThreadPoolExecutor would let a stuck handler keep the process from exiting."""
-
     def __init__(self, kinds: dict[str, Kind], concurrency: int, loop: asyncio.AbstractEventLoop) -> None:
         self.kinds = kinds
         self.loop = Mailbox(loop)
-        self.threads: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._size = 0 if all(kind.is_async for kind in kinds.values()) else concurrency
-        for number in range(self._size):  # all now: beside handlers that compute, each start would hold up the worker for long
-            threading.Thread(target=self._serve, name=f"countersign-handler-{number}", daemon=True).start()
+        self.threads = Threads(0 if all(kind.is_async for kind in kinds.values()) else concurrency)
 
     def close(self) -> None:
-        for _ in range(self._size):
-            self.threads.put(None)
-
-    def _serve(self) -> None:
-        while call := self.threads.get():
-            _close_old_django_connections()
-            call()
-            _close_old_django_connections()
+        self.threads.close()
 
 
 class Call:
@@ -96,9 +87,10 @@ class Call:
         self._stopped = _StopEvent()
         self._task: asyncio.Task[None] | None = None
         self._is_awaiting = False
+        self.has_begun = False
         kind = handlers.kinds[job.trigger]
         context = contextvars.copy_context()
-        submit = handlers.loop.post if kind.is_async else handlers.threads.put
+        submit = handlers.loop.post if kind.is_async else handlers.threads.submit
         submit(lambda: context.run(self._call, kind.handler, job))
 
     def stop(self) -> None:
@@ -109,6 +101,7 @@ class Call:
         try:
             if self._stopped.is_set():
                 raise Interrupted
+            self.has_begun = True
             enter_job(job)
             tenant = job.scope.namespace if job.scope else ""
             payload = json.loads(job.payload)
@@ -126,18 +119,23 @@ class Call:
 
     async def _await(self, result: object) -> None:
         try:
-            if "django.db" in sys.modules:  # its async queries share one thread
-                await sys.modules["asgiref.sync"].sync_to_async(_close_old_django_connections)()
-            if inspect.iscoroutine(result) and self._stopped.is_set():
-                result.close()
-                raise Interrupted
-            self._is_awaiting = True
-            while inspect.isawaitable(result):  # also after `return send(job)`, whose work would otherwise be lost
-                result = await result
-            _check_result(result)
+            async with _django.own_connections():
+                await self._await_handler(result)
         except BaseException as error:
             return self._end(error)
         self._end(None)
+
+    async def _await_handler(self, result: object) -> None:
+        if inspect.iscoroutine(result) and self._stopped.is_set():
+            result.close()
+            raise Interrupted
+        self._is_awaiting = True
+        try:
+            while inspect.isawaitable(result):  # also after `return send(job)`, whose work would otherwise be lost
+                result = await result
+        finally:
+            self._is_awaiting = False
+        _check_result(result)
 
     def _cancel(self) -> None:
         if self._task and self._is_awaiting and self._task.cancel():
@@ -155,10 +153,3 @@ def _check_result(result: object) -> None:
         raise result
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the handler has returned a generator, whose code has not run")
-
-
-def _close_old_django_connections() -> None:
-    """Treats a job as Django treats a request. Otherwise a broken connection would fail every later job of its thread."""
-    if "django.db" in sys.modules:
-        with contextlib.suppress(Exception):  # as when Django has no settings
-            sys.modules["django.db"].close_old_connections()

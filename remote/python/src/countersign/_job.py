@@ -18,7 +18,7 @@ UNLIMITED: Final = 1_000_000
 
 @dataclass(frozen=True)
 class Job(Generic[Payload_co]):
-    """One attempt at a job. To test a handler, call it with `Job(payload)`."""
+    """One attempt at a job. To test a handler, call it with `testing.make_job(payload)`."""
 
     payload: Payload_co = field(repr=False)
     """The decoded JSON. `Job[MyTypedDict]` gives it a type, which is not checked at run time."""

@@ -13,6 +13,8 @@ from ._errors import CountersignError, RefusedError
 log = logging.getLogger("countersign")
 
 _TOKEN_PATIENCE = 60.0
+TICK = 0.1  # the longest that the worker's thread sleeps
+PAUSE = 0.3  # after so long without a tick, the thread has had no processor or no GIL
 
 
 def backoff(failures: int, longest: float = 2) -> float:
@@ -35,12 +37,21 @@ class Link:
         self._stop_timeout = stop_timeout
         self._refusal_counts_at = -math.inf  # infinite while the token works
         self._warned_at: dict[str, float] = {}
+        self._awake_at = now()
+        self._paused = 0.0
 
     def stop(self, *, at_once: bool = False) -> None:
         self.interrupt_at = min(self.interrupt_at, now() + (0 if at_once else self._stop_timeout))
 
     def is_stopping(self) -> bool:
         return self.interrupt_at < math.inf
+
+    def paused(self) -> float:
+        """Returns for how long the worker's thread has stood still in all, as while a handler holds the GIL. Each tick must call it."""
+        before, self._awake_at = self._awake_at, now()
+        if self._awake_at - before > PAUSE:
+            self._paused += self._awake_at - before - TICK
+        return self._paused
 
     async def until(self, condition: Callable[[], object], timeout: float = math.inf) -> None:
         deadline = now() + timeout

@@ -19,10 +19,10 @@ from ._attendant import Attendant
 from ._connection import LONGEST_WAIT
 from ._errors import CountersignError, RefusedError, UnknownOutcomeError
 from ._handlers import Handlers
-from ._link import Link, backoff, log
+from ._link import PAUSE, TICK, Link, backoff, log
+from ._schedules import Schedule, store_schedules
 from .v1 import store_pb as pb
 
-_STARVED_AFTER = 0.3
 _DOUBT_LASTS = 90.0
 _LAST_CALL = 0.2  # how long a claim stays open after the worker has lost interest; the server may have leased jobs just then
 _LAST_MOMENT = 1.0  # for handlers that were told to stop
@@ -34,9 +34,12 @@ class _Ended(Exception):
 
 
 class Run:
-    def __init__(self, link: Link, claim: pb.ClaimOccurrencesRequest, concurrency: int, handlers: Handlers) -> None:
+    def __init__(
+        self, link: Link, claim: pb.ClaimOccurrencesRequest, schedules: dict[str, Schedule], concurrency: int, handlers: Handlers
+    ) -> None:
         self._link = link
         self._claim = claim
+        self._schedules = schedules  # that are not stored yet
         self._concurrency = concurrency
         self._attendant = Attendant(link)
         self._attempts = Attempts(link, self._attendant, handlers)
@@ -55,7 +58,8 @@ class Run:
                 await link.tasks.create_task(self._claim_until_stopped())  # as a task, so that it begins after those
                 await asyncio.gather(self._look_last(), self._drain())
                 names = ", ".join(map(str, attempts.running))
-                overrun = CountersignError(f"the worker has stopped, but these still run: {names}", pb.Error(type="overrun"))
+                advice = "If the process ends now, each loses an attempt. To give handlers more time, raise the worker's stop_timeout."
+                overrun = CountersignError(f"the worker has stopped, but these still run: {names}. {advice}", pb.Error(type="overrun"))
                 stopped.set_result(link.refusal or (overrun if names else None))
                 await link.until(lambda: not attempts.running)
                 await link.until(lambda: not attempts.unsettled, _LAST_CALLS if names else 0)
@@ -65,11 +69,12 @@ class Run:
 
     async def _tick(self) -> None:
         while not self._link.is_exiting:
+            self._attendant.tick()
             self._attempts.tick()
             self._link.changed.set()
             began = now()
-            await asyncio.sleep(min(0.1, self._link.lease / 20))
-            if now() > began + _STARVED_AFTER and len(self._attempts.running) > 4:
+            await asyncio.sleep(min(TICK, self._link.lease / 20))
+            if now() > began + PAUSE and len(self._attempts.running) > 4:
                 # After each system call, this thread waits for the GIL behind all handlers that compute. With the default of 5 ms for
                 # each, it would miss the stream's messages.
                 sys.setswitchinterval(min(sys.getswitchinterval(), 0.0005))
@@ -82,12 +87,21 @@ class Run:
             if self._link.is_stopping():
                 return
             try:
-                await (self._look() if now() >= self._look_at else self._claim_jobs())
+                await self._step()
                 failures = 0
             except CountersignError as error:
                 self._link.stop_if_final(error, "claim jobs")
                 failures += 1
                 await self._link.until(self._link.is_stopping, backoff(failures))
+
+    async def _step(self) -> None:
+        if self._schedules:
+            await store_schedules(self._link, self._claim.scope, self._schedules)
+            self._schedules = {}
+        elif now() >= self._look_at:
+            await self._look()
+        else:
+            await self._claim_jobs()
 
     def _can_claim(self) -> bool:
         return self._room() > 0 and self._attendant.is_attending() and self._attempts.are_safe()

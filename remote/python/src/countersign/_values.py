@@ -1,7 +1,9 @@
 """Checks and encodes the values that users pass."""
 
+import dataclasses
 import json
-from datetime import timedelta
+from datetime import date, time, timedelta
+from decimal import Decimal
 from uuid import UUID
 
 from .v1 import store_pb as pb
@@ -37,4 +39,17 @@ def scope(tenant: Key, event_store: str | None) -> pb.Scope:
 
 
 def to_json(payload: object) -> str:
-    return text("payload", json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":")))
+    return text("payload", json.dumps(payload, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=_to_plain))
+
+
+def _to_plain(value: object) -> object:
+    """Returns the form in a payload of a value that JSON lacks."""
+    if isinstance(value, UUID | Decimal):
+        return str(value)
+    if isinstance(value, date | time):  # also a datetime
+        return value.isoformat()
+    if dataclasses.is_dataclass(value) and not isinstance(value, type):
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+    if dump := getattr(type(value), "model_dump", None):  # pydantic, which validates by alias
+        return dump(value, mode="json", by_alias=True)
+    raise TypeError(f"a payload can't have a value of the type {type(value).__name__}")

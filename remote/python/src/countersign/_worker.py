@@ -18,10 +18,11 @@ from protobuf.wkt import Duration
 
 from ._connection import Connection
 from ._errors import CountersignError
-from ._handlers import Handler, Handlers, Kind
+from ._handlers import Handler, Handlers, Kind, RetryDelay
 from ._job import Limit, RateLimit, encode_limit, encode_rate
 from ._link import Link, log
 from ._run import Run
+from ._schedules import Schedule
 from ._values import Key, Seconds, count, scope, seconds, text
 from .v1 import store_pb as pb
 
@@ -33,8 +34,9 @@ _running: list[Link] = []  # a signal stops all workers of the process
 class Worker:
     """Claims jobs and calls their handlers. It runs once.
 
-    `concurrency` is how many handlers run at a time in this worker. `timeout` is when a handler is told to stop. `stop_timeout` is how
-    long handlers can go on after the worker was told to stop. `attend=False` is for a proxy that does not pass streams on.
+    `concurrency` is how many handlers run at a time in this worker. `timeout` is when a handler is told to stop, by default after five
+    minutes. If you set it, the attempt of a handler that ignores this fails ten seconds later. `stop_timeout` is how long handlers can go
+    on after the worker was told to stop. `attend=False` is for a proxy that does not pass streams on.
     """
 
     def __init__(
@@ -47,7 +49,7 @@ class Worker:
         event_store: str = "",
         concurrency: int = 32,
         lease: Seconds = 60,
-        timeout: Seconds = 300,
+        timeout: Seconds | None = None,
         stop_timeout: Seconds = 10,
         attend: bool = True,
         http2: bool = False,
@@ -59,6 +61,7 @@ class Worker:
         self._claim = pb.ClaimOccurrencesRequest(scope=queue, lease=Duration.from_seconds(lease))
         self._link = Link(Connection(url, token, http2=http2), lease, seconds("stop_timeout", stop_timeout))
         self._kinds: dict[str, Kind] = {}
+        self._schedules: dict[str, Schedule] = {}
         self._concurrency = count("concurrency", concurrency)
         self._timeout = timeout
         self._attend = attend
@@ -72,14 +75,22 @@ class Worker:
         timeout: Seconds | None = None,
         rate_limit: RateLimit | None = None,
         limits: Iterable[Limit] | None = None,
+        schedule: Schedule | None = None,
+        retry_delay: RetryDelay | None = None,
     ) -> Callable[[_H], _H]:
         """Returns a decorator that makes a plain or async function the handler of a kind.
 
-        All options but `timeout` hold for all workers together. Without `limits`, the kind keeps its stored ones, and `[]` removes them.
-        `concurrency` is 32 by default, and can be `UNLIMITED`.
+        All options but `timeout` and `retry_delay` hold for all workers together. Without `limits`, the kind keeps its stored ones, and
+        `[]` removes them. `concurrency` is 32 by default, and can be `UNLIMITED`. `schedule` is a cron expression, which stays stored
+        until you pass `False`. `retry_delay` is the wait after a failed attempt, or a function that gets the attempt's number.
         """
         name = text('the kind in @worker.job("kind")', kind)
-        own_timeout = seconds("timeout", self._timeout if timeout is None else timeout, 0.001)
+        timeout = self._timeout if timeout is None else timeout
+        own_timeout = None if timeout is None else seconds("timeout", timeout, 0.001)
+        if retry_delay is not None and not callable(retry_delay):
+            seconds("retry_delay", retry_delay)
+        if schedule is not None and schedule is not False and not (isinstance(schedule, str) and schedule):
+            raise ValueError(f"schedule must be a cron expression, or False to remove the stored one, not {schedule!r}")
         definition = pb.Definition(attempts=count("attempts", attempts))
         if concurrency is not None:  # the server warns about its default only if nobody has chosen it
             definition.concurrency = count("concurrency", concurrency)
@@ -90,11 +101,13 @@ class Worker:
                 raise TypeError(f"the handler of {name!r} must be a function without yield")
             if name in self._kinds or self._claim.worker:
                 raise RuntimeError(f"the kind {name!r} needs exactly one handler, before the worker runs")
-            self._kinds[name] = Kind(handler, own_timeout, inspect.iscoroutinefunction(handler))
+            self._kinds[name] = Kind(handler, own_timeout, retry_delay, inspect.iscoroutinefunction(handler))
             self._claim.triggers.append(name)
             self._claim.definitions[name] = definition
             if limits is not None:
                 self._claim.limits[name] = pb.LimitList(items=[encode_limit(limit) for limit in limits])
+            if schedule is not None:
+                self._schedules[name] = schedule
             return handler
 
         return register
@@ -138,7 +151,7 @@ class Worker:
         async def run() -> None:
             try:
                 with contextlib.closing(Handlers(self._kinds, self._concurrency, handlers_loop)) as handlers:
-                    await Run(self._link, self._claim, self._concurrency, handlers).run(stopped, attend=self._attend)
+                    await Run(self._link, self._claim, self._schedules, self._concurrency, handlers).run(stopped, attend=self._attend)
             except Exception as error:
                 stopped.set_exception(error)
             atexit.unregister(end)
