@@ -19,10 +19,11 @@ const (
 	ready event = "ready" // a worker has loaded its code
 	began event = "begin"
 
-	// A handler ends with one of these. The first three are also the orders that the test can give it.
+	// A handler ends with one of these. The first four are also the orders that the test can give it.
 	completed event = "complete"
 	failed    event = "fail"
 	postponed event = "postpone"
+	hung      event = "hang" // it never returns, and does nothing more
 	stopped   event = "stop" // its worker has told it to
 
 	// The test writes this before it kills or freezes a worker. It ends all handlers of the worker.

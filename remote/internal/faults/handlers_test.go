@@ -43,3 +43,12 @@ func timedOutHandler(r *trial) {
 	r.awaitEntry(stopped, "a", 1)
 	r.finish("a", 2)
 }
+
+// hungHandler ignores its timeout, in a worker that has room for only one job.
+func hungHandler(r *trial) {
+	r.startWorker(plan{Timeout: 2, Concurrency: 1})
+	r.order("a", hung)
+	r.record("a")
+	r.awaitEntry(hung, "a", 1)
+	r.finish("a", 2)
+}

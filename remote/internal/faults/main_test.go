@@ -75,6 +75,9 @@ func chooseCells(t *testing.T) (cells []cell) {
 func (c cell) has(t tag) bool { return c.row.tags&t != 0 }
 
 func (c cell) isPossible() bool {
+	if c.has(notInGo) && (c.language.name == goWorker.name || c.language.isGRPC) {
+		return false
+	}
 	if c.language.isGRPC {
 		return c.httpVersion == 2 && (!c.has(needsNginx) || c.has(overGRPC))
 	}

@@ -84,6 +84,20 @@ func frozenWorker(r *trial) {
 	r.check(surprise, len(r.books.find(began, "a")) == 2, "the late worker has disturbed its successor")
 }
 
+// pausedWorker stands still for longer than it trusts a message, as when a handler holds the GIL or blocks the event loop. Its stream
+// stays open, so it has lost nothing.
+func pausedWorker(r *trial) {
+	w := r.startWorker(plan{})
+	r.hold("a", "neighbour")
+	w.Signal(syscall.SIGSTOP)
+	r.watch(pastExpiry)
+	w.Signal(syscall.SIGCONT)
+	r.work("next")
+	r.checkKept("a")
+	r.finish("a", 1)
+	r.finish("neighbour", 1)
+}
+
 // startDirect starts a worker without the proxy, so its connections are refused while the server is down.
 func (r *trial) startDirect() {
 	r.startWorker(plan{URL: "http://" + r.Servers[0].Address})

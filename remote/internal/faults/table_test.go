@@ -30,6 +30,7 @@ const (
 	eachDatabase                 // with the Go worker on all databases, without a form
 	overGRPC                     // with gRPC, also outside of the full form
 	needsNginx                   // it has no use for a database other than SQLite, and passes gRPC on only with overGRPC
+	notInGo                      // where no handler can hold up its worker
 )
 
 var (
@@ -51,6 +52,8 @@ var table = []row{
 	{"connections_go_silent", silentConnections, alsoHTTP2},
 
 	{"handler_outlasts_its_lease", longHandler, 0},
+	{"handler_hangs_past_its_timeout", hungHandler, 0},
+	{"worker_pauses_within_its_lease", pausedWorker, alsoHTTP2 | notInGo},
 	{"renewals_fail", failedRenewals, 0},
 	{"worker_is_frozen_past_its_lease", frozenWorker, 0},
 

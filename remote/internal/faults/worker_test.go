@@ -84,6 +84,8 @@ func (p plan) handle(ctx context.Context, path string, job occurrence.Claimed) e
 		return errors.New("as ordered")
 	case postponed:
 		return occurrence.NotYet(time.Second, nil)
+	case hung:
+		select {}
 	case stopped:
 		return context.Cause(ctx)
 	}

@@ -39,6 +39,7 @@ worker.job("obey-orders", async (job, { signal }) => {
   report(end, basename(job.payload), job.attempt);
   if (end === "fail") throw new Error("as ordered");
   if (end === "postpone") throw new NotYet(1000);
+  if (end === "hang") await new Promise(() => undefined);
   if (end === "stop") signal.throwIfAborted();
 });
 

@@ -1,9 +1,11 @@
 """The worker in Python. It does the same as worker_test.go. With the argument "async", its handler is a coroutine."""
 
 import asyncio
+import contextlib
 import json
 import os
 import sys
+import threading
 from pathlib import Path
 
 import countersign
@@ -39,6 +41,8 @@ def handle(job: countersign.Job) -> None:
             report("stop", path.name, job.attempt)
             raise RuntimeError("stopped")
     obey(order, path, job.attempt)
+    if order == "hang":
+        threading.Event().wait()
 
 
 async def handle_async(job: countersign.Job) -> None:
@@ -51,6 +55,9 @@ async def handle_async(job: countersign.Job) -> None:
             report("stop", path.name, job.attempt)
             raise
     obey(order, path, job.attempt)
+    while order == "hang":
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(3600)
 
 
 worker = countersign.Worker(
