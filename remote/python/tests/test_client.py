@@ -66,6 +66,7 @@ class Line:
 
 
 class Invoice(pydantic.BaseModel):
+    note: pydantic.Json[list[int]]
     order_id: UUID = pydantic.Field(alias="orderId")
     lines: list[Line]
 
@@ -73,7 +74,7 @@ class Invoice(pydantic.BaseModel):
 def test_a_payload_can_have_the_values_of_models(server: Server, kind: str) -> None:
     order = UUID(int=7)
     line = Line(Decimal("19.90"))
-    invoice = Invoice(orderId=order, lines=[line])
+    invoice = Invoice.model_validate({"orderId": order, "lines": [line], "note": "[1]"})
     at = datetime(2030, 1, 31, 9, tzinfo=timezone(timedelta(hours=1)))
     server.client.record(kind, [order, at, at.date(), line, invoice], id="a")
     *plain, model = json.loads(server.job(kind, "a").payload)

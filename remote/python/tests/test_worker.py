@@ -291,6 +291,25 @@ def test_a_hung_handler_is_given_up(server: Server, kind: str, monkeypatch: pyte
     assert server.job(kind, "a").state == "quarantined"
 
 
+def test_a_handler_that_hangs_the_event_loop_ends_the_run_and_costs_its_neighbours_nothing(
+    server: Server, worker: Worker, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("countersign._attempts._OVERTIME", 0.05)
+    go_on = threading.Event()
+
+    @worker.job(kind, attempts=1, timeout=1)
+    async def block(_: Job) -> None:
+        go_on.wait(HANG)
+
+    ids = [server.client.record(kind, 1).idempotency_id for _ in range(3)]
+    try:
+        with pytest.raises(countersign.CountersignError, match="the event loop is blocked"):
+            worker.run()
+    finally:
+        go_on.set()
+    assert sorted(server.job(kind, id).state for id in ids) == ["quarantined", "waiting", "waiting"]
+
+
 def test_the_default_timeout_gives_no_handler_up(
     server: Server, worker: Worker, kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -353,12 +372,13 @@ def test_a_schedule_ticks_until_it_is_removed(server: Server, proxy: Proxy, kind
     assert (proxy.calls.count("SetSchedule"), proxy.calls.count("RemoveSchedule")) == (2, 1)
 
 
-def test_a_bad_schedule_ends_the_run(worker: Worker, kind: str) -> None:
+def test_a_bad_schedule_ends_the_run(worker: Worker, kind: str, caplog: pytest.LogCaptureFixture) -> None:
     with pytest.raises(ValueError, match="schedule must be a cron expression"):
         worker.job(kind, schedule="")
     worker.job(kind, schedule="nightly")(print)
     with pytest.raises(countersign.RefusedError, match=f"the schedule of '{kind}'"):
         worker.run()
+    assert "the worker stops: the schedule" in caplog.text
 
 
 def test_a_stop_is_not_lost_in_the_handlers_own_cancellation(server: Server, worker: Worker, kind: str) -> None:

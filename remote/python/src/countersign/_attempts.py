@@ -41,6 +41,7 @@ class Attempt:
     term: int  # in which the lease was last granted
     granted_at: float  # no later than the store has granted it
     deadline: float  # of the handler
+    paused_before: float  # the link's pauses at the claim
     hung_at: float | None = None  # is set when the worker sees that the deadline has passed
     stop_reason: str = ""
     is_lost: bool = False
@@ -59,6 +60,7 @@ class Attempts:
         self._batch: list[Attempt] = []  # completions that are not sent yet
         self._sending: asyncio.Task[None] | None = None
         self._are_gathered = asyncio.Event()
+        self._given_up: set[Attempt] = set()  # whose handlers have not returned
         self.unsettled: set[Attempt] = set()
         self.running: dict[Attempt, Call] = {}
 
@@ -73,7 +75,7 @@ class Attempts:
 
     def _begin(self, job: pb.Claimed, term: int, granted_at: float) -> Attempt:
         kind = self._handlers.kinds[job.trigger]
-        attempt = Attempt(job, kind, term, granted_at, now() + (kind.timeout or _DEFAULT_TIMEOUT))
+        attempt = Attempt(job, kind, term, granted_at, now() + (kind.timeout or _DEFAULT_TIMEOUT), self._link.paused())
         self.unsettled.add(attempt)
         if self._link.is_stopping() or self._reason_to_stop(attempt) or now() > granted_at + self._link.lease / 2:
             log.info("%s is given back, because its claim was answered too late", attempt)
@@ -113,12 +115,21 @@ class Attempts:
         if attempt.kind.timeout is None:
             log.error("the handler of %s does not return, and keeps its job: set the option timeout to fail such attempts", attempt)
             return
+        if not self.running.pop(attempt).has_begun:
+            self._give_back_unbegun(attempt)
+            return
         log.error("the handler of %s does not return, and is given up", attempt)
-        call = self.running.pop(attempt)
+        self._given_up.add(attempt)
         hang = TimeoutError(f"the handler did not return within {_OVERTIME:g} seconds after its timeout")
-        # One that waits behind another handler which blocks the event loop is not to blame.
-        request = _fail(attempt, hang) if call.has_begun else pb.ReleaseOccurrenceRequest(lease=attempt.job.lease)
-        self._link.tasks.create_task(self._give_back(attempt, request, hang))
+        self._link.tasks.create_task(self._give_back(attempt, _fail(attempt, hang), hang))
+
+    def _give_back_unbegun(self, attempt: Attempt) -> None:
+        """Another handler blocks the event loop. If that one hangs, only a new process helps, because the loop can't be replaced."""
+        log.error("%s is given back, because an async handler blocks the event loop", attempt)
+        self._link.tasks.create_task(self._give_back(attempt, pb.ReleaseOccurrenceRequest(lease=attempt.job.lease), Interrupted()))
+        if names := ", ".join(str(hung) for hung in self._given_up if hung.kind.is_async):
+            message = f"the event loop is blocked, and these do not return: {names}. Write blocking code as a plain handler."
+            self._link.fail(CountersignError(message, pb.Error(type="overrun")))
 
     def _is_held(self, attempt: Attempt) -> bool:
         """An eighth of the lease is kept back, as the handler's time to return."""
@@ -128,6 +139,8 @@ class Attempts:
         if attempt.job.id in self._attendant.cancelled:
             return _CANCELLED
         if attempt.is_lost or not self._is_held(attempt):
+            if self._link.paused() - attempt.paused_before > self._link.lease / 2:
+                return "its lease has ended while the process stood still: if handlers hold the GIL, lower concurrency or raise lease"
             return "its lease is lost" if attempt.is_lost else "no server has confirmed its lease in time"
         if now() >= self._link.interrupt_at:
             return "the worker stops"
@@ -148,6 +161,7 @@ class Attempts:
         attempt.is_renewing = False
 
     def _end(self, attempt: Attempt, error: BaseException | None) -> None:
+        self._given_up.discard(attempt)
         if self.running.pop(attempt, None):  # else it was given up
             self._settle(attempt, error)
 

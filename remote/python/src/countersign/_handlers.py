@@ -87,25 +87,25 @@ class Call:
         self._stopped = _StopEvent()
         self._task: asyncio.Task[None] | None = None
         self._is_awaiting = False
-        self.has_begun = False
+        self.has_begun = False  # whether the handler's own code has
         kind = handlers.kinds[job.trigger]
         context = contextvars.copy_context()
         submit = handlers.loop.post if kind.is_async else handlers.threads.submit
-        submit(lambda: context.run(self._call, kind.handler, job))
+        submit(lambda: context.run(self._call, kind, job))
 
     def stop(self) -> None:
         self._stopped.set()
         self._loop.post(self._cancel)
 
-    def _call(self, handler: Handler, job: pb.Claimed) -> None:
+    def _call(self, kind: Kind, job: pb.Claimed) -> None:
         try:
             if self._stopped.is_set():
                 raise Interrupted
-            self.has_begun = True
+            self.has_begun = not kind.is_async
             enter_job(job)
             tenant = job.scope.namespace if job.scope else ""
             payload = json.loads(job.payload)
-            result = handler(Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, self._stopped))
+            result = kind.handler(Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, self._stopped))
             _check_result(result)
         except BaseException as error:  # also SystemExit, which must not end the worker
             return self._end(error)
@@ -129,6 +129,7 @@ class Call:
         if inspect.iscoroutine(result) and self._stopped.is_set():
             result.close()
             raise Interrupted
+        self.has_begun = True
         self._is_awaiting = True
         try:
             while inspect.isawaitable(result):  # also after `return send(job)`, whose work would otherwise be lost

@@ -33,7 +33,7 @@ class Link:
         self.changed = asyncio.Event()  # is also set at each tick, so a condition can depend on the time and on other threads
         self.interrupt_at = math.inf  # when the handlers are told to stop; finite as soon as the worker stops
         self.is_exiting = False  # the process is about to end
-        self.refusal: CountersignError | None = None  # that has stopped the worker
+        self.failure: CountersignError | None = None  # that has stopped the worker
         self._stop_timeout = stop_timeout
         self._refusal_counts_at = -math.inf  # infinite while the token works
         self._warned_at: dict[str, float] = {}
@@ -79,5 +79,11 @@ class Link:
 
     def stop_if_final(self, error: CountersignError, action: str) -> None:
         if self.is_final(error, action):
-            self.refusal = error
-            self.stop()
+            self.fail(error)
+
+    def fail(self, error: CountersignError) -> None:
+        """Stops the worker. It logs the error too, because nobody may await a worker that runs beside a web server."""
+        if not self.failure:
+            log.error("the worker stops: %s", error)
+        self.failure = error
+        self.stop()

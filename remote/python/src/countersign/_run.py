@@ -60,7 +60,7 @@ class Run:
                 names = ", ".join(map(str, attempts.running))
                 advice = "If the process ends now, each loses an attempt. To give handlers more time, raise the worker's stop_timeout."
                 overrun = CountersignError(f"the worker has stopped, but these still run: {names}. {advice}", pb.Error(type="overrun"))
-                stopped.set_result(link.refusal or (overrun if names else None))
+                stopped.set_result(link.failure or (overrun if names else None))
                 await link.until(lambda: not attempts.running)
                 await link.until(lambda: not attempts.unsettled, _LAST_CALLS if names else 0)
                 raise _Ended

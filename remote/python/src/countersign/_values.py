@@ -51,5 +51,5 @@ def _to_plain(value: object) -> object:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     if dump := getattr(type(value), "model_dump", None):  # pydantic, which validates by alias
-        return dump(value, mode="json", by_alias=True)
+        return dump(value, mode="json", by_alias=True, round_trip=True)
     raise TypeError(f"a payload can't have a value of the type {type(value).__name__}")
