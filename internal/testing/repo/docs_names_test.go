@@ -65,7 +65,7 @@ func (inv inventory) findUnknown(line string) []string {
 	var unknown []string
 	for _, m := range testName.FindAllStringSubmatch(line, -1) {
 		isPrefix := m[2] != "" || patternFlag.MatchString(line)
-		if !inv.hasFunction(m[1], isPrefix) {
+		if m[1] != "TestCase" && !inv.hasFunction(m[1], isPrefix) { // that is a class of Django
 			unknown = append(unknown, m[1])
 		}
 	}
