@@ -46,7 +46,7 @@ var unmarkedTables = map[string]string{
 	"triggers": "the program's", "queues": "the program's", "queue_triggers": "the program's", "store": "the library's",
 	"acts": "the operators'", "closed_owners": "the operators'",
 	"events": "erased by destroying a key", "subject_keys": "those keys", "event_tags": "ids", "claims": "hashes",
-	"limits": "the program's", "limited_triggers": "the program's", "limit_keys": "ids",
+	"limits": "the program's", "limited_triggers": "the program's", "limit_keys": "ids", "data_subjects": "ids and hashes",
 }
 
 // An operator erases what find prints, and then no table has the customer's data.

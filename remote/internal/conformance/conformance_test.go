@@ -167,7 +167,8 @@ func runCases(t *testing.T, s setup, cases []storetest.Case, want least) {
 	if want.hasEachMethod {
 		for i := range methods.Len() {
 			name := string(methods.Get(i).Name())
-			if name != "RecordOccurrence" { // the Go client sends each record as a batch
+			// The Go client sends each record as a batch, and has no schedules.
+			if name != "RecordOccurrence" && name != "SetSchedule" && name != "RemoveSchedule" {
 				assert.Positive(t, counts[name], name)
 			}
 		}

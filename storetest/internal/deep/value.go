@@ -12,7 +12,9 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/storetest/internal/sample"
 )
 
@@ -119,8 +121,11 @@ func orEmpty(s string) string {
 }
 
 // isOutsideTheModel reports whether a field is left out of comparisons. The wording of a message is no part of the contract. An adapter
-// that decides about jobs by itself can leave the other fields zero, so other tests check them.
-func isOutsideTheModel(field string) bool {
+// that decides about jobs or effects by itself can leave the other fields zero, so other tests check them.
+func isOutsideTheModel(owner reflect.Type, field string) bool {
+	if field == "Label" {
+		return owner == reflect.TypeFor[occurrence.Claimed]() || owner == reflect.TypeFor[relay.Publication]()
+	}
 	return field == "Message" || field == "FailingSince" || field == "WaitReason" || field == "ClaimedAt" || field == "EarlierAttempts"
 }
 
@@ -129,7 +134,7 @@ func showStruct(v reflect.Value, newline string) string {
 	indented := newline + "  "
 	for _, f := range ExportedFields(v.Type()) {
 		field := v.Field(f.Index)
-		if isOutsideTheModel(f.Name) || field.IsZero() {
+		if isOutsideTheModel(v.Type(), f.Name) || field.IsZero() {
 			continue
 		}
 		value := show(field, indented)

@@ -20,7 +20,12 @@ import (
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-const inLongestNames = "values/longest_names_are_kept"
+const (
+	inLongestNames = "values/longest_names_are_kept"
+
+	// labelKind has one of the engine's own words, which leave room for those of later releases.
+	labelKind = "data_subjects.kind"
+)
 
 // A meteredStore is the engine on package memory, with a meter between them.
 type meteredStore struct {
@@ -51,6 +56,9 @@ func TestLongestNamesFillEachIndexedColumn(t *testing.T) {
 	for _, table := range engine.Tables() {
 		for _, c := range lengths.Indexed(table) {
 			name := lengths.Name(table, c)
+			if name == labelKind {
+				continue
+			}
 			assert.Equal(t, table.Columns[c].MaxBytes, m.Longest(name), name)
 		}
 	}
@@ -102,7 +110,7 @@ func TestColumnThatCutsItsValuesIsNamed(t *testing.T) {
 	for _, table := range engine.Tables() {
 		for _, c := range lengths.Indexed(table) {
 			name := lengths.Name(table, c)
-			if slices.Contains(unnoticed, name) {
+			if name == labelKind || slices.Contains(unnoticed, name) {
 				continue
 			}
 			said := strings.Join(caseNamed(t, inLongestNames).Try(t.Context(), cuts(name).harness()).Failures, "\n")

@@ -270,6 +270,7 @@ var excusedDamages = []string{
 
 	// See isOutsideTheModel in package deep.
 	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts)\b`,
+	`\.Claim(Effects|Occurrences)\b.*\.Label `,
 
 	// This one returns no fields, and takes a key store, which a script can't copy.
 	`\.ConfirmKeyStore$`,

@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/occurrence"
@@ -56,7 +55,9 @@ func sendLongestNames(t suite.T, h suite.Harness) {
 		{l.Met.Meets(suite.NeedJobs), "limits limited_triggers limit_keys occurrences", keepLongLimit},
 		{has.Events, "store", dropLongNamespace},
 		{has.Evidence, "evidence refused_deliveries", keepLongEvidence},
-		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts data_subjects", keepLongLetter},
+		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
+		{l.Met[suite.NeedLedger], "data_subjects", keepLongLabels},
+		{l.Met.Meets(suite.NeedJobs), "data_subjects", keepInheritedTenant},
 		{has.Transactions, "answers", keepLongAnswer},
 		{true, "subject_keys", keepLongSubject},
 	} {
@@ -355,7 +356,7 @@ func keepLongEvidence(l lengthTest) {
 }
 
 func keepLongLetter(l lengthTest) {
-	ctx := datasubject.With(l.Context(), datasubject.Label{Subject: datasubject.Hash("person")})
+	ctx := l.Context()
 	p, err := port.Reach(ctx, l.Handle, port.GetEvidence, func(ctx context.Context) error {
 		_, err := l.GetEvidence(ctx, "key")
 		return err
