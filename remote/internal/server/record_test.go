@@ -122,7 +122,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
 		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration", "schedules", "flows"}
-		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "flows"}
+		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "schedules", "flows"}
 		for i, c := range []struct {
 			db              Store
 			want            []string

@@ -62,7 +62,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		trigger.RegisterTriggers{EventStore: "shop", Triggers: []trigger.Trigger{{ID: "send", Name: "Send", Schema: schema}}, KeepExisting: true})
 	sendRequests(t, c, wire.EncodeReadTriggers, wire.DecodeReadTriggers, filled[trigger.ReadTriggers]())
 	sendRequests(t, c, encodeRecords, wire.DecodeRecordOccurrences, occurrence.RecordOccurrences{Scope: queue, Records: []occurrence.Record{
-		{Trigger: "send", IdempotencyID: "1", Payload: []byte(" 1.0\n"), Kind: occurrence.Startup, NotBefore: lastTime, Priority: -occurrence.MaxPriority, OrderKey: "o", LimitKey: "l"},
+		{Trigger: "send", IdempotencyID: "1", Payload: []byte(" 1.0\n"), Kind: occurrence.Startup, NotBefore: lastTime, Priority: -occurrence.MaxPriority, OrderKey: "o", LimitKey: "l", DataSubject: "s"},
 		{Trigger: "send", IdempotencyID: "2", Payload: schema, Delay: math.MinInt64, UniqueKey: "u", Replace: true, MaxDelay: math.MaxInt64},
 	}})
 	definition := occurrence.Definition{AttemptLimit: 2, LiveLeases: 3, RateLimit: occurrence.RateLimit{Count: 5, Period: time.Hour, Burst: 4}, GivesUp: true}
@@ -124,7 +124,7 @@ func TestTheSingleRecordKeepsEachFieldInItsBatch(t *testing.T) {
 	second := durationpb.New(time.Second)
 	single := &pb.RecordOccurrenceRequest{
 		Trigger: "t", IdempotencyId: "i", Payload: "1", Kind: "k", NotBefore: timestamppb.New(lastTime), Delay: second, Priority: 2, OrderKey: "o",
-		UniqueKey: "u", Replace: true, MaxDelay: durationpb.New(time.Hour), IdIsRandom: true, LimitKey: "l",
+		UniqueKey: "u", Replace: true, MaxDelay: durationpb.New(time.Hour), IdIsRandom: true, LimitKey: "l", DataSubject: "s",
 		Scope: &pb.Scope{EventStore: "e", Namespace: "n", Application: true}, Cause: "c",
 	}
 	c := coverage{}
