@@ -57,7 +57,7 @@ func sendLongestNames(t suite.T, h suite.Harness) {
 		{has.Evidence, "evidence refused_deliveries", keepLongEvidence},
 		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
 		{l.Met[suite.NeedLedger], "data_subjects", keepLongLabels},
-		{l.Met.Meets(suite.NeedJobs), "data_subjects", keepInheritedTenant},
+		{l.Met.Meets(suite.NeedQueues), "data_subjects", keepInheritedTenant},
 		{has.Transactions, "answers", keepLongAnswer},
 		{true, "subject_keys", keepLongSubject},
 	} {
