@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -89,7 +90,8 @@ func TestReplayKeepsAndNamesTheDataSubjectOfItsLetter(t *testing.T) {
 		want          ops.DataSubjectRecords
 	}{
 		{fails, failsForAda, ops.DataSubjectRecords{DeadLetters: 1}},
-		{failsForAda, answers, ops.DataSubjectRecords{Answers: 1}},
+		{failsForAda, answers, ops.DataSubjectRecords{Answers: 1, Errors: 1}},   // the error is that of the first delivery
+		{failsForAda, fails, ops.DataSubjectRecords{DeadLetters: 1, Errors: 1}}, // the letter must not take its refusal along uncounted
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := newSubjectShop(t)
@@ -104,10 +106,36 @@ func TestReplayKeepsAndNamesTheDataSubjectOfItsLetter(t *testing.T) {
 			require.NoError(t, err)
 			consume(&oneLetter{}, c.replay)
 
-			erased := s.erase(t.Context(), "ada").Erased
-			erased.Errors = 0
-			assert.Equal(t, c.want, erased)
+			assert.Equal(t, c.want, s.erase(t.Context(), "ada").Erased)
 			assert.Zero(t, s.countRows("dead_letter_parts"))
 		})
 	}
+}
+
+func TestDataSubjectOfAStepEndsWithIt(t *testing.T) {
+	s := newSubjectShop(t)
+	batch := occurrence.Define[int]("batch", occurrence.JobOptions{})
+	batch.Handle(s.worker, func(ctx context.Context, _ int, job occurrence.Claimed) error {
+		_, err := occurrence.Step(ctx, s.db, job, "ada", func(ctx context.Context, _ string) (bool, error) {
+			countersign.SetDataSubject(ctx, "ada")
+			s.record(ctx, "of ada", inAWeek)
+			return true, nil
+		})
+		s.record(ctx, "shared", inAWeek)
+		return err
+	})
+	_, err := batch.Record(t.Context(), s.db, 1, nil)
+	require.NoError(t, err)
+	s.workAfter(0)
+
+	s.erase(t.Context(), "ada")
+	assert.Equal(t, []string{"shared"}, s.workAfter(inAWeek.Delay))
+}
+
+func TestPendingRowsWithoutASubjectAreListed(t *testing.T) {
+	s := newSubjectShop(t)
+	incident.InsertRows(t, s.db.Store, 0, incident.Row{"kind": "mail"}, incident.Row{"kind": "mail", "data_subject": "ada"})
+	groups, err := ops.ListWithoutSubject(t.Context(), s.db)
+	require.NoError(t, err)
+	assert.Equal(t, []ops.RecordsWithoutSubject{{Records: "jobs", Name: "mail", Count: 1}}, groups)
 }

@@ -29,6 +29,7 @@ func runBeyondTheSuite(t *testing.T, p protocol, all *tally) {
 
 	steerFlow(t, db, client)
 	abandonClaim(t, client, &calls)
+	changeSchedule(t, db, server.URL, p)
 	for method, n := range calls.counts() {
 		all.add(method, n)
 	}

@@ -167,8 +167,7 @@ func runCases(t *testing.T, s setup, cases []storetest.Case, want least) {
 	if want.hasEachMethod {
 		for i := range methods.Len() {
 			name := string(methods.Get(i).Name())
-			// The Go client sends each record as a batch, and has no schedules.
-			if name != "RecordOccurrence" && name != "SetSchedule" && name != "RemoveSchedule" {
+			if name != "RecordOccurrence" { // the Go client sends each record as a batch
 				assert.Positive(t, counts[name], name)
 			}
 		}
