@@ -1,9 +1,11 @@
 // Package store has what all backends share: their interfaces, and the errors for a database that is busy, closed or
 // unreachable. To open a database, use store/postgres, store/sqlite, store/mongo or store/memory.
 //
-// Start with [Backend], the interface for code that works on any of them, and [Atomically], which runs a transaction there:
+// Start with [Any], which lets main choose the backend, and [Database], which every package of the library accepts:
 //
-//	err := store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) error {
+//	db, err := store.Any(postgres.Open(ctx, address, nil))
+//
+//	err = db.InTx(ctx, func(ctx context.Context, tx store.Tx) error {
 //		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Payload: body})
 //	})
 //
@@ -15,8 +17,7 @@
 //
 // # Methods
 //
-// The Store and the Tx of every backend have these methods. Each link leads to their
-// documentation, and docs/reference/methods.md has a line about each.
+// The Store and the Tx of every backend have these methods. Each link leads to their documentation.
 //
 //   - [once.Answers]: ReadAnswer, FindAnswers
 //   - [trigger.Store]: RegisterTriggers, ReadTriggers

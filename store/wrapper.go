@@ -30,7 +30,7 @@ import (
 // backend lacks one, as a transaction lacks Prune, the error is an [*UnsupportedError].
 //
 // The type of InTx differs between backends. To pass your type to once.Do and the like, also embed the [once.Database] of your
-// backend. The body of a transaction gets the backend's own Tx, which you can wrap in the same way.
+// backend, or embed a [*Database] instead of a Wrapper. The body of a transaction gets the backend's own Tx, which you can wrap in the same way.
 type Wrapper struct {
 	Backend
 	forwarder

@@ -25,11 +25,10 @@ func onlyPort(db any, depth int) (only Port) {
 	if depth == 0 || !isWhole(db) {
 		return nil
 	}
-	t := typeOf(db)
-	if isBackend(t) {
+	if IsUnwrapped(db) {
 		return Carried(db)
 	}
-	for field := range t.Fields() {
+	for field := range typeOf(db).Fields() {
 		if !field.Anonymous && canHoldStore(field.Type, map[reflect.Type]bool{}) {
 			return nil
 		}
@@ -56,9 +55,9 @@ func typeOf(db any) reflect.Type {
 	return t
 }
 
-// isBackend reports whether a type is of a package below store. Those have one store, although some have two handles of it.
+// isBackend reports whether a type is of package store or of one below it. Those have one store, although some have two handles of it.
 func isBackend(t reflect.Type) bool {
-	return strings.HasPrefix(t.PkgPath(), "github.com/countersign/countersign/store/")
+	return strings.HasPrefix(t.PkgPath()+"/", "github.com/countersign/countersign/store/")
 }
 
 // canHoldStore is false only for a type that is made of numbers and texts, such as a counter or a mutex. Every store has an interface
@@ -87,5 +86,5 @@ func canHoldStore(t reflect.Type, seen map[reflect.Type]bool) bool {
 	}
 }
 
-// IsUnwrapped reports whether db is one of our backends itself.
+// IsUnwrapped reports whether db is one of our backends itself, or the store.Database of one.
 func IsUnwrapped(db any) bool { return Carried(db) != nil && isBackend(typeOf(db)) }

@@ -57,7 +57,7 @@ var functions = []any{
 	once.Do[int, *memory.Tx], once.AckSafe, once.IsDeadLetter, once.Refuse, idempotency.Handler[*memory.Tx],
 	idempotency.Middleware[*memory.Tx], idempotency.Tx[*memory.Tx], idempotency.Rollback,
 	ops.Status, ops.List, ops.Show, ops.Do, ops.DoAll, ops.Find, ops.Search, ops.States,
-	store.Atomically, store.CapabilitiesOf, store.CheckContext, store.CheckHandle,
+	store.Any[*memory.Tx], store.Atomically, store.CapabilitiesOf, store.CheckContext, store.CheckHandle,
 	memory.Open, memory.OpenWith, sqlite.Open, sqlite.OpenReadOnly, sqlite.New, sqlite.Migrate, sqlite.Classify,
 	sqlitedb.Open, sqlitedb.OpenReadOnly, sqlitedb.New, sqlitedb.Migrate, sqlitedb.Classify,
 	postgres.New, postgres.Migrate, postgres.Classify, mongo.Open, mongo.New, mongo.Migrate, mongo.Classify,

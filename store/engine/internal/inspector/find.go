@@ -75,6 +75,26 @@ func (in *inspector) placesWithID(ctx context.Context, triggers []schema.QueueTr
 
 // FindJobsAt implements [inspect.Reader].
 func (in *inspector) FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]occurrence.Occurrence, error) {
+	return in.findJobsAt(ctx, jobHeads, jobs)
+}
+
+// ReadPayloadStarts implements [inspect.Reader].
+func (in *inspector) ReadPayloadStarts(ctx context.Context, jobs []occurrence.ReadOccurrence, length int) (map[string]string, error) {
+	const perRead = 25 // a driver reads whole payloads, and each can have a megabyte
+	starts := map[string]string{}
+	for some := range slices.Chunk(jobs, perRead) {
+		found, err := in.findJobsAt(ctx, schema.OccurrenceAt, some)
+		if err != nil {
+			return nil, err
+		}
+		for _, o := range found {
+			starts[o.ID] = string(o.Payload[:min(len(o.Payload), length)])
+		}
+	}
+	return starts, nil
+}
+
+func (in *inspector) findJobsAt(ctx context.Context, query *table.Query[schema.OccurrenceRow], jobs []occurrence.ReadOccurrence) ([]occurrence.Occurrence, error) {
 	if _, err := in.keysOf(ctx, nil); err != nil {
 		return nil, err
 	}
@@ -87,7 +107,7 @@ func (in *inspector) FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccur
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
-	return in.readJobs(ctx, jobHeads, jobqueue.PlacesOf(read.Rows()))
+	return in.readJobs(ctx, query, jobqueue.PlacesOf(read.Rows()))
 }
 
 // FindJobsByID implements [inspect.Reader].
