@@ -14,7 +14,8 @@ import (
 // fails. A panic or a hang of the backend fails one case, and the later ones still run.
 //
 // If the backend or the harness lacks something that a case needs, the case is skipped, and the subtest suite/not_implemented lists
-// it. In the end, Run prints a short summary of what it has not tested, also without -v. If go test was given a list of packages,
+// it. In the end, Run prints a short summary, also without -v: what the backend has proved, what was not tested, and which interfaces
+// each further package needs. If go test was given a list of packages,
 // it hides the output of those that pass. The summary then reaches only a terminal.
 func Run(t *testing.T, h Harness) {
 	t.Helper()

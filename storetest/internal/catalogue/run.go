@@ -57,7 +57,7 @@ func CasesOf(groups []string) ([]suite.Case, error) {
 func RunAll(t suite.T, h suite.Harness, cases []suite.Case) {
 	t.Helper()
 	met := MetNeeds(t, h, cases)
-	untested := newSummary()
+	untested := newSummary(met)
 	var together, alone []suite.Case
 	for _, c := range cases {
 		if c = ifMet(t, c, met, untested); h.Parallel && !mustRunAlone(c) {
@@ -77,7 +77,7 @@ func RunAll(t suite.T, h suite.Harness, cases []suite.Case) {
 			}
 		}}, h)
 	}
-	if text := untested.text(t.Name()); text != "" {
+	if text := untested.text(t.Name(), t.Failed()); text != "" {
 		announce(t, text)
 	}
 }

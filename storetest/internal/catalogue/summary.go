@@ -19,10 +19,13 @@ type summary struct {
 	started int                     // cases that go test has selected, whether they ran or not
 	notRun  map[string][]suite.Need // what is missing, by the name of the case
 	inPart  map[string][]suite.Need
+
+	met      suite.NeedSet
+	fixtures int // cases of that group which have run
 }
 
-func newSummary() *summary {
-	return &summary{notRun: map[string][]suite.Need{}, inPart: map[string][]suite.Need{}}
+func newSummary(met suite.NeedSet) *summary {
+	return &summary{met: met, notRun: map[string][]suite.Need{}, inPart: map[string][]suite.Need{}}
 }
 
 // start counts a case. It does not run if anything is missing.
@@ -30,8 +33,11 @@ func (s *summary) start(c suite.Case, missing []suite.Need) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.started++
-	if len(missing) > 0 {
+	switch {
+	case len(missing) > 0:
 		s.notRun[c.String()] = missing
+	case c.Group == "fixtures":
+		s.fixtures++
 	}
 }
 
@@ -57,14 +63,17 @@ func (s *summary) details(cases []suite.Case) (lines []string) {
 	return lines
 }
 
-// text returns a few lines that say what was not tested and what to do, or "" if everything was.
-func (s *summary) text(test string) string {
+// text returns a few lines that say what was proved, what was not tested and what to do, or "" if everything was tested.
+func (s *summary) text(test string, hasFailed bool) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.notRun)+len(s.inPart) == 0 {
 		return ""
 	}
 	lines := []string{fmt.Sprintf("storetest: of the %d cases of %s, %d were not run and %d ran only in part.", s.started, test, len(s.notRun), len(s.inPart))}
+	if s.started == len(Cases()) && !hasFailed {
+		lines = append(lines, s.proof()...)
+	}
 	if warning := s.promiseWarning(); warning != "" {
 		lines = append(lines, warning)
 	}
@@ -74,7 +83,8 @@ func (s *summary) text(test string) string {
 	var interfaces []suite.Need
 	for _, need := range needsIn(s.notRun, s.inPart) {
 		switch name := strings.TrimSuffix(strings.TrimSuffix(string(need), suite.OfHarness), suite.OfOpener); {
-		case strings.HasSuffix(string(need), suite.OfHarness):
+		case isOfHarness(need) && !s.wouldHelp(need):
+		case isOfHarness(need):
 			lines = append(lines, fmt.Sprintf("Set %s of the harness to run %s.", name, s.affectedBy(need)))
 		case strings.HasSuffix(string(need), suite.OfOpener):
 			lines = append(lines, fmt.Sprintf("The opener ignores %s. Pass it on to the store to run %s.", name, s.affectedBy(need)))
@@ -85,13 +95,25 @@ func (s *summary) text(test string) string {
 		}
 	}
 	if len(interfaces) > 0 {
-		names := strings.NewReplacer(suite.OfBackend+"'s", " of its", "the backend's", "its", suite.OfBackend, "").Replace(suite.JoinNeeds(interfaces, ", "))
-		lines = append(lines, fmt.Sprintf("The backend lacks %s. Implement what your users need of these to run %s.", names, s.affectedBy(interfaces...)))
+		lines = append(lines, s.adviceOn(interfaces)...)
 	}
 	if len(s.notRun) > 0 {
 		lines = append(lines, "With -v, the subtest suite/not_implemented lists the cases.")
 	}
 	return strings.Join(lines, "\n    ")
+}
+
+func isOfHarness(need suite.Need) bool { return strings.HasSuffix(string(need), suite.OfHarness) }
+
+// wouldHelp reports whether a case misses this need of the harness, and nothing of the backend.
+func (s *summary) wouldHelp(need suite.Need) bool {
+	for _, missing := range s.notRun {
+		isOfBackend := func(n suite.Need) bool { return !isOfHarness(n) }
+		if slices.Contains(missing, need) && !slices.ContainsFunc(missing, isOfBackend) {
+			return true
+		}
+	}
+	return slices.Contains(needsIn(s.inPart), need)
 }
 
 // promiseWarning says if the cases about the user's rows have not run.
@@ -115,7 +137,7 @@ func (s *summary) promiseWarning() string {
 // queueWarning says if a queue has only been seen to refuse requests.
 func (s *summary) queueWarning() string {
 	for _, missing := range s.notRun {
-		if slices.Equal(missing, []suite.Need{suite.NeedTriggers}) {
+		if s.met[suite.NeedQueue] && slices.Equal(missing, []suite.Need{suite.NeedTriggers}) {
 			return "No job was run: a queue refuses jobs whose trigger is not registered. Add the two methods of trigger.Store to the backend, if only for this test."
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/catalogue"
 	"github.com/countersign/countersign/storetest/internal/crashes"
@@ -36,10 +37,33 @@ func TestSummaryNamesWhatIsMissingAndTheRemedy(t *testing.T) {
 	h.Plant = nil
 	assert.Equal(t, `of the 4 cases of test/case, 3 were not run and 1 ran only in part.
     Set Plant of the harness to run 2 cases (recover).
-    The backend lacks occurrence.Queue, store.Transactor, trigger.Store. Implement what your users need of these to run 2 cases (fixtures, queues).
+    For occurrence (jobs), implement trigger.Store, occurrence.Queue.
+    For occurrence (schedules), implement trigger.Store, occurrence.Queue, occurrence.Schedules.
+    For once and idempotency (messages and HTTP requests), implement store.Transactor, once.Tx of its transactions.
+    The packages app and ops need all of store.Backend, and flow needs package engine, which provides every interface on top of a driver.
     With -v, the subtest suite/not_implemented lists the cases.`,
 		summaryOf(t, h, "recover/greatest_positions_are_exact", "recover/corrupt_images_are_refused", "queues/queues_take_turns", "fixtures/atomic_crash_boundary"))
 	assert.Empty(t, summaryOf(t, h, inOwners))
+}
+
+func TestSummaryOfAWholeRunSaysWhatIsProved(t *testing.T) {
+	h := narrowTo(fault{}, onlyOwners)
+	h.Rounds = 1
+	summary := func(h suite.Harness) string {
+		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, catalogue.Cases()) })
+		_, text, _ := strings.Cut(strings.Join(v.Log, "\n"), "storetest: of the")
+		require.NotEmpty(t, text)
+		return text
+	}
+	text := summary(h)
+	assert.Regexp(t, `Proved: the backend has passed \d\d cases for durable.Store. Of these, 4 replay JSON fixtures.`, text)
+	assert.Contains(t, text, "You can use it with: durable (owners).\n")
+	assert.Contains(t, text, "For receipt (effect receipts), implement receipt.Store.")
+	assert.NotContains(t, text, "No job was run", "it has no queue")
+	assert.NotContains(t, text, "Set WriteRow", "that would not help without transactions")
+
+	h.Plant = func(context.Context, suite.Backend, durable.Image) error { return nil } // it writes nothing, so its cases fail
+	assert.NotContains(t, summary(h), "Proved")
 }
 
 func TestSummarySaysIfTheMainPromiseWasNotTested(t *testing.T) {

@@ -1,0 +1,79 @@
+package catalogue
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/storetest/internal/suite"
+)
+
+// A feature is a package of the library, or a part of one, with the interfaces that it calls.
+type feature struct {
+	name  string
+	needs []suite.Need
+}
+
+// features are those that work on a store which is not built on package engine.
+var features = []feature{
+	{"durable (owners)", []suite.Need{suite.NeedOwners}},
+	{"occurrence (jobs)", []suite.Need{suite.NeedJobs}},
+	{"occurrence (schedules)", []suite.Need{suite.NeedJobs, suite.NeedSchedules}},
+	{"receipt (effect receipts)", []suite.Need{suite.NeedReceipts}},
+	{"eventlog (events)", []suite.Need{suite.NeedEvents}},
+	{"eventlog (observers)", []suite.Need{suite.NeedEvents, suite.NeedObservers}},
+	{"projection (read models)", []suite.Need{suite.NeedOwners, suite.NeedEvents, suite.NeedObservers, suite.NeedProjections}},
+	{"relay (the outbox)", []suite.Need{suite.NeedOutbox, suite.NeedSender}},
+	{"ack (gates)", []suite.Need{suite.NeedLedger}},
+	{"once and idempotency (messages and HTTP requests)", []suite.Need{suite.NeedAnswers}},
+	{"retention", []suite.Need{suite.NeedRetention}},
+}
+
+var needShortener = strings.NewReplacer(suite.OfBackend+"'s", " of its", "the backend's", "its", suite.OfBackend, "")
+
+func namesOf(needs []suite.Need) string { return needShortener.Replace(suite.JoinNeeds(needs, ", ")) }
+
+// proof says what a run of all cases without a failure has shown.
+func (s *summary) proof() []string {
+	var interfaces []suite.Need
+	for need, isMet := range s.met {
+		if isMet && strings.HasSuffix(string(need), suite.OfBackend) {
+			interfaces = append(interfaces, need)
+		}
+	}
+	slices.Sort(interfaces)
+	lines := []string{fmt.Sprintf("Proved: the backend has passed %d cases for %s. Of these, %d replay JSON fixtures.",
+		s.started-len(s.notRun), namesOf(interfaces), s.fixtures)}
+
+	var usable []string
+	for _, f := range features {
+		if s.met.Meets(f.needs...) {
+			usable = append(usable, f.name)
+		}
+	}
+	if len(usable) > 0 {
+		lines = append(lines, "You can use it with: "+strings.Join(usable, ", ")+".")
+	}
+	return lines
+}
+
+// adviceOn says which packages the missing interfaces would add.
+func (s *summary) adviceOn(missing []suite.Need) []string {
+	var lines []string
+	var named []suite.Need
+	for _, f := range features {
+		lacking := s.met.Missing(f.needs)
+		if slices.ContainsFunc(lacking, func(n suite.Need) bool { return slices.Contains(missing, n) }) {
+			lines = append(lines, fmt.Sprintf("For %s, implement %s.", f.name, namesOf(lacking)))
+			named = append(named, lacking...)
+		}
+	}
+	others := slices.DeleteFunc(slices.Clone(missing), func(n suite.Need) bool { return slices.Contains(named, n) })
+	if len(others) > 0 {
+		lines = append(lines, fmt.Sprintf("The backend also lacks %s.", namesOf(others)))
+	}
+	if !s.met.Meets(suite.OperationsNeeds...) {
+		lines = append(lines, "The packages app and ops need all of store.Backend, and flow needs package engine, which provides every interface on top of a driver.")
+	}
+	return lines
+}
