@@ -560,7 +560,7 @@ func TestMarkedLetterOutlastsItsRetentionUntilTheMarkIsWithdrawn(t *testing.T) {
 		time.Sleep(2 * time.Hour)
 		s.prune(retention.Policy{})
 		assert.Equal(s, 3, s.rows())
-		assert.Contains(s, s.status(), "1 is marked for replay; the oldest mark has waited for 120 minutes; nobody takes 1 mark, because no listed process handles orders")
+		assert.Contains(s, s.status(), "1 is marked for replay; the oldest replay request has waited for 120 minutes; nobody takes 1 mark, because no listed process handles orders")
 
 		require.NoError(s, s.do(ops.Withdraw, "k"))
 		s.start(idleSource(), succeeds)

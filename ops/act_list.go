@@ -42,7 +42,7 @@ type ActFilter struct {
 	Record string
 
 	Since time.Time // only acts of this time or later
-	Until time.Time // only acts before this time
+	Until time.Time // only entries before this time
 
 	Newest bool   // the newest act comes first
 	Limit  int    // 0 is [audit.DefaultPageLimit]; at most [audit.MaxPageLimit]

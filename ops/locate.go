@@ -71,7 +71,7 @@ func Locate(ctx context.Context, db store.Backend, text string, o LocateOptions)
 		stories, err = story.OfMatches(ctx, v, record.Distinct(slices.Concat(matches, sent)), o.ShowOptions)
 	}
 	if _, isUnusable := errors.AsType[*store.UnusableError](err); isUnusable { // as without the keys of encrypted payloads, which the matches don't need
-		found.Note = "The stories of these records can't be read. Open one of them to see why."
+		found.Note = "The timelines of these records can't be read. Open one of them to see why."
 		return found, nil
 	}
 	found.Stories = stories

@@ -153,7 +153,7 @@ func TestStoryHasItsActsAmongManyOthers(t *testing.T) {
 		}
 		s := show(t, db, d.Subject)
 		assert.Equal(t, []string{"act note-0", "act retry", "act note-1199"}, acts(s))
-		assert.Contains(t, strings.Join(s.Unknown, " "), "some of their acts can be missing")
+		assert.Contains(t, strings.Join(s.Unknown, " "), "some of their actions can be missing")
 		s, err := ops.Show(t.Context(), db, d.Subject, ops.ShowOptions{Limit: -1})
 		require.NoError(t, err)
 		assert.Equal(t, []string{"act note-0", "act note-600", "act retry", "act note-1199"}, acts(s))

@@ -199,7 +199,7 @@ func TestActionsOnAllThatAFilterFinds(t *testing.T) {
 	for _, line := range []string{"cancel invoice", "cancel trigger/shop/eu/invoice", "retry jobs", "run remind", "pause triggers", "cancel -state waiting"} {
 		assert.Contains(t, s.run(exitError, line+" -reason r"), "add -all", line)
 	}
-	assert.Contains(t, s.run(exitError, "pause -reason r invoice"), "several triggers")
+	assert.Contains(t, s.run(exitError, "pause -reason r invoice"), "several job kinds")
 	assert.Contains(t, s.run(exitError, "retry -reason r -trigger invoce"), `"invoce" is neither`)
 	assert.Contains(t, s.run(exitFound, "retry -reason r trigger/shop/eu/invoce"), "there is no trigger/")
 	assert.Contains(t, s.run(exitError, "cancel -reason r 1"), "is an id of yours")

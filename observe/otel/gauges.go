@@ -47,7 +47,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 		ops.TriggerPlace: {
 			age: age("countersign.jobs.oldest_age", "How long the oldest job has been due, failing, or without its worker."),
 			counts: []placeCount{
-				always("countersign.jobs.waiting", "{job}", "Jobs that wait, for whatever reason, at most 10000 of each trigger.", waitingJobsOf),
+				always("countersign.jobs.waiting", "{job}", "Jobs that wait, for whatever reason, at most 10000 of each job kind.", waitingJobsOf),
 				always("countersign.jobs.quarantined", "{job}", "Jobs that have failed too often, and wait for an operator.", quarantinedJobsOf),
 				unlessZero("countersign.jobs.backlog", "{job}", "Waiting jobs that are due, or have failed and wait for their next attempt.", ops.Place.Backlog),
 				unlessZero("countersign.jobs.failing", "{job}", "Jobs and flows whose last attempt has failed, and that are tried again.", failingOf),
@@ -66,9 +66,9 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 			counts: []placeCount{always("countersign.schedules.failing", "{schedule}", "Schedules whose last tick was refused.", stuckOf)},
 		},
 		ops.RelayPlace: {
-			age: age("countersign.effects.oldest_age", "How long the oldest effect that is due has waited for its publication."),
+			age: age("countersign.effects.oldest_age", "How long the oldest outbox message that is due has waited for its publication."),
 			counts: []placeCount{
-				always("countersign.effects.parked", "{effect}", "Effects that could not be published, and wait for an operator.", stuckOf),
+				always("countersign.effects.parked", "{effect}", "Outbox messages that could not be published, and wait for an operator.", stuckOf),
 				unlessZero("countersign.effects.waiting", "{effect}", "Outbox messages that are due, and not published yet.", ops.Place.Backlog),
 				unlessZero("countersign.effects.failing", "{effect}", "Outbox messages whose last attempt has failed, and that are tried again.", failingOf),
 			},

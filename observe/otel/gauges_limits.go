@@ -13,7 +13,7 @@ type limitGauges struct {
 
 func newLimitGauges(count func(name, unit, description string) metric.Int64Observable) limitGauges {
 	return limitGauges{
-		running:     count("countersign.limits.running", "{job}", "The jobs that hold a place in a named limit, with all its keys."),
+		running:     count("countersign.limits.running", "{job}", "The jobs that hold a slot in a named limit, with all its keys."),
 		concurrency: count("countersign.limits.concurrency", "{job}", "How many jobs a named limit lets run, or each of its keys that has no value of its own."),
 		keys:        count("countersign.limits.keys", "{key}", "The keys of a named limit that are active, full or paused. A limit that is not per key counts as one key."),
 		sampled:     count("countersign.limits.sampled", "", "1 if not all keys of a named limit were looked at, otherwise 0."),

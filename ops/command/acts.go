@@ -32,12 +32,12 @@ func (m *optionalMoment) Set(text string) error {
 
 func choosingActs(o *options, f *flag.FlagSet) {
 	printing(o, f)
-	f.Func("operator", "only acts of the operator with this `name`", setUnlessEmpty(&o.actOperator))
-	f.Func("action", "only acts with this `action`, as the column ACTION has it: retry, run, cancel, undo, pause, erase, …", setUnlessEmpty(&o.actAction))
-	f.Func("record", "only acts on the record with this subject, or with this `id` of yours", setUnlessEmpty(&o.actRecord))
+	f.Func("operator", "only entries of the operator with this `name`", setUnlessEmpty(&o.actOperator))
+	f.Func("action", "only entries with this `action`, as the column ACTION has it: retry, run, cancel, undo, pause, erase, …", setUnlessEmpty(&o.actAction))
+	f.Func("record", "only entries about the record with this subject, or with this `id` of yours", setUnlessEmpty(&o.actRecord))
 	f.Var(&o.actsSince, "since", "from this `time` on, as in 12h, 1w or 2026-03-01; 0 is for ever. The default is 1d, and 0 with another filter")
-	f.Var(&o.until, "until", "only acts before this `time`")
-	f.BoolVar(&o.newest, "newest", false, "the last act comes first")
+	f.Var(&o.until, "until", "only entries before this `time`")
+	f.BoolVar(&o.newest, "newest", false, "the last entry comes first")
 }
 
 // setUnlessEmpty refuses an empty text, as that of a variable which is not set. It would choose every act.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/selection"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/actionrule"
@@ -46,7 +47,7 @@ func (c *call) isBulk(ctx context.Context, a ops.Action) (bool, error) {
 	case !takesFilter:
 		return false, nil
 	case (c.all || c.hasFilter()) && len(c.args) > 1:
-		return false, c.misused("with -all or a filter, there is one argument at most: a kind or a trigger")
+		return false, c.misused("with -all or a filter, there is one argument at most: a list or a job kind")
 	case c.all || c.hasFilter():
 		return true, nil
 	case len(c.args) != 1 || target.Kind == countersign.TriggerSubject && kindNamed(c.args[0]) == "":
@@ -179,7 +180,11 @@ func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err er
 	if err != nil {
 		return false, err
 	}
-	isConfirmed := c.all || a == ops.Retry && f.Kind == countersign.JobSubject && (f.Name != "" || f.Trigger != "")
+	if p.Offers == 0 && len(p.LeftOut) == 0 {
+		defer c.suggestOtherActions(ctx, a, f) // after the result
+	}
+	isOneJobKind := f.Kind == countersign.JobSubject && (f.Trigger != "" || f.Name != "" && f.Name != inspect.AllFlows)
+	isConfirmed := c.all || a == ops.Retry && isOneJobKind
 	switch {
 	case c.dryRun:
 		return false, c.printPreview(a, p)

@@ -23,25 +23,25 @@ func acting(o *options, f *flag.FlagSet) {
 }
 
 func signing(o *options, f *flag.FlagSet) {
-	f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded with the act")
-	f.StringVar(&o.reason, "reason", "", "why; required, and recorded with the act")
+	f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded in the audit log")
+	f.StringVar(&o.reason, "reason", "", "why; required, and recorded in the audit log")
 }
 
 func seeing(o *options, f *flag.FlagSet) {
 	acting(o, f)
-	f.StringVar(&o.seen, "seen", "", "the `mark` of what you have looked at: show prints it, and list with -json. With -all, -dry-run prints it")
+	f.StringVar(&o.seen, "seen", "", "the confirmation `token` of what you have looked at: show prints it, and list with -json. With -all, -dry-run prints it")
 }
 
 // selecting is for the actions that take all records that a filter finds.
 func selecting(o *options, f *flag.FlagSet) {
 	seeing(o, f)
 	filtering(o, f)
-	f.BoolVar(&o.all, "all", false, "act on all records that list prints with the same kind or trigger and flags; -dry-run shows them")
+	f.BoolVar(&o.all, "all", false, "act on all records that list prints with the same argument and flags; -dry-run shows them")
 }
 
 var commands = []command{
 	{
-		name: "status", about: "Print what waits, since when, what needs attention, which processes run, and how much is stored. The exit code is 1 if work is stuck or signals are unread.", example: "-max-age 10m shop.db",
+		name: "status", about: "Print what waits, and what needs attention. It also prints which processes run, and how much is stored. The exit code is 1 if work is stuck or signals are unread.", example: "-max-age 10m shop.db",
 		run: printStatus, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.Var(&o.maxAge, "max-age", "work that has waited for longer than this `age` is late, and makes the exit code 1.\n"+
@@ -49,19 +49,20 @@ var commands = []command{
 		},
 	},
 	{
-		name: "list", args: "[KIND | TRIGGER]", about: "List what needs attention: everything, one kind (jobs, outbox, partitions, calls, schedules, kinds), or the jobs of a trigger.", example: "-state waiting send-invoice",
+		name: "list", args: "[LIST | JOB-KIND]", about: "List jobs, flows, dead letters and other records. Without -state, it lists those that need attention. A LIST is jobs, flows, outbox, dead-letters, calls, partitions, schedules or kinds.", example: "-state waiting send-invoice",
 		own: (*call).isKind, most: 1, run: printList, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.IntVar(&o.limit, "limit", 100, "at most so many; 0 is all")
 			filtering(o, f)
 			f.BoolVar(&o.newest, "newest", false, "of jobs that have ended, the last one comes first")
+			f.BoolVar(&o.payload, "payload", false, "print the start of each job's payload, which can have personal data")
 		},
 	},
 	countsCommand,
 	errorsCommand,
 	findCommand,
 	{
-		name: "show", args: "SUBJECT", about: "Tell the story of a record: what has caused it, what has happened, and what you can do.", example: "message/reserve-stock/order-42",
+		name: "show", args: "SUBJECT", about: "Print a record's timeline: its cause, what has happened, and what you can do.", example: "message/reserve-stock/order-42",
 		own: (*call).isRecord, min: 1, most: 1, run: printStory, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.BoolVar(&o.payload, "payload", false, "print payloads and answers, which can have personal data")
@@ -69,22 +70,22 @@ var commands = []command{
 		},
 	},
 	{
-		name: "letters", args: "SUBJECT...", about: "Print the dead letters of deliveries as JSON, with all that is needed to publish them again.", example: "-payload delivery/orders:order-42",
+		name: "letters", args: "SUBJECT...", about: "Print dead letters as JSON, with all that is needed to publish them again.", example: "-payload delivery/orders:order-42",
 		own: (*call).isSubject, min: 1, most: anyNumber, run: printLetters, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.BoolVar(&o.payload, "payload", false, "required, because bodies and headers can have personal data")
 		},
 	},
 	{
-		name: "retry", args: "SUBJECT... | TRIGGER", about: "Try quarantined jobs, held flows, parked effects or partitions again, or all such jobs of a trigger. For a message of a gate that has used up its attempts, reopen its record.", example: `-reason "the mail server is back" send-invoice`,
+		name: "retry", args: "SUBJECT... | JOB-KIND", about: "Retry quarantined jobs, held flows, parked outbox messages or partitions. For a message of a gate that has used up its attempts, it reopens the record.", example: `-reason "the mail server is back" send-invoice`,
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Retry), flags: selecting,
 	},
 	{
-		name: "run", args: "SUBJECT...", about: "Run waiting jobs now, instead of at their time, or send outbox messages that have failed.", example: `-reason "the customer is waiting" job/8f0c`,
+		name: "run", args: "SUBJECT...", about: "Run waiting jobs now, or send outbox messages that have failed. It ends the delay before their next attempt.", example: `-reason "the customer is waiting" job/8f0c`,
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Run), flags: selecting,
 	},
 	{
-		name: "skip", args: "SUBJECT...", about: "Give up parked effects, or leave out the event at which a partition fails.", example: `-reason "sent by hand" effect/order-42/confirm`,
+		name: "skip", args: "SUBJECT...", about: "Give up parked outbox messages, or the event at which a partition fails.", example: `-reason "sent by hand" effect/order-42/confirm`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Skip), flags: selecting,
 	},
 	{
@@ -92,11 +93,11 @@ var commands = []command{
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: cancelJobs, flags: cancelling,
 	},
 	{
-		name: "undo", args: "SUBJECT...", about: "Cancel flows: each undoes its steps, and then ends.", example: `-reason "the customer has called" job/8f0c`,
+		name: "undo", args: "SUBJECT...", about: "Cancel flows, which then undo (compensate) their steps.", example: `-reason "the customer has called" job/8f0c`,
 		access: Write, own: (*call).isRecord, min: 1, most: anyNumber, run: act(ops.Undo), flags: selecting,
 	},
 	{
-		name: "outcome", args: "SUBJECT", about: "Give a step of a flow its result or its error, or say that its undo was done by hand.", example: `-step ship -result '{"id":"L7"}' -reason "shipped by hand" job/8f0c`,
+		name: "outcome", args: "SUBJECT", about: "Give a step of a flow its result or its error. It can also say that an undo was done by hand.", example: `-step ship -result '{"id":"L7"}' -reason "shipped by hand" job/8f0c`,
 		access: Write, own: (*call).isRecord, min: 1, most: 1, run: giveOutcome, flags: givingOutcome,
 	},
 	signalCommand,
@@ -104,7 +105,7 @@ var commands = []command{
 	replayCommand,
 	withdrawCommand,
 	{
-		name: "resolve", args: "SUBJECT", about: "Say what became of the effect of a delivery, after you have asked the other system.", example: `-evidence ch_1234 -seen 5f0a7c21 -reason "found in the provider's list" delivery/shop%2Fpayments:order-42`,
+		name: "resolve", args: "SUBJECT", about: "Say whether a call in doubt has happened, after you have asked the other system.", example: `-evidence ch_1234 -seen 5f0a7c21 -reason "found in the provider's list" delivery/shop%2Fpayments:order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: 1, run: resolve, flags: func(o *options, f *flag.FlagSet) {
 			selecting(o, f)
 			f.StringVar(&o.evidence, "evidence", "", "it has happened, and this is its `id` in the other system")
@@ -113,16 +114,16 @@ var commands = []command{
 		},
 	},
 	{
-		name: "pause", args: "TRIGGER...", about: "Let no more jobs of a trigger begin.", example: `-reason "the provider is down" trigger/default/default/send-invoice`,
+		name: "pause", args: "JOB-KIND...", about: "Let no more jobs of a kind begin.", example: `-reason "the provider is down" send-invoice`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Pause), flags: selecting,
 	},
 	{
-		name: "resume", args: "TRIGGER...", about: "Let jobs of a trigger begin again.", example: `-reason "the provider is back" trigger/default/default/send-invoice`,
+		name: "resume", args: "JOB-KIND...", about: "Let jobs of a kind begin again.", example: `-reason "the provider is back" send-invoice`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Resume), flags: selecting,
 	},
 	limitsCommand,
 	{
-		name: "close", args: "OWNER...", about: "Close owners for good: every later commit is refused.", example: `-reason "moved to the new system" owner/order-42`,
+		name: "close", args: "OWNER...", about: "Close durable owners for good, so that every later commit is refused.", example: `-reason "moved to the new system" owner/order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Close), flags: acting,
 	},
 	eraseCommand,
@@ -140,14 +141,14 @@ var commands = []command{
 		},
 	},
 	{
-		name: "acts", about: "Print what operators have done, and why.", example: "-since 7d", run: printActs, flags: choosingActs,
+		name: "acts", alias: "audit", about: "Print the audit log: what operators have done, and why.", example: "-since 7d", run: printActs, flags: choosingActs,
 	},
 	{
-		name: "console", about: "Serve the console on this machine, and print its link. Ctrl-C ends it.", example: "shop.db",
+		name: "console", about: "Serve the web console on this machine, and print its link. Ctrl-C ends it.", example: "shop.db",
 		access: itself, run: serveConsole, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.StringVar(&o.listen, "listen", "", "a loopback `address`, as in :8080 or 127.0.0.1:8080; the default is a free port")
-			f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded with each act")
+			f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded in the audit log")
 			f.Var(&o.maxAge, "max-age", "the overview reports work that has waited for longer than this `age`; the default is 10m")
 			f.BoolVar(&o.readOnly, "read-only", false, "offer no actions, and open the store only for reading")
 			allowing(o, f)
@@ -155,7 +156,7 @@ var commands = []command{
 		},
 	},
 	{
-		name: "prune", about: "Delete old records. Messages that come again after that are refused, so read package retention before.", example: "-answers 30d -inbox 30d -jobs 7d",
+		name: "prune", about: "Delete old records. A message that comes again after that is refused, so read about retention first.", example: "-answers 30d -inbox 30d -jobs 7d",
 		access: Write, run: prune, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			dryRun(o, f)
@@ -163,7 +164,7 @@ var commands = []command{
 			f.Var(&o.inbox, "inbox", "delete inbox records of owners after this `time`; 0 keeps them")
 			f.Var(&o.jobs, "jobs", "delete payloads and errors of ended jobs after this `time`; 0 keeps them")
 			f.Var(&o.jobIDs, "job-ids", "delete the ids that pruned jobs leave behind after this `time`; 0 keeps them.\nA job that is recorded with the same id later runs again")
-			f.Var(&o.effects, "effects", "delete published effects after this `time`; 0 keeps them. Only if their ids are never used again")
+			f.Var(&o.effects, "effects", "delete published outbox messages after this `time`; 0 keeps them. Only if their ids are never used again")
 		},
 	},
 	repairRetentionCommand,
@@ -175,7 +176,7 @@ var commands = []command{
 			f.BoolVar(&o.shard, "shard", false, "convert a MongoDB store to the sharded layout; stop its processes before")
 		},
 	},
-	{name: "verify", about: "Look at every record, and print those that break a rule. The store can be in use.", example: "shop.db", run: verify, flags: printing},
+	{name: "verify", about: "Check every record, and print those that break a rule. The store can be in use.", example: "shop.db", run: verify, flags: printing},
 	{name: "export", about: "Write all records as JSON Lines. Stop all writers before.", example: "shop.db > shop.jsonl", run: export, flags: printing},
 	{
 		name: "import", args: "[FILE]", about: "Read an export into an empty store, also of another kind. If it fails, run it again: it starts over.", example: "postgres://localhost/shop shop.jsonl",

@@ -11,7 +11,7 @@ import (
 )
 
 var countsCommand = command{
-	name: "counts", args: "[KIND | TRIGGER]", about: "Count the records in each state: of all kinds, of one kind, or the jobs of a trigger.", example: "send-invoice",
+	name: "counts", args: "[LIST | JOB-KIND]", about: "Count the records in each state.", example: "send-invoice",
 	own: (*call).isKind, most: 1, run: printCounts, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
 		naming(o, f)

@@ -27,13 +27,13 @@ type eraseOptions struct {
 
 var eraseCommand = command{
 	name: "erase", args: "-data-subject NAME | SUBJECT... | -id ID", example: `-reason "request 17 of the customer" -dry-run -data-subject customer-9`,
-	about:  "Delete the data of a person, of single records, or of all that have an id: answers, dead letters and errors. Owners, jobs and schedules end for good.",
+	about:  "Erase personal data: of a person, of single records, or of all that have an id. It deletes answers, dead letters and errors. Owners, jobs and schedules end for good.",
 	access: Write, own: (*call).isRecord, most: anyNumber, run: erase, flags: func(o *options, f *flag.FlagSet) {
 		acting(o, f)
 		singleFlag(f, &o.dataSubject, "data-subject", "erase the records that carry the data subject with this `name`. The exit code is 1 if something remains")
 		f.BoolVar(&o.listsWithoutSubject, "without-subject", false, "list the handlers and kinds that have records without a data subject; this reads all records")
 		singleFlag(f, &o.eraseID, "id", "erase all records that have this `id`, and what they have caused. The exit code is 1 if something remains")
-		singleFlag(f, &o.seen, "seen", "the `mark` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
+		singleFlag(f, &o.seen, "seen", "the confirmation `token` that -dry-run has printed: erase only if the records are still those. Required if the preview has a warning")
 		singleFlag(f, &o.tenant, "tenant", "with -id: only the records of this `namespace`")
 		singleFlag(f, &o.listed, "listed", "with -id: decide about the subjects, which the erasure has listed. The `decision` is erase, or keep if they are somebody else's")
 		f.BoolVar(&o.wholeID, "whole", false, "with -id: leave the names alone that have the id only as a part")

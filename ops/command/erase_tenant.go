@@ -20,7 +20,7 @@ var eraseTenantCommand = command{
 	about:  "End all work of a tenant, erase what it has caused, and drop its namespace. The exit code is 1 if something remains.",
 	access: Write, min: 1, most: 1, run: eraseTenant, flags: func(o *options, f *flag.FlagSet) {
 		acting(o, f)
-		singleFlag(f, &o.seen, "seen", "the `mark` that -dry-run has printed for this tenant; required")
+		singleFlag(f, &o.seen, "seen", "the confirmation `token` that -dry-run has printed for this tenant; required")
 		singleFlag(f, &o.eventStore, "event-store", "the `name` of the tenant's event store; required if it could be one of several")
 	},
 }

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 )
@@ -25,6 +26,20 @@ var kinds = []struct{ name, word string }{
 	{countersign.DeliverySubject, "calls"},
 	{countersign.ScheduleSubject, "schedules"},
 	{countersign.TriggerSubject, "kinds"},
+}
+
+// partialLists have a part of one kind, under the words by which people look for it.
+var partialLists = map[string]ops.Filter{
+	"flows":        {Kind: countersign.JobSubject, Name: inspect.AllFlows},
+	"workflows":    {Kind: countersign.JobSubject, Name: inspect.AllFlows},
+	"dead-letters": {Kind: countersign.DeliverySubject, State: stateDeadLetter},
+	"dlq":          {Kind: countersign.DeliverySubject, State: stateDeadLetter},
+}
+
+// partialListNamed returns the zero filter if the word names none.
+func partialListNamed(word string) ops.Filter {
+	word = strings.ReplaceAll(strings.ToLower(word), "_", "-")
+	return cmp.Or(partialLists[word], partialLists[word+"s"])
 }
 
 func wordFor(kind string) string {
@@ -45,7 +60,7 @@ func kindNamed(word string) string {
 			return k.name
 		}
 	}
-	return ""
+	return partialListNamed(word).Kind
 }
 
 func (c *call) isKind(arg string) bool {
@@ -118,9 +133,10 @@ func (c *call) filter(ctx context.Context, arg, ofTriggers string) (ops.Filter, 
 		case err != nil:
 			return f, err
 		case kind != "":
+			f, trigger = narrow(f, trigger, partialListNamed(arg))
 			f.Kind = kind
 		case trigger != "":
-			return f, c.misused("both -trigger and an argument name a trigger")
+			return f, c.misused("both -trigger and an argument name a job kind")
 		default:
 			trigger = arg
 		}
@@ -130,7 +146,7 @@ func (c *call) filter(ctx context.Context, arg, ofTriggers string) (ops.Filter, 
 	}
 	f.Kind = cmp.Or(f.Kind, ofTriggers)
 	if f.Name != "" || !slices.Contains([]string{countersign.JobSubject, countersign.ScheduleSubject, countersign.TriggerSubject}, f.Kind) {
-		return f, c.misused("only jobs and schedules have a trigger, and it can't be combined with -name")
+		return f, c.misused("only jobs and schedules have a job kind, and it can't be combined with -name")
 	}
 	if isSubject(trigger) {
 		f.Trigger = countersign.Subject(trigger)
@@ -142,6 +158,19 @@ func (c *call) filter(ctx context.Context, arg, ofTriggers string) (ops.Filter, 
 		err = c.noSubject(trigger)
 	}
 	return f, err
+}
+
+// narrow limits a filter and the value of -trigger to a partial list, which can be zero.
+func narrow(f ops.Filter, trigger string, list ops.Filter) (ops.Filter, string) {
+	f.State = cmp.Or(f.State, list.State)
+	switch {
+	case list.Name != inspect.AllFlows, isSubject(trigger):
+	case trigger != "":
+		trigger = inspect.OnlyFlows(trigger)
+	default:
+		f.Name = inspect.OnlyFlows(cmp.Or(f.Name, list.Name))
+	}
+	return f, trigger
 }
 
 // kind returns the kind that an argument means, or "".

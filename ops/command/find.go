@@ -11,7 +11,7 @@ import (
 )
 
 var findCommand = command{
-	name: "find", args: "ID", about: "Find the records that have an id of yours, such as the number of an order, or an idempotency key.", example: "order-42",
+	name: "find", alias: "search", args: "ID", about: "Search for an id of yours, such as an order number or an idempotency key.", example: "order-42",
 	min: 1, most: 1, run: find, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
 		f.BoolVar(&o.prefix, "prefix", false, "also owners, messages and deliveries whose ids begin with ID")

@@ -14,7 +14,7 @@ import (
 )
 
 var errorsCommand = command{
-	name: "errors", args: "[KIND | TRIGGER]", about: "Group what list finds by its errors, and print the command that retries each group.", example: "-since 2h send-invoice",
+	name: "errors", args: "[LIST | JOB-KIND]", about: "Group failures by their error. It reads what list finds, and prints the command that retries each group.", example: "-since 2h send-invoice",
 	own: (*call).isKind, most: 1, run: printErrors, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
 		filtering(o, f)

@@ -16,12 +16,12 @@ const (
 
 var (
 	replayCommand = command{
-		name: "replay", args: "SUBJECT...", about: "Mark dead letters of ack.Once, so that their consumer handles them again. Their order is not kept. A refused row of new_jobs becomes a job at once.",
+		name: "replay", args: "SUBJECT...", about: "Have dead letters handled again by their consumer. It must use ack.Once, and their order is not kept. A refused row of new_jobs becomes a job at once.",
 		example: `-reason "the handler is fixed" delivery/orders:order-42`,
 		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Replay), flags: selecting,
 	}
 	withdrawCommand = command{
-		name: "withdraw", args: "SUBJECT...", about: "Take back the replay of dead letters that no consumer has taken yet.",
+		name: "withdraw", args: "SUBJECT...", about: "Take back replay requests that no consumer has picked up.",
 		example: `-reason "the fix is not deployed" delivery/orders:order-42`,
 		access:  Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Withdraw), flags: selecting,
 	}

@@ -29,7 +29,7 @@ type limitsOptions struct {
 }
 
 var limitsCommand = command{
-	name: "limits", args: "[NAME]", about: "Print the limits of job kinds and the named limits, or change one of them.",
+	name: "limits", args: "[NAME]", about: "Print or change concurrency limits and rate limits. It covers those of job kinds, and named limits.",
 	example: `-concurrency 5 -rate 100/m -reason "the provider is slow" send-invoice`,
 	access:  itself, own: (*call).namesLimits, most: 1, run: runLimits, flags: limiting,
 }
@@ -46,7 +46,7 @@ func limiting(o *options, f *flag.FlagSet) {
 		return nil
 	})
 	f.StringVar(&o.tenant, "tenant", "", "only in the namespace with this `name`; a change needs it if several have the job kind")
-	f.StringVar(&o.seen, "seen", "", "refuse the change unless the limits still have this `mark`, which -json prints")
+	f.StringVar(&o.seen, "seen", "", "refuse the change unless the limits still have this confirmation `token`, which -json prints")
 }
 
 func (o *limitsOptions) setConcurrency(text string) error {

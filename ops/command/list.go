@@ -26,6 +26,7 @@ func printList(ctx context.Context, c *call) (bool, error) {
 		return false, err
 	}
 	f.Newest = c.newest
+	f.Payloads = c.payload
 	if f.Newest && f.Kind == "" {
 		f.Kind = countersign.JobSubject
 	}
@@ -53,6 +54,8 @@ func printList(ctx context.Context, c *call) (bool, error) {
 	case len(all) == 0 && f.Kind == countersign.JobSubject && !c.hasFilter() && arg != "":
 		fmt.Fprintf(c.out, "nothing needs attention\nto see jobs that wait:\n  %s\n", c.line("list", "-state", string(occurrence.Waiting), arg))
 		return false, nil
+	case len(all) == 0 && end == endOfList && (arg != "" || c.hasFilter()):
+		defer c.suggestOtherStates(ctx, f) // after the result
 	case len(all) > 0 && f.Kind == countersign.ScheduleSubject:
 		return false, c.printSchedules(all)
 	}
@@ -64,9 +67,14 @@ func (c *call) printItems(all []ops.Item) error {
 		fmt.Fprintln(c.out, "nothing")
 		return nil
 	}
-	out := c.table("SUBJECT", "STATE", "SINCE", "TITLE", "ERROR")
+	head := []string{"SUBJECT", "STATE", "SINCE", "TITLE", "ERROR"}
+	if c.payload {
+		head = append(head, "PAYLOAD")
+	}
+	out := c.table(head...)
 	for _, i := range all {
-		out.row(string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), titleWithOrigin(i), remarkOn(i))
+		cells := []string{string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), titleWithOrigin(i), remarkOn(i), i.PayloadStart}
+		out.row(cells[:len(head)]...)
 	}
 	return out.Flush()
 }

@@ -10,7 +10,7 @@ import (
 )
 
 func commandNamed(name string) *command {
-	at := slices.IndexFunc(commands, func(c command) bool { return c.name == name })
+	at := slices.IndexFunc(commands, func(c command) bool { return slices.Contains(c.allNames(), name) })
 	if at < 0 {
 		return nil
 	}

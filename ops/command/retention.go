@@ -10,7 +10,7 @@ import (
 )
 
 var repairRetentionCommand = command{
-	name: "repair-retention", about: "Accept new messages again, if pruning has stored a time in the future because the clock was ahead.", example: `-reason "the clock was a year ahead" shop.db`,
+	name: "repair-retention", about: "Accept new messages again after the clock was ahead. It lowers the retention watermarks that are in the future.", example: `-reason "the clock was a year ahead" shop.db`,
 	access: Write, run: repairRetention, flags: acting,
 }
 
@@ -30,13 +30,13 @@ func repairRetention(ctx context.Context, c *call) (bool, error) {
 		verb = "would lower"
 	}
 	for _, m := range marks {
-		sentence := fmt.Sprintf("%s the mark of %s %q from %s to %s", verb, m.Kind, m.Name, m.From.Format(time.RFC3339), m.To.Format(time.RFC3339))
+		sentence := fmt.Sprintf("%s the watermark of %s %q from %s to %s", verb, m.Kind, m.Name, m.From.Format(time.RFC3339), m.To.Format(time.RFC3339))
 		if printErr := c.printResult(sentence, loweredMark{m, c.dryRun}); printErr != nil {
 			return false, errors.Join(err, printErr)
 		}
 	}
 	if len(marks) == 0 && err == nil && !c.json {
-		fmt.Fprintln(c.out, "no retention mark is in the future")
+		fmt.Fprintln(c.out, "no retention watermark is in the future")
 	}
 	return false, err
 }

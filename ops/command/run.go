@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/countersign/countersign/internal/operating/commandhook"
 	"github.com/countersign/countersign/internal/operating/printable"
@@ -22,8 +21,9 @@ const (
 // A command is what the first argument names.
 type command struct {
 	name    string
+	alias   string // another name, or ""
 	args    string // after the database, as in "SUBJECT..."
-	about   string
+	about   string // the list of all commands has only its first sentence
 	example string // without the names of the program and the command
 	access  Access
 
@@ -34,6 +34,13 @@ type command struct {
 	min, most    int                               // how many arguments there are after the database
 	takesFile    bool                              // an argument can be an export
 	run          func(ctx context.Context, c *call) (found bool, err error)
+}
+
+func (c *command) allNames() []string {
+	if c.alias == "" {
+		return []string{c.name}
+	}
+	return []string{c.name, c.alias}
 }
 
 // options are the values of all flags. Each command has some of them.
@@ -109,7 +116,7 @@ func Run(ctx context.Context, p Program, args []string, in io.Reader, out, errs 
 	}
 	c.command = commandNamed(args[0])
 	if c.command == nil {
-		c.complain(fmt.Errorf("there is no command %q: see %s -h", c.hideArguments(args[0], args), c.program.Name))
+		c.complain(c.noSuchCommand(args[0], c.hideArguments(args[0], args)))
 		return exitError
 	}
 	found, err := c.carryOut(ctx, args[1:])
@@ -190,39 +197,4 @@ func (c *call) carryOut(ctx context.Context, args []string) (found bool, err err
 // misused says that the command can't be understood.
 func (c *call) misused(why string) error {
 	return fmt.Errorf("%s (see %s %s -h)", why, c.program.Name, c.name)
-}
-
-// forAnyBackend takes the built-in databases and their flags out of an example.
-var forAnyBackend = strings.NewReplacer("-dry-run shop.db", "DATABASE", "shop.db", "DATABASE", "postgres://localhost/shop", "DATABASE", "keys.db", "OTHER_DATABASE")
-
-func (c *call) help(f *flag.FlagSet) {
-	synopsis := c.name + " [flags]"
-	if c.access != noStore {
-		synopsis = strings.TrimSpace(synopsis + " [DATABASE] " + c.command.args)
-	}
-	example := c.example
-	if !c.program.isBuiltin() {
-		example = forAnyBackend.Replace(example)
-	}
-	fmt.Fprintf(c.out, "%s\n\n  %s %s\n\nFor example:\n\n  %s %s %s\n\n", c.about, c.program.Name, synopsis, c.program.Name, c.name, example)
-	if c.access != noStore {
-		fmt.Fprintf(c.out, "DATABASE is %s.\nThe default is the variable %s, and then %s.\n\n", c.program.DatabaseHelp, databaseVariable, commonVariable)
-	}
-	f.VisitAll(func(one *flag.Flag) { one.Usage = printable.Advice(one.Usage, c.program.Name) })
-	f.SetOutput(c.out)
-	f.PrintDefaults()
-}
-
-func (c *call) usage(w io.Writer) {
-	program := c.program.Name
-	fmt.Fprintf(w, "%s looks after the store of an application.\n\n", program)
-	t := tabwriter.NewWriter(w, 0, 8, 2, ' ', 0)
-	for _, c := range commands {
-		fmt.Fprintf(t, "  %s %s %s\t%s\n", program, c.name, c.args, c.about)
-	}
-	_ = t.Flush() // what can't be written can't be complained about
-	fmt.Fprintf(w, "\nName the database before the other arguments, or set %s or %s.\n", databaseVariable, commonVariable)
-	fmt.Fprintf(w, "A SUBJECT names a record, as in job/ID or effect/OWNER/ID: status, list and show print them. The beginning of a job's id will do.\n")
-	fmt.Fprintf(w, "A TRIGGER is a kind of job. Flows have their own name, and flow:NAME leaves out the jobs with that name.\n")
-	fmt.Fprintf(w, "%s COMMAND -h has an example and the flags.\n", program)
 }

@@ -23,7 +23,7 @@ var signalCommand = command{
 	access: Write, own: (*call).isRecord, min: 1, most: 1, run: sendSignal, flags: func(o *options, f *flag.FlagSet) {
 		seeing(o, f)
 		f.StringVar(&o.signalName, "name", "", "the `name` of the signal, as flow.NewSignal has got it")
-		f.StringVar(&o.signalValue, "value", "", "its value as `JSON`; - reads it from the standard input. It is not recorded with the act")
+		f.StringVar(&o.signalValue, "value", "", "its value as `JSON`; - reads it from the standard input. It is not recorded in the audit log")
 		f.Func("id", "if the flow has got this signal with the same `id` before, nothing is sent, so you can repeat the command", setUnlessEmpty(&o.signalID))
 	},
 }

@@ -61,7 +61,7 @@ func (c *call) subject(ctx context.Context, arg string) (countersign.Subject, er
 	case len(triggers) == 1:
 		return triggers[0].Subject, nil
 	case len(triggers) > 1:
-		return "", severalError(fmt.Sprintf("there are several triggers %q", arg), triggers)
+		return "", severalError(fmt.Sprintf("there are several job kinds %q", arg), triggers)
 	case slices.ContainsFunc(found, func(i ops.Item) bool { return i.Subject == job }):
 		return job, nil
 	case (len(found) == 1 || areOfOneTrigger(found)) && c.access == Read:
@@ -84,7 +84,7 @@ func areOfOneTrigger(items []ops.Item) bool {
 }
 
 func (c *call) noSubject(arg string) error {
-	err := c.misused(fmt.Sprintf("%q is neither a subject, such as job/ID, nor the name of a trigger", arg))
+	err := c.misused(fmt.Sprintf("%q is neither a subject, such as job/ID, nor the name of a job kind", arg))
 	return fmt.Errorf("%w\nto look for an id: %s", err, c.line("find", arg))
 }
 

@@ -88,5 +88,5 @@ func TestOnlyOfferedActionsAreDone(t *testing.T) {
 		assert.Equal(t, status, answer.status, other)
 	}
 	assert.Equal(t, before, exportOf(t, shop))
-	assert.NotContains(t, preview.click("Back to the story").get(strings.Replace(action, "page=action", "page=story&done=retry", 1)).text(), "Retried by")
+	assert.NotContains(t, preview.click("Back to the timeline").get(strings.Replace(action, "page=action", "page=story&done=retry", 1)).text(), "Retried by")
 }

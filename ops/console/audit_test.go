@@ -67,7 +67,7 @@ func (endlessLog) ListActs(_ context.Context, req audit.ListActs) (audit.Page, e
 
 func TestAuditLogSaysThatItHasNotLookedAtAll(t *testing.T) {
 	p := newClient(t, endlessLog{memory.New()}, "ann").get("?page=audit&operator=bob")
-	assert.Contains(t, p.text(), "older acts can fit too")
+	assert.Contains(t, p.text(), "older entries can fit too")
 	assert.NotContains(t, p.text(), "Nothing fits")
 	assert.Equal(t, "bob", p.click("Next page").url.Query().Get("operator"))
 }

@@ -118,7 +118,7 @@ func (p *bulkPage) Title() string {
 }
 
 func (p *bulkPage) response(status int) response {
-	return response{status: status, template: "bulk", title: p.Title(), section: listLink(p.Filter.Kind), data: p}
+	return response{status: status, template: "bulk", title: p.Title(), section: listOf(p.Filter).link(), data: p}
 }
 
 func doBulk(r *request) (response, error) {

@@ -152,7 +152,7 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 		f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
 		f.Buttons = append(f.Buttons, button{Label: "See jobs without a worker", URL: jobsLink(p, stateAbandoned)})
 	case busyRunners:
-		f.Advice = "Some of it is running, but the oldest does not get its turn."
+		f.Advice = "Some of it is running, but the oldest is not picked up."
 		if late.limits.Concurrency > 0 {
 			room := "of " + concurrency + " has room for more"
 			if late.limits.Concurrency == occurrence.Unlimited {

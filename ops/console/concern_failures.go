@@ -73,7 +73,7 @@ func stuckInAPIWords(g *group, stuck int) string {
 	case stuck == 0:
 		return ""
 	case g.Kind == ops.RelayPlace:
-		return g.count(stuck, "effect is parked", "effects are parked")
+		return g.count(stuck, "outbox message is parked", "outbox messages are parked")
 	case g.Kind == ops.GatePlace:
 		return g.count(stuck, "delivery needs a decision", "deliveries need a decision")
 	}
@@ -157,7 +157,7 @@ func (d *diagnosis) describeFailingJobs(f *finding) {
 	case !slices.ContainsFunc(g.urgent, isTriedAgain):
 		f.Advice += "There is no next attempt while the job kind is paused."
 	case slices.ContainsFunc(g.late, isFailing): // checkLateness has the cause
-		f.Advice += "The next attempts must also wait for their turn: see below."
+		f.Advice += "The next attempts must also wait for a limit: see below."
 	case f.remedy == "":
 		f.Advice += d.nextAttempts(attemptsGoOn)
 	default:

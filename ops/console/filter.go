@@ -96,8 +96,8 @@ func (r *request) filterForm(kind listKind, f ops.Filter) filterForm {
 	}
 	form.Trigger = string(f.Trigger) // a name and a tenant can match in several queues, so the form keeps the subject
 	form.TriggerOf = jobKindLabel(f.Trigger)
-	if form.Trigger+form.Name+form.Tenant+form.Error+form.Since+form.Until != "" {
-		form.ClearURL = filterLink("list", ops.Filter{Kind: f.Kind, State: f.State})
+	if form.Name != kind.name || form.Trigger+form.Tenant+form.Error+form.Since+form.Until != "" {
+		form.ClearURL = filterLink("list", ops.Filter{Kind: f.Kind, State: f.State, Name: kind.name})
 	}
 	return form
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops"
 )
 
 // A listKind is a kind of records that has a list.
@@ -20,6 +22,20 @@ type listKind struct {
 	hasTenant bool
 	hasTimes  bool // its records have a time to filter by
 	isUsed    func(inspect.Usage) bool
+
+	// These are only set for a list that has a part of its kind.
+	icon   string
+	name   string   // as in [ops.Filter]
+	states []string // of its tabs; the first is its default
+}
+
+// link returns the link of the menu that leads to the list.
+func (k listKind) link() string {
+	f := ops.Filter{Kind: k.kind, Name: k.name}
+	if k.states != nil {
+		f.State = occurrence.State(k.states[0])
+	}
+	return filterLink("list", f)
 }
 
 const needsAttention = "Needs attention"
@@ -52,12 +68,49 @@ var listKinds = []listKind{
 	},
 	{
 		kind: countersign.ScheduleSubject, title: "Schedules", one: "schedule", key: "s", nameLabel: "Job kind", allLabel: "All", hasTenant: true,
-		about:  "Jobs that are recorded at fixed times.",
+		about:  "Cron schedules, which enqueue jobs at fixed times.",
 		isUsed: func(u inspect.Usage) bool { return u.Schedules },
 	},
 }
 
 var everyKind = listKind{title: needsAttention, about: "Everything that has stopped, and waits for a decision.", nameLabel: "Name", allLabel: "All", hasTimes: true}
+
+var (
+	flowList = listKind{
+		kind: countersign.JobSubject, name: inspect.AllFlows, title: "Flows", icon: "flow", key: "f", hasTimes: true, nameLabel: "Flow", allLabel: needsAttention, hasTenant: true,
+		about:  "Workflows of several steps. A held flow waits for what its error says.",
+		isUsed: func(u inspect.Usage) bool { return u.Jobs }, // no index tells flows from other jobs
+	}
+	deadLetterList = listKind{
+		kind: countersign.DeliverySubject, states: []string{stateDeadLetter, stateReplaying}, title: "Dead letters", icon: "message", key: "l", hasTimes: true, nameLabel: "Handler",
+		about:  "The dead-letter queue (DLQ): incoming messages that could not be handled. Fix the cause, and then replay them.",
+		isUsed: func(u inspect.Usage) bool { return u.Deliveries },
+	}
+)
+
+// listOf returns the list to which a filter belongs.
+func listOf(f ops.Filter) listKind {
+	switch {
+	case f.Kind == flowList.kind && inspect.NamesFlows(f.Name):
+		return flowList
+	case f.Kind == deadLetterList.kind && slices.Contains(deadLetterList.states, string(f.State)):
+		return deadLetterList
+	}
+	return listKindOf(f.Kind)
+}
+
+// menuLists returns all lists in the order of the menu. A part of a kind follows that kind.
+func menuLists() (lists []listKind) {
+	for _, k := range listKinds {
+		lists = append(lists, k)
+		for _, part := range []listKind{flowList, deadLetterList} {
+			if part.kind == k.kind {
+				lists = append(lists, part)
+			}
+		}
+	}
+	return lists
+}
 
 // listKindOf returns everyKind for a kind that has no list.
 func listKindOf(kind string) listKind {

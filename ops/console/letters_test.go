@@ -52,7 +52,7 @@ func TestReplayNeedsTheRightToAct(t *testing.T) {
 	assert.Equal(t, http.StatusForbidden, ann.as("reader").send(http.MethodPost, link("replay"), url.Values{"reason": {"fixed"}}, nil).status)
 
 	preview := ann.get(link("replay"))
-	assert.Contains(t, preview.submit("reason", "fixed").text(), "It is marked for replay")
+	assert.Contains(t, preview.submit("reason", "fixed").text(), "Its replay was requested")
 	assert.Equal(t, http.StatusConflict, preview.submit("reason", "a double click").status)
 	assert.Contains(t, ann.get(link("withdraw")).submit("reason", "too early").text(), "Fix the cause, and then replay it")
 }

@@ -37,7 +37,7 @@ func showList(r *request) (response, error) {
 	if err == nil {
 		page, err = r.readPage(f)
 	}
-	kind := listKindOf(f.Kind)
+	kind := listOf(f)
 	all := f
 	all.After = ""
 	all.Limit = 0
@@ -45,10 +45,10 @@ func showList(r *request) (response, error) {
 	if kind.kind == countersign.TriggerSubject {
 		data.Related = []button{{Label: "Named limits", URL: namedLimitLink("")}}
 	}
-	res := response{template: "list", title: kind.title, section: listLink(kind.kind), data: data}
+	res := response{template: "list", title: kind.title, section: kind.link(), data: data}
 	if objection, isTyped := objectionToFilter(err); isTyped {
 		data.Form.Objection = objection
-		data.Tabs = stateTabs(kind, ops.Filter{Kind: f.Kind, State: f.State}, nil)
+		data.Tabs = stateTabs(kind, ops.Filter{Kind: f.Kind, State: f.State, Name: kind.name}, nil)
 		res.status = http.StatusBadRequest
 		return res, nil
 	}
@@ -85,6 +85,7 @@ func showList(r *request) (response, error) {
 // error, a longer one goes on, which passes over as many records as grouping reads.
 func (r *request) readPage(f ops.Filter) (ops.Page, error) {
 	f.Limit = pageSize
+	f.Payloads = true
 	page, err := r.store.list(r.Context(), f)
 	if err != nil || !hasMissedError(f, page) {
 		return page, err

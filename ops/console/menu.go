@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"context"
 	"sync/atomic"
 
@@ -50,9 +51,9 @@ func menuItems(usage inspect.Usage, section string) []menuItem {
 		{Icon: "database", Label: "Storage", Key: "b", URL: storageLink},
 	}
 	heading := "Records"
-	for _, k := range listKinds {
-		if k.isUsed(usage) || listLink(k.kind) == section {
-			items = append(items, menuItem{Heading: heading, Icon: k.kind, Label: k.title, Key: k.key, URL: listLink(k.kind)})
+	for _, k := range menuLists() {
+		if k.isUsed(usage) || k.link() == section {
+			items = append(items, menuItem{Heading: heading, Icon: cmp.Or(k.icon, k.kind), Label: k.title, Key: k.key, URL: k.link()})
 			heading = ""
 		}
 	}

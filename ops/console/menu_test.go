@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const wholeMenu = "Overview Needs attention Processes Storage Records Jobs Outbox Calls Partitions Job kinds Schedules Operators Audit log"
+const wholeMenu = "Overview Needs attention Processes Storage Records Jobs Flows Outbox Calls Dead letters Partitions Job kinds Schedules Operators Audit log"
 
 func (p page) menu() string { return p.part("nav", `id="menu"`) }
 
@@ -31,12 +31,12 @@ func TestSectionAppearsWithItsFirstRecord(t *testing.T) {
 	assert.Contains(t, byURL.menu(), "Schedules")
 
 	recordExports(t, db, 0, 1)
-	assert.Equal(t, "Overview Needs attention Processes Storage Records Jobs Job kinds Operators Audit log", ann.get("").menu())
+	assert.Equal(t, "Overview Needs attention Processes Storage Records Jobs Flows Job kinds Operators Audit log", ann.get("").menu())
 	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "stock"}))
-	assert.Contains(t, ann.get("").menu(), "Jobs Outbox Job kinds")
+	assert.Contains(t, ann.get("").menu(), "Jobs Flows Outbox Job kinds")
 	_, err := port.Of(db).Letters().CountFailure(t.Context(), deadletter.Message{Handler: "orders", ID: "1"}, "no stock")
 	require.NoError(t, err)
-	assert.Contains(t, ann.get("").menu(), "Jobs Outbox Calls Job kinds")
+	assert.Contains(t, ann.get("").menu(), "Jobs Flows Outbox Calls Dead letters Job kinds")
 
 	assert.Equal(t, wholeMenu, newClient(t, incident.New(t, "").DB, "ann").get("").menu())
 }

@@ -41,7 +41,7 @@ func TestBadLinksGetAHelpfulPage(t *testing.T) {
 		{"?page=audit&after=cut", 400, "The link is not valid"},
 		{"?page=bulk&kind=delivery&action=found", 400, "no such action"},
 		{"?page=bulk&kind=job&action=retry", 200, "There is nothing to do"},
-		{"?page=overview&kind=relay&name=mail&from=-1", 200, "There is no such place now"},
+		{"?page=overview&kind=relay&name=mail&from=-1", 200, "There is nothing with this name now"},
 		{"?page=search&q=" + strings.Repeat("x", 600), 200, "Nothing is called"},
 		{"?page=search&q=%ff%00", 200, `Nothing is called \xff\x00`},
 		{"?page=search", 200, "Type an id"},

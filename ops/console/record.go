@@ -41,8 +41,11 @@ const (
 // stateFailing is the state of messages and schedules that fail.
 const stateFailing = "failing"
 
-// stateReplaying is that of a delivery whose dead letter is marked for replay.
-const stateReplaying = "replaying"
+// The states of deliveries that have a dead letter, before and after an operator has requested its replay.
+const (
+	stateDeadLetter = "dead_letter"
+	stateReplaying  = "replaying"
+)
 
 // The states of lists that have only flows. Pages also show them as the states of these flows.
 const (
@@ -68,7 +71,7 @@ var states = map[string]state{
 	"active":                 {Tone: good},
 	"paused":                 {Tone: warning},
 	"refused":                {Tone: warning},
-	"dead_letter":            {Tone: warning},
+	stateDeadLetter:          {Tone: warning},
 	stateReplaying:           {Tone: busy},
 	"handled":                {Tone: good},
 	"effect_confirmed":       {Tone: warning},
@@ -103,6 +106,8 @@ func badgeOf(item ops.Item) string {
 		return stateAbandoned
 	case item.IsDeadlocked:
 		return stateDeadlocked
+	case item.State == "refused" && slices.Contains(item.Actions, ops.Replay):
+		return stateDeadLetter
 	case item.State == string(jobwait.Held), item.Wait == string(jobwait.InDoubt), item.Wait == string(jobwait.Retrying): // worse than the next two
 	case item.Unread > 0:
 		return stateUnread
@@ -133,6 +138,8 @@ type record struct {
 	Since      time.Time
 	Due        time.Time
 	Attempts   string // in words; empty if there were none
+	IsFlow     bool
+	Payload    string // its start
 	Error      string
 	Note       string
 	HasOldStep bool // its note has a warning, which no page may leave out
@@ -157,7 +164,23 @@ func (r record) KindName() string {
 	if inspect.IsNewJob(r.Subject) {
 		return "new job"
 	}
+	if r.isDeadLetter() {
+		return "message"
+	}
 	return kindName(r.Kind)
+}
+
+func (r record) isDeadLetter() bool { return slices.Contains(deadLetterList.states, r.State) }
+
+// list returns the list of the menu that has the record.
+func (r record) list() listKind {
+	switch {
+	case r.IsFlow:
+		return flowList
+	case r.isDeadLetter():
+		return deadLetterList
+	}
+	return listKindOf(r.Kind)
 }
 
 // SinceLabel says what has happened at the time Since, unless the state tells that.
@@ -253,6 +276,8 @@ func (r *request) record(item ops.Item) record {
 	rec.Since = item.Since
 	rec.Due = item.Due
 	rec.Attempts = attemptsInWords(item.Attempts, "attempt", item.MoreAttempts)
+	rec.IsFlow = rec.Kind == countersign.JobSubject && item.Flow != ""
+	rec.Payload = item.PayloadStart
 	rec.Error = item.Error
 	rec.Note = item.Note
 	rec.HasOldStep = item.OldStep.Name != ""

@@ -40,6 +40,7 @@ func (s operatorStore) list(ctx context.Context, f ops.Filter) (ops.Page, error)
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
+	f.Payloads = f.Payloads && s.operator.MaySeePayloads
 	page, err := ops.List(ctx, s.db, f)
 	s.hideErrors(page.Items)
 	return page, err

@@ -105,7 +105,7 @@ func showStory(r *request) (response, error) {
 			data.DoneLabel = actLabel(data.Record, e.What)
 		}
 	}
-	return response{template: "story", title: data.Record.Label, section: listLink(data.Record.Kind), data: data}, nil
+	return response{template: "story", title: data.Record.Label, section: data.Record.list().link(), data: data}, nil
 }
 
 func (r *request) storyPage(story ops.Story) storyPage {

@@ -39,11 +39,13 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 	var all tabs
 	current := f.State
 	names := tabNames(kind.kind)
-	// The default list gets a tab of its own, unless it is the list of one state.
-	if i := slices.IndexFunc(names, func(name string) bool { return stateOf(name).Label == kind.allLabel }); i < 0 {
+	switch ofDefault := slices.IndexFunc(names, func(name string) bool { return stateOf(name).Label == kind.allLabel }); {
+	case kind.states != nil:
+		names = kind.states
+	case ofDefault < 0: // the default list gets a tab of its own, unless it is the list of one state
 		names = slices.Insert(names, 0, "")
-	} else if current == "" {
-		current = occurrence.State(names[i])
+	case current == "":
+		current = occurrence.State(names[ofDefault])
 	}
 	for _, name := range names {
 		f.State = occurrence.State(name)

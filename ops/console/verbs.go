@@ -55,16 +55,16 @@ var verbs = map[ops.Action]verb{
 	ops.Dismiss: {
 		Label: "Dismiss", Confirm: "Dismiss", BulkLabel: "Dismiss all", Done: "Dismissed", IsFinal: true,
 		Consequence: "The flow no longer needs attention. Nothing reads its unread signals, so deal with them by hand first. " +
-			"A flow that has ended keeps them in its story. From a flow that goes on, the overlooked signals are deleted for good.",
+			"A flow that has ended keeps them in its timeline. From a flow that goes on, the overlooked signals are deleted for good.",
 	},
 	ops.Signal: {
 		Label: "Send signal", Confirm: "Send the signal", Done: "Signal sent", IsFinal: true,
 		Consequence: "The flow gets the signal as if your application had sent it, and keeps it until it waits for that name. A value that does not fit the signal's type holds the flow.",
 	},
 	ops.Replay: {
-		Label: "Replay", Confirm: "Replay", BulkLabel: "Replay all", Done: "Marked for replay", isRemedy: true,
+		Label: "Replay", Confirm: "Replay", BulkLabel: "Replay all", Done: "Replay requested", isRemedy: true,
 		Consequence: "Its consumer handles the dead letter again, with its original id, so it has its effect once. Later messages with its order key " +
-			"may have been handled already, and several letters are replayed in no order. Repair the cause first, or it becomes a dead letter again. " +
+			"may have been handled already, and several dead letters are replayed in no order. Repair the cause first, or it becomes a dead letter again. " +
 			"A refused row of new_jobs becomes a job at once.",
 	},
 	ops.Withdraw: {
@@ -77,7 +77,7 @@ var verbs = map[ops.Action]verb{
 	},
 	ops.Pause: {
 		Label: "Pause", Confirm: "Pause", BulkLabel: "Pause all", Done: "Paused",
-		Consequence: "No more jobs of this kind begin until somebody resumes it. Running jobs go on, and new ones are still recorded.",
+		Consequence: "No more jobs of this kind begin until somebody resumes it. Running jobs go on, and new ones are still enqueued.",
 	},
 	ops.Resume: {
 		Label: "Resume", Confirm: "Resume", BulkLabel: "Resume all", Done: "Resumed", isRemedy: true,
@@ -122,7 +122,7 @@ func (v verb) forFlow(action ops.Action, story ops.Story) verb {
 	switch {
 	case actionrule.DeletesSignals(story.Items[0], action):
 		v.Confirm = "Delete the signals"
-		v.Consequence = "The signals for which a whole round has not waited are deleted for good, and the flow goes on without them. Its story shows them until then, so deal with them by hand first."
+		v.Consequence = "The signals for which a whole round has not waited are deleted for good, and the flow goes on without them. Its timeline shows them until then, so deal with them by hand first."
 	case action == ops.Undo && isInLaterRound:
 		v.Consequence += " Only its current round is undone."
 	}

@@ -22,7 +22,7 @@ type Filter struct {
 	After string // Next of the page before, which had the same filter
 
 	// Name chooses the items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name.
-	// "job:checkout" chooses only the jobs with the name checkout, and "flow:checkout" only the flows.
+	// "job:checkout" chooses only the jobs with the name checkout, and "flow:checkout" only the flows. "flow:*" chooses all flows.
 	// "(no kind)" chooses the outbox messages that have none.
 	Name string
 
@@ -31,6 +31,8 @@ type Filter struct {
 	Until  time.Time // only items before this time, which is compared like Since
 	Error  string    // only the items of the ops.ErrorGroup with this Pattern; or any other text that their error has, in upper or lower case
 	Newest bool      // of quarantined, completed or cancelled jobs, the one that has ended last comes first
+
+	Payloads bool // ops.List sets the [Item].PayloadStart of jobs. It can have personal data
 }
 
 // A StateCount says how many records ops.List has for one State of a [Filter].

@@ -12,7 +12,7 @@ type Item struct {
 	Title   string              `json:"title,omitzero"` // of a job its trigger and your id, of an effect its kind
 	State   string              `json:"state"`          // as in "quarantined"
 	Since   time.Time           `json:"since,omitzero"` // since when it is in this state or attempt, or of a delivery, when it came first; zero if that is not stored
-	Error   string              `json:"error,omitzero"` // what went wrong last; the only field that can quote a payload
+	Error   string              `json:"error,omitzero"` // what went wrong last; it can quote a payload
 	Note    string              `json:"note,omitzero"`  // what to know before a decision, in a sentence
 	Actions []Action            `json:"actions,omitempty"`
 	Seen    string              `json:"seen,omitzero"` // for [Decision].Seen
@@ -24,6 +24,9 @@ type Item struct {
 
 	// OwnID is the IdempotencyID of a job. Of a row of new_jobs it is the id, or the kind if the row has no id.
 	OwnID string `json:"own_id,omitzero"`
+
+	// PayloadStart is the first 200 bytes of a job's payload or a flow's input, with "…" if there is more. Only [Filter].Payloads sets it.
+	PayloadStart string `json:"payload_start,omitzero"`
 
 	// IsDuplicate is only set by ops.Do. It says that the flow had the signal with this [Decision].SignalID already, so nothing was sent.
 	IsDuplicate bool `json:"duplicate,omitzero"`

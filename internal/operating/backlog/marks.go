@@ -84,7 +84,7 @@ func (t markTally) addNotes(p *Place) {
 		p.addCountToNote("%s marked for replay", p.counted(t.all, "is", "are"))
 	}
 	if t.longest > time.Minute { // also a running consumer can be unable to take it
-		p.addNote("the oldest mark has waited for %s", Counted(int(t.longest/time.Minute), "minute", "minutes"))
+		p.addNote("the oldest replay request has waited for %s", Counted(int(t.longest/time.Minute), "minute", "minutes"))
 	}
 	if u := t.withoutConsumer; u.count > 0 {
 		p.addNote("nobody takes %s, because no listed process handles %s", p.counted(u.count, "mark", "marks"), strings.Join(u.handlers, " or "))

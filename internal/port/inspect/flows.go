@@ -16,6 +16,15 @@ const (
 	jobLabel  = "job:"
 )
 
+// AllFlows is the name in a filter that chooses every flow.
+const AllFlows = flowLabel + "*"
+
+// NamesFlows reports whether a name in a filter chooses only flows.
+func NamesFlows(name string) bool { return strings.HasPrefix(name, flowLabel) }
+
+// OnlyFlows returns a name that leaves out the job kind with the same name.
+func OnlyFlows(name string) string { return flowLabel + strings.TrimPrefix(name, flowLabel) }
+
 // MaxNameBytes is the greatest length of a name in a filter, which can be an [ExactName].
 const MaxNameBytes = len(jobLabel) + countersign.MaxIdentityBytes
 
@@ -38,10 +47,10 @@ func ExactName(trigger string) string {
 	return jobLabel + trigger
 }
 
-// IsNamed reports whether an operator can mean a trigger with a name: its own, its [ExactName], or that of its flows.
+// IsNamed reports whether an operator can mean a trigger with a name: its own, its [ExactName], that of its flows, or [AllFlows].
 func IsNamed(trigger, name string) bool {
 	flow, isFlow := jobstep.FlowName(trigger)
-	return trigger == name || (isFlow && flow == name) || ExactName(trigger) == name
+	return trigger == name || (isFlow && (flow == name || name == AllFlows)) || ExactName(trigger) == name
 }
 
 // IsNamedIn is [IsNamed] for a record of any kind of subjects. own is the name that the record has in lists.

@@ -57,6 +57,9 @@ type Reader interface {
 	// FindJobsAt returns those of these jobs that exist.
 	FindJobsAt(ctx context.Context, jobs []occurrence.ReadOccurrence) ([]occurrence.Occurrence, error)
 
+	// ReadPayloadStarts returns the first bytes of the payloads of those of these jobs that exist, by their ids.
+	ReadPayloadStarts(ctx context.Context, jobs []occurrence.ReadOccurrence, length int) (map[string]string, error)
+
 	// ReadJob returns a job with its payload and its receipts. hasAllReceipts is false if there can be more in other namespaces.
 	ReadJob(ctx context.Context, job occurrence.ReadOccurrence) (o occurrence.Occurrence, hasAllReceipts bool, err error)
 

@@ -105,6 +105,11 @@ func Read(ctx context.Context, s record.Store, f model.Filter) (items []model.It
 	if err := v.NameJobsOfCalls(ctx, items); err != nil {
 		return nil, "", err
 	}
+	if f.Payloads {
+		if err := v.AddPayloadStarts(ctx, items); err != nil {
+			return nil, "", err
+		}
+	}
 	return items, next, nil
 }
 

@@ -157,7 +157,7 @@ func letterItem(all deadletter.Reviews) model.Item {
 	case r.IsMarked():
 		i.State = StateReplaying
 		i.Since = r.Mark.At
-		i.Note = fmt.Sprintf("It is marked for replay, and waits for a consumer of %s.", r.Mark.Handler)
+		i.Note = fmt.Sprintf("Its replay was requested, and waits for a consumer of %s.", r.Mark.Handler)
 		if r.Obstacle != deadletter.Marked {
 			AddNote(&i, "That will refuse it, because "+r.Obstacle.Cause()+".")
 		}

@@ -161,5 +161,5 @@ func DescribeUnread(i *model.Item, count int) {
 	i.Actions = []model.Action{model.Dismiss}
 	i.Seen = Mark(StateUnread, i.State)
 	AddNote(i, fmt.Sprintf("It has accepted %s, and has ended without reading %s.", wording.Plural(count, "signal"), pronoun))
-	AddNote(i, "Its story shows what is unread. Deal with that by hand, and then dismiss it.")
+	AddNote(i, "Its timeline shows what is unread. Deal with that by hand, and then dismiss it.")
 }

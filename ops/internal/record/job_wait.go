@@ -105,9 +105,9 @@ func noteOfLimit(wait inspect.LimitWait) string {
 	case wait.IsPaused:
 		return fmt.Sprintf("It waits for the %s, which is paused until %s because a job was throttled.", wait.Label(), wording.FormatTime(wait.Until))
 	case !wait.Until.IsZero():
-		return fmt.Sprintf("It waits for its turn under the %s, whose rate lets the next job begin at %s.", wait.Label(), wording.FormatTime(wait.Until))
+		return fmt.Sprintf("It is held back by the %s, whose rate lets the next job begin at %s.", wait.Label(), wording.FormatTime(wait.Until))
 	}
-	return fmt.Sprintf("It waits for its turn under the %s.", wait.Label())
+	return fmt.Sprintf("It is held back by the %s.", wait.Label())
 }
 
 // endsByRun reports whether a job that is run early gets any further. One that waits for a signal, for children or for a decision
@@ -131,7 +131,7 @@ func noteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
 	case jobwait.InDoubt:
 		return "Nobody knows whether one of its calls has happened. It goes on when a look-up or an operator has decided that."
 	case jobwait.RateLimited:
-		return "It waits for its turn under the rate limit of its job kind."
+		return "It is held back by the rate limit of its job kind."
 	case jobwait.Ordered:
 		return fmt.Sprintf("It waits for another unfinished job with the order key %q.", o.OrderKey)
 	default:

@@ -76,6 +76,15 @@ func (p plainReader) FindJobs(ctx context.Context, scopes []countersign.Scope, i
 	return found, err
 }
 
+func (p plainReader) ReadPayloadStarts(ctx context.Context, jobs []occurrence.ReadOccurrence, length int) (map[string]string, error) {
+	found, err := p.FindJobsAt(ctx, jobs) // the public interface reads each job whole
+	starts := map[string]string{}
+	for _, o := range found {
+		starts[o.ID] = string(o.Payload[:min(len(o.Payload), length)])
+	}
+	return starts, err
+}
+
 func (p plainReader) FindSchedules(ctx context.Context, scopes []countersign.Scope, id string) (map[countersign.Scope]occurrence.ScheduleStatus, error) {
 	found := map[countersign.Scope]occurrence.ScheduleStatus{}
 	for _, scope := range scopes {

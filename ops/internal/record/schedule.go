@@ -32,7 +32,7 @@ func ScheduleItem(scope countersign.Scope, s occurrence.ScheduleStatus) model.It
 	switch {
 	case s.LastError != "":
 		i.State = StateFailing
-		i.Note = "Its last tick could not be recorded. Set the schedule again with a payload that its trigger accepts."
+		i.Note = "Its last tick could not be recorded. Set the schedule again with a payload that its job kind accepts."
 	case err != nil:
 		i.Note = "This program can't compute its ticks: " + err.Error()
 	case next.IsZero():

@@ -167,7 +167,7 @@ func (j judge) placeOf(p part, stories []model.Story) int {
 }
 
 func markCut(s *model.Story) {
-	join(s, model.Story{IsCut: true, Unknown: []string{"Too many records have this id to read the stories of all."}})
+	join(s, model.Story{IsCut: true, Unknown: []string{"Too many records have this id to read the timelines of all."}})
 }
 
 func (j judge) orderOfTelling(i model.Item) int {

@@ -62,7 +62,7 @@ func (t *teller) readActs(ctx context.Context, since time.Time) ([]audit.Act, er
 	}
 	last, err := t.DB.ListActs(ctx, audit.ListActs{Since: acts[len(acts)-1].At, Limit: mostActs, Newest: true})
 	if last.Next != "" {
-		t.unknown("Operators have done too much since then to look at all of it, so some of their acts can be missing. A limit above %d looks at all.", pageSize)
+		t.unknown("Operators have done too much since then to look at all of it, so some of their actions can be missing. A limit above %d looks at all.", pageSize)
 	}
 	for _, a := range slices.Backward(last.Acts) {
 		if !slices.Contains(page.Acts, a) {

@@ -73,7 +73,7 @@ func (t *teller) openJob(ctx context.Context, o opening, used *allowance) error 
 		return err
 	}
 	if inner.story.IsCut {
-		t.cut("Not all that belongs to %s was looked at. Its own story has more.", o.job)
+		t.cut("Not all that belongs to %s was looked at. Its own timeline has more.", o.job)
 	}
 	least := wasErased
 	if inner.onlyBlockers { // what has ended, or just waits, is another order's business

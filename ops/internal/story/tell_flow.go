@@ -45,7 +45,7 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 		t.story.AwaitedSignals = h.currentStep().AwaitedSignals()
 		mostSteps = t.mostSteps
 	} else if max(len(steps), len(signals)) > mostEntriesOfRelative {
-		t.cut("Only the last steps and signals of %s are shown here. Its own story has all.", i.Subject)
+		t.cut("Only the last steps and signals of %s are shown here. Its own timeline has all.", i.Subject)
 		steps = lastOf(steps, mostEntriesOfRelative)
 		signals = lastOf(signals, mostEntriesOfRelative)
 	}

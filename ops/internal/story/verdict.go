@@ -456,7 +456,7 @@ func (j judge) judgeDelivery(i model.Item) (urgency, string) {
 	case record.StateHandled:
 		return allDone, "is done: it was refused at first, and handled later"
 	case record.StateReplaying:
-		return stillWaiting, "is marked for replay, and waits for its consumer"
+		return stillWaiting, "waits for its consumer to replay it"
 	case record.StateDeadLetter:
 		if record.IsCopy(i, j.Now) { // if it has failed, the record of that decides
 			return stillWaiting, "has arrived, and is not finished yet"

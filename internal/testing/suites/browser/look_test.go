@@ -80,7 +80,7 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("flows", returns)
 	visit("story-flow", "", "flow:return return-2")
 	visit("outcome", "", "Give outcome")
-	visit("abort", "", "Back to the story", "End without undoing")
+	visit("abort", "", "Back to the timeline", "End without undoing")
 
 	troubled := countersigntest.Memory(t)
 	troubled.Set(time.Now().Add(-25 * time.Hour))

@@ -82,7 +82,7 @@ func deadLettersAreReplayed(t *testing.T, ann *shift) {
 	ann.follow("Replay all")
 	ann.sees("returns:return-0", "in no order")
 	ann.confirmAll("Replay")
-	ann.sees("Marked for replay 3")
+	ann.sees("Replay requested 3")
 
 	awaitLetters(0)
 	assert.EqualValues(t, 3, handled.Load())
