@@ -49,7 +49,7 @@ func (s *Service) Run(ctx context.Context) error {
 	admin := newStage(ctx, &s.failure)
 
 	s.warnOfOptions(ctx)
-	intake.start("the checks of the set-up", s.keepChecking)
+	intake.start("the check of the set-up", s.keepChecking)
 	if s.options.Role.doesWork() {
 		s.startWork(intake, handlers, outbox)
 	}

@@ -11,7 +11,7 @@ import (
 // A Database is an open store of any backend. Every package of the library accepts it, so only main has to know which backend it is.
 // Make one with [Any].
 //
-// It has all methods of a [Wrapper]. Close closes the backend, and Unwrap returns it, for example as a *postgres.Store.
+// It has all methods of a [Wrapper]. Unwrap returns the backend, for example as a *postgres.Store.
 type Database struct {
 	Wrapper
 	carrier
@@ -51,7 +51,7 @@ func Any[T Tx](db interface {
 	if err != nil {
 		return nil, err
 	}
-	if db == nil {
+	if port.IsNil(db) {
 		return nil, &countersign.MalformedError{Field: "database", Reason: "is nil"}
 	}
 	adapted := &Database{Wrapper: Wrap(db)}
@@ -73,4 +73,12 @@ func (d *Database) InTx(ctx context.Context, body func(ctx context.Context, tx T
 		return ErrClosed
 	}
 	return d.inTx(ctx, body)
+}
+
+// Close closes the backend. As with a backend, you can call it on the nil result of a failed Open.
+func (d *Database) Close() error {
+	if d == nil || d.inTx == nil {
+		return nil
+	}
+	return d.Wrapper.Close()
 }

@@ -20,6 +20,10 @@ func TestAnyPassesOnTheErrorOfOpen(t *testing.T) {
 	db, err := store.Any((*memory.Store)(nil), failure)
 	assert.Nil(t, db)
 	assert.Same(t, failure, err)
+	require.NoError(t, db.Close())
+
+	_, err = store.Any((*memory.Store)(nil), nil)
+	assert.ErrorIs(t, err, countersign.ErrMalformed)
 }
 
 func TestDatabaseHandsOutTheBackendAndItsTransaction(t *testing.T) {

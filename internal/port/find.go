@@ -96,7 +96,7 @@ func embeddedIn(wrapper any) []any {
 		case reflect.Struct:
 			all = append(all, address.Interface())
 		case reflect.Interface, reflect.Pointer:
-			if inner := address.Elem().Interface(); !isNil(inner) {
+			if inner := address.Elem().Interface(); !IsNil(inner) {
 				all = append(all, inner)
 			}
 		}
@@ -104,7 +104,8 @@ func embeddedIn(wrapper any) []any {
 	return all
 }
 
-func isNil(v any) bool {
+// IsNil reports whether v is nil, or a nil pointer.
+func IsNil(v any) bool {
 	value := reflect.ValueOf(v)
 	return v == nil || (value.Kind() == reflect.Pointer && value.IsNil())
 }
