@@ -155,6 +155,7 @@ var handleMutants = []mutant{
 		}
 		return err
 	})},
+	{"lets running callers go on when it is closed", closesMidway, fault{closes: func(*broken) error { return nil }}},
 	{"leaves a goroutine behind when it is closed", closesMidway, fault{closes: func(b *broken) error {
 		go func() { <-b.data.ended.Done() }()
 		return b.handle.Close()

@@ -7,6 +7,7 @@ import (
 	"os"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -213,18 +214,24 @@ func closeMidway(s *session.Session, round int) {
 		writes[i] = newWriter(sessions[i], fmt.Sprintf("closed %d, writer %d", round, i))
 	}
 	var wg sync.WaitGroup
+	var isClosed atomic.Bool
 	for i, one := range sessions {
 		wg.Go(func() {
 			defer func() { begun <- struct{}{} }() // even its first write can fail
 			defer suite.FailOnPanic(s)
 			for n := 0; ; n++ {
 				req := writes[i](fmt.Sprint(n))
+				isAfterClose := isClosed.Load()
 				got := session.Ask(s.Context(), doomed, deep.Clone(req))
 				if last[i].req, last[i].got = req, got; got.Err != nil {
 					return
 				}
 				if diff := got.Differs(one.Model.Ask(req)); diff != "" {
 					s.Errorf("%s: %s", model.Describe(req), diff)
+					return
+				}
+				if isAfterClose {
+					s.Errorf("%s: it has succeeded after Close has returned, and must return ErrClosed", model.Describe(req))
 					return
 				}
 				if n == 0 {
@@ -247,6 +254,7 @@ func closeMidway(s *session.Session, round int) {
 	if err := doomed.Backend.Close(); err != nil {
 		s.Errorf("close: %v", err)
 	}
+	isClosed.Store(true)
 	wg.Wait()
 	for i, one := range sessions {
 		one.Settle(last[i].req, last[i].got)
