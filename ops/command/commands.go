@@ -41,7 +41,7 @@ func selecting(o *options, f *flag.FlagSet) {
 
 var commands = []command{
 	{
-		name: "status", about: "Print what waits, and what needs attention. It also prints which processes run, and how much is stored. The exit code is 1 if work is stuck or signals are unread.", example: "-max-age 10m shop.db",
+		name: "status", about: "Print what waits, and what needs attention. It also prints which processes run, and how much is stored. The exit code is 1 if work is stuck, or a flow has a warning.", example: "-max-age 10m shop.db",
 		run: printStatus, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.Var(&o.maxAge, "max-age", "work that has waited for longer than this `age` is late, and makes the exit code 1.\n"+
@@ -172,7 +172,7 @@ var commands = []command{
 		name: "migrate", about: "Create the tables, or update them to this release.", example: "-dry-run shop.db", access: itself, run: migrate, flags: printing,
 		builtinFlags: func(o *options, f *flag.FlagSet) {
 			f.BoolVar(&o.dryRun, "dry-run", false, "print the SQL, and change nothing")
-			f.BoolVar(&o.backfill, "backfill", false, "repeat the backfill, after a process of a release before 1d212f7b has written to the store")
+			f.BoolVar(&o.backfill, "backfill", false, "repeat the backfill, after a process of an old release has written to the store; docs/run/upgrading.md says which")
 			f.BoolVar(&o.shard, "shard", false, "convert a MongoDB store to the sharded layout; stop its processes before")
 		},
 	},

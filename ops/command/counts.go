@@ -42,7 +42,8 @@ func printCounts(ctx context.Context, c *call) (bool, error) {
 			return false, err
 		}
 		for _, n := range counts {
-			if n.State != "" { // it is no value for -state
+			isChosen := f.State == "" || n.State == string(f.State) // a partial list can have a state
+			if n.State != "" && isChosen {                          // the empty one is no value for -state
 				all = append(all, kindCount{k.name, n})
 			}
 		}

@@ -33,6 +33,7 @@ var partialLists = map[string]ops.Filter{
 	"flows":        {Kind: countersign.JobSubject, Name: inspect.AllFlows},
 	"workflows":    {Kind: countersign.JobSubject, Name: inspect.AllFlows},
 	"dead-letters": {Kind: countersign.DeliverySubject, State: stateDeadLetter},
+	"deadletters":  {Kind: countersign.DeliverySubject, State: stateDeadLetter},
 	"dlq":          {Kind: countersign.DeliverySubject, State: stateDeadLetter},
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -55,7 +56,7 @@ func printList(ctx context.Context, c *call) (bool, error) {
 		fmt.Fprintf(c.out, "nothing needs attention\nto see jobs that wait:\n  %s\n", c.line("list", "-state", string(occurrence.Waiting), arg))
 		return false, nil
 	case len(all) == 0 && end == endOfList && (arg != "" || c.hasFilter()):
-		defer c.suggestOtherStates(ctx, f) // after the result
+		defer c.suggestOtherFilters(ctx, f) // after the result
 	case len(all) > 0 && f.Kind == countersign.ScheduleSubject:
 		return false, c.printSchedules(all)
 	}
@@ -68,8 +69,10 @@ func (c *call) printItems(all []ops.Item) error {
 		return nil
 	}
 	head := []string{"SUBJECT", "STATE", "SINCE", "TITLE", "ERROR"}
-	if c.payload {
+	if slices.ContainsFunc(all, func(i ops.Item) bool { return i.PayloadStart != "" }) {
 		head = append(head, "PAYLOAD")
+	} else if c.payload {
+		defer c.note("only the payloads of jobs are listed: see " + c.line("show", "-payload", string(all[0].Subject)))
 	}
 	out := c.table(head...)
 	for _, i := range all {

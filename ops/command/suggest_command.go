@@ -29,14 +29,21 @@ func guessCommand(word string) string {
 	if meant, isKnown := foreignCommands[word]; isKnown {
 		return meant
 	}
+	var names []string
+	for _, c := range commands {
+		names = append(names, c.allNames()...)
+	}
+	return nearestWord(word, names)
+}
+
+// nearestWord returns the candidate that differs least from word, or "" if none differs by only a typing mistake or two.
+func nearestWord(word string, candidates []string) string {
 	nearest := ""
 	limit := min(2, len(word)/2)
-	for _, c := range commands {
-		for _, name := range c.allNames() {
-			if distance := editDistance(word, name); distance <= limit {
-				nearest = name
-				limit = distance - 1
-			}
+	for _, candidate := range candidates {
+		if distance := editDistance(word, candidate); distance <= limit {
+			nearest = candidate
+			limit = distance - 1
 		}
 	}
 	return nearest

@@ -34,9 +34,10 @@ var unblockers = []unblocker{
 // suggestOtherActions names the commands that have records with the filter's name, tenant, error and time. It suggests only previews.
 func (c *call) suggestOtherActions(ctx context.Context, tried ops.Action, f ops.Filter) {
 	if !slices.ContainsFunc(unblockers, func(r unblocker) bool { return r.action == tried }) {
-		c.suggestOtherStates(ctx, f)
+		c.suggestOtherFilters(ctx, f)
 		return
 	}
+	c.suggestOtherName(ctx, f)
 	for _, r := range unblockers {
 		other := f
 		other.Kind = r.kind
@@ -48,10 +49,35 @@ func (c *call) suggestOtherActions(ctx context.Context, tried ops.Action, f ops.
 	}
 }
 
+func (c *call) suggestOtherFilters(ctx context.Context, f ops.Filter) {
+	c.suggestOtherName(ctx, f)
+	c.suggestOtherStates(ctx, f)
+}
+
+// suggestOtherName looks for a mistyped -name among the first records that the rest of the filter has.
+func (c *call) suggestOtherName(ctx context.Context, f ops.Filter) {
+	if c.group == "" {
+		return
+	}
+	f.Name = ""
+	f.Limit = mostOfPage
+	page, err := ops.List(ctx, c.db, f)
+	if err != nil {
+		return
+	}
+	var names []string
+	for _, i := range page.Items {
+		names = append(names, cmp.Or(i.Flow, i.Name))
+	}
+	if name := nearestWord(c.group, names); name != "" && name != c.group {
+		c.note(fmt.Sprintf("did you mean -name %s?", clean(name)))
+	}
+}
+
 // suggestOtherStates names the states in which the rest of the filter has records.
 func (c *call) suggestOtherStates(ctx context.Context, f ops.Filter) {
 	const mostSuggestions = 3
-	if isSearch(f) { // each state would be another search
+	if isSearch(ops.Filter{Error: f.Error, Until: f.Until}) { // each state would be another search
 		return
 	}
 	if f.State != "" || f.Trigger != "" {

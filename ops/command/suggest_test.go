@@ -86,3 +86,24 @@ func TestListPrintsPayloadsOnlyOnRequest(t *testing.T) {
 	assert.Regexp(t, `(?s)PAYLOAD\n.*"address"`, s.run(0, "list -payload"))
 	assert.Contains(t, s.run(0, "list -payload -json"), `"payload_start":"\"address\""`)
 }
+
+func TestUsualGuessesLeadToTheRecords(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	s.quarantine("order-1")
+	incident.NewFlowTrouble(db).LeaveUnread(t, "bill-1")
+	letter := deadletter.Letter{Origin: deadletter.Origin{Key: "orders:1", MessageID: "1", Handler: "orders", Delivery: "d"}}
+	_, err := port.Of(db).Letters().KeepLetter(t.Context(), letter)
+	require.NoError(t, err)
+
+	for line, advice := range map[string]string{
+		"retry -all -reason back -name invoce": "did you mean -name invoice?",
+		"list flows -name bil":                 "did you mean -name bill?",
+		"list deadletters -name order":         "did you mean -name orders?",
+		"list -state failed":                   "there are some in the state quarantined",
+		"list -payload dead-letters":           "show -payload delivery/orders:1",
+	} {
+		_, errs := s.runArgs(0, strings.Fields(line)...)
+		assert.Contains(t, errs, advice, line)
+	}
+	assert.Regexp(t, `^KIND.*\ncalls +dead_letter +1\n$`, s.run(0, "counts dead-letters"))
+}

@@ -170,7 +170,6 @@ func letterItem(all deadletter.Reviews) model.Item {
 		i.Since = r.HandledAt
 		i.Error = ""
 		i.Note = "Its dead letter is no longer needed, and retention deletes it."
-	case r.Obstacle == deadletter.StillDelivered: // the note says so
 	default:
 		AddNote(&i, "It can't be replayed, because "+r.Obstacle.Cause()+".")
 	}
