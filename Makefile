@@ -319,7 +319,7 @@ simulate-flows: ## do so for flows, with deployments, cancellations and operator
 	@$(call SIMULATE,simulation/flows)
 
 .PHONY: prepare-release
-prepare-release: ## write the test databases of HEAD as a release, see CONTRIBUTING.md
+prepare-release: ## write the test databases of HEAD as a release, see MAINTAINING.md
 	@$(SERVERS) -- $(SERVERS) -clusters -- $(GO) test ./internal/upgrade -run '^TestPrepareRelease$$' -count 1 -release "$$(git rev-parse --short=8 HEAD)"
 
 .PHONY: pin
@@ -347,7 +347,7 @@ fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
 	done
 
 .PHONY: bench
-bench: ## measure all figures of performance.md, or some PARTS, and write them into the page and the README's chart
+bench: ## measure all figures, or some PARTS, and write them into performance.md, bench/README.md and the README's chart
 	@$(FIGURES) $(PARTS)
 
 .PHONY: bench-readme
@@ -368,7 +368,7 @@ soak: ## run a service on Postgres and SQLite for LENGTH (1h), and fail if somet
 	@$(SERVERS) -- .cache/soak/soak -for $(or $(LENGTH),1h) -out .cache/soak
 
 .PHONY: soak-figures
-soak-figures: ## write the figures and the curves of the last soak into performance.md
+soak-figures: ## write the figures and the curves of the last soak into bench/README.md
 	@$(FIGURES) -soak .cache/soak
 
 .PHONY: quickstart
@@ -382,6 +382,12 @@ fmt: ## format the code
 .PHONY: generate
 generate: ## write the Go code for the .proto file of remote
 	@$(GO) -C internal/testing/compat run ./protogen
+
+.PHONY: generate-docs
+generate-docs: export COUNTERSIGN_WRITE_DOCS := 1
+generate-docs: ## write the tables of commands, flags, errors and metrics in docs/reference
+	$(GO) test -count=1 -run ReferenceIsGenerated ./cmd/countersign ./internal/testing/repo
+	$(GO) -C observe/checks test -count=1 -run ReferenceIsGenerated .
 
 .PHONY: tidy
 tidy: ## tidy go.mod and go.sum

@@ -102,9 +102,9 @@ func (e *MalformedError) Is(target error) bool {
 	return target == ErrMalformed || target == ErrRefused
 }
 
-// LimitError says that a value is larger than the contract allows. All backends have
-// the same limits. It is returned before anything is read or written. It matches
-// [ErrMalformed] and [ErrRefused].
+// LimitError says that a value is larger than the contract allows. All backends have the same limits. It is returned before anything is
+// read or written. Store large data elsewhere and pass its id, hash a long id, or split the batch. The error matches [ErrMalformed] and
+// [ErrRefused].
 type LimitError struct {
 	Field  string // what is too large, as in "payload"
 	Unit   string // "bytes" or "items"

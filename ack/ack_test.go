@@ -105,7 +105,7 @@ func TestDecide(t *testing.T) {
 }
 
 func TestDiagramIsInTheGuide(t *testing.T) {
-	guide, err := os.ReadFile("../docs/advanced/gates.md")
+	guide, err := os.ReadFile("../docs/core/gates.md")
 	require.NoError(t, err)
 	assert.Contains(t, string(guide), "```mermaid\n"+ack.Diagram()+"```\n", "copy it from ack.Diagram")
 }

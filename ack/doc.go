@@ -19,7 +19,7 @@
 // # Gates
 //
 // Most services need only [Once]. A gate is for a message that must stay unacknowledged until an effect outside your
-// database, such as a payment, is proved. Its guide is docs/advanced/gates.md.
+// database, such as a payment, is proved. Its guide is docs/core/gates.md.
 //
 // You describe what a message must cause in a [Contract], and write a [Handler] that does it and returns [Evidence]. The
 // [Gate] from [NewGate] keeps a [Record] of each message in a [Ledger], which is your database. It decides with [Decide] when

@@ -559,8 +559,8 @@ const (
 	NoEvidence Reason = "no_evidence" // there is no evidence id
 )
 
-// RefusedError says that evidence can't be recorded. Nothing was written. It matches [countersign.ErrRefused], and
-// [ErrNoEvidence] if that is its reason.
+// RefusedError says that evidence can't be recorded. Nothing was written. Read the record again. The error matches
+// [countersign.ErrRefused], and [ErrNoEvidence] if that is its reason.
 type RefusedError struct {
 	Key    string
 	State  State // of the record; empty if there is none
@@ -580,7 +580,8 @@ func (e *RefusedError) Is(target error) bool {
 	return target == countersign.ErrRefused || e.Reason == NoEvidence && target == ErrNoEvidence
 }
 
-// ErrNoEvidence says that an effect can't be confirmed, because there is no evidence of it.
+// ErrNoEvidence says that an effect can't be confirmed, because there is no evidence of it. Return the id under which the other system
+// knows the effect. The error matches [countersign.ErrRefused].
 var ErrNoEvidence error = noEvidence{}
 
 type noEvidence struct{}
@@ -589,8 +590,8 @@ func (noEvidence) Error() string { return "ack: there is no evidence of the effe
 
 func (noEvidence) Is(target error) bool { return target == countersign.ErrRefused }
 
-// ReservedError says that another worker has reserved the message. Nothing was written. It matches
-// [countersign.ErrRetryable].
+// ReservedError says that another worker has reserved the message. Nothing was written. Try again after its reservation has ended. The
+// error matches [countersign.ErrRetryable].
 type ReservedError struct {
 	Key   string
 	Until time.Time

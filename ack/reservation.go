@@ -27,8 +27,8 @@ func (t *task) runWithLease(f func()) {
 	f()
 }
 
-// LeaseExpiredError is the cause that ends the context of a handler if its message is not reserved any more. It matches
-// [countersign.ErrRetryable].
+// LeaseExpiredError is the cause that ends the context of a handler if its message is not reserved any more. Return from the handler, with
+// your evidence if the effect has happened. The error matches [countersign.ErrRetryable].
 type LeaseExpiredError struct {
 	Key string
 	Err error // why the reservation was not extended, or nil

@@ -7,8 +7,9 @@ import (
 	"github.com/countersign/countersign"
 )
 
-// OverrunError says that a function of [Service.Add] or an HTTP handler was still running when [Service.Run] returned. Nothing is
-// lost: what it has not committed is delivered or requested again. It matches [countersign.ErrRetryable].
+// OverrunError says that a function of [Service.Add] or an HTTP handler was still running when [Service.Run] returned. Nothing is lost:
+// what it has not committed is delivered or requested again. Return when the context ends, or raise [Options].StopTimeout. The error
+// matches [countersign.ErrRetryable].
 type OverrunError struct {
 	Part   string        // in words
 	Waited time.Duration // since it was told to stop

@@ -5,6 +5,6 @@
 //
 //	names, err := fs.Glob(conformance.DurableOwner(), "*.json")
 //
-// The contracts are in docs/reference/contract.md, and README.md in this directory explains how to replay the fixtures. To test
+// The contracts are in conformance/contract.md, and README.md in this directory explains how to replay the fixtures. To test
 // a backend in Go, use package [github.com/countersign/countersign/storetest] instead, which replays them for you.
 package conformance

@@ -41,9 +41,8 @@ func From[Old, Event any](convert func(Old) Event) func(decode func(into any) er
 	}
 }
 
-// DecodeError says that a stored event or snapshot can't be decoded, although the
-// machine supports its versions. Nothing was written. It matches
-// [countersign.ErrRefused] and unwraps to the error of the codec or of [Upcast].
+// DecodeError says that a stored event or snapshot can't be decoded, although the machine supports its versions. Nothing was written.
+// Correct the codec or the upcast. The error matches [countersign.ErrRefused] and unwraps to the error of the codec or of [Upcast].
 type DecodeError struct {
 	Owner    string
 	Position uint64

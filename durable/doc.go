@@ -17,7 +17,7 @@
 //		msg.Ack()
 //	}
 //
-// The guide is docs/advanced/owners.md.
+// The guide is docs/core/owners.md.
 //
 // # Guarantees
 //

@@ -18,8 +18,8 @@ const (
 	ReceiptIdentity IdentityKind = "receipt" // the receipt exists with another effect, outcome, payload or version
 )
 
-// IdentityConflictError says that an id already exists with other content. The existing
-// record stays as it is. It matches [countersign.ErrRefused].
+// IdentityConflictError says that an id already exists with other content. The existing record stays as it is. Give each new message its
+// own id. The error matches [countersign.ErrRefused].
 type IdentityConflictError struct {
 	Kind  IdentityKind
 	Owner string
@@ -51,9 +51,8 @@ func (e *UnknownOwnerError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *UnknownOwnerError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// StaleFenceError says that the request's fence is not the owner's current one. If it
-// is smaller, another process has acquired the owner. If it is greater, it was never
-// given out. It matches [countersign.ErrRefused].
+// StaleFenceError says that the request's fence is not the owner's current one. If it is smaller, another process has acquired the owner.
+// If it is greater, it was never given out. Stop working on the owner, or acquire it again. The error matches [countersign.ErrRefused].
 type StaleFenceError struct {
 	Owner   string
 	Fence   uint64 // the request's
@@ -130,8 +129,8 @@ func (e *StateModeMismatchError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *StateModeMismatchError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// PositionOverflowError says that the commit would assign a position above
-// 2^63-1. It matches [countersign.ErrRefused].
+// PositionOverflowError says that the commit would assign a position above 2^63-1. Continue with a new owner. The error matches
+// [countersign.ErrRefused].
 type PositionOverflowError struct {
 	Owner    string
 	Position uint64
@@ -174,8 +173,9 @@ const (
 )
 
 // UnknownOutcomeError says that a request was sent, but its result is not known: the
-// connection was lost, or the context ended, during the commit. What to do depends on
-// Op:
+// connection was lost, or the context ended, during the commit. If the request has an id, repeat it.
+//
+// In detail, that depends on Op:
 //
 //   - [OpCommit] and [OpRecordReceipt]: repeat the same request. If the first one was
 //     committed, the result is a Duplicate. Otherwise the request is carried out now.
@@ -210,9 +210,8 @@ func (e *UnknownOutcomeError) Is(target error) bool { return target == countersi
 // Unwrap returns the cause.
 func (e *UnknownOutcomeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// UnsupportedVersionError says that a stored event or snapshot has versions that the
-// host's [Machine] does not support. It is returned before the payload is decoded and
-// before anything is written. It matches [countersign.ErrRefused].
+// UnsupportedVersionError says that a stored event or snapshot has versions that the host's [Machine] does not support. It is returned
+// before the payload is decoded and before anything is written. Deploy newer code. The error matches [countersign.ErrRefused].
 type UnsupportedVersionError struct {
 	Owner    string
 	What     string // as in "event at position 7"

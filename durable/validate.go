@@ -29,8 +29,8 @@ const (
 	PendingMismatch        CorruptReason = "pending" // not exactly the effects without a receipt
 )
 
-// CorruptImageError says that no sequence of commits can lead to this image. Don't
-// decide on anything with it. It matches [countersign.ErrRefused].
+// CorruptImageError says that no sequence of commits can lead to this image. Don't decide on anything with it. Run "countersign verify".
+// The error matches [countersign.ErrRefused].
 type CorruptImageError struct {
 	Owner  string
 	Reason CorruptReason

@@ -63,8 +63,7 @@ func (e *ScopesViolatedError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *ScopesViolatedError) Is(target error) bool { return target == countersign.ErrConflict }
 
-// SequenceOverflowError says that the sequence has no numbers left. It matches
-// [countersign.ErrRefused].
+// SequenceOverflowError says that the sequence has no numbers left. Continue in a new sequence. The error matches [countersign.ErrRefused].
 type SequenceOverflowError struct {
 	Sequence Sequence
 	Next     uint64
@@ -90,8 +89,8 @@ const (
 	OpIndex               = "complete constraint index"
 )
 
-// UnknownOutcomeError says that a request may or may not have been carried out. It
-// matches [countersign.ErrUnknownOutcome].
+// UnknownOutcomeError says that a request may or may not have been carried out. Repeat it, unless it is an append without a
+// receipt. The error matches [countersign.ErrUnknownOutcome].
 //
 // You can repeat every operation except an append without a receipt, because its events
 // may already be there. To find out, read the sequence from the number From on and look for
@@ -136,10 +135,9 @@ func (e *IncarnationError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *IncarnationError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// AheadError says that the caller's number is above the one that the next event gets. So
-// the caller has seen events that the sequence does not have, as after the restore of a
-// backup. If it went on, it would miss the events that get these numbers now. The error
-// matches [countersign.ErrRefused].
+// AheadError says that the caller's number is above the one that the next event gets. So the caller has seen events that the sequence does
+// not have, as after the restore of a backup. If it went on, it would miss the events that get these numbers now. Rebuild what you have
+// derived from the lost events. The error matches [countersign.ErrRefused].
 type AheadError struct {
 	Sequence Sequence
 	From     uint64 // the caller's number

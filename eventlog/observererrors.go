@@ -18,7 +18,7 @@ func (e *UnknownObserverError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *UnknownObserverError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// ObserverHeldError says that another runner holds the observer. It matches
+// ObserverHeldError says that another runner holds the observer. Stop that runner, or wait until its lease ends. The error matches
 // [countersign.ErrRetryable].
 type ObserverHeldError struct {
 	Observer ObserverKey

@@ -101,8 +101,8 @@ func appendNames(names []string, err error) []string {
 // errSuspended is what a handler gets from each step once its run is over.
 var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one; return this error from the handler: %w", countersign.ErrRetryable)
 
-// UnknownError says that no flow with this id was started in the queue, or that retention has deleted it. It matches
-// [countersign.ErrRefused].
+// UnknownError says that no flow with this id was started in the queue, or that retention has deleted it. If a signal can arrive before the
+// flow starts, have its sender retry. The error matches [countersign.ErrRefused].
 type UnknownError struct{ Flow, ID string }
 
 func (e *UnknownError) Error() string {
@@ -113,7 +113,7 @@ func (e *UnknownError) Error() string {
 func (e *UnknownError) Is(target error) bool { return target == countersign.ErrRefused }
 
 // TooLateError says that a signal or a cancellation can have no effect any more. Nothing was written, so a transaction can go on and
-// commit. It matches [countersign.ErrRefused].
+// commit. Handle the late event yourself, for example with a refund. The error matches [countersign.ErrRefused].
 type TooLateError struct{ Flow, ID, Reason string }
 
 func (e *TooLateError) Error() string {

@@ -46,6 +46,7 @@ func (g Signal[T]) Send(ctx context.Context, db occurrence.Queue, to Recipient, 
 }
 
 // SendOnce is Send with an id, such as that of the sender's event. A repeat changes nothing and is no error, even if it is now too late.
+// The id is forgotten when retention deletes the flow, or the round that took the signal.
 func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipient, id string, value T) (isDuplicate bool, err error) {
 	if to == nil {
 		return false, &countersign.MalformedError{Field: "recipient", Reason: "is nil"}

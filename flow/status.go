@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// ErrNoStatus says that a flow has stored no status yet.
+// ErrNoStatus says that a flow has stored no status yet. It matches [countersign.ErrRefused].
 var ErrNoStatus = fmt.Errorf("flow: the flow has no status yet: %w", countersign.ErrRefused)
 
 // A Status is the type of a flow's status, such as "3 of 7 done". A flow has one such value, which outlasts its rounds and its end.

@@ -8,8 +8,8 @@ import (
 	"github.com/countersign/countersign/internal/remedy"
 )
 
-// UnknownTriggerError says that the trigger is not registered in the event store. Nothing was
-// recorded. It matches [countersign.ErrRefused].
+// UnknownTriggerError says that the trigger is not registered in the event store. Nothing was recorded. A job kind from [Define] needs no
+// registration. The error matches [countersign.ErrRefused].
 type UnknownTriggerError struct{ EventStore, Trigger string }
 
 func (e *UnknownTriggerError) Error() string {
@@ -19,8 +19,8 @@ func (e *UnknownTriggerError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *UnknownTriggerError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// IDConflictError says that the occurrence was recorded before with another payload or kind, which
-// stands. It matches [countersign.ErrRefused].
+// IDConflictError says that the occurrence was recorded before with another payload or kind, which stands. Give each new job its own id,
+// and keep changing values such as the current time out of its payload. The error matches [countersign.ErrRefused].
 type IDConflictError struct{ Trigger, IdempotencyID string }
 
 func (e *IDConflictError) Error() string {
@@ -78,9 +78,9 @@ func (e *UnknownOccurrenceError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *UnknownOccurrenceError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// LeaseLostError says that the occurrence is not claimed under this lease any more: another worker
-// has claimed it, the lease was settled in another way, or an operator has decided about it. Nothing
-// has changed. It matches [countersign.ErrRefused].
+// LeaseLostError says that the occurrence is not claimed under this lease any more: another worker has claimed it, the lease was settled in
+// another way, or an operator has decided about it. Nothing has changed. If it is the [context.Cause] in a handler, return from the
+// handler. The error matches [countersign.ErrRefused].
 type LeaseLostError struct {
 	Lease   Lease
 	Current uint64 // the occurrence's epoch
@@ -122,8 +122,8 @@ func (e *FinishedError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *FinishedError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// UnknownOutcomeError says that a request may or may not have been carried out. Repeat it. If that
-// was a claim, a [Worker] gives its jobs back. Otherwise the leases that you have not seen end by themselves. It matches
+// UnknownOutcomeError says that a request may or may not have been carried out. Repeat it. A job that was enqueued without an id can then
+// exist twice. After a claim, a [Worker] gives its jobs back, and other leases that you have not seen end by themselves. The error matches
 // [countersign.ErrUnknownOutcome].
 type UnknownOutcomeError struct {
 	Op  string // what was asked for, as in "complete"

@@ -161,8 +161,8 @@ func (r SetSchedule) Check() error {
 	return r.Schedule.Check()
 }
 
-// ScheduleConflictError says that one store handle has set schedules of two triggers with the same id in one queue. The
-// first one stays. It matches [countersign.ErrRefused].
+// ScheduleConflictError says that one store handle has set schedules of two triggers with the same id in one queue. The first one stays.
+// Give each schedule its own id. The error matches [countersign.ErrRefused].
 type ScheduleConflictError struct {
 	ID       string
 	Trigger  string // of the request

@@ -54,7 +54,8 @@ func (e *StepError) Is(target error) bool { return target == countersign.ErrRefu
 // Unwrap returns the cause.
 func (e *StepError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// InDoubtError says that nobody knows yet whether the call of a step has happened. It matches [countersign.ErrRetryable].
+// InDoubtError says that nobody knows yet whether the call of a step has happened. Return it from the handler: the job then waits for the
+// look-up or for an operator. The error matches [countersign.ErrRetryable].
 type InDoubtError struct {
 	Step    string
 	Subject countersign.Subject // that an operator can resolve

@@ -160,8 +160,8 @@ func NotYet(delay time.Duration, reason error) error {
 // Never(nil) is nil.
 func Never(err error) error { return runner.Never(err) }
 
-// LeaseExpiredError is the [context.Cause] in a handler if the worker could not renew the lease in time, or
-// if a remote worker has lost the connection to its server. It matches [countersign.ErrRetryable].
+// LeaseExpiredError is the [context.Cause] in a handler if the worker could not renew the lease in time, or if a remote worker has lost the
+// connection to its server. Return from the handler. The error matches [countersign.ErrRetryable].
 type LeaseExpiredError struct {
 	ID  string
 	Err error // of the last attempt to renew the lease, or nil
@@ -177,8 +177,8 @@ func (e *LeaseExpiredError) Is(target error) bool { return target == countersign
 // Unwrap returns the error of the renewal.
 func (e *LeaseExpiredError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// OverrunError says that some handlers were still running when [Worker.Run] returned. When their leases
-// end, other workers can claim these occurrences. It matches [countersign.ErrRetryable].
+// OverrunError says that some handlers were still running when [Worker.Run] returned. When their leases end, other workers can claim these
+// occurrences. Let handlers return when their context ends. The error matches [countersign.ErrRetryable].
 type OverrunError struct{ Occurrences []Claimed }
 
 func (e *OverrunError) Error() string {

@@ -51,8 +51,8 @@ func (e *UnknownSubjectError) Is(target error) bool {
 	return target == countersign.ErrRefused || target == record.ErrUnknown
 }
 
-// ChangedError says that a record has changed since the operator has looked at it. Nothing was done. It matches
-// [countersign.ErrConflict].
+// ChangedError says that a record has changed since the operator has looked at it. Nothing was done. Look at it again, and then decide. The
+// error matches [countersign.ErrConflict].
 type ChangedError struct{ Subject countersign.Subject }
 
 func (e *ChangedError) Error() string {

@@ -14,5 +14,5 @@
 //	}, projection.Options{IDPrefix: "order-"})
 //	err := totals.Run(ctx)
 //
-// The guide is docs/advanced/projections.md. [Store], [SaveCheckpoint] and [ReadProgress] are for authors of backends.
+// The guide is docs/core/projections.md. [Store], [SaveCheckpoint] and [ReadProgress] are for authors of backends.
 package projection

@@ -48,7 +48,7 @@ func Rejected(reason error) error {
 // Never(nil) is nil.
 func Never(err error) error { return runner.Never(err) }
 
-// LeaseExpiredError is the [context.Cause] in a publisher if the relay could not renew its lease in time. It
+// LeaseExpiredError is the [context.Cause] in a publisher if the relay could not renew its lease in time. Return from Publish. The error
 // matches [countersign.ErrRetryable].
 type LeaseExpiredError struct {
 	Owner string

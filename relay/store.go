@@ -403,8 +403,8 @@ func (e *NotParkedError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *NotParkedError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// UnknownOutcomeError says that a request may or may not have been carried out. See [Store]. It matches
-// [countersign.ErrUnknownOutcome].
+// UnknownOutcomeError says that a request may or may not have been carried out. Repeat it: see [Store]. An outbox message without an id can
+// then be sent twice. The error matches [countersign.ErrUnknownOutcome].
 type UnknownOutcomeError struct {
 	Op  string // what was asked for, as in "settle"
 	Err error

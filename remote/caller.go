@@ -57,7 +57,8 @@ const (
 	ReadFlows Right = "read-flows"
 )
 
-// UnauthenticatedError says that the server has not accepted the caller's credentials. It matches [countersign.ErrRefused].
+// UnauthenticatedError says that the server has not accepted the caller's credentials. Check the client's token. The error matches
+// [countersign.ErrRefused].
 type UnauthenticatedError = wire.UnauthenticatedError
 
 // DeniedError says that the caller lacks a right or a scope. It matches [countersign.ErrRefused].

@@ -11,9 +11,9 @@
 //
 // The guide is docs/run/databases.md.
 //
-// [Wrap] lets you intercept the calls of a store: see docs/advanced/wrapping.md. [CheckContext], [CheckHandle] and [CapabilitiesOf]
+// [Wrap] lets you intercept the calls of a store: see docs/core/wrapping.md. [CheckContext], [CheckHandle] and [CapabilitiesOf]
 // are for authors of backends. To connect another database, write a [github.com/countersign/countersign/store/driver]
-// for it, as docs/advanced/backends.md explains.
+// for it, as docs/core/backends.md explains.
 //
 // # Methods
 //

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// ErrClosed says that the store was closed, or never opened.
+// ErrClosed says that the store was closed, or never opened. It matches [countersign.ErrRetryable].
 var ErrClosed = countersign.ErrClosed
 
 // A constant is an error with a kind.
@@ -26,8 +26,8 @@ func (c *constant) Unwrap() error        { return c.cause }
 func (c *constant) Is(target error) bool { return target == c.kind }
 
 var (
-	// ErrTxDone says that the transaction has ended, and that the request wrote nothing. It
-	// matches [countersign.ErrRetryable]: repeat the whole transaction.
+	// ErrTxDone says that the transaction has ended, and that the request wrote nothing. Don't keep a tx after its function has returned,
+	// and don't call Commit or Rollback in a handler. The error matches [countersign.ErrRetryable]: repeat the whole transaction.
 	ErrTxDone error = &constant{
 		text:  "store: the transaction has ended; use a tx only until the function that received it returns, and leave Commit and Rollback to whoever began it",
 		kind:  countersign.ErrRetryable,
@@ -71,9 +71,9 @@ func (e *NotTakenError) Is(target error) bool { return target == countersign.Err
 // Unwrap returns the context's error.
 func (e *NotTakenError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// BusyError says that another writer blocked the store for longer than the busy
-// timeout, or wrote between a read and a write of the caller's transaction. Nothing was
-// written. It matches [countersign.ErrRetryable].
+// BusyError says that another writer blocked the store for longer than the busy timeout, or wrote between a read and a write of the
+// caller's transaction. Nothing was written. Keep transactions short. If it happens every time, a handler probably uses the outer store and
+// waits for its own transaction. The error matches [countersign.ErrRetryable].
 type BusyError struct {
 	Waited time.Duration
 	Err    error // the driver's error, or nil
@@ -132,10 +132,9 @@ func (e *UnusableError) Is(target error) bool { return target == countersign.Err
 // Unwrap returns the driver's error.
 func (e *UnusableError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// StatementError says that the database refuses one of your own statements: it violates
-// a constraint, a value doesn't fit its column, or the statement is wrong. The Classify
-// functions of the backends return it. It matches [countersign.ErrRefused] and unwraps
-// to the driver's error.
+// StatementError says that the database refuses one of your own statements: it violates a constraint, a value doesn't fit its column, or
+// the statement is wrong. The Classify functions of the backends return it. On Postgres, it can also mean that a query has left its rows
+// open. The error matches [countersign.ErrRefused] and unwraps to the driver's error.
 type StatementError struct{ Err error }
 
 func (e *StatementError) Error() string {
@@ -148,9 +147,8 @@ func (e *StatementError) Is(target error) bool { return target == countersign.Er
 // Unwrap returns the driver's error.
 func (e *StatementError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// ReadOnlyError says that the store was opened read-only, or that the database can't be
-// written to at the moment, as during a failover. Nothing was written. It matches
-// [countersign.ErrRetryable].
+// ReadOnlyError says that the store was opened read-only, or that the database can't be written to at the moment, as during a failover.
+// Nothing was written. Connect to the primary, or wait for the failover to end. The error matches [countersign.ErrRetryable].
 type ReadOnlyError struct{ Err error } // the driver's error, or nil
 
 func (e *ReadOnlyError) Error() string {
@@ -166,11 +164,11 @@ func (e *ReadOnlyError) Is(target error) bool { return target == countersign.Err
 // Unwrap returns the driver's error.
 func (e *ReadOnlyError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// SchemaVersionError says that this library can't use the schema in the database. If
-// Found is 0, there is no schema of this library. It matches [countersign.ErrRetryable]: run
-// Migrate, or a newer release of the library, and the requests can succeed. On SQLite and
-// Postgres, a process that runs while a newer release changes the schema gets it from its
-// requests, if it can't use the new schema. Nothing was written then.
+// SchemaVersionError says that the library's tables are missing, too old or too new. Run Migrate, or a newer release of the library.
+// The error matches [countersign.ErrRetryable].
+//
+// If Found is 0, there is no schema of this library. On SQLite and Postgres, a process that runs while a newer release changes the
+// schema gets this error from its requests, if it can't use the new schema. Nothing was written then.
 type SchemaVersionError struct {
 	Found  int // the schema's version
 	Oldest int // the oldest version that a library must know to use this schema
@@ -191,8 +189,8 @@ func (e *SchemaVersionError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *SchemaVersionError) Is(target error) bool { return target == countersign.ErrRetryable }
 
-// UnsupportedError says that the backend doesn't support the request. It matches
-// [countersign.ErrRefused].
+// UnsupportedError says that the backend doesn't support the request. If a wrapper hides the feature, let it embed [Wrapper]. The error
+// matches [countersign.ErrRefused].
 type UnsupportedError struct{ Capability string }
 
 func (e *UnsupportedError) Error() string {

@@ -14,7 +14,7 @@
 //		})
 //	}
 //
-// The guide is docs/advanced/backends.md. To test an application, use package
+// The guide is docs/core/backends.md. To test an application, use package
 // [github.com/countersign/countersign/countersigntest] instead.
 //
 // The package has these entry points:

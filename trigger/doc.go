@@ -9,7 +9,7 @@
 //		Triggers:   []trigger.Trigger{{ID: "send-invoice", Schema: []byte(`{"required":["order"]}`)}},
 //	})
 //
-// The guide is docs/advanced/schemas.md. The Check methods are for authors of backends.
+// The guide is docs/core/schemas.md. The Check methods are for authors of backends.
 //
 // Triggers belong to an event store, and apply to the queues of all its namespaces. Registering
 // the same schema again changes nothing, so do it at every start. Another schema becomes the

@@ -26,9 +26,8 @@ func (e *SchemaError) Is(target error) bool {
 // Unwrap returns the cause.
 func (e *SchemaError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// ComplianceError says that a schema has compliance metadata: the keyword "compliance". Payloads
-// are stored as plain text, so they must not have personal data. The error matches
-// [countersign.ErrRefused].
+// ComplianceError says that a schema has compliance metadata: the keyword "compliance". Payloads are stored as plain text, so they must not
+// have personal data. Put an id into the payload instead. The error matches [countersign.ErrRefused].
 type ComplianceError struct {
 	Trigger string
 	Pointer string // JSON pointer of the keyword in the schema

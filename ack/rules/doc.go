@@ -6,5 +6,5 @@
 //
 //	next, err := rules.Advance(stored, req, now)
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 package rules

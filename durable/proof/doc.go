@@ -6,7 +6,7 @@
 //	replayed, err := proof.FingerprintHistory("order-42", copiedHistory, copiedState)
 //	err = proof.CertifyReplay(recorded, replayed)
 //
-// The guide is docs/advanced/projections.md.
+// The guide is docs/core/projections.md.
 //
 // Two copies with the same result of [FingerprintSnapshot] or [FingerprintLatest] have only the same state, and may have different
 // histories.

@@ -39,8 +39,8 @@ func CertifyReplay(recorded, replayed HistoryFingerprint) error {
 	return nil
 }
 
-// ReplayMismatchError names the first difference between a replay and the recorded
-// fingerprint. It matches [countersign.ErrRefused].
+// ReplayMismatchError names the first difference between a replay and the recorded fingerprint. Either the history or your code has
+// changed. The error matches [countersign.ErrRefused].
 type ReplayMismatchError struct {
 	Owner    string // of the recorded fingerprint
 	What     string // as in "source digest"

@@ -5,7 +5,7 @@
 //
 //	plan, err := rules.DecideCommit(slice, commit)
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 //
 // All rules are pure functions. A store carries out a request in one transaction:
 //
@@ -18,5 +18,5 @@
 // To decide several requests in one transaction, read one slice for each owner and
 // call [Slice.Apply] after each plan, so that the next request sees it.
 //
-// The contract is part I, sections 2 and 3, of docs/reference/contract.md.
+// The contract is part I, sections 2 and 3, of conformance/contract.md.
 package rules

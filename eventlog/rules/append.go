@@ -14,7 +14,7 @@ import (
 // decided. Users never see them: the store does what is needed and
 // sends the append again.
 var (
-	// ErrDefinitionsChanged says that the append was prepared with an old [Catalog].
+	// ErrDefinitionsChanged says that the append was prepared with an old [Catalog]. Read the definitions again, and repeat the append.
 	ErrDefinitionsChanged = errors.New("eventlog: the definitions have changed since the append was prepared")
 	// ErrIndexIncomplete says that the sequence's constraint index must be rebuilt
 	// first, because the constraints have changed.

@@ -6,12 +6,12 @@
 //	prepared, err := catalog.Prepare(req)
 //	plan, err := rules.DecideAppend(slice, prepared)
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 //
 // All rules are pure functions. The store reads records in a transaction, calls a
 // rule with them and the request, and writes the plan that the rule returns, or
 // returns its error and writes nothing. The contract is part II, section 5, of
-// docs/reference/contract.md.
+// conformance/contract.md.
 //
 // An append takes three steps:
 //

@@ -1,5 +1,5 @@
 // Package bbolt is a countersign backend on a bbolt file. It shows how little a backend needs that
-// is made of an ordered key-value store: see docs/advanced/backends.md.
+// is made of an ordered key-value store: see docs/core/backends.md.
 package bbolt
 
 import (

@@ -8,6 +8,6 @@
 //		return "placed", err
 //	})
 //
-// The guide is docs/advanced/backends.md. The README beside this file says in which order to read the code, and what the
+// The guide is docs/core/backends.md. The README beside this file says in which order to read the code, and what the
 // example lacks compared with the library's own backends.
 package mysql

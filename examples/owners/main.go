@@ -1,6 +1,6 @@
 // Command owners keeps each order as a durable owner, and builds a table of sales from their events with a projection. A message
-// that comes twice changes its order once, and each payment counts once. The guides are docs/advanced/owners.md and
-// docs/advanced/projections.md.
+// that comes twice changes its order once, and each payment counts once. The guides are docs/core/owners.md and
+// docs/core/projections.md.
 //
 //	go run ./examples/owners
 package main

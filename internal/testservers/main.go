@@ -5,7 +5,7 @@
 //	go run ./internal/testservers -- go test ./...
 //
 // Without a command, it prints the environment variables and runs the servers until you
-// interrupt it. CONTRIBUTING.md explains where the servers come from.
+// interrupt it. internal/testing/README.md explains where the servers come from.
 //
 // With -clusters, it starts no server by itself. Tests start the nodes of their clusters
 // through package internal/testing/harness/clusters.

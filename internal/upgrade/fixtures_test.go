@@ -164,7 +164,7 @@ func TestEveryColumnHasAValue(t *testing.T) {
 	})
 }
 
-// TestPrepareRelease writes the files of a release: see CONTRIBUTING.md.
+// TestPrepareRelease writes the files of a release: see MAINTAINING.md.
 func TestPrepareRelease(t *testing.T) {
 	if *newRelease == "" {
 		t.Skip("make prepare-release runs it")

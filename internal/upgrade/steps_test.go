@@ -105,7 +105,7 @@ func TestReleasedStepsDoNotChange(t *testing.T) {
 			step := line[:strings.LastIndex(line, " ")]
 			assert.Contains(t, now, strings.TrimSpace(line), `step %[1]q of the schema was released in %[2]s, and has changed since.
 Databases have run it and will not run it again, so they would never get your change.
-Restore its file in migrations, and its number in oldestLibrary, as they are in that release. Put your change into a new step: see "Change the schema" in CONTRIBUTING.md.`, step, version)
+Restore its file in migrations, and its number in oldestLibrary, as they are in that release. Put your change into a new step: see "Change the schema" in MAINTAINING.md.`, step, version)
 		}
 	}
 }

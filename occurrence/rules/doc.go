@@ -6,6 +6,6 @@
 //
 //	decision, err := rules.DecideComplete(item, req, now)
 //
-// The guide is docs/advanced/backends.md. Package [github.com/countersign/countersign/store/engine] calls the rules
+// The guide is docs/core/backends.md. Package [github.com/countersign/countersign/store/engine] calls the rules
 // for every backend.
 package rules

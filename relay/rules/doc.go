@@ -6,5 +6,5 @@
 //
 //	lease = lease.Claim(req, effects, now)
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 package rules

@@ -5,7 +5,7 @@
 //
 //	s := engine.New(myDriver, engine.Options{})
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 //
 // A driver stores rows in tables, and knows nothing about owners, events or receipts. Package
 // [github.com/countersign/countersign/store/engine] describes their tables, and carries out every request with the few

@@ -416,7 +416,7 @@ type Driver interface {
 	Watch(ctx context.Context, heard func(text string)) (time.Duration, error)
 }
 
-// UnknownOutcomeError says that it is not known whether a transaction was committed.
+// UnknownOutcomeError says that it is not known whether a transaction was committed. Return it without repeating the transaction.
 type UnknownOutcomeError struct{ Err error } // the database's error
 
 func (e *UnknownOutcomeError) Error() string {

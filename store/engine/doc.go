@@ -7,7 +7,7 @@
 //
 //	db := &Store{engine.New(myDriver, engine.Options{})}
 //
-// [Exec] adds the statements of users to such a transaction. The guide is docs/advanced/backends.md.
+// [Exec] adds the statements of users to such a transaction. The guide is docs/core/backends.md.
 //
 // For each request, the engine reads the records that it depends on, asks a rule, and writes the rule's plan. The driver knows
 // none of the domains. The domains, such as [Owners] and [Queues], are aliases of types in the packages below internal.

@@ -85,7 +85,7 @@
 // [eventlog.Store.DropNamespace] deletes a large namespace in several transactions. The namespace
 // takes no appends until that has ended. If the call is interrupted, repeat it.
 //
-// Times are an estimate of the primary's clock: see "Time" in docs/reference/contract.md.
+// Times are an estimate of the primary's clock: see "Time" in conformance/contract.md.
 //
 // # Collections
 //
@@ -96,5 +96,5 @@
 //
 // [Shard] converts a store to the sharded layout, which spreads messages, owners and namespaces over
 // the shards of a cluster. Its data is in countersign_sharded. It has no change stream, and
-// handlers there see the newest state of each shard instead of one snapshot: see docs/run/scaling.md.
+// handlers there see the newest state of each shard instead of one snapshot: see docs/run/mongodb.md.
 package mongo

@@ -28,7 +28,7 @@ const (
 
 // MessageShardKey returns the value of the shard key under which the sharded layout stores the answer to a message. It is
 // from 1 to 65535, and never changes. A document of yours commits on one shard with the answer if its collection is
-// sharded by this value, and has the same zones: see docs/run/scaling.md.
+// sharded by this value, and has the same zones: see docs/run/mongodb.md.
 func MessageShardKey(handler, id string) int32 { return int32(hashNames(handler, id)) }
 
 // OwnerShardKey is [MessageShardKey] for all records of an owner.

@@ -16,7 +16,7 @@ import (
 
 // Shard converts a store to the sharded layout, or creates one in it, and spreads it over the shards that the cluster has. The client
 // must be connected to a mongos, as a user with the roles readWrite, dbAdmin and clusterManager. Afterwards [Open] and [New] find
-// the layout by themselves. docs/run/scaling.md says when to use it.
+// the layout by themselves. docs/run/mongodb.md says when to use it.
 //
 // Stop the processes that use the store first: from now on their writes fail. Nobody can open the store until the conversion has
 // ended. If it is interrupted, call Shard again, and it goes on. Several processes may call it at once, and it only migrates a store

@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// BenchmarkIdleService counts what a service without work asks of its database, for docs/run/hosted.md. An iteration is a second.
+// BenchmarkIdleService counts what a service without work asks of its database, for bench/README.md. An iteration is a second.
 func BenchmarkIdleService(b *testing.B) {
 	b.Run("defaults", func(b *testing.B) { benchmarkIdle(b, app.Both, false) })
 	b.Run("PollOnly", func(b *testing.B) { benchmarkIdle(b, app.Both, true) })

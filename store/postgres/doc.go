@@ -118,7 +118,7 @@
 // max_prepared_statements. Otherwise [Open] changes to cache_describe. For a pool or a *sql.DB
 // of your own, add default_query_exec_mode=cache_describe to the connection string.
 // client_encoding must be UTF8. [Open] sets it, but [Store.TxSQL] can't check it.
-// docs/run/hosted.md covers the poolers of hosted databases.
+// docs/run/postgres.md covers the poolers of hosted databases.
 //
 // # What requests cost
 //
@@ -131,5 +131,5 @@
 // caller's context limits its time.
 //
 // Times follow the server's clock. A request that reads no rows under a lock uses an estimate of
-// it: see "Time" in docs/reference/contract.md.
+// it: see "Time" in conformance/contract.md.
 package postgres

@@ -8,7 +8,7 @@
 //	_, err := db.CommitOwner(ctx, commit) // the server commits, but the caller gets no reply
 //	<-lost.Struck()
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 //
 // [Dialer] calls a function before and after every read and write of a client's
 // connections. With it, [github.com/countersign/countersign/storetest.CrashLadder] can

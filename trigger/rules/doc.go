@@ -4,5 +4,5 @@
 //
 //	put, revisions := rules.DecideRegistration(newest, req, now)
 //
-// The guide is docs/advanced/backends.md.
+// The guide is docs/core/backends.md.
 package rules

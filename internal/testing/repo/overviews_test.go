@@ -20,7 +20,7 @@ import (
 
 var (
 	notPublic     = regexp.MustCompile(`(^|/)(internal|testdata|examples|bench|cmd|checks)(/|$)`)
-	pagePath      = regexp.MustCompile(`docs/[\w/]+\.md`)
+	pagePath      = regexp.MustCompile(`(docs|conformance)/[\w/]+\.md`)
 	unresolved    = regexp.MustCompile(`\[\*?[\w./]+\]`)
 	qualifiedName = regexp.MustCompile(`(?:^|[^\w.])([a-z]+)\.([A-Z]\w*)`)
 	releaseName   = regexp.MustCompile(`\b(72a88a7|1c69713|8df8771|1d212f7b|6918a618)\b`)

@@ -18,7 +18,7 @@ func TestNewStepsAddColumnsOnlyToSmallTables(t *testing.T) {
 	addColumn := regexp.MustCompile(`(?i)ALTER\s+TABLE\s+"?` + sqlite.DefaultPrefix + `(\w+)"?\s+ADD\s`)
 	for _, step := range sqlite.Migrations()[releasedSteps:] {
 		for _, match := range addColumn.FindAllStringSubmatch(step.SQL, -1) {
-			assert.Contains(t, smallTables, match[1], `step %d scans a table that can be large: see "Change the schema" in CONTRIBUTING.md`, step.Version)
+			assert.Contains(t, smallTables, match[1], `step %d scans a table that can be large: see "Change the schema" in MAINTAINING.md`, step.Version)
 		}
 	}
 }

@@ -67,7 +67,7 @@ func TestDocumentationOfFlowsIsShort(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(text), "func Call[")
 	words := regexp.MustCompile(`\S*\pL\S*`).FindAll(text, -1)
-	assert.LessOrEqual(t, len(words), 3000, "move rare cases to docs/reference/contract.md, or export less")
+	assert.LessOrEqual(t, len(words), 3000, "move rare cases to conformance/contract.md, or export less")
 }
 
 // The author of a backend builds the command without the drivers of the built-in ones.

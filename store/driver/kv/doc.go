@@ -6,6 +6,6 @@
 //	database := kv.NewDatabase(myStore, kv.Options{BusyTimeout: 5 * time.Second, Poll: time.Second})
 //	db := database.Open(nil)
 //
-// The guide is docs/advanced/backends.md. Package [github.com/countersign/countersign/store/memory] is made with
+// The guide is docs/core/backends.md. Package [github.com/countersign/countersign/store/memory] is made with
 // this package, and examples/bbolt uses it on a file.
 package kv

@@ -663,7 +663,8 @@ func TestQueriesOfTheGuide(t *testing.T) {
 		},
 	}
 	sections := strings.Split(string(guide), "\n## ")[1:]
-	block := regexp.MustCompile("(?s)```sql\n-- (\\w+)\n(.*?);\n```")
+	block := regexp.MustCompile("(?s)```sql\n(.*?);\n```")
+	ago := regexp.MustCompile(`now\(\) - interval '(.*?)'`)
 	for name, c := range consoles(t) {
 		t.Run(name, func(t *testing.T) {
 			prepare(t, c.db)
@@ -673,11 +674,12 @@ func TestQueriesOfTheGuide(t *testing.T) {
 			for _, section := range sections {
 				title, text, _ := strings.Cut(section, "\n")
 				for _, found := range block.FindAllStringSubmatch(text, -1) {
-					if strings.ToLower(found[1]) != name {
-						continue
+					query := strings.ReplaceAll(found[1], "countersign.", c.tables)
+					if name == "sqlite" { // as the guide says
+						query = ago.ReplaceAllString(query, "datetime('now', '-$1')")
 					}
 					asked[title] = true
-					_, rows := c.query(t, regexp.MustCompile(`countersign[._]`).ReplaceAllString(found[2], c.tables))
+					_, rows := c.query(t, query)
 					text := ""
 					for _, row := range rows {
 						text += strings.Join(slices.DeleteFunc(row, func(value string) bool { return value == "" }), " ") + "\n"

@@ -46,7 +46,7 @@ func drawChart(p *page) (string, error) {
 	}
 	chart := newPicture(
 		"The whole life of a message on Postgres: answered, its job worked off, and pruned",
-		"The cost of each message at 300 a second, where less is better. River has a table of message ids beside it.",
+		"The cost of each message at 300 a second, where less is better. River has an extra table of message ids.",
 		[]string{"countersign", "River with its defaults", "River, tuned"},
 		30+3*barPitch,
 	)

@@ -25,7 +25,7 @@ func drawFleetChart(p *page) (string, error) {
 		}
 		var points []string
 		for i, pods := range fleetSizes {
-			if share, isMeasured := ratioIn(found.cell(backlogTable.columns[i])); isMeasured {
+			if share := parseNumber(found.cell(backlogTable.columns[i])); share > 0 { // a dash is not measured
 				x, y := fleetPoint(pods, share)
 				chart.drawRect(seriesClasses[series], x-3, y-3, 6, 6)
 				points = append(points, fmt.Sprintf("%.1f,%.1f", x, y))

@@ -32,16 +32,23 @@ func copyOfDocs(t *testing.T) string {
 	return docs
 }
 
-func TestChartAndLinesBehindFollowThePage(t *testing.T) {
+func pageIn(t *testing.T, docs string) *page {
+	t.Helper()
+	p, err := readPage(docs)
+	require.NoError(t, err)
+	return p
+}
+
+func TestChartsFollowThePage(t *testing.T) {
 	docs := copyOfDocs(t)
 	require.NoError(t, updateDocs(docs, nil, nil))
-	for _, name := range []string{pageFile, chartFile, fleetChartFile} {
+	for _, name := range []string{manualFile, detailsFile, chartFile, fleetChartFile} {
 		assert.Equal(t, readFile(t, docsFolder, name), readFile(t, docs, name), "run go run ./internal/testing/tools/figures -draw")
 	}
 }
 
 func TestEachFigureOfThePageHasOnePart(t *testing.T) {
-	p := parsePage(readFile(t, copyOfDocs(t), pageFile))
+	p := pageIn(t, copyOfDocs(t))
 	type position struct {
 		line   int
 		column string
@@ -65,7 +72,7 @@ func TestEachFigureOfThePageHasOnePart(t *testing.T) {
 	isFigure := regexp.MustCompile(`^-?\d`)
 	for _, r := range p.rows() {
 		for _, column := range r.headers[1:] {
-			if r.section != behindSection && isFigure.MatchString(r.cell(column)) {
+			if isFigure.MatchString(r.cell(column)) {
 				assert.Equal(t, 1, fillers[position{r.line, column}], "line %d, column %q", r.line+1, column)
 			}
 		}
@@ -73,7 +80,7 @@ func TestEachFigureOfThePageHasOnePart(t *testing.T) {
 }
 
 func TestPageNamesEveryPart(t *testing.T) {
-	text := readFile(t, copyOfDocs(t), pageFile)
+	text := readFile(t, copyOfDocs(t), detailsFile)
 	for _, p := range allParts {
 		assert.Contains(t, text, "`"+p.name+"`")
 	}
@@ -89,28 +96,24 @@ BenchmarkRelay/live/batch=100-2       	       3	     900 msgs/s	         1.001 x
 PASS
 `
 
-func TestPartFillsItsCellsAndTheLinesBehind(t *testing.T) {
+func TestPartFillsItsCells(t *testing.T) {
 	docs := copyOfDocs(t)
 	require.NoError(t, updateDocs(docs, outboxPart.tables, parseOutput(outboxOutput)))
-	p := parsePage(readFile(t, docs, pageFile))
-	var figures, behind []string
-	for _, r := range p.rows() {
-		if r.section == "The outbox" {
-			figures = append(figures, r.cell("Postgres"))
-		}
-		if r.cells[0] == "[The outbox](#the-outbox)" {
-			behind = append(behind, r.cells[1:]...)
+	var figures []string
+	for _, filled := range outboxPart.tables {
+		for _, r := range filled.rows {
+			cells := cellsOf(t, docs, filled, r.label)
+			figures = append(figures, cells[len(cells)-1])
 		}
 	}
 	assert.Equal(t, []string{"0.70", "12.3", "1.00"}, figures)
-	assert.Equal(t, []string{"publish a backlog, beside the default batches of 100", "Postgres: 0.70"}, behind)
 }
 
 func TestMissingResultChangesNoFile(t *testing.T) {
 	docs := copyOfDocs(t)
 	output := strings.ReplaceAll(outboxOutput, "live", "other")
 	require.ErrorContains(t, updateDocs(docs, outboxPart.tables, parseOutput(output)), "bench/Relay/live/batch=100 has not reported x-watermill")
-	assert.Equal(t, readFile(t, docsFolder, pageFile), readFile(t, docs, pageFile))
+	assert.Equal(t, pageIn(t, docsFolder), pageIn(t, docs))
 	assert.NoFileExists(t, filepath.Join(docs, chartFile))
 }
 
@@ -130,15 +133,6 @@ func TestLogsOfClustersAreResults(t *testing.T) {
 `))
 }
 
-func TestLongerTimesAndRatiosBelowOneAreBehind(t *testing.T) {
-	for text, want := range map[string]bool{
-		"0.99": true, "8.8 ms (DBOS 5.8)": true, "1,200 ms (DBOS 930)": true,
-		"1.00": false, "0.50 ms (River 0.60)": false, "15,000": false, "–": false,
-	} {
-		assert.Equal(t, want, isBehind(text), text)
-	}
-}
-
 func TestFormats(t *testing.T) {
 	assert.Equal(t, []string{"0.19", "4.0", "47", "1,613"}, []string{formatAmount(0.186), formatAmount(4.02), formatAmount(47.2), formatAmount(1613)})
 	assert.Equal(t, []string{"930", "15,000", "1,200,000"}, []string{formatRate(934), formatRate(14_612), formatRate(1_234_567)})
@@ -147,7 +141,7 @@ func TestFormats(t *testing.T) {
 // cellsOf returns the figures of a row of the page in docs.
 func cellsOf(t *testing.T, docs string, of table, label string) []string {
 	t.Helper()
-	found, err := parsePage(readFile(t, docs, pageFile)).findRow(of, label)
+	found, err := pageIn(t, docs).findRow(of, label)
 	require.NoError(t, err)
 	return found.cells[1:]
 }
@@ -169,9 +163,11 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 		}
 	}
 	require.NoError(t, updateDocs(docs, lifePart.tables, measured))
-	assert.Equal(t, []string{"100", "50", "200", "0.50", "2.00"}, cellsOf(t, docs, steadyTable, walCost.label))
+	assert.Equal(t, []string{"100", "50", "200"}, cellsOf(t, docs, steadyTable, walCost.label))
 	assert.Equal(t, []string{"100", "110", "1.10", "200", "220", "2.00"}, cellsOf(t, docs, storedTable(), walCost.label))
-	assert.Equal(t, []string{"4,000", "0.50"}, cellsOf(t, docs, fullTable, bestFullRate.label))
+	assert.Equal(t, []string{"4,000"}, cellsOf(t, docs, fullTable, bestFullRate.label))
+	assert.Contains(t, cellsOf(t, docs, headlines(), "messages per second, from arrival to deletion"), "0.50")
+	assert.Contains(t, cellsOf(t, docs, headlines(), "the service's CPU time for such a message"), "2.00")
 
 	var chart struct {
 		Rects []struct {

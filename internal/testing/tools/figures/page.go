@@ -3,16 +3,33 @@ package main
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 )
 
-// A page is the lines of a Markdown file.
-type page struct{ lines []string }
+// A page is the lines of the two files that have figures, one file after the other. No heading with a table is in both.
+type page struct {
+	lines       []string
+	manualLines int // how many of them are from manualFile
+}
 
-func parsePage(text string) *page { return &page{strings.Split(text, "\n")} }
+func readPage(docs string) (*page, error) {
+	manual, errOfManual := os.ReadFile(filepath.Join(docs, manualFile))
+	details, errOfDetails := os.ReadFile(filepath.Join(docs, detailsFile))
+	lines := strings.Split(string(manual), "\n")
+	p := &page{lines: slices.Concat(lines, strings.Split(string(details), "\n")), manualLines: len(lines)}
+	return p, errors.Join(errOfManual, errOfDetails)
+}
 
-func (p *page) String() string { return strings.Join(p.lines, "\n") }
+func (p *page) write(docs string) error {
+	return errors.Join(
+		writeFile(filepath.Join(docs, manualFile), strings.Join(p.lines[:p.manualLines], "\n")),
+		writeFile(filepath.Join(docs, detailsFile), strings.Join(p.lines[p.manualLines:], "\n")),
+	)
+}
 
 // A pageRow is a line of a table, below its header.
 type pageRow struct {
@@ -101,4 +118,10 @@ func (p *page) fillRow(t table, r row, measured results) error {
 	}
 	p.lines[found.line] = joinCells(found.cells...)
 	return nil
+}
+
+// parseNumber returns the value of a figure, or 0 for a text that is no number.
+func parseNumber(text string) float64 {
+	value, _ := strconv.ParseFloat(strings.ReplaceAll(text, ",", ""), 64)
+	return value
 }

@@ -63,11 +63,12 @@ type run struct {
 	env        []string
 }
 
-// bench runs the benchmarks that match for a number of iterations. A smoke test makes a hundredth of those, and at least one.
+// bench runs some benchmarks for a number of iterations. A smoke test makes a hundredth of those, and at least one. The pattern must
+// match from the start of a name, so that "Work$" doesn't also run BenchmarkLimitedWork.
 func bench(folder, pattern string, iterations int) run {
 	return run{
 		folder:     folder,
-		flags:      fmt.Sprintf("-test.run=^$ -test.bench=%s -test.benchtime=%dx", pattern, iterations),
+		flags:      fmt.Sprintf("-test.run=^$ -test.bench=^Benchmark%s -test.benchtime=%dx", pattern, iterations),
 		smokeFlags: fmt.Sprintf("-test.short -test.count=1 -test.benchtime=%dx", max(iterations/100, 1)),
 	}
 }
@@ -85,8 +86,6 @@ type table struct {
 	section string   // the nearest heading above it
 	columns []string // the headers of the cells
 	rows    []row
-	// hasRival says that the baseline is what users could choose instead. A line that is slower than it is listed as behind.
-	hasRival bool
 }
 
 // A row has a cell for each of its table's columns. A nil cell is left as it is.
@@ -96,6 +95,11 @@ type row struct {
 }
 
 func line(label string, cells ...cell) row { return row{label, cells} }
+
+// headlines returns rows of the table with which the manual's page begins. Their figures are in no other table.
+func headlines(rows ...row) table {
+	return table{section: "Headline figures", columns: bothDatabases, rows: rows}
+}
 
 var bothDatabases = []string{"SQLite", "Postgres"}
 

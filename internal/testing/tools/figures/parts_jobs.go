@@ -11,15 +11,17 @@ var jobsPart = part{
 		bench("bench", "TypedJob$", 15),
 	},
 	tables: []table{
-		{section: "Jobs", columns: bothDatabases, hasRival: true, rows: []row{
-			onBoth("record a job, 16 callers", ratio, "bench/Record/DB", "x-river"),
-			line("record 1,000 jobs in a call", nil, ratio("bench/RecordMany/postgres", "x-river")),
-			onBoth("handle jobs", ratio, "bench/Work/DB", "x-river"),
+		headlines(
+			onBoth("enqueue a job, 16 callers", ratio, "bench/Record/DB", "x-river"),
+			onBoth("work off a backlog of jobs", ratio, "bench/Work/DB", "x-river"),
+		),
+		{section: "Jobs", columns: bothDatabases, rows: []row{
+			line("enqueue 1,000 jobs in a call", nil, ratio("bench/RecordMany/postgres", "x-river")),
 			onBoth("jobs per second, countersign alone", rate, "bench/Work/DB", "handled/s"),
 			onBoth("median time until the handler begins, in one process", startTime, "bench/Start/DB", "µs-median"),
 		}},
-		{section: "Jobs", columns: bothDatabases, rows: []row{
-			onBoth("a typed job, beside `Client.Record` and `Worker.Handle`", ratio, "bench/TypedJob/DB", "x-untyped"),
+		{section: "Typed jobs", columns: bothDatabases, rows: []row{
+			onBoth("a typed job, compared with `Client.Record` and `Worker.Handle`", ratio, "bench/TypedJob/DB", "x-untyped"),
 		}},
 	},
 }
@@ -38,15 +40,17 @@ var flowsPart = part{
 		bench("bench", "Children$", 3),
 	},
 	tables: []table{
-		{section: "Flows", columns: bothDatabases, hasRival: true, rows: []row{
-			onBoth("three repeatable steps, with one commit each", ratio, "bench/Flow/DB/repeatable", "x-dbos"),
+		headlines(
+			onBoth("a flow of three repeatable steps", ratio, "bench/Flow/DB/repeatable", "x-dbos"),
+			onBoth("a flow of three calls that never happen twice", ratio, "bench/Flow/DB/calls", "x-dbos"),
+		),
+		{section: "Flows", columns: bothDatabases, rows: []row{
 			onBoth("three recorded steps, with two commits each", ratio, "bench/Flow/DB/recorded", "x-dbos"),
-			onBoth("three calls, with three commits each", ratio, "bench/Flow/DB/calls", "x-dbos"),
 			onBoth("median time from sending a signal until the handler has it", flowMilliseconds, "bench/Signal/DB", "ms"),
 			onBoth("a flow with 1,000 children", flowSeconds, "bench/Children/DB", "ms"),
 		}},
-		{section: "Flows", columns: bothDatabases, rows: []row{
-			onBoth("a job with three [job steps](steps.md) and no result", ratio, "bench/FlowBesideSteps/DB/without-result", "x-steps"),
+		{section: "Flows and job steps", columns: bothDatabases, rows: []row{
+			onBoth("a job with three deprecated job steps and no result", ratio, "bench/FlowBesideSteps/DB/without-result", "x-steps"),
 			onBoth("that job, if a fourth step stores its result", ratio, "bench/FlowBesideSteps/DB/with-result", "x-steps"),
 		}},
 	},
@@ -71,7 +75,7 @@ var claimsPart = part{
 		onBoth("its time, as such a multiple", ratio, "cost/IdleBesideFlows/DB", "x-time"),
 		line("its time before and after a vacuum", nil, text("%s and %s ms",
 			amount("cost/IdleBesideFlows/postgres", "ms/claim-before-vacuum"), amount("cost/IdleBesideFlows/postgres", "ms/claim"))),
-		line("95th percentile of a claim beside a long transaction, at first and after 10,000 jobs", nil, text("%s and %s ms",
+		line("95th percentile of a claim during a long transaction, at first and after 10,000 jobs", nil, text("%s and %s ms",
 			amount("postgres/WorkBesideOldSnapshot", "first-ms-p95"), amount("postgres/WorkBesideOldSnapshot", "ms-p95"))),
 	}}},
 }

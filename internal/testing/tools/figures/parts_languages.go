@@ -4,7 +4,7 @@ import "slices"
 
 const (
 	languageWorkSection   = "Handling jobs"
-	languageRecordSection = "Recording jobs"
+	languageRecordSection = "Enqueueing jobs"
 	languageStartSection  = "From the commit to the handler"
 
 	languageWork   = "bench/LanguagesWork/"
@@ -37,7 +37,7 @@ var languagesPart = part{
 			{"`insertJob`, 16 callers", "callers=16/typescript", ""},
 			{"Graphile Worker's `add_job`, 16 callers", "callers=16/graphile", "callers=16/typescript"},
 		}),
-		[]table{{section: languageStartSection, columns: bothDatabases, hasRival: true, rows: []row{
+		[]table{{section: languageStartSection, columns: bothDatabases, rows: []row{
 			startLine("Python, median", "ms-p50", "python-plain", "Procrastinate", "procrastinate-plain"),
 			startLine("Python, maximum", "ms-max", "python-plain", "Procrastinate", "procrastinate-plain"),
 			startLine("TypeScript, median", "ms-p50", "typescript", "Graphile", "graphile"),
@@ -46,7 +46,7 @@ var languagesPart = part{
 	),
 }
 
-// A languageSide is a row with the rate and the processor time of one program.
+// A languageSide is a row with the rate and the CPU time of one program.
 type languageSide struct {
 	label, name string
 	ours        string // for a peer, the name of the side that it is compared with
@@ -55,7 +55,7 @@ type languageSide struct {
 // usageTables fills one table of the page. Its column of ratios is a table of its own here, because only that can be behind.
 func usageTables(section, prefix, program string, sides []languageSide) []table {
 	usages := table{section: section, columns: []string{"jobs per second", program, "the server", "Postgres", "in all"}}
-	ratios := table{section: section, columns: []string{"countersign beside it"}, hasRival: true}
+	ratios := table{section: section, columns: []string{"ratio"}}
 	roundsOf := func(name string) string { return prefix + name + "/round=*" }
 	for _, s := range sides {
 		rounds := roundsOf(s.name)

@@ -9,8 +9,8 @@ type lifeCost struct {
 }
 
 var (
-	serverCost = lifeCost{"the server's processor time, in µs", "server-µs", "Server's CPU time, µs"}
-	clientCost = lifeCost{"the service's processor time, in µs", "client-µs", "Service's CPU time, µs"}
+	serverCost = lifeCost{"the server's CPU time, in µs", "server-µs", "Server's CPU time, µs"}
+	clientCost = lifeCost{"the service's CPU time, in µs", "client-µs", "Service's CPU time, µs"}
 	walCost    = lifeCost{"bytes of WAL", "WAL-bytes", "WAL, bytes"}
 	lifeCosts  = []lifeCost{
 		serverCost,
@@ -50,16 +50,14 @@ func costsOf(section string, columns []string, costs []lifeCost, benchmarks ...s
 	})
 }
 
-// costsBeside has a column for each rival, with its cost divided by ours. So a ratio above 1 is good, as on the whole page.
-func costsBeside(section string, columns []string, costs []lifeCost, ours string, rivals ...string) table {
-	t := costTable(section, columns, costs, func(unit string) (cells []cell) {
+// costRatios has a column for each rival, with its cost divided by ours. So a ratio above 1 is good, as on the whole page.
+func costRatios(section string, columns []string, costs []lifeCost, ours string, rivals ...string) table {
+	return costTable(section, columns, costs, func(unit string) (cells []cell) {
 		for _, rival := range rivals {
 			cells = append(cells, quotient(medianOf(rival, unit), medianOf(ours, unit)))
 		}
 		return cells
 	})
-	t.hasRival = true
-	return t
 }
 
 const (
@@ -101,25 +99,25 @@ func growthOf(unit string) []cell {
 	return []cell{quotient(medianOf(life+"stored-10x/countersign", unit), medianOf(life+"stored-1x/countersign", unit))}
 }
 
-func rateBeside(rival value) cell { return quotient(medianOf(ourFull, "messages/s"), rival) }
+func steadyRatio(c lifeCost) cell {
+	return quotient(medianOf(life+"steady/river-tuned", c.unit), medianOf(life+"steady/countersign", c.unit))
+}
 
 var lifePart = part{
 	name: "life", group: timed,
 	runs: []run{bench("bench", "Life$", 1)},
 	tables: []table{
+		headlines(
+			line("messages per second, from arrival to deletion", nil, quotient(medianOf(ourFull, "messages/s"), largestOf(bestFull, "messages/s"))),
+			line("the database's CPU time for such a message", nil, steadyRatio(serverCost)),
+			line("the service's CPU time for such a message", nil, steadyRatio(clientCost)),
+		),
 		steadyTable,
-		costsBeside(steadySection, []string{"beside River", "beside tuned River"}, lifeCosts,
-			life+"steady/countersign", life+"steady/river", life+"steady/river-tuned"),
 		costsOf(idsSection, []string{"countersign", "River"}, lifeCosts, life+"ids/countersign", life+"ids/river"),
-		costsBeside(idsSection, []string{"beside River"}, lifeCosts, life+"ids/countersign", life+"ids/river"),
+		costRatios(idsSection, []string{"ratio to River"}, lifeCosts, life+"ids/countersign", life+"ids/river"),
 		storedTable(),
 		costTable(storedSection, []string{"countersign's growth"}, storedCosts, growthOf),
-		costsBeside(storedSection, []string{"beside River, ten times"}, storedCosts, life+"stored-10x/countersign", life+"stored-10x/river"),
+		costRatios(storedSection, []string{"ratio to River, ten times"}, storedCosts, life+"stored-10x/countersign", life+"stored-10x/river"),
 		fullTable,
-		{section: fullSection, columns: []string{"countersign beside it"}, hasRival: true, rows: []row{
-			line(riverFullRate.label, rateBeside(medianOf(life+"full/river", "messages/s"))),
-			line("River with 5 ms between fetches", rateBeside(medianOf(life+"full/river-5ms", "messages/s"))),
-			line(bestFullRate.label, rateBeside(largestOf(bestFull, "messages/s"))),
-		}},
 	},
 }

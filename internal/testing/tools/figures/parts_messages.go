@@ -32,7 +32,7 @@ var (
 )
 
 func messageTable(section, end string, paths ...messagePath) table {
-	t := table{section: section, columns: byCallers, hasRival: true}
+	t := table{section: section, columns: byCallers}
 	for _, p := range paths {
 		benchmark := "bench/Message/" + end + "/" + p.name
 		t.rows = append(t.rows, line(p.label, ratio(benchmark+"/callers=1", "x-peer"), ratio(benchmark+"/callers=16", "x-peer")))
@@ -59,7 +59,7 @@ var messagesPart = part{
 	tables: []table{
 		answeredTable,
 		completedTable,
-		{section: "Latency", columns: []string{"SQLite", "Postgres"}, hasRival: true, rows: []row{
+		{section: "Latency", columns: []string{"SQLite", "Postgres"}, rows: []row{
 			line("messages per second", rate("bench/Latency/sqlite-typed", "messages/s"), rate("bench/Latency/pgx-typed", "messages/s")),
 			line("median", latency("bench/Latency/sqlite-typed", "ms-p50"), latency("bench/Latency/pgx-typed", "ms-p50")),
 			line("99th percentile", latency("bench/Latency/sqlite-typed", "ms-p99"), latency("bench/Latency/pgx-typed", "ms-p99")),
@@ -75,9 +75,9 @@ var oncePart = part{
 		bench("bench", "Gate$", 3000).repeated(3),
 	},
 	tables: []table{{section: "A message that is handled once", columns: bothDatabases, rows: []row{
-		onBoth("`once.Do`, beside `db.InTx`", ratio, "DB/Once/transaction=InTx", "x-floor"),
-		onBoth("`once.Do`, beside a transaction of `database/sql` or pgx", ratio, "DB/Once/transaction=bare", "x-floor"),
-		onBoth("a gate, beside an acknowledgment without evidence", ratio, "bench/Gate/DB", "x-bare"),
+		onBoth("`once.Do`, compared with `db.InTx`", ratio, "DB/Once/transaction=InTx", "x-floor"),
+		onBoth("`once.Do`, compared with a transaction of `database/sql` or pgx", ratio, "DB/Once/transaction=bare", "x-floor"),
+		onBoth("a gate, compared with an acknowledgment without evidence", ratio, "bench/Gate/DB", "x-bare"),
 	}}},
 }
 
@@ -105,9 +105,11 @@ var brokersPart = part{
 var outboxPart = part{
 	name: "outbox", group: timed,
 	runs: []run{bench("bench", "Relay$/./batch", 3)},
-	tables: []table{{section: "The outbox", columns: []string{"Postgres"}, hasRival: true, rows: []row{
-		line("publish a backlog, beside the default batches of 100", ratio("bench/Relay/backlog/batch=100", "x-watermill")),
-		line("publish a backlog, beside batches of 1,000", ratio("bench/Relay/backlog/batch=1000", "x-watermill")),
-		line("commit and publish at the same time, beside callers that write the same rows", ratio("bench/Relay/live/batch=100", "x-watermill")),
-	}}},
+	tables: []table{
+		headlines(line("publish a backlog of outbox messages", nil, ratio("bench/Relay/backlog/batch=100", "x-watermill"))),
+		{section: "The outbox", columns: []string{"Postgres"}, rows: []row{
+			line("publish a backlog, compared with batches of 1,000", ratio("bench/Relay/backlog/batch=1000", "x-watermill")),
+			line("commit and publish at the same time, compared with callers that write the same rows", ratio("bench/Relay/live/batch=100", "x-watermill")),
+		}},
+	},
 }

@@ -10,7 +10,7 @@ var consolePart = part{
 		onBoth("job kinds", amount, "cost/Console/DB/triggers", "ms/page"),
 		onBoth("a list of jobs", listsOfJobs, "cost/Console/DB/", "ms/page"),
 		onBoth("search", amount, "cost/Console/DB/search", "ms/page"),
-		onBoth("a job's story", amount, "cost/Console/DB/story", "ms/page"),
+		onBoth("a job's timeline", amount, "cost/Console/DB/story", "ms/page"),
 		onBoth("the preview of a bulk action", amount, "cost/Console/DB/bulk", "ms/page"),
 	}}},
 }
@@ -50,8 +50,8 @@ var buildPart = part{
 	name: "build", group: timed,
 	runs: []run{bench("bench", "Build$", 1)},
 	tables: []table{{section: "Build", columns: []string{"countersign", "River"}, rows: []row{
-		buildCost("processor time of the first build", "%s s", "s-first"),
-		buildCost("processor time of a build after an edit", "%s s", "s-edit"),
+		buildCost("CPU time of the first build", "%s s", "s-first"),
+		buildCost("CPU time of a build after an edit", "%s s", "s-edit"),
 		buildCost("added to the binary", "%s MB", "MB"),
 	}}},
 }

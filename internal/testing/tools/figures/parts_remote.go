@@ -7,8 +7,8 @@ var remotePart = part{
 		bench("bench", "RemoteIdle$", 1),
 	},
 	tables: []table{{section: "Remote workers", columns: bothDatabases, rows: []row{
-		onBoth("the default protocol, beside an embedded worker", ratio, "bench/RemoteWorker/DB/default", "x-embedded"),
-		onBoth("gRPC, beside an embedded worker", ratio, "bench/RemoteWorker/DB/grpc", "x-embedded"),
+		onBoth("the default protocol, compared with an embedded worker", ratio, "bench/RemoteWorker/DB/default", "x-embedded"),
+		onBoth("gRPC, compared with an embedded worker", ratio, "bench/RemoteWorker/DB/grpc", "x-embedded"),
 		onBoth("jobs per second, with the default protocol", rate, "bench/RemoteWorker/DB/default", "jobs/s"),
 		onBoth("10 idle workers", amount, "bench/RemoteIdle/DB", "statements/s-of-10"),
 		onBoth("1,000 idle workers", amount, "bench/RemoteIdle/DB", "statements/s-of-1000"),

@@ -32,7 +32,7 @@ var replayPart = part{
 	runs: []run{bench("internal/testing/cost", "Replay$/sqlite", 15)},
 	tables: []table{{
 		section: "Replay",
-		columns: []string{"time", "beside 3,000 steps and 3,000 unread signals", "beside 3,000 steps alone", "each of 4,500, beside each of 1,500"},
+		columns: []string{"time", "compared with 3,000 steps and 3,000 unread signals", "compared with 3,000 steps alone", "each of 4,500, compared with each of 1,500"},
 		rows: []row{
 			replayOf("3,000 signals, taken by `Await`", "await"),
 			replayOf("3,000 signals, taken by `First` of two signals and a timeout", "first"),

@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-const curvesFile = "soak.svg"
+const curvesFile = "bench/soak.svg"
 
 // A soakRun has the columns of a CSV file that bench/soak has written. A figure that it lacks is 0.
 type soakRun struct {
@@ -23,7 +23,7 @@ type soakLine struct{ column, label string }
 
 var (
 	soakCosts = []soakLine{
-		{"client_us", "the service's processor time, in µs"},
+		{"client_us", "the service's CPU time, in µs"},
 		{"reference_us", "the reference computation, in µs"},
 		{"writing_commits", "commits that write"},
 	}
@@ -36,7 +36,7 @@ var (
 	}
 	soakTables = []table{
 		soakTable("Postgres for an hour", "postgres", slices.Concat(
-			[]soakLine{{"server_us", "the server's processor time, in µs"}},
+			[]soakLine{{"server_us", "the server's CPU time, in µs"}},
 			soakCosts,
 			[]soakLine{{"rows_read", "rows read"}, {"pages", "buffers touched"}, {"wal_bytes", "bytes of WAL"}},
 			soakSizes,
@@ -61,7 +61,7 @@ var (
 )
 
 func soakTable(section, backend string, lines []soakLine) table {
-	t := table{section: section, columns: []string{"before", "beside the snapshot", "at the end", "growth"}}
+	t := table{section: section, columns: []string{"before", "during the snapshot", "at the end", "growth"}}
 	before := path.Join(backend, "before")
 	during := path.Join(backend, "snapshot")
 	end := path.Join(backend, "end")
