@@ -3,7 +3,7 @@ module github.com/countersign/countersign/brokers/rabbitmq
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20261231014954-afea6b420b27
+	github.com/countersign/countersign v0.0.0-20261231043446-714a0203aa38
 	github.com/stretchr/testify v1.12.1
 )
 
