@@ -215,6 +215,8 @@ func closeMidway(s *session.Session, round int) {
 	}
 	var wg sync.WaitGroup
 	var isClosed atomic.Bool
+	waiting, stopWaiting := context.WithCancel(s.Context())
+	defer stopWaiting()
 	for i, one := range sessions {
 		wg.Go(func() {
 			defer func() { begun <- struct{}{} }() // even its first write can fail
@@ -232,6 +234,7 @@ func closeMidway(s *session.Session, round int) {
 				}
 				if isAfterClose {
 					s.Errorf("%s: it has succeeded after Close has returned, and must return ErrClosed", model.Describe(req))
+					stopWaiting() // such a handle doesn't end the wait for events either
 					return
 				}
 				if n == 0 {
@@ -245,7 +248,7 @@ func closeMidway(s *session.Session, round int) {
 		wg.Go(func() {
 			defer suite.FailOnPanic(s)
 			never := eventlog.AwaitEvents{Sequence: sample.Orders, From: 0}
-			if got := session.Ask(s.Context(), doomed, never); !errors.Is(got.Err, countersign.ErrClosed) {
+			if got := session.Ask(waiting, doomed, never); !errors.Is(got.Err, countersign.ErrClosed) {
 				s.Errorf("%s: want ErrClosed when the handle is closed, got %s", model.Describe(never), got)
 			}
 		})
