@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
 
@@ -97,7 +98,7 @@ func TestEveryPackageAcceptsTheDatabaseOfAny(t *testing.T) {
 		require.NoError(t, err)
 		waiting, err := ops.List(t.Context(), db, ops.Filter{Name: "flow:*", State: occurrence.Waiting, Payloads: true})
 		require.NoError(t, err)
-		all := append(flows.Items, waiting.Items...) // the shutdown can come before the flow's end
+		all := slices.Concat(flows.Items, waiting.Items) // the shutdown can come before the flow's end
 		require.Len(t, all, 1)
 		assert.Equal(t, "1", all[0].PayloadStart)
 	})
