@@ -79,7 +79,7 @@ func TestMarksInTheFutureAreLowered(t *testing.T) {
 		acts, err := ops.NameActs(w.Context(), w.db, page.Acts)
 		require.NoError(w, err)
 		require.Len(w, acts, 1)
-		assert.Contains(w, acts[0].String(), "ann lowered the marks")
+		assert.Contains(w, acts[0].String(), "ann lowered the watermarks")
 	})
 }
 
