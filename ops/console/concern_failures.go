@@ -157,7 +157,7 @@ func (d *diagnosis) describeFailingJobs(f *finding) {
 	case !slices.ContainsFunc(g.urgent, isTriedAgain):
 		f.Advice += "There is no next attempt while the job kind is paused."
 	case slices.ContainsFunc(g.late, isFailing): // checkLateness has the cause
-		f.Advice += "The next attempts must also wait for a limit: see below."
+		f.Advice += "The next attempts are also late: see below."
 	case f.remedy == "":
 		f.Advice += d.nextAttempts(attemptsGoOn)
 	default:
