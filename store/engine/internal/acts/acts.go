@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -24,7 +25,9 @@ var (
 
 // Record returns the write that records an act.
 func Record(now time.Time, operator, reason, action string, subject countersign.Subject) driver.Write {
-	return table.Insert(schema.ActTable, schema.ActRow{Key: txn.NewKey(now), Act: audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}}).Write
+	act := audit.Act{At: eventrules.Microseconds(now), Operator: operator, Reason: reason, Action: action, Subject: subject}
+	key := rand.Int64() //nolint:gosec // it only has to be new: acts are ordered by their time
+	return table.Insert(schema.ActTable, schema.ActRow{Key: key, Act: act}).Write
 }
 
 // Acts implements [audit.Store]. A nil *Acts behaves like a closed store.

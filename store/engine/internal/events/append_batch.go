@@ -21,7 +21,7 @@ var moveSequence = table.Setting(&schema.SequenceTable.Table, "next")
 // An appendBatch is appends that are decided one after another and written together.
 type appendBatch struct {
 	rows      *txn.RowCache
-	partition txn.Partitioner
+	keyMaker  txn.KeyMaker
 	appends   []*appendRequest
 	found     receiptrules.Found
 	sequences map[eventlog.Sequence]*openSequence
@@ -42,7 +42,7 @@ type openSequence struct {
 func executeAppends(h *txn.Handle) txn.ExecuteFunc[*appendRequest] {
 	dropsInSteps := h.MaxDeletes > 0
 	return func(ctx context.Context, tx driver.Tx, appends []*appendRequest) error {
-		b := &appendBatch{rows: h.Rows, partition: h.Partition, appends: appends, found: receiptrules.Found{}, sequences: map[eventlog.Sequence]*openSequence{}}
+		b := &appendBatch{rows: h.Rows, keyMaker: h.KeyMaker(), appends: appends, found: receiptrules.Found{}, sequences: map[eventlog.Sequence]*openSequence{}}
 		for _, a := range appends {
 			name, ok := a.Sequence()
 			if !ok {
@@ -184,7 +184,7 @@ func (b *appendBatch) reserveMissing(ctx context.Context, tx driver.Tx) (reserve
 
 // reservation returns the name that stands for a sequence. Without partitions, older releases reserve it too.
 func (b *appendBatch) reservation(s eventlog.Sequence) string {
-	if b.partition == nil {
+	if !b.keyMaker.HasPartitions() {
 		return "sequence\x00" + notice(s)
 	}
 	return "sequence\x00" + txn.NamespacePartition(s.Namespace) + "\x00" + s.Name
@@ -234,7 +234,7 @@ func (b *appendBatch) write(ctx context.Context, tx driver.Tx, now time.Time) er
 		}
 		row := schema.SequenceRow{Key: s.key, Sequence: s.touch.Sequence, IndexState: eventrules.IndexState{Next: c.Next, Indexed: c.Indexed}}
 		if c.Creates {
-			row.Key = b.partition.NewKey(now, row.Namespace.EventStore, row.Namespace.Name)
+			row.Key = b.keyMaker.NewKey(now, row.Namespace.EventStore, row.Namespace.Name)
 			created.Add(row)
 		} else {
 			moved.Add(row)

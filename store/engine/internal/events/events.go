@@ -17,7 +17,7 @@ import (
 type Events struct {
 	db         driver.Driver
 	rows       *txn.RowCache
-	partition  txn.Partitioner
+	keyMaker   txn.KeyMaker
 	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	appended   func(notice string)     // called after an append
@@ -36,7 +36,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Events {
 	return &Events{
 		db:         h.DB,
 		rows:       h.Rows,
-		partition:  h.Partition,
+		keyMaker:   h.KeyMaker(),
 		batcher:    txn.NewOptimisticBatcher(h, executeAppends(h)),
 		settlement: h.Settlement,
 		appended:   h.Changed,

@@ -143,7 +143,7 @@ func (e *Events) number(ctx context.Context, tx driver.Tx, owners []schema.Owner
 	if err != nil {
 		return err
 	}
-	row := schema.SequenceRow{Key: e.partition.NewKey(now, Feed.Namespace.EventStore, Feed.Namespace.Name), Sequence: Feed}
+	row := schema.SequenceRow{Key: e.keyMaker.NewKey(now, Feed.Namespace.EventStore, Feed.Namespace.Name), Sequence: Feed}
 	write := table.Insert[schema.SequenceRow]
 	for known := range sequence.Each {
 		row = known

@@ -149,7 +149,7 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		}
 		write := table.Put[schema.ObserverRow]
 		if row == nil {
-			row = &schema.ObserverRow{Key: e.partition.NewKey(now, key.Sequence.Namespace.EventStore, key.Sequence.Namespace.Name)}
+			row = &schema.ObserverRow{Key: e.keyMaker.NewKey(now, key.Sequence.Namespace.EventStore, key.Sequence.Namespace.Name)}
 			write = table.Insert[schema.ObserverRow]
 		}
 		row.State = plan.State

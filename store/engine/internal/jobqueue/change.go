@@ -30,12 +30,12 @@ func HurryNotice(eventStore string) string { return "hurry\x1f" + eventStore }
 func CancelNotice(eventStore string) string { return "cancel\x1f" + eventStore }
 
 // QueueKey returns the key of the queue that was read. If it does not exist, created is its new row.
-func QueueKey(partition txn.Partitioner, queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
+func QueueKey(keyMaker txn.KeyMaker, queue *table.Read[schema.QueueRow], scope countersign.Scope, now time.Time) (key int64, created *table.Write[schema.QueueRow]) {
 	created = table.Insert(schema.QueueTable)
 	if known := queue.Rows(); len(known) > 0 {
 		return known[0].Key, created
 	}
-	key = partition.NewKey(now, scope.EventStore, scope.Namespace)
+	key = keyMaker.NewKey(now, scope.EventStore, scope.Namespace)
 	created.Add(schema.QueueRow{Key: key, Scope: scope})
 	return key, created
 }

@@ -116,7 +116,7 @@ func (q *Queues) execute(ctx context.Context, r *queueRequest) error {
 // A queueBatch is requests that are decided one after another and written together.
 type queueBatch struct {
 	rows      *txn.RowCache
-	partition txn.Partitioner
+	keyMaker  txn.KeyMaker
 	requests  []*queueRequest
 	queues    map[countersign.Scope]*openQueue
 	revisions map[jobqueue.TriggerKey]trigger.Definition // with the columns of revisionQuery
@@ -158,9 +158,9 @@ type openItem struct {
 	isCompensating bool // it was given up, and that job has not ended: see readCompensations
 }
 
-func executeQueues(known *txn.RowCache, partition txn.Partitioner) txn.ExecuteFunc[*queueRequest] {
+func executeQueues(known *txn.RowCache, keyMaker txn.KeyMaker) txn.ExecuteFunc[*queueRequest] {
 	return func(ctx context.Context, tx driver.Tx, requests []*queueRequest) error {
-		b := &queueBatch{rows: known, partition: partition, requests: requests}
+		b := &queueBatch{rows: known, keyMaker: keyMaker, requests: requests}
 		keys := map[countersign.Scope]int64{}
 		for _, r := range requests {
 			if keys[r.scope] == 0 {
@@ -393,7 +393,7 @@ func (b *queueBatch) write(ctx context.Context, tx driver.Tx, now time.Time) err
 			continue
 		}
 		if queue.key == 0 {
-			queue.key = b.partition.NewKey(now, scope.EventStore, scope.Namespace)
+			queue.key = b.keyMaker.NewKey(now, scope.EventStore, scope.Namespace)
 			queues.Add(schema.QueueRow{Key: queue.key, Scope: scope})
 		}
 		slices.SortFunc(dirty, func(a, b *openItem) int { return cmp.Compare(a.Number, b.Number) })

@@ -42,7 +42,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 		if err != nil {
 			return err
 		}
-		key, created := jobqueue.QueueKey(q.partition, queue, req.Scope, now)
+		key, created := jobqueue.QueueKey(q.keyMaker, queue, req.Scope, now)
 		queueTrigger := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
 		before := table.Find(jobqueue.LockQueueTrigger, queueTrigger)
 		if err := tx.Read(ctx, &before.Read); err != nil {

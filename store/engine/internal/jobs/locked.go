@@ -191,7 +191,7 @@ func (m *Moves) Write(ctx context.Context, tx driver.Tx, h *txn.Handle) error {
 	if len(m.requests) == 0 {
 		return nil
 	}
-	return executeQueues(h.Rows, h.Partition)(ctx, tx, m.requests)
+	return executeQueues(h.Rows, h.KeyMaker())(ctx, tx, m.requests)
 }
 
 // MovedNotice returns what wakes the workers of this process after [Moves] were committed.

@@ -196,7 +196,7 @@ func (q *Queues) replaceRows(ctx context.Context, tx driver.Tx, locked []newJob,
 		}
 	}
 	if len(requests) > 0 {
-		if err := executeQueues(q.rows, q.partition)(ctx, tx, requests); err != nil {
+		if err := executeQueues(q.rows, q.keyMaker)(ctx, tx, requests); err != nil {
 			return nil, err
 		}
 	}

@@ -50,7 +50,7 @@ func (q *Queues) recordRefusedRow(ctx context.Context, refused RefusedRow) (foun
 		if err != nil || !found {
 			return err
 		}
-		if err := executeQueues(q.rows, q.partition)(ctx, tx, []*queueRequest{request}); err != nil {
+		if err := executeQueues(q.rows, q.keyMaker)(ctx, tx, []*queueRequest{request}); err != nil {
 			return err
 		}
 		if request.Err != nil {

@@ -28,7 +28,7 @@ type Queues struct {
 	sealer     *seal.Sealer
 	shared     *txn.Shared
 	cache      *Cache
-	partition  txn.Partitioner
+	keyMaker   txn.KeyMaker
 	claimer    claims.Claimer
 	scheduler  schedules.Scheduler
 	workers    port.Workers // nil in a user's transaction
@@ -43,7 +43,7 @@ type Queues struct {
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	q := &Queues{
 		db:         h.DB,
-		batcher:    txn.NewBatcher(h, withFlows(h.Rows, executeQueues(h.Rows, h.Partition))),
+		batcher:    txn.NewBatcher(h, withFlows(h.Rows, executeQueues(h.Rows, h.KeyMaker()))),
 		handle:     h,
 		settlement: h.Settlement,
 		changed:    h.Changed,
@@ -53,7 +53,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		shared:     h.Shared,
 		cache:      cache,
 		rows:       h.Rows,
-		partition:  h.Partition,
+		keyMaker:   h.KeyMaker(),
 		claimer:    claims.New(h, &cache.claims, &cache.views),
 	}
 	q.scheduler = schedules.New(h, &cache.schedules, &cache.views, tickRecorder{q})

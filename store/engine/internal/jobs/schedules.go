@@ -68,7 +68,7 @@ func (t tickRecorder) Record(ctx context.Context, tx driver.Tx, recordings []*sc
 	for i, r := range recordings {
 		requests[i] = &queueRequest{op: "record", scope: r.Scope, cause: r.Cause, trace: r.Trace, records: r.Records, triggers: r.Triggers, isJoined: r.IsJoined}
 	}
-	err := executeQueues(t.rows, t.partition)(ctx, tx, requests)
+	err := executeQueues(t.rows, t.keyMaker)(ctx, tx, requests)
 	for i, r := range requests {
 		recordings[i].Results = r.results
 		recordings[i].Outcome = r.Outcome

@@ -32,7 +32,7 @@ type Relays struct {
 	db         driver.Driver
 	port       port.Port // for [port.Offer]
 	batcher    txn.Executor
-	partition  txn.Partitioner
+	keyMaker   txn.KeyMaker
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
 	telemetry  countersign.Telemetry   // or nil
@@ -60,7 +60,7 @@ func NewRelays(h *txn.Handle, shared *Shared) *Relays {
 		port:            h.Port,
 		advanceBackfill: h.AdvanceBackfill,
 		batcher:         txn.NewBatcher(h, executeRelays(h.Rows)),
-		partition:       h.Partition,
+		keyMaker:        h.KeyMaker(),
 		settlement:      h.Settlement,
 		changed:         h.Changed,
 		telemetry:       h.Telemetry,

@@ -34,7 +34,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 		return nil
 	}
 	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.Trace(ctx, r.telemetry))
-	s.partition = r.partition
+	s.keyMaker = r.keyMaker
 	s.label = datasubject.Of(ctx)
 	_, err := repeat.WhileUnknown(ctx, sendRepeats, func() (struct{}, error) {
 		err := r.change(ctx, "send", s.execute)
@@ -52,7 +52,7 @@ type sending struct {
 	owners     []ownerMessages // sorted by id, so that all transactions lock them in one order
 	trace      string
 	label      datasubject.Label
-	partition  txn.Partitioner
+	keyMaker   txn.KeyMaker
 	isRepeated bool // an earlier transaction may have committed
 }
 
@@ -130,7 +130,7 @@ func (s *sending) execute(ctx context.Context, tx driver.Tx) error {
 	for _, o := range s.owners {
 		owner, exists := owners[o.id]
 		if !exists {
-			owner = schema.NewReservedOwner(s.partition.NewKey(now, o.id), o.id)
+			owner = schema.NewReservedOwner(s.keyMaker.NewKey(now, o.id), o.id)
 		}
 		added, err := decideSend(owner, o.messages, stored, now)
 		if err != nil {

@@ -31,12 +31,12 @@ var (
 
 // A Batch is requests that are decided one after another and written together.
 type Batch struct {
-	Rows      *txn.RowCache
-	Partition txn.Partitioner
-	Requests  []*Request
-	IsEager   bool              // it records what became of effects, which busy writers must not hold up: see [driver.Read]
-	Owners    map[string]*Owner // by id
-	Order     []*Owner          // by their first requests
+	Rows     *txn.RowCache
+	KeyMaker txn.KeyMaker
+	Requests []*Request
+	IsEager  bool              // it records what became of effects, which busy writers must not hold up: see [driver.Read]
+	Owners   map[string]*Owner // by id
+	Order    []*Owner          // by their first requests
 }
 
 // An Owner is an owner that requests are about to change.
@@ -311,7 +311,7 @@ func (b *Batch) headWrites(tx driver.Tx, now time.Time) []driver.Write {
 		}
 		switch {
 		case o.Mode == 0: // there was no row
-			o.Key = b.Partition.NewKey(now, o.ID)
+			o.Key = b.KeyMaker.NewKey(now, o.ID)
 			row.Key = o.Key
 			created.Add(row)
 		case row.Moved != o.Moved:

@@ -112,7 +112,7 @@ func headAfter(r *ownerrows.Request, err error) durable.Head {
 // executeOwners returns the body of a batch's transaction: it reads once, decides each request in turn, and writes once.
 func executeOwners(h *txn.Handle) txn.ExecuteFunc[*ownerrows.Request] {
 	return func(ctx context.Context, tx driver.Tx, requests []*ownerrows.Request) error {
-		b := &ownerrows.Batch{Rows: h.Rows, Partition: h.Partition, Requests: requests}
+		b := &ownerrows.Batch{Rows: h.Rows, KeyMaker: h.KeyMaker(), Requests: requests}
 		b.IsEager = slices.ContainsFunc(requests, func(r *ownerrows.Request) bool { return r.Op == durable.OpRecordReceipt })
 		if err := b.Read(ctx, tx); err != nil {
 			return err

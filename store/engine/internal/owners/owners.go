@@ -13,7 +13,7 @@ import (
 type Owners struct {
 	db         driver.Driver
 	rows       *txn.RowCache
-	partition  txn.Partitioner
+	keyMaker   txn.KeyMaker
 	batcher    txn.Executor
 	settlement *countersign.Settlement // of a transaction, or nil
 	changed    func(notice string)     // called after a change
@@ -26,7 +26,7 @@ func New(h *txn.Handle) *Owners {
 	return &Owners{
 		db:         h.DB,
 		rows:       h.Rows,
-		partition:  h.Partition,
+		keyMaker:   h.KeyMaker(),
 		batcher:    txn.NewOptimisticBatcher(h, executeOwners(h)),
 		settlement: h.Settlement,
 		changed:    h.Changed,

@@ -28,7 +28,7 @@ func Plant(ctx context.Context, o *Owners, img durable.Image) error {
 		if err != nil {
 			return err
 		}
-		key := o.partition.NewKey(now, img.Owner)
+		key := o.keyMaker.NewKey(now, img.Owner)
 		for row := range owner.Each {
 			key = row.Key
 		}

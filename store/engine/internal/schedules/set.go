@@ -124,7 +124,7 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	if err := tx.Read(ctx, &queue.Read); err != nil {
 		return err
 	}
-	key, created := jobqueue.QueueKey(c.scheduler.handle.Partition, queue, c.scope, now)
+	key, created := jobqueue.QueueKey(c.scheduler.handle.KeyMaker(), queue, c.scope, now)
 	before := table.Find(lockSchedule, scheduleAt(key, c.schedule.ID))
 	if err := tx.Read(ctx, &before.Read); err != nil {
 		return err

@@ -61,6 +61,8 @@ type Shared struct {
 	cooldowns cooldowns
 	Claims    turns.Turns // lets those who look for the same work go one at a time
 
+	keyNumbers shuffledNumbers
+
 	mu sync.Mutex
 	id string // of the store, or "" until it was read
 }

@@ -1,10 +1,7 @@
 package txn
 
 import (
-	"math/rand/v2"
-	"slices"
 	"sync"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/internal/group"
@@ -12,19 +9,6 @@ import (
 
 // A Partitioner returns the number of the partition with these names. It is nil if the database keeps all rows on one server.
 type Partitioner func(names ...string) uint16
-
-// NewKey is the function [NewKey] for a row in the partition with these names.
-//
-// A server finds only a repetition among its own keys. So the lowest bits are the partition's number: equal keys then meet on one
-// server. The time gives up ten bits, to leave enough random ones.
-func (p Partitioner) NewKey(now time.Time, names ...string) int64 {
-	if p == nil {
-		return NewKey(now)
-	}
-	const randomBits, partitionBits = 26, 16
-	period := NewKey(now) &^ (1<<(randomBits+partitionBits) - 1)
-	return period | rand.Int64N(1<<randomBits)<<partitionBits | int64(p(slices.Clone(names)...)) // else names would escape in each call
-}
 
 // NamespacePartition is [Request.Partition] of a request in a namespace, or in the scope with these names.
 func NamespacePartition(ns countersign.Namespace) string { return ns.EventStore + "\x00" + ns.Name }
