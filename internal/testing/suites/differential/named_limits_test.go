@@ -2,8 +2,6 @@ package differential
 
 import (
 	"bytes"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -35,8 +33,7 @@ func TestReasonsAgreeOnNamedLimits(t *testing.T) {
 		_, keys := c.query(t, "SELECT count(*) FROM "+c.tables+"jobs WHERE limit_key = 'slow'")
 		assert.Equal(t, [][]string{{"5"}}, keys)
 
-		health := httptest.NewRecorder()
-		observe.New(c.db, observe.Options{}).Handler(observe.Limits{Age: time.Minute}).ServeHTTP(health, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+		health := checkHealth(t, c.db, observe.Limits{Age: time.Minute})
 		assert.Contains(t, health.Body.String(), "its job kind waits for a named limit")
 		assert.Regexp(t, `waits for \d+ seconds, and the limit is 60[;"]`, health.Body.String(), "no limit explains the job of the key fine")
 		assert.NotContains(t, health.Body.String(), "slow")

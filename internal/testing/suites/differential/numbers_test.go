@@ -78,7 +78,7 @@ func TestEveryNumberSaysThatCountingHasStopped(t *testing.T) {
 		wordsOf(get("page=list&kind=delivery")): `Waiting 1,000\+ Running 0 Failing 1,000\+`,
 		run("status"):                           `(?s)deliveries +1000\+ .*in all: backlog 1000\+, running 0, failing 1000\+, stuck 0`,
 		run("counts"):                           `failing +1000\+`,
-		string(healthBodyOf(t, db)):             `"total":{"backlog":1000,"running":0,"failing":1000,"stuck":0,"at_least":true}`,
+		string(checkHealth(t, db, observe.Limits{}).Body.Bytes()):             `"total":{"backlog":1000,"running":0,"failing":1000,"stuck":0,"at_least":true}`,
 	} {
 		assert.Regexp(t, want, text)
 	}
@@ -292,13 +292,14 @@ func compareBooksWithCommands(t *testing.T, db store.Backend, books incident.Boo
 	assert.Equal(t, without(books.Lists, "job/", "effect/", "delivery/", "partition/", "schedule/"), without(counts, "trigger/active"), "counts")
 }
 
-func healthBodyOf(t *testing.T, db store.Backend) []byte {
+// checkHealth waits for the monitor's first read, which can take longer than a health check does on a busy machine.
+func checkHealth(t *testing.T, s observe.Store, limits observe.Limits) *httptest.ResponseRecorder {
 	t.Helper()
-	monitor := observe.New(db, observe.Options{Interval: time.Hour})
-	require.Eventually(t, func() bool { _, err := monitor.Status(t.Context()); return err == nil }, time.Minute, time.Millisecond)
+	monitor := observe.New(s, observe.Options{Interval: time.Hour})
+	require.Eventually(t, func() bool { return errorOf(monitor.Status(t.Context())) == nil }, time.Minute, time.Millisecond)
 	response := httptest.NewRecorder()
-	monitor.Handler(observe.Limits{}).ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
-	return response.Body.Bytes()
+	monitor.Handler(limits).ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+	return response
 }
 
 func compareBooksWithHealth(t *testing.T, db store.Backend, books incident.Books) {
@@ -307,7 +308,7 @@ func compareBooksWithHealth(t *testing.T, db store.Backend, books incident.Books
 		Total                              incident.Numbers
 		Jobs, Effects, Messages, Observers struct{ Waiting, Failing int }
 	}
-	require.NoError(t, json.Unmarshal(healthBodyOf(t, db), &health))
+	require.NoError(t, json.Unmarshal(checkHealth(t, db, observe.Limits{}).Body.Bytes(), &health))
 	assert.Equal(t, books.Total(), health.Total)
 	assert.Equal(t, books.Lists["job/waiting"], health.Jobs.Waiting)
 	assert.Equal(t, books.Lists["delivery/waiting"], health.Messages.Waiting)

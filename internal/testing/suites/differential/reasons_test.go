@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net/http"
-	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -226,13 +224,7 @@ func reasonsInStatus(t *testing.T, db store.Backend) map[jobwait.Wait]int {
 // reasonsInHealth decodes the body into a map, so the names in JSON must be those of the lists.
 func reasonsInHealth(t *testing.T, db store.Backend) map[jobwait.Wait]int {
 	t.Helper()
-	monitor := observe.New(db, observe.Options{Interval: time.Hour})
-	require.Eventually(t, func() bool {
-		_, err := monitor.Status(t.Context())
-		return err == nil
-	}, time.Minute, time.Millisecond)
-	response := httptest.NewRecorder()
-	monitor.Handler(observe.Limits{}).ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+	response := checkHealth(t, db, observe.Limits{})
 	var body struct {
 		Jobs struct{ Waits map[jobwait.Wait]int }
 	}

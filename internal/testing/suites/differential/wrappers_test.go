@@ -3,7 +3,6 @@ package differential
 import (
 	"context"
 	"net/http"
-	"net/http/httptest"
 	"testing"
 	"time"
 
@@ -191,11 +190,7 @@ func (w forgetfulWrapper) CountEvidence(context.Context) (map[ack.State]int, err
 // healthOf returns the status of the first check after the monitor has read the store.
 func healthOf(t *testing.T, s observe.Store) int {
 	t.Helper()
-	monitor := observe.New(s, observe.Options{Interval: time.Hour})
-	require.Eventually(t, func() bool { return errorOf(monitor.Status(t.Context())) == nil }, time.Minute, time.Millisecond)
-	w := httptest.NewRecorder()
-	monitor.Handler(observe.Limits{Age: time.Nanosecond}).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
-	return w.Code
+	return checkHealth(t, s, observe.Limits{Age: time.Nanosecond}).Code
 }
 
 func TestNoWrapperHidesAnUnfinishedErasure(t *testing.T) {
