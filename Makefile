@@ -40,7 +40,7 @@ BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
-TESTING := compile test test-all test-rest test-newer-go cross-compile test-slow test-modes test-modules test-releases race quick thorough fuzz test-browser test-languages test-python test-typescript \
+TESTING := compile test test-all test-rest test-newer-go cross-compile test-slow test-modes test-modules test-releases race quick thorough test-full test-clusters-full fuzz test-browser test-languages test-python test-typescript \
 	$(foreach subject,clusters postgres brokers mysql faults,test-$(subject) test-$(subject)-short)
 $(TESTING): export GOGC ?= 1000
 $(TESTING): export GOMEMLIMIT ?= 2GiB
@@ -279,19 +279,31 @@ quick: ## run the fast tests that need no server
 race-here:
 	@$(RUNTESTS) -race only $(MODULES)
 
+THOROUGH_STAGES := test-full test-postgres test-newest-drivers test-on-newer-go test-mysql test-brokers test-faults race-long \
+	test-clusters-full chaos fuzz-short
+
+# It takes many hours, so it goes on after a stage has failed.
 .PHONY: thorough
-thorough: ## run all tests at full size: every mode of every driver, 10000 random histories on all stores, and a short fuzz
-	@$(SERVERS) -- $(MAKE) --no-print-directory thorough-here
-	@$(MAKE) --no-print-directory test-postgres
-	@$(MAKE) --no-print-directory test-newest-drivers
+thorough: ## run all tests at full size, with all servers and versions, which takes many hours
+	@failed=; for stage in $(THOROUGH_STAGES); do \
+		echo "== make $$stage"; \
+		$(MAKE) --no-print-directory $$stage || failed="$$failed $$stage"; \
+	done; \
+	test -z "$$failed" || { echo "these stages failed:$$failed"; exit 1; }
+
+.PHONY: test-full test-full-here
+test-full: test-tools ## run the tests of make test-all at full size and in all modes, without the race detector
+	@$(SERVERS) -tmpfs -- $(MAKE) --no-print-directory test-full-here
+test-full-here:
+	@COUNTERSIGN_TEST_THOROUGH=1 $(REPEATABLE) $(RUNTESTS) -race off -timeout 0 $(MODULES)
+
+.PHONY: test-on-newer-go
+test-on-newer-go: ## run make test with the newer release of Go
 	@GOTOOLCHAIN=$(NEWER_GO) $(MAKE) --no-print-directory test
-	@$(MAKE) --no-print-directory test-mysql
-	@$(MAKE) --no-print-directory test-brokers
-	@$(MAKE) --no-print-directory test-faults
-	@$(MAKE) --no-print-directory race-long
+
+.PHONY: test-clusters-full
+test-clusters-full: ## run the whole suite on three MongoDB nodes and on two shards, and count the work of 1, 2 and 4 shards
 	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test -count 1 -p 1 -parallel 4 -timeout 0 -run '^TestCluster' ./store/mongo ./internal/testing/suites/shards
-	@$(MAKE) --no-print-directory chaos
-	@$(MAKE) --no-print-directory fuzz FUZZTIME=20000x
 
 .PHONY: race-long
 race-long: MATCH := ^(cmd/countersign|countersigntest|ops|ops/console|relay|store/engine|store/memory|internal/testing/suites/wrongclock)$$
@@ -301,10 +313,6 @@ race-long: ## run long tests of these folders under the race detector, for which
 .PHONY: chaos
 chaos: ## run MESSAGES messages (100000) through the faults of three MongoDB nodes and of shards, and print how long failovers take
 	@COUNTERSIGN_TEST_THOROUGH=1 $(SERVERS) -tmpfs -clusters -- $(GO) test ./internal/testing/suites/chaos -count 1 -v -timeout 0 -messages $(or $(MESSAGES),100000)
-
-.PHONY: thorough-here
-thorough-here:
-	@COUNTERSIGN_TEST_THOROUGH=1 $(REPEATABLE) $(RUNTESTS) -race off -timeout 0 $(MODULES)
 
 # With an edited runtime, each seed repeats exactly. The edits fit only this release of Go.
 REPEATABLE := GOTOOLCHAIN=$(OLDER_GO) COUNTERSIGN_TEST_REPEATABLE=1
@@ -345,6 +353,10 @@ fuzz: ## run each fuzz target with FUZZTIME inputs (1000000x)
 			(cd "$$dir" && $(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) -fuzzminimizetime 10x .) || exit 1; \
 		done; \
 	done
+
+.PHONY: fuzz-short
+fuzz-short: ## do so with 20000 inputs
+	@$(MAKE) --no-print-directory fuzz FUZZTIME=20000x
 
 .PHONY: bench
 bench: ## measure all figures, or some PARTS, and write them into performance.md, bench/README.md and the README's chart
