@@ -73,12 +73,13 @@ func TestEveryNumberSaysThatCountingHasStopped(t *testing.T) {
 		require.NoError(t, err)
 	}
 	get, run := pagesOf(t, db), commandsOf(t, db)
+	health := checkHealth(t, db, observe.Limits{}).Body.String()
 	for text, want := range map[string]string{
 		wordsOf(get("page=overview")):           `1,000\+ messages are failing .* Backlog 1,000\+ Running 0 Failing 1,000\+ Stuck 0 .* 1000\+ messages are failing 1,000\+ 0 0`,
 		wordsOf(get("page=list&kind=delivery")): `Waiting 1,000\+ Running 0 Failing 1,000\+`,
 		run("status"):                           `(?s)deliveries +1000\+ .*in all: backlog 1000\+, running 0, failing 1000\+, stuck 0`,
 		run("counts"):                           `failing +1000\+`,
-		string(checkHealth(t, db, observe.Limits{}).Body.Bytes()):             `"total":{"backlog":1000,"running":0,"failing":1000,"stuck":0,"at_least":true}`,
+		health:                                  `"total":{"backlog":1000,"running":0,"failing":1000,"stuck":0,"at_least":true}`,
 	} {
 		assert.Regexp(t, want, text)
 	}
