@@ -192,7 +192,7 @@ func (req request) send(ctx context.Context, key string) error {
 		w.bank.late = append(w.bank.late, lateRequest{request: req, key: key, at: w.Now().Add(turn.transit)})
 		return errTimeout
 	}
-	isAccepted := req.arrive(key, a != declined)
+	isAccepted := req.arrive(key, w.Now(), a != declined)
 	switch {
 	case turn.fate == killedAfter:
 		r.kill()
@@ -208,7 +208,7 @@ func (req request) send(ctx context.Context, key string) error {
 }
 
 // arrive lets the bank decide. isWilling says how, unless it knows the key of a Step.
-func (req request) arrive(key string, isWilling bool) (isAccepted bool) {
+func (req request) arrive(key string, at time.Time, isWilling bool) (isAccepted bool) {
 	w := req.run.world
 	isKeyed := req.statement.kind == keyedKind
 	if before, isKnown := w.bank.accepted[key]; isKnown && isKeyed {
@@ -216,7 +216,7 @@ func (req request) arrive(key string, isWilling bool) (isAccepted bool) {
 	}
 	if isWilling {
 		w.book(req.run.round, req.step)
-		w.bank.acceptedAt[key] = w.Now()
+		w.bank.acceptedAt[key] = at
 	}
 	if isWilling || (isKeyed && !req.isUndo()) {
 		w.bank.accepted[key] = isWilling
@@ -224,12 +224,12 @@ func (req request) arrive(key string, isWilling bool) (isAccepted bool) {
 	return isWilling
 }
 
-// deliverLate lets the requests arrive whose time has come.
+// deliverLate lets the requests arrive whose time has come. The clock can have jumped far past that time.
 func (w *world) deliverLate() {
 	w.bank.late = slices.DeleteFunc(w.bank.late, func(l lateRequest) bool {
 		isDue := !l.at.After(w.Now())
 		if isDue {
-			l.arrive(l.key, true)
+			l.arrive(l.key, l.at, true)
 		}
 		return isDue
 	})
