@@ -154,6 +154,32 @@ func TestRetryStartsAFailedUndoChildAgain(t *testing.T) {
 	require.Empty(t, found)
 }
 
+func TestCheckFindsAnUndoChildThatWasAborted(t *testing.T) {
+	w := newWorld(t)
+	w.start()
+	unpack := flow.Define[string, string]("unpack", flow.Options{})
+	parent := func(f *flow.Run, input string) (string, error) {
+		_, _ = fanOut(map[string]string{}, []string{"box"}, flow.UndoChild(unpack))(f, input)
+		return "", errDeclined
+	}
+	worker := w.deploy(parent, func(_ *flow.Run, name string) (string, error) { return name, nil })
+	var id string
+	unpack.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		id = f.ID()
+		return settled.Await(f, "never", 0)
+	})
+	w.work(worker)
+	require.Empty(t, w.check(parent))
+
+	lost := w.jobOf(unpack.Trigger(), id)
+	_, err := w.db.CancelOccurrence(t.Context(), occurrence.CancelOccurrence{Scope: lost.Scope, ID: lost.ID, Operator: "operator"})
+	require.NoError(t, err)
+	predicted := w.check(parent)
+	require.Len(t, predicted, 1)
+	w.work(worker)
+	w.requireHeld(predicted[0].Reason, "was ended without undoing")
+}
+
 func TestIrreversibleChildGetsItsOutcomeBeforeACancellation(t *testing.T) {
 	for _, end := range []error{nil, errDeclined} {
 		w := newWorld(t)

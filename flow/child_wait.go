@@ -121,8 +121,12 @@ func (f *Run) awaitChildren(missing []string, what string) error {
 func (f *Run) findLost(missing []string) (_ verdict, found bool) {
 	for _, name := range missing {
 		if f.stored[name].Child.IsLost {
-			return hold("the flow is held, because the child of step %.80q was ended without undoing: give the step its outcome", name), true
+			return holdForLostChild(name), true
 		}
 	}
 	return verdict{}, false
+}
+
+func holdForLostChild(step string) verdict {
+	return hold("the flow is held, because the child of step %.80q was ended without undoing: give the step its outcome", step)
 }

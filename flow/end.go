@@ -179,6 +179,8 @@ func (f *Run) undoOne(undo pendingUndo) error {
 	stored := f.lastUndo(of.Name)
 	switch {
 	case stored == nil:
+	case stored.Outcome == nil && stored.Child != nil && stored.Child.IsLost: // before the admission, so that Check finds it
+		return f.suspend(holdForLostChild(stored.Name))
 	case stored.Outcome == nil || stored.HasSucceeded():
 		u.Step = *stored
 	case stored.Retries == f.head.Retries:
