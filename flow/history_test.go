@@ -117,6 +117,27 @@ func TestSinceIsTrueOnlyForFlowsThatHaveNotPassedIt(t *testing.T) {
 	}
 }
 
+// A cancellation leaves an open Step behind if it has no undo. Code that adds one must not take the flow forward again.
+func TestOpenStepThatGetsAnUndoDuringTheUndoingDoesNotRun(t *testing.T) {
+	w := newWorld(t)
+	ref := w.start()
+	before := w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, _ = flow.Step(f, "reserve", w.book("reserve"), flow.UndoStep(func(context.Context, string, string) error { return errors.New("down") }))
+		return flow.Step(f, "ship", failWith(errors.New("down")))
+	})
+	w.work(before)
+	require.NoError(t, ref.Cancel(t.Context(), w.db, "changed my mind"))
+	w.work(before)
+	require.Contains(t, w.job().LastError, `the undo of step "reserve" has failed`)
+
+	w.work(w.deploy(func(f *flow.Run, _ string) (string, error) {
+		_, _ = flow.Step(f, "reserve", w.book("reserve"), flow.UndoStep(w.takeBack))
+		return flow.Step(f, "ship", w.book("ship"), flow.UndoStep(w.takeBack))
+	}), day)
+	w.requireFailure(flow.ErrCancelled)
+	w.requireBooked("reserve", "-reserve")
+}
+
 func TestRemovedStepIsPassedOverUnlessItMayHaveAnEffect(t *testing.T) {
 	down := failWith(errors.New("down"))
 	for name, c := range map[string]struct {
