@@ -84,8 +84,11 @@ func (w *world) isHeldAfterRemovedFailure(held flow.Held, code version) bool {
 	return false
 }
 
-// hasFailedStatement reports whether a handler has seen a final error of a statement.
+// hasFailedStatement reports whether a handler has seen a final error of a statement, or whether that is itself an error.
 func (rb *roundBooks) hasFailedStatement(s statement) bool {
+	if s.kind == failKind || s.kind == plainKind {
+		return !s.isSkippedIn(rb.number)
+	}
 	for pass := range s.times {
 		if rb.hasFailed[s.nameIn(pass)] {
 			return true
