@@ -63,8 +63,13 @@ func RunMode(t *testing.T, h storetest.Harness, changed ...string) {
 	RunCases(t, h, changed...)
 }
 
-// ofOwnTransactions are the cases about how a store begins a transaction: with a bad context, or inside of another one.
-var ofOwnTransactions = []string{"handle/calls_that_can_not_be_carried_out_leave_no_trace", "transactions/do_not_wait_for_themselves"}
+// ofOwnTransactions are the cases about how a store begins and commits a transaction: with a bad context, inside of another one, or
+// with a fault that a test has asked for.
+var ofOwnTransactions = []string{
+	"handle/calls_that_can_not_be_carried_out_leave_no_trace",
+	"transactions/do_not_wait_for_themselves",
+	"transactions/say_what_became_of_their_commit",
+}
 
 // RunInCallersTx is [RunMode] for a harness whose Atomically begins a transaction of the caller's, so that the store has no say in that.
 func RunInCallersTx(t *testing.T, h storetest.Harness, changed ...string) {
