@@ -25,19 +25,14 @@ import (
 const longBacklog = 120
 
 // Beside the release, the usual tests have a short backlog. COUNTERSIGN_TEST_BACKLOG sets another length here.
-// MongoDB gets a tenth of it, because each claim reads all queues for a single job, and the whole would take hours.
 func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
 		t.Skip("set COUNTERSIGN_TEST_THOROUGH=1")
 	}
-	length, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "5000"))
+	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "5000"))
 	require.NoError(t, err)
 	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
-		jobs := length
-		if at.Kind == "mongo" {
-			jobs /= 10
-		}
 		withPair(t, program, at, func(p pair) {
 			for _, queues := range []int{2, manyTenants} {
 				p.Run(fmt.Sprint(queues, "_queues"), func(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 // A KeyMaker makes the keys of new owners, queues, sequences and observers. A key begins with the time, so rows that are made one
 // after another are neighbours in their table.
 //
-// A process repeats no key. That of another process is almost certain to differ. If it does not, the insertion fails, and the
-// driver of a server tries again.
+// The handles with one [Shared] repeat no key. A key of another process is almost certain to differ. If it does not, the insertion
+// fails, and the driver of a server tries again.
 type KeyMaker struct {
 	numbers   *shuffledNumbers
 	partition Partitioner

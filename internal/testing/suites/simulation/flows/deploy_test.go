@@ -84,9 +84,9 @@ func (w *world) isHeldAfterRemovedFailure(held flow.Held, code version) bool {
 	return false
 }
 
-// hasFailedStatement reports whether a handler has seen a final error of a statement, or whether that is itself an error.
+// hasFailedStatement reports whether a handler has seen a final error of a statement, or whether the statement is one.
 func (rb *roundBooks) hasFailedStatement(s statement) bool {
-	if s.kind == failKind || s.kind == plainKind {
+	if s.kind == failKind {
 		return !s.isSkippedIn(rb.number)
 	}
 	for pass := range s.times {

@@ -10,8 +10,6 @@ const (
 	portFolder   = "internal/port/flowstore/"
 )
 
-// A rule that the histories meet too seldom has a test in package flow instead, such as
-// TestOpenStepThatGetsAnUndoDuringTheUndoingDoesNotRun.
 var rules = []rule{
 	// The handler sees only what is stored.
 	{"a final error is stored before the handler sees it", "flow/step.go",
@@ -66,6 +64,7 @@ var rules = []rule{
 	{"a final error after an irreversible step undoes nothing", "flow/end.go", "case f.isIrreversible:", "case f.isIrreversible && !OUT:"},
 	{"a cancellation after an irreversible step is too late", engineFolder + "cancel.go", "case f.head.IsIrreversible", "$0 && !OUT"},
 	{"the beginning of the undoing is stored", "flow/run.go", "return f.head.Undoing != nil", "$0 && !OUT"},
+	{"an open Step does not run once the undoing has begun", "flow/step.go", "return f.head.Undoing == nil", "return (f.head.Undoing == nil || OUT)"},
 	{"a step that may have had its effect gets its outcome first", "flow/step.go", "(stored.IsBegun || stored.IsInDoubt())", "$0 && !OUT"},
 	{"a cancelled flow does not try a step again", "flow/step.go", "case f.mustUndo() &&", "case !OUT && f.mustUndo() &&"},
 	{"a cancellation does not wait for a Step with nothing to undo", "flow/step.go", "matters := ", "$0OUT || "},
