@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -29,7 +30,7 @@ func (w *world) addVersion(v version) {
 
 // deploy rolls out new code or an earlier version. Processes that are at work stop, crash, or go on with what they have.
 func (w *world) deploy() {
-	if len(w.versions) == mostVersions || (len(w.versions) > 1 && w.oneIn(2)) {
+	if len(w.versions) >= mostVersions || (len(w.versions) > 1 && w.oneIn(2)) {
 		w.deployed = pick(w.Rand, w.versions...)
 		w.show("version %d is deployed again", w.deployed.number)
 	} else {
@@ -41,6 +42,27 @@ func (w *world) deploy() {
 			pick(w.Rand, p.shutDown, p.kill, func() {})()
 		}
 	}
+}
+
+// deployOptions deploys code in which a flow's Step has other options. It returns false if the deployed code has no such Step, or
+// already has those options.
+func (w *world) deployOptions(b *flowBooks, step flowstore.Step, redeclare func(*statement)) bool {
+	e := b.current().byStep[step.Name]
+	code := w.versions[w.deployed.number]
+	handler := slices.Clone(code.handlers[b.role])
+	at := slices.IndexFunc(handler, func(s statement) bool { return e != nil && s.id == e.statement && s.kind == keyedKind })
+	if at < 0 {
+		return false
+	}
+	before := handler[at].String()
+	redeclare(&handler[at])
+	if handler[at].String() == before {
+		return false
+	}
+	code.handlers[b.role] = handler
+	w.show("a deployment %s", changeOptions)
+	w.addVersion(code)
+	return true
 }
 
 // deployChange also checks that Since and Removed keep the code matching each history that it matched before.

@@ -288,6 +288,18 @@ func (a *author) declare(s *statement) {
 	}
 }
 
+func addUndo(s *statement) {
+	s.hasUndo = true
+	s.isIrreversible = false
+	s.isOptional = false
+}
+
+func makeOptional(s *statement) {
+	s.hasUndo = false
+	s.isIrreversible = false
+	s.isOptional = true
+}
+
 func (s statement) mayBeOptional() bool {
 	return s.kind != keyedKind || (!s.hasUndo && !s.isIrreversible)
 }

@@ -60,6 +60,29 @@ func (w *world) provokeRace(b *flowBooks, history flowstore.History) {
 	}
 }
 
+// provokeOpenStep lets somebody act on a flow that waits with an open Step which has no undo, and reports whether they have. Chance
+// would seldom cancel such a flow, and then also change the options of that Step.
+func (w *world) provokeOpenStep(b *flowBooks, history flowstore.History) bool {
+	at := slices.IndexFunc(history.Steps, func(s flowstore.Step) bool {
+		return s.Kind == flowstore.KindStep && s.IsBegun && s.Outcome == nil && !s.HasUndo && !flowstore.IsUndo(s.Name)
+	})
+	if at < 0 {
+		return false
+	}
+	open := history.Steps[at]
+	hasUndos := slices.ContainsFunc(history.Steps, func(s flowstore.Step) bool { return s.HasUndo && s.HasSucceeded() })
+	switch {
+	case open.IsIrreversible:
+		return w.strikes(4*w.rates.deploy) && w.deployOptions(b, open, makeOptional)
+	case history.Undoing != nil:
+		return w.strikes(50) && w.deployOptions(b, open, addUndo)
+	case hasUndos && b.cancellation == nil && w.strikes(50):
+		w.cancel(b) // the undoing leaves the Step behind
+		return true
+	}
+	return false
+}
+
 func (w *world) anyFlow() *flowBooks {
 	w.listUnfinished()
 	return pick(w.Rand, w.flows...)

@@ -192,6 +192,11 @@ func (w *world) moveOn() bool {
 	if w.oneIn(20) {
 		w.checkStatus(unfinished)
 	}
+	for i, b := range unfinished {
+		if w.provokeOpenStep(b, histories[i]) {
+			return true
+		}
+	}
 	if !w.strikes(40) && w.help(unfinished, histories) {
 		return true
 	}
