@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -119,7 +120,8 @@ func TestDriver(t *testing.T) {
 // owningStore disconnects the client, which was given to the store, with it.
 type owningStore struct {
 	*mongo.Store
-	client *driver.Client
+	client     *driver.Client
+	disconnect sync.Once // a store can be closed twice, and a client can't
 }
 
 // dialer is a function that connects.
@@ -147,9 +149,12 @@ func openThrough(ctx context.Context, uri string, opts *mongo.Options, dial dial
 
 func (s *owningStore) Close() error {
 	err := s.Store.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
-	defer cancel()
-	return errors.Join(err, s.client.Disconnect(ctx))
+	s.disconnect.Do(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+		defer cancel()
+		err = errors.Join(err, s.client.Disconnect(ctx))
+	})
+	return err
 }
 
 // TestConformanceThroughTx sends the suite's transactions in transactions of the caller's, on a client
