@@ -10,15 +10,20 @@ import (
 
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 func TestOtherJobsOfAQueueDoNotCostItsShareOfALimit(t *testing.T) {
-	for _, queues := range []int{3, 40} {
+	for _, c := range []struct {
+		queues  int
+		options engine.Options
+	}{{queues: 3}, {queues: 40}, {queues: 3, options: withPartitions}, {queues: 40, options: withPartitions}} {
 		synctest.Test(t, func(t *testing.T) {
 			const rounds = 3
-			s := newJobShop(t)
+			queues := c.queues
+			s := newJobShop(t).processes(1, c.options)()
 			for i := range queues {
 				s.record(tenant(i), jobs(2*rounds, occurrence.Record{Trigger: "a"}))
 			}
@@ -40,16 +45,19 @@ func TestOtherJobsOfAQueueDoNotCostItsShareOfALimit(t *testing.T) {
 }
 
 func TestLoneQueueKeepsItsOrderAcrossLimits(t *testing.T) {
-	for _, most := range []int{1, 6} {
+	for _, c := range []struct {
+		most    int
+		options engine.Options
+	}{{most: 1}, {most: 6}, {most: 1, options: withPartitions}, {most: 6, options: withPartitions}} {
 		synctest.Test(t, func(t *testing.T) {
-			s := newJobShop(t)
+			s := newJobShop(t).processes(1, c.options)()
 			const recorded = "aaabba"
 			for i, kind := range recorded {
 				s.record(tenant(0), jobs(1, occurrence.Record{Trigger: string(kind), IdempotencyID: fmt.Sprint(i)}))
 			}
 			started := ""
-			for range len(recorded) / most {
-				for _, job := range s.claimUnder(occurrence.LimitOptions{Concurrency: 100}, most, 0) {
+			for range len(recorded) / c.most {
+				for _, job := range s.claimUnder(occurrence.LimitOptions{Concurrency: 100}, c.most, 0) {
 					started += job.Trigger
 				}
 			}

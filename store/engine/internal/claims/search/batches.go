@@ -48,7 +48,7 @@ func (s *Search) rankTriggers() [][]RankedTrigger {
 func (s *Search) newBatch(ranked []RankedTrigger, turnsBefore uint64) Batch {
 	b := Batch{LeftOut: math.MinInt, fullKinds: s.fullKinds, Seen: s.seen, ExpectsRoom: s.expectsRoom}
 	if s.Handle.Partition != nil {
-		b.LeftOut = ranked[0].RivalLine
+		b.LeftOut = s.list.highestOutside(ranked[0].Key.Queue)
 	}
 	for i, t := range ranked {
 		if i < s.batchSize || (s.large == nil && t.IsTimed) {

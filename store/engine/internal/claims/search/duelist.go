@@ -241,20 +241,41 @@ func (l *DueList) first(n int) (ranked []RankedTrigger) {
 	for i := range min(n, len(l.queues)) {
 		ranked = l.rank(ranked, i, n)
 	}
+	return firstOf(ranked, n)
+}
+
+// firstOf returns the first n of the triggers of several lines.
+func firstOf(ranked []RankedTrigger, n int) []RankedTrigger {
 	slices.SortStableFunc(ranked, func(a, b RankedTrigger) int {
 		return cmp.Or(cmp.Compare(b.Head.Priority, a.Head.Priority), cmp.Compare(a.round, b.round), cmp.Compare(a.LineTurn, b.LineTurn))
 	})
 	return ranked[:min(n, len(ranked))]
 }
 
-// firstByQueue returns the first n triggers of each of the first queues. These all have the highest priority.
+// firstByQueue returns the first n triggers of each of the first queues, from all its lines. These queues all have the highest priority.
 func (l *DueList) firstByQueue(queues, n int) (ranked [][]RankedTrigger) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i, q := range l.queues[:min(queues, len(l.queues))] {
-		if q.priority() == l.queues[0].priority() {
+	positions := map[int64]int{} // in ranked
+	for i, line := range l.queues {
+		if at, ok := positions[line.key.Queue]; ok {
+			ranked[at] = firstOf(l.rank(ranked[at], i, n), n)
+		} else if len(ranked) < queues && line.priority() == l.queues[0].priority() {
+			positions[line.key.Queue] = len(ranked)
 			ranked = append(ranked, l.rank(nil, i, n))
 		}
 	}
 	return ranked
+}
+
+// highestOutside returns the highest priority that another queue has, or math.MinInt.
+func (l *DueList) highestOutside(queue int64) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, line := range l.queues {
+		if line.key.Queue != queue {
+			return line.priority()
+		}
+	}
+	return math.MinInt
 }
