@@ -79,6 +79,17 @@ func TestClusterRoutersSeeEachOthersCommits(t *testing.T) {
 			require.NoError(t, err)
 		}
 	})
+	t.Run("the user's read outside a transaction", func(t *testing.T) {
+		written := ownCollection(t, a.Database())
+		read := b.Database().Collection(written.Name())
+		for n := range 10 {
+			require.NoError(t, a.InTx(ctx, func(ctx context.Context, _ *mongo.Tx) error {
+				_, err := written.InsertOne(ctx, bson.M{"_id": n})
+				return err
+			}))
+			require.NoError(t, read.FindOne(ctx, bson.M{"_id": n}).Err())
+		}
+	})
 	t.Run("a locked owner is passed over", func(t *testing.T) {
 		tx, release := hold(t, a)
 		defer release()

@@ -60,7 +60,7 @@ func (s *Store) findLayout(ctx context.Context) error {
 func (s *Store) isSharded() bool { return s.directory != nil }
 
 func (s *Store) shardedCollection() *mongo.Collection {
-	return s.Database().Collection(s.options.Prefix + "sharded")
+	return s.rows.Database().Collection(s.options.Prefix + "sharded")
 }
 
 // checkLayoutUnchanged is [engine.Options.Newer]. It tells a process that has outlived the conversion, or the step of a

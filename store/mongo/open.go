@@ -251,11 +251,12 @@ func onClient(ctx context.Context, client *mongo.Client, opts *Options) (*Store,
 // maxDeletes keeps each step of an erasure far below the server's limits for a transaction.
 const maxDeletes = 2_000
 
+func databaseOptions(reads *readconcern.ReadConcern) *options.DatabaseOptionsBuilder {
+	return options.Database().SetWriteConcern(writeconcern.Majority()).SetReadConcern(reads).SetReadPreference(readpref.Primary())
+}
+
 func newStore(client *mongo.Client, o Options) *Store {
-	db := client.Database(o.Database, options.Database().
-		SetWriteConcern(writeconcern.Majority()).
-		SetReadConcern(readconcern.Snapshot()).
-		SetReadPreference(readpref.Primary()))
+	db := client.Database(o.Database, databaseOptions(readconcern.Snapshot()))
 	s := &Store{
 		client:  client,
 		admin:   client.Database("admin"),
@@ -319,9 +320,15 @@ func (s *Store) checkDriverAndServer(ctx context.Context) error {
 
 // Database returns the database that the store works on, for documents of the
 // caller's that commit together with an owner.
+//
+// Outside a transaction, its read concern is "snapshot". Behind mongos it is "majority", because a snapshot can miss a commit that
+// went through another router.
 func (s *Store) Database() *mongo.Database {
 	if s.rows == nil {
 		return nil
+	}
+	if s.isRouted {
+		return s.client.Database(s.options.Database, databaseOptions(readconcern.Majority()))
 	}
 	return s.rows.Database()
 }
