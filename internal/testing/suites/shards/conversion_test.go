@@ -9,7 +9,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -17,17 +19,12 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
-	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
@@ -109,27 +106,17 @@ func (v converter) requireReleaseRefuses(t *testing.T, database string) {
 	require.ErrorContains(t, err, "migrate -shard")
 }
 
-// fillEveryTable begins with the records of the release's fixture, which has every column of that release.
+// fillEveryTable begins with the records of the newest release's fixture, which has every column of that release.
 func fillEveryTable(t *testing.T, db processes.Database) {
 	ctx := t.Context()
-	fixture, err := os.ReadFile("../../../upgrade/testdata/0.1.0/export.jsonl.gz")
+	fixture, err := os.ReadFile("../../../upgrade/testdata/" + release.Newest.Short() + "/export.jsonl.gz")
 	require.NoError(t, err)
 	export, err := gzip.NewReader(bytes.NewReader(fixture))
 	require.NoError(t, err)
 	require.NoError(t, engine.Import(ctx, processes.EngineOf(db), export))
-	tour.Take(t, db)
 
-	_, err = occurrence.Define[int]("unique", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{UniqueKey: "k"})
+	_, err = occurrence.Define[int]("labelled", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{DataSubject: "customer/1"})
 	require.NoError(t, err)
-	claim, err := db.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("paged"), Holder: "h"})
-	require.NoError(t, err)
-	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "a", Value: strings.Repeat("v", 17<<10)}}}
-	require.NoError(t, db.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "paged", Owner: "effects", Checkpoint: large, Fence: claim.Fence}))
-
-	letters := port.Of(db).Letters()
-	origin := deadletter.Origin{Key: "h:m", MessageID: "m", Delivery: "d"}
-	require.NoError(t, errorOf(letters.KeepLetter(ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})))
-	require.NoError(t, errorOf(letters.CountFailure(ctx, deadletter.Message{Handler: "h", ID: "m"}, "failed")))
 
 	for _, table := range engine.Tables() {
 		rows := 0
@@ -404,6 +391,16 @@ func (v converter) testImport(t *testing.T) {
 	load := v.start(t, "import", where)
 	load.Stdin = strings.NewReader(export)
 	output(t, load)
-	v.requireSame(t, export, where)
+	v.requireSame(t, asImported(t, export), where)
 	v.finishWork(t, database)
+}
+
+// asImported returns an export as it is after an import, which moves the one row of new_jobs before all that programs can insert.
+func asImported(t *testing.T, export string) string {
+	const shift = 1 << 48
+	found := regexp.MustCompile(`("table":"new_jobs".*?"number":)(-?\d+)`).FindStringSubmatch(export)
+	require.NotNil(t, found)
+	number, err := strconv.ParseInt(found[2], 10, 64)
+	require.NoError(t, err)
+	return strings.Replace(export, found[0], found[1]+strconv.FormatInt(number-shift, 10), 1)
 }
