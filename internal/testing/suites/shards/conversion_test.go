@@ -19,13 +19,20 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/sqlite"
@@ -106,17 +113,38 @@ func (v converter) requireReleaseRefuses(t *testing.T, database string) {
 	require.ErrorContains(t, err, "migrate -shard")
 }
 
-// fillEveryTable begins with the records of the newest release's fixture, which has every column of that release.
+// fillEveryTable begins with the records of the release's fixture, which has every column of that release.
 func fillEveryTable(t *testing.T, db processes.Database) {
 	ctx := t.Context()
-	fixture, err := os.ReadFile("../../../upgrade/testdata/" + release.Newest.Short() + "/export.jsonl.gz")
+	fixture, err := os.ReadFile("../../../upgrade/testdata/0.1.0/export.jsonl.gz")
 	require.NoError(t, err)
 	export, err := gzip.NewReader(bytes.NewReader(fixture))
 	require.NoError(t, err)
 	require.NoError(t, engine.Import(ctx, processes.EngineOf(db), export))
+	tour.Take(t, db)
 
-	_, err = occurrence.Define[int]("labelled", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{DataSubject: "customer/1"})
+	_, err = occurrence.Define[int]("unique", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{UniqueKey: "k"})
 	require.NoError(t, err)
+	claim, err := db.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("paged"), Holder: "h"})
+	require.NoError(t, err)
+	large := proof.Checkpoint{Through: 1, ProjectionVersion: 1, Entries: []proof.Entry{{EntityID: "a", Value: strings.Repeat("v", 17<<10)}}}
+	require.NoError(t, db.SaveCheckpoint(ctx, projection.SaveCheckpoint{Projection: "paged", Owner: "effects", Checkpoint: large, Fence: claim.Fence}))
+
+	letters := port.Of(db).Letters()
+	origin := deadletter.Origin{Key: "h:m", MessageID: "m", Delivery: "d"}
+	require.NoError(t, errorOf(letters.KeepLetter(ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})))
+	require.NoError(t, errorOf(letters.CountFailure(ctx, deadletter.Message{Handler: "h", ID: "m"}, "failed")))
+
+	limited := countersign.Application("limited")
+	keyed := &occurrence.RecordOptions{Scope: limited, LimitKey: "k", DataSubject: "customer/1"}
+	require.NoError(t, errorOf(occurrence.Define[int]("limited", occurrence.JobOptions{}).Record(ctx, db, 1, keyed)))
+	limits := map[string][]occurrence.LimitDefinition{"limited": {{Name: "l", LimitOptions: occurrence.LimitOptions{Concurrency: 1, PerKey: true}}}}
+	require.NoError(t, errorOf(db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: limited, Worker: "w", Limits: limits})))
+
+	newJob := backendtest.NewJobRow{"number": int64(-1), "kind": "invoice", "payload": "1", "event_store": "with rows"}
+	require.NoError(t, engine.DriverOf(processes.EngineOf(db)).Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+		return tx.Write(ctx, backendtest.InsertNewJobs(time.Now(), newJob))
+	}))
 
 	for _, table := range engine.Tables() {
 		rows := 0
