@@ -1,24 +1,28 @@
-package ops
+package ops_test
 
 import (
 	"testing"
 
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/stretchr/testify/assert"
 )
 
 func TestConstantsHaveTheValuesOfTheModel(t *testing.T) {
-	actions := map[Action]model.Action{
-		Retry: model.Retry, Skip: model.Skip, Cancel: model.Cancel, Found: model.Found, Absent: model.Absent, GiveUp: model.GiveUp,
-		Pause: model.Pause, Resume: model.Resume, Close: model.Close, Erase: model.Erase, Run: model.Run,
-		Undo: model.Undo, Abort: model.Abort, GiveOutcome: model.GiveOutcome, Dismiss: model.Dismiss, Signal: model.Signal, Keep: model.Keep,
-		Replay: model.Replay, Withdraw: model.Withdraw,
+	actions := map[ops.Action]model.Action{
+		ops.Retry: model.Retry, ops.Skip: model.Skip, ops.Cancel: model.Cancel, ops.Found: model.Found,
+		ops.Absent: model.Absent, ops.GiveUp: model.GiveUp,
+		ops.Pause: model.Pause, ops.Resume: model.Resume, ops.Close: model.Close, ops.Erase: model.Erase, ops.Run: model.Run,
+		ops.Undo: model.Undo, ops.Abort: model.Abort, ops.GiveOutcome: model.GiveOutcome,
+		ops.Dismiss: model.Dismiss, ops.Signal: model.Signal, ops.Keep: model.Keep,
+		ops.Replay: model.Replay, ops.Withdraw: model.Withdraw,
 	}
 	for public, declared := range actions {
 		assert.EqualValues(t, public, declared)
 	}
-	sources := map[LimitSource]model.LimitSource{
-		FromCode: model.FromCode, FromOverride: model.FromOverride, FromConfigure: model.FromConfigure, FromDefault: model.FromDefault,
+	sources := map[ops.LimitSource]model.LimitSource{
+		ops.FromCode: model.FromCode, ops.FromOverride: model.FromOverride,
+		ops.FromConfigure: model.FromConfigure, ops.FromDefault: model.FromDefault,
 	}
 	for public, declared := range sources {
 		assert.EqualValues(t, public, declared)
