@@ -44,6 +44,37 @@ func TestOtherJobsOfAQueueDoNotCostItsShareOfALimit(t *testing.T) {
 	}
 }
 
+func TestUrgentJobsOfAQueueDoNotWinItTheShareOfOthers(t *testing.T) {
+	for _, c := range []struct {
+		queues  int
+		options engine.Options
+	}{{queues: 3}, {queues: 40}, {queues: 3, options: withPartitions}, {queues: 40, options: withPartitions}} {
+		synctest.Test(t, func(t *testing.T) {
+			const rounds = 3
+			s := newJobShop(t).processes(1, c.options)()
+			for i := range c.queues {
+				s.record(tenant(i), jobs(rounds*c.queues, occurrence.Record{Trigger: "a"}))
+			}
+			starts := map[string]int{}
+			for i := range rounds * c.queues {
+				time.Sleep(2 * time.Second) // each round has a search of its own
+				s.record(tenant(0), jobs(1, occurrence.Record{Trigger: "b", IdempotencyID: fmt.Sprint("urgent-", i), Priority: 5}))
+				var running []occurrence.Claimed
+				for range 2 { // with partitions, a claim serves one queue
+					running = append(running, s.claimUnder(occurrence.LimitOptions{Concurrency: 1}, 32, 0)...)
+				}
+				for _, job := range running {
+					starts[job.Trigger+job.Scope.Namespace]++
+				}
+				s.complete(running)
+			}
+			for i := range c.queues {
+				assert.Equal(t, rounds, starts[fmt.Sprint("a", i)], "in queue %d of %d", i, c.queues)
+			}
+		})
+	}
+}
+
 func TestLoneQueueKeepsItsOrderAcrossLimits(t *testing.T) {
 	for _, c := range []struct {
 		most    int

@@ -252,13 +252,18 @@ func firstOf(ranked []RankedTrigger, n int) []RankedTrigger {
 	return ranked[:min(n, len(ranked))]
 }
 
-// firstByQueue returns the first n triggers of each of the first queues, from all its lines. These queues all have the highest priority.
+// firstByQueue returns the first n triggers of each of the first queues. These queues all have the highest priority.
+//
+// The later lines of a queue go with its first one. But a line keeps its own place if another queue is ahead of it at a named limit.
+// Otherwise any other job of a tenant, such as an urgent one, would win it that limit out of turn.
 func (l *DueList) firstByQueue(queues, n int) (ranked [][]RankedTrigger) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	positions := map[int64]int{} // in ranked
+	fronts := limitFronts{}
 	for i, line := range l.queues {
-		if at, ok := positions[line.key.Queue]; ok {
+		isBehindOthers := fronts.join(line.key)
+		if at, ok := positions[line.key.Queue]; ok && !isBehindOthers {
 			ranked[at] = firstOf(l.rank(ranked[at], i, n), n)
 		} else if len(ranked) < queues && line.priority() == l.queues[0].priority() {
 			positions[line.key.Queue] = len(ranked)

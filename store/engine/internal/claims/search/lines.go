@@ -28,6 +28,25 @@ func (l Line) sharesLimitWith(other Line) bool {
 	return l.limits != "" && slices.ContainsFunc(strings.Split(l.limits, "\x00"), func(name string) bool { return slices.Contains(names, name) })
 }
 
+// limitFronts has, for each named limit, the queue that is the first to wait for it.
+type limitFronts map[string]int64
+
+// join adds the next line, and reports whether another queue is ahead of it at one of its limits.
+func (f limitFronts) join(l Line) (isBehindOthers bool) {
+	if l.limits == "" {
+		return false
+	}
+	for name := range strings.SplitSeq(l.limits, "\x00") {
+		front, ok := f[name]
+		if !ok {
+			f[name] = l.Queue
+		} else if front != l.Queue {
+			isBehindOthers = true
+		}
+	}
+	return isBehindOthers
+}
+
 // Compare orders lines by their queues and limits.
 func (l Line) Compare(other Line) int {
 	return cmp.Or(cmp.Compare(l.Queue, other.Queue), cmp.Compare(l.limits, other.limits))
