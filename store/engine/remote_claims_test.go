@@ -405,6 +405,29 @@ func TestIdleRemoteClaimsApplyTheirDefinitions(t *testing.T) {
 	})
 }
 
+func TestBusyClaimsApplyTheirDefinitionsToIdleKinds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newJobShop(t)
+		claim := func(attempts int) {
+			req := occurrence.ClaimOccurrences{Scope: wholeShop, Worker: "w", Max: 1, Triggers: []string{"a", "b"}}
+			req.Definitions = map[string]occurrence.Definition{"a": {AttemptLimit: attempts}, "b": {}}
+			claimed, err := s.ClaimOccurrences(s.Context(), req)
+			require.NoError(s, err)
+			require.Len(s, claimed, 1)
+			s.complete(claimed)
+		}
+		s.record(tenant(0), oneJob("a", "job"))
+		claim(3)
+		s.record(tenant(1), jobs(2, occurrence.Record{Trigger: "b"}))
+		claim(7)
+		time.Sleep(time.Second)
+		claim(7)
+		settings, err := s.ConfigureTrigger(s.Context(), occurrence.ConfigureTrigger{Scope: tenant(0), Trigger: "a"})
+		require.NoError(s, err)
+		assert.Equal(s, 7, settings.AttemptLimit)
+	})
+}
+
 // crashWithAll lets the due jobs of tenant 0 be in so many crashes.
 func (s remoteShop) crashWithAll(crashes int) {
 	for range crashes {

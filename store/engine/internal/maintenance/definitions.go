@@ -20,21 +20,21 @@ const definedQueues = 256
 // A definitionSweep applies the definitions that a deployment has changed to the queues that have no due job. Otherwise a queue
 // would get them only with its next job, and that would undo what an operator has configured since the deployment.
 //
-// A process makes one round for each set of definitions, when its claims find nothing to do. A round writes only if a definition
-// has changed. The zero value is ready for use.
+// A process makes one round for each set of definitions: at once if its claims find nothing to do, and otherwise with pauses. A round
+// writes only if a definition has changed. The zero value is ready for use.
 type definitionSweep struct {
 	pacer Pacer
 	left  []int64 // the keys of the queues that the round has still to look at
 }
 
 // sweepDefinitions carries out a step if there is one. It reports whether there are more.
-func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences) (hasMore bool, err error) {
+func (j Jobs) sweepDefinitions(ctx context.Context, req occurrence.ClaimOccurrences, isIdle bool) (hasMore bool, err error) {
 	if len(req.Definitions) == 0 || j.Handle.Joined {
 		return false, nil
 	}
 	name, _ := json.Marshal(req.Definitions) // names and numbers can always be encoded
 	s := j.Progress.definitions.of(string(name))
-	pause, err := s.pacer.Run(definitions, Moment{IsIdle: true}, func() (isRoundOver bool, err error) {
+	pause, err := s.pacer.Run(definitions, Moment{IsIdle: isIdle}, func() (isRoundOver bool, err error) {
 		if s.left == nil {
 			queues := jobqueue.FindQueues(req.Scope)
 			if err := j.Handle.DB.Read(ctx, &queues.Read); err != nil {

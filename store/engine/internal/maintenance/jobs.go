@@ -35,6 +35,9 @@ func (j Jobs) BeforeSearch(ctx context.Context, req occurrence.ClaimOccurrences)
 	if _, err := j.sweepGiveUps(ctx, req, false); err != nil {
 		return err
 	}
+	if _, err := j.sweepDefinitions(ctx, req, false); err != nil {
+		return err
+	}
 	_, err := j.repairTimes(ctx)
 	return err
 }
@@ -62,7 +65,7 @@ func (j Jobs) WhenIdle(ctx context.Context, req occurrence.ClaimOccurrences) (se
 	if err != nil {
 		return false, err
 	}
-	hasMoreQueues, err := j.sweepDefinitions(ctx, req)
+	hasMoreQueues, err := j.sweepDefinitions(ctx, req, true)
 	if err != nil {
 		return false, err
 	}

@@ -22,7 +22,7 @@ var (
 	giveUps = Task{interval: time.Minute, isEager: true}
 
 	// definitions applies the options that a deployment has changed to idle queues.
-	definitions = Task{interval: never, isEager: true}
+	definitions = Task{delay: time.Second, interval: never, isEager: true}
 
 	// unusedKeys deletes the keys of named limits that have had no job for a while.
 	unusedKeys = Task{delay: time.Second, interval: limits.KeptFor / 2}
