@@ -322,7 +322,7 @@ func (s *Store) checkDriverAndServer(ctx context.Context) error {
 // caller's that commit together with an owner.
 //
 // Outside a transaction, its read concern is "snapshot". Behind mongos it is "majority", because a snapshot can miss a commit that
-// went through another router.
+// went through another router. There a read can see part of a commit that spans shards, unless you read in [Store.InTx].
 func (s *Store) Database() *mongo.Database {
 	if s.rows == nil {
 		return nil
