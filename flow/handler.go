@@ -50,7 +50,7 @@ func (f *Run) callHandler(input []byte) returned {
 		r = classify(f.handler(f, input))
 	}()
 	r := f.awaitHandler(ended)
-	f.awaitStep()
+	f.awaitStep(r)
 	return r
 }
 
@@ -91,10 +91,11 @@ func (f *Run) awaitHandler(ended <-chan returned) returned {
 }
 
 // awaitStep lets no more steps begin, and waits for one that a goroutine of the handler has left running.
-func (f *Run) awaitStep() {
+func (f *Run) awaitStep(r returned) {
 	f.mu.Lock()
 	f.isReturned = true
 	if f.running == "" {
+		f.isFinished = f.verdict == nil && !r.isAbandoned
 		f.mu.Unlock()
 		return
 	}
@@ -122,6 +123,9 @@ func (f *Run) enter(name string) error {
 		if f.ignored > mostIgnored {
 			runtime.Goexit()
 		}
+		if f.isFinished {
+			return f.refuseLateStep(name)
+		}
 		return errSuspended
 	case f.running != "":
 		f.isNested = jobstep.IsStackMarked()
@@ -130,6 +134,16 @@ func (f *Run) enter(name string) error {
 	}
 	f.running = cmp.Or(name, "-")
 	return nil
+}
+
+// refuseLateStep logs the first step that a goroutine begins after the handler has finished, because nobody may look at its error.
+// The caller holds mu.
+func (f *Run) refuseLateStep(name string) error {
+	if f.live != nil && f.ignored == 1 {
+		const text = "worker: a step was not made, because its flow's handler had returned: wait for its goroutine, or start a child"
+		f.live.attempt.Host().Logger().Error(text, "step", name)
+	}
+	return errHandlerReturned
 }
 
 // setUndoing says whose undo is running. The name is empty after it.

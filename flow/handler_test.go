@@ -1,8 +1,10 @@
 package flow_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"log/slog"
 	"runtime"
 	"testing"
 	"testing/synctest"
@@ -103,6 +105,29 @@ func TestFlowDoesNotEndBesideAStepInAnotherGoroutine(t *testing.T) {
 		w.requireResult("card")
 		w.requireBooked("card")
 	})
+}
+
+func TestStepAfterTheHandlerHasReturnedIsRefusedAndLogged(t *testing.T) {
+	w := newWorld(t)
+	var log bytes.Buffer
+	worker := occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	begin := make(chan struct{})
+	result := make(chan error)
+	checkout.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		go func() {
+			<-begin
+			_, err := flow.Step(f, "mail", w.book("mail"))
+			result <- err
+		}()
+		return "done", nil
+	})
+	w.start()
+	w.work(worker)
+	w.requireResult("done")
+	close(begin)
+	require.ErrorIs(t, <-result, countersign.ErrRefused)
+	require.Contains(t, log.String(), "step=mail")
+	w.requireBooked()
 }
 
 func TestLoopThatRepeatsAStepUntilItSucceedsEnds(t *testing.T) {

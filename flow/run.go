@@ -73,6 +73,7 @@ type Run struct {
 	verdict    *verdict      // nil until the run is suspended, or the flow's end is decided
 	isNested   bool          // a step has begun inside the function of another one
 	isReturned bool          // the handler has returned, or was abandoned
+	isFinished bool          // it has returned from a run that was not suspended
 	ignored    int           // how many steps the handler has begun since the run was suspended
 	skipped    []string      // their names
 	activeAt   time.Time     // when the handler began, or its last step ended

@@ -84,6 +84,7 @@ func (f *Run) rewind() {
 	f.replay = newReplay()
 	f.status.place = 0
 	f.isReturned = false
+	f.isFinished = false
 	f.ignored = 0
 	f.skipped = nil
 }
