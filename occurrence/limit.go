@@ -1,6 +1,7 @@
 package occurrence
 
 import (
+	"encoding/json"
 	"fmt"
 	"time"
 
@@ -53,6 +54,15 @@ func (l *Limit) Name() string {
 		return ""
 	}
 	return l.definition.Name
+}
+
+// GobEncode lets package gob encode the options of jobs and flows, which list limits.
+func (l *Limit) GobEncode() ([]byte, error) { return json.Marshal(l.definition) }
+
+// GobDecode reads what [Limit.GobEncode] has written. Don't call it on a limit that is in use.
+func (l *Limit) GobDecode(data []byte) error {
+	l.definition = LimitDefinition{}
+	return json.Unmarshal(data, &l.definition)
 }
 
 // Throttled returns an error with which a handler reports that the other side has asked it to slow down, as with the status 429. No job

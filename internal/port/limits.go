@@ -2,6 +2,7 @@ package port
 
 import (
 	"fmt"
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +30,16 @@ type LimitsChange struct {
 
 	// HasArrived is set by the engine. It stays false behind a wrapper that builds the request anew.
 	HasArrived atomic.Bool
+}
+
+// GobEncode keeps only IsReset, because the other fields work within one process. Without it, package gob would refuse each
+// ConfigureTrigger request.
+func (c *LimitsChange) GobEncode() ([]byte, error) { return strconv.AppendBool(nil, c.IsReset), nil }
+
+// GobDecode reads what GobEncode has written.
+func (c *LimitsChange) GobDecode(data []byte) (err error) {
+	c.IsReset, err = strconv.ParseBool(string(data))
+	return err
 }
 
 // SeenLimits are the limits of a trigger that an operator has based a change on. The engine compares them under the trigger's lock.

@@ -7,7 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/retention"
@@ -18,6 +20,8 @@ import (
 // Programs send these values to other processes.
 func TestValuesWithFlagsSurviveGob(t *testing.T) {
 	lease := occurrence.Lease{Epoch: 3}
+	rate := occurrence.RateLimit{Count: 5, Period: time.Second, Burst: 2}
+	limits := []*occurrence.Limit{occurrence.NewLimit("provider", occurrence.LimitOptions{Concurrency: 4, RateLimit: rate, PerKey: true})}
 	for _, sent := range []any{
 		lease,
 		facade.RemoteLease(lease),
@@ -27,6 +31,11 @@ func TestValuesWithFlagsSurviveGob(t *testing.T) {
 		occurrence.ReadOccurrence{ID: "1"},
 		receipt.Step{Number: 4},
 		retention.Policy{Jobs: time.Hour},
+		occurrence.ConfigureTrigger{Trigger: "mail", LiveLeases: 2},
+		occurrence.ConfigureTrigger{Trigger: "mail", Change: &port.LimitsChange{IsReset: true}},
+		occurrence.JobOptions{Attempts: 3},
+		occurrence.JobOptions{Limits: limits},
+		flow.Options{Attempts: 3, Limits: limits},
 	} {
 		var wire bytes.Buffer
 		require.NoError(t, gob.NewEncoder(&wire).Encode(sent), "%T", sent)
