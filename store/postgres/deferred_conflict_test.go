@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -157,6 +158,36 @@ func TestNumbersAheadOfTheClockRepeatNoHandler(t *testing.T) {
 		return tx.Record(ctx, "ship", "last", 1)
 	}))
 	assert.Equal(t, 1, runs)
+}
+
+func TestCallersTransactionGoesOnAfterItsRowsAreClosed(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
+	mail := occurrence.Define[int]("mail", occurrence.JobOptions{})
+	requests := []func(db store.Backend, id string) error{
+		func(db store.Backend, id string) error {
+			_, err := mail.Record(t.Context(), db, 1, &occurrence.RecordOptions{ID: id})
+			return err
+		},
+		func(db store.Backend, _ string) error {
+			return relay.Send(t.Context(), db, relay.Message{Kind: "placed"})
+		},
+	}
+	for _, process := range []string{"fresh", "busy"} {
+		for i, request := range requests {
+			own, err := s.Pool().Begin(t.Context())
+			require.NoError(t, err)
+			defer func() { _ = own.Rollback(t.Context()) }()
+			tx := s.Tx(own)
+			rows, err := own.Query(t.Context(), "SELECT generate_series(1, 3)")
+			require.NoError(t, err)
+			assert.ErrorContains(t, request(tx, process), "open rows", "request %d of a %s process", i, process)
+			rows.Close()
+			require.NoError(t, request(tx, process), "request %d of a %s process", i, process)
+			require.NoError(t, own.Commit(t.Context()))
+			require.NoError(t, request(s, process+"-outside"))
+		}
+	}
 }
 
 func TestRequestInACallersTransactionNamesOpenRows(t *testing.T) {

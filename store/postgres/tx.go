@@ -322,12 +322,8 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	x.queued = []*pgsql.Statement{savepoint, t.askCallersState()}
 	err := body(ctx, x)
 	switch {
-	case x.failed != nil && !savepoint.Done && serverError(x.failed) != nil && !isOutside(x.failed):
-		// The caller's transaction had failed before, and nothing was done in it. The
-		// caller may have a savepoint to go back to.
-		return txError(ctx, x.failed, started)
 	case x.failed != nil:
-		return t.undo(ctx, x.failed, started)
+		return t.undoFrom(ctx, savepoint, x.failed, started)
 	case !x.sent && (err != nil || !x.wrote):
 		return err
 	case err != nil:
@@ -344,7 +340,7 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 	late, cancel := patient(ctx)
 	defer cancel()
 	if !x.sent && x.run(late) != nil { // the state must be known while the savepoint exists
-		return t.undo(ctx, x.failed, started)
+		return t.undoFrom(ctx, savepoint, x.failed, started)
 	}
 	if t.wasEnded {
 		_ = t.undo(ctx, errEndedByCaller, started)
@@ -357,6 +353,16 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 		return t.undo(ctx, e, started)
 	}
 	return err
+}
+
+// undoFrom is [Tx.undo] for a request whose savepoint may have been refused. Then nothing was done, and the caller can go on: by
+// closing its open rows, or by going back to a savepoint of its own if its transaction had failed before.
+func (t *Tx) undoFrom(ctx context.Context, savepoint *pgsql.Statement, err error, started time.Time) error {
+	isRefused := errors.Is(err, errBesideOpenRows) || (serverError(err) != nil && !isOutside(err))
+	if isRefused && !savepoint.Done {
+		return txError(ctx, err, started)
+	}
+	return t.undo(ctx, err, started)
 }
 
 // undo takes back what a request has done before it failed, and returns its error.
