@@ -247,6 +247,7 @@ func TestStepInsideAnUndoHoldsTheFlow(t *testing.T) {
 		"returns nil":           func(inner func() error) error { _ = inner(); return nil },
 		"returns a final error": func(inner func() error) error { _ = inner(); return errDeclined },
 		"panics":                func(inner func() error) error { panic(inner()) },
+		"tries twice":           func(inner func() error) error { _ = inner(); return inner() },
 		"has a goroutine": func(inner func() error) error {
 			var group sync.WaitGroup
 			group.Go(func() { _ = inner() })

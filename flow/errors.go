@@ -101,7 +101,8 @@ func appendNames(names []string, err error) []string {
 // errSuspended is what a handler gets from each step once its run is over.
 var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one; return this error from the handler: %w", countersign.ErrRetryable)
 
-var errHandlerReturned = fmt.Errorf("flow: the step was not made, because the handler has returned; wait for its goroutine, or start a child: %w", countersign.ErrRefused)
+// errHandlerReturned is what a goroutine gets from each step once its handler has finished.
+var errHandlerReturned = fmt.Errorf("flow: the step was not made, because its handler has returned: %w", countersign.ErrRefused)
 
 // UnknownError says that no flow with this id was started in the queue, or that retention has deleted it. If a signal can arrive before the
 // flow starts, have its sender retry. The error matches [countersign.ErrRefused].

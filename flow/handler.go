@@ -123,7 +123,7 @@ func (f *Run) enter(name string) error {
 		if f.ignored > mostIgnored {
 			runtime.Goexit()
 		}
-		if f.isFinished {
+		if f.isFinished && f.undoing == "" {
 			return f.refuseLateStep(name)
 		}
 		return errSuspended
