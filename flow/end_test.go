@@ -261,7 +261,7 @@ func TestStepInsideAnUndoHoldsTheFlow(t *testing.T) {
 				w.start()
 				runs := 0
 				isFixed := false
-				worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+				worker, log := w.deployWithLog(func(f *flow.Run, _ string) (string, error) {
 					undo := func(context.Context, string, string) error {
 						if runs++; isFixed || runs > 10 {
 							return nil
@@ -282,6 +282,7 @@ func TestStepInsideAnUndoHoldsTheFlow(t *testing.T) {
 				})
 				w.work(worker)
 				w.requireHeld(`step "fee" begins inside the undo of step "reserve"`, "nest")
+				require.NotContains(t, log.String(), "handler had returned", "that is another mistake")
 				w.requireBooked("card")
 				require.Equal(t, 1, runs)
 

@@ -1,10 +1,8 @@
 package flow_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"log/slog"
 	"runtime"
 	"testing"
 	"testing/synctest"
@@ -109,11 +107,9 @@ func TestFlowDoesNotEndBesideAStepInAnotherGoroutine(t *testing.T) {
 
 func TestStepAfterTheHandlerHasReturnedIsRefusedAndLogged(t *testing.T) {
 	w := newWorld(t)
-	var log bytes.Buffer
-	worker := occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	begin := make(chan struct{})
 	result := make(chan error)
-	checkout.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+	worker, log := w.deployWithLog(func(f *flow.Run, _ string) (string, error) {
 		go func() {
 			<-begin
 			_, err := flow.Step(f, "mail", w.book("mail"))

@@ -190,6 +190,26 @@ func TestCallersTransactionGoesOnAfterItsRowsAreClosed(t *testing.T) {
 	}
 }
 
+func TestCallersTransactionGoesOnAfterARequestThatOnlyWrites(t *testing.T) {
+	parallel(t)
+	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
+	message := relay.Message{Kind: "placed"}
+	require.NoError(t, relay.Send(t.Context(), s, message)) // later ones only write
+	own, err := s.Pool().Begin(t.Context())
+	require.NoError(t, err)
+	defer func() { _ = own.Rollback(t.Context()) }()
+	tx := s.Tx(own)
+	savepoint, err := own.Begin(t.Context())
+	require.NoError(t, err)
+	_, err = own.Exec(t.Context(), "SELECT 1/0")
+	require.Error(t, err)
+	require.Error(t, relay.Send(t.Context(), tx, message))
+
+	require.NoError(t, savepoint.Rollback(t.Context()))
+	require.NoError(t, relay.Send(t.Context(), tx, message))
+	require.NoError(t, own.Commit(t.Context()))
+}
+
 func TestRequestInACallersTransactionNamesOpenRows(t *testing.T) {
 	parallel(t)
 	s := openCounted(t, suiteDatabase(t, serverDSN(t)), "")
