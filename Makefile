@@ -83,7 +83,9 @@ test-rest: test-tools ## run what make test-all adds to make test
 test-newer-go: ## run the tests that depend on the toolchain with the newer release of Go
 	@$(SERVERS) -tmpfs -- env GOTOOLCHAIN=$(NEWER_GO) $(MAKE) --no-print-directory test-toolchain-here
 
+# With -trimpath, module remote would compile the library again, because its version is then a part of its paths.
 .PHONY: test-toolchain-here
+test-toolchain-here: export GOFLAGS += -trimpath=false
 test-toolchain-here:
 	@$(GO) version
 	@$(GO) test -count 1 ./store/postgres/internal/unexported ./internal/errorgroup ./internal/jobstep ./internal/jsonvalue ./internal/port ./internal/timer
