@@ -13,6 +13,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
@@ -37,12 +38,14 @@ CREATE TABLE {s}.notes (note text COLLATE "C" NOT NULL PRIMARY KEY, author text 
 `
 )
 
-// built has the programs that take long to build, for all tests.
+// built has the programs that take long to build, for all tests. They are built one after another, because builds that run at the
+// same time would each compile what they share.
 var built struct {
 	sync.Mutex
-	folder   string
-	released peer.Program
-	next     string
+	folder        string
+	released      peer.Program
+	releasedTests string
+	next          string
 }
 
 func TestMain(m *testing.M) {
@@ -67,6 +70,13 @@ func buildOnce[Path ~string](t *testing.T, program *Path, buildInto func(folder 
 
 func releasedProgram(t *testing.T) peer.Program {
 	return buildOnce(t, &built.released, func(folder string) peer.Program { return peer.BuildInto(t, folder) })
+}
+
+// releasedTestsProgram returns the program of these tests as the newest release has it.
+func releasedTestsProgram(t *testing.T) string {
+	return buildOnce(t, &built.releasedTests, func(folder string) string {
+		return build(t, release.Checkout(t, release.Newest), filepath.Join(folder, "released.test"), release.NoInlining)
+	})
 }
 
 func nextProgram(t *testing.T) string {
@@ -108,12 +118,11 @@ func buildNext(t *testing.T, folder string) string {
 	require.NoError(t, err)
 	list := filepath.Join(dir, "overlay.json")
 	require.NoError(t, os.WriteFile(list, overlay, 0o600))
-	return build(t, root, folder, "-overlay", list)
+	return build(t, root, filepath.Join(folder, "next.test"), "-overlay", list)
 }
 
-// build compiles this package in a copy of the module, and puts the program into a folder.
-func build(t *testing.T, module, folder string, flags ...string) string {
-	program := filepath.Join(folder, "upgrade.test")
+// build compiles this package in a copy of the module, and returns the program's path.
+func build(t *testing.T, module, program string, flags ...string) string {
 	cmd := exec.CommandContext(t.Context(), "go", append(append([]string{"test", "-c", "-vet=off", "-ldflags=-s", "-o", program}, flags...), "./internal/upgrade")...) //nolint:gosec // constants
 	cmd.Dir = module
 	out, err := cmd.CombinedOutput()

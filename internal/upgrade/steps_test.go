@@ -74,7 +74,7 @@ func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
 	require.NoError(t, os.Mkdir(dir, 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "main.go"), []byte(releasedOpen), 0o600))
 	program := filepath.Join(dir, "open")
-	out, err := exec.CommandContext(t.Context(), "go", "-C", dir, "build", "-o", program, ".").CombinedOutput() //nolint:gosec // a temporary folder
+	out, err := exec.CommandContext(t.Context(), "go", "-C", dir, "build", release.NoInlining, "-o", program, ".").CombinedOutput() //nolint:gosec // a temporary folder
 	require.NoError(t, err, "%s", out)
 
 	for name, refusal := range map[string]string{

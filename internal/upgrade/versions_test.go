@@ -20,7 +20,6 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
-	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
@@ -123,7 +122,7 @@ func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 // Processes of the newest release work on a store while this version migrates it, and with it after that.
 func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
 	t.Parallel()
-	released := build(t, release.Checkout(t, release.Newest), t.TempDir())
+	released := releasedTestsProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		steps, _ := sideBySide(t, at, released, os.Args[0])
 		for _, program := range []string{released, os.Args[0]} {

@@ -38,6 +38,10 @@ const Fifth Commit = "6918a618cccd0176c958fdecccfc562a852cc486"
 // Newest is the only release whose processes must work alongside the current code.
 const Newest = Fifth
 
+// NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
+// Give it to all builds of a release or to none, so that they share their packages.
+const NoInlining = "-gcflags=github.com/countersign/countersign/...=-dwarf=false -l"
+
 // Short returns the name under which the documentation knows the release.
 func (c Commit) Short() string {
 	if slices.Contains([]Commit{First, Second, Third}, c) {

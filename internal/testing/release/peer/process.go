@@ -53,7 +53,7 @@ func BuildInto(t testing.TB, folder string) Program {
 	require.NoError(t, os.CopyFS(dir, sources))
 	require.NoError(t, os.Remove(filepath.Join(dir, "process.go"))) // only this version starts processes
 	program := filepath.Join(folder, "released")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", program, "./testdata") //nolint:gosec // a temporary file
+	cmd := exec.CommandContext(t.Context(), "go", "build", release.NoInlining, "-ldflags=-s", "-o", program, "./testdata") //nolint:gosec // a temporary file
 	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)

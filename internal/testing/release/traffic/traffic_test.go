@@ -30,7 +30,7 @@ func TestMigrationUnderLoadCausesNoDeadlock(t *testing.T) {
 	defer pool.Close()
 	source := release.Checkout(t, release.Fourth)
 	require.NoError(t, os.CopyFS(filepath.Join(source, "shop"), os.DirFS("testdata/shop")))
-	shop := build(t, source, "./shop")
+	shop := build(t, source, release.NoInlining, "./shop")
 	cli := build(t, ".", "github.com/countersign/countersign/cmd/countersign")
 
 	t.Run("Migrate", func(t *testing.T) {
@@ -61,10 +61,11 @@ func TestMigrationUnderLoadCausesNoDeadlock(t *testing.T) {
 	})
 }
 
-func build(t *testing.T, dir, pkg string) (program string) {
+func build(t *testing.T, dir string, args ...string) (program string) {
 	t.Helper()
 	program = filepath.Join(t.TempDir(), "program")
-	out, err := exec.CommandContext(t.Context(), "go", "-C", dir, "build", "-o", program, pkg).CombinedOutput()
+	args = append([]string{"-C", dir, "build", "-o", program}, args...)
+	out, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return program
 }
