@@ -1,7 +1,7 @@
 // Command compat reports changes that break programs written against a release: in the API of
 // each module that users import, and in the verbs, flags and JSON fields of the command. It also
 // compiles the nested modules of the releases since 8df8771 with the current library, and checks that the
-// wire format of module remote has only grown. `make lint` runs it.
+// packages that their tests import are still there, and that the wire format of module remote has only grown. `make compat` runs it.
 package main
 
 import (
@@ -30,7 +30,7 @@ func run(ctx context.Context) error {
 		return err
 	}
 	errs := []error{compareWireFormat(ctx, current)}
-	for _, commit := range []release.Commit{release.Fifth, release.Fourth, release.Third, release.Second} {
+	for _, commit := range release.Stable() {
 		errs = append(errs, compareWith(ctx, commit, current))
 	}
 	return errors.Join(errs...)

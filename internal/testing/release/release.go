@@ -1,5 +1,6 @@
 // Package release gets the source of earlier releases from the repository's history, so that tests
-// and checks can compare them with the current code.
+// and checks can compare them with the current code. A test that does so needs the build tag releases,
+// because plain go test must pass without the history.
 package release
 
 import (
@@ -35,8 +36,25 @@ const Fourth Commit = "1d212f7bd1fc9df20325afbc546780edb31a579c"
 // Fifth is the release with the fifth stored format, and the first with packages for Python and TypeScript.
 const Fifth Commit = "6918a618cccd0176c958fdecccfc562a852cc486"
 
+// Sixth is the release with the sixth stored format.
+const Sixth Commit = "5553ce6614e1e7af5eae3a1546112d6bad5fdd16"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Fifth
+const Newest = Sixth
+
+// Stable returns the releases whose programs must keep working, the newest first.
+func Stable() []Commit { return []Commit{Sixth, Fifth, Fourth, Third, Second} }
+
+// IsThorough reports whether make thorough runs the tests. Only then do they build releases other than the newest one.
+func IsThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" }
+
+// SkipUnlessThorough skips a test that only make thorough runs.
+func SkipUnlessThorough(t testing.TB) {
+	t.Helper()
+	if !IsThorough() {
+		t.Skip("set COUNTERSIGN_TEST_THOROUGH=1")
+	}
+}
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
 // Give it to all builds of a release or to none, so that they share their packages.

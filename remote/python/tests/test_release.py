@@ -8,7 +8,9 @@ from pathlib import Path
 import pytest
 from support import HANG, ROOT
 
-RELEASES = ["6918a618cccd0176c958fdecccfc562a852cc486"]
+# The newest comes first. Only make thorough runs the earlier ones against the server.
+RELEASES = ["5553ce6614e1e7af5eae3a1546112d6bad5fdd16", "6918a618cccd0176c958fdecccfc562a852cc486"]
+RUNNING_RELEASES = RELEASES if os.environ.get("COUNTERSIGN_TEST_THOROUGH") == "1" else RELEASES[:1]
 
 # The release's own tests that use each kind of call. Most others test only the package.
 SERVER_TESTS = [
@@ -26,7 +28,7 @@ SERVER_TESTS = [
 ]
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture
 def released(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     archive = subprocess.check_output(["git", "archive", request.param, "remote/python"], cwd=ROOT)
     subprocess.run(["tar", "-xf", "-"], input=archive, cwd=tmp_path, check=True)
@@ -44,11 +46,13 @@ def describe_api(package: Path) -> set[str]:
     return set(run_python(package, str(Path(__file__).with_name("describe_api.py"))).splitlines())
 
 
+@pytest.mark.parametrize("released", RELEASES, indirect=True)
 def test_the_released_api_is_still_there(released: Path) -> None:
     promised = describe_api(released)
     assert "Worker.__init__ takes concurrency by name" in promised
     assert promised - describe_api(ROOT / "remote/python") == set()
 
 
+@pytest.mark.parametrize("released", RUNNING_RELEASES, indirect=True)
 def test_the_released_package_works_with_this_server(released: Path) -> None:
     run_python(released, "-m", "pytest", "-q", *(f"tests/{name}" for name in SERVER_TESTS))

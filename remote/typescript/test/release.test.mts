@@ -8,7 +8,9 @@ import ts from "typescript";
 import { describeApi } from "./api.mjs";
 import { temporaryFolder } from "./server.mjs";
 
-const releases = ["6918a618cccd0176c958fdecccfc562a852cc486"];
+/** The newest comes first. Only make thorough runs the earlier ones against the server. */
+const releases = ["5553ce6614e1e7af5eae3a1546112d6bad5fdd16", "6918a618cccd0176c958fdecccfc562a852cc486"];
+const isThorough = process.env.COUNTERSIGN_TEST_THOROUGH === "1";
 const current = dirname(import.meta.dirname);
 
 /** The release's own tests that use each kind of call. Most others test only the package. */
@@ -55,7 +57,8 @@ for (const commit of releases) {
       assert.deepEqual(lost, []);
     });
 
-    it("works with this server", () => {
+    const skip = commit !== releases[0] && !isThorough && "set COUNTERSIGN_TEST_THOROUGH=1";
+    it("works with this server", { skip }, () => {
       transpile(join(released, "src"), join(released, "dist"), ts.ModuleKind.CommonJS);
       transpile(join(released, "test"), join(released, "build"), ts.ModuleKind.ES2022);
       const patterns = serverTests.map((name) => `--test-name-pattern=^${name}$`);
