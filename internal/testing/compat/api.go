@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"go/types"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -29,27 +30,41 @@ func compareModules(released, current, module string, way packages.LoadMode) ([]
 	if err != nil {
 		return nil, err
 	}
-	breaks := compareModel(before, after)
-	for _, change := range apidiff.ModuleChanges(before, after).Changes {
+	breaks := compareModel(&before.Module, &after.Module)
+	for _, change := range apidiff.ModuleChanges(&before.Module, &after.Module).Changes {
 		isAlias := isOnlyAlias(change.Message) || isOnlyModelAlias(after.Path, change.Message)
 		if !change.Compatible && !isAlias {
 			breaks = append(breaks, before.Path+": "+change.Message)
 		}
 	}
+	if module == "." {
+		ofHelpers, err := compareTestHelpers(released, before, after)
+		if err != nil {
+			return nil, err
+		}
+		breaks = append(breaks, ofHelpers...)
+	}
 	slices.Sort(breaks)
 	return breaks, nil
 }
 
-// loadAPI returns the packages of a module that other modules can import.
-func loadAPI(dir string, way packages.LoadMode) (*apidiff.Module, error) {
+// An api has the packages of a module that other modules can import.
+type api struct {
+	apidiff.Module
+	internal map[string]*types.Package // the other ones, by their paths
+}
+
+func loadAPI(dir string, way packages.LoadMode) (*api, error) {
 	loaded, err := loadPackages(dir, "./...", way|packages.NeedModule)
 	if err != nil {
 		return nil, err
 	}
-	module := &apidiff.Module{Path: loaded[0].Module.Path}
+	module := &api{Module: apidiff.Module{Path: loaded[0].Module.Path}, internal: map[string]*types.Package{}}
 	for _, pkg := range loaded {
-		isInternal := slices.Contains(strings.Split(pkg.PkgPath, "/"), "internal")
-		if pkg.Name != "main" && !isInternal {
+		switch {
+		case slices.Contains(strings.Split(pkg.PkgPath, "/"), "internal"):
+			module.internal[pkg.PkgPath] = pkg.Types
+		case pkg.Name != "main":
 			module.Packages = append(module.Packages, pkg.Types)
 		}
 	}
