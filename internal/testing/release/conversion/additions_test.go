@@ -19,7 +19,7 @@ type addition struct{ name, add, remove string }
 // requireRefused checks that each addition stops the conversion until it is removed.
 func requireRefused(t *testing.T, at processes.Place, run func(statement string), additions []addition) {
 	t.Helper()
-	written := askOld(t, at, "fill")
+	written := fill(t, at)
 	for _, a := range additions {
 		run(a.add)
 		_, err := scenario.Open(t.Context(), at.Kind, at.Name)
@@ -27,7 +27,8 @@ func requireRefused(t *testing.T, at processes.Place, run func(statement string)
 		require.ErrorContains(t, err, a.name)
 		run(a.remove)
 	}
-	require.Equal(t, written, askOld(t, at, "read"))
+	requireUnconverted(t, at)
+	requireReleaseAnswers(t, at, "read", written)
 	openWhole(t, at, written)
 }
 

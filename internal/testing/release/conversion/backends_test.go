@@ -4,10 +4,13 @@ package conversion
 
 import (
 	"context"
+	"encoding/json"
+	"maps"
 	"strings"
 	"testing"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -24,7 +27,7 @@ func TestSQLiteKeepsTheUsersObjects(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "sqlite")
-	written := askOld(t, at, "fill")
+	written := fill(t, at)
 	handle := connectSQLite(t, at)
 	second := scenario.Must(handle.Conn(ctx))
 	scenario.Must(second.ExecContext(ctx, "CREATE TABLE app_notes (owner TEXT REFERENCES app_owners (owner_id) ON DELETE CASCADE)"))
@@ -35,7 +38,7 @@ func TestSQLiteKeepsTheUsersObjects(t *testing.T) {
 	require.NoError(t, second.Close()) // the pool has two idle connections now
 
 	require.ErrorContains(t, sqlite.Migrate(ctx, handle, &sqlite.Options{Prefix: scenario.Prefix}), "app_jobs")
-	require.Equal(t, written, askOld(t, at, "read"))
+	requireReleaseAnswers(t, at, "read", written)
 	scenario.Must(handle.ExecContext(ctx, "DROP TABLE app_jobs"))
 	require.NoError(t, sqlite.Migrate(ctx, handle, &sqlite.Options{Prefix: scenario.Prefix}))
 
@@ -53,7 +56,7 @@ func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
 		t.Run(converter, func(t *testing.T) {
 			ctx := context.Background()
 			at := newPlace(t, "postgres")
-			written := askOld(t, at, "fill")
+			written := fill(t, at)
 			named := strings.NewReplacer("{s}", at.Name).Replace
 			admin := connectPostgres(t, func(c *pgxpool.Config) { c.ConnConfig.RuntimeParams["search_path"] = at.Name })
 			scenario.Must(admin.Exec(ctx, named(`CREATE ROLE {s}_owner; CREATE ROLE {s}_app; CREATE ROLE {s}_reader;
@@ -117,7 +120,7 @@ func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
-	askOld(t, at, "fill")
+	written := decode(t, []byte(fill(t, at))).(map[string]any)
 	database := connectMongo(t, options.Client()).Database(at.Name)
 	// An interrupted drop has replaced the heads with notes.
 	heads := bson.M{"_id": bson.Regex{Pattern: `^\w+\x00shop\x00dropped`}}
@@ -131,17 +134,20 @@ func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
 	}
 	scenario.Must(log.InsertMany(ctx, notes))
 
-	openWhole(t, at, askOld(t, at, "read"))
+	maps.DeleteFunc(written, func(name string, _ any) bool { return strings.Contains(name, " 2") }) // those of scenario.Dropped
+	db := openWhole(t, at, string(scenario.Must(json.Marshal(written))))
+	assert.Empty(t, scenario.Must(db.ReadEvents(ctx, eventlog.ReadEvents{Sequence: scenario.Dropped})).Events)
 	assert.Zero(t, scenario.Must(database.Collection("app_owners").CountDocuments(ctx, bson.M{})))
 	assert.Zero(t, scenario.Must(log.CountDocuments(ctx, bson.M{"kind": bson.M{"$ne": "namespace"}})))
 	assert.EqualValues(t, 3, scenario.Must(database.Collection("app_events").CountDocuments(ctx, bson.M{"content": bson.M{"$exists": true}})))
+	assert.False(t, scenario.Must(db.RecordEffect(ctx, scenario.Effect(scenario.Dropped, "no events"))).AlreadyRecorded)
 }
 
 func TestMongoFindsDamageBeforeItClosesTheStore(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
-	written := askOld(t, at, "fill")
+	written := fill(t, at)
 	owners := connectMongo(t, options.Client()).Database(at.Name).Collection("app_owners")
 	damaged := bson.M{"_id": "zebra\x00unknown\x00"}
 	scenario.Must(owners.InsertOne(ctx, damaged))
@@ -149,7 +155,7 @@ func TestMongoFindsDamageBeforeItClosesTheStore(t *testing.T) {
 	_, err := scenario.Open(ctx, at.Kind, at.Name)
 	require.ErrorAs(t, err, new(*store.UnusableError))
 	require.ErrorContains(t, err, "zebra")
-	require.Equal(t, written, askOld(t, at, "read"))
+	requireReleaseAnswers(t, at, "read", written)
 
 	scenario.Must(owners.DeleteOne(ctx, damaged))
 	openWhole(t, at, written)
@@ -159,7 +165,7 @@ func TestMongoWithRecordsOfBothFormats(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
-	written := askOld(t, at, "fill")
+	written := fill(t, at)
 	other := newPlace(t, "mongo")
 	later := scenario.Must(scenario.Open(ctx, other.Kind, other.Name))
 	for _, owner := range []string{"later", "order"} {
@@ -177,7 +183,7 @@ func TestMongoWithRecordsOfBothFormats(t *testing.T) {
 	_, err := scenario.Open(ctx, at.Kind, at.Name)
 	require.ErrorAs(t, err, new(*store.UnusableError))
 	require.ErrorContains(t, err, "order")
-	require.Equal(t, written, askOld(t, at, "read"))
+	requireReleaseAnswers(t, at, "read", written)
 
 	scenario.Must(client.Database(at.Name).Collection("app_events").DeleteOne(ctx, bson.M{"owner_id": "order"}))
 	assert.True(t, scenario.Must(openWhole(t, at, written).CommitOwner(ctx, scenario.Message("later", 0))).Duplicate)

@@ -4,12 +4,11 @@ package conversion
 
 import (
 	"context"
-	"fmt"
 	"net/url"
 	"os/exec"
+	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -30,17 +29,20 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
+// fingerprintOfLong is what 72a88a7 computes for the history of the owner "long".
+const fingerprintOfLong = "6a33c5d55a5cd8af36538b8404f57412d01ede87595a2a94e209fc83c79b3730"
+
 func TestWorkGoesOnAfterTheConversion(t *testing.T) {
 	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		ctx := t.Context()
-		written := askOld(t, at, "fill")
-		fingerprint := askOld(t, at, "fingerprint")
+		written := fill(t, at)
+		requireReleaseAnswers(t, at, "fingerprint", fingerprintOfLong)
 		requireUnconverted(t, at)
 		db := openWhole(t, at, written)
 
 		history := scenario.Must(db.LoadOwner(ctx, durable.LoadOwner{Owner: "long"})).History
-		assert.Equal(t, fingerprint, scenario.Must(proof.FingerprintHistory("long", history, history[0].Payload)).Digest().String())
+		assert.Equal(t, fingerprintOfLong, scenario.Must(proof.FingerprintHistory("long", history, history[0].Payload)).Digest().String())
 		for n := range uint64(4) {
 			assert.True(t, scenario.Must(db.CommitOwner(ctx, scenario.Message("order", n))).Duplicate)
 		}
@@ -101,51 +103,6 @@ func requireUnconverted(t *testing.T, at processes.Place) {
 	require.Equal(t, countersign.ErrRetryable, countersign.KindOf(err))
 }
 
-func TestOldProcessesCannotWrite(t *testing.T) {
-	t.Parallel()
-	onEachBackend(t, func(t *testing.T, at processes.Place) {
-		running := startOld(t, at)
-		written := running.ask(t, "fill")
-		if at.Kind == "sqlite" {
-			_, err := sqlite.Open(t.Context(), at.Name, &sqlite.Options{Prefix: scenario.Prefix, BusyTimeout: time.Second})
-			require.ErrorAs(t, err, new(*store.UnusableError))
-			require.ErrorContains(t, err, "countersign migrate")
-			require.Equal(t, written, running.ask(t, "read"))
-			running.kill()
-			openWhole(t, at, written)
-		} else {
-			running.ask(t, "commit until it fails")
-			busy := scenario.Must(openWhole(t, at, written).LoadOwner(t.Context(), durable.LoadOwner{Owner: "busy"}))
-			assert.Equal(t, running.ask(t, "count commits"), fmt.Sprint(busy.Position))
-			assert.Equal(t, "[]", running.ask(t, "write"))
-		}
-		assert.NotEqual(t, "open", startOld(t, at).opened)
-		db := openWhole(t, at, written)
-		for kind, err := range scenario.TryWrites(t.Context(), db) {
-			assert.NoError(t, err, "the current release: %s", kind)
-		}
-		requireVerified(t, db)
-	})
-}
-
-// Nothing in a SQLite file can stop this process. docs/run/upgrading.md says to stop it.
-func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
-	t.Parallel()
-	at := newPlace(t, "sqlite")
-	running := startOld(t, at)
-	written := running.ask(t, "fill")
-	running.ask(t, "disconnect")
-	openWhole(t, at, written)
-
-	db := openWhole(t, at, running.ask(t, "append"))
-	for _, sequence := range []eventlog.Sequence{scenario.Shop, scenario.Outdated} {
-		_, err := db.AppendEvents(t.Context(), scenario.Register(sequence, "rival", "DI@example.com"))
-		assert.ErrorAs(t, err, new(*eventlog.ViolationsError), sequence.Name)
-	}
-	assert.Equal(t, "[append drop drop in a transaction fence index new sequence]", running.ask(t, "write"))
-	requireVerified(t, db)
-}
-
 func output(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
 	out, err := cmd.CombinedOutput()
@@ -155,8 +112,12 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 
 func TestCommandConverts(t *testing.T) {
 	t.Parallel()
+	cli := filepath.Join(t.TempDir(), "countersign")
+	build := sync.OnceValues(exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", cli, "../../../../cmd/countersign").CombinedOutput)
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
-		written := askOld(t, at, "fill")
+		written := fill(t, at)
+		out, err := build()
+		require.NoError(t, err, "%s", out)
 		where := []string{"-tables", scenario.Prefix, at.Name}
 		switch at.Kind {
 		case "postgres":
@@ -166,7 +127,9 @@ func TestCommandConverts(t *testing.T) {
 			uri.Path = at.Name
 			where[2] = uri.String()
 		}
-		run := func(args ...string) string { return output(t, command(t, "countersign", append(args, where...)...)) }
+		run := func(args ...string) string {
+			return output(t, exec.CommandContext(t.Context(), cli, append(args, where...)...))
+		}
 		assert.Contains(t, run("migrate", "-dry-run"), "72a88a7")
 		requireUnconverted(t, at)
 		assert.Contains(t, run("migrate"), "converted")
@@ -174,21 +137,4 @@ func TestCommandConverts(t *testing.T) {
 		run("verify")
 		openWhole(t, at, written)
 	})
-}
-
-func TestFileOfTheOldQuickstart(t *testing.T) {
-	t.Parallel()
-	at := newPlace(t, "sqlite")
-	output(t, command(t, "quickstart", "-store", at.Name))
-	db := scenario.Must(at.Open(t.Context()))
-	defer func() { require.NoError(t, db.Close()) }()
-	requireVerified(t, db)
-	shop := scenario.Must(db.LoadOwner(t.Context(), durable.LoadOwner{Owner: "shop"}))
-	require.NotEmpty(t, shop.History)
-	assert.Len(t, shop.Inbox, len(shop.History))
-	assert.Len(t, shop.Outbox, len(shop.History))
-
-	out, err := command(t, "quickstart", "-serve", "again", "-store", at.Name).CombinedOutput()
-	require.Error(t, err)
-	assert.Contains(t, string(out), "schema")
 }

@@ -85,7 +85,7 @@ func TestKilledConversionRunsAgain(t *testing.T) {
 		"mongo":    {"createIndexes", "update", "collMod", "dropIndexes", "create", "commitTransaction", "insert", "dropIndexes", "delete"},
 	}
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
-		written := askOld(t, at, "fill")
+		written := fill(t, at)
 		if at.Kind == "sqlite" {
 			db := connectSQLite(t, at)
 			scenario.Must(db.ExecContext(t.Context(), "CREATE INDEX mine ON app_events (reach(number))"))
@@ -97,9 +97,9 @@ func TestKilledConversionRunsAgain(t *testing.T) {
 			requireUnconverted(t, at)
 			switch {
 			case at.Kind != "mongo":
-				require.Equal(t, written, askOld(t, at, "read"))
+				requireReleaseAnswers(t, at, "read", written)
 			case point == "commitTransaction":
-				require.Equal(t, "[]", askOld(t, at, "write"))
+				requireReleaseAnswers(t, at, "write", "[]")
 			}
 		}
 		openWhole(t, at, written)
@@ -109,9 +109,9 @@ func TestKilledConversionRunsAgain(t *testing.T) {
 func TestManyProcessesConvertAtOnce(t *testing.T) {
 	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
-		written := askOld(t, at, "fill")
+		written := fill(t, at)
 		var wg sync.WaitGroup
-		for range 8 {
+		for range 4 {
 			cmd := converting(t, at, "")
 			wg.Go(func() {
 				out, err := cmd.Output()

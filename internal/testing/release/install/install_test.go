@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package install
 
@@ -40,6 +40,7 @@ func TestModulesInstall(t *testing.T) {
 	require.True(t, fromGit)
 
 	t.Run("from module zips", func(t *testing.T) {
+		release.SkipUnlessThorough(t) // Go has made the same zips for the installation from the clone
 		user.switchToProxy(t)
 		checkInstallation(t, user, modules, commit)
 	})

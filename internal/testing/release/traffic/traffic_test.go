@@ -1,3 +1,5 @@
+//go:build releases
+
 package traffic
 
 import (
@@ -23,7 +25,9 @@ import (
 // releasedSteps is how many steps 1d212f7b has. The later ones change the tables of both jobs and the outbox.
 const releasedSteps = 7
 
+// TestUpgradeUnderTrafficOfTheRelease shows the same for an invented step, and needs only the newest release.
 func TestMigrationUnderLoadCausesNoDeadlock(t *testing.T) {
+	release.SkipUnlessThorough(t)
 	dsn := serverenv.Postgres.Address(t)
 	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)

@@ -4,9 +4,7 @@ package shards
 
 import (
 	"bytes"
-	"compress/gzip"
 	"context"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -26,9 +24,9 @@ import (
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
-	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/internal/testing/release/stored"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
@@ -44,17 +42,24 @@ import (
 // A converter has the programs that the tests of the conversion run.
 type converter struct {
 	cluster
-	command  string       // countersign
-	released peer.Program // of the newest release
+	command string // countersign
 }
 
+// testBesideRelease is nil without the build tag releases.
+var testBesideRelease func(converter, *testing.T)
+
 func (c cluster) testConversion(t *testing.T) {
-	v := converter{cluster: c, command: build(t, ".", "../../../../cmd/countersign"), released: peer.Build(t)}
+	v := converter{cluster: c, command: buildCommand(t)}
+	if testBesideRelease != nil {
+		t.Run("beside the newest release", func(t *testing.T) {
+			t.Parallel()
+			testBesideRelease(v, t)
+		})
+	}
 	for name, test := range map[string]func(*testing.T){
 		"is killed and goes on":       v.testKilled,
 		"after one for three shards":  v.testOtherChunks,
 		"mistakes":                    v.testMistakes,
-		"beside the newest release":   v.testRelease,
 		"of a store of 72a88a7":       v.testFirstFormat,
 		"by an import from SQLite":    v.testImport,
 		"beside a forgotten instance": v.testForgottenInstance,
@@ -66,12 +71,10 @@ func (c cluster) testConversion(t *testing.T) {
 	}
 }
 
-func build(t *testing.T, module, main string) string {
+func buildCommand(t *testing.T) string {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), "program")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags=-s", "-o", program, main)
-	cmd.Dir = module
-	output(t, cmd)
+	output(t, exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", program, "../../../../cmd/countersign"))
 	return program
 }
 
@@ -103,27 +106,14 @@ func (v converter) requireSame(t *testing.T, before string, where ...string) {
 	v.run(t, append([]string{"verify"}, where...)...)
 }
 
-func (v converter) startRelease(t *testing.T, database string) (*peer.Process, error) {
-	return v.released.Start(t, peer.Database{Kind: "mongo", Address: v.Routers[0].URI(), Name: database}, "release")
-}
-
-func (v converter) requireReleaseRefuses(t *testing.T, database string) {
-	t.Helper()
-	_, err := v.startRelease(t, database)
-	require.ErrorContains(t, err, "migrate -shard")
-}
-
 // fillEveryTable begins with the records of the release's fixture, which has every column of that release.
 func fillEveryTable(t *testing.T, db processes.Database) {
 	ctx := t.Context()
-	fixture, err := os.ReadFile("../../../upgrade/testdata/0.1.0/export.jsonl.gz")
-	require.NoError(t, err)
-	export, err := gzip.NewReader(bytes.NewReader(fixture))
-	require.NoError(t, err)
+	export := bytes.NewReader(stored.ReadFile(t, "../../../upgrade/testdata/0.1.0/export.jsonl.gz"))
 	require.NoError(t, engine.Import(ctx, processes.EngineOf(db), export))
 	tour.Take(t, db)
 
-	_, err = occurrence.Define[int]("unique", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{UniqueKey: "k"})
+	_, err := occurrence.Define[int]("unique", occurrence.JobOptions{}).Record(ctx, db, 1, &occurrence.RecordOptions{UniqueKey: "k"})
 	require.NoError(t, err)
 	claim, err := db.ClaimObserver(ctx, eventlog.ClaimObserver{Key: projection.Key("paged"), Holder: "h"})
 	require.NoError(t, err)
@@ -262,7 +252,6 @@ func (v converter) testKilled(t *testing.T) {
 		_, err := mongo.Open(t.Context(), where, nil)
 		require.ErrorAs(t, err, new(*store.UnusableError), command)
 		require.ErrorContains(t, err, "migrate -shard", command)
-		v.requireReleaseRefuses(t, database)
 	}
 	v.run(t, "migrate", "-shard", where)
 	v.requireSame(t, before, where)
@@ -284,39 +273,6 @@ func requireWritesNothing(t *testing.T, forgotten peer.Peer) {
 		done, _ := forgotten.Do(t.Context(), verb) // an error, or nothing is due
 		assert.Empty(t, done, verb)
 	}
-}
-
-// The newest release has written the store, and nobody has stopped its process. Two conversions finish what a killed one has begun.
-// Then a restarted process works beside this version.
-func (v converter) testRelease(t *testing.T) {
-	const database = "release"
-	where := address(v.Routers[0].Host, database)
-	running, err := v.startRelease(t, database)
-	require.NoError(t, err)
-	do(t, running, peer.Tour)
-	beginWork(t, running)
-	v.run(t, "migrate", where)
-	before := v.run(t, "export", where)
-
-	v.killAfter(t, database, "insert")
-	v.killAfter(t, database, "commitTransaction")
-	v.requireReleaseRefuses(t, database)
-	requireWritesNothing(t, running)
-
-	v.convertTwiceAtOnce(t, database)
-	requireWritesNothing(t, running)
-	v.requireSame(t, before, where)
-	v.finishWork(t, database)
-
-	restarted, err := v.startRelease(t, database)
-	require.NoError(t, err)
-	latest := peer.IDs("latest", len(earlier))
-	for _, verb := range peer.Writes {
-		assert.Equal(t, latest, do(t, restarted, verb, slices.Concat(earlier, latest)...), verb)
-	}
-	current := peer.Worker{DB: open(t, v.URI(), database), Name: "current"}
-	assert.ElementsMatch(t, latest, do(t, current, peer.Publish))
-	assert.ElementsMatch(t, slices.Concat(latest, peer.Prefixed("after-", latest)), do(t, current, peer.Work))
 }
 
 func (v converter) convertTwiceAtOnce(t *testing.T, database string, flags ...string) {
@@ -376,13 +332,8 @@ func (v converter) testForgottenInstance(t *testing.T) {
 
 func (v converter) testFirstFormat(t *testing.T) {
 	const database = "first_format"
-	const programs = "internal/testing/release/conversion/testdata"
-	module := release.Checkout(t, release.First)
-	require.NoError(t, os.CopyFS(filepath.Join(module, programs), os.DirFS("../../release/conversion/testdata")))
-	fill := exec.CommandContext(t.Context(), build(t, module, "./"+programs+"/first"), "mongo", database) //nolint:gosec // built by the test
-	fill.Env = append(os.Environ(), "COUNTERSIGN_TEST_MONGO_URI="+v.Routers[0].URI())
-	fill.Stdin = strings.NewReader("fill\n")
-	output(t, fill)
+	dump := stored.ReadFile(t, "../../release/conversion/testdata/stores/mongo.bson.gz")
+	stored.RestoreMongo(t, connect(t, v.Routers[0].URI()).Database(database), dump)
 
 	where := []string{"-tables", scenario.Prefix, address(v.Routers[0].Host, database)}
 	v.run(t, append([]string{"migrate"}, where...)...)

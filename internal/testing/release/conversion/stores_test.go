@@ -3,25 +3,21 @@
 package conversion
 
 import (
-	"bufio"
 	"bytes"
 	"context"
 	"database/sql"
 	"encoding/json"
 	"fmt"
-	"io"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
-	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
+	"github.com/countersign/countersign/internal/testing/release/stored"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
@@ -29,90 +25,36 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// programs is the folder of the built programs, or "" until a test needs one.
-var programs string
+// Release 72a88a7 has written the files in testdata/stores with testdata/first, and they never change. Each kind of database has:
+//
+//   - the store: the SQLite file, what pg_dump prints with --inserts and with {s} for the schema, or a [stored.MongoDump]
+//   - what the release has read from it, as [scenario.Read] returns it
+const stores = "testdata/stores/"
 
-func TestMain(m *testing.M) {
-	m.Run()
-	_ = os.RemoveAll(programs)
-}
-
-var buildPrograms = sync.OnceValue(func() (err error) {
-	ctx := context.Background()
-	programs, err = os.MkdirTemp("", "conversion")
-	if err != nil {
-		return err
+// fill restores the stored database at a place, and returns what the release has read from it.
+func fill(t *testing.T, at processes.Place) (written string) {
+	t.Helper()
+	switch at.Kind {
+	case "sqlite":
+		require.NoError(t, os.WriteFile(at.Name, stored.ReadFile(t, stores+"sqlite.db.gz"), 0o600))
+	case "postgres":
+		script := strings.ReplaceAll(string(stored.ReadFile(t, stores+"postgres.sql.gz")), "{s}", at.Name)
+		scenario.Must(connectPostgres(t, func(*pgxpool.Config) {}).Exec(t.Context(), script))
+	default:
+		stored.RestoreMongo(t, connectMongo(t, options.Client()).Database(at.Name), stored.ReadFile(t, stores+"mongo.bson.gz"))
 	}
-	source := filepath.Join(programs, "source")
-	if err := release.Extract(ctx, release.First, source); err != nil {
-		return err
+	return strings.TrimSpace(string(stored.ReadFile(t, stores+at.Kind+".content.json.gz")))
+}
+
+// askRelease sends one request to a new process of 72a88a7. It is nil unless the tests can build that release.
+var askRelease func(t *testing.T, at processes.Place, request string) string
+
+// requireReleaseAnswers checks what 72a88a7 makes of a store, if the tests can build that release.
+func requireReleaseAnswers(t *testing.T, at processes.Place, request, answer string) {
+	t.Helper()
+	if askRelease != nil {
+		require.Equal(t, answer, askRelease(t, at, request))
 	}
-	if err := os.CopyFS(filepath.Join(source, "internal/testing/release/conversion/testdata"), os.DirFS("testdata")); err != nil {
-		return err
-	}
-	for _, args := range [][]string{
-		// With -trimpath, the build cache also serves a checkout in another folder.
-		{"build", "-C", source, "-trimpath", "-ldflags=-s", "-o", programs, "./internal/testing/release/conversion/testdata/first", "./examples/quickstart"},
-		{"build", "-ldflags=-s", "-o", programs, "../../../../cmd/countersign"},
-	} {
-		if out, err := exec.CommandContext(ctx, "go", args...).CombinedOutput(); err != nil { //nolint:gosec // our own folders
-			return fmt.Errorf("%w: %s", err, out)
-		}
-	}
-	return nil
-})
-
-// command returns a call of the old release's "first" or "quickstart", or of today's "countersign".
-func command(t *testing.T, program string, args ...string) *exec.Cmd {
-	t.Helper()
-	require.NoError(t, buildPrograms())
-	return exec.CommandContext(t.Context(), filepath.Join(programs, program), args...) //nolint:gosec // built above
-}
-
-// An oldProcess is a running testdata/first.
-type oldProcess struct {
-	in     io.Writer
-	out    *bufio.Reader
-	opened string // "open", or the error
-	kill   func()
-}
-
-func startOld(t *testing.T, at processes.Place) *oldProcess {
-	t.Helper()
-	cmd := command(t, "first", at.Kind, at.Name)
-	cmd.Stderr = os.Stderr
-	p := &oldProcess{in: scenario.Must(cmd.StdinPipe()), out: bufio.NewReader(scenario.Must(cmd.StdoutPipe()))}
-	require.NoError(t, cmd.Start())
-	p.kill = sync.OnceFunc(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	})
-	t.Cleanup(p.kill)
-	p.opened = p.readLine(t)
-	return p
-}
-
-func (p *oldProcess) readLine(t *testing.T) string {
-	t.Helper()
-	line, err := p.out.ReadString('\n')
-	require.NoError(t, err)
-	return strings.TrimSpace(line)
-}
-
-func (p *oldProcess) ask(t *testing.T, request string) string {
-	t.Helper()
-	require.Equal(t, "open", p.opened)
-	_, err := fmt.Fprintln(p.in, request)
-	require.NoError(t, err)
-	return p.readLine(t)
-}
-
-// askOld starts a process of the old release for one request.
-func askOld(t *testing.T, at processes.Place, request string) string {
-	t.Helper()
-	p := startOld(t, at)
-	defer p.kill()
-	return p.ask(t, request)
 }
 
 func onEachBackend(t *testing.T, test func(t *testing.T, at processes.Place)) {
@@ -125,6 +67,9 @@ func onEachBackend(t *testing.T, test func(t *testing.T, at processes.Place)) {
 }
 
 func newPlace(t *testing.T, kind string) processes.Place {
+	if testing.Short() {
+		t.Skip("stored formats are tested without -short")
+	}
 	at := processes.Place{Kind: kind, Name: fmt.Sprintf("conversion_%x", rand.Uint64())}
 	switch kind {
 	case "sqlite":
