@@ -274,6 +274,7 @@ func TestBackfill(t *testing.T) {
 	})
 	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
 		t.Run(kind, func(t *testing.T) {
+			skipIfShort(t)
 			open := func(at processes.Place) engine.Store {
 				db, err := at.Open(t.Context())
 				require.NoError(t, err)

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -11,14 +11,6 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
-
-// dataSubjects leaves a job that has a data subject, and has inherited a tenant.
-func (f *filling) dataSubjects() {
-	label := datasubject.Label{Subject: datasubject.Hash("customer-7"), Tenant: datasubject.HashTenant(namespace.EventStore, namespace.Name)}
-	options := occurrence.RecordOptions{Scope: countersign.Application("with data subjects"), ID: "1"}
-	_, err := occurrence.Define[int]("remind", occurrence.JobOptions{}).Record(datasubject.With(f.ctx, label), f.db, 1, &options)
-	require.NoError(f, err)
-}
 
 // keepDataSubjects lets the release move a job, which rewrites its row. The job still passes its subject on, and is erased with it.
 func (p pair) keepDataSubjects() {

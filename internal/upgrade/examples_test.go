@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -18,76 +18,94 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// usedByExamples are the test files of each release with functions that its Examples call.
-var usedByExamples = map[release.Commit][]string{
-	release.Second: {"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go"},
-	release.Third: {
-		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
-		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
-		"integrations/gorm/database_test.go",
-	},
-	release.Fourth: {
-		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
-		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
-		"integrations/gorm/database_test.go", "integrations/gorm/pool_test.go", "occurrence/schedule_job_test.go", "occurrence/schedule_test.go",
-	},
-	release.Fifth: {
-		"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go",
-		"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
-		"integrations/gorm/database_test.go", "integrations/gorm/pool_test.go", "occurrence/schedule_job_test.go", "occurrence/schedule_test.go",
-		"ack/deadletter_test.go",
-	},
+// helpersOf returns the test files of a release with functions that its Examples call.
+func helpersOf(commit release.Commit) []string {
+	added := map[release.Commit][]string{
+		release.Second: {"ack/ack_test.go", "brokers/natsjetstream/publisher_test.go", "retention/helpers_test.go"},
+		release.Third: {
+			"brokers/pubsub/harness_test.go", "brokers/pubsub/layer_test.go", "brokers/sqs/harness_test.go", "brokers/sqs/model_test.go",
+			"integrations/gorm/database_test.go",
+		},
+		release.Fourth: {"integrations/gorm/pool_test.go", "occurrence/schedule_job_test.go", "occurrence/schedule_test.go"},
+		release.Fifth:  {"ack/deadletter_test.go"},
+	}
+	var helpers []string
+	all := release.Stable()
+	for _, sameOrEarlier := range all[slices.Index(all, commit):] {
+		helpers = append(helpers, added[sameOrEarlier]...)
+	}
+	return helpers
 }
 
-// Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Those of a folder
-// that still has the same files run with the other tests, so only make thorough repeats them here. It also runs those of the
-// releases before the newest one, whose API make compat compares in every run.
+// Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Each version of a file
+// runs once, and the current ones run with the other tests. Only make thorough runs those of the releases before the newest one,
+// whose API make compat compares in every run.
 func TestExamplesOfTheRelease(t *testing.T) {
 	t.Parallel()
-	for commit, helpers := range usedByExamples {
+	newerTrees := []string{root}
+	for _, commit := range release.Stable() {
+		if commit != release.Newest && !release.IsThorough() {
+			break
+		}
+		released := release.Checkout(t, commit)
 		t.Run(commit.Short(), func(t *testing.T) {
-			t.Parallel()
-			if commit != release.Newest && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
-				t.Skip("only make thorough runs the examples of older releases")
-			}
-			released := release.Checkout(t, commit)
 			dir := t.TempDir()
-			copyFiles(t, dir, root, func(name string) bool { return !isExample(name) && !strings.HasSuffix(name, "_test.go") })
-			copied := copyFiles(t, dir, released, func(name string) bool { return isExample(name) || slices.Contains(helpers, name) })
-			for run, packages := range planRuns(t, dir, copied) {
+			// With the current go.mod, an example that is a module finds the library in the build cache.
+			copyFiles(t, dir, root, func(name string) bool {
+				return isModuleFile(name) || !isExample(name) && !strings.HasSuffix(name, "_test.go")
+			})
+			helpers := helpersOf(commit)
+			copied := copyFiles(t, dir, released, func(name string) bool {
+				_, err := os.Stat(filepath.Join(dir, name))
+				return isExample(name) && (!isModuleFile(name) || err != nil) || slices.Contains(helpers, name)
+			})
+			for run, packages := range planRuns(t, dir, copied, newerTrees) {
 				// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
-				args := append([]string{"test", "-mod=mod", "-vet=off", "-timeout=1h", "-run", run.tests}, packages...)
+				args := append([]string{"test", "-mod=mod", "-vet=off", "-ldflags=-s", "-timeout=1h", "-run", run.tests}, packages...)
 				cmd := exec.CommandContext(t.Context(), "go", args...) //nolint:gosec // folders of the release
 				cmd.Dir = filepath.Join(dir, run.module)
 				out, err := cmd.CombinedOutput()
-				assert.NoError(t, err, "%s", out)
+				t.Logf("%s", out)
+				assert.NoError(t, err, run.module)
 				assert.Contains(t, string(out), "ok ", run.module)
 			}
 		})
+		newerTrees = append(newerTrees, released)
 	}
+}
+
+func isModuleFile(name string) bool {
+	return path.Base(name) == "go.mod" || path.Base(name) == "go.sum"
+}
+
+func hasExampleFunctions(name string) bool {
+	return strings.HasPrefix(path.Base(name), "example") && strings.HasSuffix(name, "_test.go")
 }
 
 // isExample leaves out the test that needs the repository's history.
 func isExample(name string) bool {
-	hasExampleFunctions, _ := path.Match("example*_test.go", path.Base(name))
 	isOfUsers := !strings.HasPrefix(name, "internal/") && name != "examples/consumer/releases_test.go"
-	return isOfUsers && (hasExampleFunctions || strings.HasPrefix(name, "examples/"))
+	return isOfUsers && (hasExampleFunctions(name) || strings.HasPrefix(name, "examples/"))
 }
 
 // An exampleRun is one call of go test.
 type exampleRun struct{ module, tests string }
 
-// planRuns returns the packages with an example that the current source lacks, or has in another form.
-func planRuns(t *testing.T, dir string, files []string) map[exampleRun][]string {
+// planRuns returns the packages with an example that each of the newer trees lacks, or has in another form. A change to the tests of a
+// program does not count.
+func planRuns(t *testing.T, dir string, files, newerTrees []string) map[exampleRun][]string {
 	runs := map[exampleRun][]string{}
 	for _, name := range files {
-		if !isExample(name) || path.Ext(name) != ".go" || strings.Contains(name, "/testdata/") {
+		isTestOfProgram := strings.HasSuffix(name, "_test.go") && !hasExampleFunctions(name)
+		if !isExample(name) || isTestOfProgram || path.Ext(name) != ".go" || strings.Contains(name, "/testdata/") {
 			continue
 		}
 		released, err := os.ReadFile(filepath.Join(dir, name))
 		require.NoError(t, err)
-		current, _ := os.ReadFile(filepath.Join(root, name)) // it can be gone
-		if bytes.Equal(released, current) && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
+		if slices.ContainsFunc(newerTrees, func(tree string) bool {
+			newer, _ := os.ReadFile(filepath.Join(tree, name)) // it can be gone
+			return bytes.Equal(released, newer)
+		}) {
 			continue
 		}
 		run := exampleRun{module: moduleOf(dir, name), tests: "^Example"}

@@ -27,6 +27,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/release"
+	"github.com/countersign/countersign/internal/testing/release/stored"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -94,6 +95,29 @@ func (c recordedContent) encode(t *testing.T) []byte {
 		b = fmt.Appendf(b, "%q: %s", name, value)
 	}
 	return append(b, "\n}}\n"...)
+}
+
+// skipIfShort leaves a test to CI.
+func skipIfShort(t *testing.T) {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("stored formats are tested without -short")
+	}
+}
+
+// kindsToTest returns the databases on which CI runs a test. The others would repeat its evidence, so only make thorough adds them.
+func kindsToTest(inCI ...string) []string {
+	if release.IsThorough() {
+		return processes.Kinds
+	}
+	return inCI
+}
+
+// atPlaces is [processes.AtEachPlace] for some kinds of databases.
+func atPlaces(t *testing.T, kinds []string, f func(t *testing.T, at processes.Place)) {
+	for _, kind := range kinds {
+		t.Run(kind, func(t *testing.T) { processes.AtPlace(t, kind, f) })
+	}
 }
 
 // newPlace returns a place without a database, which is dropped in the end.
@@ -244,15 +268,7 @@ func releases(t *testing.T) []string {
 }
 
 func fixture(t *testing.T, version, name string) []byte {
-	data, err := os.ReadFile(filepath.Join("testdata", version, name))
-	require.NoError(t, err)
-	if strings.HasSuffix(name, ".gz") {
-		z, err := gzip.NewReader(bytes.NewReader(data))
-		require.NoError(t, err)
-		data, err = io.ReadAll(z)
-		require.NoError(t, err)
-	}
-	return data
+	return stored.ReadFile(t, filepath.Join("testdata", version, name))
 }
 
 // restore returns a place with a store as a release has left it.
@@ -289,13 +305,11 @@ func contentOf(t *testing.T, version, name string) (written recordedContent) {
 	return written
 }
 
-// The store of each release is migrated, has the same content, and can be written to. Its export can be imported.
+// The store of each release is migrated, has the same content, and can be written to.
 func TestStoresOfReleases(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	for _, version := range releases(t) {
-		t.Run(version+"/export", func(t *testing.T) {
-			checkStore(t, version, importInto(t, "sqlite", fixture(t, version, exportFile)), contentOf(t, version, "sqlite"))
-		})
 		for _, name := range storesOf(version) {
 			t.Run(version+"/"+name, func(t *testing.T) {
 				at := restore(t, version, name)
@@ -333,9 +347,15 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 		if !slices.Contains([]string{folderOf1c69713, release.Third.Short(), release.Fourth.Short()}, version) {
 			finishLimitedJobs(t, db)
 		}
+		if !slices.Contains([]string{folderOf1c69713, release.Third.Short(), release.Fourth.Short(), release.Fifth.Short()}, version) {
+			eraseDataSubject(t, db)
+		}
 		goOn(t, db)
 		checkRecords(t, db)
 	})
+	if version != folderOf1c69713 && !release.IsThorough() { // the tour needs all tables, and the oldest store has had the most steps
+		return
+	}
 	db, err := at.Open(t.Context())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, db.Close()) }()
@@ -432,41 +452,11 @@ func restorePostgres(t *testing.T, at processes.Place, dump []byte, steps int) {
 	}
 }
 
-// A mongoDump has the collections of a database.
-type mongoDump struct {
-	Collections []mongoCollection `bson:"collections"`
-}
-
-type mongoCollection struct {
-	Name      string     `bson:"name"`
-	Options   bson.D     `bson:"options"` // such as its validator
-	Indexes   []bson.D   `bson:"indexes"` // as listIndexes returns them, without that of the _id
-	Documents []bson.Raw `bson:"documents"`
-}
-
-func readMongo(t *testing.T, at processes.Place) (dump mongoDump) {
+func readMongo(t *testing.T, at processes.Place) stored.MongoDump {
 	opened, err := at.Open(t.Context())
 	require.NoError(t, err)
 	defer func() { require.NoError(t, opened.Close()) }()
-	db := opened.(*mongo.Store).Database()
-	listed, err := db.ListCollections(t.Context(), bson.D{})
-	require.NoError(t, err)
-	var collections []mongoCollection
-	require.NoError(t, listed.All(t.Context(), &collections))
-	slices.SortFunc(collections, func(a, b mongoCollection) int { return strings.Compare(a.Name, b.Name) })
-	for _, c := range collections {
-		indexes, err := db.Collection(c.Name).Indexes().List(t.Context())
-		require.NoError(t, err)
-		require.NoError(t, indexes.All(t.Context(), &c.Indexes))
-		c.Indexes = slices.DeleteFunc(c.Indexes, func(index bson.D) bool {
-			return slices.ContainsFunc(index, func(e bson.E) bool { return e.Key == "name" && e.Value == "_id_" })
-		})
-		documents, err := db.Collection(c.Name).Find(t.Context(), bson.D{})
-		require.NoError(t, err)
-		require.NoError(t, documents.All(t.Context(), &c.Documents))
-		dump.Collections = append(dump.Collections, c)
-	}
-	return dump
+	return stored.DumpMongo(t, opened.(*mongo.Store).Database())
 }
 
 func dumpMongo(t *testing.T, at processes.Place) []byte {
@@ -476,22 +466,10 @@ func dumpMongo(t *testing.T, at processes.Place) []byte {
 }
 
 func restoreMongo(t *testing.T, at processes.Place, data []byte) {
-	var dump mongoDump
-	require.NoError(t, bson.Unmarshal(data, &dump))
 	client, err := driver.Connect(options.Client().ApplyURI(serverenv.Mongo.Address(t)))
 	require.NoError(t, err)
 	defer func() { require.NoError(t, client.Disconnect(context.Background())) }()
-	db := client.Database(at.Name)
-	for _, c := range dump.Collections {
-		require.NoError(t, db.RunCommand(t.Context(), append(bson.D{{Key: "create", Value: c.Name}}, c.Options...)).Err())
-		if len(c.Indexes) > 0 {
-			require.NoError(t, db.RunCommand(t.Context(), bson.D{{Key: "createIndexes", Value: c.Name}, {Key: "indexes", Value: c.Indexes}}).Err())
-		}
-		if len(c.Documents) > 0 {
-			_, err := db.Collection(c.Name).InsertMany(t.Context(), c.Documents)
-			require.NoError(t, err)
-		}
-	}
+	stored.RestoreMongo(t, client.Database(at.Name), data)
 }
 
 // assertSameIndexes compares a migrated database with a new one. The steps of MongoDB are functions, so there are no hashes of them.

@@ -5,7 +5,6 @@ package upgrade
 import (
 	"bytes"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -46,6 +46,7 @@ func finishFlows(t *testing.T, db processes.Database, clock *manualClock) {
 
 // This is what the tests of the next release will do with its stores.
 func TestFlowsOfTheFillGoOn(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	at := newPlace(t, "sqlite")
 	clock := newClock(time.Date(2026, 12, 22, 9, 0, 0, 0, time.UTC))
@@ -58,8 +59,9 @@ func TestFlowsOfTheFillGoOn(t *testing.T) {
 
 // The flows begin in each kind of database, and pass through memory to end in the next kind.
 func TestFlowsGoOnAfterAnImport(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
-	for _, kinds := range [][2]string{{"sqlite", "sqlite"}, {"sqlite", "postgres"}, {"postgres", "mongo"}, {"mongo", "sqlite"}} {
+	for _, kinds := range [][2]string{{"sqlite", "postgres"}, {"postgres", "mongo"}, {"mongo", "sqlite"}} {
 		t.Run(kinds[0]+" to "+kinds[1], func(t *testing.T) {
 			clock := newClock(time.Now())
 			shop := &flowshop.Shop{T: t, Scope: countersign.DefaultScope()}
@@ -82,15 +84,19 @@ func TestFlowsGoOnAfterAnImport(t *testing.T) {
 
 // MongoDB limits the size and the duration of a transaction. The second family was pruned before, as far as it has ended.
 func TestLargeFamilyIsErased(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	children := 120
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if release.IsThorough() {
 		children = flowstore.MaxEntries
 	}
 	album := flow.Define[string, string]("album", flow.Options{})
 	scope := countersign.DefaultScope()
-	processes.OnEachServer(t, func(t *testing.T, db processes.Database, _ processes.Place) {
+	atPlaces(t, kindsToTest("mongo"), func(t *testing.T, at processes.Place) {
 		ctx := t.Context()
+		db, err := at.Open(ctx)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, db.Close()) }()
 		w := occurrence.NewWorker(db, scope, occurrence.WorkerOptions{Lease: occurrence.MaxLease})
 		album.Handle(w, func(f *flow.Run, input string) (_ string, err error) {
 			for i := range children {

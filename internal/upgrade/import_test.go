@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -66,17 +67,22 @@ func listAll(t *testing.T, db store.Backend, f ops.Filter) (items []ops.Item) {
 // An import of a release's export leaves the same rows as the migration of the store that was exported. So a new step of the schema
 // that fills a column fails here until the import fills it, too.
 func TestImportIsTheSameAsMigration(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	for _, version := range releases(t) {
 		t.Run(version, func(t *testing.T) {
 			clock := newClock(contentOf(t, version, "sqlite").Now)
-			compareWithImports(t, restore(t, version, "sqlite"), fixture(t, version, exportFile), clock)
+			kinds := kindsToTest() // the engine fills the columns, in the same way on every backend
+			if version == release.Newest.Short() {
+				kinds = processes.Kinds
+			}
+			compareWithImports(t, restore(t, version, "sqlite"), fixture(t, version, exportFile), clock, kinds)
 		})
 	}
 }
 
-// compareWithImports migrates a store, and imports its earlier export into each backend.
-func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *manualClock) {
+// compareWithImports migrates a store, and imports its earlier export into memory and into databases of some kinds.
+func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *manualClock, kinds []string) {
 	var view operatorView
 	var rows []byte
 	use(t, at, clock, func(db processes.Database) {
@@ -92,7 +98,7 @@ func compareWithImports(t *testing.T, at processes.Place, export []byte, clock *
 		require.NoError(t, engine.Import(t.Context(), db.Store, bytes.NewReader(export)))
 		compare(t, db, db.Store)
 	})
-	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
+	for _, kind := range kinds {
 		t.Run(kind, func(t *testing.T) {
 			use(t, importInto(t, kind, export), clock, func(db processes.Database) { compare(t, db, processes.EngineOf(db)) })
 		})

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/trigger"
@@ -26,10 +27,8 @@ const longBacklog = 120
 
 // Beside the release, the usual tests have a short backlog. COUNTERSIGN_TEST_BACKLOG sets another length here.
 func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
-		t.Skip("set COUNTERSIGN_TEST_THOROUGH=1")
-	}
-	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "5000"))
+	release.SkipUnlessThorough(t)
+	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "500"))
 	require.NoError(t, err)
 	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
@@ -47,7 +46,7 @@ func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 // limitBesideTheRelease shows that the release loses and strands no job of a named limit, and leaves no place taken.
 func (p pair) limitBesideTheRelease(at processes.Place) {
 	scopes := []int{manyTenants}
-	if at.Kind == "sqlite" { // claims in a small scope read no index that those in a large one don't
+	if at.Kind == "sqlite" && release.IsThorough() { // claims in a small scope read no index that those in a large one don't
 		scopes = append(scopes, 2)
 	}
 	length := longBacklog

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -20,7 +20,7 @@ import (
 // Both versions work on the same flows with rounds, a First and a status.
 func TestReleaseHarmsNoLongFlow(t *testing.T) {
 	t.Parallel()
-	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
+	atPlaces(t, kindsToTest("sqlite"), func(t *testing.T, at processes.Place) {
 		withPlans(t, at, func(p *plans) {
 			p.meetOldWorker()
 			p.getOldSignals()

@@ -29,6 +29,7 @@ import (
 // A later release changes the schema so that this one can't use it, and does so while this process runs. The process learns it from
 // every request, and writes nothing.
 func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		prepareWork(t, db)

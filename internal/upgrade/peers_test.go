@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -41,7 +41,9 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
 		withPair(t, program, at, func(p pair) {
 			p.do(p.older, peer.Prepare)
-			p.limitBesideTheRelease(at)
+			if slices.Contains(kindsToTest("sqlite"), at.Kind) { // TestLimitsHoldAcrossVersions has the locks of each database
+				p.limitBesideTheRelease(at)
+			}
 			p.keepDataSubjects()
 			p.keepFactsOfAttempts()
 			p.keepFailuresOfAStep()

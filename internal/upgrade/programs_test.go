@@ -13,26 +13,29 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/countersign/countersign/internal/testing/release"
-	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 const root = "../.."
 
 // The next step of the schemas: optional columns in tables that all versions write to, an index and a table.
+// Transactions write to occurrences and outbox in either order, so a step that locks one after the other can deadlock.
 const (
 	nextSQLite = `
 ALTER TABLE {p}latest_values ADD COLUMN note TEXT;
 ALTER TABLE {p}occurrences ADD COLUMN note TEXT;
+ALTER TABLE {p}outbox ADD COLUMN note TEXT;
 CREATE INDEX {p}latest_values_note ON {p}latest_values (note, owner_key, name) WHERE note IS NOT NULL;
 CREATE TABLE {p}notes (note TEXT NOT NULL PRIMARY KEY, author TEXT NOT NULL) STRICT, WITHOUT ROWID;
 `
 	nextPostgres = `
 ALTER TABLE {s}.latest_values ADD COLUMN note text COLLATE "C";
 ALTER TABLE {s}.occurrences ADD COLUMN note text COLLATE "C";
+ALTER TABLE {s}.outbox ADD COLUMN note text COLLATE "C";
 CREATE INDEX latest_values_note ON {s}.latest_values (note, owner_key, name) WHERE note IS NOT NULL;
 CREATE TABLE {s}.notes (note text COLLATE "C" NOT NULL PRIMARY KEY, author text COLLATE "C" NOT NULL);
 `
@@ -42,10 +45,8 @@ CREATE TABLE {s}.notes (note text COLLATE "C" NOT NULL PRIMARY KEY, author text 
 // same time would each compile what they share.
 var built struct {
 	sync.Mutex
-	folder        string
-	released      peer.Program
-	releasedTests string
-	next          string
+	folder string
+	next   string
 }
 
 func TestMain(m *testing.M) {
@@ -53,7 +54,7 @@ func TestMain(m *testing.M) {
 	_ = os.RemoveAll(built.folder)
 }
 
-// buildOnce fills a field of built at its first use.
+// buildOnce fills a variable at its first use.
 func buildOnce[Path ~string](t *testing.T, program *Path, buildInto func(folder string) Path) Path {
 	built.Lock()
 	defer built.Unlock()
@@ -68,22 +69,17 @@ func buildOnce[Path ~string](t *testing.T, program *Path, buildInto func(folder 
 	return *program
 }
 
-func releasedProgram(t *testing.T) peer.Program {
-	return buildOnce(t, &built.released, func(folder string) peer.Program { return peer.BuildInto(t, folder) })
-}
-
-// releasedTestsProgram returns the program of these tests as the newest release has it.
-func releasedTestsProgram(t *testing.T) string {
-	return buildOnce(t, &built.releasedTests, func(folder string) string {
-		return build(t, release.Checkout(t, release.Newest), filepath.Join(folder, "released.test"), release.NoInlining)
-	})
-}
-
 func nextProgram(t *testing.T) string {
 	return buildOnce(t, &built.next, func(folder string) string { return buildNext(t, folder) })
 }
 
-// buildNext returns the program of these tests as the next version would have it: the schemas have one step more, which this version
+// migrateToNext runs the migration of the next version in another process.
+func migrateToNext(t *testing.T, next string, at processes.Place) {
+	out, err := exec.CommandContext(t.Context(), next, at.Kind, at.Name).CombinedOutput()
+	assert.NoError(t, err, "%s", out)
+}
+
+// buildNext returns a program that migrates a store as the next version would: the schemas have one step more, which this version
 // can live with.
 func buildNext(t *testing.T, folder string) string {
 	dir := t.TempDir()
@@ -118,14 +114,15 @@ func buildNext(t *testing.T, folder string) string {
 	require.NoError(t, err)
 	list := filepath.Join(dir, "overlay.json")
 	require.NoError(t, os.WriteFile(list, overlay, 0o600))
-	return build(t, root, filepath.Join(folder, "next.test"), "-overlay", list)
+	program := filepath.Join(folder, "next")
+	runGo(t, root, "build", "-overlay", list, "-ldflags=-s", "-o", program, "./internal/testing/release/testdata/migrate")
+	return program
 }
 
-// build compiles this package in a copy of the module, and returns the program's path.
-func build(t *testing.T, module, program string, flags ...string) string {
-	cmd := exec.CommandContext(t.Context(), "go", append(append([]string{"test", "-c", "-vet=off", "-ldflags=-s", "-o", program}, flags...), "./internal/upgrade")...) //nolint:gosec // constants
-	cmd.Dir = module
+func runGo(t *testing.T, dir string, args ...string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", args...)
+	cmd.Dir = dir
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	return program
 }

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -109,7 +109,7 @@ func (l limited) claimAtOnce(wait string, peers ...peer.Peer) []string {
 
 func TestPostponedJobsRunInTheOtherVersion(t *testing.T) {
 	t.Parallel()
-	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
+	atPlaces(t, kindsToTest("sqlite", "postgres"), func(t *testing.T, at processes.Place) { // Postgres has claims of its own
 		withPlans(t, at, func(p *plans) { // for its clock
 			for _, backlog := range limitedBacklogs {
 				l := limited{pair: p.pair, backlog: backlog}

@@ -1,4 +1,4 @@
-//go:build unix
+//go:build unix && releases
 
 package upgrade
 
@@ -31,8 +31,7 @@ func TestUpgradeUnderTrafficOfTheRelease(t *testing.T) {
 		defer func() { require.NoError(t, db.Close()) }()
 		p.do(older, peer.AwaitTraffic)
 
-		out, err := processes.Command(t, next, "TestMigratingVersion", at).Output()
-		require.NoError(t, err, "%s", out)
+		migrateToNext(t, next, at)
 		p.do(older, peer.AwaitTraffic)
 
 		ids := map[string][]string{}
@@ -48,10 +47,4 @@ func TestUpgradeUnderTrafficOfTheRelease(t *testing.T) {
 		_, err = released.Start(t, peerDatabase(at), "restarted")
 		require.NoError(t, err, "a rollback must be possible")
 	})
-}
-
-// TestMigratingVersion is a process that only migrates the database.
-func TestMigratingVersion(t *testing.T) {
-	db, _ := processes.Open(t)
-	require.NoError(t, db.Close())
 }

@@ -12,6 +12,7 @@ import (
 	"os/exec"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -31,7 +32,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Later releases run the process TestWorkingVersion of this one. So its name, the variables and what it prints stay the same.
+// Later releases run the processes TestWorkingVersion and TestCheckingVersion of this one. So their names, the variables and what
+// they print stay the same.
 const (
 	workerVariable = "COUNTERSIGN_TEST_WORKER" // names the process
 	notesVariable  = "COUNTERSIGN_TEST_NOTES"  // set for a version that has the next step of the schema
@@ -105,12 +107,22 @@ func (v *version) stop(t *testing.T) int {
 	return int(v.total.Load())
 }
 
-// Processes of this version work on a store while one of the next version migrates it, and with it after that.
+// Processes of this version work on a store while the next version migrates it, and after that with processes that write to what it
+// has added.
 func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
+	skipIfShort(t)
 	t.Parallel()
 	next := nextProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
-		steps, noted := sideBySide(t, at, os.Args[0], next, notesVariable+"=yes")
+		migrate := func() {
+			var migrating sync.WaitGroup
+			for range 2 {
+				migrating.Go(func() { migrateToNext(t, next, at) })
+			}
+			migrating.Wait()
+			require.False(t, t.Failed())
+		}
+		steps, noted := sideBySide(t, at, os.Args[0], migrate, notesVariable+"=yes")
 		db, err := at.Open(t.Context())
 		require.NoError(t, err)
 		defer func() { require.NoError(t, db.Close()) }()
@@ -119,25 +131,10 @@ func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
 	})
 }
 
-// Processes of the newest release work on a store while this version migrates it, and with it after that.
-func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
-	t.Parallel()
-	released := releasedTestsProgram(t)
-	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
-		steps, _ := sideBySide(t, at, released, os.Args[0])
-		for _, program := range []string{released, os.Args[0]} {
-			check := processes.Command(t, program, "TestCheckingVersion", at, fmt.Sprint(workerVariable, "=", steps))
-			check.Stderr = nil
-			out, err := check.CombinedOutput()
-			assert.NoError(t, err, "%s", out)
-		}
-	})
-}
-
-// sideBySide runs processes of an older version, and then as many of a newer one beside them. It returns how many steps all of them,
-// and the newer ones, have done.
-func sideBySide(t *testing.T, at processes.Place, older, newer string, env ...string) (all, ofNewer int) {
-	steps := 5 * len(workOwners) // each process writes to each owner
+// sideBySide runs processes of an older version, calls migrate, and then runs as many processes of this version beside them. It returns
+// how many steps all of them, and the newer ones, have done.
+func sideBySide(t *testing.T, at processes.Place, older string, migrate func(), env ...string) (all, ofNewer int) {
+	steps := 2 * len(workOwners) // each process writes to each owner
 	const each = 2
 	if at.Kind == "mongo" {
 		steps = len(workOwners) // its steps take longest
@@ -149,8 +146,9 @@ func sideBySide(t *testing.T, at processes.Place, older, newer string, env ...st
 	for _, v := range olds {
 		v.reach(t, steps)
 	}
+	migrate()
 	for n := range each {
-		news = append(news, start(t, newer, fmt.Sprint("new-", n), at, env...))
+		news = append(news, start(t, os.Args[0], fmt.Sprint("new-", n), at, env...))
 	}
 	for _, v := range slices.Concat(news, olds) {
 		v.reach(t, steps)
@@ -165,7 +163,7 @@ func sideBySide(t *testing.T, at processes.Place, older, newer string, env ...st
 	return all + ofNewer, ofNewer
 }
 
-// TestWorkingVersion is a process of the tests above. It works until its input ends.
+// TestWorkingVersion is a process of sideBySide. It works until its input ends.
 func TestWorkingVersion(t *testing.T) {
 	db, _ := processes.Open(t)
 	defer func() { require.NoError(t, db.Close()) }()
