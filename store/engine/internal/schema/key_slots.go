@@ -9,26 +9,15 @@ import (
 	"github.com/countersign/countersign/occurrence"
 )
 
-// The [ReadySection] of a trigger has three parts, by their column at:
-//
-//  1. Jobs with a limit key. at is a Slot: the priority, and then a hash of the key. So the jobs of a key and a priority are next to
-//     each other in the order of their recording, and a claim skips them all in one step.
-//  2. Other jobs. at is the negative priority.
-//  3. Blocked jobs: see [OccurrenceRow.IsBlocked].
-//
-// This needs no index of its own, so jobs without a key pay nothing. It can't be out of date either. Release 1d212f7b takes the first
-// part for ordinary ready jobs. If it writes such a job, that lands in the second part, where claims still see its key.
-//
-// Two keys of a queue share a slot with a chance of one in 2^38. They are still counted apart, but their jobs wait in one line.
-
-// A Slot is the value of the column at for the ready jobs with one priority and one limit key. It is stored format.
+// A Slot is the value of the column at for the ready jobs with one priority and one limit key. It is stored format: see
+// "The column at" in ARCHITECTURE.md.
 type Slot int64
 
 const (
 	hashBits = 38 // more would make a slot longer than the 18 digits of a page's cursor
 	hashes   = 1 << hashBits
 
-	// LastSlot is after all slots, and before the second part.
+	// LastSlot is after all slots, and before the ready jobs without a limit key.
 	LastSlot Slot = -hashes
 )
 
@@ -52,7 +41,7 @@ func (s Slot) Last() Slot { return s | (hashes - 1) }
 // Priority returns that of the slot's jobs.
 func (s Slot) Priority() int { return int(-s.First()/hashes) - occurrence.MaxPriority - 2 }
 
-// IsInSlot reports whether the job is in the first part. It needs the columns phase and at.
+// IsInSlot reports whether the job is in the slot of a limit key. It needs the columns phase and at.
 func (r *OccurrenceRow) IsInSlot() bool { return r.Phase == Ready && isSlot(r.At) }
 
 func isSlot(at int64) bool { return at > LastRequeued && Slot(at) < LastSlot }

@@ -38,14 +38,14 @@ type (
 	}
 )
 
-// The phases of an occurrence. at is what its occurrences are ordered by.
+// The phases of an occurrence. "The states of a job" in ARCHITECTURE.md has their transitions, and what the column at holds in each.
 const (
-	Ready       Phase = 1  // at is the negative priority, but see sections.go and key_slots.go
-	Delayed     Phase = 2  // at is the time when it is due
-	Leased      Phase = 3  // at is the time when the lease ends
-	Completed   Phase = 4  // at is the time when it ended, also for the next ones
-	Quarantined Phase = 5  //
-	Cancelled   Phase = 6  // but see [OccurrenceRow.IsStopping]
+	Ready       Phase = 1
+	Delayed     Phase = 2
+	Leased      Phase = 3
+	Completed   Phase = 4
+	Quarantined Phase = 5
+	Cancelled   Phase = 6
 	Pruned      Phase = 10 // is added to completed and cancelled
 )
 

@@ -13,7 +13,7 @@ type Section uint8
 // The sections of a trigger, in the order of the index. The first two have the phase Ready.
 const (
 	RequeuedSection Section = iota // by priority and due time
-	ReadySection                   // by priority and number, but see key_slots.go
+	ReadySection                   // by slot or priority, and by number
 	DelayedSection                 // by due time
 	LeasedSection                  // by the end of the lease
 )
@@ -53,12 +53,7 @@ func (r *OccurrenceRow) Section() Section {
 	return ReadySection
 }
 
-// A requeued job waits behind those that were due before it, but keeps its old number. So the column at of a ready one has its priority
-// and its due time, and claims merge this section with the next one. That is stored format. Release 6918a618 takes these values for
-// slots, and runs their jobs. A job with a limit key stays in its slot, because at has no room for both a key and a time.
-//
-// Each priority has a range of values, and all of them fit into the 18 digits of a page's cursor. That leaves microseconds for the
-// priorities near 0, and steps of 33 ms for the others.
+// Each priority has a range of values for the due times of requeued jobs. That is stored format: see "The column at" in ARCHITECTURE.md.
 const (
 	finePriorities = 15      // on each side of 0
 	fineRange      = 1 << 52 // µs until the year 2112
