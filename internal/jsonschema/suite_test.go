@@ -2,8 +2,6 @@ package jsonschema_test
 
 import (
 	"encoding/json"
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,19 +16,14 @@ import (
 // suiteVariable names the folder "tests" of github.com/json-schema-org/JSON-Schema-Test-Suite.
 const suiteVariable = "COUNTERSIGN_TEST_JSON_SCHEMA_SUITE"
 
-// defaultSuite is used without that variable. It is the folder shared/json-schema-suite beside the repository.
-const defaultSuite = "../../../shared/json-schema-suite"
-
-// findSuite returns the folder of the suite. It skips the test only if none is named and the default one does not exist.
+// findSuite returns the folder of the suite, and skips the test if none is named.
 func findSuite(t *testing.T) string {
 	t.Helper()
-	if folder := os.Getenv(suiteVariable); folder != "" {
-		return folder
+	folder := os.Getenv(suiteVariable)
+	if folder == "" {
+		t.Skip(suiteVariable + " does not name the JSON Schema Test Suite")
 	}
-	if _, err := os.Stat(defaultSuite); errors.Is(err, fs.ErrNotExist) {
-		t.Skip(suiteVariable + " is not set, and there is no ../shared/json-schema-suite beside the repository")
-	}
-	return defaultSuite
+	return folder
 }
 
 type suiteGroup struct {
