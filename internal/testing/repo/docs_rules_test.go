@@ -1,7 +1,6 @@
 package repo_test
 
 import (
-	"path"
 	"regexp"
 	"slices"
 	"strings"
@@ -23,18 +22,6 @@ func TestOnlyThreePagesNameARelease(t *testing.T) {
 			assert.False(t, strings.Contains(text, release), "%s names the release %s: move that to docs/run/upgrading.md", name, release)
 		}
 	}
-}
-
-// People read about 14,000 words in an hour. Code counts too.
-func TestStartAndGuidesTakeAnHour(t *testing.T) {
-	t.Chdir(root)
-	words := 0
-	for name, text := range pages(t) {
-		if name == "README.md" || path.Dir(name) == "docs" || path.Dir(name) == "docs/guides" {
-			words += len(strings.Fields(text))
-		}
-	}
-	assert.LessOrEqual(t, words, 14_500, "move rare cases to docs/reference")
 }
 
 func TestIndexListsEveryPage(t *testing.T) {

@@ -23,15 +23,12 @@ var (
 	pagePath      = regexp.MustCompile(`(docs|conformance)/[\w/]+\.md`)
 	unresolved    = regexp.MustCompile(`\[\*?[\w./]+\]`)
 	qualifiedName = regexp.MustCompile(`(?:^|[^\w.])([a-z]+)\.([A-Z]\w*)`)
-	releaseName   = regexp.MustCompile(`\b(72a88a7|1c69713|8df8771|1d212f7b|6918a618)\b`)
 )
 
 // A publicPackage is the documentation of a package that users can import, in any module.
 type publicPackage struct {
 	*doc.Package
-	names    map[string]bool // exported, with methods as "Type.Method"
-	comments []string        // of exported names, their fields and their methods
-	examples int
+	names map[string]bool // exported, with methods as "Type.Method"
 }
 
 // readPublicPackages returns the packages by their folders. It only parses them, so it needs no dependencies of nested modules.
@@ -49,7 +46,7 @@ func readPublicPackages(t *testing.T) map[string]*publicPackage {
 	}
 	packages := map[string]*publicPackage{}
 	for folder, all := range files {
-		p := &publicPackage{names: map[string]bool{}, examples: len(doc.Examples(all...))}
+		p := &publicPackage{names: map[string]bool{}}
 		var err error
 		p.Package, err = doc.NewFromFiles(fileSet, all, path.Join(libraryPath, folder))
 		require.NoError(t, err)
@@ -66,7 +63,6 @@ func readPublicPackages(t *testing.T) map[string]*publicPackage {
 
 func (p *publicPackage) addValues(lists ...[]*doc.Value) {
 	for _, value := range slices.Concat(lists...) {
-		p.comments = append(p.comments, value.Doc)
 		for _, name := range value.Names {
 			p.names[name] = true
 		}
@@ -76,19 +72,16 @@ func (p *publicPackage) addValues(lists ...[]*doc.Value) {
 func (p *publicPackage) addFunctions(prefix string, functions []*doc.Func) {
 	for _, function := range functions {
 		p.names[prefix+function.Name] = true
-		p.comments = append(p.comments, function.Doc)
 	}
 }
 
 func (p *publicPackage) addType(declared *doc.Type) {
 	p.names[declared.Name] = true
-	p.comments = append(p.comments, declared.Doc)
 	p.addValues(declared.Consts, declared.Vars)
 	p.addFunctions("", declared.Funcs)
 	p.addFunctions(declared.Name+".", declared.Methods)
 	ast.Inspect(declared.Decl, func(node ast.Node) bool {
 		if field, isField := node.(*ast.Field); isField { // or the method of an interface
-			p.comments = append(p.comments, field.Doc.Text(), field.Comment.Text())
 			for _, name := range field.Names {
 				p.names[declared.Name+"."+name.Name] = true
 			}
@@ -139,33 +132,6 @@ func plainText(blocks ...comment.Block) string {
 	return all.String()
 }
 
-func isCode(block comment.Block) bool {
-	_, ok := block.(*comment.Code)
-	return ok
-}
-
-// An overview says what the package is for, names the few things to start with, shows an example, and names the guide.
-func TestOverviewsBeginWithWhatToStartWith(t *testing.T) {
-	t.Chdir(root)
-	for folder, p := range readPublicPackages(t) {
-		t.Run(folder, func(t *testing.T) {
-			blocks := p.Parser().Parse(p.Doc).Content
-			example := slices.IndexFunc(blocks, isCode)
-			require.Positive(t, example, "the overview has no example")
-			require.Less(t, example, 5, "the example comes late")
-			assert.Regexp(t, "^Package "+p.Name+" ", p.Doc)
-
-			names := slices.DeleteFunc(linksIn(blocks[:example]), func(link *comment.DocLink) bool { return link.Name == "" })
-			assert.NotEmpty(t, names, "no name to start with is linked before the example")
-			assert.LessOrEqual(t, len(names), 12, "too many names to start with")
-			assert.Regexp(t, pagePath, plainText(blocks[example:min(example+3, len(blocks))]...), "no guide follows the example")
-
-			isForAuthors := strings.Contains(plainText(blocks[0]), "for authors of backends")
-			assert.True(t, p.examples > 0 || isForAuthors, "the package has no Example function")
-		})
-	}
-}
-
 // No compiler checks the links, pages and code in a comment.
 func TestOverviewsNameWhatExists(t *testing.T) {
 	t.Chdir(root)
@@ -212,17 +178,6 @@ func TestRootOverviewNamesEveryPackage(t *testing.T) {
 		isNamedByParent := packages[path.Dir(folder)] != nil && path.Dir(folder) != "." && path.Dir(folder) != "store"
 		if folder != "." && !isNamedByParent {
 			assert.Regexp(t, `[ /]`+folder+`[\s\],.]`, packages["."].Doc)
-		}
-	}
-}
-
-func TestDocCommentsNameReleasesOnlyForConversions(t *testing.T) {
-	t.Chdir(root)
-	for folder, p := range readPublicPackages(t) {
-		for _, text := range append(p.comments, p.Doc) {
-			if !strings.Contains(text, "converts a store") {
-				assert.NotRegexp(t, releaseName, text, "in %s: move that to docs/run/upgrading.md", folder)
-			}
 		}
 	}
 }

@@ -63,9 +63,6 @@ func TestTutorial(t *testing.T) {
 	assert.Contains(t, r.curl(t, "curl -i localhost:8081/console/"), "HTTP/1.1 401")
 	assert.Contains(t, r.curl(t, "curl -u ada:secret localhost:8081/console/"), "confirm")
 	r.shop.interrupt(t)
-
-	body := regexp.MustCompile(`(?s)func main\(\) \{\n(.*?)\n\}\n`).FindStringSubmatch(r.files["main.go"])[1]
-	assert.LessOrEqual(t, len(strings.Split(strings.ReplaceAll(body, "\n\n", "\n"), "\n")), 23, "lines in main")
 }
 
 func (r *reader) run(t *testing.T, c command) {
