@@ -18,6 +18,7 @@ import (
 	"github.com/xeipuuv/gojsonschema"
 
 	"github.com/countersign/countersign/conformance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 )
 
 // models maps each fixture file to the model that it must name.
@@ -457,6 +458,7 @@ func TestSchemaRefusesUnknownFields(t *testing.T) {
 
 // Remove each field of the same objects in turn.
 func TestSchemaRefusesMissingFields(t *testing.T) {
+	tier.Slow(t)
 	for _, id := range everyKindOfObject {
 		for _, path := range objects(scenarioDoc(t, id), nil) {
 			for field := range at(scenarioDoc(t, id), path...).(map[string]any) {

@@ -15,6 +15,7 @@ import (
 	"github.com/xeipuuv/gojsonschema"
 
 	"github.com/countersign/countersign/conformance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 )
 
 // logFolders maps the directories of the event log and receipt fixtures to the models
@@ -143,6 +144,7 @@ func TestLogFixturesAreComplete(t *testing.T) {
 // An unknown field must be refused everywhere, because it could be an expectation that
 // nobody checks.
 func TestLogSchemasRefuseUnknownFields(t *testing.T) {
+	tier.Slow(t)
 	for _, folder := range logFolders {
 		schema := schemaNamed(t, folder.name)
 		for name := range folder.models {

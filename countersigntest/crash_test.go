@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
@@ -41,6 +42,7 @@ func crash(t *testing.T, deploy func(w *world)) (failed string, runs int) {
 }
 
 func TestCrashFlowsFindsMistakes(t *testing.T) {
+	tier.Slow(t)
 	const order = ` of flow "parent" with id "order"`
 	lookUpWith := func(found bool, err error) func(context.Context, string) (string, bool, error) {
 		return func(context.Context, string) (string, bool, error) { return "", found, err }
@@ -145,6 +147,7 @@ func TestCrashFlowsFindsMistakes(t *testing.T) {
 
 // None of these may raise a false alarm.
 func TestCrashFlowsPassesRightFlows(t *testing.T) {
+	tier.Slow(t)
 	type receipt struct{ Text, More string }
 	mail := func(w *world) handler {
 		return func(f *flow.Run, to string) (string, error) {
@@ -214,6 +217,7 @@ func TestCrashFlowsPassesRightFlows(t *testing.T) {
 
 // The parent fails while one child has completed, one sleeps, and one has a child of its own.
 func TestCrashFlowsPassesAFamilyThatIsUndone(t *testing.T) {
+	tier.Slow(t)
 	giveBack := flow.Define[string, string]("give-back", flow.Options{Concurrency: 1})
 	countersigntest.CrashFlows(t, func(t testing.TB) any {
 		w := newWorld(t)
@@ -259,6 +263,7 @@ func TestCrashFlowsPassesAFamilyThatIsUndone(t *testing.T) {
 }
 
 func TestCrashFlowsMakesFourRunsForEachCall(t *testing.T) {
+	tier.Slow(t)
 	for _, calls := range []int{1, 5} {
 		failed, runs := crash(t, func(w *world) {
 			w.deploy(func(f *flow.Run, _ string) (string, error) {
@@ -276,6 +281,7 @@ func TestCrashFlowsMakesFourRunsForEachCall(t *testing.T) {
 }
 
 func TestCrashFlowsRecoversInWorkAndKnowsFlowsWithRandomIDs(t *testing.T) {
+	tier.Slow(t)
 	scenario := func(ship func(*ledger, string) func(context.Context, string) (string, error)) func(testing.TB) {
 		return func(t testing.TB) {
 			countersigntest.CrashFlows(t, func(t testing.TB) any {
@@ -303,6 +309,7 @@ func TestCrashFlowsRecoversInWorkAndKnowsFlowsWithRandomIDs(t *testing.T) {
 }
 
 func TestCrashFlowsRefusesAScenarioThatProvesNothing(t *testing.T) {
+	tier.Slow(t)
 	outer := newWorld(t)
 	var shared ledger
 	for want, scenario := range map[string]func(t testing.TB) any{
@@ -355,14 +362,22 @@ func TestBooksCanBeAnyValue(t *testing.T) {
 	}
 }
 
-func TestCrashFlowsInMemory(t *testing.T) { crashOnBackend(t, countersigntest.Memory) }
-func TestCrashFlowsOnSQLite(t *testing.T) { crashOnBackend(t, sqlitetest.New) }
+func TestCrashFlowsInMemory(t *testing.T) {
+	tier.Slow(t)
+	crashOnBackend(t, countersigntest.Memory)
+}
+func TestCrashFlowsOnSQLite(t *testing.T) {
+	tier.Slow(t)
+	crashOnBackend(t, sqlitetest.New)
+}
 
 func TestCrashFlowsOnPostgres(t *testing.T) {
+	tier.Slow(t)
 	crashOnBackend(t, func(t testing.TB) *countersigntest.Database[*postgres.Store] { return postgrestest.New(t, "") })
 }
 
 func TestCrashFlowsOnMongo(t *testing.T) {
+	tier.Slow(t)
 	crashOnBackend(t, func(t testing.TB) *countersigntest.Database[*mongo.Store] { return mongotest.New(t, "") })
 }
 
@@ -401,6 +416,7 @@ func crashOnBackend[T interface {
 }
 
 func TestCrashFlowsFindsATxThatUsesTheOuterHandle(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	server := serverenv.Postgres.Address(t)
 	failed := failures(t, func(t testing.TB) {

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
@@ -239,6 +240,7 @@ func TestRunFlowsGoesOnAfterAKillAndAfterAHold(t *testing.T) {
 }
 
 func TestFlowThatNeedsAPersonFailsTheTest(t *testing.T) {
+	tier.Slow(t)
 	startChild := func(f *flow.Run, _ string) (string, error) {
 		c, err := child.StartChild(f, "part", "")
 		if err != nil {

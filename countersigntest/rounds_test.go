@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -130,6 +131,7 @@ func TestSameFailureInEachRoundIsProgress(t *testing.T) {
 }
 
 func TestFlowThatContinuesForEverFailsTheTest(t *testing.T) {
+	tier.Slow(t)
 	idle := inRounds(0, func(f *flow.Run, _ int) error { return flow.SleepUntil(f, "sleep", time.Time{}) })
 	yearly := inRounds(0, func(f *flow.Run, _ int) error { return flow.Sleep(f, "sleep", 365*day) })
 	for want, test := range map[string]func(w *world){
@@ -144,6 +146,7 @@ func TestFlowThatContinuesForEverFailsTheTest(t *testing.T) {
 }
 
 func TestRunFlowsForAllowsAnyNumberOfRoundsThatWait(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	last := 0
 	w.RunFlowsFor(w.deploy(inRounds(0, func(f *flow.Run, number int) error {
@@ -212,6 +215,7 @@ func TestFailedCommitsRepeatNoRound(t *testing.T) {
 }
 
 func TestCrashFlowsCrashesEachStepOfEachRound(t *testing.T) {
+	tier.Slow(t)
 	for _, hasLookUp := range []bool{true, false} {
 		failed, runs := crash(t, func(w *world) {
 			find := w.bank.find
@@ -226,6 +230,7 @@ func TestCrashFlowsCrashesEachStepOfEachRound(t *testing.T) {
 }
 
 func TestCrashFlowsFindsMistakesInRounds(t *testing.T) {
+	tier.Slow(t)
 	const order = ` of flow "parent" with id "order"`
 	inSecondOfFour := func(round func(f *flow.Run) error) handler { // the store has deleted it in the end
 		return inRounds(4, func(f *flow.Run, number int) error {
@@ -288,6 +293,7 @@ func TestCrashFlowsFindsMistakesInRounds(t *testing.T) {
 
 // The scenario ends exactly when a round does, so no recovery may cost time.
 func TestCrashFlowsPassesAFlowWithoutAnEnd(t *testing.T) {
+	tier.Slow(t)
 	countersigntest.CrashFlows(t, func(t testing.TB) any {
 		w := newWorld(t)
 		w.deploy(inRounds(0, func(f *flow.Run, number int) error {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 )
@@ -322,6 +323,7 @@ func TestObserverInRandomHistories(t *testing.T) {
 
 // A handler that writes in the observer's transaction writes for each event exactly once.
 func TestTxObserverInRandomHistories(t *testing.T) {
+	tier.Slow(t)
 	copies := eventlog.Sequence{Namespace: shop.Namespace, Name: "copies"}
 	for seed := range *seeds {
 		inVirtualTime(t, seed, func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -119,6 +120,7 @@ func TestOneCallAtATime(t *testing.T) {
 // A handler that ignores its context never runs twice for one source, also when the lease was
 // lost in between. The other sources go on, and operators see the partition.
 func TestStuckHandlerRunsOnce(t *testing.T) {
+	tier.Slow(t)
 	virtually(t, func(t *testing.T, w *world) {
 		w.append("stuck", "a", "stuck", "a")
 		var running, most atomic.Int64

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/require"
@@ -277,6 +278,7 @@ func (w *world) fill() {
 }
 
 func TestFlowAtItsLimitIsHeldWhileItWaits(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	ref := w.start()
 	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
@@ -302,6 +304,7 @@ func TestFlowAtItsLimitIsHeldWhileItWaits(t *testing.T) {
 }
 
 func TestTimeoutFiresIfTheLimitWasReachedAfterIt(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	w.start()
 	worker := w.deploy(func(f *flow.Run, _ string) (string, error) { return settled.Await(f, "settlement", day) })

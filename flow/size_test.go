@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/stretchr/testify/require"
@@ -61,6 +62,7 @@ func TestLargeResultIsKeptAfterAnOperatorHasConfirmedItsCall(t *testing.T) {
 }
 
 func TestLargeRoundWarnsOnceAndIsThenHeld(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	var log bytes.Buffer
 	worker := occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))})
@@ -90,6 +92,7 @@ func TestLargeRoundWarnsOnceAndIsThenHeld(t *testing.T) {
 }
 
 func TestContinueBehindSinceFreesAFullRound(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	loop := func(hasRounds bool) handler {
 		return func(f *flow.Run, input string) (string, error) {
@@ -113,6 +116,7 @@ func TestContinueBehindSinceFreesAFullRound(t *testing.T) {
 
 // Release 1d212f7b allows such a flow.
 func TestFirstRoundOfSmallValuesHasNoLimitOfBytes(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	ref := w.start()
 	worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
@@ -133,6 +137,7 @@ func TestFirstRoundOfSmallValuesHasNoLimitOfBytes(t *testing.T) {
 }
 
 func TestBacklogOfSignalsStopsSendersAndNoStep(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	worker := w.deploy(func(f *flow.Run, input string) (string, error) {
 		if roundOf(input) == 1 {
@@ -158,6 +163,7 @@ func TestBacklogOfSignalsStopsSendersAndNoStep(t *testing.T) {
 }
 
 func TestCheckFindsEachOfSeveralLargeFlows(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	askAndRest := func(rest string) handler {
 		return func(f *flow.Run, _ string) (string, error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
@@ -262,6 +263,7 @@ func TestStoppingWorkerBeginsNoStep(t *testing.T) {
 }
 
 func TestFlowHasALimitOfEntries(t *testing.T) {
+	tier.Slow(t)
 	w := newWorld(t)
 	ref := w.start()
 	require.NoError(t, settled.Send(t.Context(), w.db, ref, "counts too"))

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -181,6 +182,7 @@ func TestWorkerThatIsNoLongerBusyStartsAtOnce(t *testing.T) {
 
 // Senders that wait for their jobs gain nothing from a pause.
 func TestPausesDoNotSlowAChainDown(t *testing.T) {
+	tier.Slow(t)
 	for _, senders := range []int{1, 8, 40} {
 		synctest.Test(t, func(t *testing.T) {
 			const links, linkTime = 150, 2 * time.Millisecond
@@ -231,6 +233,7 @@ func (l *loadedWorker) askAndWait(jobs int) (each time.Duration) {
 }
 
 func TestPausesDoNotSlowDownASenderThatWaitsForCompletions(t *testing.T) {
+	tier.Slow(t)
 	for _, loadBefore := range []time.Duration{0, 500 * time.Millisecond} {
 		for workers := 1; workers <= 3; workers++ {
 			synctest.Test(t, func(t *testing.T) {
@@ -251,6 +254,7 @@ func TestPausesDoNotSlowDownASenderThatWaitsForCompletions(t *testing.T) {
 
 // A job whose recording transaction was slow is old when a claim first sees it.
 func TestBusyWorkerAllowsForSlowRecording(t *testing.T) {
+	tier.Slow(t)
 	for name, age := range map[string]func(number uint64) time.Duration{
 		"all":    func(uint64) time.Duration { return 100 * time.Millisecond },
 		"most":   func(number uint64) time.Duration { return time.Duration(min(number%13, 1)) * 100 * time.Millisecond },

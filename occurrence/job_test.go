@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
@@ -86,6 +87,7 @@ func TestWorkersKeepTheRateAndReachIt(t *testing.T) {
 }
 
 func TestJobHasItsOwnTimeoutAndBackoff(t *testing.T) {
+	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := newBubbleStore(t)
 		job := occurrence.Define[int]("hangs", occurrence.JobOptions{Attempts: 4, Timeout: time.Hour, Backoff: func(attempt int) time.Duration {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -61,6 +62,7 @@ func runUntilKilled(t *testing.T, medium *memory.Medium, workers [][]string) {
 }
 
 func TestJobThatKillsItsProcessIsQuarantinedAlone(t *testing.T) {
+	tier.Slow(t)
 	for _, workers := range [][][]string{{{"kill", "before", "after"}}, {{"kill"}, {"before", "after"}}} {
 		for _, limits := range [][2]int{{10, 10}, {2, 2}, {10, 2}, {2, 10}, {3, 3}} {
 			t.Run(fmt.Sprint(workers, limits), func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -73,6 +74,7 @@ func readPayout(t *testing.T, db *memory.Store, id string) occurrence.Occurrence
 }
 
 func TestFunctionThatCannotBeginCostsNoAttempt(t *testing.T) {
+	tier.Slow(t)
 	for name, handle := range map[string]func(w *occurrence.Worker, db *crowded, run func()){
 		"HandleTx": func(w *occurrence.Worker, db *crowded, run func()) {
 			occurrence.HandleTx(payout, w, db, func(context.Context, *memory.Tx, int, occurrence.Claimed) error { run(); return nil })

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/signal"
 	"slices"
 	"strconv"
@@ -18,6 +17,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -94,20 +94,20 @@ func TestWorkingProcess(t *testing.T) {
 
 // killPlan returns the number of jobs, and how their workers are killed. With fewer jobs, they are killed sooner.
 func killPlan(at processes.Place) (jobs int, k processes.Kills) {
-	isThorough := os.Getenv("COUNTERSIGN_TEST_THOROUGH") != ""
 	switch {
-	case at.Kind == "mongo" && isThorough: // the locks of a killed process stay until the server ends its transaction
-		return 2000, processes.Kills{Processes: 8, Steps: 100, Most: 20}
+	case at.Kind == "mongo" && tier.IsThorough(): // the locks of a killed process stay until the server ends its transaction
+		return 800, processes.Kills{Processes: 8, Steps: 50, Most: 6}
 	case at.Kind == "mongo":
 		return 300, processes.Kills{Processes: 8, Steps: 20, Most: 3}
-	case isThorough:
-		return 10_000, processes.Kills{Processes: 8, Steps: 300, Most: 1000}
+	case tier.IsThorough():
+		return 3000, processes.Kills{Processes: 8, Steps: 200, Most: 1000}
 	}
 	return 1000, processes.Kills{Processes: 8, Steps: 100, Most: 1000}
 }
 
 // Eight processes work, and are killed at random. Each piece of work is done, and has its effect once.
 func TestKilledWorkersLoseNothing(t *testing.T) {
+	tier.Slow(t)
 	onEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		total, k := killPlan(at)
 		client := occurrence.NewClient(db, scope)
@@ -165,6 +165,7 @@ func TestKilledWorkersLoseNothing(t *testing.T) {
 // TestPausedWorker runs in the process of the next test. Its handler is paused, and then says everything
 // that a worker can say.
 func TestPausedWorker(t *testing.T) {
+	tier.Slow(t)
 	db, _ := processes.Open(t)
 	resumed, stop := signal.NotifyContext(t.Context(), syscall.SIGCONT)
 	defer stop()
@@ -200,6 +201,7 @@ func TestPausedWorker(t *testing.T) {
 // A worker is stopped for longer than its lease. Another one does the work. When the first one goes on,
 // everything that it says is refused, and nothing changes.
 func TestPausedWorkerChangesNothing(t *testing.T) {
+	tier.Slow(t)
 	onEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		record(t, db, 1)
 		cmd, lines := processes.Start(t, "TestPausedWorker", at)

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/acceptance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -28,6 +29,7 @@ func startBeside(t *testing.T, first *postgres.Store) *postgres.Store {
 }
 
 func TestFreshAndBusyProcessesAgree(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const threeRows = "SELECT generate_series(1, $1::int)"
 	t.Run("memory", func(t *testing.T) {

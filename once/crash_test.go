@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -147,18 +148,19 @@ const (
 	seed       = 1 // of the order of deliveries, and of the kills
 )
 
-// countMessages returns the short count, or 2,500 if the tests are to be thorough.
-func countMessages(short int) int {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
-		return short
+// countMessages returns the usual count, or twice as many under make thorough.
+func countMessages(usual int) int {
+	if tier.IsThorough() {
+		return 2 * usual
 	}
-	return 2500
+	return usual
 }
 
 // Four processes handle four deliveries of each message, and are killed at random.
 // Each message leaves one row, and everybody who was answered got the answer that is in
 // that row.
 func TestKilledProcessesHandleEachMessageOnce(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	name := fmt.Sprintf("once_%x", rand.Uint64())
 	t.Run("sqlite", func(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -55,6 +56,7 @@ var failures = map[string]func(context.Context) error{
 }
 
 func TestInIsSafeOnlyAfterTheCommit(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		for _, step := range []struct {
 			v, answer string
@@ -84,6 +86,7 @@ func TestInIsSafeOnlyAfterTheCommit(t *testing.T) {
 }
 
 func TestInUndoesOnlyItsHandler(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		results := map[string]once.Result[string]{}
 		errs := map[string]error{}
@@ -114,6 +117,7 @@ func TestInUndoesOnlyItsHandler(t *testing.T) {
 }
 
 func TestInGoesOnAfterAFailedStatement(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		require.NoError(t, c.transact(func(ctx context.Context, tx callersTx) error {
 			_, err := tx.handleIn(ctx, 1, "twice", func(ctx context.Context) error {
@@ -137,6 +141,7 @@ func TestInGoesOnAfterAFailedStatement(t *testing.T) {
 }
 
 func TestInAbortsWhereItCannotUndo(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		for n, name := range []string{"error", "panic", "refusal"} {
 			var earlier, result once.Result[string]
@@ -161,6 +166,7 @@ func TestInAbortsWhereItCannotUndo(t *testing.T) {
 
 // The driver's loop must not report success for a transaction that In has aborted.
 func TestInRefusesInsideWithTransaction(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	db, c, insert := mongoCaller(t)
 	require.NoError(t, db.Client().UseSession(t.Context(), func(ctx context.Context) error {
@@ -176,6 +182,7 @@ func TestInRefusesInsideWithTransaction(t *testing.T) {
 }
 
 func TestInHandlesConcurrentDuplicatesOnce(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		names := []string{"a", "b", "c", "d"}
 		answers := make([]string, len(names))
@@ -198,6 +205,7 @@ func TestInHandlesConcurrentDuplicatesOnce(t *testing.T) {
 }
 
 func TestInDoesNotTrustAnOldSnapshot(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		require.NoError(t, c.transact(func(ctx context.Context, tx callersTx) error {
 			_, err := once.In(ctx, tx.joinedTx, id(2), func(context.Context) (int, error) { return 0, nil }) // takes the snapshot
@@ -213,6 +221,7 @@ func TestInDoesNotTrustAnOldSnapshot(t *testing.T) {
 }
 
 func TestInNests(t *testing.T) {
+	tier.Slow(t)
 	onEachCaller(t, func(t *testing.T, c caller) {
 		var undone, kept once.Result[string]
 		require.NoError(t, c.transact(func(outer context.Context, tx callersTx) error {
@@ -256,6 +265,7 @@ func TestHandlerOfInCannotCommit(t *testing.T) {
 
 // With open rows, no rollback can be sent.
 func TestInCommitsNothingThatItCouldNotUndo(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	db := onPostgres(t, 2)
 	tx, err := openSQL(t, db, 1).BeginTx(t.Context(), nil)
@@ -270,6 +280,7 @@ func TestInCommitsNothingThatItCouldNotUndo(t *testing.T) {
 }
 
 func TestInStoresNoRefusalThatRestsOnADeadlock(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	db := onPostgres(t, 2)
 	runs := 0
@@ -290,6 +301,7 @@ func TestInStoresNoRefusalThatRestsOnADeadlock(t *testing.T) {
 }
 
 func TestInCalledWrongly(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	db := onSQLite(t)
 	for _, tx := range []once.Tx{nil, (*memory.Tx)(nil), &memory.Tx{}, db.Tx(nil)} {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -116,6 +117,7 @@ func slowInsert(ctx context.Context, tx *sqlite.Tx) error {
 }
 
 func TestSQLiteCommitsNoPartOfABody(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	insert := func(ctx context.Context, tx *sqlite.Tx, v string) error {
 		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO rows VALUES (?)", v)

@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -242,6 +243,7 @@ func subjectsOfErasure(records []ops.ErasureRecord) (all []countersign.Subject) 
 }
 
 func TestOneErasureTakesAllOfAnIDAndNothingOfItsNeighbour(t *testing.T) {
+	tier.Slow(t)
 	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.plant(person, personalData)
 		d.plant(person+"0", strangersData)
@@ -269,6 +271,7 @@ func TestOneErasureTakesAllOfAnIDAndNothingOfItsNeighbour(t *testing.T) {
 }
 
 func TestErasureFindsTheRestAfterEachInterruption(t *testing.T) {
+	tier.Slow(t)
 	onEachDesk(t, func(d *privacyDesk, q ops.ErasureQuery) {
 		d.plant(person, personalData)
 		for left := plantedRecords; left > 0; {

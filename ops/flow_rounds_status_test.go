@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -53,6 +54,7 @@ func (s *flowShop) requireNeedy(want ...countersign.Subject) {
 }
 
 func TestStatusWarnsOfALargeRoundUntilItEnds(t *testing.T) {
+	tier.Slow(t)
 	s := newShopOfRounds(t, func(f *flow.Run, _ string, round int) error {
 		for n := 0; round == 1 && n < 13; n++ {
 			page := func(context.Context, string) (string, error) { return strings.Repeat("x", 1<<20-2), nil }
@@ -227,6 +229,7 @@ func TestFirstIsDeadlockedOnlyIfNothingElseCanEndIt(t *testing.T) {
 }
 
 func TestOldStepsAreFoundInLaterAndInLargeRounds(t *testing.T) {
+	tier.Slow(t)
 	s := newShopOfRounds(t, func(f *flow.Run, id string, round int) error {
 		if round < 3 {
 			return flow.Sleep(f, "pause", 100*time.Hour)

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -86,6 +87,7 @@ func TestStoryOpensOnTheCurrentRound(t *testing.T) {
 }
 
 func TestStoryOfManyRoundsIsShortAndFindsAHeldChild(t *testing.T) {
+	tier.Slow(t)
 	s := newSubscriber(t)
 	s.Send(t, "plan", "unmetered")
 	s.Send(t, "plan", slices.Repeat([]string{"basic"}, 100)...)
@@ -102,6 +104,7 @@ func TestStoryOfManyRoundsIsShortAndFindsAHeldChild(t *testing.T) {
 }
 
 func TestStoryOfManyRoundsFindsTheStuckJobOfALateRound(t *testing.T) {
+	tier.Slow(t)
 	const rounds, stuck = 130, 115
 	s := newFlowShop(t, byInput)
 	db, worker := s.db, s.worker
@@ -196,6 +199,7 @@ func TestOperatorSendsASignal(t *testing.T) {
 }
 
 func TestSignalsThatCannotBeSentAreRefused(t *testing.T) {
+	tier.Slow(t)
 	s := newSubscriber(t)
 	send := func(name, value string) error {
 		_, err := s.decide(ops.Decision{Action: ops.Signal, Signal: name, Value: value})

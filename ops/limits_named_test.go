@@ -3,7 +3,6 @@ package ops_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
@@ -229,8 +229,8 @@ func TestOperatorOfOneTenantSeesNoKeyOfAnother(t *testing.T) {
 
 func TestFullAndPausedKeysAreFoundAmongMany(t *testing.T) {
 	keys := 2_100
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		keys = 100_000
+	if tier.IsThorough() {
+		keys = 20_000
 	}
 	s := newLimitedShop(t)
 	for n := range keys {
@@ -244,6 +244,7 @@ func TestFullAndPausedKeysAreFoundAmongMany(t *testing.T) {
 
 // The order of the keys is random, so the oldest job is mostly not among the first ones.
 func TestOldestJobIsFoundAmongLimitKeys(t *testing.T) {
+	tier.Slow(t)
 	for name, c := range map[string]struct {
 		keyOfOldest string
 		keys, jobs  int

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -84,6 +85,7 @@ func subjects(items []ops.Item) (all []countersign.Subject) {
 
 // Jobs end in bursts in which the clock stands still, so many have the same time, and some the same number.
 func TestJobsOfAllTenantsAreInOneOrder(t *testing.T) {
+	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := newShop(t)
 		random := rand.New(rand.NewPCG(3, 4))

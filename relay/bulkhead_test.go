@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -97,6 +98,7 @@ func commitRuns(t *testing.T, db durable.Store, owners int, kinds ...string) {
 }
 
 func TestTroubledKindsDelayNoOthers(t *testing.T) {
+	tier.Slow(t)
 	const hooks = 300
 	for name, c := range map[string]struct {
 		kinds  int

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -87,11 +88,12 @@ func fillOutbox(t *testing.T, db durable.Store, owners, commits int) {
 // Relays are killed at random. Each effect is published, and gets one receipt. Whoever recognises repetitions by their
 // id sees each one once, and those of an owner in order.
 func TestKilledRelaysLoseNothing(t *testing.T) {
+	tier.Slow(t)
 	t.Setenv(folderVariable, t.TempDir())
 	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		t.Parallel() // much of the time, it waits for the leases of killed processes
 		owners, commits, k := 500, 10, processes.Kills{Processes: 2, Steps: 600, Most: 1000}
-		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
+		if !tier.IsThorough() {
 			owners = 150
 		}
 		if at.Kind == "mongo" { // what a transaction has locked stays locked for a while after its process was killed

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/engine"
@@ -49,6 +50,7 @@ func claimOne(t *testing.T, db relay.Store) relay.Claimed {
 }
 
 func TestBrokerCanBeAwayForADay(t *testing.T) {
+	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
 		require.NoError(t, relay.Send(t.Context(), db, message("a", "1"), message("a", "2")))

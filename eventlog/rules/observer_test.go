@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -141,6 +142,7 @@ func (r *reader) repeat() {
 // Whatever is saved, retried, skipped and replayed: no event counts as handled that was not, a
 // save that comes late or twice changes nothing, and everything is handled in the end.
 func TestObserverRulesInRandomHistories(t *testing.T) {
+	tier.Slow(t)
 	for seed := range uint64(1_000) {
 		r := &reader{t: t, rand: rand.New(rand.NewPCG(seed, 0)), now: time.Unix(1_000, 0).UTC()}
 		r.slice.Partitions = map[string]eventlog.Partition{}

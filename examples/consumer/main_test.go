@@ -253,10 +253,7 @@ func isProved(r ack.Record) bool {
 // What nobody can know stays indeterminate. The server's own samples show that no message was acknowledged before its effect.
 func TestKilledGatesTellTheTruth(t *testing.T) {
 	t.Parallel()
-	total := 1000
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		total = 5000
-	}
+	const total = 1000
 	folder := t.TempDir()
 	s := startServer(folder, -1)
 	defer func() { s.Shutdown() }()

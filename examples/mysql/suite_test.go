@@ -28,13 +28,7 @@ func TestDriver(t *testing.T) {
 }
 
 func TestConformance(t *testing.T) {
-	h := harness(needServer(t), needVariable(t, controlVariable))
-	if testing.Short() {
-		h.Rounds = 1
-		storetest.RunGroups(t, h, "values", "transactions", "once", "rows", "kill")
-		return
-	}
-	storetest.Run(t, h)
+	storetest.Run(t, harness(needServer(t), needVariable(t, controlVariable)))
 }
 
 func harness(server *server, control string) storetest.Harness {
@@ -66,6 +60,7 @@ func harness(server *server, control string) storetest.Harness {
 		Wire:     true,
 		Faults:   true,
 		Parallel: true,
+		Rounds:   3,
 	}
 }
 

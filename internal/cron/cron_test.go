@@ -10,6 +10,7 @@ import (
 	_ "time/tzdata" // the zones of the tests exist on every machine
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	robfig "github.com/robfig/cron/v3"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -158,6 +159,7 @@ func oracleTicks(text string, zone *time.Location, after, until time.Time) (all 
 }
 
 func TestTicksFollowTheOracleWhenClocksChange(t *testing.T) {
+	tier.Slow(t)
 	changes := map[string][]string{
 		"Europe/Berlin":       {"2027-03-28", "2027-10-31", "2040-12-31"},
 		"America/New_York":    {"2027-03-14", "2027-11-07"},

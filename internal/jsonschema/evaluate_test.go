@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/testing/harness/cputime"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 )
 
 // problems requires that a document has exactly these, each as pointer and
@@ -202,6 +203,7 @@ func TestValidateIgnoresKeywordsOfOtherDrafts(t *testing.T) {
 
 // An attacker can easily send each of these documents. None may take long to validate.
 func TestValidateBoundsTheWork(t *testing.T) {
+	tier.Slow(t)
 	million := "[" + strings.Repeat("0,", 999_999) + "0]"
 	most := "[" + strings.Repeat("0,", jsonschema.MaxValues-2) + "0]"
 	names := func(n, length int) string {

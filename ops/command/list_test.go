@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -28,6 +29,7 @@ func (s *server) addCancelled(thousands int) {
 }
 
 func TestListOfARareErrorStopsAndSaysHowToGoOn(t *testing.T) {
+	tier.Slow(t)
 	s := newServer(t)
 	s.failWith(occurrence.Never(errors.New("rare")), "first", "second")
 	s.run(0, "cancel -all -reason r")

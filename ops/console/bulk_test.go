@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -81,6 +82,7 @@ func TestBulkActionContinuesAfterAnOutage(t *testing.T) {
 }
 
 func TestPreviewThatIsTooLargeComesInParts(t *testing.T) {
+	tier.Slow(t)
 	db := memory.New()
 	recordExports(t, db, 0, 10_010)
 	preview := newClient(t, db, "ann").get(waitingExports).click("Cancel all")
@@ -95,6 +97,7 @@ func TestPreviewThatIsTooLargeComesInParts(t *testing.T) {
 }
 
 func TestPreviewOfLongIDsFitsIntoAForm(t *testing.T) {
+	tier.Slow(t)
 	db := memory.New()
 	recordExports(t, db, 0, 1)
 	random := rand.NewChaCha8([32]byte{})

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -18,6 +19,7 @@ import (
 )
 
 func TestListFindsAnErrorBehindManyOlderFailures(t *testing.T) {
+	tier.Slow(t)
 	n := newNight(t, occurrence.JobOptions{Attempts: 1, Concurrency: 100})
 	n.record("old", 1_050, "customer is blocked", occurrence.RecordOptions{})
 	n.work()

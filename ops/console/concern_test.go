@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -129,6 +130,7 @@ func TestCardRetriesTheLargestErrorGroupInTwoClicks(t *testing.T) {
 }
 
 func TestCardSaysWhenGroupingHasStopped(t *testing.T) {
+	tier.Slow(t)
 	n := newNight(t, occurrence.JobOptions{Attempts: 1})
 	n.record("order", 1_010, "no VAT number", occurrence.RecordOptions{})
 	n.work()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -77,6 +78,7 @@ func TestConsoleWorksWhereverItIsMounted(t *testing.T) {
 }
 
 func TestEveryLinkLeadsToASafePage(t *testing.T) {
+	tier.Slow(t)
 	shop := incident.New(t, `/../?a=b&c#<img src=x onerror="alert(1)"> %2F+`+"\u202e\n\x1b")
 	before := exportOf(t, shop)
 	kinds := map[string]bool{}

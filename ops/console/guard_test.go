@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/ops/console"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -14,6 +15,7 @@ import (
 var sameOrigin = http.Header{"Sec-Fetch-Site": {"same-origin"}}
 
 func TestEveryRouteChecksTheOperator(t *testing.T) {
+	tier.Slow(t)
 	shop := incident.New(t, "")
 	before := exportOf(t, shop)
 	forms := 0
@@ -87,6 +89,7 @@ func TestChangesMustComeFromTheSameOrigin(t *testing.T) {
 }
 
 func TestPayloadsNeedTheirRight(t *testing.T) {
+	tier.Slow(t)
 	shop := incident.New(t, "")
 	ann := newClient(t, shop.DB, "ann")
 	start := []string{"", "?page=search&q=order"}

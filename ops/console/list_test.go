@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
@@ -137,6 +138,7 @@ func TestGroupOfErrorsIsRetriedWithoutTheOthers(t *testing.T) {
 }
 
 func TestListSaysWhenGroupingHasStopped(t *testing.T) {
+	tier.Slow(t)
 	s := newJobShop(t)
 	s.run(s.invoice, "550", idsFrom("order-", 5_010)...)
 	list := s.ann.get(jobList)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -201,6 +202,7 @@ func TestSchedulesOfOldProcessesTick(t *testing.T) {
 // Old and new processes record, claim, fail, cancel and complete at random. After the backfill, a new one finishes all, in each key's
 // order. Without old processes, it needs no backfill.
 func TestNoJobIsHiddenForGood(t *testing.T) {
+	tier.Slow(t)
 	for seed := range uint64(60) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

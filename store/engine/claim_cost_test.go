@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -162,6 +163,7 @@ func (s *jobShop) workOne(scope, queue countersign.Scope, triggers ...string) fu
 }
 
 func TestCostOfClaimsFollowsTheDueWork(t *testing.T) {
+	tier.Slow(t)
 	hot := occurrence.Record{Trigger: "a", OrderKey: "hot"}
 	roomy := occurrence.ConfigureTrigger{Scope: tenant(0), Trigger: "a", LiveLeases: 10_000}
 	for name, prepare := range map[string]func(s *jobShop, n int) (measured func()){

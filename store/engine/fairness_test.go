@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -52,6 +53,7 @@ var withPartitions = engine.Options{Partition: func(...string) uint16 { return 1
 
 // The first tenant has the oldest jobs, and more kinds than a search scans. Still no tenant gets a second job before all have one.
 func TestQueuesTakeTurns(t *testing.T) {
+	tier.Slow(t)
 	for _, c := range []struct {
 		tenants, kinds, most, processes int
 		options                         engine.Options
@@ -189,6 +191,7 @@ func TestOrderInOneQueueHoldsAmongManyKinds(t *testing.T) {
 }
 
 func TestCostOfAClaimFollowsWhatItTakes(t *testing.T) {
+	tier.Slow(t)
 	for name, prepare := range map[string]func(s *jobShop, n int){
 		"kinds":   func(s *jobShop, n int) { s.fill(tenant(0), n, 12, occurrence.Record{}) },
 		"backlog": func(s *jobShop, n int) { s.fill(tenant(0), 40, n/2, occurrence.Record{}) },

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
@@ -226,6 +227,7 @@ func countRows(t *testing.T, db *memory.Store, name, text string) (count int) {
 }
 
 func TestLongFlowIsErasedAndPrunedInLimitedTransactions(t *testing.T) {
+	tier.Slow(t)
 	ctx := t.Context()
 	db := memory.New()
 	job := longFlow(t, db)

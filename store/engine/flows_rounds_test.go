@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/retention"
@@ -206,6 +207,7 @@ func TestVerifyAcceptsWhatAnOlderReleaseWritesInALongFlow(t *testing.T) {
 }
 
 func TestVerifyFindsDamageOfLongFlows(t *testing.T) {
+	tier.Slow(t)
 	const head, round = "flow/" + flowstore.HeadName, "round/" + flowstore.HeadName
 	firstClosed := "flow-closed/" + flowstore.ClosingKey(flowshop.Private+" approval 0 of 1")
 	rewrite := func(effect, before, after string) func(*subscriber) {
@@ -262,6 +264,7 @@ func TestVerifyFindsDamageOfLongFlows(t *testing.T) {
 
 // The flow closes its 1,000th signal in round 167.
 func TestStoredSizeOfALongFlowIsBoundedUnderRetention(t *testing.T) {
+	tier.Slow(t)
 	synctest.Test(t, func(t *testing.T) {
 		const period = 12 // rounds, and hours
 		db := memory.New()
@@ -463,6 +466,7 @@ func (t meteredTx) Read(ctx context.Context, reads ...*driver.Read) error {
 }
 
 func TestUpkeepReadsLargeHistoriesInPages(t *testing.T) {
+	tier.Slow(t)
 	const mebibyte = 1 << 20
 	s := inFourthRound(t)
 	large := `"` + strings.Repeat("x", mebibyte-10) + `"`

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -277,6 +278,7 @@ func TestExportKeepsUnreadAndClosedSignals(t *testing.T) {
 }
 
 func TestVerifyFindsDamageOfUnreadAndClosedSignals(t *testing.T) {
+	tier.Slow(t)
 	closing := jobstep.Key(countersign.DefaultScope(), "", jobstep.FlowClosing, flowstore.ClosingKey("item")).Effect
 	entry := flowstore.ListOfUnread.Key(countersign.DefaultScope(), billFlow.Trigger(), 0, "").Occurrence
 	for _, c := range []struct {

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
@@ -76,6 +77,7 @@ func (s flowShop) firstSignal(job string) string {
 }
 
 func TestVerifyFindsDamageOfFlows(t *testing.T) {
+	tier.Slow(t)
 	s := newFlowShop(t)
 	require.Empty(t, s.violations())
 	const head = "flow/" + flowstore.HeadName
@@ -133,6 +135,7 @@ func TestVerifyFindsDamageOfFlows(t *testing.T) {
 
 // Each change comes before each read of Verify in turn.
 func TestVerifyAcceptsFlowsThatChangeMeanwhile(t *testing.T) {
+	tier.Slow(t)
 	changes := func(s flowShop) []func() {
 		ctx := s.t.Context()
 		erase := func(id string) {

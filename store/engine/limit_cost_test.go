@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -46,6 +47,7 @@ func (s *jobShop) useUpAll(limit occurrence.LimitOptions) {
 }
 
 func TestCostOfClaimsIgnoresWhatWaitsForLimits(t *testing.T) {
+	tier.Slow(t)
 	work := func(s *jobShop, limit occurrence.LimitOptions, most, want int) func() {
 		return func() {
 			claimed := s.claimUnder(limit, most, 0)

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -16,6 +17,7 @@ import (
 )
 
 func TestOtherJobsOfAQueueDoNotCostItsShareOfALimit(t *testing.T) {
+	tier.Slow(t)
 	for _, c := range []struct {
 		queues  int
 		options engine.Options
@@ -45,6 +47,7 @@ func TestOtherJobsOfAQueueDoNotCostItsShareOfALimit(t *testing.T) {
 }
 
 func TestUrgentJobsOfAQueueDoNotWinItTheShareOfOthers(t *testing.T) {
+	tier.Slow(t)
 	for _, c := range []struct {
 		queues  int
 		options engine.Options
@@ -209,6 +212,7 @@ func TestRateCountsFromTheEndOfAWaitForTheLimit(t *testing.T) {
 
 // A scan passes only some of the full keys, and a claim has room for only one of the others.
 func TestKeysTakeTurnsAmongManyFullOnes(t *testing.T) {
+	tier.Slow(t)
 	for _, queues := range []int{1, 3} {
 		synctest.Test(t, func(t *testing.T) {
 			const free, rounds = 5, 6

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -21,6 +22,7 @@ var shop = countersign.Namespace{EventStore: "shop", Name: "eu"}
 
 // A page ends at its size. No event behind it is lost, whatever the filter leaves out.
 func TestLargePagesLoseNoEvent(t *testing.T) {
+	tier.Slow(t)
 	for _, c := range []struct {
 		name       string
 		a, b, tags int // bytes of the contents of both types, and the number of tags

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -14,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -133,7 +133,7 @@ func TestJobsWhoseStepsDoNotFitWaitForTheNextTransaction(t *testing.T) {
 // At full size, the search for children ends after some thousand, and the other parents have their turn afterwards.
 func TestManyLargeFamiliesArePruned(t *testing.T) {
 	parents, children := 33, 2
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if tier.IsThorough() {
 		children = 160
 	}
 	db := memory.New()

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -29,6 +30,7 @@ func (d *lateReplies) Read(ctx context.Context, reads ...*driver.Read) error {
 }
 
 func TestManyRelaysRarelyChooseTheSameOwners(t *testing.T) {
+	tier.Slow(t)
 	const relays, claims, owners = 32, 15, 4
 	synctest.Test(t, func(t *testing.T) {
 		shared := memory.New().Store

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -172,6 +173,7 @@ func (o *backedUpOutbox) keepUp(rounds int, payload string) int {
 }
 
 func TestMessagesBesideAnOldSnapshotCostTheSame(t *testing.T) {
+	tier.Slow(t)
 	for name, c := range map[string]struct {
 		request relay.ClaimEffects
 		payload string

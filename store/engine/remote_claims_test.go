@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -199,6 +200,7 @@ func idleCost(t *testing.T, workers int, prepare func(remoteShop), claim func(in
 }
 
 func TestAThousandIdleRemoteWorkersCostNoMoreThanTen(t *testing.T) {
+	tier.Slow(t)
 	nothing := func(remoteShop) {}
 	withTenants := func(s remoteShop) {
 		for i := range 50 {

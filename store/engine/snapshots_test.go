@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -46,6 +47,7 @@ func TestSnapshotReadsNoBacklog(t *testing.T) {
 
 // Delayed jobs are not blocked when they are recorded, so a peek must read them.
 func TestSnapshotBehindAnUnblockedBacklog(t *testing.T) {
+	tier.Slow(t)
 	for _, c := range []struct {
 		backlog int
 		shown   string

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/stretchr/testify/assert"
@@ -16,6 +17,7 @@ import (
 // A thousand jobs postpone themselves again and again. They run in the order in which they became due, so a new job waits for one round
 // at most. A claim does not read them all for that.
 func TestReturningJobsGoToTheBack(t *testing.T) {
+	tier.Slow(t)
 	const returning, perClaim = 1000, 25
 	for name, c := range map[string]struct {
 		pattern            occurrence.Record
@@ -71,6 +73,7 @@ func TestReturningJobsGoToTheBack(t *testing.T) {
 }
 
 func TestManyKindsShareALimitRoundRobin(t *testing.T) {
+	tier.Slow(t)
 	for _, c := range []struct {
 		kinds, most, workers int
 		options              engine.Options

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -114,6 +115,7 @@ func TestVerifyKeepsTheDamageOfBusyRecords(t *testing.T) {
 
 // A constraint that is younger than the events leaves the later holders of a value out of the index.
 func TestVerifyAcceptsEveryIndexOfUniqueValues(t *testing.T) {
+	tier.Slow(t)
 	ctx := t.Context()
 	log := eventlog.Log(countersign.Namespace{EventStore: "shop", Name: "eu"})
 	for seed := range uint64(30) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -31,6 +32,7 @@ func withLimit(t *testing.T) (*memory.Store, occurrence.Claimed) {
 }
 
 func TestVerifyFindsDamagedLimits(t *testing.T) {
+	tier.Slow(t)
 	db, _ := withLimit(t)
 	require.NoError(t, db.ConfigureLimitKey(t.Context(), occurrence.ConfigureLimitKey{Limit: "not stored yet", Key: "a", Concurrency: 2}))
 	found, err := engine.Verify(t.Context(), db.Store, nil)

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
@@ -163,6 +164,7 @@ type values = map[string]any
 
 // Each kind of damage is found, under its name.
 func TestVerifyFindsDamage(t *testing.T) {
+	tier.Slow(t)
 	found, err := engine.Verify(t.Context(), full(t).Store, nil)
 	require.NoError(t, err)
 	require.Empty(t, found)

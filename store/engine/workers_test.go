@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -146,6 +147,7 @@ func TestMalformedAttendanceWritesNothing(t *testing.T) {
 }
 
 func TestVerifyFindsDamagedRowsOfWorkers(t *testing.T) {
+	tier.Slow(t)
 	for _, value := range []string{"{", `{"event_store":"shop","worker":"other","seen_at":"2020-01-01T00:00:00Z"}`} {
 		s := newJobShop(t)
 		a := attendances(1)[0]

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -34,6 +35,7 @@ func openOnCluster(t *testing.T, uri string) *mongo.Store {
 }
 
 func TestClusterRoutersSeeEachOthersCommits(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	cluster := clusters.StartSharded(t)
 	cluster.Routers[0].Run("enableSharding", mongo.DefaultDatabase, bson.M{"primaryShard": cluster.Shards[0]})

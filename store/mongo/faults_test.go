@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/mongo"
@@ -315,6 +316,7 @@ func TestContextEndedDuringTheCommit(t *testing.T) {
 // Replies are lost at random, of every command: nothing that was acknowledged is
 // lost, nothing is there twice, and nothing is reported wrongly.
 func TestRandomlyLostReplies(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const goroutines, each = 8, 125
 	var armed atomic.Bool
@@ -373,6 +375,7 @@ func TestRandomlyLostReplies(t *testing.T) {
 
 // Many owners are written at once, and none hinders another.
 func TestManyOwnersAtOnce(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const owners, each = 64, 20
 	s := made(t, &mongo.Options{BusyTimeout: patience}, nil)

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	rowdriver "github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -49,7 +50,12 @@ func callersClient(t cleaner, uri string, opts ...func(*options.ClientOptions)) 
 }
 
 func TestConformance(t *testing.T) {
+	tier.Slow(t)
 	backendtest.RunOtherGroups(t, harness(serverDatabases(t)))
+}
+
+func TestFixtures(t *testing.T) {
+	storetest.RunGroups(t, harness(serverDatabases(t)), backendtest.FixtureGroup)
 }
 
 func TestConcurrentConformance(t *testing.T) {
@@ -59,6 +65,7 @@ func TestConcurrentConformance(t *testing.T) {
 // TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
 // recover, so it is soon back.
 func TestConformanceWithOutages(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	own, err := startDatabases(serverenv.Mongo.Address(t))
 	require.NoError(t, err)
@@ -160,8 +167,9 @@ func (s *owningStore) Close() error {
 // TestConformanceThroughTx sends the suite's transactions in transactions of the caller's, on a client
 // that outlives the store.
 func TestConformanceThroughTx(t *testing.T) {
+	tier.Slow(t)
 	d := serverDatabases(t)
-	backendtest.RunInCallersTx(t, withRows(storetest.Harness{
+	backendtest.RunCases(t, withRows(storetest.Harness{
 		Parallel: true,
 		Rounds:   backendtest.Limit(5),
 		New: func(t storetest.T) storetest.Opener {
@@ -182,12 +190,12 @@ func TestConformanceThroughTx(t *testing.T) {
 // TestConformanceOnCallersClient runs on a client that the store was given, whose own concerns are
 // weak, with another prefix: one that looks like the names of other collections.
 func TestConformanceOnCallersClient(t *testing.T) {
-	backendtest.SkipRareMode(t)
+	tier.Thorough(t)
 	d := serverDatabases(t)
 	const prefix = "inbox_receipts_"
-	backendtest.RunMode(t, storetest.Harness{
+	backendtest.RunCases(t, storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(3),
+		Rounds:   3,
 		New: func(t storetest.T) storetest.Opener {
 			opts := mongo.Options{Database: d.newName(), Prefix: prefix, BusyTimeout: patience}
 			if err := mongo.Migrate(t.Context(), callersClient(t, d.uri, weak), &opts); err != nil {

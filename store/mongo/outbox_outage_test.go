@@ -4,12 +4,14 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/require"
 )
 
 func TestOutboxOutage(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	backendtest.OutboxOutage(t, func(t *testing.T) (operator, relays store.Backend) {
 		o := &mongo.Options{Database: serverDatabases(t).take(t), BusyTimeout: patience}

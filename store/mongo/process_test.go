@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
@@ -23,12 +24,14 @@ import (
 // TestCrashLadder kills a child process before each command that it sends and
 // before each reply that it reads, in turn.
 func TestCrashLadder(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	storetest.CrashLadder(t, ladder(t))
 }
 
 // TestCrashAppends kills child processes there at random.
 func TestCrashAppends(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	storetest.CrashAppends(t, ladder(t))
 }

@@ -5,18 +5,20 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/require"
 )
 
 func TestClaimsForRemoteWorkers(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	testRemoteClaims(t, serverDatabases(t))
 }
 
 // In this layout, the row of a worker is in another partition than its jobs.
 func TestClaimsForRemoteWorkersInTheShardedLayout(t *testing.T) {
-	backendtest.SkipRareMode(t)
+	tier.Thorough(t)
 	t.Parallel()
 	server := serverDatabases(t)
 	d := databasesOn(t, server.uri)

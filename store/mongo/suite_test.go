@@ -1,12 +1,12 @@
 package mongo_test
 
 import (
-	"cmp"
 	"context"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/storetest"
 )
 
@@ -16,13 +16,9 @@ func databasesOn(t *testing.T, uri string) *databases {
 	return &databases{uri: uri, client: callersClient(t, uri)}
 }
 
-// clusterRounds is the number of rounds that make test gives to one node, but only under make thorough.
-func clusterRounds() int { return cmp.Or(backendtest.Limit(1), 10) }
-
-// These tests run a part of the suite, and under make thorough all of it.
-
+// The layout changes where every row is stored, so it gets the whole suite.
 func TestConformanceInTheShardedLayout(t *testing.T) {
-	backendtest.SkipRareMode(t)
+	tier.Thorough(t)
 	server := serverDatabases(t)
 	d := databasesOn(t, server.uri)
 	d.isSharded = true
@@ -32,17 +28,16 @@ func TestConformanceInTheShardedLayout(t *testing.T) {
 		server.all = append(server.all, d.all...) // to be dropped
 	})
 	h := harness(d)
-	h.Rounds = backendtest.Limit(3)
-	backendtest.RunMode(t, h, "random", "once", "transactions",
-		"flows/each_kind_of_step_is_made_and_undone_once", "flows/each_queue_has_its_own_flows", "flows/concurrent_flows_end_whole_or_undone",
-		"evidence/dead_letters_are_erased_and_expire", "evidence/provisional_letters_end_with_their_failure", "evidence/failed_attempts_count_until_the_answer",
-		"evidence/marked_letter_has_one_taker", "evidence/letter_that_was_handled_later_is_no_problem")
+	h.Rounds = 3
+	storetest.Run(t, h)
 }
 
+// Further nodes change when a commit is visible and durable, and what a crash does.
 func TestClusterSuiteOnThreeNodes(t *testing.T) {
+	tier.Thorough(t)
 	set := clusters.StartReplicaSet(t)
 	h := harness(databasesOn(t, set.URI()))
-	h.Rounds = clusterRounds()
+	h.Rounds = 2
 	h.Kill = func(context.Context, storetest.Backend) error {
 		primary := set.AwaitHealthy()
 		primary.Crash()
@@ -50,15 +45,17 @@ func TestClusterSuiteOnThreeNodes(t *testing.T) {
 		primary.Start()
 		return nil
 	}
-	backendtest.RunMode(t, h, backendtest.RandomTransactions)
+	backendtest.RunCases(t, h, backendtest.RandomTransactions, "transactions", "once", "kill")
 }
 
+// Real shards add routers and commits across shards to what [TestConformanceInTheShardedLayout] tests on one node.
 func TestClusterSuiteOnTwoShards(t *testing.T) {
+	tier.Thorough(t)
 	cluster := clusters.StartSharded(t)
 	d := databasesOn(t, cluster.URI())
 	d.isSharded = true
 	h := harness(d)
-	h.Rounds = clusterRounds()
+	h.Rounds = 2
 	h.Kill = func(context.Context, storetest.Backend) error {
 		for _, node := range append(cluster.Routers[:], cluster.Sets[1].Primary) { // a single node elects itself
 			node.Crash()
@@ -66,5 +63,5 @@ func TestClusterSuiteOnTwoShards(t *testing.T) {
 		}
 		return nil
 	}
-	backendtest.RunMode(t, h, "random")
+	backendtest.RunCases(t, h, "random", "concurrency", "transactions", "once", "kill")
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/postgres"
@@ -189,6 +190,7 @@ func (r stalledReader) Read(b []byte) (int, error) {
 }
 
 func TestPodThatFreezesInALargeReplyLosesItsLocks(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	const jobs = 24
 	other, _ := twoPods(t, jobs)

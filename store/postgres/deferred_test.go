@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
@@ -17,6 +18,7 @@ import (
 // tx.Record reads nothing once it knows its trigger. Whatever has changed since, the committed run of the handler has got
 // the verdict that a read would have given.
 func TestDeferredRecordGetsTheVerdictOfARead(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	scope := countersign.DefaultScope()
 	requireStrings := func(t *testing.T, other *postgres.Store) {

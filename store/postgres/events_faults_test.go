@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -335,6 +336,7 @@ func countTo(n int) []int {
 // Bodies that append to the same sequences, and write to the same owner, in opposite
 // orders all succeed.
 func TestBodiesAppendInOppositeOrders(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const rounds = 40
 	sequences := []string{"a", "b", "c", "d"}

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/postgres"
@@ -685,6 +686,7 @@ func TestOldSnapshotOfACallersTransaction(t *testing.T) {
 // Bodies that write to the same owners in opposite orders all succeed, and no
 // deadlock reaches their callers.
 func TestBodiesInOppositeOrders(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const rounds = 200
 	owners := strings.Split("abcdefgh", "")

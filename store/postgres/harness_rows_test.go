@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/storetest"
@@ -83,6 +84,7 @@ func killSession(ctx context.Context, b storetest.Backend, tx store.Backend) err
 
 // TestConformanceOnSQL runs the handlers of the group "rows" on database/sql, which has three kinds of transactions.
 func TestConformanceOnSQL(t *testing.T) {
+	tier.Slow(t)
 	server := serverDSN(t)
 	t.Run("pgx", func(t *testing.T) {
 		h := harnessOnSQL(server, func(s *postgres.Store, c sqldriver.Connector) storetest.Backend { return storeOnSQL{s, sql.OpenDB(c)} })
@@ -103,7 +105,7 @@ func TestConformanceOnSQL(t *testing.T) {
 }
 
 func harnessOnSQL(server string, backend func(*postgres.Store, sqldriver.Connector) storetest.Backend) storetest.Harness {
-	return withRows(storetest.Harness{Faults: true, Parallel: true, Rounds: backendtest.Limit(1), New: func(t storetest.T) storetest.Opener {
+	return withRows(storetest.Harness{Faults: true, Parallel: true, Rounds: 1, New: func(t storetest.T) storetest.Opener {
 		dsn := rowsDatabase(t, server)
 		return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 			s, err := postgres.Open(ctx, dsn, &postgres.Options{BusyTimeout: patience, Clock: o.Clock, Faults: o.Faults})

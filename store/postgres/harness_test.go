@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -305,7 +306,7 @@ func harness(server string, rounds int, connect func(string) string) storetest.H
 		Wire:     true,
 		Faults:   true,
 		Parallel: true,
-		Rounds:   backendtest.Limit(rounds),
+		Rounds:   rounds,
 	})
 }
 
@@ -324,19 +325,25 @@ func openThrough(ctx context.Context, dsn string, o storetest.OpenOptions) (*own
 }
 
 func TestConformance(t *testing.T) {
-	backendtest.RunOtherGroups(t, harness(serverDSN(t), 8, nil))
+	tier.Slow(t)
+	backendtest.RunOtherGroups(t, harness(serverDSN(t), backendtest.Limit(8), nil))
+}
+
+func TestFixtures(t *testing.T) {
+	storetest.RunGroups(t, harness(serverDSN(t), 8, nil), backendtest.FixtureGroup)
 }
 
 func TestConcurrentConformance(t *testing.T) {
-	storetest.RunGroups(t, harness(serverDSN(t), 8, nil), backendtest.ConcurrentGroups...)
+	storetest.RunGroups(t, harness(serverDSN(t), backendtest.Limit(8), nil), backendtest.ConcurrentGroups...)
 }
 
 // TestConformanceWithOutages runs on a server of its own, which it kills. That server has little to
 // recover, so it is soon back.
 func TestConformanceWithOutages(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	server, kill := serverenv.Postgres.Own(t)
-	h := harness(server, 8, nil)
+	h := harness(server, backendtest.Limit(8), nil)
 	if kill != nil {
 		h.Kill = func(ctx context.Context, _ storetest.Backend) error { return kill(ctx) }
 		t.Cleanup(func() { // the server goes with its databases
@@ -356,13 +363,13 @@ func TestDriver(t *testing.T) {
 	for _, mode := range modes {
 		t.Run(mode, func(t *testing.T) {
 			if !strings.HasPrefix(mode, "cache_") {
-				backendtest.SkipRareMode(t)
+				tier.Thorough(t)
 			}
 			storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
 				// These cases are costly, and the others send every type of value in each mode.
 				isBulky := slices.Contains([]string{"large_values_are_kept", "longest_keys_are_kept", "calls_take_many_rows"}, path.Base(t.Name()))
-				if isBulky && mode != modes[0] && os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "1" {
-					t.Skip("only make thorough sends the largest values in every mode")
+				if isBulky && mode != modes[0] {
+					tier.Thorough(t)
 				}
 				dsn := inMode(suiteDatabase(t, server), mode)
 				return func(ctx context.Context) (driver.Driver, error) {
@@ -381,12 +388,13 @@ func TestDriver(t *testing.T) {
 // TestConformanceThroughTx sends the suite's transactions in transactions of the caller's, of pgx and of
 // database/sql.
 func TestConformanceThroughTx(t *testing.T) {
+	tier.Slow(t)
 	server := serverDSN(t)
 	t.Run("pgx", func(t *testing.T) {
-		backendtest.RunInCallersTx(t, withRows(throughTx(server, beginPgx)), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn, backendtest.EndingsInOnceIn)
+		backendtest.RunCases(t, withRows(throughTx(server, beginPgx)), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn, backendtest.EndingsInOnceIn)
 	})
 	t.Run("sql", func(t *testing.T) {
-		backendtest.RunInCallersTx(t, throughTx(server, beginSQL), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests)
+		backendtest.RunCases(t, throughTx(server, beginSQL), backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests)
 	})
 }
 
@@ -403,12 +411,12 @@ func throughTx(server string, begin beginner) storetest.Harness {
 // TestConformanceOnCallersPool runs on a pool that the store was given, in another
 // schema: one that is named like tables are.
 func TestConformanceOnCallersPool(t *testing.T) {
-	backendtest.SkipRareMode(t)
+	tier.Thorough(t)
 	server := serverDSN(t)
 	const schema = "inbox_receipts_id"
-	backendtest.RunMode(t, storetest.Harness{
+	backendtest.RunCases(t, storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(3),
+		Rounds:   3,
 		New: func(t storetest.T) storetest.Opener {
 			dsn := emptyDatabase(t, server)
 			first := callersPool(t, dsn)

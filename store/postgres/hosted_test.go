@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
@@ -51,6 +52,7 @@ func asRole(t *testing.T, admin, rights string) string {
 }
 
 func TestServiceWithoutASuperuser(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for name, c := range map[string]struct {
 		rights, pooler string

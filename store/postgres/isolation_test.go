@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -35,17 +36,18 @@ func atLevel(dsn string, level pgx.TxIsoLevel) string {
 
 // TestConcurrentConformance runs the same groups at READ COMMITTED.
 func TestConformanceAtHigherLevels(t *testing.T) {
-	backendtest.SkipRareMode(t)
+	tier.Thorough(t)
 	for _, level := range levels[1:] {
 		t.Run(string(level), func(t *testing.T) {
 			h := harness(serverDSN(t), 5, func(dsn string) string { return atLevel(dsn, level) })
-			backendtest.RunMode(t, h, "concurrency", "once", "steps", "flows", "transactions")
+			backendtest.RunCases(t, h, "concurrency", "once", "steps", "flows", "transactions")
 		})
 	}
 }
 
 // A caller's transaction can have an older snapshot than the last run of a flow. It must then fail, and not miss that run.
 func TestConformanceThroughTxAtHigherLevels(t *testing.T) {
+	tier.Slow(t)
 	for _, level := range levels[1:] {
 		t.Run(string(level), func(t *testing.T) {
 			cases := storetest.Cases()

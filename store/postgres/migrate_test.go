@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -125,6 +126,7 @@ func TestBlockedMigrationNamesTheTableAndResumes(t *testing.T) {
 
 // The server logs each error that it sends. The pooler has fewer connections than there are processes.
 func TestManyProcessesMigrateWithoutAServerError(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	direct := databaseAtStep(t, 7)
 	// Processes race to write these rows after the steps, which is harmless.

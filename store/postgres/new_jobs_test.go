@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -30,6 +31,7 @@ func newJobsOf(t *testing.T, taker, program string) backendtest.NewJobs {
 
 // The program's session has all settings that could change the meaning of the table's trigger.
 func TestStatementsOfNewJobs(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	program := dsn
@@ -48,6 +50,7 @@ func TestStatementsOfNewJobs(t *testing.T) {
 }
 
 func TestStatementsOfNewJobsInTheDocs(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	admin := migratedDatabase(t, serverDSN(t))
 	service := asRole(t, admin, hasGrants)
@@ -83,6 +86,7 @@ func TestStatementsOfNewJobsInTheDocs(t *testing.T) {
 }
 
 func TestStatementsOfNewJobsByCopy(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := suiteDatabase(t, serverDSN(t))
 	n := newJobsOf(t, dsn, dsn)
@@ -138,6 +142,7 @@ func TestNewJobWithTheNumberOfAnotherIsNotLost(t *testing.T) {
 
 // The rows of several transactions are mixed, and each has more than a taker reads at once.
 func TestTakersOfNewJobsKeepTheOrderOfEachTransaction(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for name, connect := range map[string]func(t *testing.T, dsn string) string{
 		"directly": func(_ *testing.T, dsn string) string { return dsn },

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -15,6 +16,7 @@ import (
 
 // The engine's tests cover the rules. This one shows that the server reports the snapshot, and that its scans end at their bounds.
 func TestRelayBesideABackupSkipsDeletedEntries(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	const published = 300
 	for _, kinds := range [][]string{nil, {"mail"}} {

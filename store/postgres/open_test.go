@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -143,6 +144,7 @@ func TestSchemaVersions(t *testing.T) {
 
 // Eight processes open one empty database at once, and commit.
 func TestManyOpenOneEmptyDatabase(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	for _, schema := range []string{postgres.DefaultSchema, "user"} {
 		dsn := emptyDatabase(t, serverDSN(t))

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5"
@@ -69,12 +70,13 @@ func holdServers(t *testing.T, dsn string, n int) (held []*pgx.Conn) {
 }
 
 func TestConformanceThroughPgBouncer(t *testing.T) {
+	tier.Slow(t)
 	mode := "cache_describe"
 	if pgBouncerSetting(t, "max_prepared_statements") > 0 {
 		mode = "cache_statement"
 	}
 	h := harness(serverDSN(t), 3, func(dsn string) string { return inMode(pooled(t, dsn), mode) })
-	backendtest.RunMode(t, h, "random", "concurrency", "transactions", "once", "events", "limits/racing_claims_share_the_places")
+	backendtest.RunCases(t, h, "random", "concurrency", "transactions", "once", "events", "limits/racing_claims_share_the_places")
 }
 
 func TestPgBouncerKeepsTheGuardOfHandlers(t *testing.T) {

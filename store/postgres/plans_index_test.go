@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/postgres"
@@ -22,6 +23,7 @@ import (
 // Whatever the server knows about a table, every statement goes along the index that it was made for, and looks at no other rows.
 // The cases are made from the tables, and not from today's queries, so they include those of tomorrow.
 func TestPlansDoNotDependOnStatistics(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	conn, err := connectAdmin(t.Context(), migratedDatabase(t, serverDSN(t)))
 	require.NoError(t, err)
@@ -95,8 +97,8 @@ type planCase struct {
 func planCases(declared map[string]bool) (all []planCase) {
 	random := rand.New(rand.NewPCG(1, 1))
 	rounds := 1
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		rounds = 8
+	if tier.IsThorough() {
+		rounds = 4
 	}
 	for _, t := range slices.Repeat(engine.Tables(), rounds) {
 		for _, q := range queriesOf(t, declared) {

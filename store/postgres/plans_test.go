@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -35,6 +36,7 @@ func tablesOf(steps []postgres.Migration) string {
 
 // The plans that a connection keeps read no whole table, although the server knew that all are empty when it made them.
 func TestKeptPlansOfEmptyTablesUseIndexes(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	dsn := migratedDatabase(t, serverDSN(t))
 	require.NoError(t, adminExec(dsn, "VACUUM ANALYSE "+tables()))

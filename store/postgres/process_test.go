@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -12,12 +13,14 @@ import (
 // TestCrashLadder kills a child process at every read and write of its work in
 // turn.
 func TestCrashLadder(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	storetest.CrashLadder(t, ladder(t))
 }
 
 // TestCrashAppends kills child processes there at random.
 func TestCrashAppends(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	storetest.CrashAppends(t, ladder(t))
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/trigger"
@@ -105,11 +106,13 @@ var outdatedCacheCases = map[string]func(t *testing.T, app, other application){
 }
 
 func TestRecordNoticesAnOutdatedCache(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	testOutdatedCache(t, func(t *testing.T) string { return suiteDatabase(t, serverDSN(t)) })
 }
 
 func TestPgBouncerAndAnOutdatedCache(t *testing.T) {
+	tier.Slow(t)
 	testOutdatedCache(t, pooledDatabase)
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/postgres"
@@ -109,6 +110,7 @@ func (*statementCounter) TraceBatchEnd(context.Context, *pgx.Conn, pgx.TraceBatc
 
 // Each statement costs the server about as much as a look-up, also if it shares its round trip.
 func TestStatementsOfAMessage(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	config, err := pgxpool.ParseConfig(suiteDatabase(t, serverDSN(t)))
 	require.NoError(t, err)

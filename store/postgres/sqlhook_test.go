@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -46,6 +47,7 @@ func (a application) handleOnSQL(t *testing.T, id string, handle func(context.Co
 }
 
 func TestStatementsOnSQLFollowTheRequestsBeforeThem(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	onEachHandle(t, nil, testStatementsFollowRequests)
 }

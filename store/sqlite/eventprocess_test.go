@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -20,6 +21,7 @@ import (
 // by two of them, and under a scope. Meanwhile another process follows the sequence:
 // it sees every number once and in order, and hears of those of others.
 func TestManyProcessesAppendToOneSequence(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shared.db")
 	s, err := sqlite.Open(t.Context(), path, &sqlite.Options{BusyTimeout: patience})

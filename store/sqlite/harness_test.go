@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -22,7 +23,12 @@ import (
 )
 
 func TestConformance(t *testing.T) {
+	tier.Slow(t)
 	backendtest.RunOtherGroups(t, harness())
+}
+
+func TestFixtures(t *testing.T) {
+	storetest.RunGroups(t, harness(), backendtest.FixtureGroup)
 }
 
 func TestConcurrentConformance(t *testing.T) {
@@ -53,6 +59,7 @@ const patience = time.Minute
 
 // TestConformanceThroughTx sends the suite's transactions in transactions of the caller's.
 func TestConformanceThroughTx(t *testing.T) {
+	tier.Slow(t)
 	h := backendtest.WithSQLiteRows(storetest.Harness{
 		Parallel: true,
 		Rounds:   backendtest.Limit(10),
@@ -66,17 +73,17 @@ func TestConformanceThroughTx(t *testing.T) {
 	}, sqlOf)
 	// The store has no hooks on a caller's connection, so after a rollback it can't stop the caller's own statements.
 	h.Endings = nil
-	backendtest.RunInCallersTx(t, h, backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn)
+	backendtest.RunCases(t, h, backendtest.RandomTransactions, backendtest.FlowRequests, backendtest.LimitRequests, backendtest.RowsInOnceIn)
 }
 
 // TestConformanceOnCallersHandle runs on a handle that the store was given, with
 // another prefix: one that looks like the names of other tables.
 func TestConformanceOnCallersHandle(t *testing.T) {
-	backendtest.SkipRareMode(t)
+	tier.Thorough(t)
 	const prefix = "inbox_receipts_"
-	backendtest.RunMode(t, storetest.Harness{
+	backendtest.RunCases(t, storetest.Harness{
 		Parallel: true,
-		Rounds:   backendtest.Limit(5),
+		Rounds:   5,
 		New: func(t storetest.T) storetest.Opener {
 			path := filepath.Join(t.TempDir(), "app.db")
 			first := callersDB(t, path)

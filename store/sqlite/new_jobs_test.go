@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/cputime"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -53,6 +54,7 @@ func TestNewJobsFromTheTriggerOfTheDocs(t *testing.T) {
 
 // The triggers run in the SQLite of the program that inserts, which can be much older than the store's.
 func TestNewJobsFromTheShell(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	if _, err := exec.LookPath("sqlite3"); err != nil {
 		t.Skip("this test needs the shell sqlite3 in PATH")
@@ -80,6 +82,7 @@ func TestNewJobsFromTheShell(t *testing.T) {
 
 // An insert holds the file's write lock.
 func TestNewJobsAreCheckedInLinearTime(t *testing.T) {
+	tier.Slow(t)
 	const size, mostUnits = occurrence.MaxPayloadBytes / 8, 25
 	n := newJobsIn(t, migratedFile(t), "SELECT 1")
 	for name, payload := range backendtest.AwkwardPayloads(size) {

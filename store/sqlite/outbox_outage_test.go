@@ -6,12 +6,14 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
 
 func TestOutboxOutage(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	backendtest.OutboxOutage(t, func(t *testing.T) (operator, relays store.Backend) {
 		path := filepath.Join(t.TempDir(), "outbox.db")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
@@ -24,12 +25,14 @@ import (
 
 // TestCrashLadder kills a child process at every statement of its work in turn.
 func TestCrashLadder(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	storetest.CrashLadder(t, ladder(t))
 }
 
 // TestCrashAppends kills child processes at random statements.
 func TestCrashAppends(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	storetest.CrashAppends(t, ladder(t))
 }
@@ -81,6 +84,7 @@ func TestChildProcess(t *testing.T) {
 
 // Eight processes open one new file at once, migrate it, and commit.
 func TestManyProcessesOpenOneNewFile(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shared.db")
 	var wg sync.WaitGroup
@@ -127,6 +131,7 @@ func openAndCommit(t *testing.T, path, name string) {
 // A process under load is killed at a random instant, again and again: whatever
 // it acknowledged is there, and every image is whole.
 func TestKilledUnderLoad(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "killed.db")
 	acknowledged := map[string]uint64{}

@@ -6,11 +6,13 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
 
 func TestClaimsForRemoteWorkers(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	backendtest.RemoteClaims(t, func(t *testing.T) (servers [2]backendtest.JobStore) {
 		path := filepath.Join(t.TempDir(), "jobs.db")

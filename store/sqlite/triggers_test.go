@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/countersign/countersign/trigger"
@@ -15,6 +16,7 @@ import (
 
 // A page of a queue can have more triggers than SQLite allows terms in a compound statement.
 func TestPageOfManyTriggers(t *testing.T) {
+	tier.Slow(t)
 	const total = 700
 	db, err := sqlite.Open(t.Context(), filepath.Join(t.TempDir(), "shop.db"), nil)
 	require.NoError(t, err)

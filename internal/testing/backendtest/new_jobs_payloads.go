@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jsonschema"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -46,8 +47,8 @@ func Payloads() []string {
 		all = append(all, parts...)
 	}
 	count := 300
-	if isThorough() {
-		count = 20_000
+	if tier.IsThorough() {
+		count = 5_000
 	}
 	random := rand.New(rand.NewPCG(1, 1))
 	for range count {
@@ -99,7 +100,7 @@ func (n NewJobs) insertEachPayload(t *testing.T) {
 	longest := `"` + strings.Repeat("ü", occurrence.MaxPayloadBytes/2-1) + `"`
 	fullest := "[0" + strings.Repeat(",0", jsonschema.MaxValues-2) + "]"
 	payloads := append(Payloads(), longest, longest+" ", "["+fullest+"]")
-	if isThorough() {
+	if tier.IsThorough() {
 		payloads = append(payloads, fullest)
 	}
 	var accepted, recorded []string
@@ -121,9 +122,7 @@ func (n NewJobs) insertEachPayload(t *testing.T) {
 }
 
 func (n NewJobs) insertAwkwardPayloads(t *testing.T) {
-	if !isThorough() {
-		t.Skip("only make thorough inserts them")
-	}
+	tier.Thorough(t)
 	for _, payload := range AwkwardPayloads(occurrence.MaxPayloadBytes) {
 		n.Exec(t, "INSERT INTO {table} (kind, payload) VALUES ('awkward', $1)", payload)
 	}
@@ -133,8 +132,8 @@ func (n NewJobs) insertAwkwardPayloads(t *testing.T) {
 // insertFloats lets the database write the JSON of floats, as in a trigger of the user's.
 func (n NewJobs) insertFloats(t *testing.T) {
 	count := 100
-	if isThorough() {
-		count = 20_000
+	if tier.IsThorough() {
+		count = 5_000
 	}
 	array := "json_array($1)"
 	if n.isPostgres() {

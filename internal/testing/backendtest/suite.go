@@ -4,18 +4,21 @@ package backendtest
 
 import (
 	"math/rand/v2"
-	"os"
 	"slices"
 	"sync"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/storetest"
 )
+
+// FixtureGroup has the JSON fixtures of package conformance, which make test runs on each database.
+const FixtureGroup = "fixtures"
 
 // OutageGroups are the groups whose cases cut connections or kill the server.
 var OutageGroups = []string{"wire", "kill"}
 
-// ConcurrentGroups have a test of their own, which make race runs under the race detector. That
+// ConcurrentGroups have a test of their own, which make test runs, and CI under the race detector. That
 // test must not be parallel: one case counts the goroutines of the process.
 var ConcurrentGroups = []string{"concurrency", "transactions", "once", "handle"}
 
@@ -28,76 +31,29 @@ const FlowRequests = "flows/requests_commit_with_their_transaction"
 // LimitRequests is the case that claims, completes and throttles jobs with named limits inside of transactions.
 const LimitRequests = "limits/places_commit_with_their_transaction"
 
-func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" }
-
-// Limit returns n as a count for package storetest. Under make thorough it returns 0, which means
-// the full count.
+// Limit returns the count for a test that leaves something to chance: n, or four times as many under make thorough.
 func Limit(n int) int {
-	if isThorough() {
-		return 0
+	if tier.IsThorough() {
+		return 4 * n
 	}
 	return n
 }
 
-// RunOtherGroups runs all groups but [OutageGroups] and [ConcurrentGroups].
+// RunOtherGroups runs all groups but [FixtureGroup], [OutageGroups] and [ConcurrentGroups].
 func RunOtherGroups(t *testing.T, h storetest.Harness) {
 	t.Helper()
+	withOwnTest := slices.Concat([]string{FixtureGroup}, OutageGroups, ConcurrentGroups)
 	var groups []string
 	for _, c := range storetest.Cases() {
-		if !slices.Contains(OutageGroups, c.Group) && !slices.Contains(ConcurrentGroups, c.Group) {
+		if !slices.Contains(withOwnTest, c.Group) {
 			groups = append(groups, c.Group)
 		}
 	}
 	storetest.RunGroups(t, h, groups...)
 }
 
-// RunMode tests another way to open a store. It runs what this mode changes: groups, and cases
-// given as group/name. An unknown name fails the test. Under make thorough it runs the whole
-// suite, so t must not be parallel.
-func RunMode(t *testing.T, h storetest.Harness, changed ...string) {
-	t.Helper()
-	if isThorough() {
-		storetest.Run(t, h)
-		return
-	}
-	RunCases(t, h, changed...)
-}
-
-// ofOwnTransactions are the cases about how a store begins and commits a transaction: with a bad context, inside of another one, or
-// with a fault that a test has asked for.
-var ofOwnTransactions = []string{
-	"handle/calls_that_can_not_be_carried_out_leave_no_trace",
-	"transactions/do_not_wait_for_themselves",
-	"transactions/say_what_became_of_their_commit",
-}
-
-// RunInCallersTx is [RunMode] for a harness whose Atomically begins a transaction of the caller's, so that the store has no say in that.
-func RunInCallersTx(t *testing.T, h storetest.Harness, changed ...string) {
-	t.Helper()
-	if isThorough() {
-		changed = nil
-		for _, c := range storetest.Cases() {
-			switch {
-			case slices.Contains(ofOwnTransactions, c.String()):
-			case c.Group == "handle" || c.Group == "transactions":
-				changed = append(changed, c.String())
-			case !slices.Contains(changed, c.Group):
-				changed = append(changed, c.Group)
-			}
-		}
-	}
-	RunCases(t, h, changed...)
-}
-
-// SkipRareMode skips the test of a mode that few users have, except under make thorough.
-func SkipRareMode(t *testing.T) {
-	t.Helper()
-	if !isThorough() {
-		t.Skip("only make thorough runs this rare mode")
-	}
-}
-
-// RunCases runs groups, and cases given as group/name. An unknown name fails the test.
+// RunCases runs groups, and cases given as group/name. An unknown name fails the test. Each backend runs the whole suite once, so
+// a test of another way to open it names only what that way can affect.
 func RunCases(t *testing.T, h storetest.Harness, names ...string) {
 	t.Helper()
 	cases := storetest.Cases()

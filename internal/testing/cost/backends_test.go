@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -188,8 +187,6 @@ func (m *meteredDB) wholeCostOf(f func()) wholeCost {
 	read := m.costOf(f)
 	return wholeCost{read, size{m.writtenRows.Load(), m.writtenBytes.Load()}, m.commits.Load()}
 }
-
-func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" }
 
 func onEachBackend(t *testing.T, test func(t *testing.T, db *meteredDB)) {
 	for _, backend := range allBackends {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
@@ -13,8 +14,8 @@ import (
 func TestLooksReadNoMoreOfMoreLimitKeys(t *testing.T) {
 	const few = occurrence.MaxCount + 2_500 // enough to fill every sample
 	many := few + few/2
-	if isThorough() {
-		many = 100_000
+	if tier.IsThorough() {
+		many = 4 * few
 	}
 	db := openMetered(t, "memory")
 	s := db.newProcess()

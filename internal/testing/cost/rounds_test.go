@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
@@ -202,9 +203,7 @@ func TestLateRoundsCostTheSame(t *testing.T) {
 }
 
 func TestRoundsCostTheSameOnceClosedNamesExpire(t *testing.T) {
-	if !isThorough() {
-		t.Skip("set COUNTERSIGN_TEST_THOROUGH")
-	}
+	tier.Thorough(t)
 	requireSameCosts(t, openMetered(t, "memory"), flowstore.MostClosed+100)
 }
 
@@ -220,7 +219,7 @@ func (s *subscription) sizeUnderRetention(round, keptRounds int) size {
 func TestRetentionBoundsTheSizeOfAFlow(t *testing.T) {
 	const keptRounds = 3
 	early, late := 3*keptRounds, 5*keptRounds
-	if isThorough() {
+	if tier.IsThorough() {
 		early, late = flowstore.MostClosed+100, flowstore.MostClosed+400
 	}
 	s := newBiller(t, openMetered(t, "memory")).start()

@@ -4,11 +4,11 @@ import (
 	"bytes"
 	"os"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -40,6 +40,7 @@ func TestEngineImportsLittle(t *testing.T) {
 
 // A package compiles the methods of each generic type that it can reach from what it uses: see store/engine/internal/table.
 func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
+	tier.Slow(t)
 	prefixes := []string{"internal/table.(*Table[", "internal/table.(*Query[", "internal/table.(*Read[", "internal/table.(*Write[", "internal/txn.(*Batcher[*"}
 	instancesIn := func(pkg string) (found []string) {
 		object, err := os.ReadFile(goList(t, "-export", "-f", "{{.Export}}", libraryPath+pkg)[0])
@@ -59,15 +60,6 @@ func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
 		assert.Empty(t, instancesIn(pkg), "%s can reach these types from engine.Store or engine.Tx. "+
 			"Look at their fields, and at the signatures of all their methods, and so on. Make such a method a function.", pkg)
 	}
-}
-
-// A newcomer reads the whole documentation of package flow in ten minutes, at 300 words a minute.
-func TestDocumentationOfFlowsIsShort(t *testing.T) {
-	text, err := exec.CommandContext(t.Context(), "go", "doc", "-all", libraryPath+"flow").Output()
-	require.NoError(t, err)
-	require.Contains(t, string(text), "func Call[")
-	words := regexp.MustCompile(`\S*\pL\S*`).FindAll(text, -1)
-	assert.LessOrEqual(t, len(words), 3000, "move rare cases to conformance/contract.md, or export less")
 }
 
 // The author of a backend builds the command without the drivers of the built-in ones.

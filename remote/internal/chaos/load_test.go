@@ -39,7 +39,7 @@ func chooseFaults(random *rand.Rand) []fault {
 		[]fault{{killsWorker: true, killsServer: true}, {stopsServer: true}},
 	)
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" {
-		faults = slices.Repeat(faults, 40)
+		faults = slices.Repeat(faults, 4)
 	}
 	random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	return faults

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/storetest"
 	"github.com/stretchr/testify/assert"
 )
@@ -37,7 +36,7 @@ const losesEachMessage = "wire/each_message_of_a_request_lost"
 // HTTP/2, so they are left out over gRPC.
 var countsMessages = []string{losesEachMessage, "wire/network_that_goes_down", "wire/faults_at_random"}
 
-// shortForm has the cases that run on each database by default.
+// shortForm has the cases that run on each database. The others only repeat there what the backends' own tests prove.
 var shortForm = []string{
 	"random/queues_follow_the_contract",
 	"random/events_follow_the_contract",
@@ -82,6 +81,7 @@ func isInShortForm(c storetest.Case) bool { return slices.Contains(shortForm, c.
 // cutsConnections reports whether a case needs all its requests to go over the wire.
 func cutsConnections(c storetest.Case) bool { return slices.Contains(c.Needs, storetest.NeedWire) }
 
+// protocolsToTest returns the protocols for the whole suite. Make thorough adds the default, which only encodes differently.
 func protocolsToTest() []protocol {
 	if isThorough {
 		return []protocol{overGRPC, overJSON, overDefault}
@@ -93,7 +93,7 @@ func protocolsToTest() []protocol {
 func TestBareClientConforms(t *testing.T) {
 	for _, p := range protocolsToTest() {
 		t.Run(p.name, func(t *testing.T) {
-			s := setup{newDatabase: inMemory(t), protocol: p, isBare: true, rounds: backendtest.Limit(5)}
+			s := setup{newDatabase: inMemory(t), protocol: p, isBare: true, rounds: 5}
 			omitted := checksFirst
 			if p.options.GRPC {
 				omitted = slices.Concat(checksFirst, countsMessages)
@@ -113,8 +113,8 @@ func TestCompletedClientConforms(t *testing.T) {
 	for _, database := range databases {
 		for _, p := range protocolsToTest() {
 			t.Run(database.name+"/"+p.name, func(t *testing.T) {
-				s := setup{newDatabase: database.open(t), protocol: p, rounds: backendtest.Limit(10)}
-				if database.name == "memory" || isThorough {
+				s := setup{newDatabase: database.open(t), protocol: p, rounds: 10}
+				if database.name == "memory" {
 					cases := casesWhere(func(c storetest.Case) bool { return !cutsConnections(c) })
 					runCases(t, s, cases, least{cases: 95, calls: 4_000, hasEachMethod: true})
 					return

@@ -5,13 +5,13 @@ package sqlitesuite
 import (
 	"context"
 	"database/sql"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -26,8 +26,8 @@ type Driver func(path string) (*sql.DB, error)
 // patience is the busy timeout of tests with many writers on a slow machine.
 const patience = time.Minute
 
-// Run runs all tests. Of package storetest it runs a few groups, or everything if
-// COUNTERSIGN_TEST_THOROUGH is set.
+// Run runs all tests. Of package storetest it runs what a driver can affect: transactions, and under make thorough also how each
+// type of value is sent and read.
 func Run(t *testing.T, d Driver) {
 	RunTransactions(t, d)
 	t.Run("values come back unchanged", d.readValues)
@@ -36,12 +36,11 @@ func Run(t *testing.T, d Driver) {
 		backendtest.NewJobs{Store: newStore(t, db, patience), SQL: db, Name: sqlitedb.DefaultPrefix + "new_jobs"}.Run(t)
 	})
 	t.Run("storetest", func(t *testing.T) {
-		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
-			storetest.RunGroups(t, d.harness(), "transactions", "once", "rows")
-			return
+		storetest.RunGroups(t, d.harness(), "transactions", "once", "rows")
+		if tier.IsThorough() {
+			backendtest.RunCases(t, d.harness(), backendtest.RandomTransactions, "concurrency")
+			storetest.RunDriver(t, d.newDatabase)
 		}
-		storetest.Run(t, d.harness())
-		storetest.RunDriver(t, d.newDatabase)
 	})
 }
 
@@ -79,6 +78,7 @@ func (d Driver) harness() storetest.Harness {
 		},
 		Faults:   true,
 		Parallel: true,
+		Rounds:   5,
 	}, func(tx store.Backend) *sql.Tx { return tx.(*sqlitedb.Tx).SQL })
 }
 

@@ -78,7 +78,7 @@ func TestDriversFollowTheContract(t *testing.T) {
 	onEachDriver(t, func(t *testing.T, open opener) {
 		for name, isCallers := range map[string]bool{"OnSQL": false, "TxSQL": true} {
 			t.Run(name, func(t *testing.T) {
-				random.Run(t, storetest.Harness{Rounds: backendtest.Limit(5), New: func(storetest.T) storetest.Opener {
+				random.Run(t, storetest.Harness{Rounds: 3, New: func(storetest.T) storetest.Opener {
 					at := acceptance.NewPlace(t, acceptance.Postgres)
 					handle := openHandle(t, open, urlOf(t, at))
 					handle.SetMaxIdleConns(1)
