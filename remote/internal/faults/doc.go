@@ -4,7 +4,7 @@
 // the public API. Their handlers write into books that the test keeps, so no verdict depends on the store's own view alone. In every
 // cell, no job may be lost, run twice at once, or run again after it has completed.
 //
-// make test-faults-short and make test-faults install the packages, and choose a form with the flag -form. Without it, only the Go
+// make test-faults installs the packages, and sets the flag -form to short, or with THOROUGH=1 to full. Without that flag, only the Go
 // worker runs the few rows that test the databases too. To run one row, pass a name such as RUN=TestFaults/lost_reply_to_claim/python
 // to make. The cells run side by side, and spend most of their time waiting.
 package faults

@@ -5,7 +5,7 @@
 //	<!-- generated: errors -->
 //	<!-- end -->
 //
-// A test builds the part from the code and calls [Check]. "make generate-docs" runs those tests so that they write their parts.
+// A test builds the part from the code and calls [Check]. "make generate-go" runs those tests so that they write their parts.
 package generated
 
 import (
@@ -34,7 +34,7 @@ func Check(t *testing.T, page, name, text string) {
 
 	want := "\n\n" + strings.TrimSpace(text) + "\n\n"
 	if os.Getenv(writeVariable) == "" {
-		assert.Equal(t, want, part, "%s is out of date: run make generate-docs", page)
+		assert.Equal(t, want, part, "%s is out of date: run make generate-go", page)
 		return
 	}
 	require.NoError(t, os.WriteFile(page, []byte(before+startComment+want+endComment+after), 0o600))

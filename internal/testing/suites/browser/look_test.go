@@ -157,7 +157,7 @@ func (b *tab) save(shot chromedp.Action[[]byte], file string) {
 // The picture is the quickstart's console, after it has watched the traffic for a while.
 func TestPictureOfTheReadme(t *testing.T) {
 	if *picture == "" {
-		t.Skip("make console-picture runs it")
+		t.Skip("it needs the flag -picture")
 	}
 	b := openTab(t)
 	program := filepath.Join(t.TempDir(), "quickstart")
