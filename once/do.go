@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // Do handles a message once. If the message has no answer yet, Do runs handle in a
@@ -43,20 +44,37 @@ import (
 //
 // [AckSafe] and [IsDeadLetter] sort them for you.
 func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle func(ctx context.Context, tx T) (Answer, error)) (answer Answer, err error) {
+	var h handler
+	if handle != nil {
+		h = func(ctx context.Context, tx Tx) (any, error) {
+			answer, err := handle(ctx, tx.(T))
+			return &answer, err
+		}
+	}
+	err = do(ctx, untyped.Widen[Tx, T](db), db, m, h, &answer)
+	return answer, err
+}
+
+// A handler is a user's function that returns a pointer to its answer.
+type handler func(ctx context.Context, tx Tx) (answer any, err error)
+
+// do does the work of [Do], which is compiled again for each type of answer: see package [untyped]. store is the user's database, from
+// which db was made. answer points to a zero value, which stays zero after an error.
+func do(ctx context.Context, db Database[Tx], store any, m Message, handle handler, answer any) (err error) {
 	if err := checkUsage(m.Handler, ctx != nil, db != nil, handle != nil); err != nil {
-		return answer, err
+		return err
 	}
 	key := m.key()
 	if err := key.Check(); err != nil {
-		return answer, err
+		return err
 	}
 	ctx = countersign.WithCause(ctx, countersign.NewSubject(countersign.MessageSubject, m.Handler, m.ID))
-	ctx, end := telemetry.Begin(ctx, telemetry.Of(db), countersign.Operation{Name: countersign.HandleMessage, Kind: m.Handler, ID: m.ID})
+	ctx, end := telemetry.Begin(ctx, telemetry.Of(store), countersign.Operation{Name: countersign.HandleMessage, Kind: m.Handler, ID: m.ID})
 	handled := false
 	err = telemetry.ErrNotReturned // after a panic
 	defer func() { end(!handled, err) }()
 	record, err := repeat.WhileUnknown(ctx, repeats, func() (*Record, error) {
-		return handleOnce(ctx, db, key, func(ctx context.Context, tx T) ([]byte, error) {
+		return handleOnce(ctx, db, key, func(ctx context.Context, tx Tx) ([]byte, error) {
 			handled = true
 			answer, err := handle(ctx, tx)
 			if err != nil {
@@ -71,19 +89,19 @@ func Do[Answer any, T Tx](ctx context.Context, db Database[T], m Message, handle
 	})
 	switch {
 	case err != nil:
-		return answer, err
+		return err
 	case record.BodySum != key.BodySum:
-		return answer, &IDConflictError{Handler: m.Handler, ID: m.ID}
+		return &IDConflictError{Handler: m.Handler, ID: m.ID}
 	case record.Refused:
-		return answer, &RefusedError{Handler: m.Handler, ID: m.ID, Reason: string(record.Answer)}
+		return &RefusedError{Handler: m.Handler, ID: m.ID, Reason: string(record.Answer)}
 	case len(record.Answer) == 0:
-		return answer, &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Err: ErrErased}
+		return &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Err: ErrErased}
 	}
-	if err := json.Unmarshal(record.Answer, &answer); err != nil {
-		var none Answer
-		return none, &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Answer: record.Answer, Err: err}
+	if err := json.Unmarshal(record.Answer, answer); err != nil {
+		untyped.Clear(answer)
+		return &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Answer: record.Answer, Err: err}
 	}
-	return answer, nil
+	return nil
 }
 
 func checkUsage(handler string, context, database, function bool) error {
@@ -110,9 +128,9 @@ func (e *handlerFailed) Error() string { return e.err.Error() }
 func (e *handlerFailed) Unwrap() error { return e.err }
 
 // handleOnce returns the record that the message has in the end.
-func handleOnce[T Tx](ctx context.Context, db Database[T], key Key, handle func(ctx context.Context, tx T) ([]byte, error)) (*Record, error) {
+func handleOnce(ctx context.Context, db Database[Tx], key Key, handle func(ctx context.Context, tx Tx) ([]byte, error)) (*Record, error) {
 	var label datasubject.Label // as the last run has left it
-	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx T) (Record, error) {
+	record, err := recordOnce(ctx, db, key, func(ctx context.Context, tx Tx) (Record, error) {
 		answer, err := handle(ctx, tx)
 		label = datasubject.Of(ctx)
 		return Record{Key: key, Answer: answer}, err
@@ -129,16 +147,16 @@ func handleOnce[T Tx](ctx context.Context, db Database[T], key Key, handle func(
 	}
 	// What the handler wrote is rolled back. The refusal needs a transaction of its
 	// own; another delivery may have been answered in between, and then that counts.
-	return recordOnce(datasubject.With(ctx, label), db, key, func(context.Context, T) (Record, error) {
+	return recordOnce(datasubject.With(ctx, label), db, key, func(context.Context, Tx) (Record, error) {
 		return Record{Key: key, Refused: true, Answer: reasonOf(failed.err)}, nil
 	})
 }
 
 // recordOnce returns the message's record. If there is none, newRecord makes it in
 // the same transaction.
-func recordOnce[T Tx](ctx context.Context, db Database[T], key Key, newRecord func(ctx context.Context, tx T) (Record, error)) (*Record, error) {
+func recordOnce(ctx context.Context, db Database[Tx], key Key, newRecord func(ctx context.Context, tx Tx) (Record, error)) (*Record, error) {
 	var record *Record
-	err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx T) error {
+	err := db.InTx(runner.ForHandler(ctx), func(ctx context.Context, tx Tx) error {
 		var err error
 		if record, err = tx.LockMessage(ctx, key); record != nil || err != nil {
 			return err
@@ -157,11 +175,11 @@ func recordOnce[T Tx](ctx context.Context, db Database[T], key Key, newRecord fu
 	return record, nil
 }
 
-// encode returns the answer as JSON, if it can be stored and read back.
-func encode[Answer any](answer Answer) ([]byte, error) {
-	text, err := json.Marshal(&answer) // its methods may have a pointer receiver
+// encode returns the answer behind a pointer as JSON, if it can be stored and read back.
+func encode(answer any) ([]byte, error) {
+	text, err := json.Marshal(answer)
 	if err == nil {
-		err = json.Unmarshal(text, new(Answer))
+		err = json.Unmarshal(text, untyped.New(untyped.TypeOf(answer)))
 	}
 	if err != nil {
 		return nil, &countersign.MalformedError{Field: "answer", Reason: fmt.Sprintf("can't be stored as JSON and read back: %v", err)}

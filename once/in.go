@@ -47,40 +47,55 @@ func (r Result[Answer]) AckSafe() bool { return r.outcome != nil && r.outcome.is
 // A transaction can handle many messages, one after the other or inside a handler, with that handler's
 // context. A call that overlaps with another gets a [*UsageError].
 func In[Answer any](ctx context.Context, tx Tx, m Message, handle func(ctx context.Context) (Answer, error)) (Result[Answer], error) {
+	var h func(ctx context.Context) (any, error)
+	if handle != nil {
+		h = func(ctx context.Context) (any, error) {
+			answer, err := handle(ctx)
+			return &answer, err
+		}
+	}
+	var answer Answer
+	outcome, isDuplicate, err := doIn(ctx, tx, m, h, &answer)
+	return Result[Answer]{Answer: answer, Duplicate: isDuplicate, outcome: outcome}, err
+}
+
+// doIn does the work of [In], as [do] does that of [Do].
+func doIn(ctx context.Context, tx Tx, m Message, handle func(ctx context.Context) (any, error), answer any) (outcome *provisional, isDuplicate bool, err error) {
 	if err := checkUsage(m.Handler, ctx != nil, tx != nil, handle != nil); err != nil {
-		return Result[Answer]{}, err
+		return nil, false, err
 	}
 	var stack *savepoint.Stack
 	if p := port.Of(tx); p != nil {
 		stack = p.Savepoints()
 	}
 	if stack == nil {
-		return Result[Answer]{}, &UsageError{Reason: fmt.Sprintf("In needs a transaction of package engine, and this %T is none: if it wraps one, let it embed that", tx)}
+		return nil, false, &UsageError{Reason: fmt.Sprintf("In needs a transaction of package engine, and this %T is none: if it wraps one, let it embed that", tx)}
 	}
 	ctx, frame := stack.Push(ctx)
 	if frame == nil {
-		return Result[Answer]{}, &UsageError{Reason: "another call of In is under way in the transaction, and the context is not its handler's"}
+		return nil, false, &UsageError{Reason: "another call of In is under way in the transaction, and the context is not its handler's"}
 	}
 	defer frame.Pop()
 
 	db := &joined{tx: tx, frame: frame}
 	hasRun := false
-	answer, err := Do(ctx, db, m, func(ctx context.Context, _ Tx) (none Answer, _ error) {
+	inSavepoint := func(ctx context.Context, _ Tx) (any, error) {
 		ctx, err := db.setSavepoint(ctx)
 		if err != nil {
-			return none, err
+			return nil, err
 		}
 		hasRun = true
 		return handle(ctx)
-	})
+	}
+	err = do(ctx, db, db, m, inSavepoint, answer)
 	if !AckSafe(err) {
-		return Result[Answer]{}, err
+		return nil, false, err
 	}
-	result := Result[Answer]{Answer: answer, Duplicate: !hasRun, outcome: &provisional{err: err, frame: frame, apart: db.apart}}
+	outcome = &provisional{err: err, frame: frame, apart: db.apart}
 	if err != nil {
-		return result, result.outcome
+		return outcome, !hasRun, outcome
 	}
-	return result, nil
+	return outcome, !hasRun, nil
 }
 
 // provisional is an outcome that may be acknowledged once it is committed. It is returned as an error
