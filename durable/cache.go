@@ -9,15 +9,15 @@ import (
 
 // cachedState is an owner's state after all records up to a position. auth is the grant
 // under which it was read.
-type cachedState[S any] struct {
+type cachedState struct {
 	auth     Grant
 	position uint64
-	state    S
+	state    any               // a pointer to it
 	last     Record            // the record at the position, until it is put into the cache
 	sum      [sha256.Size]byte // of the last record
 	size     int               // of all records, or of a checkpoint and the records after it, in bytes
 
-	// For hosts with checkpoints: see [Host.stateAt].
+	// For hosts with checkpoints: see [untypedHost.stateAt].
 	checkpointDue uint64           // the position from which the next checkpoint is due
 	refoldedAt    uint64           // the owner's position when its whole history was applied last
 	isUnfinished  bool             // an error has ended the fold for a checkpoint, so Decide has not seen the state
@@ -25,7 +25,7 @@ type cachedState[S any] struct {
 }
 
 // before returns the position before that of the state's last record.
-func (f *cachedState[S]) before() uint64 {
+func (f *cachedState) before() uint64 {
 	if f == nil || f.position == 0 {
 		return 0
 	}
@@ -34,7 +34,7 @@ func (f *cachedState[S]) before() uint64 {
 
 // continues reports whether the image's history begins with the record that the state ends with,
 // and takes it away. If not, a backup was restored, and others have written since.
-func (f *cachedState[S]) continues(img *Image) bool {
+func (f *cachedState) continues(img *Image) bool {
 	if f.position == 0 {
 		return true
 	}
@@ -46,7 +46,7 @@ func (f *cachedState[S]) continues(img *Image) bool {
 }
 
 // lastSum returns the sum of the record at the state's position.
-func (f *cachedState[S]) lastSum() [sha256.Size]byte {
+func (f *cachedState) lastSum() [sha256.Size]byte {
 	if f.last.Position > 0 {
 		return sumOf(f.last)
 	}
@@ -68,29 +68,29 @@ func sumOf(r Record) (sum [sha256.Size]byte) {
 // stateCache keeps the states of the most recently used owners, one for each. take
 // removes a state from the cache until put returns it. So if the machine panics and
 // leaves a state half changed, that state is never used again.
-type stateCache[S any] struct {
+type stateCache struct {
 	mu       sync.Mutex
 	limit    int
 	maxBytes int
 	bytes    int                      // see cachedState.size
-	owners   map[string]*list.Element // values are *cachedState[S]
+	owners   map[string]*list.Element // values are *cachedState
 	recent   list.List                // the most recently used first
 }
 
 // take removes and returns the owner's state, or returns nil if there is none for this
 // grant. A new grant always reads the owner again.
-func (s *stateCache[S]) take(auth Grant) *cachedState[S] {
+func (s *stateCache) take(auth Grant) *cachedState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at, ok := s.owners[auth.Owner]
-	if !ok || at.Value.(*cachedState[S]).auth != auth {
+	if !ok || at.Value.(*cachedState).auth != auth {
 		return nil
 	}
 	return s.remove(at)
 }
 
 // put adds the state. If the cache is full, it drops those that were used least recently.
-func (s *stateCache[S]) put(f *cachedState[S]) {
+func (s *stateCache) put(f *cachedState) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if at, ok := s.owners[f.auth.Owner]; ok {
@@ -105,8 +105,8 @@ func (s *stateCache[S]) put(f *cachedState[S]) {
 	}
 }
 
-func (s *stateCache[S]) remove(at *list.Element) *cachedState[S] {
-	f := s.recent.Remove(at).(*cachedState[S])
+func (s *stateCache) remove(at *list.Element) *cachedState {
+	f := s.recent.Remove(at).(*cachedState)
 	delete(s.owners, f.auth.Owner)
 	s.bytes -= f.size
 	return f

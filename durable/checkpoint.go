@@ -50,16 +50,16 @@ const (
 )
 
 // checkpoints is what a host needs for its checkpoints.
-type checkpoints[State any] struct {
+type checkpoints struct {
 	store     StateStore
-	codec     stateCodec[State]
+	codec     stateCodec
 	every     uint64
 	logger    *slog.Logger
 	hasWarned atomic.Bool
 }
 
 // newCheckpoints returns nil if the machine needs none. The machine must be valid, with its defaults filled in.
-func newCheckpoints[State, Command, Event any](s Store, m Machine[State, Command, Event], o CheckpointOptions) (*checkpoints[State], error) {
+func newCheckpoints(s Store, m *untypedMachine, o CheckpointOptions) (*checkpoints, error) {
 	malformed := func(reason string) error {
 		return &countersign.MalformedError{Field: "host option Checkpoints", Reason: reason}
 	}
@@ -69,16 +69,16 @@ func newCheckpoints[State, Command, Event any](s Store, m Machine[State, Command
 		return nil, malformed("has a negative Every")
 	case (o.Codec.Encode == nil) != (o.Codec.Decode == nil):
 		return nil, malformed("has a codec with only one of Encode and Decode")
-	case m.Mode == Snapshot:
+	case m.mode == Snapshot:
 		return nil, nil
 	case !hasStates:
 		return nil, malformed("needs a store that implements durable.StateStore: " + port.Remedy(s))
 	}
 	every := uint64(cmp.Or(o.Every, defaultCheckpointEvery)) //nolint:gosec // it is not negative
-	return &checkpoints[State]{store: store, codec: newStateCodec(m, o), every: every, logger: cmp.Or(o.Logger, slog.Default())}, nil
+	return &checkpoints{store: store, codec: newStateCodec(m, o), every: every, logger: cmp.Or(o.Logger, slog.Default())}, nil
 }
 
-func (c *checkpoints[State]) warn(ctx context.Context, owner string, err error) {
+func (c *checkpoints) warn(ctx context.Context, owner string, err error) {
 	if ctx.Err() == nil && c.hasWarned.CompareAndSwap(false, true) {
 		c.logger.WarnContext(ctx, "durable: the state of an owner can't be saved as a checkpoint", "owner", owner, "error", err)
 	}
@@ -92,7 +92,7 @@ var errOwnerMoved = errors.New("durable: the owner has moved since it was loaded
 //
 // When a checkpoint is due, the state is computed anew from the last one. A cached state is not saved, because a mistake
 // in it would stay for ever: Decide may have changed it, or a backup may have been restored under it.
-func (h *Host[State, Command, Event]) stateAt(ctx context.Context, auth Grant, cached *cachedState[State], img Image, mayReload bool) (*cachedState[State], error) {
+func (h *untypedHost) stateAt(ctx context.Context, auth Grant, cached *cachedState, img Image, mayReload bool) (*cachedState, error) {
 	if h.checkpoints == nil || img.Position < h.checkpoints.every || cached != nil && img.Position < cached.checkpointDue {
 		if cached == nil {
 			cached = h.initial(auth)
@@ -108,8 +108,8 @@ func (h *Host[State, Command, Event]) stateAt(ctx context.Context, auth Grant, c
 	if err != nil {
 		return cached, err
 	}
-	sample, sampleErr := digestState(&known.state)
-	var resumed *cachedState[State]
+	sample, sampleErr := digestState(known.state)
+	var resumed *cachedState
 	if sampleErr == nil {
 		resumed, err = h.resume(ctx, auth, sample, &rest)
 	}
@@ -141,13 +141,13 @@ func (h *Host[State, Command, Event]) stateAt(ctx context.Context, auth Grant, c
 	return known, err
 }
 
-func (h *Host[State, Command, Event]) initial(auth Grant) *cachedState[State] {
-	return &cachedState[State]{auth: auth, state: h.machine.Initial()}
+func (h *untypedHost) initial(auth Grant) *cachedState {
+	return &cachedState{auth: auth, state: h.machine.initial()}
 }
 
 // foldSample returns the state after the owner's first events, and takes them from the image. The image's records must
 // begin at position 1.
-func (h *Host[State, Command, Event]) foldSample(ctx context.Context, auth Grant, img *Image) (*cachedState[State], error) {
+func (h *untypedHost) foldSample(ctx context.Context, auth Grant, img *Image) (*cachedState, error) {
 	first := *img
 	first.Position = min(h.checkpoints.every, maxSampleEvents)
 	first.History = img.History[:min(uint64(len(img.History)), first.Position)]
@@ -157,7 +157,7 @@ func (h *Host[State, Command, Event]) foldSample(ctx context.Context, auth Grant
 
 // resume returns the state of the owner's checkpoint, and gives the image the next records. Without a checkpoint that fits,
 // it returns nil and leaves the image.
-func (h *Host[State, Command, Event]) resume(ctx context.Context, auth Grant, sample [sha256.Size]byte, img *Image) (*cachedState[State], error) {
+func (h *untypedHost) resume(ctx context.Context, auth Grant, sample [sha256.Size]byte, img *Image) (*cachedState, error) {
 	saved, err := h.checkpoints.store.ReadStateCheckpoint(ctx, auth.Owner)
 	if err != nil {
 		return nil, nil //nolint:nilerr // if the store is gone, the next read says so
@@ -180,7 +180,7 @@ func (h *Host[State, Command, Event]) resume(ctx context.Context, auth Grant, sa
 }
 
 // prepareCheckpoint encodes a state before Decide sees it. It is saved after the commit.
-func (h *Host[State, Command, Event]) prepareCheckpoint(ctx context.Context, known *cachedState[State], sample [sha256.Size]byte, err error) {
+func (h *untypedHost) prepareCheckpoint(ctx context.Context, known *cachedState, sample [sha256.Size]byte, err error) {
 	known.checkpointDue = known.position + h.checkpoints.every
 	var saved StateCheckpoint
 	if err == nil {
@@ -196,7 +196,7 @@ func (h *Host[State, Command, Event]) prepareCheckpoint(ctx context.Context, kno
 
 // saveCheckpoint saves the checkpoint that a call of Handle has prepared. handleErr is the call's error. A failure does not
 // change the call's result.
-func (h *Host[State, Command, Event]) saveCheckpoint(ctx context.Context, known *cachedState[State], handleErr error) {
+func (h *untypedHost) saveCheckpoint(ctx context.Context, known *cachedState, handleErr error) {
 	if known == nil || known.unsaved == nil {
 		return
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // A Codec encodes and decodes values. Its version is from 1 to [MaxVersion]. Encode and
@@ -59,20 +60,23 @@ func (e *DecodeError) Is(target error) bool { return target == countersign.ErrRe
 // Unwrap returns the error of the codec or of [Upcast].
 func (e *DecodeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// decoders returns a decode function for each version of events that the machine
-// supports.
-func (m Machine[State, Command, Event]) decoders() map[Version]func(data []byte) (Event, error) {
-	all := map[Version]func([]byte) (Event, error){}
-	for _, codec := range m.Codecs {
-		current := func(data []byte) (event Event, err error) {
-			err = codec.Decode(data, &event)
-			return event, err
+// decoders has a function for each version of events that a machine supports. It returns a pointer to the event, also with an error.
+type decoders map[Version]func(data []byte) (event any, err error)
+
+// decoders returns those of a machine whose defaults are filled in.
+func (m *untypedMachine) decoders() decoders {
+	all := decoders{}
+	eventType := m.eventType
+	for _, codec := range m.codecs {
+		current := func(data []byte) (any, error) {
+			event := untyped.New(eventType)
+			return event, codec.Decode(data, event)
 		}
-		all[Version{Schema: m.Version, Codec: codec.Version}] = current
-		for schema, upcast := range m.Upcast {
+		all[Version{Schema: m.version, Codec: codec.Version}] = current
+		for schema, upcast := range m.upcasts {
 			decode := current
 			if upcast != nil {
-				decode = func(data []byte) (Event, error) {
+				decode = func(data []byte) (any, error) {
 					return upcast(func(into any) error { return codec.Decode(data, into) })
 				}
 			}
@@ -86,25 +90,31 @@ func (m Machine[State, Command, Event]) decoders() map[Version]func(data []byte)
 // in read models. The errors are those of [Host.Handle]: [*UnsupportedVersionError], [*DecodeError], and a
 // [*countersign.MalformedError] for an owner without the machine's IDPrefix.
 func (m Machine[State, Command, Event]) Decode(owner string, r Record) (Event, error) {
-	h := Host[State, Command, Event]{decoders: m.withDefaults().decoders()}
-	var none Event
+	event, err := m.untyped().decode(owner, r)
+	return *event.(*Event), err
+}
+
+// decode returns a pointer to the event, also with an error.
+func (m *untypedMachine) decode(owner string, r Record) (any, error) {
 	if err := m.checkOwner(owner); err != nil {
-		return none, err
+		return untyped.New(m.eventType), err
 	}
-	if err := h.checkVersion(owner, "event", r); err != nil {
-		return none, err
+	m.setDefaults()
+	all := m.decoders()
+	if err := all.checkVersion(owner, "event", r); err != nil {
+		return untyped.New(m.eventType), err
 	}
-	return h.decode(owner, r)
+	return all.decode(owner, r)
 }
 
 // encode adds the encoded decision to the commit. It doesn't check the limits and ids:
 // the store does.
-func (h *Host[State, Command, Event]) encode(c Commit, d Decision[Event]) (Commit, error) {
+func (h *untypedHost) encode(c Commit, d Decision[any]) (Commit, error) {
 	events := make([]Payload, len(d.Events))
 	for i := range d.Events {
 		events[i] = h.emptyEvent()
 		var err error
-		if events[i].Bytes, err = h.machine.Codecs[0].Encode(&d.Events[i]); err == nil {
+		if events[i].Bytes, err = h.machine.codecs[0].Encode(d.Events[i]); err == nil {
 			// Try to decode it too: an owner with an event that can't be decoded is stuck.
 			_, err = h.decoders[events[i].Version()](events[i].Bytes)
 		}
@@ -113,7 +123,7 @@ func (h *Host[State, Command, Event]) encode(c Commit, d Decision[Event]) (Commi
 		}
 	}
 	c.State = Append(events...)
-	if h.machine.Mode == Snapshot && len(events) > 0 {
+	if h.machine.mode == Snapshot && len(events) > 0 {
 		if len(events) > 1 {
 			return Commit{}, &countersign.MalformedError{Field: "decision", Reason: "has several events, where one is the whole new state"}
 		}
@@ -145,16 +155,16 @@ func (h *Host[State, Command, Event]) encode(c Commit, d Decision[Event]) (Commi
 }
 
 // emptyEvent returns an event without bytes, with the versions that the machine writes.
-func (h *Host[State, Command, Event]) emptyEvent() Payload {
-	return Payload{SchemaVersion: h.machine.Version, CodecVersion: h.machine.Codecs[0].Version}
+func (h *untypedHost) emptyEvent() Payload {
+	return Payload{SchemaVersion: h.machine.version, CodecVersion: h.machine.codecs[0].Version}
 }
 
 // encodePayload encodes the value of an effect or a receipt.
-func (h *Host[State, Command, Event]) encodePayload(what, id string, v any, schema uint32) (Payload, error) {
+func (h *untypedHost) encodePayload(what, id string, v any, schema uint32) (Payload, error) {
 	if p, ok := v.(Payload); ok {
 		return p, nil
 	}
-	codec := h.machine.Codecs[0]
+	codec := h.machine.codecs[0]
 	p := Payload{SchemaVersion: cmp.Or(schema, 1), CodecVersion: codec.Version}
 	if v == nil {
 		return p, nil

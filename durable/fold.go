@@ -14,7 +14,7 @@ const foldPage = 500
 // in every read.
 //
 // If there is an error, it returns the state with the events that were applied before.
-func (h *Host[State, Command, Event]) fold(ctx context.Context, known *cachedState[State], img Image) (*cachedState[State], error) {
+func (h *untypedHost) fold(ctx context.Context, known *cachedState, img Image) (*cachedState, error) {
 	if img.Mode == Snapshot {
 		return h.foldSnapshot(known, img)
 	}
@@ -36,7 +36,7 @@ func (h *Host[State, Command, Event]) fold(ctx context.Context, known *cachedSta
 
 // foldRecords applies the records of a page. It checks all positions and versions before
 // it decodes the first record.
-func (h *Host[State, Command, Event]) foldRecords(known *cachedState[State], img Image, page []Record) error {
+func (h *untypedHost) foldRecords(known *cachedState, img Image, page []Record) error {
 	if uint64(len(page)) > img.Position-known.position {
 		return img.corrupt(HistoryNotContiguous, "%d records after %d, the owner is at position %d", len(page), known.position, img.Position)
 	}
@@ -44,23 +44,24 @@ func (h *Host[State, Command, Event]) foldRecords(known *cachedState[State], img
 		if expected := known.position + 1 + uint64(i); r.Position != expected {
 			return img.corrupt(HistoryNotContiguous, "a record at position %d instead of %d", r.Position, expected)
 		}
-		if err := h.checkVersion(img.Owner, "event", r); err != nil {
+		if err := h.decoders.checkVersion(img.Owner, "event", r); err != nil {
 			return err
 		}
 	}
 	for _, r := range page {
-		event, err := h.decode(img.Owner, r)
+		event, err := h.decoders.decode(img.Owner, r)
 		if err != nil {
 			return err
 		}
-		known.state, known.position = h.machine.Apply(known.state, event), r.Position
+		h.machine.apply(known.state, event)
+		known.position = r.Position
 		known.last, known.size = r, known.size+len(r.Payload.Bytes)
 	}
 	return nil
 }
 
 // foldSnapshot returns the state of the image's snapshot.
-func (h *Host[State, Command, Event]) foldSnapshot(known *cachedState[State], img Image) (*cachedState[State], error) {
+func (h *untypedHost) foldSnapshot(known *cachedState, img Image) (*cachedState, error) {
 	if img.Position == 0 {
 		return known, nil
 	}
@@ -70,18 +71,21 @@ func (h *Host[State, Command, Event]) foldSnapshot(known *cachedState[State], im
 	if img.Snapshot.Position != img.Position {
 		return known, img.corrupt(SnapshotPosition, "the snapshot stands at %d, the owner at %d", img.Snapshot.Position, img.Position)
 	}
-	if err := h.checkVersion(img.Owner, "snapshot", *img.Snapshot); err != nil {
+	if err := h.decoders.checkVersion(img.Owner, "snapshot", *img.Snapshot); err != nil {
 		return known, err
 	}
-	snapshot, err := h.decode(img.Owner, *img.Snapshot)
+	snapshot, err := h.decoders.decode(img.Owner, *img.Snapshot)
 	if err != nil {
 		return known, err
 	}
-	return &cachedState[State]{auth: known.auth, position: img.Position, state: h.machine.Apply(h.machine.Initial(), snapshot)}, nil
+	state := h.machine.initial()
+	h.machine.apply(state, snapshot)
+	return &cachedState{auth: known.auth, position: img.Position, state: state}, nil
 }
 
-func (h *Host[State, Command, Event]) decode(owner string, r Record) (Event, error) {
-	event, err := h.decoders[r.Payload.Version()](r.Payload.Bytes)
+// decode returns a pointer to the event of a record, whose versions must be supported. With an error, it points to what was decoded.
+func (d decoders) decode(owner string, r Record) (any, error) {
+	event, err := d[r.Payload.Version()](r.Payload.Bytes)
 	if err != nil {
 		return event, &DecodeError{Owner: owner, Position: r.Position, Err: err}
 	}
@@ -90,8 +94,8 @@ func (h *Host[State, Command, Event]) decode(owner string, r Record) (Event, err
 
 // checkVersion returns an [*UnsupportedVersionError] if the machine does not support
 // the record's versions.
-func (h *Host[State, Command, Event]) checkVersion(owner, what string, r Record) error {
-	if h.decoders[r.Payload.Version()] != nil {
+func (d decoders) checkVersion(owner, what string, r Record) error {
+	if d[r.Payload.Version()] != nil {
 		return nil
 	}
 	return &UnsupportedVersionError{

@@ -28,13 +28,17 @@ func (g Grant) Check() error { return AdvanceFence{Owner: g.Owner, Fence: g.Fenc
 // If the host's store is a transaction of yours, the grant is valid only after that has
 // committed.
 func (h *Host[State, Command, Event]) Acquire(ctx context.Context, owner string) (Grant, error) {
+	return h.untyped().acquire(ctx, owner)
+}
+
+func (h *untypedHost) acquire(ctx context.Context, owner string) (Grant, error) {
 	if err := h.ready(ctx); err != nil {
 		return Grant{}, err
 	}
 	if err := h.machine.checkOwner(owner); err != nil {
 		return Grant{}, err
 	}
-	create := CreateOwner{Owner: owner, Mode: h.machine.Mode}
+	create := CreateOwner{Owner: owner, Mode: h.machine.mode}
 	if _, err := repeat.WhileUnknown(ctx, h.repeats, func() (Head, error) { return h.store.CreateOwner(ctx, create) }); err != nil {
 		return Grant{}, err
 	}

@@ -60,18 +60,24 @@ type HostOptions struct {
 // back. A Host can't see which of the two its store is until the first commit returns,
 // so it starts to cache after that.
 type Host[State, Command, Event any] struct {
+	host   untypedHost
+	decide func(State, Command) (Decision[Event], error) // the machine's
+}
+
+// An untypedHost does the work of a [Host], whose own methods are compiled again for each machine's types: see [untypedMachine].
+type untypedHost struct {
 	store     Store
-	machine   Machine[State, Command, Event] // with its defaults filled in
-	decoders  map[Version]func(data []byte) (Event, error)
+	machine   *untypedMachine // with its defaults filled in
+	decoders  decoders
 	attempts  int
 	repeats   int
 	creates   bool
 	configErr error // returned by every call if the machine or the options are malformed
 
 	turns turns.Turns // of the calls for one owner
-	cache stateCache[State]
+	cache stateCache
 
-	checkpoints *checkpoints[State] // or nil
+	checkpoints *checkpoints // or nil
 
 	// What the results of commits have shown so far: see isDurable.
 	durable     atomic.Bool // a result had no settlement
@@ -82,9 +88,25 @@ type Host[State, Command, Event any] struct {
 // options have their defaults. If the store is nil, or the machine ([Machine.Check]) or
 // the options are malformed, every call returns a [*countersign.MalformedError].
 func NewHost[State, Command, Event any](s Store, m Machine[State, Command, Event], opts *HostOptions) *Host[State, Command, Event] {
-	h := &Host[State, Command, Event]{store: s, machine: m.withDefaults(), configErr: m.Check()}
-	h.machine.Codecs = slices.Clone(h.machine.Codecs)
-	h.decoders = h.machine.decoders()
+	h := &Host[State, Command, Event]{decide: m.Decide}
+	h.host.configure(s, m.untyped(), opts)
+	return h
+}
+
+// untyped returns nil for a nil Host.
+func (h *Host[State, Command, Event]) untyped() *untypedHost {
+	if h == nil {
+		return nil
+	}
+	return &h.host
+}
+
+func (h *untypedHost) configure(s Store, m *untypedMachine, opts *HostOptions) {
+	h.store = s
+	h.machine = m
+	h.configErr = m.check()
+	m.codecs = slices.Clone(m.codecs)
+	h.decoders = m.decoders()
 	if opts == nil {
 		opts = &HostOptions{}
 	}
@@ -105,11 +127,10 @@ func NewHost[State, Command, Event any](s Store, m Machine[State, Command, Event
 	if opts.Checkpoints != nil && h.configErr == nil {
 		h.checkpoints, h.configErr = newCheckpoints(s, h.machine, *opts.Checkpoints)
 	}
-	return h
 }
 
 // ready checks what every call needs. It also works for a nil and for the zero Host.
-func (h *Host[State, Command, Event]) ready(ctx context.Context) error {
+func (h *untypedHost) ready(ctx context.Context) error {
 	switch {
 	case h == nil || h.store == nil:
 		return &countersign.MalformedError{Field: "host's store", Reason: "is nil"}
@@ -159,6 +180,21 @@ func (h *Host[State, Command, Event]) ready(ctx context.Context) error {
 // dropped then, and the next call reads the owner from the beginning. After a refusal,
 // the state stays cached.
 func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in Inbox, command Command) (res Committed, err error) {
+	return h.untyped().handleInTurn(ctx, auth, in, func(state any) (Decision[any], error) {
+		d, err := h.decide(*state.(*State), command)
+		events := make([]any, len(d.Events))
+		for i := range events {
+			events[i] = &d.Events[i]
+		}
+		return Decision[any]{Events: events, Effects: d.Effects, Receipts: d.Receipts, Latest: d.Latest}, err
+	})
+}
+
+// A decideFunc calls the machine's Decide for one command. The state and the events are pointers.
+type decideFunc func(state any) (Decision[any], error)
+
+// handleInTurn checks the arguments, and handles the message while no other call has the owner.
+func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, decide decideFunc) (res Committed, err error) {
 	if err := h.ready(ctx); err != nil {
 		return Committed{}, err
 	}
@@ -182,7 +218,7 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 	}
 	defer unlock()
 	err = telemetry.ErrNotReturned // after a panic
-	res, known, err := h.handleDurably(ctx, auth, in, command, h.takeCached(auth))
+	res, known, err := h.handleDurably(ctx, auth, in, decide, h.takeCached(auth))
 	h.saveCheckpoint(ctx, known, err)
 	// Don't defer this: after a panic, the state must not go back to the cache.
 	h.putCached(known)
@@ -191,15 +227,15 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 
 // handleDurably is handle with a result that survives a failover. Most messages end in a commit, which
 // also confirms what was read. Only the others read again, and wait for the database's standby.
-func (h *Host[State, Command, Event]) handleDurably(ctx context.Context, auth Grant, in Inbox, command Command, known *cachedState[State]) (Committed, *cachedState[State], error) {
+func (h *untypedHost) handleDurably(ctx context.Context, auth Grant, in Inbox, decide decideFunc, known *cachedState) (Committed, *cachedState, error) {
 	var skipped atomic.Bool
 	withoutWaiting := port.Mark(ctx, func(m *port.Marks) { m.SkippedStandby = &skipped })
-	res, known, err := h.handle(withoutWaiting, auth, in, command, known)
+	res, known, err := h.handle(withoutWaiting, auth, in, decide, known)
 	restsOnRead := res.Duplicate || RefusesDelivery(err)
 	if !skipped.Load() || !restsOnRead {
 		return res, known, err
 	}
-	res, known, err = h.handle(ctx, auth, in, command, known)
+	res, known, err = h.handle(ctx, auth, in, decide, known)
 	if errors.Is(err, port.ErrUnconfirmed) {
 		err = &UnknownOutcomeError{Op: OpCommit, Owner: auth.Owner, Err: port.ErrUnconfirmed}
 	}
@@ -208,7 +244,7 @@ func (h *Host[State, Command, Event]) handleDurably(ctx context.Context, auth Gr
 
 // handle returns the result, and the state to cache. The state is nil if it may be
 // wrong.
-func (h *Host[State, Command, Event]) handle(ctx context.Context, auth Grant, in Inbox, command Command, known *cachedState[State]) (Committed, *cachedState[State], error) {
+func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, decide decideFunc, known *cachedState) (Committed, *cachedState, error) {
 	for attempt := 1; ; attempt++ {
 		img, err := h.load(ctx, auth, in, known.before())
 		if err == nil && known != nil && !known.continues(&img) {
@@ -237,7 +273,7 @@ func (h *Host[State, Command, Event]) handle(ctx context.Context, auth Grant, in
 		if img.Fence != auth.Fence {
 			return Committed{}, nil, &StaleFenceError{Owner: auth.Owner, Fence: auth.Fence, Current: img.Fence}
 		}
-		if img.Mode != h.machine.Mode {
+		if img.Mode != h.machine.mode {
 			return Committed{}, nil, &StateModeMismatchError{Owner: auth.Owner, Mode: img.Mode}
 		}
 		known, err = h.stateAt(ctx, auth, known, img, attempt < h.attempts)
@@ -248,8 +284,8 @@ func (h *Host[State, Command, Event]) handle(ctx context.Context, auth Grant, in
 			return Committed{}, known, err
 		}
 		c := Commit{Owner: auth.Owner, ExpectedPosition: known.position, Fence: auth.Fence, Inbox: in, Create: h.creates && known.position == 0}
-		d, err := h.machine.Decide(known.state, command)
-		if h.machine.Mode == Snapshot {
+		d, err := decide(known.state)
+		if h.machine.mode == Snapshot {
 			known = nil // Decide may have changed it into the new state
 		}
 		if err != nil {
@@ -265,13 +301,13 @@ func (h *Host[State, Command, Event]) handle(ctx context.Context, auth Grant, in
 	}
 }
 
-func (h *Host[State, Command, Event]) load(ctx context.Context, auth Grant, in Inbox, after uint64) (Image, error) {
+func (h *untypedHost) load(ctx context.Context, auth Grant, in Inbox, after uint64) (Image, error) {
 	img, err := h.store.LoadOwner(ctx, LoadOwner{
 		Owner: auth.Owner,
 		Parts: &Parts{Inbox: []string{in.ID}, State: true, StateAfter: after},
 	})
 	if _, unknown := errors.AsType[*UnknownOwnerError](err); unknown && h.creates {
-		return Image{Head: Head{Owner: auth.Owner, Mode: h.machine.Mode, Fence: auth.Fence}, Partial: true}, nil
+		return Image{Head: Head{Owner: auth.Owner, Mode: h.machine.mode, Fence: auth.Fence}, Partial: true}, nil
 	}
 	return img, err
 }
@@ -303,7 +339,7 @@ func isRepublished(img Image, in Inbox) bool {
 //
 // If the store may be a transaction, the inbox record may be part of that transaction
 // and not committed yet. Only the result of a commit has a settlement that shows this.
-func (h *Host[State, Command, Event]) duplicate(ctx context.Context, auth Grant, in Inbox, through uint64, republished bool) (Committed, error) {
+func (h *untypedHost) duplicate(ctx context.Context, auth Grant, in Inbox, through uint64, republished bool) (Committed, error) {
 	if h.isDurable() && !republished {
 		return Committed{Through: through, Duplicate: true}, nil
 	}
@@ -312,7 +348,7 @@ func (h *Host[State, Command, Event]) duplicate(ctx context.Context, auth Grant,
 
 // probe sends a commit that can write nothing: it expects the greatest position. The store answers with the first result of the
 // message, or with the reason why it refuses commits.
-func (h *Host[State, Command, Event]) probe(ctx context.Context, auth Grant, in Inbox) (Committed, error) {
+func (h *untypedHost) probe(ctx context.Context, auth Grant, in Inbox) (Committed, error) {
 	return h.commit(ctx, Commit{
 		Owner:            auth.Owner,
 		ExpectedPosition: countersign.MaxInteger,
@@ -323,7 +359,7 @@ func (h *Host[State, Command, Event]) probe(ctx context.Context, auth Grant, in 
 }
 
 // commit sends the commit, and repeats it while its outcome is unknown.
-func (h *Host[State, Command, Event]) commit(ctx context.Context, c Commit) (Committed, error) {
+func (h *untypedHost) commit(ctx context.Context, c Commit) (Committed, error) {
 	res, err := repeat.WhileUnknown(ctx, h.repeats, func() (Committed, error) { return h.store.CommitOwner(ctx, c) })
 	if err != nil {
 		return Committed{}, err
@@ -338,12 +374,12 @@ func (h *Host[State, Command, Event]) commit(ctx context.Context, c Commit) (Com
 
 // isDurable reports whether the store is known to be a backend and not a transaction.
 // Before the first commit has returned, it is false.
-func (h *Host[State, Command, Event]) isDurable() bool {
+func (h *untypedHost) isDurable() bool {
 	return h.durable.Load() && !h.transaction.Load()
 }
 
 // takeCached removes the owner's state from the cache and returns it, or returns nil.
-func (h *Host[State, Command, Event]) takeCached(auth Grant) *cachedState[State] {
+func (h *untypedHost) takeCached(auth Grant) *cachedState {
 	if !h.isDurable() {
 		return nil
 	}
@@ -352,7 +388,7 @@ func (h *Host[State, Command, Event]) takeCached(auth Grant) *cachedState[State]
 
 // putCached adds the state to the cache. It ignores a state that may come from a
 // transaction.
-func (h *Host[State, Command, Event]) putCached(f *cachedState[State]) {
+func (h *untypedHost) putCached(f *cachedState) {
 	if f != nil && h.isDurable() {
 		h.cache.put(f)
 	}

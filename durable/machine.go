@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // A Machine is a state machine of your own types. It decides on a command, given the
@@ -114,29 +116,84 @@ type EffectResult struct {
 
 // Check returns a [*countersign.MalformedError] if a field is missing or invalid. A
 // [Host] returns the same error from every call.
-func (m Machine[State, Command, Event]) Check() error {
-	m = m.withDefaults()
+func (m Machine[State, Command, Event]) Check() error { return m.untyped().check() }
+
+// An untypedMachine does the work of a [Machine], whose own methods are compiled again for each machine's types. It passes states and
+// events as pointers in an any: see package [untyped].
+type untypedMachine struct {
+	idPrefix string
+	version  uint32
+	mode     Mode
+	codecs   []Codec
+
+	stateType, eventType reflect.Type
+
+	// Each of these functions is nil if that of the Machine is.
+	upcasts   map[uint32]func(decode func(into any) error) (event any, err error)
+	initial   func() (state any)
+	apply     func(state, event any) // it replaces the value that state points to
+	hasDecide bool                   // the function comes with each command: see [decideFunc]
+}
+
+// untyped returns the machine without its defaults.
+func (m Machine[State, Command, Event]) untyped() *untypedMachine {
+	u := &untypedMachine{
+		idPrefix: m.IDPrefix, version: m.Version, mode: m.Mode, codecs: m.Codecs,
+		stateType: reflect.TypeFor[State](), eventType: reflect.TypeFor[Event](), hasDecide: m.Decide != nil,
+	}
+	for version, upcast := range m.Upcast {
+		if upcast == nil {
+			u.addUpcast(version, nil)
+			continue
+		}
+		u.addUpcast(version, func(decode func(into any) error) (any, error) {
+			event, err := upcast(decode)
+			return &event, err
+		})
+	}
+	if initial := m.Initial; initial != nil {
+		u.initial = func() any { return new(initial()) }
+	}
+	if apply := m.Apply; apply != nil {
+		u.apply = func(state, event any) {
+			s := state.(*State)
+			*s = apply(*s, *event.(*Event))
+		}
+	}
+	return u
+}
+
+func (m *untypedMachine) addUpcast(version uint32, upcast func(decode func(into any) error) (any, error)) {
+	if m.upcasts == nil {
+		m.upcasts = map[uint32]func(decode func(into any) error) (any, error){}
+	}
+	m.upcasts[version] = upcast
+}
+
+// check fills in the defaults, and returns the first mistake in the machine.
+func (m *untypedMachine) check() error {
+	m.setDefaults()
 	malformed := func(format string, args ...any) error {
 		return &countersign.MalformedError{Field: "machine", Reason: fmt.Sprintf(format, args...)}
 	}
 	invalid := func(version uint32) bool { return version < 1 || version > MaxVersion }
 	switch {
-	case !m.Mode.Valid():
-		return malformed("has mode %.40q, neither event_history nor snapshot", string(m.Mode))
-	case invalid(m.Version):
-		return malformed("has Version %d, outside 1 to 2^31-1", m.Version)
-	case m.Apply == nil:
+	case !m.mode.Valid():
+		return malformed("has mode %.40q, neither event_history nor snapshot", string(m.mode))
+	case invalid(m.version):
+		return malformed("has Version %d, outside 1 to 2^31-1", m.version)
+	case m.apply == nil:
 		return malformed("has no Apply")
-	case m.Decide == nil:
+	case !m.hasDecide:
 		return malformed("has no Decide")
 	}
-	for version := range m.Upcast {
-		if invalid(version) || version == m.Version {
+	for version := range m.upcasts {
+		if invalid(version) || version == m.version {
 			return malformed("has version %d in Upcast, which is its own or outside 1 to 2^31-1", version)
 		}
 	}
 	known := map[uint32]bool{}
-	for _, c := range m.Codecs {
+	for _, c := range m.codecs {
 		if invalid(c.Version) || known[c.Version] || c.Encode == nil || c.Decode == nil {
 			return malformed("has a codec of version %d, which is outside 1 to 2^31-1, there twice, or without Encode or Decode", c.Version)
 		}
@@ -146,27 +203,26 @@ func (m Machine[State, Command, Event]) Check() error {
 }
 
 // checkOwner refuses the id of another machine's owner.
-func (m Machine[State, Command, Event]) checkOwner(owner string) error {
-	if strings.HasPrefix(owner, m.IDPrefix) {
+func (m *untypedMachine) checkOwner(owner string) error {
+	if strings.HasPrefix(owner, m.idPrefix) {
 		return nil
 	}
-	reason := fmt.Sprintf("%.80q does not begin with %.80q, which is the IDPrefix of its machine", owner, m.IDPrefix)
+	reason := fmt.Sprintf("%.80q does not begin with %.80q, which is the IDPrefix of its machine", owner, m.idPrefix)
 	return &countersign.MalformedError{Field: "owner", Reason: reason}
 }
 
-// withDefaults returns the machine with all defaults filled in.
-func (m Machine[State, Command, Event]) withDefaults() Machine[State, Command, Event] {
-	m.Mode = cmp.Or(m.Mode, EventHistory)
-	if m.Initial == nil {
-		m.Initial = func() (zero State) { return zero }
+// setDefaults fills in all defaults.
+func (m *untypedMachine) setDefaults() {
+	m.mode = cmp.Or(m.mode, EventHistory)
+	if m.initial == nil {
+		m.initial = func() any { return untyped.New(m.stateType) }
 	}
-	if _, same := any((*Event)(nil)).(*State); same && m.Apply == nil && m.Mode == Snapshot {
-		m.Apply = func(_ State, snapshot Event) State { return *any(&snapshot).(*State) }
+	if m.stateType == m.eventType && m.apply == nil && m.mode == Snapshot {
+		m.apply = untyped.Copy
 	}
-	if len(m.Codecs) == 0 {
-		m.Codecs = []Codec{{Version: 1, Encode: json.Marshal, Decode: json.Unmarshal}}
+	if len(m.codecs) == 0 {
+		m.codecs = []Codec{{Version: 1, Encode: json.Marshal, Decode: json.Unmarshal}}
 	}
-	return m
 }
 
 // RefusalError says that the machine's Decide refused the command. Nothing was written,

@@ -14,6 +14,8 @@ import (
 	"reflect"
 	"slices"
 	"sync"
+
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // A stateCodec makes the data of checkpoints, and reads those that this machine could have made. The data is:
@@ -24,9 +26,10 @@ import (
 //	state   as the user's codec encodes it
 //
 // The sample is the digest of the state after the owner's first events. It differs after most changes of Initial and Apply.
-type stateCodec[State any] struct {
-	codec    Codec
-	identity []byte // of the machine
+type stateCodec struct {
+	stateType reflect.Type
+	codec     Codec
+	identity  []byte // of the machine
 }
 
 const (
@@ -38,21 +41,21 @@ var errStateChanges = errors.New("it is not the same after it was encoded and de
 	"look for unexported fields, interfaces, time zones, and empty maps or slices that become nil")
 
 // newStateCodec returns the codec for a machine whose defaults are filled in.
-func newStateCodec[State, Command, Event any](m Machine[State, Command, Event], o CheckpointOptions) stateCodec[State] {
-	c := stateCodec[State]{codec: o.Codec}
+func newStateCodec(m *untypedMachine, o CheckpointOptions) stateCodec {
+	c := stateCodec{stateType: m.stateType, codec: o.Codec}
 	if c.codec.Encode == nil {
-		c.codec = m.Codecs[0]
+		c.codec = m.codecs[0]
 	}
 	readable := slices.SortedFunc(maps.Keys(m.decoders()), func(a, b Version) int {
 		return cmp.Or(cmp.Compare(a.Schema, b.Schema), cmp.Compare(a.Codec, b.Codec))
 	})
 	h := sha256.New()
-	fmt.Fprintf(h, "%s %d %d %d;", stateFormat, o.Version, c.codec.Version, m.Version)
+	fmt.Fprintf(h, "%s %d %d %d;", stateFormat, o.Version, c.codec.Version, m.version)
 	for _, v := range readable {
 		fmt.Fprintf(h, "%d/%d;", v.Schema, v.Codec)
 	}
-	describeType(h, reflect.TypeFor[State](), map[reflect.Type]bool{})
-	describeType(h, reflect.TypeFor[Event](), map[reflect.Type]bool{})
+	describeType(h, m.stateType, map[reflect.Type]bool{})
+	describeType(h, m.eventType, map[reflect.Type]bool{})
 	if o.Version == 0 {
 		h.Write(programID())
 	}
@@ -86,7 +89,7 @@ func openProgram() (*os.File, error) {
 	return os.Open(name) //nolint:gosec // our own file
 }
 
-func (c stateCodec[State]) seal(sample [sha256.Size]byte, saved StateCheckpoint) []byte {
+func (c stateCodec) seal(sample [sha256.Size]byte, saved StateCheckpoint) []byte {
 	h := sha256.New()
 	h.Write(c.identity)
 	h.Write(sample[:])
@@ -96,13 +99,13 @@ func (c stateCodec[State]) seal(sample [sha256.Size]byte, saved StateCheckpoint)
 }
 
 // encode returns the checkpoint of a state, or an error unless decode gives back exactly this state.
-func (c stateCodec[State]) encode(known *cachedState[State], sample [sha256.Size]byte) (saved StateCheckpoint, err error) {
+func (c stateCodec) encode(known *cachedState, sample [sha256.Size]byte) (saved StateCheckpoint, err error) {
 	defer recoverAs(&err)
-	digest, err := digestState(&known.state)
+	digest, err := digestState(known.state)
 	if err != nil {
 		return saved, err
 	}
-	encoded, err := c.codec.Encode(&known.state)
+	encoded, err := c.codec.Encode(known.state)
 	if err != nil {
 		return saved, err
 	}
@@ -119,17 +122,17 @@ func (c stateCodec[State]) encode(known *cachedState[State], sample [sha256.Size
 var errForeignCheckpoint = errors.New("the checkpoint is missing, damaged, or of another machine")
 
 // decode returns the state of a checkpoint. The caller must still compare its last record with the history.
-func (c stateCodec[State]) decode(auth Grant, saved StateCheckpoint, sample [sha256.Size]byte) (known *cachedState[State], err error) {
+func (c stateCodec) decode(auth Grant, saved StateCheckpoint, sample [sha256.Size]byte) (known *cachedState, err error) {
 	defer recoverAs(&err)
 	saved.Owner = auth.Owner
 	if len(saved.Data) < stateHeadBytes || !bytes.HasPrefix(saved.Data, c.seal(sample, saved)) {
 		return nil, errForeignCheckpoint
 	}
-	known = &cachedState[State]{auth: auth, position: saved.Position, sum: [sha256.Size]byte(saved.Data[sha256.Size:]), size: len(saved.Data)}
-	if err := c.codec.Decode(bytes.Clone(saved.Data[stateHeadBytes:]), &known.state); err != nil {
+	known = &cachedState{auth: auth, position: saved.Position, state: untyped.New(c.stateType), sum: [sha256.Size]byte(saved.Data[sha256.Size:]), size: len(saved.Data)}
+	if err := c.codec.Decode(bytes.Clone(saved.Data[stateHeadBytes:]), known.state); err != nil {
 		return nil, err
 	}
-	digest, err := digestState(&known.state)
+	digest, err := digestState(known.state)
 	if err != nil {
 		return nil, err
 	}

@@ -19,8 +19,8 @@ import (
 var errSharedMemory = errors.New("two of its pointers, maps or slices share memory")
 
 // digestState returns a hash of all that a machine can see of its state, with the unexported fields. It is the same
-// in every process.
-func digestState[State any](state *State) ([sha256.Size]byte, error) {
+// in every process. state is a pointer.
+func digestState(state any) ([sha256.Size]byte, error) {
 	w := stateWalker{starts: map[uintptr]bool{}}
 	data := w.appendValue(nil, reflect.ValueOf(state).Elem())
 	slices.SortFunc(w.spans, func(a, b span) int { return cmp.Compare(a.start, b.start) })
