@@ -41,7 +41,21 @@ func Call[T any](ctx context.Context, db CallStore, job occurrence.Claimed, name
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
 ) (_ T, err error) {
-	policy := jobcall.Policy{RepeatsAfterCrash: true, IsFinal: jobstep.IsHopeless, StoresRefusal: true, LookUpTimeout: DefaultTimeout}
-	result, outcome := jobcall.Run(ctx, jobcall.Call[T]{Store: db, Ledgers: callLedgers{}, Job: job, Name: name, Do: do, LookUp: lookUp, Policy: policy})
+	call := jobcall.Call{Store: db, Ledgers: callLedgers{}, Job: job, Name: name}
+	call.Policy = jobcall.Policy{RepeatsAfterCrash: true, IsFinal: jobstep.IsHopeless, StoresRefusal: true, LookUpTimeout: DefaultTimeout}
+	if do != nil {
+		call.Do = func(ctx context.Context, key string) (any, error) {
+			result, err := do(ctx, key)
+			return &result, err
+		}
+	}
+	if lookUp != nil {
+		call.LookUp = func(ctx context.Context, key string) (any, bool, error) {
+			result, found, err := lookUp(ctx, key)
+			return &result, found, err
+		}
+	}
+	var result T
+	outcome := jobcall.Run(ctx, call, &result)
 	return result, outcome.Err
 }

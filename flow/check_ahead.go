@@ -2,8 +2,10 @@ package flow
 
 import (
 	"fmt"
+	"reflect"
 
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // A history can have values that the handler will only read after the frontier: signals, and the results of children. A check finds
@@ -23,12 +25,12 @@ type foresight struct {
 }
 
 // foreseeResult compares the stored result of a child with its type.
-func foreseeResult[Out any](s *step) {
+func (s *step) foreseeResult(resultType reflect.Type) {
 	f := s.run
 	if f.live != nil || !s.HasSucceeded() {
 		return
 	}
-	_, err := decodeOutcome[Out](*s.Outcome)
+	err := decodeOutcome(*s.Outcome, untyped.New(resultType))
 	if err == nil {
 		return
 	}

@@ -8,11 +8,18 @@ import (
 	"github.com/countersign/countersign/internal/digest"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 )
 
 // A Child is a flow that a step has started.
 type Child[Out any] struct {
+	ref  flowstore.Ref
+	step string
+}
+
+// An untypedChild does the work of a [Child], which converts to it.
+type untypedChild struct {
 	ref  flowstore.Ref
 	step string
 }
@@ -25,9 +32,19 @@ func (c Child[Out]) address() flowstore.Ref { return c.ref }
 // StartChild is the step that starts a flow in the queue of f, without waiting for it. If f fails or is cancelled, its unfinished
 // children are cancelled first. Otherwise they go on.
 func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...ChildOption[Out]) (Child[Out], error) {
-	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindChild, Of: d.nameOrEmpty()}, options, d.check())
-	if err != nil {
-		return Child[Out]{}, err
+	kind := d.untyped()
+	s := f.newStep(name, flowstore.KindChild, kind.nameOrEmpty())
+	for _, option := range options {
+		s.apply(option)
+	}
+	child, err := s.performChild(kind, &input)
+	return Child[Out](child), err
+}
+
+func (s *step) performChild(d untypedFlow, input any) (untypedChild, error) {
+	f := s.run
+	if err := s.begin(d.check()); err != nil {
+		return untypedChild{}, err
 	}
 	defer f.leave()
 	text, problem := encodeInput(input)
@@ -37,24 +54,31 @@ func (d *Flow[In, Out]) StartChild(f *Run, name string, input In, options ...Chi
 	if s.isStored() {
 		s.noteInput(text)
 	} else if err := s.startNewChild(text, problem); err != nil {
-		return Child[Out]{}, err
+		return untypedChild{}, err
 	}
-	f.match(name)
+	f.match(s.Name)
 	f.isIrreversible = f.isIrreversible || (s.isIrreversible && s.HasSucceeded())
 	s.noteUndo()
-	foreseeResult[Out](s)
-	return Child[Out]{ref: s.child(), step: name}, nil
+	s.foreseeResult(d.resultType)
+	return untypedChild{ref: s.child(), step: s.Name}, nil
 }
 
 // UndoChild declares the undo of a completed child: its parent starts the other flow with the child's result, and waits for it.
 func UndoChild[Out, Any any](undo *Flow[Out, Any]) ChildOption[Out] {
+	return undoOfChild(undo.untyped())
+}
+
+// undoOfChild does the work of [UndoChild].
+//
+//go:noinline
+func undoOfChild(undo untypedFlow) Option {
 	return undoOption(undo.check() != nil, func(u *step, text []byte) error {
 		f := u.run
 		if u.isStored() {
 			return f.awaitChildren([]string{u.Name}, "the child that is "+u.String())
 		}
-		result, err := decodeStored[Out](text)
-		if err != nil {
+		result := untyped.New(undo.inputType)
+		if err := decodeStored(text, result); err != nil {
 			return f.suspend(misfit(fmt.Sprintf("step %.80q", u.undoes), flowstore.Outcome{}, err))
 		}
 		ownKey, err := jobstep.LimitKey("", undo.keyOf, result)

@@ -3,6 +3,7 @@ package flow
 import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // An Outcome is how a child has ended.
@@ -12,17 +13,48 @@ type Outcome[Out any] struct {
 }
 
 // Wait is the step that waits for the child's result or final error.
+//
+//go:noinline
 func (c Child[Out]) Wait(f *Run, name string) (Out, error) {
-	outcomes, err := WaitAll(f, name, []Child[Out]{c})
+	var result Out
+	err := untypedChild(c).wait(f, name, &result)
+	return result, err
+}
+
+func (c untypedChild) wait(f *Run, name string, result any) error {
+	outcomes, err := f.waitAll(name, []awaitedChild{{c, result}})
 	if err != nil {
-		var none Out
-		return none, err
+		untyped.Clear(result)
+		return err
 	}
-	return outcomes[0].Result, outcomes[0].Err
+	return outcomes[0]
 }
 
 // WaitAll is the step that waits for the outcomes of all the children, in their order. Its own error is never final.
 func WaitAll[Out any](f *Run, name string, children []Child[Out]) ([]Outcome[Out], error) {
+	outcomes := make([]Outcome[Out], len(children))
+	awaited := make([]awaitedChild, len(children))
+	for i, c := range children {
+		awaited[i] = awaitedChild{untypedChild(c), &outcomes[i].Result}
+	}
+	failures, err := f.waitAll(name, awaited)
+	if err != nil {
+		return nil, err
+	}
+	for i, failure := range failures {
+		outcomes[i].Err = failure
+	}
+	return outcomes, nil
+}
+
+// An awaitedChild is a child with a pointer to the zero value that gets its result.
+type awaitedChild struct {
+	untypedChild
+	result any
+}
+
+// waitAll returns the final error of each child, or nil for one that has a result. It can set results even if it returns an error itself.
+func (f *Run) waitAll(name string, children []awaitedChild) ([]error, error) {
 	s, err := f.begin(name, flowstore.KindWait, "")
 	if err != nil {
 		return nil, err
@@ -67,24 +99,23 @@ func (f *Run) keysOf(names []string) (keys []string) {
 	return keys
 }
 
-// decodeChildren returns the outcomes of the children that have ended, or the verdict for one that does not fit.
-func decodeChildren[Out any](f *Run, children []Child[Out]) ([]Outcome[Out], *verdict) {
-	outcomes := make([]Outcome[Out], len(children))
+// decodeChildren sets the results of the children that have ended. It returns their final errors, or the verdict for a result that does
+// not fit.
+func decodeChildren(f *Run, children []awaitedChild) ([]error, *verdict) {
+	outcomes := make([]error, len(children))
 	for i, c := range children {
 		if f.stored[c.step].Outcome == nil {
 			continue
 		}
 		stored := *f.stored[c.step].Outcome
 		if stored.Failure != nil {
-			outcomes[i].Err = &finalError{*stored.Failure}
+			outcomes[i] = &finalError{*stored.Failure}
 			continue
 		}
-		result, err := decodeOutcome[Out](stored)
-		if err != nil {
+		if err := decodeOutcome(stored, c.result); err != nil {
 			v := misfitOfChild(c.step, stored, err)
 			return nil, &v
 		}
-		outcomes[i].Result = result
 	}
 	return outcomes, nil
 }

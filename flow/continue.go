@@ -21,22 +21,26 @@ var errContinues = errors.New("flow: this round is over; return this error from 
 // a signal lasts at least a second.
 func (d *Flow[In, Out]) Continue(f *Run, input In) (Out, error) {
 	var none Out
+	return none, d.untyped().continueWith(f, &input)
+}
+
+func (d untypedFlow) continueWith(f *Run, input any) error {
 	if err := f.enter("Continue"); err != nil {
-		return none, err
+		return err
 	}
 	defer f.leave()
 	if d.nameOrEmpty() != f.name {
-		return none, f.holdForCode("it continues as flow %.80q: a flow can only continue as itself", d.nameOrEmpty())
+		return f.holdForCode("it continues as flow %.80q: a flow can only continue as itself", d.nameOrEmpty())
 	}
 	text, err := encodeInput(input)
 	if err == nil && len(text) > flowstore.MaxValueBytes {
 		err = &countersign.LimitError{Field: "flow's input", Unit: "bytes", Limit: flowstore.MaxValueBytes, Actual: int64(len(text))}
 	}
 	if err != nil {
-		return none, f.holdForCode("its next round can't begin: %v", err)
+		return f.holdForCode("its next round can't begin: %v", err)
 	}
 	f.nextInput = text
-	return none, errContinues
+	return errContinues
 }
 
 // isContinue reports whether an error is that of Continue, or wraps only that. One that is joined with it has gone unhandled.

@@ -2,9 +2,12 @@ package flow
 
 import (
 	"cmp"
+	"context"
+	"reflect"
 	"slices"
 
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // childrenAtOnce is how many children one transaction cancels.
@@ -23,13 +26,17 @@ func (s *step) noteUndo() {
 	}
 }
 
-// undoWith calls an undo with the stored result of its step. The handler has read that result, so it fits.
-func undoWith[T any](text []byte, undo func(result T) error) (struct{}, error) {
-	result, err := decodeOutcome[T](flowstore.Outcome{Result: text})
-	if err != nil {
-		return struct{}{}, err
+// An undoFunc is the user's undo of a [Step] or a [Call]. It gets a pointer to the result of that step.
+type undoFunc func(ctx context.Context, key string, result any) error
+
+// undoWith calls an undo with the stored result of its step. The handler has read that result, so it fits. The undo's own result is an
+// empty struct.
+func undoWith(resultType reflect.Type, text []byte, undo func(result any) error) (*struct{}, error) {
+	result := untyped.New(resultType)
+	if err := decodeOutcome(flowstore.Outcome{Result: text}, result); err != nil {
+		return &struct{}{}, err
 	}
-	return struct{}{}, undo(result)
+	return &struct{}{}, undo(result)
 }
 
 // execute calls the handler, and leaves the run with a verdict. input is that of the first round.

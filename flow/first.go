@@ -3,11 +3,13 @@ package flow
 import (
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // A Source is something that [First] waits for.
@@ -30,13 +32,27 @@ func (Signal[T]) isWinner()  {}
 func (Child[Out]) isWinner() {}
 
 // Into returns the signal as a source for [First]. If it wins, its value goes to into, which can be nil.
-func (g Signal[T]) Into(into *T) Source {
-	return Source{winner: g, stored: flowstore.Source{Signal: g.name}, problem: g.check(), decode: decoderInto(into)}
+//
+//go:noinline
+func (g Signal[T]) Into(into *T) Source { return untypedSignal(g).source(g, into) }
+
+// source does the work of [Signal.Into]. winner is the typed signal, which the handler compares with its own.
+//
+//go:noinline
+func (g untypedSignal) source(winner Winner, into any) Source {
+	return Source{winner: winner, stored: flowstore.Source{Signal: g.name}, problem: g.check(into), decode: decoderInto(into)}
 }
 
 // Into is [Signal.Into] for the child's result.
-func (c Child[Out]) Into(into *Out) Source {
-	return Source{winner: c, stored: flowstore.Source{Child: c.step}, child: c.ref, decode: decoderInto(into)}
+//
+//go:noinline
+func (c Child[Out]) Into(into *Out) Source { return untypedChild(c).source(c, into) }
+
+// source is [untypedSignal.source] for a child.
+//
+//go:noinline
+func (c untypedChild) source(winner Winner, into any) Source {
+	return Source{winner: winner, stored: flowstore.Source{Child: c.step}, child: c.ref, decode: decoderInto(into)}
 }
 
 // After is a timeout for [First]. With 0, First takes only what is there already.
@@ -45,13 +61,15 @@ func After(d time.Duration) Source { return Source{limit: after(d)} }
 // Until is a deadline for [First].
 func Until(t time.Time) Source { return Source{limit: until(t)} }
 
-func decoderInto[T any](into *T) func(text []byte) (func(), error) {
+// decoderInto returns the function decode of a [Source]. into is a pointer, which can be a nil *T.
+func decoderInto(into any) func(text []byte) (func(), error) {
 	return func(text []byte) (func(), error) {
-		if into == nil {
+		if reflect.ValueOf(into).IsNil() {
 			return func() {}, nil
 		}
-		value, err := decodeOutcome[T](flowstore.Outcome{Result: text})
-		return func() { *into = value }, err
+		value := untyped.New(untyped.TypeOf(into))
+		err := decodeOutcome(flowstore.Outcome{Result: text}, value)
+		return func() { untyped.Copy(into, value) }, err
 	}
 }
 
@@ -59,8 +77,8 @@ func decoderInto[T any](into *T) func(text []byte) (func(), error) {
 // child that has failed wins with its final error. If [After] or [Until] comes first, there is no winner, and the error is [ErrTimeout].
 func First(f *Run, name string, sources ...Source) (Winner, error) {
 	w, problem := newFirstWait(sources)
-	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindFirst}, []Option(nil), problem)
-	if err != nil {
+	s := f.newStep(name, flowstore.KindFirst, "")
+	if err := s.begin(problem); err != nil {
 		return nil, err
 	}
 	defer f.leave()

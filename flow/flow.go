@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -14,14 +15,37 @@ import (
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 )
 
 // A Flow is a kind of flow, with the types of its input and its result. It is safe for concurrent use.
 type Flow[In, Out any] struct {
+	_    [0]*In // so that a flow can't be converted to one with another type of input
+	kind flowKind
+}
+
+// A flowKind is what a [Flow] was defined with.
+type flowKind struct {
 	name    string
 	options Options
-	keyOf   func(In) string // of [Flow.WithLimitKey], or nil
+	keyOf   func(input any) string // of [Flow.WithLimitKey], or nil
+}
+
+// An untypedFlow does the work of a [Flow], whose own methods are compiled again for each pair of types. It passes inputs and results as
+// pointers in an any: see package [untyped].
+type untypedFlow struct {
+	*flowKind             // nil if the Flow is
+	inputType, resultType reflect.Type
+}
+
+// untyped also works for a nil and for the zero Flow.
+func (d *Flow[In, Out]) untyped() untypedFlow {
+	u := untypedFlow{inputType: reflect.TypeFor[In](), resultType: reflect.TypeFor[Out]()}
+	if d != nil {
+		u.flowKind = &d.kind
+	}
+	return u
 }
 
 // Options are the settings of a [Flow]. The zero value is useful.
@@ -48,21 +72,23 @@ type Options struct {
 
 // Define returns a kind of flow. If anything is malformed, Start and the worker's Run return the error.
 func Define[In, Out any](name string, o Options) *Flow[In, Out] {
-	return &Flow[In, Out]{name: name, options: o}
+	return &Flow[In, Out]{kind: flowKind{name: name, options: o}}
 }
 
 // Trigger returns the trigger of the flow's jobs.
-func (d *Flow[In, Out]) Trigger() string { return jobstep.FlowTrigger(d.nameOrEmpty()) }
+func (d *Flow[In, Out]) Trigger() string { return d.untyped().trigger() }
 
-func (d *Flow[In, Out]) nameOrEmpty() string {
-	if d == nil {
+func (d untypedFlow) trigger() string { return jobstep.FlowTrigger(d.nameOrEmpty()) }
+
+func (d untypedFlow) nameOrEmpty() string {
+	if d.flowKind == nil {
 		return ""
 	}
 	return d.name
 }
 
-func (d *Flow[In, Out]) check() error {
-	if d == nil {
+func (d untypedFlow) check() error {
+	if d.flowKind == nil {
 		return &countersign.MalformedError{Field: "flow", Reason: "is nil"}
 	}
 	if err := flowstore.CheckName(d.name); err != nil {
@@ -71,49 +97,56 @@ func (d *Flow[In, Out]) check() error {
 	if d.options.Attempts < 0 || d.options.Timeout < 0 {
 		return &countersign.MalformedError{Field: "flow's attempts or timeout", Reason: "is negative"}
 	}
-	if err := jsonvalue.CheckExported[In](); err != nil {
+	if err := jsonvalue.CheckExported(d.inputType); err != nil {
 		return &countersign.MalformedError{Field: "flow's input", Reason: "can't be stored as JSON: " + err.Error()}
 	}
-	return checkStorable[Out]()
+	return checkStorable(d.resultType)
 }
 
-// job returns the kind of job that carries the flow. Its payload stays JSON, because a run compares it with the input's type.
-func (d *Flow[In, Out]) job() *occurrence.Job[json.RawMessage] {
+// jobOf returns the kind of job that carries a flow. Its payload stays JSON, because a run compares it with the input's type.
+//
+// It is no method, because a user's package would then reach its generic result from [Flow], and compile that too.
+func jobOf(d untypedFlow) *occurrence.Job[json.RawMessage] {
 	// A run has no time limit of its own. Each step has one, and so has the handler between two steps.
 	o := occurrence.JobOptions{Concurrency: d.options.Concurrency, RateLimit: d.options.RateLimit, Limits: d.options.Limits, Timeout: longestTimeout}
-	return occurrence.Define[json.RawMessage](d.Trigger(), o)
+	return occurrence.Define[json.RawMessage](d.trigger(), o)
 }
 
 // Start records a flow, in a backend or in a transaction, as [occurrence.Job.Record] does. o can be nil. With an ID in it, starting the
 // flow again changes nothing, and with another input that is an [*occurrence.IDConflictError].
 func (d *Flow[In, Out]) Start(ctx context.Context, db occurrence.Recorder, input In, o *occurrence.RecordOptions) (Ref[Out], error) {
+	ref, err := d.untyped().start(ctx, db, &input, o)
+	return Ref[Out](ref), err
+}
+
+func (d untypedFlow) start(ctx context.Context, db occurrence.Recorder, input any, o *occurrence.RecordOptions) (untypedRef, error) {
 	if err := d.check(); err != nil {
-		return Ref[Out]{}, err
+		return untypedRef{}, err
 	}
 	text, err := encodeInput(input)
 	if err != nil {
-		return Ref[Out]{}, err
+		return untypedRef{}, err
 	}
 	var options occurrence.RecordOptions
 	if o != nil {
 		options = *o
 	}
 	if _, _, isChild := jobstep.ParseChildID(options.ID); isChild {
-		return Ref[Out]{}, &countersign.MalformedError{Field: "flow's id", Reason: "is that of a child"}
+		return untypedRef{}, &countersign.MalformedError{Field: "flow's id", Reason: "is that of a child"}
 	}
 	options.LimitKey, err = jobstep.LimitKey(options.LimitKey, d.keyOf, input)
 	if err != nil {
-		return Ref[Out]{}, err
+		return untypedRef{}, err
 	}
 	if options.ID == "" && ctx != nil {
 		options.ID = rand.Text()
-		ctx = port.Mark(ctx, func(m *port.Marks) { m.FreshID = port.JobName{Trigger: d.Trigger(), ID: options.ID} })
+		ctx = port.Mark(ctx, func(m *port.Marks) { m.FreshID = port.JobName{Trigger: d.trigger(), ID: options.ID} })
 	}
-	recorded, err := d.job().Record(ctx, db, text, &options)
+	recorded, err := jobOf(d).Record(ctx, db, text, &options)
 	if err != nil {
-		return Ref[Out]{}, err
+		return untypedRef{}, err
 	}
-	ref := d.Ref(options.ID).In(options.Scope)
+	ref := untypedRef{name: d.name, id: options.ID, scope: queueOf(options.Scope)}
 	if recorded.ID == ref.address().Job() {
 		return ref, nil
 	}
@@ -129,6 +162,20 @@ func jobRead(scope countersign.Scope, id string) occurrence.ReadOccurrence {
 
 // Handle sets the worker's handler for these flows. It must depend only on its input and on the outcomes of its steps.
 func (d *Flow[In, Out]) Handle(w *occurrence.Worker, handler func(f *Run, input In) (Out, error)) {
+	var h untypedHandler
+	if handler != nil {
+		h = func(f *Run, input any) (any, error) {
+			result, err := handler(f, *input.(*In))
+			return &result, err
+		}
+	}
+	d.untyped().handle(w, h)
+}
+
+// An untypedHandler is a user's handler that takes and returns pointers.
+type untypedHandler func(f *Run, input any) (result any, err error)
+
+func (d untypedFlow) handle(w *occurrence.Worker, handler untypedHandler) {
 	if w == nil {
 		return // its Run returns the error
 	}
@@ -141,9 +188,9 @@ func (d *Flow[In, Out]) Handle(w *occurrence.Worker, handler func(f *Run, input 
 		worker.Err = errors.Join(worker.Err, fmt.Errorf("flow %.80q: %w", d.nameOrEmpty(), err))
 		return
 	}
-	p := &program{name: d.name, defaults: d.options.settings(), isStrict: d.options.Strict, worker: worker, handler: onJSON(handler)}
+	p := &program{name: d.name, defaults: d.options.settings(), isStrict: d.options.Strict, worker: worker, handler: d.onJSON(handler)}
 	worker.Flows = append(worker.Flows, p.check)
-	d.job().WithLimitKey(d.limitKeyOfJSON()).Handle(w, p.run)
+	jobOf(d).WithLimitKey(d.limitKeyOfJSON()).Handle(w, p.run)
 }
 
 func (o Options) settings() settings {
@@ -155,9 +202,10 @@ func (o Options) settings() settings {
 }
 
 // onJSON returns a handler that takes and returns stored values.
-func onJSON[In, Out any](handler func(f *Run, input In) (Out, error)) func(f *Run, input []byte) ([]byte, error) {
+func (d untypedFlow) onJSON(handler untypedHandler) func(f *Run, input []byte) ([]byte, error) {
 	return func(f *Run, text []byte) ([]byte, error) {
-		input, unknownField, err := decodeAndCompare[In](text)
+		input := untyped.New(d.inputType)
+		unknownField, err := decodeAndCompare(text, input)
 		if err != nil {
 			return nil, f.holdForCode("its input %v", err)
 		}

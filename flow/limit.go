@@ -5,27 +5,33 @@ import (
 	"encoding/json"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 )
 
 // WithLimitKey is [occurrence.Job.WithLimitKey] for a flow.
+//
+//go:noinline
 func (d *Flow[In, Out]) WithLimitKey(keyOf func(In) string) *Flow[In, Out] {
 	if d == nil {
 		return nil
 	}
 	keyed := *d
-	keyed.keyOf = keyOf
+	keyed.kind.keyOf = nil
+	if keyOf != nil {
+		keyed.kind.keyOf = func(input any) string { return keyOf(*input.(*In)) }
+	}
 	return &keyed
 }
 
 // limitKeyOfJSON returns the flow's function of WithLimitKey for a stored input, or nil.
-func (d *Flow[In, Out]) limitKeyOfJSON() func(json.RawMessage) string {
+func (d untypedFlow) limitKeyOfJSON() func(json.RawMessage) string {
 	if d.keyOf == nil {
 		return nil
 	}
 	return func(text json.RawMessage) string {
-		input, err := decodeStored[In](text)
-		if err != nil { // the run holds the flow
+		input := untyped.New(d.inputType)
+		if decodeStored(text, input) != nil { // the run holds the flow
 			return ""
 		}
 		return d.keyOf(input)

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 )
 
 // An Option changes a step. It fits each kind of step.
@@ -77,17 +78,14 @@ type settings struct {
 	undo  func(u *step, result []byte) error
 	undos int // how many were given
 
-	database any // the once.Database of a Tx, whose type only its undo knows
+	database once.Database[stepTx] // of a Tx, for its undo
 }
 
-// with returns the settings after the options. Their types differ only for the compiler.
-func with[O ~func(*settings)](s settings, options []O) settings {
-	for _, option := range options {
-		if option != nil {
-			option(&s)
-		}
+// apply changes the settings by an option, which can be nil. The types of options differ only for the compiler.
+func (s *settings) apply(option Option) {
+	if option != nil {
+		option(s)
 	}
-	return s
 }
 
 // undoOption returns the option for an undo. isNil says that the user's function is.

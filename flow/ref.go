@@ -21,28 +21,51 @@ type Ref[Out any] struct {
 	scope    countersign.Scope
 }
 
+// An untypedRef does the work of a [Ref], which converts to it. Its methods read a result into a pointer to a zero value, which stays
+// zero after an error.
+type untypedRef struct {
+	name, id string
+	scope    countersign.Scope
+}
+
 // Ref returns the flow with an id, in the default queue. It reads nothing.
 func (d *Flow[In, Out]) Ref(id string) Ref[Out] {
-	return Ref[Out]{name: d.nameOrEmpty(), id: id, scope: countersign.DefaultScope()}
+	return Ref[Out]{name: d.untyped().nameOrEmpty(), id: id, scope: countersign.DefaultScope()}
 }
 
 // In returns the flow with the same id in another queue, such as that of a tenant.
 func (r Ref[Out]) In(scope countersign.Scope) Ref[Out] {
-	r.scope = cmp.Or(scope, countersign.DefaultScope())
+	r.scope = queueOf(scope)
 	return r
+}
+
+// queueOf returns the queue that a scope names. Inlined, it would be compiled with [Ref.In] for each of a user's types.
+//
+//go:noinline
+func queueOf(scope countersign.Scope) countersign.Scope {
+	return cmp.Or(scope, countersign.DefaultScope())
 }
 
 // ID returns the id for [Flow.Ref].
 func (r Ref[Out]) ID() string { return r.id }
 
-func (r Ref[Out]) address() flowstore.Ref {
+func (r Ref[Out]) address() flowstore.Ref { return untypedRef(r).address() }
+
+func (r untypedRef) address() flowstore.Ref {
 	return flowstore.Ref{Scope: r.scope, Name: r.name, ID: r.id}
 }
 
 // Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result or its final error: see [IsFinal]. Among
 // the other errors are [*UnknownError] and [*NoResultError].
+//
+//go:noinline
 func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
-	var none Out
+	var result Out
+	err := untypedRef(r).wait(ctx, db, &result)
+	return result, err
+}
+
+func (r untypedRef) wait(ctx context.Context, db occurrence.Queue, result any) error {
 	var flows reached
 	wait := flowstore.WaitFor(r.address())
 	err := wait.Look(ctx, func() (err error) {
@@ -50,41 +73,45 @@ func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 		return err
 	})
 	if err != nil {
-		return none, err
+		return err
 	}
 	end, err := flows.AwaitEnd(ctx, r.address())
 	if err != nil {
-		return none, publicError(err)
+		return publicError(err)
 	}
-	return r.resultOf(end)
+	return r.decodeEnd(end, result)
 }
 
 // Result is Wait without waiting. db can be a transaction.
+//
+//go:noinline
 func (r Ref[Out]) Result(ctx context.Context, db occurrence.Queue) (result Out, hasEnded bool, err error) {
+	hasEnded, err = untypedRef(r).readResult(ctx, db, &result)
+	return result, hasEnded, err
+}
+
+func (r untypedRef) readResult(ctx context.Context, db occurrence.Queue, result any) (hasEnded bool, err error) {
 	flows, err := reach(ctx, db, r.address())
 	if err != nil {
-		return result, false, err
+		return false, err
 	}
 	end, err := flows.ReadEnd(ctx, r.address())
 	if end == nil {
 		err = publicError(err)
 		_, hasEnded = errors.AsType[*NoResultError](err)
-		return result, hasEnded, err
+		return hasEnded, err
 	}
-	result, err = r.resultOf(*end)
-	return result, true, err
+	return true, r.decodeEnd(*end, result)
 }
 
-func (r Ref[Out]) resultOf(end flowstore.End) (Out, error) {
-	var none Out
+func (r untypedRef) decodeEnd(end flowstore.End, result any) error {
 	if end.Failure != nil {
-		return none, &finalError{*end.Failure}
+		return &finalError{*end.Failure}
 	}
-	result, err := decodeStored[Out](end.Result)
-	if err != nil {
-		return none, &NoResultError{Flow: r.name, ID: r.id, Reason: fmt.Sprintf("its result %v", err)}
+	if err := decodeStored(end.Result, result); err != nil {
+		return &NoResultError{Flow: r.name, ID: r.id, Reason: fmt.Sprintf("its result %v", err)}
 	}
-	return result, nil
+	return nil
 }
 
 // Cancel makes the flow undo its round and end with [ErrCancelled]. db can be a transaction. A [Call] in doubt, or a begun [Step] that
@@ -93,6 +120,10 @@ func (r Ref[Out]) resultOf(end flowstore.End) (Out, error) {
 // You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step in this
 // round.
 func (r Ref[Out]) Cancel(ctx context.Context, db occurrence.Queue, reason string) error {
+	return untypedRef(r).cancel(ctx, db, reason)
+}
+
+func (r untypedRef) cancel(ctx context.Context, db occurrence.Queue, reason string) error {
 	flows, err := reach(ctx, db, r.address())
 	if err != nil {
 		return err

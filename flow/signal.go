@@ -9,11 +9,18 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 )
 
 // A Signal is a kind of message to a flow, such as the webhook of a payment.
 type Signal[T any] struct {
+	name        string
+	mayBeUnread bool
+}
+
+// An untypedSignal does the work of a [Signal], which converts to it. Its methods get a pointer to the value.
+type untypedSignal struct {
 	name        string
 	mayBeUnread bool
 }
@@ -31,27 +38,40 @@ func (g Signal[T]) MayBeLeftUnread() Signal[T] {
 // A Recipient is a [Ref] or a [Child].
 type Recipient interface{ address() flowstore.Ref }
 
-func (g Signal[T]) check() error {
+// check looks at the name, and at the type that value points to.
+func (g untypedSignal) check(value any) error {
 	if err := countersign.CheckIdentityWithin("signal's name", g.name, jobstep.MaxNameBytes); err != nil {
 		return err
 	}
-	return checkStorable[T]()
+	return checkStorable(untyped.TypeOf(value))
 }
 
 // Send sends a signal to a flow, which keeps it until it waits for it. db can be a transaction. Among the errors are [*UnknownError],
 // [*TooLateError], and [*countersign.LimitError] if the flow's round is full.
+//
+//go:noinline
 func (g Signal[T]) Send(ctx context.Context, db occurrence.Queue, to Recipient, value T) error {
-	_, err := g.SendOnce(ctx, db, to, rand.Text(), value)
+	return untypedSignal(g).send(ctx, db, to, &value)
+}
+
+func (g untypedSignal) send(ctx context.Context, db occurrence.Queue, to Recipient, value any) error {
+	_, err := g.sendOnce(ctx, db, to, rand.Text(), value)
 	return err
 }
 
 // SendOnce is Send with an id, such as that of the sender's event. A repeat changes nothing and is no error, even if it is now too late.
 // The id is forgotten when retention deletes the flow, or the round that took the signal.
+//
+//go:noinline
 func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipient, id string, value T) (isDuplicate bool, err error) {
+	return untypedSignal(g).sendOnce(ctx, db, to, id, &value)
+}
+
+func (g untypedSignal) sendOnce(ctx context.Context, db occurrence.Queue, to Recipient, id string, value any) (isDuplicate bool, err error) {
 	if to == nil {
 		return false, &countersign.MalformedError{Field: "recipient", Reason: "is nil"}
 	}
-	if err := g.check(); err != nil {
+	if err := g.check(value); err != nil {
 		return false, err
 	}
 	if err := countersign.CheckIdentity("signal's id", id); err != nil {
@@ -71,29 +91,36 @@ func (g Signal[T]) SendOnce(ctx context.Context, db occurrence.Queue, to Recipie
 
 // Await is the step that takes the oldest of these signals, or waits for one. After the timeout, the outcome is [ErrTimeout]. With a
 // timeout of 0, it waits for ever.
+//
+//go:noinline
 func (g Signal[T]) Await(f *Run, name string, timeout time.Duration) (T, error) {
-	return g.await(f, name, timeout, false)
+	var value T
+	err := untypedSignal(g).await(f, name, timeout, false, &value)
+	return value, err
 }
 
 // AwaitOnly is [Signal.Await] for a signal that the flow takes only once, such as a decision. Once the wait has one, and from its
 // deadline, senders get a [*TooLateError]. A further wait for it holds the flow, also in a later round.
+//
+//go:noinline
 func (g Signal[T]) AwaitOnly(f *Run, name string, timeout time.Duration) (T, error) {
-	return g.await(f, name, timeout, true)
+	var value T
+	err := untypedSignal(g).await(f, name, timeout, true, &value)
+	return value, err
 }
 
-func (g Signal[T]) await(f *Run, name string, timeout time.Duration, closes bool) (T, error) {
-	var none T
-	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindAwait, Of: g.name}, []Option(nil), g.check())
-	if err != nil {
-		return none, err
+func (g untypedSignal) await(f *Run, name string, timeout time.Duration, closes bool, value any) error {
+	s := f.newStep(name, flowstore.KindAwait, g.name)
+	if err := s.begin(g.check(value)); err != nil {
+		return err
 	}
 	defer f.leave()
 	if err := s.noteClosing(closes); err != nil {
-		return none, err
+		return err
 	}
 	if !s.isStored() {
 		if err := s.checkOpenSinceEarlierRounds([]string{g.name}); err != nil {
-			return none, err
+			return err
 		}
 	}
 	limit := timeLimit{length: timeout}
@@ -102,13 +129,13 @@ func (g Signal[T]) await(f *Run, name string, timeout time.Duration, closes bool
 	switch {
 	case s.Outcome != nil:
 	case hasSignal && !isLate:
-		if _, err := decodeStored[T](signal.Value); err != nil {
-			return none, s.holdForSignal(signal, limit, err)
+		if err := decodeStored(signal.Value, untyped.New(untyped.TypeOf(value))); err != nil {
+			return s.holdForSignal(signal, limit, err)
 		}
 	case s.hasReachedLimit():
-		return none, s.holdAtLimit(g.name, limit)
+		return s.holdAtLimit(g.name, limit)
 	}
-	return perform[T](s, func() error {
+	return s.perform(value, func() error {
 		switch {
 		case hasSignal && !isLate:
 			return s.takeSignal(signal, flowstore.Source{})

@@ -20,7 +20,9 @@ type Status[T any] struct{}
 func NewStatus[T any]() Status[T] { return Status[T]{} }
 
 // Set changes the status. It is stored with the flow's next write, and a replay never moves it back.
-func (Status[T]) Set(f *Run, value T) {
+func (Status[T]) Set(f *Run, value T) { f.setStatus(&value) }
+
+func (f *Run) setStatus(value any) {
 	if f == nil || f.program == nil {
 		return
 	}
@@ -39,27 +41,31 @@ func (Status[T]) Set(f *Run, value T) {
 // Read returns the status of a flow, in any process. db can be a transaction. Among the errors are [ErrNoStatus], [*UnknownError] and
 // [*NoResultError].
 func (Status[T]) Read(ctx context.Context, db occurrence.Queue, of Recipient) (T, error) {
-	var none T
+	var value T
+	err := readStatus(ctx, db, of, &value)
+	return value, err
+}
+
+func readStatus(ctx context.Context, db occurrence.Queue, of Recipient, value any) error {
 	if of == nil {
-		return none, &countersign.MalformedError{Field: "flow", Reason: "is nil"}
+		return &countersign.MalformedError{Field: "flow", Reason: "is nil"}
 	}
 	ref := of.address()
 	flows, err := reach(ctx, db, ref)
 	if err != nil {
-		return none, err
+		return err
 	}
 	status, err := flows.ReadStatus(ctx, ref)
 	if err != nil {
-		return none, publicError(err)
+		return publicError(err)
 	}
 	if status == nil {
-		return none, ErrNoStatus
+		return ErrNoStatus
 	}
-	value, err := decodeStored[T](status.Value)
-	if err != nil {
-		return none, &NoResultError{Flow: ref.Name, ID: ref.ID, Reason: fmt.Sprintf("its status %v", err)}
+	if err := decodeStored(status.Value, value); err != nil {
+		return &NoResultError{Flow: ref.Name, ID: ref.ID, Reason: fmt.Sprintf("its status %v", err)}
 	}
-	return value, nil
+	return nil
 }
 
 // A runStatus is what a run knows of its flow's status. It is guarded by the run's lock.

@@ -19,10 +19,13 @@ var errNoRun = &countersign.MalformedError{Field: "run", Reason: "is not the one
 //
 // Each kind of step goes the same way:
 //
-//  1. [Run.begin] takes its name, and compares it with the history.
+//  1. [step.begin] takes its name, and compares it with the history.
 //  2. If it has no outcome, [step.admit] decides whether it may run.
 //  3. It runs, and stores its outcome with [step.finish]. Or it suspends the run, such as with [step.fail].
-//  4. [outcomeOf] decodes the stored outcome for the handler, and notes the undo.
+//  4. [step.readOutcome] decodes the stored outcome for the handler, and notes the undo.
+//
+// The generic functions, such as [Step], are compiled again for each type of result. So they only wrap the user's functions, and leave
+// all this to a method that gets a pointer to their result: see package [untyped].
 type step struct {
 	flowstore.Step // as it is stored, or is about to be
 	settings
@@ -31,26 +34,41 @@ type step struct {
 	undoes string // the name of the step, if this is its undo
 }
 
-// begin begins a step without options. Without an error, the caller must call [Run.leave].
-func (f *Run) begin(name string, kind flowstore.Kind, of string) (*step, error) {
-	return beginWith(f, flowstore.Step{Name: name, Kind: kind, Of: of}, []Option(nil), nil)
+// A stepFunc is the user's function of a [Step] or a [Call], or of their undos. It returns a pointer to its result.
+type stepFunc func(ctx context.Context, key string) (result any, err error)
+
+// newStep returns a step with the flow's default settings, which has not begun. f can be invalid, because [step.begin] refuses that.
+//
+//go:noinline
+func (f *Run) newStep(name string, kind flowstore.Kind, of string) *step {
+	s := &step{Step: flowstore.Step{Name: name, Kind: kind, Of: of}, run: f}
+	if f != nil && f.program != nil {
+		s.settings = f.defaults
+	}
+	return s
 }
 
-// beginWith begins a step. problem is what is wrong with its other arguments, or nil. Without an error, the caller must call
-// [Run.leave].
-func beginWith[O ~func(*settings)](f *Run, wanted flowstore.Step, options []O, problem error) (*step, error) {
-	if err := f.enter(wanted.Name); err != nil {
-		if errors.Is(err, errSuspended) && wanted.Kind != flowstore.KindSince {
-			f.skip(wanted.Name)
+// begin begins a step without options. Without an error, the caller must call [Run.leave].
+func (f *Run) begin(name string, kind flowstore.Kind, of string) (*step, error) {
+	s := f.newStep(name, kind, of)
+	return s, s.begin(nil)
+}
+
+// begin begins a step that has all its options. problem is what is wrong with its other arguments, or nil. Without an error, the caller
+// must call [Run.leave].
+func (s *step) begin(problem error) error {
+	f := s.run
+	if err := f.enter(s.Name); err != nil {
+		if errors.Is(err, errSuspended) && s.Kind != flowstore.KindSince {
+			f.skip(s.Name)
 		}
-		return nil, err
+		return err
 	}
-	s := &step{Step: wanted, settings: with(f.defaults, options), run: f}
 	if err := s.prepare(problem); err != nil {
 		f.leave()
-		return nil, err
+		return err
 	}
-	return s, nil
+	return nil
 }
 
 func (s *step) prepare(problem error) error {
@@ -306,12 +324,12 @@ func (s *step) function(key string) jobstep.Function {
 	}
 }
 
-// intercept calls a user's function, unless a test stands in for it.
-func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (result T, err error) {
+// intercept calls a user's function, unless a test stands in for it. The function returns a pointer to its result.
+func (f *Run) intercept(function jobstep.Function, do func() (any, error)) (result any, err error) {
 	call := func() (err error) {
 		jobstep.MarkStack(func() { result, err = do() })
 		if watcher := f.worker.Watcher; watcher != nil {
-			watcher.AfterFunction(function, &result)
+			watcher.AfterFunction(function, result)
 		}
 		f.noteErrorOfFunction(err)
 		if f.hasNestedStep() { // the function has done only a part of its work, whatever it says
@@ -327,32 +345,32 @@ func intercept[T any](f *Run, function jobstep.Function, do func() (T, error)) (
 	return result, err
 }
 
-// outcomeOf returns the stored outcome of a step to the handler. The error can be final.
-func outcomeOf[T any](s *step) (T, error) {
-	var none T
+// readOutcome gives the stored outcome of a step to the handler. result points to a zero value, which stays zero after an error. The
+// error can be final.
+func (s *step) readOutcome(result any) error {
 	f := s.run
 	if f.live == nil && s.Kind == flowstore.KindAwait {
-		f.foreseeSignals(s.Of, decoderInto(new(T)))
+		f.foreseeSignals(s.Of, decoderInto(result)) // that delivers nothing, so only the type counts
 	}
 	if s.Outcome.Failure != nil {
 		f.match(s.Name)
-		return none, &finalError{*s.Outcome.Failure}
+		return &finalError{*s.Outcome.Failure}
 	}
-	result, err := decodeOutcome[T](*s.Outcome)
-	if err != nil {
-		return none, f.suspend(misfit(s.String(), *s.Outcome, err))
+	if err := decodeOutcome(*s.Outcome, result); err != nil {
+		return f.suspend(misfit(s.String(), *s.Outcome, err))
 	}
 	f.match(s.Name)
 	f.isIrreversible = f.isIrreversible || s.isIrreversible
 	s.noteUndo()
-	return result, nil
+	return nil
 }
 
-func decodeOutcome[T any](outcome flowstore.Outcome) (result T, err error) {
+// decodeOutcome is [decodeStored] for an outcome, which can lack a result.
+func decodeOutcome(outcome flowstore.Outcome, result any) error {
 	if outcome.Result == nil {
-		return result, nil
+		return nil
 	}
-	return decodeStored[T](outcome.Result)
+	return decodeStored(outcome.Result, result)
 }
 
 // misfit returns the verdict for a result that the code can't read. The flow can't be undone either, because an undo needs it.
@@ -364,12 +382,11 @@ func misfit(what string, outcome flowstore.Outcome, err error) verdict {
 }
 
 // perform is a step with a function: it replays the outcome, or else makes an attempt.
-func perform[T any](s *step, attempt func() error) (T, error) {
+func (s *step) perform(result any, attempt func() error) error {
 	if err := s.complete(attempt); err != nil {
-		var none T
-		return none, err
+		return err
 	}
-	return outcomeOf[T](s)
+	return s.readOutcome(result)
 }
 
 // complete makes an attempt at a step that has no outcome. Without an error, it has one.

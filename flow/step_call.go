@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -31,27 +32,63 @@ func Call[T any](f *Run, name string,
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
 	options ...CallOption[T],
 ) (T, error) {
-	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindCall}, options, checkFunction[T](do == nil))
-	if err != nil {
-		var none T
-		return none, err
+	var function stepFunc
+	if do != nil {
+		function = func(ctx context.Context, key string) (any, error) {
+			result, err := do(ctx, key)
+			return &result, err
+		}
 	}
-	defer f.leave()
-	return perform[T](s, func() error { return attemptCall(s, do, lookUp) })
+	var find lookUpFunc
+	if lookUp != nil {
+		find = func(ctx context.Context, key string) (any, bool, error) {
+			result, found, err := lookUp(ctx, key)
+			return &result, found, err
+		}
+	}
+	s := f.newStep(name, flowstore.KindCall, "")
+	for _, option := range options {
+		s.apply(option)
+	}
+	var result T
+	err := s.performCall(function, find, &result)
+	return result, err
+}
+
+// A lookUpFunc is the user's look-up of a [Call] or its undo. It returns a pointer to its result.
+type lookUpFunc func(ctx context.Context, key string) (result any, found bool, err error)
+
+func (s *step) performCall(do stepFunc, lookUp lookUpFunc, result any) error {
+	if err := s.begin(checkFunction(do == nil, result)); err != nil {
+		return err
+	}
+	defer s.run.leave()
+	return s.perform(result, func() error { return s.attemptCall(untyped.TypeOf(result), do, lookUp) })
 }
 
 // Undo declares the undo of a [Call], such as a refund. It runs as a Call with a key of its own. lookUp can be nil.
 func Undo[T any](undo func(ctx context.Context, key string, result T) error, lookUp func(ctx context.Context, key string) (found bool, err error)) CallOption[T] {
-	var find func(ctx context.Context, key string) (struct{}, bool, error)
+	var function undoFunc
+	if undo != nil {
+		function = func(ctx context.Context, key string, result any) error { return undo(ctx, key, *result.(*T)) }
+	}
+	return undoOfCall(reflect.TypeFor[T](), function, lookUp)
+}
+
+// undoOfCall does the work of [Undo].
+//
+//go:noinline
+func undoOfCall(resultType reflect.Type, undo undoFunc, lookUp func(ctx context.Context, key string) (found bool, err error)) Option {
+	var find lookUpFunc
 	if lookUp != nil {
-		find = func(ctx context.Context, key string) (struct{}, bool, error) {
+		find = func(ctx context.Context, key string) (any, bool, error) {
 			found, err := lookUp(ctx, key)
-			return struct{}{}, found, err
+			return &struct{}{}, found, err
 		}
 	}
 	return undoOption(undo == nil, func(u *step, text []byte) error {
-		return attemptCall(u, func(ctx context.Context, key string) (struct{}, error) {
-			return undoWith(text, func(result T) error { return undo(ctx, key, result) })
+		return u.attemptCall(reflect.TypeFor[struct{}](), func(ctx context.Context, key string) (any, error) {
+			return undoWith(resultType, text, func(result any) error { return undo(ctx, key, result) })
 		}, find)
 	})
 }
@@ -65,7 +102,7 @@ var errMayLag = errors.New("its look-up has not found it, but may lag behind")
 //
 // A final error is first stored there as "no effect", and then as the step's outcome. After a crash between the two, the call is made
 // again. That is harmless, because it had no effect and the handler has not seen the error.
-func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lookUp func(context.Context, string) (T, bool, error)) error {
+func (s *step) attemptCall(resultType reflect.Type, do stepFunc, lookUp lookUpFunc) error {
 	f := s.run
 	if s.Call.State == jobstep.GivenUp { // by an operator of an older release
 		return f.suspend(hold("the flow is held, because the call of %s was given up, and nobody has said whether it has happened: give the step its outcome", s))
@@ -77,14 +114,15 @@ func attemptCall[T any](s *step, do func(context.Context, string) (T, error), lo
 	limit := s.limit() + runner.Overtime
 	ctx, cancel := context.WithTimeout(f.live.ctx, limit)
 	defer cancel()
-	result, outcome := jobcall.Run(ctx, jobcall.Call[T]{
+	result := untyped.New(resultType)
+	outcome := jobcall.Run(ctx, jobcall.Call{
 		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Key(), Label: s.Name,
-		Do: sendAside(s, do, lookUp != nil), LookUp: lookUpAside(s, lookUp),
+		Do: s.sendAside(do, lookUp != nil), LookUp: s.lookUpAside(lookUp),
 		// If a call in doubt turns out to have had no effect, the next run decides whether to make it again.
 		Policy: jobcall.Policy{IsOfFlow: true, ReadSteps: f.readReceipts, OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
-	})
+	}, result)
 	if outcome.Kind == jobcall.Done {
-		return noteResult(s, result, outcome.IsUnstored)
+		return s.noteResult(result, outcome.IsUnstored)
 	}
 	return s.noteNoResult(outcome, wasInDoubt)
 }
@@ -113,11 +151,11 @@ func (s *step) noteNoResult(outcome jobcall.Outcome, wasInDoubt bool) error {
 }
 
 // sendAside returns a function that has the step's time limit, and whose answer is believed only if it can be trusted.
-func sendAside[T any](s *step, do func(context.Context, string) (T, error), hasLookUp bool) func(context.Context, string) (T, error) {
-	return func(ctx context.Context, key string) (T, error) {
+func (s *step) sendAside(do stepFunc, hasLookUp bool) stepFunc {
+	return func(ctx context.Context, key string) (any, error) {
 		function := s.function(key)
-		result, err := callToItsEnd(ctx, s, func(ctx context.Context) (T, error) {
-			result, err := intercept(s.run, function, func() (T, error) { return do(ctx, key) })
+		result, err := s.callToItsEnd(ctx, func(ctx context.Context) (any, error) {
+			result, err := s.run.intercept(function, func() (any, error) { return do(ctx, key) })
 			return result, distrust(err, ctx.Err() != nil || jobstep.IsTimeout(err))
 		})
 		if errors.Is(err, runner.ErrStuck) {
@@ -137,10 +175,10 @@ func (s *step) keepDoubt(reason string) error {
 	return ack.Safe(errors.New(reason))
 }
 
-// isBlank reports whether a result is the zero value of a type in which that says nothing. A function returns it without an error if
-// it wraps an error that is nil, as in ack.NotDone(err) after a request that has arrived and was declined.
-func isBlank[T any](result T) bool {
-	value := reflect.ValueOf(&result).Elem()
+// isBlank reports whether result points to the zero value of a type in which that says nothing. A function returns it without an error
+// if it wraps an error that is nil, as in ack.NotDone(err) after a request that has arrived and was declined.
+func isBlank(result any) bool {
+	value := reflect.ValueOf(result).Elem()
 	switch value.Kind() { //nolint:exhaustive // a zero of the others is an answer
 	case reflect.Struct:
 		return value.NumField() > 0 && value.IsZero()
@@ -152,8 +190,8 @@ func isBlank[T any](result T) bool {
 
 // callToItsEnd is [callAside] that waits for the step's whole time limit, also if ctx ends earlier. The ledger counts its minute from
 // the return, so a function that ignores its context could otherwise have its effect after the call was made again.
-func callToItsEnd[T any](ctx context.Context, s *step, do func(ctx context.Context) (T, error)) (T, error) {
-	return callAside(context.WithoutCancel(ctx), s, func(context.Context) (T, error) {
+func (s *step) callToItsEnd(ctx context.Context, do func(ctx context.Context) (any, error)) (any, error) {
+	return callAside(context.WithoutCancel(ctx), s, func(context.Context) (any, error) {
 		ctx, cancel := context.WithTimeout(ctx, s.limit())
 		defer cancel()
 		return do(datasubject.ForHandler(ctx))
@@ -175,25 +213,26 @@ func (s *step) recordCall() error {
 }
 
 // lookUpAside returns a look-up that has a time limit of its own. The call before it may have used up the step's.
-func lookUpAside[T any](s *step, lookUp func(context.Context, string) (T, bool, error)) func(context.Context, string) (T, bool, error) {
+func (s *step) lookUpAside(lookUp lookUpFunc) lookUpFunc {
 	if lookUp == nil {
 		return nil
 	}
 	type answer struct {
-		result T
+		result any
 		found  bool
 	}
 	f := s.run
 	// The step was stored before its last attempt began. If this run makes that attempt, the run's time is earlier still.
 	mayLag := s.lookUpLag > 0 && f.now.Before(s.At.Add(s.limit()).Add(s.lookUpLag))
-	return func(_ context.Context, key string) (T, bool, error) {
+	return func(_ context.Context, key string) (any, bool, error) {
 		function := s.function(key)
 		function.IsLookUp = true
-		a, err := callAside(f.live.ctx, s, func(ctx context.Context) (answer, error) {
-			return intercept(f, function, func() (a answer, err error) {
-				a.result, a.found, err = lookUp(ctx, key)
-				return a, err
+		a, err := callAside(f.live.ctx, s, func(ctx context.Context) (a answer, err error) {
+			a.result, err = f.intercept(function, func() (result any, err error) {
+				result, a.found, err = lookUp(ctx, key)
+				return result, err
 			})
+			return a, err
 		})
 		switch {
 		case err != nil, a.found:
@@ -222,7 +261,7 @@ func (f *Run) callStore() ack.CallStore {
 }
 
 // noteResult follows a call that has its result. Package jobcall has stored that, unless isUnstored is set.
-func noteResult[T any](s *step, result T, isUnstored bool) error {
+func (s *step) noteResult(result any, isUnstored bool) error {
 	text, err := encodeValue(result)
 	if err != nil {
 		return s.getStuck(err)

@@ -5,10 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 var errNilFunction = errors.New("its function is nil")
@@ -16,33 +18,59 @@ var errNilFunction = errors.New("its function is nil")
 // Step calls do at least once, until it returns a result or a final error. Send key to the other system as its idempotency key. It has 32
 // hexadecimal digits, and is the same in each attempt. If the other system knows no such keys, use [Call].
 func Step[T any](f *Run, name string, do func(ctx context.Context, key string) (T, error), options ...StepOption[T]) (T, error) {
-	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindStep}, options, checkFunction[T](do == nil))
-	if err != nil {
-		var none T
-		return none, err
+	var function stepFunc
+	if do != nil {
+		function = func(ctx context.Context, key string) (any, error) {
+			result, err := do(ctx, key)
+			return &result, err
+		}
 	}
-	defer f.leave()
-	return perform[T](s, func() error { return attemptStep(s, do) })
+	s := f.newStep(name, flowstore.KindStep, "")
+	for _, option := range options {
+		s.apply(option)
+	}
+	var result T
+	err := s.performStep(function, &result)
+	return result, err
+}
+
+func (s *step) performStep(do stepFunc, result any) error {
+	if err := s.begin(checkFunction(do == nil, result)); err != nil {
+		return err
+	}
+	defer s.run.leave()
+	return s.perform(result, func() error { return s.attemptStep(do) })
 }
 
 // UndoStep declares the undo of a [Step]. It runs as a Step with a key of its own.
 func UndoStep[T any](undo func(ctx context.Context, key string, result T) error) StepOption[T] {
+	var function undoFunc
+	if undo != nil {
+		function = func(ctx context.Context, key string, result any) error { return undo(ctx, key, *result.(*T)) }
+	}
+	return undoOfStep(reflect.TypeFor[T](), function)
+}
+
+// undoOfStep does the work of [UndoStep].
+//
+//go:noinline
+func undoOfStep(resultType reflect.Type, undo undoFunc) Option {
 	return undoOption(undo == nil, func(u *step, text []byte) error {
-		return attemptStep(u, func(ctx context.Context, key string) (struct{}, error) {
-			return undoWith(text, func(result T) error { return undo(ctx, key, result) })
+		return u.attemptStep(func(ctx context.Context, key string) (any, error) {
+			return undoWith(resultType, text, func(result any) error { return undo(ctx, key, result) })
 		})
 	})
 }
 
-// checkFunction returns what is wrong with a step's function and the type of its result.
-func checkFunction[T any](isNil bool) error {
+// checkFunction returns what is wrong with a step's function, and with the type that result points to.
+func checkFunction(isNil bool, result any) error {
 	if isNil {
 		return errNilFunction
 	}
-	return checkStorable[T]()
+	return checkStorable(untyped.TypeOf(result))
 }
 
-func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, error)) error {
+func (s *step) attemptStep(do stepFunc) error {
 	f := s.run
 	s.noteAgeOfKey()
 	if err := s.recordBegin(); err != nil {
@@ -52,8 +80,8 @@ func attemptStep[T any](s *step, do func(ctx context.Context, key string) (T, er
 	function := s.function(key)
 	isRepeatable := s.isRepeatable
 	isRisky := s.HasUndo || s.IsIrreversible
-	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (T, error) {
-		result, err := intercept(f, function, func() (T, error) { return do(ctx, key) })
+	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (any, error) {
+		result, err := f.intercept(function, func() (any, error) { return do(ctx, key) })
 		isCutOff := (ctx.Err() != nil && !isRepeatable) || (isRisky && jobstep.IsTimeout(err))
 		return result, distrust(err, isCutOff)
 	})

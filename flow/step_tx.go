@@ -3,10 +3,12 @@ package flow
 import (
 	"context"
 	"errors"
+	"reflect"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 )
@@ -24,18 +26,42 @@ func Tx[T any, X interface {
 	once.Tx
 	occurrence.Queue
 }](f *Run, db once.Database[X], name string, do func(ctx context.Context, tx X) (T, error), options ...TxOption[T, X]) (T, error) {
-	problem := checkFunction[T](do == nil)
+	var function txFunc
+	if do != nil {
+		function = func(ctx context.Context, tx stepTx) (any, error) {
+			result, err := do(ctx, tx.(X))
+			return &result, err
+		}
+	}
+	s := f.newStep(name, flowstore.KindTx, "")
+	for _, option := range options {
+		s.apply(option)
+	}
+	var result T
+	err := s.performTx(untyped.Widen[stepTx, X](db), function, &result)
+	return result, err
+}
+
+// A stepTx is the transaction of a [Tx], of any backend.
+type stepTx interface {
+	once.Tx
+	occurrence.Queue
+}
+
+// A txFunc is the user's function of a [Tx] or its undo. It returns a pointer to its result.
+type txFunc func(ctx context.Context, tx stepTx) (result any, err error)
+
+func (s *step) performTx(db once.Database[stepTx], do txFunc, result any) error {
+	problem := checkFunction(do == nil, result)
 	if db == nil {
 		problem = errNilDatabase
 	}
-	s, err := beginWith(f, flowstore.Step{Name: name, Kind: flowstore.KindTx}, options, problem)
-	if err != nil {
-		var none T
-		return none, err
+	if err := s.begin(problem); err != nil {
+		return err
 	}
-	defer f.leave()
+	defer s.run.leave()
 	s.database = db
-	return perform[T](s, func() error { return attemptTx(s, db, do) })
+	return s.perform(result, func() error { return s.attemptTx(do) })
 }
 
 // UndoTx declares the undo of a [Tx]. It runs as a Tx.
@@ -43,10 +69,21 @@ func UndoTx[T any, X interface {
 	once.Tx
 	occurrence.Queue
 }](undo func(ctx context.Context, tx X, result T) error) TxOption[T, X] {
+	var function func(ctx context.Context, tx stepTx, result any) error
+	if undo != nil {
+		// The option's type says that the step's database has transactions of type X.
+		function = func(ctx context.Context, tx stepTx, result any) error { return undo(ctx, tx.(X), *result.(*T)) }
+	}
+	return undoOfTx(reflect.TypeFor[T](), function)
+}
+
+// undoOfTx does the work of [UndoTx].
+//
+//go:noinline
+func undoOfTx(resultType reflect.Type, undo func(ctx context.Context, tx stepTx, result any) error) Option {
 	return undoOption(undo == nil, func(u *step, text []byte) error {
-		db, _ := u.database.(once.Database[X]) // the option's type says so
-		return attemptTx(u, db, func(ctx context.Context, tx X) (struct{}, error) {
-			return undoWith(text, func(result T) error { return undo(ctx, tx, result) })
+		return u.attemptTx(func(ctx context.Context, tx stepTx) (any, error) {
+			return undoWith(resultType, text, func(result any) error { return undo(ctx, tx, result) })
 		})
 	})
 }
@@ -61,17 +98,14 @@ type txReport struct {
 	err        error // of the transaction
 }
 
-func attemptTx[T any, X interface {
-	once.Tx
-	occurrence.Queue
-}](s *step, db once.Database[X], do func(ctx context.Context, tx X) (T, error)) error {
+func (s *step) attemptTx(do txFunc) error {
 	f := s.run
 	job := f.live.job
 	function := s.function("")
 	request := f.withLease(flowstore.Update{IsForward: !s.isUndo()})
 	open := *s // the transaction can outlast this attempt
 
-	body := func(ctx context.Context, tx X, report *txReport) error {
+	body := func(ctx context.Context, tx stepTx, report *txReport) error {
 		*report = txReport{request: request, hasBegun: report.hasBegun}
 		store, err := flowstore.Reach(ctx, tx, job.Scope, job.ID)
 		if err != nil {
@@ -86,7 +120,7 @@ func attemptTx[T any, X interface {
 			store.Flows().BeginIrreversible(job.ID)
 		}
 		report.hasBegun = true
-		result, err := intercept(f, function, func() (T, error) { return do(ctx, tx) })
+		result, err := f.intercept(function, func() (any, error) { return do(ctx, tx) })
 		if err != nil {
 			report.failure = err
 			return err
@@ -114,7 +148,7 @@ func attemptTx[T any, X interface {
 	}
 	report, err := callAside(f.live.ctx, s, func(ctx context.Context) (report txReport, _ error) {
 		err := f.live.attempt.Host().GuardTx(runner.ForHandler(ctx), func(ctx context.Context, check func() error) error {
-			return db.InTx(ctx, func(ctx context.Context, tx X) error {
+			return open.database.InTx(ctx, func(ctx context.Context, tx stepTx) error {
 				if err := check(); err != nil {
 					return err
 				}

@@ -11,7 +11,10 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/untyped"
 )
+
+// The functions of this file take a value as a pointer in an any, so that they are compiled only once: see package [untyped].
 
 // A shape is what the checks of values need to know about a type.
 type shape struct {
@@ -22,45 +25,52 @@ type shape struct {
 // shapes has the *shape of each [reflect.Type]. Each run asks for those of all its steps.
 var shapes sync.Map
 
-func shapeOf[T any]() *shape {
-	if known, ok := shapes.Load(reflect.TypeFor[T]()); ok {
+func shapeOf(t reflect.Type) *shape {
+	if known, ok := shapes.Load(t); ok {
 		return known.(*shape) //nolint:forcetypeassert // it has nothing else
 	}
-	s := &shape{fields: jobstep.ComparedFields[T]()}
-	_, s.err = jobstep.FormOf[T]()
-	shapes.Store(reflect.TypeFor[T](), s)
+	s := &shape{fields: jobstep.ComparedFields(t)}
+	_, s.err = jobstep.FormOf(t)
+	shapes.Store(t, s)
 	return s
 }
 
 // checkStorable returns an error if no value of a type can be stored.
-func checkStorable[T any]() error { return shapeOf[T]().err }
+func checkStorable(t reflect.Type) error { return shapeOf(t).err }
 
-// decodeStored returns a stored value, if it fits the type. The error is a clause about the value.
-func decodeStored[T any](text []byte) (T, error) {
-	value, _, err := decodeAndCompare[T](text)
-	return value, err
+// decodeStored reads a stored value, if it fits the type. into points to a zero value, which stays zero after an error. The error is a
+// clause about the value.
+func decodeStored(text []byte, into any) error {
+	_, err := decodeAndCompare(text, into)
+	return err
 }
 
 // decodeAndCompare is [decodeStored] that also returns a non-zero field which the type lacks, or "".
-func decodeAndCompare[T any](text []byte) (value T, unknownField string, err error) {
-	var none T
-	if err := jsonvalue.Unmarshal(text, &value); err != nil {
-		return none, "", fmt.Errorf("does not fit %T: %w", value, err)
+func decodeAndCompare(text []byte, into any) (unknownField string, err error) {
+	if err := jsonvalue.Unmarshal(text, into); err != nil {
+		return "", discardMisfit(into, err)
 	}
-	rename, isRenamed := shapeOf[T]().fields.FindRenamed(text)
+	rename, isRenamed := shapeOf(untyped.TypeOf(into)).fields.FindRenamed(text)
 	if isRenamed {
-		return none, "", fmt.Errorf("does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", value, rename.Stored, rename.Wanted)
+		return "", discardMisfit(into, fmt.Errorf("it has the field %.80q, which the type lacks, and lacks %.80q", rename.Stored, rename.Wanted))
 	}
-	return value, rename.Stored, nil
+	return rename.Stored, nil
+}
+
+// discardMisfit clears what was decoded of a value that does not fit, and returns the clause about it.
+func discardMisfit(value any, reason error) error {
+	err := fmt.Errorf("does not fit %s: %w", untyped.TypeName(value), reason)
+	untyped.Clear(value)
+	return err
 }
 
 // encodeValue returns a result as JSON, if it can be stored and read back.
-func encodeValue[T any](value T) ([]byte, error) {
+func encodeValue(value any) ([]byte, error) {
 	return jobstep.EncodeWithin(value, flowstore.MaxValueBytes)
 }
 
 // encodeAs is [encodeValue] for a signal or a status. Its errors call the value by that name.
-func encodeAs[T any](field string, value T) ([]byte, error) {
+func encodeAs(field string, value any) ([]byte, error) {
 	text, err := encodeValue(value)
 	if limit, isLimit := errors.AsType[*countersign.LimitError](err); isLimit {
 		limit.Field = field
@@ -72,10 +82,10 @@ func encodeAs[T any](field string, value T) ([]byte, error) {
 }
 
 // encodeInput returns the input of a flow as JSON, if its handler will be able to read it.
-func encodeInput[In any](input In) ([]byte, error) {
-	text, err := json.Marshal(&input) // its methods may have a pointer receiver
+func encodeInput(input any) ([]byte, error) {
+	text, err := json.Marshal(input)
 	if err == nil {
-		err = json.Unmarshal(text, new(In))
+		err = json.Unmarshal(text, untyped.New(untyped.TypeOf(input)))
 	}
 	if err != nil {
 		return nil, &countersign.MalformedError{Field: "flow's input", Reason: fmt.Sprintf("can't be stored as JSON and read back: %v", err)}

@@ -27,6 +27,19 @@ func GiveUpTrigger(trigger string) string { return trigger + jobstep.GiveUpSuffi
 // [*GivenUpError]. Cancel it once it needs no more attention. A job that is cancelled before it is
 // quarantined is not compensated for.
 func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload, job Claimed, failed Occurrence) error) {
+	var compensate giveUpHandler
+	if h != nil {
+		compensate = func(ctx context.Context, p any, job Claimed, failed Occurrence) error {
+			return h(ctx, *p.(*Payload), job, failed)
+		}
+	}
+	j.untyped().onGiveUp(w, compensate)
+}
+
+// A giveUpHandler is a handler of [Job.OnGiveUp] that gets a pointer to its decoded payload.
+type giveUpHandler func(ctx context.Context, p any, job Claimed, failed Occurrence) error
+
+func (j untypedJob) onGiveUp(w *Worker, h giveUpHandler) {
 	if !j.canHandle(w) {
 		return
 	}

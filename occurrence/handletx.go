@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/once"
 )
 
@@ -20,23 +21,42 @@ func HandleTx[Payload any, Tx interface {
 	once.Tx
 	Queue
 }](j *Job[Payload], w *Worker, db once.Database[Tx], h func(ctx context.Context, tx Tx, p Payload, job Claimed) error) {
+	var handler txHandler
+	if h != nil {
+		handler = func(ctx context.Context, tx jobTx, p any, job Claimed) error {
+			return h(ctx, tx.(Tx), *p.(*Payload), job)
+		}
+	}
+	j.untyped().handleTx(w, untyped.Widen[jobTx, Tx](db), handler)
+}
+
+// A jobTx is the transaction of [HandleTx], of any backend.
+type jobTx interface {
+	once.Tx
+	Queue
+}
+
+// A txHandler is a handler of [HandleTx] that gets a pointer to its decoded payload.
+type txHandler func(ctx context.Context, tx jobTx, p any, job Claimed) error
+
+func (j untypedJob) handleTx(w *Worker, db once.Database[jobTx], h txHandler) {
 	if h == nil {
-		j.Handle(w, nil)
+		j.handle(w, nil)
 		return
 	}
 	if db == nil && j.canHandle(w) {
 		w.err = errors.Join(w.err, &countersign.MalformedError{Field: "database", Reason: "is nil"})
 		return
 	}
-	j.Handle(w, func(ctx context.Context, first Payload, job Claimed) error {
+	j.handle(w, func(ctx context.Context, first any, job Claimed) error {
 		attempt := jobstep.Of(job)
 		attempt.NoteObstacle(nil)
 		hadTime := !errors.Is(ctx.Err(), context.DeadlineExceeded)
 		isFirstRun := true
-		err := commitJob(ctx, db, job, func(ctx context.Context, tx Tx) (err error) {
+		err := commitJob(ctx, db, job, func(ctx context.Context, tx jobTx) (err error) {
 			p := first
 			if !isFirstRun { // h may have changed it
-				p, err = decodePayload[Payload](job.Payload)
+				p, err = decodePayload(j.payloadType, job.Payload)
 				if err != nil {
 					return err
 				}

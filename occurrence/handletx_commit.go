@@ -12,13 +12,10 @@ import (
 
 // commitJob runs a transaction that completes the job. After an unknown outcome it looks at the job, and begins again if that is
 // not completed. So a failover in the middle of a commit does not cost the job an attempt, which may be its last.
-func commitJob[Tx interface {
-	once.Tx
-	Queue
-}](ctx context.Context, db once.Database[Tx], job Claimed, body func(ctx context.Context, tx Tx) error) error {
+func commitJob(ctx context.Context, db once.Database[jobTx], job Claimed, body func(ctx context.Context, tx jobTx) error) error {
 	var failure error // of the last run of body
 	mayHaveCommitted := false
-	run := func(ctx context.Context, tx Tx) error {
+	run := func(ctx context.Context, tx jobTx) error {
 		failure = nil
 		if mayHaveCommitted { // a second run could fail on the rows of the first
 			stored, err := tx.ReadOccurrence(ctx, ReadOccurrence{Scope: job.Scope, ID: job.ID})

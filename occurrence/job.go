@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -17,9 +18,33 @@ import (
 // A Job is a kind of work with a payload of a Go type, which is stored as JSON. Make one with [Define].
 // It is safe for concurrent use, and with any number of stores.
 type Job[Payload any] struct {
+	_    [0]*Payload // so that a job can't be converted to one with another type of payload
+	kind jobKind
+}
+
+// A jobKind is what a [Job] was defined with.
+type jobKind struct {
 	trigger string
 	options JobOptions
-	keyOf   func(Payload) string // of [Job.WithLimitKey], or nil
+	keyOf   func(p any) string // of [Job.WithLimitKey], or nil
+}
+
+// An untypedJob does the work of a [Job], whose own methods are compiled again for each type of payload. It passes a payload as a
+// pointer in an any: see package [untyped].
+type untypedJob struct {
+	*jobKind    // nil if the Job is
+	payloadType reflect.Type
+}
+
+// untyped also works for a nil and for the zero Job.
+//
+//go:noinline
+func (j *Job[Payload]) untyped() untypedJob {
+	u := untypedJob{payloadType: reflect.TypeFor[Payload]()}
+	if j != nil {
+		u.jobKind = &j.kind
+	}
+	return u
 }
 
 // Unlimited is the [JobOptions].Concurrency of a job kind whose throughput grows with its workers. Each worker still runs at most
@@ -56,8 +81,10 @@ type JobOptions struct {
 // Define returns a kind of job. name is its trigger: it is stored, so it must not change. Define stores
 // nothing, so you can call it for a variable of your package. If anything is malformed, [Job.Record] and
 // [Worker.Run] return the error.
+//
+//go:noinline
 func Define[Payload any](name string, o JobOptions) *Job[Payload] {
-	return &Job[Payload]{trigger: name, options: o}
+	return &Job[Payload]{kind: jobKind{trigger: name, options: o}}
 }
 
 // WithLimitKey returns the same kind of job, whose limit keys derive from the payload. So no caller can forget the key:
@@ -69,18 +96,25 @@ func Define[Payload any](name string, o JobOptions) *Job[Payload] {
 //
 // A job that is recorded by its kind's name, as by tx.Record or SQL, has no key. The worker calls keyOf for it and logs a warning, and
 // [Limit.Throttled] then postpones only that job.
+//
+//go:noinline
 func (j *Job[Payload]) WithLimitKey(keyOf func(Payload) string) *Job[Payload] {
 	if j == nil {
 		return nil
 	}
 	keyed := *j
-	keyed.keyOf = keyOf
+	keyed.kind.keyOf = nil
+	if keyOf != nil {
+		keyed.kind.keyOf = func(p any) string { return keyOf(*p.(*Payload)) }
+	}
 	return &keyed
 }
 
 // Trigger returns the name that was given to [Define].
-func (j *Job[Payload]) Trigger() string {
-	if j == nil {
+func (j *Job[Payload]) Trigger() string { return j.untyped().triggerOrEmpty() }
+
+func (j untypedJob) triggerOrEmpty() string {
+	if j.jobKind == nil {
 		return ""
 	}
 	return j.trigger
@@ -90,14 +124,14 @@ func (o JobOptions) definition() Definition {
 	return Definition{AttemptLimit: o.Attempts, LiveLeases: o.Concurrency, RateLimit: o.RateLimit}
 }
 
-func (j *Job[Payload]) check() error {
-	if j == nil {
+func (j untypedJob) check() error {
+	if j.jobKind == nil {
 		return &countersign.MalformedError{Field: "job", Reason: "is nil"}
 	}
 	if j.options.Timeout < 0 {
 		return &countersign.MalformedError{Field: "job's timeout", Reason: "is negative"}
 	}
-	if err := jsonvalue.CheckExported[Payload](); err != nil {
+	if err := jsonvalue.CheckExported(j.payloadType); err != nil {
 		return &countersign.MalformedError{Field: "payload", Reason: "can't be stored as JSON: " + err.Error()}
 	}
 	if _, err := definitionsOf(j.options.Limits); err != nil {
@@ -107,7 +141,7 @@ func (j *Job[Payload]) check() error {
 }
 
 // checkCall returns the first error in the job, and in the arguments that all its requests have.
-func (j *Job[Payload]) checkCall(ctx context.Context, db any) error {
+func (j untypedJob) checkCall(ctx context.Context, db any) error {
 	if err := j.check(); err != nil {
 		return err
 	}
@@ -173,13 +207,17 @@ type Recorder interface {
 // The errors are those of [Client.Record]. If you call it again after an [*UnknownOutcomeError], only an ID
 // prevents a second job.
 func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *RecordOptions) (Recorded, error) {
+	return j.untyped().record(ctx, tx, &p, o)
+}
+
+func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOptions) (Recorded, error) {
 	if err := j.checkCall(ctx, tx); err != nil {
 		return Recorded{}, err
 	}
 	if o == nil {
 		o = &RecordOptions{}
 	}
-	text, err := encodePayload(&p) // its methods may have a pointer receiver
+	text, err := encodePayload(p)
 	if err != nil {
 		return Recorded{}, err
 	}
@@ -213,21 +251,25 @@ func (j *Job[Payload]) Record(ctx context.Context, tx Recorder, p Payload, o *Re
 // Handle sets the worker's handler for these jobs. See [Handler] for what it returns. If a payload does
 // not fit the type, the attempt has failed, or the job is held: see [JobOptions].StrictPayload.
 func (j *Job[Payload]) Handle(w *Worker, h func(ctx context.Context, p Payload, job Claimed) error) {
+	j.untyped().handle(w, untypedHandler(h))
+}
+
+func (j untypedJob) handle(w *Worker, h payloadHandler) {
 	if !j.canHandle(w) {
 		return
 	}
 	w.options[j.trigger] = j.options
-	handle(w, j.trigger, j.payloadReader(), h)
+	w.handlePayloads(j.payloadReader(), h)
 }
 
 // canHandle reports whether the worker can get a handler. If not, its Run returns the error.
-func (j *Job[Payload]) canHandle(w *Worker) bool {
+func (j untypedJob) canHandle(w *Worker) bool {
 	if w == nil || w.handlers == nil {
 		return false
 	}
 	err := j.check()
 	if err != nil {
-		w.err = errors.Join(w.err, fmt.Errorf("job %.80q: %w", j.Trigger(), err))
+		w.err = errors.Join(w.err, fmt.Errorf("job %.80q: %w", j.triggerOrEmpty(), err))
 	}
 	return err == nil
 }

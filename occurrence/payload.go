@@ -4,13 +4,15 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"reflect"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
-func encodePayload[Payload any](p Payload) ([]byte, error) {
+func encodePayload(p any) ([]byte, error) {
 	text, err := json.Marshal(p)
 	if err != nil {
 		return nil, &countersign.MalformedError{Field: "payload", Reason: "can't be encoded as JSON: " + err.Error()}
@@ -18,36 +20,39 @@ func encodePayload[Payload any](p Payload) ([]byte, error) {
 	return text, nil
 }
 
-func decodePayload[Payload any](text []byte) (p Payload, err error) {
-	err = jsonvalue.Unmarshal(text, &p)
-	if err != nil {
-		return p, fmt.Errorf("the payload does not fit %T: %w", p, err)
+// decodePayload returns a pointer to a new value of a type.
+func decodePayload(t reflect.Type, text []byte) (any, error) {
+	p := untyped.New(t)
+	if err := jsonvalue.Unmarshal(text, p); err != nil {
+		return nil, fmt.Errorf("the payload does not fit %s: %w", untyped.TypeName(p), err)
 	}
 	return p, nil
 }
 
 // A payloadReader decodes the payloads of a trigger for its handler, and notices fields that seem renamed.
-type payloadReader[Payload any] struct {
-	trigger  string
-	isStrict bool // see [JobOptions].StrictPayload
-	fields   jobstep.Fields
-	keyOf    func(Payload) string // of [Job.WithLimitKey], or nil
+type payloadReader struct {
+	trigger     string
+	payloadType reflect.Type
+	isStrict    bool // see [JobOptions].StrictPayload
+	fields      jobstep.Fields
+	keyOf       func(p any) string // of [Job.WithLimitKey], or nil
 }
 
-func newPayloadReader[Payload any](trigger string, isStrict bool) payloadReader[Payload] {
-	return payloadReader[Payload]{trigger: trigger, isStrict: isStrict, fields: jobstep.ComparedFields[Payload]()}
+func newPayloadReader(trigger string, t reflect.Type, isStrict bool) payloadReader {
+	return payloadReader{trigger: trigger, payloadType: t, isStrict: isStrict, fields: jobstep.ComparedFields(t)}
 }
 
 // payloadReader returns the reader for the job's handlers.
-func (j *Job[Payload]) payloadReader() payloadReader[Payload] {
-	r := newPayloadReader[Payload](j.trigger, j.options.StrictPayload)
+func (j untypedJob) payloadReader() payloadReader {
+	r := newPayloadReader(j.trigger, j.payloadType, j.options.StrictPayload)
 	r.keyOf = j.keyOf
 	return r
 }
 
-// read halts the attempt of job for a payload that must be held, because middleware can hide the error.
-func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []byte) (Payload, error) {
-	p, err := decodePayload[Payload](text)
+// read returns a pointer to the payload. It halts the attempt of job for a payload that must be held, because middleware can hide
+// the error.
+func (r payloadReader) read(ctx context.Context, job Claimed, text []byte) (any, error) {
+	p, err := decodePayload(r.payloadType, text)
 	if err != nil && r.isStrict {
 		return p, jobstep.Of(job).Fail(&jobstep.MisfitError{Err: err})
 	}
@@ -71,7 +76,7 @@ func (r payloadReader[Payload]) read(ctx context.Context, job Claimed, text []by
 }
 
 // lacksLimitKey reports whether a job counts under its queue's key, although its kind would give it another one.
-func (r payloadReader[Payload]) lacksLimitKey(job Claimed, p Payload) bool {
+func (r payloadReader) lacksLimitKey(job Claimed, p any) bool {
 	if job.LimitKey != "" {
 		return false
 	}
@@ -80,13 +85,13 @@ func (r payloadReader[Payload]) lacksLimitKey(job Claimed, p Payload) bool {
 }
 
 // checkFields returns an error if a field of the payload seems renamed.
-func (r payloadReader[Payload]) checkFields(text []byte) error {
+func (r payloadReader) checkFields(text []byte) error {
 	rename, isRenamed := r.fields.FindRenamed(text)
 	if !isRenamed {
 		return nil
 	}
-	var p Payload
-	return fmt.Errorf("the payload does not fit %T: it has the field %.80q, which the type lacks, and lacks %.80q", p, rename.Stored, rename.Wanted)
+	name := untyped.TypeName(untyped.New(r.payloadType))
+	return fmt.Errorf("the payload does not fit %s: it has the field %.80q, which the type lacks, and lacks %.80q", name, rename.Stored, rename.Wanted)
 }
 
 // warnOfRename logs once for each trigger in a run, because a deployment can meet millions of such payloads.

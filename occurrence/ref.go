@@ -18,6 +18,13 @@ type Ref[Payload any] struct {
 	scope countersign.Scope
 }
 
+// An untypedRef does the work of a [Ref], as an [untypedJob] does that of a [Job].
+type untypedRef struct {
+	job   untypedJob
+	id    string
+	scope countersign.Scope
+}
+
 // Ref returns the job with an id, in the default queue. It reads nothing. id is the ID of [RecordOptions], which a handler sees as
 // [Claimed].IdempotencyID.
 func (j *Job[Payload]) Ref(id string) Ref[Payload] {
@@ -48,28 +55,36 @@ type Status[Payload any] struct {
 // The error is an [*UnknownOccurrenceError] if no job has this id. That is also so if its record was a duplicate of a waiting job
 // with the same UniqueKey. If the payload does not fit the type, as described at [JobOptions].StrictPayload, the error is a
 // [*countersign.MalformedError], and the status has all other fields.
-func (r Ref[Payload]) Read(ctx context.Context, db Queue) (Status[Payload], error) {
+func (r Ref[Payload]) Read(ctx context.Context, db Queue) (status Status[Payload], err error) {
+	p, err := untypedRef{r.job.untyped(), r.id, r.scope}.read(ctx, db, &status.Occurrence)
+	if p != nil {
+		status.Payload = *p.(*Payload)
+		status.HasPayload = true
+	}
+	return status, err
+}
+
+// read sets job once it has found it. p points to the payload, or is nil if there is none.
+func (r untypedRef) read(ctx context.Context, db Queue, job *Occurrence) (p any, err error) {
 	if err := r.check(ctx, db); err != nil {
-		return Status[Payload]{}, err
+		return nil, err
 	}
 	stored, err := db.ReadOccurrence(ctx, ReadOccurrence{Scope: r.scope, ID: r.storedID()})
 	if err != nil {
-		return Status[Payload]{}, r.describe(err)
+		return nil, r.describe(err)
 	}
-	status := Status[Payload]{Occurrence: stored}
+	*job = stored
 	if len(stored.Payload) == 0 {
-		return status, nil
+		return nil, nil
 	}
-	p, err := decodePayload[Payload](stored.Payload)
+	p, err = decodePayload(r.job.payloadType, stored.Payload)
 	if err == nil && r.job.options.StrictPayload {
-		err = newPayloadReader[Payload](r.job.trigger, true).checkFields(stored.Payload)
+		err = r.job.payloadReader().checkFields(stored.Payload)
 	}
 	if err != nil {
-		return status, r.describe(&countersign.MalformedError{Field: "payload", Reason: "can't be read: " + err.Error()})
+		return nil, r.describe(&countersign.MalformedError{Field: "payload", Reason: "can't be read: " + err.Error()})
 	}
-	status.Payload = p
-	status.HasPayload = true
-	return status, nil
+	return p, nil
 }
 
 // A canceller has the one method of [Operations] that [Ref.Cancel] needs.
@@ -89,6 +104,10 @@ type canceller interface {
 // job has completed, an [*UnknownOccurrenceError] as in [Ref.Read], and a [*GivenUpError] while another job compensates for it. A
 // wrapper of the store must have the method CancelOccurrence.
 func (r Ref[Payload]) Cancel(ctx context.Context, db Queue, reason string) error {
+	return untypedRef{r.job.untyped(), r.id, r.scope}.cancel(ctx, db, reason)
+}
+
+func (r untypedRef) cancel(ctx context.Context, db Queue, reason string) error {
 	if err := r.check(ctx, db); err != nil {
 		return err
 	}
@@ -111,7 +130,7 @@ func (r Ref[Payload]) Cancel(ctx context.Context, db Queue, reason string) error
 	return r.describe(err)
 }
 
-func (r Ref[Payload]) check(ctx context.Context, db Queue) error {
+func (r untypedRef) check(ctx context.Context, db Queue) error {
 	if err := r.job.checkCall(ctx, db); err != nil {
 		return err
 	}
@@ -121,10 +140,10 @@ func (r Ref[Payload]) check(ctx context.Context, db Queue) error {
 	return countersign.CheckIdentity("job's id", r.id)
 }
 
-func (r Ref[Payload]) storedID() string { return ID(r.scope, r.job.trigger, r.id) }
+func (r untypedRef) storedID() string { return ID(r.scope, r.job.trigger, r.id) }
 
 // describe adds the user's names to an error, because the store knows the job only by their hash.
-func (r Ref[Payload]) describe(err error) error {
+func (r untypedRef) describe(err error) error {
 	if err == nil {
 		return nil
 	}

@@ -42,12 +42,16 @@ type Scheduler interface {
 //
 // The errors are those of [Schedules.SetSchedule]. After any of them you can call it again.
 func (j *Job[Payload]) Schedule(ctx context.Context, db Scheduler, cron string, p Payload, o ...*ScheduleOptions) error {
+	return j.untyped().schedule(ctx, db, cron, &p, o)
+}
+
+func (j untypedJob) schedule(ctx context.Context, db Scheduler, cron string, p any, o []*ScheduleOptions) error {
 	req, err := j.scheduleRequest(ctx, db, o)
 	if err != nil {
 		return err
 	}
 	req.Schedule.Cron = cron
-	req.Schedule.Payload, err = encodePayload(&p) // its methods may have a pointer receiver
+	req.Schedule.Payload, err = encodePayload(p)
 	if err != nil {
 		return err
 	}
@@ -70,6 +74,10 @@ func (j *Job[Payload]) Schedule(ctx context.Context, db Scheduler, cron string, 
 // Unschedule removes what [Job.Schedule] has stored with the same ID and Scope. If there is no such schedule, or if it
 // is that of another job, it does nothing. The jobs of earlier ticks stay.
 func (j *Job[Payload]) Unschedule(ctx context.Context, db Scheduler, o ...*ScheduleOptions) error {
+	return j.untyped().unschedule(ctx, db, o)
+}
+
+func (j untypedJob) unschedule(ctx context.Context, db Scheduler, o []*ScheduleOptions) error {
 	req, err := j.scheduleRequest(ctx, db, o)
 	if err != nil {
 		return err
@@ -80,7 +88,7 @@ func (j *Job[Payload]) Unschedule(ctx context.Context, db Scheduler, o ...*Sched
 }
 
 // scheduleRequest checks a call, and returns what its options say.
-func (j *Job[Payload]) scheduleRequest(ctx context.Context, db Scheduler, options []*ScheduleOptions) (SetSchedule, error) {
+func (j untypedJob) scheduleRequest(ctx context.Context, db Scheduler, options []*ScheduleOptions) (SetSchedule, error) {
 	if err := j.checkCall(ctx, db); err != nil {
 		return SetSchedule{}, err
 	}

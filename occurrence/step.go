@@ -54,7 +54,7 @@ func Step[T any](ctx context.Context, db receipt.Store, job Claimed, name string
 	if err != nil {
 		return none, err
 	}
-	text, err := jobstep.Encode(result)
+	text, err := jobstep.Encode(&result)
 	if err != nil {
 		return none, s.refuse(err)
 	}
@@ -147,8 +147,8 @@ func (s step) request(kind jobstep.Kind, response []byte) receipt.RecordEffect {
 func (s step) refuse(err error) error { return s.attempt.Fail(&StepError{Step: s.name, Err: err}) }
 
 func resultOf[T any](s step, stored jobstep.Step) (T, error) {
-	result, err := jobstep.Decode[T](stored)
-	if err != nil {
+	var result T
+	if err := jobstep.Decode(stored, &result); err != nil {
 		return result, s.refuse(err)
 	}
 	return result, nil

@@ -30,7 +30,7 @@ func StepResult[T any](o Occurrence, name string) (result T, isDone bool, err er
 	case !found || stored.State != jobstep.Done && stored.State != jobstep.Erased:
 		return result, false, nil
 	}
-	result, err = jobstep.Decode[T](stored)
+	err = jobstep.Decode(stored, &result)
 	if err != nil {
 		err = &StepError{Step: name, Err: err}
 	}

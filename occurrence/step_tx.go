@@ -50,7 +50,7 @@ func StepTx[T any, Tx interface {
 		if failure != nil {
 			return nil, failure
 		}
-		text, err := jobstep.Encode(result)
+		text, err := jobstep.Encode(&result)
 		if err != nil {
 			return nil, &StepError{Step: name, Err: err}
 		}

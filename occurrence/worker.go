@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"reflect"
 	"slices"
 	"time"
 
@@ -122,15 +123,28 @@ func (w *Worker) Handle(trigger string, h Handler) {
 // Handle sets a handler that gets the payload as a Go value, decoded from JSON. If the payload doesn't
 // fit, the attempt has failed. If one of its fields seems renamed, the worker logs a warning: see [JobOptions].StrictPayload.
 func Handle[Payload any](w *Worker, trigger string, h func(ctx context.Context, p Payload, o Claimed) error) {
-	handle(w, trigger, newPayloadReader[Payload](trigger, false), h)
+	w.handlePayloads(newPayloadReader(trigger, reflect.TypeFor[Payload](), false), untypedHandler(h))
 }
 
-func handle[Payload any](w *Worker, trigger string, payloads payloadReader[Payload], h func(ctx context.Context, p Payload, o Claimed) error) {
+// A payloadHandler is a user's handler that gets a pointer to its decoded payload.
+type payloadHandler func(ctx context.Context, p any, o Claimed) error
+
+// untypedHandler returns nil for nil.
+//
+//go:noinline
+func untypedHandler[Payload any](h func(ctx context.Context, p Payload, o Claimed) error) payloadHandler {
 	if h == nil {
-		w.Handle(trigger, nil)
+		return nil
+	}
+	return func(ctx context.Context, p any, o Claimed) error { return h(ctx, *p.(*Payload), o) }
+}
+
+func (w *Worker) handlePayloads(payloads payloadReader, h payloadHandler) {
+	if h == nil {
+		w.Handle(payloads.trigger, nil)
 		return
 	}
-	w.Handle(trigger, func(ctx context.Context, o Claimed) error {
+	w.Handle(payloads.trigger, func(ctx context.Context, o Claimed) error {
 		p, err := payloads.read(ctx, o, o.Payload)
 		if err != nil {
 			return err

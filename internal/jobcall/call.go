@@ -7,19 +7,20 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
 
-// A Call is one call of a job.
-type Call[T any] struct {
+// A Call is one call of a job. Its functions return a pointer to their result, of the type that [Run] gets: see package [untyped].
+type Call struct {
 	Store   receipt.Store // the worker's; it must be an ack.CallStore
 	Ledgers Ledgers
 	Job     occurrence.Claimed
 	Name    string // under which it is stored
 	Label   string // names it in errors; empty is Name
-	Do      func(ctx context.Context, key string) (T, error)
-	LookUp  func(ctx context.Context, key string) (result T, found bool, err error) // can be nil
+	Do      func(ctx context.Context, key string) (result any, err error)
+	LookUp  func(ctx context.Context, key string) (result any, found bool, err error) // can be nil
 	Policy  Policy
 }
 
@@ -71,36 +72,35 @@ type Outcome struct {
 	step jobstep.Step // of Done
 }
 
-// Run makes a call, or finds out what has become of it. The result counts only with [Done]. The deadline of ctx tells the ledger how
-// long the call can be under way.
-func Run[T any](ctx context.Context, c Call[T]) (result T, outcome Outcome) {
-	m := &machine[T]{Call: c, attempt: jobstep.Of(c.Job)}
+// Run makes a call, or finds out what has become of it. result points to a zero value, which gets the result if the outcome is [Done].
+// The deadline of ctx tells the ledger how long the call can be under way.
+func Run(ctx context.Context, c Call, result any) (outcome Outcome) {
+	m := &machine{Call: c, resultType: untyped.TypeOf(result), attempt: jobstep.Of(c.Job)}
 	if err := m.check(ctx); err != nil {
-		return result, m.refuse(err)
+		return m.refuse(err)
 	}
 	if err := m.attempt.Interrupted(ctx); err != nil {
-		return result, m.end(Interrupted, err)
+		return m.end(Interrupted, err)
 	}
 	enter := m.attempt.Enter
 	if c.Policy.IsOfFlow {
 		enter = m.attempt.EnterChecked
 	}
 	if err := enter(ctx, c.Name); err != nil {
-		return result, m.refuse(err)
+		return m.refuse(err)
 	}
 	defer func() { m.attempt.Leave(ctx, c.Name, outcome.Err) }()
 	outcome = m.run(ctx)
 	if outcome.Kind != Done {
-		return result, outcome
+		return outcome
 	}
-	result, err := jobstep.Decode[T](outcome.step)
-	if err != nil {
-		return result, m.refuse(err)
+	if err := jobstep.Decode(outcome.step, result); err != nil {
+		return m.refuse(err)
 	}
-	return result, outcome
+	return outcome
 }
 
-func (c Call[T]) check(ctx context.Context) error {
+func (c Call) check(ctx context.Context) error {
 	switch {
 	case ctx == nil || c.Store == nil || c.Do == nil:
 		return &countersign.MalformedError{Field: "context, database or function", Reason: "is nil"}
@@ -112,6 +112,6 @@ func (c Call[T]) check(ctx context.Context) error {
 	return nil
 }
 
-func (c Call[T]) label() string { return cmp.Or(c.Label, c.Name) }
+func (c Call) label() string { return cmp.Or(c.Label, c.Name) }
 
-func (c Call[T]) providerKey() string { return jobstep.ProviderKey(c.Job.GlobalID, c.Name) }
+func (c Call) providerKey() string { return jobstep.ProviderKey(c.Job.GlobalID, c.Name) }

@@ -16,7 +16,7 @@ import (
 var errNoLookUp = errors.New("it has no look-up, so an operator must decide")
 
 // reconcile looks up a call that is in doubt. lost is the error of the call if this attempt has made it.
-func (m *machine[T]) reconcile(ctx context.Context, lost error) Outcome {
+func (m *machine) reconcile(ctx context.Context, lost error) Outcome {
 	r := m.ledger.Record() // from before the look-up: a request can arrive while that runs
 	result, found, err := m.ask(ctx)
 	switch {
@@ -46,12 +46,12 @@ func (m *machine[T]) reconcile(ctx context.Context, lost error) Outcome {
 }
 
 // ask calls the look-up.
-func (m *machine[T]) ask(ctx context.Context) (result T, found bool, err error) {
+func (m *machine) ask(ctx context.Context) (result any, found bool, err error) {
 	if m.LookUp == nil {
 		return result, false, errNoLookUp
 	}
 	runner.Call(ctx, m.Policy.LookUpTimeout, &err, func(ctx context.Context) (err error) {
-		result, err = jobstep.Inside(ctx, m.attempt, func(ctx context.Context) (result T, err error) {
+		result, err = jobstep.Inside(ctx, m.attempt, func(ctx context.Context) (result any, err error) {
 			result, found, err = m.LookUp(ctx, m.providerKey())
 			return result, err
 		})
@@ -62,7 +62,7 @@ func (m *machine[T]) ask(ctx context.Context) (result T, found bool, err error) 
 
 // deny records that the look-up has found nothing. Each such call costs the job an attempt, or one that always fails would be made for
 // ever. If as many attempts have failed already, as after a crash, the policy can have the call made again at once.
-func (m *machine[T]) deny(ctx context.Context) Outcome {
+func (m *machine) deny(ctx context.Context) Outcome {
 	reason := cmp.Or(m.lastError, m.ledger.Record().Reason)
 	if err := m.ledger.Settle(ctx, Answer{State: jobstep.NotDone}); err != nil {
 		return m.fail(err)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -12,21 +13,23 @@ import (
 	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
 
 // A machine is one call of [Run].
-type machine[T any] struct {
-	Call[T]
-	attempt *jobstep.Attempt
-	ledger  Ledger
+type machine struct {
+	Call
+	resultType reflect.Type
+	attempt    *jobstep.Attempt
+	ledger     Ledger
 
 	lastError string // that has put the call in doubt, if it is known
 }
 
 // run chooses the first step of the machine by what earlier attempts have stored.
-func (m *machine[T]) run(ctx context.Context) Outcome {
+func (m *machine) run(ctx context.Context) Outcome {
 	if err := m.openLedger(); err != nil {
 		return m.refuse(err)
 	}
@@ -45,8 +48,8 @@ func (m *machine[T]) run(ctx context.Context) Outcome {
 	return m.proceed(ctx)
 }
 
-func (m *machine[T]) openLedger() error {
-	form, err := jobstep.FormOf[T]()
+func (m *machine) openLedger() error {
+	form, err := jobstep.FormOf(m.resultType)
 	if err != nil {
 		return err
 	}
@@ -60,7 +63,7 @@ func (m *machine[T]) openLedger() error {
 }
 
 // begin makes a call that has had no effect so far, if the attempt admits it.
-func (m *machine[T]) begin(ctx context.Context) Outcome {
+func (m *machine) begin(ctx context.Context) Outcome {
 	if err := m.attempt.Admit(ctx, inDoubt); err != nil {
 		return m.end(Interrupted, err)
 	}
@@ -72,7 +75,7 @@ func inDoubt(call jobstep.Step) error {
 }
 
 // proceed takes the next safe action for a call without a stored result.
-func (m *machine[T]) proceed(ctx context.Context) Outcome {
+func (m *machine) proceed(ctx context.Context) Outcome {
 	limit := limitOf(ctx)
 	if err := m.reachLedger(ctx, limit); err != nil {
 		return m.end(Halted, m.attempt.FailBeforeFunction(err))
@@ -106,7 +109,7 @@ func limitOf(ctx context.Context) time.Duration {
 }
 
 // reachLedger gets the call's record, with a new attempt if the policy and the ledger allow one.
-func (m *machine[T]) reachLedger(ctx context.Context, limit time.Duration) error {
+func (m *machine) reachLedger(ctx context.Context, limit time.Duration) error {
 	if m.Policy.OnlyLooksUp {
 		return m.ledger.Resume(ctx)
 	}
@@ -114,18 +117,18 @@ func (m *machine[T]) reachLedger(ctx context.Context, limit time.Duration) error
 }
 
 // send makes the call that the ledger has begun, and records how it has ended.
-func (m *machine[T]) send(ctx context.Context, limit time.Duration) Outcome {
+func (m *machine) send(ctx context.Context, limit time.Duration) Outcome {
 	if m.attempt.IsStopping() { // since the call was admitted
 		if err := m.ledger.Settle(ctx, Answer{State: jobstep.NotDone, Reason: "the worker was stopping"}); err != nil {
 			return m.fail(err)
 		}
 		return m.end(Halted, m.attempt.Admit(ctx, inDoubt))
 	}
-	var result T
+	var result any
 	failure := runner.NotDone(m.attempt.Interrupted(ctx))
 	if failure == nil {
 		runner.Call(ctx, limit, &failure, func(ctx context.Context) (err error) {
-			result, err = jobstep.Inside(ctx, m.attempt, func(ctx context.Context) (T, error) { return m.Do(ctx, m.providerKey()) })
+			result, err = jobstep.Inside(ctx, m.attempt, func(ctx context.Context) (any, error) { return m.Do(ctx, m.providerKey()) })
 			return err
 		})
 	}
@@ -147,7 +150,7 @@ func (m *machine[T]) send(ctx context.Context, limit time.Duration) Outcome {
 }
 
 // classify returns what an error of the function means for the ledger and for the caller. A lost answer has no kind yet.
-func (m *machine[T]) classify(failure error) (Answer, Kind) {
+func (m *machine) classify(failure error) (Answer, Kind) {
 	isFinal := m.Policy.IsFinal(failure)
 	switch {
 	case isFinal && m.Policy.StoresRefusal:
@@ -175,7 +178,7 @@ func reasonOfCall(err error) string {
 }
 
 // confirm records that the call has happened. It does so also if the result can't be stored.
-func (m *machine[T]) confirm(ctx context.Context, result T) Outcome {
+func (m *machine) confirm(ctx context.Context, result any) Outcome {
 	text, unstorable := m.encode(result)
 	if err := m.ledger.Settle(ctx, Answer{State: jobstep.Done, Result: text}); err != nil {
 		return m.fail(err)
@@ -188,7 +191,7 @@ func (m *machine[T]) confirm(ctx context.Context, result T) Outcome {
 	return done(jobstep.Step{State: jobstep.Done, Result: text})
 }
 
-func (m *machine[T]) encode(result T) ([]byte, error) {
+func (m *machine) encode(result any) ([]byte, error) {
 	if m.Policy.IsOfFlow {
 		return jobstep.EncodeWithin(result, occurrence.MaxPayloadBytes)
 	}
@@ -196,7 +199,7 @@ func (m *machine[T]) encode(result T) ([]byte, error) {
 }
 
 // readResult returns the outcome of a call that somebody else has settled: an operator, or a worker that has lost its job.
-func (m *machine[T]) readResult(ctx context.Context) Outcome {
+func (m *machine) readResult(ctx context.Context) Outcome {
 	receipts, err := m.readSteps(ctx)
 	if err != nil {
 		return m.fail(err)
@@ -208,13 +211,14 @@ func (m *machine[T]) readResult(ctx context.Context) Outcome {
 	case stored.Result != nil:
 		return done(stored)
 	}
-	var result T
+	var result any
 	found := false
 	if !jobstep.IsWhole(stored.Evidence) {
 		result, found, _ = m.ask(ctx)
 	}
 	if !found {
-		result, err = jobstep.Decode[T](stored)
+		result = untyped.New(m.resultType)
+		err = jobstep.Decode(stored, result)
 	}
 	if err == nil {
 		stored.Result, err = m.encode(result)
@@ -245,7 +249,7 @@ func refusalOfCall(s jobstep.Step) error {
 	return runner.Never(fmt.Errorf("ack: the call of step %.80q was refused for good: %s", s.Name, s.Reason))
 }
 
-func (m *machine[T]) readSteps(ctx context.Context) ([]receipt.Receipt, error) {
+func (m *machine) readSteps(ctx context.Context) ([]receipt.Receipt, error) {
 	if m.Policy.ReadSteps != nil {
 		return m.Policy.ReadSteps(ctx)
 	}
@@ -255,7 +259,7 @@ func (m *machine[T]) readSteps(ctx context.Context) ([]receipt.Receipt, error) {
 func done(s jobstep.Step) Outcome { return Outcome{Kind: Done, step: s} }
 
 // end returns an outcome without a result. A halt of the attempt counts for more than the kind.
-func (m *machine[T]) end(kind Kind, err error) Outcome {
+func (m *machine) end(kind Kind, err error) Outcome {
 	if halt := m.attempt.Halted(); halt.Err != nil {
 		return Outcome{Kind: Halted, Err: err, Halt: halt}
 	}
@@ -263,9 +267,9 @@ func (m *machine[T]) end(kind Kind, err error) Outcome {
 }
 
 // fail halts the attempt as a failure.
-func (m *machine[T]) fail(err error) Outcome { return m.end(Halted, m.attempt.Fail(err)) }
+func (m *machine) fail(err error) Outcome { return m.end(Halted, m.attempt.Fail(err)) }
 
 // refuse halts the attempt with a mistake of its handler.
-func (m *machine[T]) refuse(err error) Outcome {
+func (m *machine) refuse(err error) Outcome {
 	return m.fail(&occurrence.StepError{Step: m.label(), Err: err})
 }

@@ -33,8 +33,8 @@ const (
 )
 
 // ComparedFields returns the fields of a type for [Fields.FindRenamed].
-func ComparedFields[T any]() Fields {
-	return fieldWalk{room: mostComparedSize, skipsMarshalers: true}.deepest(reflect.TypeFor[T](), deepestCompared)
+func ComparedFields(t reflect.Type) Fields {
+	return fieldWalk{room: mostComparedSize, skipsMarshalers: true}.deepest(t, deepestCompared)
 }
 
 // A Rename is a field that seems to have another name in the type than in the stored value. Both are paths, such as "Card.Number".
@@ -52,12 +52,12 @@ func (f Fields) FindRenamed(text []byte) (r Rename, found bool) {
 	return c.rename, c.rename.Stored != "" && c.rename.Wanted != ""
 }
 
-// findForeign returns a non-zero field of a stored struct of which T knows no field, or "". It looks behind pointers and into
+// findForeign returns a non-zero field of a stored struct of which t knows no field, or "". It looks behind pointers and into
 // lists and maps, but not into the fields of a struct.
-func findForeign[T any](text []byte) string {
+func findForeign(t reflect.Type, text []byte) string {
 	const depth = 4
 	var c comparison
-	f := fieldWalk{room: mostComparedSize, skipsMarshalers: true}.deepest(reflect.TypeFor[T](), depth)
+	f := fieldWalk{room: mostComparedSize, skipsMarshalers: true}.deepest(t, depth)
 	if len(f) == 0 || c.tree.Parse(text, jsonvalue.Limits{}) != nil {
 		return ""
 	}

@@ -1,6 +1,7 @@
 package jobstep
 
 import (
+	"reflect"
 	"testing"
 	"time"
 
@@ -36,7 +37,7 @@ func TestRenamedFieldsAreFound(t *testing.T) {
 		`{"id":"a","Cents":1,"Card":null,"Lines":[],"ByName":{"ann@x":{"PAN":"4"}},` + rest + `}`:       {"ByName.*.PAN", "ByName.*.Number"},
 		`{"id":"a","Cents":1,"Number":"4","Card":{},"Lines":[],"ByName":{},` + rest + `}`:               {"Number", "Card.Number"},
 	} {
-		got, found := ComparedFields[fitOrder]().FindRenamed([]byte(text))
+		got, found := ComparedFields(reflect.TypeFor[fitOrder]()).FindRenamed([]byte(text))
 		if assert.Equal(t, want != Rename{}, found, text) && found {
 			assert.Equal(t, want, got, text)
 		}
@@ -44,7 +45,7 @@ func TestRenamedFieldsAreFound(t *testing.T) {
 }
 
 func isMisfit[T any](text string) bool {
-	_, err := Decode[T](Step{State: Done, Result: []byte(text)})
+	err := Decode(Step{State: Done, Result: []byte(text)}, new(T))
 	return IsMisfit(err)
 }
 

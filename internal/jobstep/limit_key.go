@@ -7,8 +7,8 @@ import (
 )
 
 // LimitKey returns the limit key of a typed job or a flow: the explicit one, or else what the function of its kind makes of the
-// payload. keyOf can be nil.
-func LimitKey[Payload any](explicit string, keyOf func(Payload) string, p Payload) (key string, err error) {
+// payload. keyOf can be nil, and p points to the payload.
+func LimitKey(explicit string, keyOf func(p any) string, p any) (key string, err error) {
 	if explicit != "" || keyOf == nil {
 		return explicit, nil
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/untyped"
 )
 
 // Answered is the evidence of a call whose result the job has got by itself. The ledger never has that result.
@@ -42,11 +43,11 @@ type Form struct {
 }
 
 // FormOf returns the form of a result, or an error if no value of the type can be stored.
-func FormOf[T any]() (Form, error) {
-	if err := checkExported[T](); err != nil {
+func FormOf(t reflect.Type) (Form, error) {
+	if err := checkExported(t); err != nil {
 		return Form{}, err
 	}
-	shown := reflect.TypeFor[T]()
+	shown := t
 	if shown.Kind() == reflect.Pointer {
 		shown = shown.Elem()
 	}
@@ -65,7 +66,7 @@ func FormOf[T any]() (Form, error) {
 	if len(zero) > longest {
 		zero = nil
 	}
-	_, err = decodeEvidence[T]("id")
+	err = decodeEvidence("id", untyped.New(t))
 	return Form{Zero: zero, Fields: fieldsOf(shown), TakesID: err == nil}, nil
 }
 
@@ -118,23 +119,21 @@ func fits(zero, given any) bool {
 
 // decodeEvidence makes a result of an operator's evidence. That is JSON, or an id: the result itself if that is a string, and
 // otherwise its field "id" or its only string.
-func decodeEvidence[T any](evidence string) (T, error) {
-	var whole T
-	err := jsonvalue.Unmarshal([]byte(evidence), &whole)
+func decodeEvidence(evidence string, result any) error {
+	err := jsonvalue.Unmarshal([]byte(evidence), result)
 	if err == nil || IsWhole(evidence) {
-		return whole, err
+		return err
 	}
-	var result T
-	field := idField(reflect.ValueOf(&result).Elem())
+	untyped.Clear(result)
+	field := idField(reflect.ValueOf(result).Elem())
 	if !field.IsValid() {
-		return result, nil // it has no fields
+		return nil // it has no fields
 	}
 	quoted, _ := json.Marshal(evidence) // a string can always be encoded
 	if json.Unmarshal(quoted, field.Addr().Interface()) == nil {
-		return result, nil
+		return nil
 	}
-	err = json.Unmarshal([]byte(evidence), field.Addr().Interface())
-	return result, err
+	return json.Unmarshal([]byte(evidence), field.Addr().Interface())
 }
 
 // idField returns the part of a result that an id sets. It is invalid if the result is an empty struct.

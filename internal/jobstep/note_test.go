@@ -2,16 +2,18 @@ package jobstep
 
 import (
 	"encoding/json"
+	"reflect"
 	"testing"
 
-	"github.com/countersign/countersign"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign"
 )
 
 func storedForm[T any](t *testing.T) Form {
 	t.Helper()
-	form, err := FormOf[T]()
+	form, err := FormOf(reflect.TypeFor[T]())
 	require.NoError(t, err)
 	text, err := json.Marshal(Note{Form: form})
 	require.NoError(t, err)
@@ -22,7 +24,8 @@ func storedForm[T any](t *testing.T) Form {
 func becomes[T any](t *testing.T, evidence string, want T) {
 	t.Helper()
 	assert.NoError(t, storedForm[T](t).Check(evidence))
-	got, err := Decode[T](Step{State: Done, Evidence: evidence})
+	var got T
+	err := Decode(Step{State: Done, Evidence: evidence}, &got)
 	assert.NoError(t, err)
 	assert.Equal(t, want, got)
 }

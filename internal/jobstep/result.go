@@ -4,23 +4,26 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jsonvalue"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/receipt"
 )
 
-// Encode returns a result as JSON, if it can be stored and read back.
-func Encode[T any](result T) ([]byte, error) { return EncodeWithin(result, receipt.MaxResponseBytes) }
+// Encode returns a result as JSON, if it can be stored and read back. result points to it: see package [untyped].
+func Encode(result any) ([]byte, error) { return EncodeWithin(result, receipt.MaxResponseBytes) }
 
 // EncodeWithin is [Encode] with another limit.
-func EncodeWithin[T any](result T, maxBytes int) ([]byte, error) {
-	if err := checkExported[T](); err != nil {
+func EncodeWithin(result any, maxBytes int) ([]byte, error) {
+	t := untyped.TypeOf(result)
+	if err := checkExported(t); err != nil {
 		return nil, err
 	}
-	text, err := json.Marshal(&result) // its methods may have a pointer receiver
+	text, err := json.Marshal(result)
 	if err == nil {
-		err = json.Unmarshal(text, new(T))
+		err = json.Unmarshal(text, untyped.New(t))
 	}
 	switch {
 	case err != nil:
@@ -31,42 +34,44 @@ func EncodeWithin[T any](result T, maxBytes int) ([]byte, error) {
 	return text, nil
 }
 
-func checkExported[T any]() error {
-	if err := jsonvalue.CheckExported[T](); err != nil {
+func checkExported(t reflect.Type) error {
+	if err := jsonvalue.CheckExported(t); err != nil {
 		return &countersign.MalformedError{Field: "result", Reason: "can't be stored as JSON: " + err.Error()}
 	}
 	return nil
 }
 
-// Decode returns the result of a step that is done or erased. Without a stored result, an operator's evidence stands for it. If
-// that can't be decoded, or T knows none of its fields, the error is a [*MisfitError].
-func Decode[T any](s Step) (T, error) {
-	var result, none T
+// Decode reads the result of a step that is done or erased. result points to a zero value, which stays zero after an error.
+//
+// Without a stored result, an operator's evidence stands for it. If that can't be decoded, or the type knows none of its fields, the
+// error is a [*MisfitError].
+func Decode(s Step, result any) error {
 	var err error
 	switch {
 	case s.State == Erased:
-		return none, errors.New("its result was erased")
+		return errors.New("its result was erased")
 	case s.Kind == Sleep:
-		return none, errors.New("it was a sleep, which has no result")
+		return errors.New("it was a sleep, which has no result")
 	case s.Result != nil:
-		result, err = decodeResult[T](s.Result)
+		err = decodeResult(s.Result, result)
 	case s.Evidence != "":
-		result, err = decodeEvidence[T](s.Evidence)
+		err = decodeEvidence(s.Evidence, result)
 	default:
-		return none, errors.New("the call has happened, and its result could not be stored")
+		return errors.New("the call has happened, and its result could not be stored")
 	}
 	if err != nil {
-		return none, &MisfitError{fmt.Errorf("its stored result does not fit %T: %w", result, err)}
+		err = &MisfitError{fmt.Errorf("its stored result does not fit %s: %w", untyped.TypeName(result), err)}
+		untyped.Clear(result)
 	}
-	return result, nil
+	return err
 }
 
-func decodeResult[T any](text []byte) (result T, err error) {
-	if err := jsonvalue.Unmarshal(text, &result); err != nil {
-		return result, err
+func decodeResult(text []byte, result any) error {
+	if err := jsonvalue.Unmarshal(text, result); err != nil {
+		return err
 	}
-	if field := findForeign[T](text); field != "" {
-		return result, fmt.Errorf("the type has none of its fields, such as %.80q", field)
+	if field := findForeign(untyped.TypeOf(result), text); field != "" {
+		return fmt.Errorf("the type has none of its fields, such as %.80q", field)
 	}
-	return result, nil
+	return nil
 }

@@ -19,11 +19,10 @@ func Unmarshal(doc []byte, into any) error {
 	return decoder.Decode(into)
 }
 
-// CheckExported returns an error if T is a struct of which JSON keeps nothing, because none of its fields is exported.
+// CheckExported returns an error if t is a struct of which JSON keeps nothing, because none of its fields is exported.
 // It also looks behind pointers, and into slices, arrays and maps.
-func CheckExported[T any]() error {
+func CheckExported(t reflect.Type) error {
 	const deepest = 8 // a slice can be its own element
-	t := reflect.TypeFor[T]()
 	for range deepest {
 		switch reflect.Zero(reflect.PointerTo(t)).Interface().(type) {
 		case json.Marshaler, encoding.TextMarshaler, interface{ ProtoMessage() }: // an empty message has hidden fields
