@@ -1,11 +1,15 @@
 package bench
 
 import (
+	"crypto/rand"
 	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"testing"
+	"text/template"
 )
 
 // BenchmarkBuild measures what a worker on Postgres adds to the build of a program that already uses pgx and net/http. The times are
@@ -61,4 +65,63 @@ func editOf(b *testing.B, program string) string {
 	file := filepath.Join(b.TempDir(), "overlay.json")
 	must(b, os.WriteFile(file, overlay, 0o600))
 	return file
+}
+
+// BenchmarkBuildOfTypes measures packages that use the generic API with many types of their own. Go compiles that API again for each
+// type, after each edit. The time is the user time of the processor for such an edit, with Go's default flags. The size is that of
+// the package's machine code, before the linker drops what nobody calls. Run it with -benchtime 1x.
+//
+// With -short it keeps your flags, so the times mean nothing.
+func BenchmarkBuildOfTypes(b *testing.B) {
+	packages := []struct {
+		name  string
+		count int
+	}{{"kinds", 30}, {"flows", 10}, {"hosts", 10}, {"answers", 10}}
+	for _, p := range packages {
+		b.Run(p.name, func(b *testing.B) {
+			compile(b, p.name, p.count) // so that its imports are in the cache
+			seconds, archive := compile(b, p.name, p.count)
+			b.ReportMetric(0, "ns/op")
+			b.ReportMetric(seconds, "s-edit")
+			b.ReportMetric(float64(machineCodeBytes(b, archive))/1e3, "kB")
+		})
+	}
+}
+
+// compile builds the package of a template, with count repetitions of its body. It returns the seconds of user time, and the file.
+func compile(b *testing.B, name string, count int) (seconds float64, archive string) {
+	b.Helper()
+	layout, err := template.ParseFiles(filepath.Join("testdata", "build", "types", name+".tmpl"))
+	must(b, err)
+	var source strings.Builder
+	must(b, layout.Execute(&source, count))
+	source.WriteString("// " + rand.Text() + "\n") // an edit that no cache knows
+	folder := b.TempDir()
+	file := filepath.Join(folder, name+".go")
+	must(b, os.WriteFile(file, []byte(source.String()), 0o600))
+
+	archive = filepath.Join(folder, name+".a")
+	cmd := exec.CommandContext(b.Context(), "go", "build", "-buildvcs=false", "-o", archive, file)
+	if !testing.Short() {
+		cmd.Env = append(cmd.Environ(), "GOFLAGS=", "GOGC=")
+	}
+	if output, err := cmd.CombinedOutput(); err != nil {
+		b.Fatalf("%v: %s", err, output)
+	}
+	return cmd.ProcessState.UserTime().Seconds(), archive
+}
+
+// machineCodeBytes returns the size of all functions in a compiled package.
+func machineCodeBytes(b *testing.B, archive string) (total int) {
+	b.Helper()
+	symbols, err := exec.CommandContext(b.Context(), "go", "tool", "nm", "-size", archive).Output()
+	must(b, err)
+	for line := range strings.Lines(string(symbols)) {
+		if fields := strings.Fields(line); len(fields) > 3 && strings.EqualFold(fields[2], "T") { // address, size, kind, name
+			size, err := strconv.Atoi(fields[1])
+			must(b, err)
+			total += size
+		}
+	}
+	return total
 }

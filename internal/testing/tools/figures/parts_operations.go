@@ -48,12 +48,22 @@ var telemetryPart = part{
 
 var buildPart = part{
 	name: "build", group: timed,
-	runs: []run{bench("bench", "Build$", 1)},
+	runs: []run{bench("bench", "Build$", 1), bench("bench", "BuildOfTypes$", 1).repeated(5)},
 	tables: []table{{section: "Build", columns: []string{"countersign", "River"}, rows: []row{
 		buildCost("CPU time of the first build", "%s s", "s-first"),
 		buildCost("CPU time of a build after an edit", "%s s", "s-edit"),
 		buildCost("added to the binary", "%s MB", "MB"),
+	}}, {section: "Your own types", columns: []string{"CPU time after an edit", "machine code"}, rows: []row{
+		costOfTypes("30 job kinds", "kinds"),
+		costOfTypes("10 flows, each with four steps and five types", "flows"),
+		costOfTypes("10 hosts of state machines", "hosts"),
+		costOfTypes("10 calls of `once.Do`", "answers"),
 	}}},
+}
+
+func costOfTypes(label, name string) row {
+	benchmark := "bench/BuildOfTypes/" + name
+	return line(label, text("%s s", tenths(benchmark, "s-edit")), text("%s kB", amount(benchmark, "kB")))
 }
 
 func buildCost(label, layout, unit string) row {
