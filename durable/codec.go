@@ -3,6 +3,7 @@ package durable
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/untyped"
@@ -60,30 +61,47 @@ func (e *DecodeError) Is(target error) bool { return target == countersign.ErrRe
 // Unwrap returns the error of the codec or of [Upcast].
 func (e *DecodeError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// decoders has a function for each version of events that a machine supports. It returns a pointer to the event, also with an error.
-type decoders map[Version]func(data []byte) (event any, err error)
+// A decoder returns a pointer to an event, also with an error.
+type decoder func(data []byte) (event any, err error)
 
-// decoders returns those of a machine whose defaults are filled in.
+// decoders has those for the versions of events that a machine supports.
+type decoders map[Version]decoder
+
+// decoders returns all those of a machine whose defaults are filled in.
 func (m *untypedMachine) decoders() decoders {
 	all := decoders{}
-	eventType := m.eventType
 	for _, codec := range m.codecs {
-		current := func(data []byte) (any, error) {
-			event := untyped.New(eventType)
-			return event, codec.Decode(data, event)
-		}
-		all[Version{Schema: m.version, Codec: codec.Version}] = current
-		for schema, upcast := range m.upcasts {
-			decode := current
-			if upcast != nil {
-				decode = func(data []byte) (any, error) {
-					return upcast(func(into any) error { return codec.Decode(data, into) })
-				}
-			}
-			all[Version{Schema: schema, Codec: codec.Version}] = decode
+		current := Version{Schema: m.version, Codec: codec.Version}
+		all[current] = m.decoderOf(current)
+		for schema := range m.upcasts {
+			old := Version{Schema: schema, Codec: codec.Version}
+			all[old] = m.decoderOf(old)
 		}
 	}
 	return all
+}
+
+// decoderOf returns nil if the machine does not support the version.
+func (m *untypedMachine) decoderOf(v Version) decoder {
+	upcast, isOld := m.upcasts[v.Schema]
+	if v.Schema != m.version && !isOld {
+		return nil
+	}
+	for _, codec := range slices.Backward(m.codecs) {
+		switch {
+		case codec.Version != v.Codec:
+		case upcast != nil:
+			return func(data []byte) (any, error) {
+				return upcast(func(into any) error { return codec.Decode(data, into) })
+			}
+		default:
+			return func(data []byte) (any, error) {
+				event := untyped.New(m.eventType)
+				return event, codec.Decode(data, event)
+			}
+		}
+	}
+	return nil
 }
 
 // Decode returns the event of a record in an owner's history, also if an older version of the machine has written it. Use it
@@ -100,11 +118,12 @@ func (m *untypedMachine) decode(owner string, r Record) (any, error) {
 		return untyped.New(m.eventType), err
 	}
 	m.setDefaults()
-	all := m.decoders()
-	if err := all.checkVersion(owner, "event", r); err != nil {
+	version := r.Payload.Version()
+	needed := decoders{version: m.decoderOf(version)} // read models call this for each event
+	if err := needed.checkVersion(owner, "event", r); err != nil {
 		return untyped.New(m.eventType), err
 	}
-	return all.decode(owner, r)
+	return needed.decode(owner, r)
 }
 
 // encode adds the encoded decision to the commit. It doesn't check the limits and ids:
