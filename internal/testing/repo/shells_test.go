@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
@@ -27,6 +28,7 @@ import (
 // A user's package compiles the generic API again for each of its types, so that API is only a shell: see internal/untyped. The packages
 // are those of BenchmarkBuildOfTypes. The limits leave about a quarter for new methods and for other versions of Go.
 func TestShellsStayThin(t *testing.T) {
+	tier.Slow(t)
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the limits are those of amd64")
 	}
