@@ -38,6 +38,9 @@ type Port interface {
 
 // Setup is what the port of a store can do besides. That of a transaction can't.
 type Setup interface {
+	// HasPartitions reports whether the database spreads its rows over servers, as MongoDB's sharded layout does.
+	HasPartitions() bool
+
 	// EnsureID gives the store its id. Unlike engine.Initialise, it leaves the backfill to the first claim.
 	EnsureID(ctx context.Context) error
 

@@ -52,6 +52,9 @@ func (p *storePort) Processes() port.Processes  { return p.store.base.reporter }
 func (*storePort) IsTx() bool                   { return false }
 func (*storePort) Savepoints() *savepoint.Stack { return nil }
 
+// HasPartitions implements [port.Setup].
+func (p *storePort) HasPartitions() bool { return p.store.base.handle.Partition != nil }
+
 // EnsureID implements [port.Setup].
 func (p *storePort) EnsureID(ctx context.Context) error {
 	_, err := txn.EnsureStoreID(ctx, DriverOf(p.store))

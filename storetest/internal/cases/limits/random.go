@@ -88,7 +88,8 @@ func (r *history) recordSome() {
 	r.recordAll(r.drawQueue(), records)
 }
 
-// claimSome also checks that no job of a higher priority is left that could start.
+// claimSome also checks that no job of a higher priority is left that could start. With partitions, that holds only for a claim in
+// one queue.
 func (r *history) claimSome() {
 	req := r.request(pick(r, allQueues, allQueues, r.drawQueue()), pick(r, 1, 1, 2, 50), pick(r, nil, nil, []string{"a"}, []string{"b", "c"})...)
 	req.Lease = pick(r, leaseLength, 10*time.Second)
@@ -96,6 +97,9 @@ func (r *history) claimSome() {
 		req = withoutLimits(req)
 	}
 	started := r.claim(req)
+	if req.Scope == allQueues && r.hasPartitions() {
+		return
+	}
 	for _, left := range r.startable(req, r.now()) {
 		if i := slices.IndexFunc(started, func(j *job) bool { return j.Priority < left.Priority }); i >= 0 {
 			r.failf("job %s has started, and job %s of a higher priority could have", started[i].name, left.name)

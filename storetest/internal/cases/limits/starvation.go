@@ -24,6 +24,10 @@ func rotateKinds(t suite.T, h suite.Harness) {
 	w.pass(time.Second)
 	w.expectInOrder(1, "d5 c1 d6 c2")
 
+	if w.hasPartitions() {
+		return
+	}
+
 	// A queue gets no more for having more kinds.
 	w.pass(time.Second)
 	w.record(north, "reset", "", "r5 r6")

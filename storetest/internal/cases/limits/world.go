@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/sample"
@@ -64,6 +65,13 @@ func newWorld(t suite.T, h suite.Harness, limits deployment) *world {
 		s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload(kind)))
 	}
 	return &world{Session: s, books: newBooks(limits), handles: s.DB.Pool()}
+}
+
+// hasPartitions reports whether the store spreads its queues over servers. A claim then serves one queue, and reuses the search of an
+// earlier claim, so the order between queues is approximate. The limits hold as in any other store.
+func (w *world) hasPartitions() bool {
+	setup, ok := port.Of(w.Store.Backend).(port.Setup)
+	return ok && setup.HasPartitions()
 }
 
 func (w *world) now() time.Time { return w.DB.Clock.Now().Truncate(time.Microsecond) }
