@@ -136,7 +136,7 @@
 // The cases are in storetest/internal/cases, with a package for each subject. A new list of them goes into internal/catalogue.
 //
 // A new method, or a new field of a result or of a read's request, goes into a script in cases/results.
-// TestEveryDamageIsNoticed fails until it is there.
+// TestEveryDamageIsNoticed fails until it is there. Like the mutants, it runs only with COUNTERSIGN_TEST_THOROUGH=1.
 //
 // For a rule, first see whether a random history can find the fault: add the missing value or request to
 // cases/random, to cases/outbox/relay.go for effects, or to cases/ledger/evidence.go for the evidence of messages. If the fault needs a

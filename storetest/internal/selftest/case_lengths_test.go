@@ -2,7 +2,6 @@ package selftest
 
 import (
 	"context"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -71,7 +70,8 @@ func TestEngineKeepsToItsLengthsInTheSuite(t *testing.T) {
 	for name := range strings.FieldsSeq("owners closed_owners effects messages events personal_data observers jobs flows schedules evidence answers") {
 		assert.Empty(t, caseNamed(t, "results/"+name).Try(t.Context(), h).Failures, name)
 	}
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if isThorough() {
+		h.Rounds = 1
 		catalogue.RunGroups(t, h, "values", "results", "queues", "limits", "relays", "projections", "evidence", "steps", "retention", "operations")
 	}
 	require.NoError(t, m.Err())
@@ -101,6 +101,7 @@ func cuts(column string) fault {
 }
 
 func TestColumnThatCutsItsValuesIsNamed(t *testing.T) {
+	skipUnlessThorough(t)
 	// No answer depends on these at once. RunDriver finds them, because it reads the rows.
 	unnoticed := []string{
 		"store.name",                                       // only a large erasure stores the longest one

@@ -186,8 +186,8 @@ func (s *concurrentStore) Atomically(ctx context.Context, body func(context.Cont
 
 // So a mutant on this driver is killed for its fault, and not for the driver.
 func TestSoundConcurrentDriverPassesTheCasesOfFlowsAndLimits(t *testing.T) {
+	skipUnlessThorough(t)
 	h := fault{driver: &driverFault{}}.harness()
-	catalogue.RunGroups(t, h, "flows") // one at a time: under the race detector, the case of large values needs a core to itself
 	h.Parallel = true
-	catalogue.RunGroups(t, h, "limits")
+	catalogue.RunGroups(t, h, "flows", "limits")
 }

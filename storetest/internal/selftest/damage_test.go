@@ -160,6 +160,7 @@ func (d *damages) try(root string, value any, isNoticed func(damaged any) bool) 
 // must also notice a store that ignores a field of a read's request, or misses a bound by one. The
 // methods and fields come from the types, so a new one fails here until a script fills it.
 func TestEveryDamageIsNoticed(t *testing.T) {
+	skipUnlessThorough(t)
 	d := damages{open: map[string]map[string]harm{}}
 	uncalled := map[string]bool{}
 	for prefix, receiver := range map[string]reflect.Type{"db.": reflect.TypeFor[*memory.Store](), "tx.": reflect.TypeFor[*memory.Tx]()} {

@@ -67,6 +67,7 @@ func changeEach(v any, try func()) {
 // Everything that a fixture expects must count, and a sound store must fail if something else is
 // expected.
 func TestReplayComparesEverything(t *testing.T) {
+	skipUnlessThorough(t)
 	eachFixture(t, func(name string, data []byte) {
 		f, err := fixtures.Parse(data)
 		if err != nil {

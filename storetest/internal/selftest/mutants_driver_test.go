@@ -575,6 +575,7 @@ func driverCaseOn(name string, fresh func() drivers.OpenDriver) suite.Case {
 
 // Each broken driver is found by the case that was made for its fault, and the failure says what is wrong.
 func TestBrokenDriversAreFound(t *testing.T) {
+	skipUnlessThorough(t)
 	for _, m := range driverMutants {
 		t.Run(strings.ReplaceAll(m.name, " ", "_"), func(t *testing.T) {
 			t.Parallel()

@@ -78,6 +78,7 @@ func finds(ctx context.Context, c suite.Case, h suite.Harness) bool {
 
 // Each mutant must be found by the cases that it names.
 func TestMutantsAreKilled(t *testing.T) {
+	skipUnlessThorough(t)
 	for _, m := range mutants {
 		t.Run(strings.ReplaceAll(m.name, " ", "_"), func(t *testing.T) {
 			for _, name := range strings.Fields(m.found) {

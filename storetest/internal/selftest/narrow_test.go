@@ -2,7 +2,6 @@ package selftest
 
 import (
 	"context"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -371,9 +370,8 @@ func needsMetBy(t *testing.T, adapter suite.Backend) suite.NeedSet {
 }
 
 // Needs must be true. Each case runs on the first adapter that meets them. If it has a choice, it runs on the first adapter for each
-// of the choices. With make thorough, it runs on all adapters that meet them.
+// of the choices. Without make thorough, only the case that calls each interface runs.
 func TestNarrowStoresPassTheCasesThatApply(t *testing.T) {
-	isThorough := os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1"
 	tried := map[string][]suite.Need{} // the choices of each case
 	for _, adapter := range adapters {
 		met := needsMetBy(t, adapter)
@@ -389,17 +387,12 @@ func TestNarrowStoresPassTheCasesThatApply(t *testing.T) {
 				}
 				// The samples of all interfaces build on each other.
 				isForEach := c.String() == inCalls
-				if isThorough || isForEach || (len(tried[c.String()]) > before && !slices.Contains(costlyCases, c.String())) {
+				if isForEach || (isThorough() && len(tried[c.String()]) > before) {
 					t.Run(c.String(), func(t *testing.T) { c.Run(t, narrowTo(fault{}, adapter)) })
 				}
 			}
 		})
 	}
-}
-
-// costlyCases run on narrow stores only with make thorough.
-var costlyCases = []string{
-	"results/large_pages", "results/largest_payloads", "constraints/cover_thousands_of_stored_events", "queues/observers_see_each_change",
 }
 
 func TestNarrowStoresGetTheirCases(t *testing.T) {

@@ -2,8 +2,12 @@ package selftest
 
 import (
 	"context"
+	"os"
 	"regexp"
+	"strings"
 	"testing"
+
+	"github.com/stretchr/testify/assert"
 
 	"github.com/countersign/countersign/storetest/internal/cases/outages"
 	"github.com/countersign/countersign/storetest/internal/cases/values"
@@ -17,7 +21,31 @@ func verdictOf(t *testing.T, f func(t suite.T)) suite.Verdict {
 	return suite.Case{Group: "test", Name: "case", Run: func(t suite.T, _ suite.Harness) { f(t) }}.Try(t.Context(), suite.Harness{})
 }
 
-func TestGoodStorePassesEveryCase(t *testing.T) { catalogue.Run(t, goodHarness()) }
+func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" }
+
+func skipUnlessThorough(t *testing.T) {
+	t.Helper()
+	if !isThorough() {
+		t.Skip("only make thorough runs the mutants")
+	}
+}
+
+// So a mutant is killed for its fault, and not for the harness that all mutants share.
+func TestGoodStorePassesEveryCase(t *testing.T) {
+	skipUnlessThorough(t)
+	catalogue.Run(t, goodHarness())
+}
+
+// This is the short form of the tests of the good store and of the mutants.
+func TestSuiteTellsAGoodStoreFromABrokenOne(t *testing.T) {
+	good := goodHarness()
+	good.Rounds = 2
+	for _, m := range []mutant{ownerMutants[0], eventMutants[0], queueMutants[0], limitMutants[0], relayMutants[0], ackMutants[0]} {
+		c := caseNamed(t, strings.Fields(m.found)[0])
+		assert.Empty(t, c.Try(t.Context(), good).Failures, "%s on the good store", c)
+		assert.True(t, finds(t.Context(), c, m.fault.harness()), "%s on a store that %s", c, m.name)
+	}
+}
 
 func TestCaseNamesAreStableAndUnique(t *testing.T) {
 	seen := map[string]bool{}
