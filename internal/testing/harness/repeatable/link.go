@@ -8,15 +8,32 @@ import (
 	"os/exec"
 	"path/filepath"
 	"reflect"
+	"slices"
 	"strings"
 )
+
+// Build builds the tests of the current folder with further flags of the go command, and returns the program, which is in dir.
+// It has the edited runtime if the caller has. dir must be empty.
+func Build(dir string, buildFlags ...string) (string, error) {
+	if isEdited != "" {
+		return link(dir, buildFlags...)
+	}
+	return buildTests(dir, buildFlags...)
+}
+
+func buildTests(dir string, buildFlags ...string) (string, error) {
+	program := filepath.Join(dir, "repeatable.test.exe")
+	_, err := output(exec.Command("go", slices.Concat([]string{"test", "-c", "-vet=off", "-o", program}, buildFlags, []string{"."})...))
+	return program, err
+}
 
 // link builds the tests of the current folder with the edited runtime, and returns the program, which is in dir.
 //
 // An overlay for the whole build would compile every package again, because all depend on the runtime. But the edits change nothing
 // that an importer sees, and the linker checks that. So only the edited packages are compiled, and replace the others in the link.
-func link(dir string) (string, error) {
-	archives, err := listArchives(exec.Command("go", "list", "-export", "-f", archiveFormat, "-deps", "-test", "."))
+func link(dir string, buildFlags ...string) (string, error) {
+	list := slices.Concat([]string{"list", "-export", "-f", archiveFormat, "-deps", "-test"}, buildFlags, []string{"."})
+	archives, err := listArchives(exec.Command("go", list...))
 	if err != nil {
 		return "", err
 	}
@@ -34,10 +51,8 @@ func link(dir string) (string, error) {
 	if err := os.WriteFile(configFile, config.Bytes(), 0o600); err != nil {
 		return "", err
 	}
-	program := filepath.Join(dir, "repeatable.test.exe")
 	flags := fmt.Sprintf("-s -importcfg '%s' -X %s.isEdited=true", configFile, reflect.TypeFor[edit]().PkgPath())
-	_, err = output(exec.Command("go", "test", "-c", "-vet=off", "-ldflags", flags, "-o", program, "."))
-	return program, err
+	return buildTests(dir, append([]string{"-ldflags", flags}, buildFlags...)...)
 }
 
 // compileEdited returns the archives of the edited packages.

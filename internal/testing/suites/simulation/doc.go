@@ -12,7 +12,6 @@
 // One in 32 is about named limits alone, with throttling, cancellations, late renewals, overrides and deployments. Its books
 // count the running jobs and the starts at each commit. They also check that no due job starves: a postponed or throttled job goes behind
 // those that were due before it, and a worker serves its kinds that share a limit round-robin.
-// rules_test.go lists the rules without which it must fail.
 //
 // Another one in 32 erases a tenant whose jobs, flows and outbox messages keep causing others, beside a neighbour who must lose nothing.
 // Half of those erase the data subject that all this work has inherited instead.
@@ -26,4 +25,6 @@
 //	make simulate SEED=4711
 //
 // It repeats exactly, with every step and every stored byte: package repeatable says how.
+//
+// rules_test.go lists rules of the library, each with a seed that must fail without it. make thorough takes them out one by one.
 package simulation

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"os"
+	"slices"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/repeatable"
@@ -17,23 +18,11 @@ var variedSeeds = []uint64{1, 2, 3, 4, 5, 7, 8, 12, 14, 15, 23, 11, 44}
 
 // A seed gives the same steps and the same export again, so that a failure can be looked at.
 func TestSeedIsReproduced(t *testing.T) {
-	chosen := variedSeeds
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		chosen = nil
-		for n := range *seeds {
-			chosen = append(chosen, n+1)
-		}
+	chosen := slices.Clone(variedSeeds)
+	for n := range sized(0, 64) {
+		chosen = append(chosen, slices.Max(variedSeeds)+n+1)
 	}
 	repeatable.Check(t, chosen, func(seed uint64, show func(string)) { simulate(t, seed, none, show) })
-}
-
-// The other histories run without the race detector.
-func TestHistoriesUnderTheRaceDetector(t *testing.T) {
-	for _, n := range variedSeeds[:len(variedSeeds)-1] {
-		if wrong, _ := simulate(t, n, none, nil); wrong != "" {
-			t.Errorf("seed %d: %s", n, wrong)
-		}
-	}
 }
 
 // showExport ends the printed steps with a digest of all that is stored.

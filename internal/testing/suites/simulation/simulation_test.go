@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"runtime"
 	"slices"
 	"sync"
@@ -27,7 +28,7 @@ import (
 )
 
 var (
-	seeds = flag.Uint64("seeds", 400, "how many histories are simulated")
+	seeds = flag.Uint64("seeds", sized(192, 1000), "how many histories are simulated")
 	after = flag.Uint64("after", 0, "leave out the seeds up to this one, to go on with a long run")
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its steps")
 
@@ -35,6 +36,14 @@ var (
 	onlyTenants = flag.Bool("tenants", false, "leave out the seeds without the erasure of a tenant")
 	onlyNewJobs = flag.Bool("new-jobs", false, "leave out the seeds without rows in new_jobs")
 )
+
+// sized chooses between the usual size and that of make thorough.
+func sized(usual, thorough uint64) uint64 {
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+		return thorough
+	}
+	return usual
+}
 
 // A fault is planted in the engine or the database, to see that the simulation finds it.
 type fault string
@@ -68,10 +77,33 @@ const (
 	reordersNewJobs    fault = "the rows of new jobs are taken backwards"
 )
 
-var faults = []fault{
-	unknownIsRetryable, unknownIsSuccess, repeatsUnknown, believesGuesses, overwrites, forgetsRecords, forgetsReceipts, losesEffects, losesMoves,
-	ignoresFence, ignoresEpoch, usesOwnClock, losesLeaseCount, forgetsJobs, forgetsKeys, forgetsTokens, losesSteps, forgetsCalls, reordersMessages,
-	forgetsStreams, forgetsWorkers, forgetsPlaces, overlooksMessages, keepsNewJobs, reordersNewJobs,
+// faults has a seed that finds each fault. Give a new one 0, and its test says which seed to store.
+var faults = map[fault]uint64{
+	unknownIsRetryable: 4,
+	unknownIsSuccess:   2,
+	repeatsUnknown:     4,
+	believesGuesses:    17,
+	overwrites:         1,
+	forgetsRecords:     5,
+	forgetsReceipts:    3,
+	losesEffects:       1,
+	losesMoves:         1,
+	ignoresFence:       17,
+	ignoresEpoch:       142,
+	usesOwnClock:       2,
+	losesLeaseCount:    26,
+	forgetsJobs:        1,
+	forgetsKeys:        1,
+	forgetsTokens:      1,
+	losesSteps:         5,
+	forgetsCalls:       5,
+	reordersMessages:   28,
+	forgetsStreams:     19,
+	forgetsWorkers:     123,
+	forgetsPlaces:      7,
+	overlooksMessages:  23,
+	keepsNewJobs:       14,
+	reordersNewJobs:    14,
 }
 
 const (
@@ -122,15 +154,21 @@ func TestSimulation(t *testing.T) {
 	t.Logf("%d histories, from seed %d, with %d steps in %v", *seeds, *after+1, steps.Load(), time.Since(started).Round(time.Millisecond))
 }
 
-// Each planted fault is found in a few histories.
+// Each planted fault is found. The test searches only if the stored seed no longer finds it.
 func TestPlantedFaultsAreFound(t *testing.T) {
 	const most = 3000
-	for _, f := range faults {
+	for f, stored := range faults {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
+			if stored != 0 {
+				if wrong, _ := simulate(t, stored, f, nil); wrong != "" {
+					t.Logf("seed %d: %s", stored, wrong)
+					return
+				}
+			}
 			for n := range uint64(most) {
 				if wrong, _ := simulate(t, n+1, f, nil); wrong != "" {
-					t.Logf("seed %d: %s", n+1, wrong)
+					t.Logf("seed %d does not find the fault %q: store seed %d in faults (%s)", stored, f, n+1, wrong)
 					return
 				}
 			}

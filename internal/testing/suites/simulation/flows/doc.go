@@ -26,5 +26,6 @@
 //	make simulate-flows SEEDS=100000
 //	make simulate-flows SEED=4711
 //
-// In make thorough, a test takes one rule after another out of the library's source, and demands that a seed fails.
+// In make thorough, a test takes one rule after another out of the library's source, and demands that the seed which rules_test.go
+// has for it fails.
 package flows

@@ -7,11 +7,7 @@ import (
 )
 
 func withoutRules() ruleout.Simulation {
-	s := ruleout.Simulation{ModuleRoot: "../../../../..", Flags: []string{"-seeds=100000"}}
-	for _, r := range rules {
-		s.Rules = append(s.Rules, ruleout.Rule(r))
-	}
-	return s
+	return ruleout.Simulation{ModuleRoot: "../../../../..", Groups: []ruleout.Group{{Rules: ruleout.Rules(rules), LastSeed: 20_000}}}
 }
 
 // Whoever moves a rule in the library learns of it at once, and not only in make thorough.

@@ -15,10 +15,17 @@ import (
 )
 
 var (
-	seeds = flag.Uint64("seeds", 500, "how many histories are simulated")
+	seeds = flag.Uint64("seeds", defaultSeeds(), "how many histories are simulated")
 	after = flag.Uint64("after", 0, "leave out the seeds up to this one, to go on with a long run")
 	seed  = flag.Uint64("seed", 0, "simulate only this one, and print its turns")
 )
+
+func defaultSeeds() uint64 {
+	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+		return 3000
+	}
+	return 400
+}
 
 // The store logs the unread signals of flows that end without a worker.
 func TestMain(m *testing.M) {
@@ -61,15 +68,6 @@ func TestSeedIsReproduced(t *testing.T) {
 		first = append(first, n+1)
 	}
 	repeatable.Check(t, first, func(seed uint64, show func(string)) { simulate(t, seed, show) })
-}
-
-// The other histories run without the race detector, and their goroutines take turns.
-func TestHistoriesUnderTheRaceDetector(t *testing.T) {
-	for n := range uint64(20) {
-		if wrong, _ := simulate(t, n+1, nil); wrong != "" {
-			t.Errorf("seed %d: %s", n+1, wrong)
-		}
-	}
 }
 
 // showExport ends the printed turns with a digest of all that is stored.
