@@ -11,7 +11,8 @@ import (
 )
 
 var (
-	longMessages = flag.Int("messages", 100_000, "how many messages the long form has at least")
+	longMessages = flag.Int("messages", 2000, "how many messages the long form has at least")
+	hasAllFaults = flag.Bool("all-faults", false, "give the long form every fault on both clusters, which takes more than ten minutes")
 	logsErrors   = flag.Bool("errors", false, "log each error that passes, instead of only counting it")
 )
 
@@ -50,6 +51,10 @@ func TestClusterOfThreeNodesLosesNothing(t *testing.T) {
 	set := clusters.StartReplicaSetWith(t, f.settings)
 	all := target{name: "replica set", set: set, holds: func(string) bool { return true }}
 	l := startLoad(t, f, set.URI(), set.URI())
+	if f.isLong() && !*hasAllFaults {
+		l.runThrough(isolatePrimary(all)) // the shards have the other kinds of faults
+		return
+	}
 	l.runThrough(stepDown(all), killPrimary(all), freezePrimary(all), isolatePrimary(all))
 }
 

@@ -2,10 +2,12 @@
 // their nodes fail. Nothing acknowledged may be lost or doubled, no runner may end, and verify must
 // find nothing.
 //
-// The short form calls the elections itself and shortens the leases. With
-// COUNTERSIGN_TEST_THOROUGH=1, MongoDB and the runners have their default timeouts, the load has
-// 100,000 messages (-messages sets another number), and the log says how long each failover took:
+// The short form calls the elections itself and shortens the leases. Its replica set loses the primary in each way. Its shards have one
+// node each: they lose a router, and their chunks move.
+//
+// The long form needs COUNTERSIGN_TEST_THOROUGH=1. MongoDB and the runners have their default timeouts, each shard has three nodes, and
+// the log says how long each failover took. It has 2,000 messages, and loses a primary once in each way. This is its full size:
 //
 //	COUNTERSIGN_TEST_THOROUGH=1 go run ./internal/testservers -tmpfs -clusters -- \
-//		go test -v -timeout 0 ./internal/testing/suites/chaos
+//		go test -v -timeout 0 ./internal/testing/suites/chaos -all-faults -messages 100000
 package chaos

@@ -22,22 +22,26 @@ const (
 
 func TestClusterOfShardsLosesNothing(t *testing.T) {
 	f := chooseForm()
-	cluster := clusters.StartShards(t, clusters.Layout{Shards: 2, Nodes: 3, ConfigShard: true, Settings: f.settings})
+	layout := clusters.Layout{Shards: 2, Nodes: 1, ConfigShard: true, Settings: f.settings}
+	if f.isLong() {
+		layout.Nodes = 3
+	}
+	cluster := clusters.StartShards(t, layout)
 	shardCollections(t, cluster)
 	first := target{name: "first shard, which is the config server", set: cluster.Sets[0], holds: isInQuarter(1)}
 	second := target{name: "second shard", set: cluster.Sets[1], holds: isInQuarter(2)}
 	l := startLoad(t, f, cluster.URI(), cluster.Routers[0].URI())
-	if !f.isLong() {
+	switch {
+	case !f.isLong(): // the replica set has the faults of nodes
+		l.runThrough(killRouter(cluster), addShard(cluster), moveQuarter(cluster, 0))
+	case !*hasAllFaults:
+		l.runThrough(stepDown(second), killPrimary(first), freezePrimary(second))
+	default:
 		l.runThrough(
-			killRouter(cluster), stepDown(first), killPrimary(first), freezePrimary(second), isolatePrimary(second),
-			addShard(cluster), moveQuarter(cluster, 0),
+			stepDown(second), addShard(cluster), moveQuarter(cluster, 0), moveQuarter(cluster, 3), killRouter(cluster),
+			killPrimary(second), isolatePrimary(second), freezePrimary(second), killPrimary(first), freezePrimary(first),
 		)
-		return
 	}
-	l.runThrough(
-		stepDown(second), addShard(cluster), moveQuarter(cluster, 0), moveQuarter(cluster, 3), killRouter(cluster),
-		killPrimary(second), isolatePrimary(second), freezePrimary(second), killPrimary(first), freezePrimary(first),
-	)
 }
 
 func isInQuarter(number int32) func(id string) bool {

@@ -39,7 +39,7 @@ const configServer = "first shard, which is the config server"
 // failoverPart needs no quiet machine: it mostly waits for MongoDB's timeouts, and its figures are upper estimates.
 var failoverPart = part{
 	name: "failover", group: noGroup, servers: onClusters, isAlwaysLong: true,
-	runs: []run{{folder: "internal/testing/suites/chaos", flags: "-test.v -test.run=^TestCluster -messages=2000", env: atFullSize}},
+	runs: []run{{folder: "internal/testing/suites/chaos", flags: "-test.v -test.run=^TestCluster -messages=2000 -all-faults", env: atFullSize}},
 	tables: []table{
 		{section: "MongoDB failover", columns: []string{"a new message", "an interrupted message"}, rows: []row{
 			fault("a primary steps down", "step-down: second shard"),
