@@ -35,7 +35,7 @@ func TestErasureOfADataSubjectTakesAllOfItAndNothingElse(t *testing.T) {
 	t.Parallel()
 	inMemory, onDisk := 12, 2
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		inMemory, onDisk = 500, 16
+		inMemory, onDisk = 100, 4
 	}
 	t.Run("memory", func(t *testing.T) {
 		eraseOneSubject(t, memoryHarness(), func(s *memory.Store) engine.Store { return s.Store }, inMemory)

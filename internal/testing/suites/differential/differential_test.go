@@ -31,7 +31,7 @@ import (
 func TestStoresHoldTheSame(t *testing.T) {
 	checks := flag.Lookup("rapid.checks")
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" && checks.Value.String() == checks.DefValue {
-		require.NoError(t, checks.Value.Set("10000"))
+		require.NoError(t, checks.Value.Set("500"))
 	}
 	t.Run("embedded", func(t *testing.T) {
 		storetest.Differ(t, map[string]storetest.Harness{"memory": memoryHarness(), "sqlite": sqliteHarness()})

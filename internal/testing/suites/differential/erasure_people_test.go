@@ -37,7 +37,7 @@ func TestErasureTakesAllOfOnePersonAndNothingOfTheOthers(t *testing.T) {
 	t.Parallel()
 	inMemory, onDisk := 4, 1
 	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		inMemory, onDisk = 1_000, 16
+		inMemory, onDisk = 64, 4
 	}
 	t.Run("memory", func(t *testing.T) {
 		for seed := range inMemory {

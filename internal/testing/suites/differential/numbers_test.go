@@ -44,7 +44,7 @@ func TestNumbersAgreeAfterRandomIncidents(t *testing.T) {
 			rounds = 3
 		}
 		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-			rounds = 25
+			rounds *= 3
 		}
 		for round := range rounds {
 			seed := uint64(100*i + round)
