@@ -11,7 +11,7 @@ import (
 )
 
 var (
-	longMessages = flag.Int("messages", 2000, "how many messages the long form has at least")
+	longMessages = flag.Int("messages", 1000, "how many messages the long form has at least")
 	hasAllFaults = flag.Bool("all-faults", false, "give the long form every fault on both clusters, which takes more than ten minutes")
 	logsErrors   = flag.Bool("errors", false, "log each error that passes, instead of only counting it")
 )

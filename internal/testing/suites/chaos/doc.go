@@ -6,7 +6,7 @@
 // node each: they lose a router, and their chunks move.
 //
 // The long form needs COUNTERSIGN_TEST_THOROUGH=1. MongoDB and the runners have their default timeouts, each shard has three nodes, and
-// the log says how long each failover took. It has 2,000 messages, and loses a primary once in each way. This is its full size:
+// the log says how long each failover took. It has 1,000 messages, and loses a primary once in each way. This is its full size:
 //
 //	COUNTERSIGN_TEST_THOROUGH=1 go run ./internal/testservers -tmpfs -clusters -- \
 //		go test -v -timeout 0 ./internal/testing/suites/chaos -all-faults -messages 100000
