@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -34,7 +33,7 @@ import (
 func TestErasureOfADataSubjectTakesAllOfItAndNothingElse(t *testing.T) {
 	t.Parallel()
 	inMemory, onDisk := 12, 2
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if isThorough() {
 		inMemory, onDisk = 100, 4
 	}
 	t.Run("memory", func(t *testing.T) {

@@ -26,13 +26,11 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
+func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" }
+
 // Run the same random histories on the embedded stores, and then on all four, and
 // compare what they hold. The flag -rapid.checks sets the number of histories.
 func TestStoresHoldTheSame(t *testing.T) {
-	checks := flag.Lookup("rapid.checks")
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" && checks.Value.String() == checks.DefValue {
-		require.NoError(t, checks.Value.Set("500"))
-	}
 	t.Run("embedded", func(t *testing.T) {
 		storetest.Differ(t, map[string]storetest.Harness{"memory": memoryHarness(), "sqlite": sqliteHarness()})
 	})
@@ -57,8 +55,11 @@ func inRounds(t *testing.T, differ func(t *testing.T)) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
+	switch {
+	case !isThorough():
 		all = min(all, each) // the embedded stores have compared more
+	case before == checks.DefValue:
+		all = 500
 	}
 	for done := 0; done < all && !t.Failed(); done += each {
 		_ = checks.Value.Set(strconv.Itoa(min(each, all-done)))

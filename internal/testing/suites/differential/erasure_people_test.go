@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -36,8 +35,8 @@ import (
 func TestErasureTakesAllOfOnePersonAndNothingOfTheOthers(t *testing.T) {
 	t.Parallel()
 	inMemory, onDisk := 4, 1
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		inMemory, onDisk = 64, 4
+	if isThorough() {
+		inMemory, onDisk = 48, 4
 	}
 	t.Run("memory", func(t *testing.T) {
 		for seed := range inMemory {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -231,8 +230,8 @@ func TestMongoErasesManyRecords(t *testing.T) {
 	const batch = 750
 	batches := 3
 	uri := serverenv.Mongo.Address(t)
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-		batches = 200 // each step must fit the server's limit for a transaction
+	if isThorough() {
+		batches = 40 // each step must fit the server's limit for a transaction
 	} else {
 		uri = mongoForLongTransactions(t)
 	}

@@ -3,7 +3,6 @@ package differential
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -21,7 +20,7 @@ import (
 
 // A round ends in one transaction, whose size and duration MongoDB limits.
 func TestLargestRoundsEnd(t *testing.T) {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
+	if !isThorough() {
 		t.Skip("make thorough runs it")
 	}
 	for name, test := range map[string]func(r largeRound){

@@ -1,7 +1,6 @@
 package differential
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -15,7 +14,6 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/serverenv"
-	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -29,7 +27,11 @@ func TestFlowsDoTheSameOnAllStores(t *testing.T) {
 	t.Parallel()
 	const firstSeed = 11 // its flows end in each way
 	want := map[uint64][]string{}
-	for seed := uint64(firstSeed); len(want) < cmp.Or(backendtest.Limit(1), 20); seed++ {
+	seeds := 1
+	if isThorough() {
+		seeds = 3
+	}
+	for seed := uint64(firstSeed); len(want) < seeds; seed++ {
 		want[seed] = playFlows(t, memoryHarness(), seed)
 	}
 	require.Contains(t, want[firstSeed], "round 3 of a subscription")

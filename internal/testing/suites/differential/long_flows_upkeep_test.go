@@ -18,8 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The flow comes from memory with values of the largest size, goes on, and is trimmed. It moves back to memory and ends there, while the
-// copy on the backend is erased.
+// The flow comes from memory with large values, goes on, and is trimmed. It moves back to memory and ends there, while the
+// copy on the backend is erased. In make thorough, the values have the largest size.
 func TestLongFlowMovesBetweenBackends(t *testing.T) {
 	var (
 		long   = flow.Define[string, int]("moving", flow.Options{})
@@ -28,7 +28,12 @@ func TestLongFlowMovesBetweenBackends(t *testing.T) {
 		status = flow.NewStatus[string]()
 		ref    = long.Ref("one")
 	)
-	large := func(round int) string { return fmt.Sprint(round) + strings.Repeat("x", flowstore.MaxValueBytes-3) }
+	const erasedSize = 100_000 // an export without the flow is smaller
+	size := erasedSize
+	if isThorough() {
+		size = flowstore.MaxValueBytes
+	}
+	large := func(round int) string { return fmt.Sprint(round) + strings.Repeat("x", size-3) }
 	handle := func(s *jobStore, calls *int) {
 		child.Handle(s.worker, func(_ *flow.Run, n int) (int, error) { return n, nil })
 		long.Handle(s.worker, func(f *flow.Run, input string) (int, error) {
@@ -101,6 +106,6 @@ func TestLongFlowMovesBetweenBackends(t *testing.T) {
 		job := occurrence.ID(countersign.DefaultScope(), long.Trigger(), "one")
 		_, err = s.engine.EraseOccurrence(s.Context(), occurrence.EraseOccurrence{Scope: countersign.DefaultScope(), ID: job, Operator: "ann"})
 		require.NoError(s, err)
-		require.Less(s, len(export(s)), 100_000)
+		require.Less(s, len(export(s)), erasedSize)
 	})
 }

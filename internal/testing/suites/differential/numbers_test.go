@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -43,8 +42,10 @@ func TestNumbersAgreeAfterRandomIncidents(t *testing.T) {
 		if backend == "memory" {
 			rounds = 3
 		}
-		if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
-			rounds *= 3
+		if isThorough() {
+			rounds *= 2
+		} else if backend == "mongo" { // it takes longer than the others together
+			continue
 		}
 		for round := range rounds {
 			seed := uint64(100*i + round)

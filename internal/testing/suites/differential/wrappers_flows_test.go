@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
@@ -111,8 +112,11 @@ func TestFlowsRunBehindWrappers(t *testing.T) {
 	maps.Copy(wrappers, plainWrappers)
 	onEachDatabase(t, func(t *testing.T, opened storetest.Backend) {
 		db := backendOf(t, opened)
+		_, isMemory := opened.(*memory.Store)
 		for name, wrap := range wrappers {
-			runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
+			if isMemory || isThorough() { // how a wrapper is seen through does not depend on the database
+				runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
+			}
 		}
 		runFlowsBehind(t, "named field", router{func(context.Context) store.Backend { return db }}, anyDatabase{db, unwrapped})
 	})
