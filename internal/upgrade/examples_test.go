@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -44,7 +45,7 @@ func TestExamplesOfTheRelease(t *testing.T) {
 	t.Parallel()
 	newerTrees := []string{root}
 	for _, commit := range release.Stable() {
-		if commit != release.Newest && !release.IsThorough() {
+		if commit != release.Newest && !tier.IsThorough() {
 			break
 		}
 		released := release.Checkout(t, commit)

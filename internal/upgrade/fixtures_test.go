@@ -25,6 +25,7 @@ import (
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/stored"
@@ -107,7 +108,7 @@ func skipIfShort(t *testing.T) {
 
 // kindsToTest returns the databases on which CI runs a test. The others would repeat its evidence, so only make thorough adds them.
 func kindsToTest(inCI ...string) []string {
-	if release.IsThorough() {
+	if tier.IsThorough() {
 		return processes.Kinds
 	}
 	return inCI
@@ -353,7 +354,7 @@ func checkStore(t *testing.T, version string, at processes.Place, written record
 		goOn(t, db)
 		checkRecords(t, db)
 	})
-	if version != folderOf1c69713 && !release.IsThorough() { // the tour needs all tables, and the oldest store has had the most steps
+	if version != folderOf1c69713 && !tier.IsThorough() { // the tour needs all tables, and the oldest store has had the most steps
 		return
 	}
 	db, err := at.Open(t.Context())

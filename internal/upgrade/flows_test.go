@@ -15,7 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/testing/harness/flowshop"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
-	"github.com/countersign/countersign/internal/testing/release"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
@@ -87,7 +87,7 @@ func TestLargeFamilyIsErased(t *testing.T) {
 	skipIfShort(t)
 	t.Parallel()
 	children := 120
-	if release.IsThorough() {
+	if tier.IsThorough() {
 		children = flowstore.MaxEntries
 	}
 	album := flow.Define[string, string]("album", flow.Options{})

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
@@ -46,7 +47,7 @@ func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 // limitBesideTheRelease shows that the release loses and strands no job of a named limit, and leaves no place taken.
 func (p pair) limitBesideTheRelease(at processes.Place) {
 	scopes := []int{manyTenants}
-	if at.Kind == "sqlite" && release.IsThorough() { // claims in a small scope read no index that those in a large one don't
+	if at.Kind == "sqlite" && tier.IsThorough() { // claims in a small scope read no index that those in a large one don't
 		scopes = append(scopes, 2)
 	}
 	length := longBacklog

@@ -45,17 +45,6 @@ const Newest = Sixth
 // Stable returns the releases whose programs must keep working, the newest first.
 func Stable() []Commit { return []Commit{Sixth, Fifth, Fourth, Third, Second} }
 
-// IsThorough reports whether make thorough runs the tests. Only then do they build releases other than the newest one.
-func IsThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1" }
-
-// SkipUnlessThorough skips a test that only make thorough runs.
-func SkipUnlessThorough(t testing.TB) {
-	t.Helper()
-	if !IsThorough() {
-		t.Skip("set COUNTERSIGN_TEST_THOROUGH=1")
-	}
-}
-
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
 // Give it to all builds of a release or to none, so that they share their packages.
 const NoInlining = "-gcflags=github.com/countersign/countersign/...=-dwarf=false -l"

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign/internal/testing/harness/lengths"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -70,7 +71,7 @@ func TestEngineKeepsToItsLengthsInTheSuite(t *testing.T) {
 	for name := range strings.FieldsSeq("owners closed_owners effects messages events personal_data observers jobs flows schedules evidence answers") {
 		assert.Empty(t, caseNamed(t, "results/"+name).Try(t.Context(), h).Failures, name)
 	}
-	if isThorough() {
+	if tier.IsThorough() {
 		h.Rounds = 1
 		catalogue.RunGroups(t, h, "values", "results", "queues", "limits", "relays", "projections", "evidence", "steps", "retention", "operations")
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -387,7 +388,7 @@ func TestNarrowStoresPassTheCasesThatApply(t *testing.T) {
 				}
 				// The samples of all interfaces build on each other.
 				isForEach := c.String() == inCalls
-				if isForEach || (isThorough() && len(tried[c.String()]) > before) {
+				if isForEach || (tier.IsThorough() && len(tried[c.String()]) > before) {
 					t.Run(c.String(), func(t *testing.T) { c.Run(t, narrowTo(fault{}, adapter)) })
 				}
 			}

@@ -2,13 +2,13 @@ package selftest
 
 import (
 	"context"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/storetest/internal/cases/outages"
 	"github.com/countersign/countersign/storetest/internal/cases/values"
 	"github.com/countersign/countersign/storetest/internal/catalogue"
@@ -19,15 +19,6 @@ import (
 func verdictOf(t *testing.T, f func(t suite.T)) suite.Verdict {
 	t.Helper()
 	return suite.Case{Group: "test", Name: "case", Run: func(t suite.T, _ suite.Harness) { f(t) }}.Try(t.Context(), suite.Harness{})
-}
-
-func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" }
-
-func skipUnlessThorough(t *testing.T) {
-	t.Helper()
-	if !isThorough() {
-		t.Skip("only make thorough runs the mutants")
-	}
 }
 
 // So a mutant is killed for its fault, and not for the harness that all mutants share.

@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/repeatable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/stretchr/testify/require"
 )
 
@@ -114,9 +115,7 @@ var failedSeed = regexp.MustCompile(`seed (\d+): .*`)
 // FindEach fails unless each rule has a seed that fails without it, and passes with it. It searches only if the stored seed no longer
 // fails, and then logs the seed to store. Only make thorough runs it.
 func (s Simulation) FindEach(t *testing.T) {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "" {
-		t.Skip("builds the library again: make thorough runs it")
-	}
+	tier.Thorough(t)
 	program := s.buildWithSwitches(t)
 	for _, g := range s.Groups {
 		for _, r := range g.Rules {

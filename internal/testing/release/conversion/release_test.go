@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/store"
@@ -30,7 +31,7 @@ import (
 var programs string
 
 func TestMain(m *testing.M) {
-	if release.IsThorough() {
+	if tier.IsThorough() {
 		askRelease = askOld
 	}
 	m.Run()

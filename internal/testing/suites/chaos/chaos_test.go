@@ -2,11 +2,11 @@ package chaos
 
 import (
 	"flag"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -29,7 +29,7 @@ type form struct {
 }
 
 func chooseForm() form {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if tier.IsThorough() {
 		return form{
 			settings: clusters.Settings{Proxies: true, DefaultTimeouts: true},
 			messages: *longMessages, messageCallers: 32, jobEvery: 50, pause: 15 * time.Second, attempts: occurrence.DefaultAttemptLimit,

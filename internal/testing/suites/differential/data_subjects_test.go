@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
@@ -33,7 +34,7 @@ import (
 func TestErasureOfADataSubjectTakesAllOfItAndNothingElse(t *testing.T) {
 	t.Parallel()
 	inMemory, onDisk := 12, 2
-	if isThorough() {
+	if tier.IsThorough() {
 		inMemory, onDisk = 100, 4
 	}
 	t.Run("memory", func(t *testing.T) {

@@ -7,13 +7,13 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -25,8 +25,6 @@ import (
 	driver "go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
-
-func isThorough() bool { return os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" }
 
 // Run the same random histories on the embedded stores, and then on all four, and
 // compare what they hold. The flag -rapid.checks sets the number of histories.
@@ -56,7 +54,7 @@ func inRounds(t *testing.T, differ func(t *testing.T)) {
 		t.Fatal(err)
 	}
 	switch {
-	case !isThorough():
+	case !tier.IsThorough():
 		all = min(all, each) // the embedded stores have compared more
 	case before == checks.DefValue:
 		all = 500

@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/retention"
@@ -35,7 +36,7 @@ import (
 func TestErasureTakesAllOfOnePersonAndNothingOfTheOthers(t *testing.T) {
 	t.Parallel()
 	inMemory, onDisk := 4, 1
-	if isThorough() {
+	if tier.IsThorough() {
 		inMemory, onDisk = 48, 4
 	}
 	t.Run("memory", func(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/receipt"
@@ -230,7 +231,7 @@ func TestMongoErasesManyRecords(t *testing.T) {
 	const batch = 750
 	batches := 3
 	uri := serverenv.Mongo.Address(t)
-	if isThorough() {
+	if tier.IsThorough() {
 		batches = 40 // each step must fit the server's limit for a transaction
 	} else {
 		uri = mongoForLongTransactions(t)

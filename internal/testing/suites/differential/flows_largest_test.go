@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest"
@@ -20,9 +21,7 @@ import (
 
 // A round ends in one transaction, whose size and duration MongoDB limits.
 func TestLargestRoundsEnd(t *testing.T) {
-	if !isThorough() {
-		t.Skip("make thorough runs it")
-	}
+	tier.Thorough(t)
 	for name, test := range map[string]func(r largeRound){
 		"carried signals": largeRound.carrySignals,
 		"taken signals":   largeRound.takeSignals,

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -28,7 +29,7 @@ func TestFlowsDoTheSameOnAllStores(t *testing.T) {
 	const firstSeed = 11 // its flows end in each way
 	want := map[uint64][]string{}
 	seeds := 1
-	if isThorough() {
+	if tier.IsThorough() {
 		seeds = 3
 	}
 	for seed := uint64(firstSeed); len(want) < seeds; seed++ {

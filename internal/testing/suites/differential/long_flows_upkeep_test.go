@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/engine"
@@ -30,7 +31,7 @@ func TestLongFlowMovesBetweenBackends(t *testing.T) {
 	)
 	const erasedSize = 100_000 // an export without the flow is smaller
 	size := erasedSize
-	if isThorough() {
+	if tier.IsThorough() {
 		size = flowstore.MaxValueBytes
 	}
 	large := func(round int) string { return fmt.Sprint(round) + strings.Repeat("x", size-3) }

@@ -23,6 +23,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -42,7 +43,7 @@ func TestNumbersAgreeAfterRandomIncidents(t *testing.T) {
 		if backend == "memory" {
 			rounds = 3
 		}
-		if isThorough() {
+		if tier.IsThorough() {
 			rounds *= 2
 		} else if backend == "mongo" { // it takes longer than the others together
 			continue

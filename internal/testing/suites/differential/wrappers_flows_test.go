@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
@@ -114,7 +115,7 @@ func TestFlowsRunBehindWrappers(t *testing.T) {
 		db := backendOf(t, opened)
 		_, isMemory := opened.(*memory.Store)
 		for name, wrap := range wrappers {
-			if isMemory || isThorough() { // how a wrapper is seen through does not depend on the database
+			if isMemory || tier.IsThorough() { // how a wrapper is seen through does not depend on the database
 				runFlowsBehind(t, name, wrap(db), anyDatabase{db, wrap})
 			}
 		}

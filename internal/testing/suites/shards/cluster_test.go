@@ -5,12 +5,12 @@ package shards
 import (
 	"context"
 	"fmt"
-	"os"
 	"sync"
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -23,11 +23,9 @@ const (
 	shardedCollection = mongo.DefaultPrefix + "sharded"
 )
 
-var isThorough = os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1"
-
 // sized chooses between the sizes of make test-clusters and of a thorough run.
 func sized(quick, thorough int) int {
-	if isThorough {
+	if tier.IsThorough() {
 		return thorough
 	}
 	return quick
@@ -42,7 +40,7 @@ func TestClusterShards(t *testing.T) {
 	c := cluster{clusters.StartShards(t, clusters.Layout{Shards: 1})}
 	onOneShard := c.countMessageOperations(t, c.newStore(t, "first"), 0)
 	sizes := []int{2}
-	if isThorough {
+	if tier.IsThorough() {
 		sizes = []int{1, 2, 4}
 	}
 	for _, size := range sizes {
@@ -58,7 +56,7 @@ func TestClusterShards(t *testing.T) {
 			t.Run("named limits hold over all shards", c.testLimits)
 			t.Run("documents of users", func(t *testing.T) { c.testUsersDocuments(t, s) })
 			t.Run("queries examine what they return", c.testExamined)
-			if isThorough {
+			if tier.IsThorough() {
 				t.Run("other operations", func(t *testing.T) { c.reportOthers(t, c.newStore(t, "others")) })
 			}
 		})

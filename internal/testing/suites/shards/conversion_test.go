@@ -23,6 +23,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/internal/testing/release/peer"
@@ -243,7 +244,7 @@ func (v converter) testKilled(t *testing.T) {
 	before := v.run(t, "export", where)
 
 	commands := []string{"insert", "collMod", "commitTransaction", "create", "renameCollection"}
-	if isThorough {
+	if tier.IsThorough() {
 		// This leaves a transaction open, and the next run waits until the server has ended it.
 		commands = slices.Insert(commands, 2, "insert")
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/harness/tour"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
@@ -66,7 +67,7 @@ func (c cluster) testExamined(t *testing.T) {
 		for round := range 2 { // the second one has cached rows and plans
 			useLargeRecords(ctx, t, s, large, records, round)
 		}
-		if isThorough {
+		if tier.IsThorough() {
 			tour.Take(t, s)
 		}
 	})

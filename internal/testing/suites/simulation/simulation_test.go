@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"runtime"
 	"slices"
 	"sync"
@@ -18,6 +17,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
@@ -39,7 +39,7 @@ var (
 
 // sized chooses between the usual size and that of make thorough.
 func sized(usual, thorough uint64) uint64 {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if tier.IsThorough() {
 		return thorough
 	}
 	return usual

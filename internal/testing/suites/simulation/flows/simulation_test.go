@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/repeatable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/engine"
 )
 
@@ -21,7 +22,7 @@ var (
 )
 
 func defaultSeeds() uint64 {
-	if os.Getenv("COUNTERSIGN_TEST_THOROUGH") != "" {
+	if tier.IsThorough() {
 		return 3000
 	}
 	return 400
