@@ -78,6 +78,7 @@ ifdef PACKAGES
 else ifdef THOROUGH
 	@status=0; export COUNTERSIGN_TEST_THOROUGH=; \
 	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(BACKENDS:%=%/...) ./brokertest ./countersigntest ./ops || status=1; \
+	COUNTERSIGN_TEST_REPEATABLE= $(call TEST,race-simulation) $(RACE) '-run=^TestSimulation$$' ./internal/testing/suites/simulation/... -args -seeds=24 || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST_MODULES,race-modules,$(filter brokers/% integrations/% observe/otel,$(MODULES))) $(RACE) $(UNFIT_FOR_RACE) || status=1; \
 	exit $$status
 else

@@ -9,13 +9,13 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-func TestOnlyThreePagesNameARelease(t *testing.T) {
+func TestGuidesNameNoRelease(t *testing.T) {
 	t.Chdir(root)
 	all := pages(t)
 	releases := regexp.MustCompile(`\b[0-9a-f]{7}\b`).FindAllString(all["docs/reference/stability.md"], -1)
 	assert.NotEmpty(t, releases)
 	for name, text := range all {
-		if slices.Contains([]string{"CHANGELOG.md", "docs/run/upgrading.md", "docs/reference/stability.md"}, name) {
+		if slices.Contains([]string{"ARCHITECTURE.md", "MAINTAINING.md", "CHANGELOG.md", "docs/run/upgrading.md", "docs/reference/stability.md"}, name) {
 			continue
 		}
 		for _, release := range releases {

@@ -1,8 +1,8 @@
 // Package repeatable runs the tests of a package so that each [testing/synctest] bubble does exactly the same each time, in any
 // process and with any number of cores. Call [Main] from TestMain, and test the result with [Check].
 //
-// It does so only if COUNTERSIGN_TEST_REPEATABLE is set, because its edits fit one release of Go. The targets simulate and
-// simulate-flows of the Makefile set the variable, and choose that release.
+// It does so only if COUNTERSIGN_TEST_REPEATABLE is set, because its edits fit one release of Go. The command make simulate
+// and the scripts in .ci set the variable, and choose that release.
 //
 // A bubble has virtual time, but Go still leaves these things to chance:
 //

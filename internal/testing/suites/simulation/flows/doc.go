@@ -23,8 +23,8 @@
 //
 // Time is virtual, and one goroutine decides who goes on next. So a seed that fails repeats exactly:
 //
-//	make simulate-flows SEEDS=100000
-//	make simulate-flows SEED=4711
+//	make simulate FLOWS=1 SEEDS=100000
+//	make simulate FLOWS=1 SEED=4711
 //
 // In make thorough, a test takes one rule after another out of the library's source, and demands that the seed which rules_test.go
 // has for it fails.
