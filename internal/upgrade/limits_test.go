@@ -15,7 +15,6 @@ import (
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/trigger"
@@ -28,7 +27,7 @@ const longBacklog = 120
 
 // Beside the release, the usual tests have a short backlog. COUNTERSIGN_TEST_BACKLOG sets another length here.
 func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
-	release.SkipUnlessThorough(t)
+	tier.Thorough(t)
 	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "500"))
 	require.NoError(t, err)
 	program := releasedProgram(t)

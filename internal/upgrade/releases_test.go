@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/stretchr/testify/assert"
@@ -27,7 +28,7 @@ func releasedProgram(t *testing.T) peer.Program {
 
 // Processes of the newest release work on a store while this version migrates it, and with it after that.
 func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
-	release.SkipUnlessThorough(t)
+	tier.Thorough(t)
 	t.Parallel()
 	var released string
 	buildOnce(t, &released, func(folder string) string {
@@ -71,7 +72,7 @@ func main() {
 
 // No release before 6918a618 can open a migrated store. Each refuses it in the same way, so only the last of them is built.
 func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
-	release.SkipUnlessThorough(t)
+	tier.Thorough(t)
 	t.Parallel()
 	dir := filepath.Join(release.Checkout(t, release.Fourth), "open")
 	require.NoError(t, os.Mkdir(dir, 0o700))

@@ -14,9 +14,9 @@ import (
 // import those on lower floors only.
 var floors = [][]string{
 	{"internal/digest", "internal/untyped"},
-	{"internal/datasubject"},
+	{"internal/testing/harness/tier", "internal/datasubject"},
 	{"ops/internal/wording", "internal/isolation", "internal/remedy", "internal/backend/reasons", "internal/clockjump", "store/driver", "internal/jobwait", "internal/errorgroup", "internal/buildinfo"},
-	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/testing/harness/tier", "internal/testing/harness/generated", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
+	{"", "internal/timer", "internal/testing/harness/statements", "internal/operating/printable", "internal/operating/timetext", "internal/operating/selection", "internal/operating/connstring", "internal/operating/commandhook", "internal/reserved", "internal/loopback", "internal/httpchain", "internal/port/handlertx", "internal/testing/harness/cputime", "internal/testing/harness/generated", "internal/jsonvalue", "internal/testing/release", "internal/testing/cost", "internal/backend/stepsql"},
 	{"audit", "internal/tenant", "internal/cron", "internal/jsonschema", "internal/repeat", "internal/turns", "internal/port/jobhost", "internal/port/savepoint", "internal/backend/sqlitename", "internal/port/deadletter"},
 	{"internal/port", "internal/failurelog"},
 	{"internal/telemetry", "internal/runner"},

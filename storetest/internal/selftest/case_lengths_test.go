@@ -102,7 +102,7 @@ func cuts(column string) fault {
 }
 
 func TestColumnThatCutsItsValuesIsNamed(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	// No answer depends on these at once. RunDriver finds them, because it reads the rows.
 	unnoticed := []string{
 		"store.name",                                       // only a large erasure stores the longest one

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -186,7 +187,7 @@ func (s *concurrentStore) Atomically(ctx context.Context, body func(context.Cont
 
 // So a mutant on this driver is killed for its fault, and not for the driver.
 func TestSoundConcurrentDriverPassesTheCasesOfFlowsAndLimits(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	h := fault{driver: &driverFault{}}.harness()
 	h.Parallel = true
 	catalogue.RunGroups(t, h, "flows", "limits")

@@ -14,6 +14,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
@@ -160,7 +161,7 @@ func (d *damages) try(root string, value any, isNoticed func(damaged any) bool) 
 // must also notice a store that ignores a field of a read's request, or misses a bound by one. The
 // methods and fields come from the types, so a new one fails here until a script fills it.
 func TestEveryDamageIsNoticed(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	d := damages{open: map[string]map[string]harm{}}
 	uncalled := map[string]bool{}
 	for prefix, receiver := range map[string]reflect.Type{"db.": reflect.TypeFor[*memory.Store](), "tx.": reflect.TypeFor[*memory.Tx]()} {

@@ -9,6 +9,7 @@ import (
 	"testing/fstest"
 
 	"github.com/countersign/countersign/conformance"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/storetest/internal/cases/fixtures"
 	"github.com/countersign/countersign/storetest/internal/catalogue"
 	"github.com/countersign/countersign/storetest/internal/model"
@@ -67,7 +68,7 @@ func changeEach(v any, try func()) {
 // Everything that a fixture expects must count, and a sound store must fail if something else is
 // expected.
 func TestReplayComparesEverything(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	eachFixture(t, func(name string, data []byte) {
 		f, err := fixtures.Parse(data)
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode/utf16"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/storetest/internal/drivers"
@@ -575,7 +576,7 @@ func driverCaseOn(name string, fresh func() drivers.OpenDriver) suite.Case {
 
 // Each broken driver is found by the case that was made for its fault, and the failure says what is wrong.
 func TestBrokenDriversAreFound(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	for _, m := range driverMutants {
 		t.Run(strings.ReplaceAll(m.name, " ", "_"), func(t *testing.T) {
 			t.Parallel()

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/storetest/internal/catalogue"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
@@ -78,7 +79,7 @@ func finds(ctx context.Context, c suite.Case, h suite.Harness) bool {
 
 // Each mutant must be found by the cases that it names.
 func TestMutantsAreKilled(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	for _, m := range mutants {
 		t.Run(strings.ReplaceAll(m.name, " ", "_"), func(t *testing.T) {
 			for _, name := range strings.Fields(m.found) {

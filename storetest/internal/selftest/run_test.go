@@ -23,7 +23,7 @@ func verdictOf(t *testing.T, f func(t suite.T)) suite.Verdict {
 
 // So a mutant is killed for its fault, and not for the harness that all mutants share.
 func TestGoodStorePassesEveryCase(t *testing.T) {
-	skipUnlessThorough(t)
+	tier.Thorough(t)
 	catalogue.Run(t, goodHarness())
 }
 

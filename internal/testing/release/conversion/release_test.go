@@ -62,7 +62,7 @@ var buildPrograms = sync.OnceValue(func() (err error) {
 // command returns a call of the old release's "first" or "quickstart".
 func command(t *testing.T, program string, args ...string) *exec.Cmd {
 	t.Helper()
-	release.SkipUnlessThorough(t)
+	tier.Thorough(t)
 	require.NoError(t, buildPrograms())
 	return exec.CommandContext(t.Context(), filepath.Join(programs, program), args...) //nolint:gosec // built above
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/stretchr/testify/require"
 )
@@ -40,7 +41,7 @@ func TestModulesInstall(t *testing.T) {
 	require.True(t, fromGit)
 
 	t.Run("from module zips", func(t *testing.T) {
-		release.SkipUnlessThorough(t) // Go has made the same zips for the installation from the clone
+		tier.Thorough(t) // Go has made the same zips for the installation from the clone
 		user.switchToProxy(t)
 		checkInstallation(t, user, modules, commit)
 	})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -27,7 +28,7 @@ const releasedSteps = 7
 
 // TestUpgradeUnderTrafficOfTheRelease shows the same for an invented step, and needs only the newest release.
 func TestMigrationUnderLoadCausesNoDeadlock(t *testing.T) {
-	release.SkipUnlessThorough(t)
+	tier.Thorough(t)
 	dsn := serverenv.Postgres.Address(t)
 	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)
