@@ -2,7 +2,11 @@ package main
 
 import (
 	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
 	"go/types"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -74,12 +78,38 @@ func loadAPI(dir string, way packages.LoadMode) (*api, error) {
 // loadPackages returns at least one package, with its types.
 func loadPackages(dir, pattern string, mode packages.LoadMode) ([]*packages.Package, error) {
 	config := &packages.Config{Dir: dir, Mode: mode | packages.NeedName | packages.NeedTypes}
+	if mode&fromSource != 0 {
+		config.ParseFile = parseWithoutBodies(filepath.Join(dir, pattern))
+	}
 	loaded, err := packages.Load(config, pattern)
 	if err != nil {
 		return nil, err
+	}
+	for pkg := range packages.Postorder(loaded) { // without the bodies, some imports are unused
+		if len(pkg.TypeErrors) == len(pkg.Errors) && !slices.ContainsFunc(pkg.TypeErrors, func(e types.Error) bool { return !e.Soft }) {
+			pkg.Errors = nil
+		}
 	}
 	if len(loaded) == 0 || packages.PrintErrors(loaded) > 0 {
 		return nil, fmt.Errorf("%s in %s does not compile", pattern, dir)
 	}
 	return loaded, nil
+}
+
+// parseWithoutBodies returns a parser that empties the functions outside of one folder. An API doesn't depend on them, and checking
+// their types would take most of the time.
+func parseWithoutBodies(except string) func(*token.FileSet, string, []byte) (*ast.File, error) {
+	kept, _ := os.Stat(except) // nil for a pattern with dots
+	return func(fileSet *token.FileSet, name string, source []byte) (*ast.File, error) {
+		file, err := parser.ParseFile(fileSet, name, source, parser.SkipObjectResolution)
+		if folder, _ := os.Stat(filepath.Dir(name)); err != nil || os.SameFile(folder, kept) {
+			return file, err
+		}
+		for _, declaration := range file.Decls {
+			if function, ok := declaration.(*ast.FuncDecl); ok && function.Body != nil {
+				function.Body.List = []ast.Stmt{&ast.ForStmt{Body: &ast.BlockStmt{}}} // a body must not end without a return
+			}
+		}
+		return file, nil
+	}
 }

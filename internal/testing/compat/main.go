@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 
 	"github.com/countersign/countersign/internal/testing/release"
@@ -19,6 +20,7 @@ import (
 
 func main() {
 	log.SetFlags(0)
+	debug.SetGCPercent(300) // most of what a comparison allocates lives until its end
 	if err := run(context.Background()); err != nil {
 		log.Fatal(err)
 	}
