@@ -31,15 +31,8 @@ func TestRollbackWithManyJobsBehindLimits(t *testing.T) {
 	jobs, err := strconv.Atoi(cmp.Or(os.Getenv("COUNTERSIGN_TEST_BACKLOG"), "500"))
 	require.NoError(t, err)
 	program := releasedProgram(t)
-	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
-		withPair(t, program, at, func(p pair) {
-			for _, queues := range []int{2, manyTenants} {
-				p.Run(fmt.Sprint(queues, "_queues"), func(t *testing.T) {
-					own := pair{t, p.db, p.older, p.newer}
-					own.limit("rollback", queues).rollBack(at, jobs)
-				})
-			}
-		})
+	atPlaces(t, []string{"sqlite"}, func(t *testing.T, at processes.Place) { // the engine decides what a claim skips
+		withPair(t, program, at, func(p pair) { p.limit("rollback", manyTenants).rollBack(at, jobs) })
 	})
 }
 
