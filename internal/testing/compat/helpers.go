@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"go/ast"
 	"go/parser"
 	"go/token"
 	"go/types"
@@ -17,14 +18,15 @@ import (
 )
 
 // compareTestHelpers returns the changes to the library's internal packages that break the tests of released nested modules.
-// Each such package keeps its path, or go mod tidy fails for the users of that module. Those in internal/testing also keep their API.
+// Each such package keeps its path, or go mod tidy fails for the users of that module. Those in internal/testing also keep the
+// names that these tests use, and the fields and methods of their types.
 func compareTestHelpers(released string, before, after *api) ([]string, error) {
 	imported, err := importsOfNestedTests(released, before.Path+"/internal/")
 	if err != nil {
 		return nil, err
 	}
 	var breaks []string
-	for _, path := range imported {
+	for _, path := range slices.Sorted(maps.Keys(imported)) {
 		old, isInLibrary := before.internal[path]
 		if !isInLibrary { // it is in a nested module itself
 			continue
@@ -34,15 +36,17 @@ func compareTestHelpers(released string, before, after *api) ([]string, error) {
 		case !exists:
 			breaks = append(breaks, path+": removed, but the tests of a released module import it")
 		case strings.Contains(path, "/internal/testing/"):
-			breaks = append(breaks, compareHelper(old, today)...)
+			breaks = append(breaks, compareHelper(old, today, imported[path])...)
 		}
 	}
 	return breaks, nil
 }
 
-func compareHelper(before, after *types.Package) (breaks []string) {
+func compareHelper(before, after *types.Package, usedNames []string) (breaks []string) {
 	for _, change := range apidiff.Changes(before, after).Changes {
-		if !change.Compatible && !isOnlyModelAlias(strings.Split(before.Path(), "/internal/")[0], change.Message) {
+		subject, _, _ := strings.Cut(change.Message, ":")
+		isUsed := slices.Contains(usedNames, subject) || strings.Contains(subject, ".")
+		if !change.Compatible && isUsed && !isOnlyModelAlias(strings.Split(before.Path(), "/internal/")[0], change.Message) {
 			breaks = append(breaks, fmt.Sprintf("%s: %s, but the tests of a released module import this package", before.Path(), change.Message))
 		}
 	}
@@ -50,8 +54,9 @@ func compareHelper(before, after *types.Package) (breaks []string) {
 }
 
 // importsOfNestedTests returns the imports with a prefix in the test files of the nested modules, except those in internal.
-func importsOfNestedTests(root, prefix string) ([]string, error) {
-	imported := map[string]bool{}
+// Each has the names that these files use of it.
+func importsOfNestedTests(root, prefix string) (map[string][]string, error) {
+	imported := map[string][]string{}
 	isNested := map[string]bool{} // by folder
 	err := fs.WalkDir(os.DirFS(root), ".", func(name string, entry fs.DirEntry, err error) error {
 		switch {
@@ -66,16 +71,30 @@ func importsOfNestedTests(root, prefix string) ([]string, error) {
 		case !isNested[filepath.Dir(name)] || !strings.HasSuffix(name, "_test.go"):
 			return nil
 		}
-		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, name), nil, parser.ImportsOnly)
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root, name), nil, parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
 		for _, spec := range file.Imports {
 			if path, _ := strconv.Unquote(spec.Path.Value); strings.HasPrefix(path, prefix) {
-				imported[path] = true
+				imported[path] = append(imported[path], namesUsed(file, spec)...)
 			}
 		}
 		return nil
 	})
-	return slices.Sorted(maps.Keys(imported)), err
+	return imported, err
+}
+
+// namesUsed returns what a file selects from an imported package.
+func namesUsed(file *ast.File, spec *ast.ImportSpec) (names []string) {
+	qualifier := filepath.Base(strings.Trim(spec.Path.Value, `"`))
+	if spec.Name != nil {
+		qualifier = spec.Name.Name
+	}
+	for node := range ast.Preorder(file) {
+		if selector, ok := node.(*ast.SelectorExpr); ok && types.ExprString(selector.X) == qualifier {
+			names = append(names, selector.Sel.Name)
+		}
+	}
+	return names
 }

@@ -22,11 +22,12 @@ func TestHelpersOfReleasedTestsKeepTheirPathsAndSignatures(t *testing.T) {
 			"example.com/library/internal/moved"
 			"example.com/library/internal/testing/changed"
 			"example.com/library/internal/testing/grown"
-		)`,
+		)
+		func init() { changed.Run(); grown.Run() }`,
 		"library_test.go":               `package library; import _ "example.com/library/internal/testing/own"`,
 		"internal/moved/a.go":           "package moved",
 		"internal/testing/changed/a.go": "package changed; func Run() {}",
-		"internal/testing/grown/a.go":   "package grown; func Run() {}",
+		"internal/testing/grown/a.go":   "package grown; func Run() {}; func Unused() {}",
 		"internal/testing/own/a.go":     "package own",
 	})
 	current := withFiles(map[string]string{
