@@ -20,6 +20,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -266,6 +267,7 @@ func testBackfill(t *testing.T, db engine.Store, reopen func(), empty func() eng
 }
 
 func TestBackfill(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	t.Run("memory", func(t *testing.T) {
 		db := memory.New()
@@ -274,7 +276,6 @@ func TestBackfill(t *testing.T) {
 	})
 	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
 		t.Run(kind, func(t *testing.T) {
-			skipIfShort(t)
 			open := func(at processes.Place) engine.Store {
 				db, err := at.Open(t.Context())
 				require.NoError(t, err)

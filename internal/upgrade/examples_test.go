@@ -42,6 +42,7 @@ func helpersOf(commit release.Commit) []string {
 // runs once, and the current ones run with the other tests. Only make thorough runs those of the releases before the newest one,
 // whose API make compat compares in every run.
 func TestExamplesOfTheRelease(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	newerTrees := []string{root}
 	for _, commit := range release.Stable() {

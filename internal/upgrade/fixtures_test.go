@@ -98,14 +98,6 @@ func (c recordedContent) encode(t *testing.T) []byte {
 	return append(b, "\n}}\n"...)
 }
 
-// skipIfShort leaves a test to CI.
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("stored formats are tested without -short")
-	}
-}
-
 // kindsToTest returns the databases on which CI runs a test. The others would repeat its evidence, so only make thorough adds them.
 func kindsToTest(inCI ...string) []string {
 	if tier.IsThorough() {
@@ -308,7 +300,7 @@ func contentOf(t *testing.T, version, name string) (written recordedContent) {
 
 // The store of each release is migrated, has the same content, and can be written to.
 func TestStoresOfReleases(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	for _, version := range releases(t) {
 		for _, name := range storesOf(version) {

@@ -46,7 +46,7 @@ func finishFlows(t *testing.T, db processes.Database, clock *manualClock) {
 
 // This is what the tests of the next release will do with its stores.
 func TestFlowsOfTheFillGoOn(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	at := newPlace(t, "sqlite")
 	clock := newClock(time.Date(2026, 12, 22, 9, 0, 0, 0, time.UTC))
@@ -59,7 +59,7 @@ func TestFlowsOfTheFillGoOn(t *testing.T) {
 
 // The flows begin in each kind of database, and pass through memory to end in the next kind.
 func TestFlowsGoOnAfterAnImport(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	for _, kinds := range [][2]string{{"sqlite", "postgres"}, {"postgres", "mongo"}, {"mongo", "sqlite"}} {
 		t.Run(kinds[0]+" to "+kinds[1], func(t *testing.T) {
@@ -84,7 +84,7 @@ func TestFlowsGoOnAfterAnImport(t *testing.T) {
 
 // MongoDB limits the size and the duration of a transaction. The second family was pruned before, as far as it has ended.
 func TestLargeFamilyIsErased(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	children := 120
 	if tier.IsThorough() {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
@@ -67,7 +68,7 @@ func listAll(t *testing.T, db store.Backend, f ops.Filter) (items []ops.Item) {
 // An import of a release's export leaves the same rows as the migration of the store that was exported. So a new step of the schema
 // that fills a column fails here until the import fills it, too.
 func TestImportIsTheSameAsMigration(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	for _, version := range releases(t) {
 		t.Run(version, func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
@@ -19,6 +20,7 @@ import (
 
 // Both versions work on the same flows with rounds, a First and a status.
 func TestReleaseHarmsNoLongFlow(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	atPlaces(t, kindsToTest("sqlite"), func(t *testing.T, at processes.Place) {
 		withPlans(t, at, func(p *plans) {

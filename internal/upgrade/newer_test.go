@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -29,7 +30,7 @@ import (
 // A later release changes the schema so that this one can't use it, and does so while this process runs. The process learns it from
 // every request, and writes nothing.
 func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	processes.OnEachServer(t, func(t *testing.T, db processes.Database, at processes.Place) {
 		prepareWork(t, db)

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
@@ -36,6 +37,7 @@ type pair struct {
 
 // Both versions get the same messages, commits, appends, jobs and deliveries, and finish each other's work.
 func TestSameRecordsComeToBothVersions(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/trigger"
@@ -22,6 +23,7 @@ var limitedBacklogs = []peer.Backlog{peer.KindLimited, peer.NamedLimited, peer.K
 // Two processes of the release and two stores of this version compete for the same slots. Only the test ends leases, so it sees
 // every lease beyond a limit, however the claims interleave.
 func TestLimitsHoldAcrossVersions(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	program := releasedProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
@@ -108,6 +110,7 @@ func (l limited) claimAtOnce(wait string, peers ...peer.Peer) []string {
 }
 
 func TestPostponedJobsRunInTheOtherVersion(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	atPlaces(t, kindsToTest("sqlite", "postgres"), func(t *testing.T, at processes.Place) { // Postgres has claims of its own
 		withPlans(t, at, func(p *plans) { // for its clock

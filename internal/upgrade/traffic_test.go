@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/stretchr/testify/require"
 )
@@ -14,6 +15,7 @@ import (
 // The release creates a database and keeps it busy while this version migrates it. This version may have no new step, so
 // its code then also runs the invented step of the next version.
 func TestUpgradeUnderTrafficOfTheRelease(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	released := releasedProgram(t)
 	next := nextProgram(t)

@@ -21,6 +21,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
@@ -110,7 +111,7 @@ func (v *version) stop(t *testing.T) int {
 // Processes of this version work on a store while the next version migrates it, and after that with processes that write to what it
 // has added.
 func TestManyProcessesWorkWhileTheNextVersionMigrates(t *testing.T) {
-	skipIfShort(t)
+	tier.Slow(t)
 	t.Parallel()
 	next := nextProgram(t)
 	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {

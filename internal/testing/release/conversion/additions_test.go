@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -33,6 +34,7 @@ func requireRefused(t *testing.T, at processes.Place, run func(statement string)
 }
 
 func TestSQLiteRefusesToLoseColumns(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	at := newPlace(t, "sqlite")
 	handle := connectSQLite(t, at)
@@ -46,6 +48,7 @@ func TestSQLiteRefusesToLoseColumns(t *testing.T) {
 }
 
 func TestPostgresRefusesToLoseAdditions(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	at := newPlace(t, "postgres")
 	pool := connectPostgres(t, func(c *pgxpool.Config) { c.ConnConfig.RuntimeParams["search_path"] = at.Name })

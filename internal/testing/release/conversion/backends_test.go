@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -24,6 +25,7 @@ import (
 )
 
 func TestSQLiteKeepsTheUsersObjects(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "sqlite")
@@ -51,6 +53,7 @@ func TestSQLiteKeepsTheUsersObjects(t *testing.T) {
 }
 
 func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	for _, converter := range []string{"superuser", "owner"} {
 		t.Run(converter, func(t *testing.T) {
@@ -117,6 +120,7 @@ func TestPostgresKeepsTheUsersObjectsAndPrivileges(t *testing.T) {
 }
 
 func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
@@ -144,6 +148,7 @@ func TestMongoLeavesOutWhatWasDropped(t *testing.T) {
 }
 
 func TestMongoFindsDamageBeforeItClosesTheStore(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")
@@ -162,6 +167,7 @@ func TestMongoFindsDamageBeforeItClosesTheStore(t *testing.T) {
 }
 
 func TestMongoWithRecordsOfBothFormats(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	ctx := t.Context()
 	at := newPlace(t, "mongo")

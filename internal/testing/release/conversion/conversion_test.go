@@ -16,6 +16,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -33,6 +34,7 @@ import (
 const fingerprintOfLong = "6a33c5d55a5cd8af36538b8404f57412d01ede87595a2a94e209fc83c79b3730"
 
 func TestWorkGoesOnAfterTheConversion(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		ctx := t.Context()
@@ -111,6 +113,7 @@ func output(t *testing.T, cmd *exec.Cmd) string {
 }
 
 func TestCommandConverts(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	cli := filepath.Join(t.TempDir(), "countersign")
 	build := sync.OnceValues(exec.CommandContext(t.Context(), "go", "build", "-ldflags=-s", "-o", cli, "../../../../cmd/countersign").CombinedOutput)

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/processes"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/conversion/testdata/scenario"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -78,6 +79,7 @@ func TestConvertingProcess(t *testing.T) {
 }
 
 func TestKilledConversionRunsAgain(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	points := map[string][]string{
 		"sqlite":   {"index"},
@@ -107,6 +109,7 @@ func TestKilledConversionRunsAgain(t *testing.T) {
 }
 
 func TestManyProcessesConvertAtOnce(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		written := fill(t, at)

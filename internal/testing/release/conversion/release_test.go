@@ -62,7 +62,6 @@ var buildPrograms = sync.OnceValue(func() (err error) {
 // command returns a call of the old release's "first" or "quickstart".
 func command(t *testing.T, program string, args ...string) *exec.Cmd {
 	t.Helper()
-	tier.Thorough(t)
 	require.NoError(t, buildPrograms())
 	return exec.CommandContext(t.Context(), filepath.Join(programs, program), args...) //nolint:gosec // built above
 }
@@ -114,6 +113,7 @@ func askOld(t *testing.T, at processes.Place, request string) string {
 }
 
 func TestOldProcessesCannotWrite(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	onEachBackend(t, func(t *testing.T, at processes.Place) {
 		running := startOld(t, at)
@@ -142,6 +142,7 @@ func TestOldProcessesCannotWrite(t *testing.T) {
 
 // Nothing in a SQLite file can stop this process. docs/run/upgrading.md says to stop it.
 func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	at := newPlace(t, "sqlite")
 	running := startOld(t, at)
@@ -159,6 +160,7 @@ func TestOldProcessWithoutConnectionsWritesValidRecords(t *testing.T) {
 }
 
 func TestFileOfTheOldQuickstart(t *testing.T) {
+	tier.Thorough(t)
 	t.Parallel()
 	at := newPlace(t, "sqlite")
 	output(t, command(t, "quickstart", "-store", at.Name))

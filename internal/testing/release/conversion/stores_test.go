@@ -67,9 +67,6 @@ func onEachBackend(t *testing.T, test func(t *testing.T, at processes.Place)) {
 }
 
 func newPlace(t *testing.T, kind string) processes.Place {
-	if testing.Short() {
-		t.Skip("stored formats are tested without -short")
-	}
 	at := processes.Place{Kind: kind, Name: fmt.Sprintf("conversion_%x", rand.Uint64())}
 	switch kind {
 	case "sqlite":

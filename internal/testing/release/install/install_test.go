@@ -22,6 +22,7 @@ const rootModule = "github.com/countersign/countersign"
 const unoptimised = "-gcflags='" + rootModule + "/...=-dwarf=false -N -l'"
 
 func TestModulesInstall(t *testing.T) {
+	tier.Slow(t)
 	root, err := release.Root(t.Context())
 	require.NoError(t, err)
 	user := newMachine(t)
