@@ -39,8 +39,8 @@ func helpersOf(commit release.Commit) []string {
 }
 
 // Each release's programs in examples/ and its Example functions pass, unchanged, with the current library. Each version of a file
-// runs once, and the current ones run with the other tests. Only make thorough runs those of the releases before the newest one,
-// whose API make compat compares in every run.
+// runs once, and the current ones run with the other tests. Of the releases before the newest one, make thorough runs the Example
+// functions and compiles the programs, and make compat compares the API in every run.
 func TestExamplesOfTheRelease(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
@@ -61,7 +61,7 @@ func TestExamplesOfTheRelease(t *testing.T) {
 				_, err := os.Stat(filepath.Join(dir, name))
 				return isExample(name) && (!isModuleFile(name) || err != nil) || slices.Contains(helpers, name)
 			})
-			for run, packages := range planRuns(t, dir, copied, newerTrees) {
+			for run, packages := range planRuns(t, dir, copied, newerTrees, commit == release.Newest) {
 				// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
 				args := append([]string{"test", "-mod=mod", "-vet=off", "-ldflags=-s", "-timeout=1h", "-run", run.tests}, packages...)
 				cmd := exec.CommandContext(t.Context(), "go", args...) //nolint:gosec // folders of the release
@@ -95,7 +95,7 @@ type exampleRun struct{ module, tests string }
 
 // planRuns returns the packages with an example that each of the newer trees lacks, or has in another form. A change to the tests of a
 // program does not count.
-func planRuns(t *testing.T, dir string, files, newerTrees []string) map[exampleRun][]string {
+func planRuns(t *testing.T, dir string, files, newerTrees []string, runsPrograms bool) map[exampleRun][]string {
 	runs := map[exampleRun][]string{}
 	for _, name := range files {
 		isTestOfProgram := strings.HasSuffix(name, "_test.go") && !hasExampleFunctions(name)
@@ -111,7 +111,7 @@ func planRuns(t *testing.T, dir string, files, newerTrees []string) map[exampleR
 			continue
 		}
 		run := exampleRun{module: moduleOf(dir, name), tests: "^Example"}
-		if strings.HasPrefix(name, "examples/") {
+		if runsPrograms && strings.HasPrefix(name, "examples/") {
 			run.tests = "."
 		}
 		folder, err := filepath.Rel(run.module, path.Dir(name))
