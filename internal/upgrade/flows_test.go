@@ -92,7 +92,7 @@ func TestLargeFamilyIsErased(t *testing.T) {
 	}
 	album := flow.Define[string, string]("album", flow.Options{})
 	scope := countersign.DefaultScope()
-	atPlaces(t, kindsToTest("mongo"), func(t *testing.T, at processes.Place) {
+	atPlaces(t, []string{"mongo"}, func(t *testing.T, at processes.Place) {
 		ctx := t.Context()
 		db, err := at.Open(ctx)
 		require.NoError(t, err)
