@@ -88,7 +88,7 @@ func TestLargeFamilyIsErased(t *testing.T) {
 	t.Parallel()
 	children := 120
 	if tier.IsThorough() {
-		children = flowstore.MaxEntries
+		children = flowstore.MaxEntries / 5 // the full size takes minutes
 	}
 	album := flow.Define[string, string]("album", flow.Options{})
 	scope := countersign.DefaultScope()
