@@ -41,7 +41,7 @@ $(BIN)/gotestsum-$(GOTESTSUM):
 SLOW_FOLDERS    := cmd examples storetest/internal/selftest internal/testservers $(addprefix internal/testing/,suites cost tools repo/snippets)
 RELEASE_FOLDERS := internal/upgrade internal/testing/release
 BACKENDS        := ./store/mongo ./store/postgres ./store/sqlite
-QUICK_PACKAGES   = $(BACKENDS) $$($(GO) list -find ./... | grep -v $(foreach folder,$(SLOW_FOLDERS) $(RELEASE_FOLDERS),-e '^$(LIBRARY)/$(folder)'))
+QUICK_PACKAGES   = $(BACKENDS) $$($(GO) list -e -find ./... | grep -v $(foreach folder,$(SLOW_FOLDERS) $(RELEASE_FOLDERS),-e '^$(LIBRARY)/$(folder)'))
 
 # Whoever names packages or tests gets them, also if they are slow.
 PACKAGES :=
@@ -61,7 +61,7 @@ test-all: test ## run make test, and then the slow tests and packages that it ha
 # SQLite takes a mutex for each allocation. A mutex reports to the detector by itself, so its atomic operations need no instrumentation.
 # The detector also turns on checks of unsafe pointers, which only our own packages get.
 # With -trimpath, nested modules would compile the library again, because its version is then a part of its paths.
-RACE := -race -short -trimpath=false '-gcflags=all=-dwarf=false -d=checkptr=0' -gcflags=$(LIBRARY)/...=-dwarf=false \
+RACE := -race $(if $(PACKAGES),,-short) -trimpath=false '-gcflags=all=-dwarf=false -d=checkptr=0' -gcflags=$(LIBRARY)/...=-dwarf=false \
 	$(foreach package,modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory internal/sync,'-gcflags=$(package)=-dwarf=false -race=false')
 # The packages that start goroutines or share memory between them.
 CONCURRENT := ./ack ./app ./durable ./eventlog ./flow ./idempotency ./observe ./occurrence ./once ./projection ./relay ./retention \
@@ -69,27 +69,31 @@ CONCURRENT := ./ack ./app ./durable ./eventlog ./flow ./idempotency ./observe ./
 # The detector finds a race in watermill-nats 2.1.3, whose subscriber closes a channel without waiting for its senders.
 # TestSource runs the same cases on another transport. The tests that kill processes spend their time outside the detector.
 UNFIT_FOR_RACE := '-skip=^Test(SourceOnNATS|Killed)'
+RACE_REMOTE = $(call REPORT,race-remote) --raw-command -- $(GO) -C remote test -json $(TESTFLAGS) $(RACE)
 
 # By default, each process with the detector sleeps for a second before it exits.
 test-race: export GORACE := atexit_sleep_ms=0 $(GORACE)
-test-race: ## run the quick tests of concurrent packages, or of some PACKAGES, under the race detector
+test-race: ## run the quick tests of concurrent packages, or all tests of some PACKAGES, under the race detector
 ifdef PACKAGES
 	@$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(PACKAGES)
 else ifdef THOROUGH
 	@status=0; export COUNTERSIGN_TEST_THOROUGH=; \
-	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(BACKENDS:%=%/...) ./brokertest ./countersigntest ./ops || status=1; \
+	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(BACKENDS:%=%/...) ./store/memory ./store/driver/... ./brokertest ./countersigntest ./ops/... || status=1; \
 	COUNTERSIGN_TEST_REPEATABLE= $(call TEST,race-simulation) $(RACE) '-run=^TestSimulation$$' ./internal/testing/suites/simulation/... -args -seeds=24 || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST_MODULES,race-modules,$(filter brokers/% integrations/% observe/otel,$(MODULES))) $(RACE) $(UNFIT_FOR_RACE) || status=1; \
+	$(SERVERS) -tmpfs -- $(RACE_REMOTE) ./cmd/... || status=1; \
 	exit $$status
 else
 	@status=0; \
 	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(CONCURRENT) || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST,race-backends) $(RACE) '-run=^TestConcurrentConformance$$' $(BACKENDS) || status=1; \
-	$(SERVERS) -tmpfs -- $(call REPORT,race-remote) --raw-command -- $(GO) -C remote test -json $(TESTFLAGS) $(RACE) ./internal/client ./internal/server || status=1; \
+	$(SERVERS) -tmpfs -- $(RACE_REMOTE) ./internal/client ./internal/server || status=1; \
 	exit $$status
 endif
 
+# Plain go test lacks the tag releases, so the first command checks that the tests also compile without it.
 test-releases: ## open the data of all releases, run the newest one alongside the current code, and test the installation
+	@$(GO) list -tags= -export -test $(RELEASE_FOLDERS:%=./%/...) ./internal/testing/suites/shards >/dev/null
 	@$(SERVERS) -tmpfs -- $(call TEST,releases) $(RELEASE_FOLDERS:%=./%/...)
 
 # These modules have stages of their own.
