@@ -127,15 +127,23 @@ func (s *source) forget(ctx context.Context, ended *session) {
 		s.session = nil
 	}
 	s.mu.Unlock()
-	if reason := ended.reason(); reason != nil {
+	reason := ended.reason()
+	if reason != nil {
 		s.logger().WarnContext(ctx, "rabbitmq: connecting again, and the messages in flight will come again", "error", reason)
 	}
 	go ended.close() // its connection may be silent
-	// A consumer that the broker ends at once must not connect in a busy loop.
-	if !ended.hasMessages.Load() {
-		_ = runner.Sleep(ctx, time.Until(ended.openedAt.Add(time.Second)))
+	switch {
+	case errors.Is(reason, errCancelled):
+		// The broker cancels the consumers of a queue before it has finished deleting that queue. A new session could still find
+		// the queue, and readSettings would then create it again, as a classic queue without arguments.
+		_ = runner.Sleep(ctx, reconnectDelay)
+	case !ended.hasMessages.Load():
+		// A consumer that the broker ends at once must not connect in a busy loop.
+		_ = runner.Sleep(ctx, time.Until(ended.openedAt.Add(reconnectDelay)))
 	}
 }
+
+const reconnectDelay = time.Second
 
 // An opening is an attempt to open a session. It outlasts a Receive whose context ends.
 type opening struct {

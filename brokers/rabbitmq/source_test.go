@@ -302,8 +302,10 @@ func TestDeletedQueueEndsTheSource(t *testing.T) {
 	s := q.source()
 	acknowledge(t, receive(t, s, "a"))
 	require.NoError(t, q.delete(q.name))
+	deletedAt := time.Now()
 	_, err := tryReceive(t, s, patience)
 	assert.ErrorIs(t, err, countersign.ErrClosed)
+	assert.GreaterOrEqual(t, time.Since(deletedAt), time.Second, "a deletion that is under way has time to end")
 	_, err = q.state(q.name)
 	assert.Error(t, err, "reading its settings has not declared it")
 }
