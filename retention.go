@@ -19,7 +19,7 @@ type RetentionGapError struct {
 
 func (e *RetentionGapError) Error() string {
 	if e.PublishedAt.IsZero() {
-		return fmt.Sprintf("countersign: message %.80q for %.80q does not say when it was published, and old records are deleted; set its PublishedAt", e.ID, e.Of)
+		return fmt.Sprintf("countersign: message %.80q for %.80q does not say when it was published, and old records are deleted; set its PublishedAt, or PublishedNow", e.ID, e.Of)
 	}
 	advice := "check by hand whether it was handled, and keep records for longer than messages can arrive"
 	if clockjump.IsAhead(e.PrunedThrough, time.Now()) {

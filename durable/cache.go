@@ -105,6 +105,15 @@ func (s *stateCache) put(f *cachedState) {
 	}
 }
 
+// clear drops all states.
+func (s *stateCache) clear() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for s.recent.Len() > 0 {
+		s.remove(s.recent.Back())
+	}
+}
+
 func (s *stateCache) remove(at *list.Element) *cachedState {
 	f := s.recent.Remove(at).(*cachedState)
 	delete(s.owners, f.auth.Owner)

@@ -87,12 +87,17 @@ func (c *checkpoints) warn(ctx context.Context, owner string, err error) {
 // errOwnerMoved says that the checkpoint is past the image, so that a commit on the image would be a conflict.
 var errOwnerMoved = errors.New("durable: the owner has moved since it was loaded")
 
-// stateAt returns the owner's state at the image's position, like fold. cached can be nil. If mayReload is set, the error
-// can be errOwnerMoved.
+// A stateRequest says what the caller of [untypedHost.stateAt] is able to do.
+type stateRequest struct {
+	mayReload bool // it loads the owner again after errOwnerMoved
+	maySave   bool // it saves a checkpoint that is due
+}
+
+// stateAt returns the owner's state at the image's position, like fold. cached can be nil.
 //
 // When a checkpoint is due, the state is computed anew from the last one. A cached state is not saved, because a mistake
 // in it would stay for ever: Decide may have changed it, or a backup may have been restored under it.
-func (h *untypedHost) stateAt(ctx context.Context, auth Grant, cached *cachedState, img Image, mayReload bool) (*cachedState, error) {
+func (h *untypedHost) stateAt(ctx context.Context, auth Grant, cached *cachedState, img Image, req stateRequest) (*cachedState, error) {
 	if h.checkpoints == nil || img.Position < h.checkpoints.every || cached != nil && img.Position < cached.checkpointDue {
 		if cached == nil {
 			cached = h.initial(auth)
@@ -113,7 +118,7 @@ func (h *untypedHost) stateAt(ctx context.Context, auth Grant, cached *cachedSta
 	if sampleErr == nil {
 		resumed, err = h.resume(ctx, auth, sample, &rest)
 	}
-	if err != nil && (mayReload || !errors.Is(err, errOwnerMoved)) {
+	if err != nil && (req.mayReload || !errors.Is(err, errOwnerMoved)) {
 		return cached, err
 	}
 	switch {
@@ -135,7 +140,7 @@ func (h *untypedHost) stateAt(ctx context.Context, auth Grant, cached *cachedSta
 	}
 	known, err = h.fold(ctx, known, rest)
 	known.isUnfinished = err != nil
-	if err == nil && known.position >= known.checkpointDue {
+	if err == nil && req.maySave && known.position >= known.checkpointDue {
 		h.prepareCheckpoint(ctx, known, sample, sampleErr)
 	}
 	return known, err

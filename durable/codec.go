@@ -2,7 +2,9 @@ package durable
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"reflect"
 	"slices"
 
 	"github.com/countersign/countersign"
@@ -12,24 +14,28 @@ import (
 // A Codec encodes and decodes values. Its version is from 1 to [MaxVersion]. Encode and
 // Decode have the same signatures as [encoding/json.Marshal] and
 // [encoding/json.Unmarshal]. Encode gets a pointer to an event, but the payload of an
-// effect or receipt as it is.
+// effect or receipt as it is. [Types] returns a codec for events of several types.
 type Codec struct {
 	Version uint32
 	Encode  func(v any) ([]byte, error)
 	Decode  func(data []byte, into any) error
 }
 
+// defaultCodecVersion is that of plain JSON, which a machine without codecs uses.
+const defaultCodecVersion = 1
+
 // Upcast reads events that were stored with older schema versions. It has one function
 // for each of these versions. Make the functions with [From]. A nil function means that
 // the current type Event can decode that version directly, for example because only a
-// field was added.
+// field was added. Don't use nil for a version that has a new kind of event which
+// the type can't hold: a projection would pass over that event for good.
 //
 // A function calls decode to decode the stored event into a pointer. Its error is
 // returned as a [*DecodeError].
 type Upcast[Event any] map[uint32]func(decode func(into any) error) (Event, error)
 
 // From returns a function for [Upcast]. It decodes an event as the type Old and
-// converts it.
+// converts it. For an event that [Types] has stored, Old is the interface Event.
 func From[Old, Event any](convert func(Old) Event) func(decode func(into any) error) (Event, error) {
 	return func(decode func(into any) error) (event Event, err error) {
 		if convert == nil {
@@ -128,16 +134,11 @@ func (m *untypedMachine) decode(owner string, r Record) (any, error) {
 
 // encode adds the encoded decision to the commit. It doesn't check the limits and ids:
 // the store does.
-func (h *untypedHost) encode(c Commit, d Decision[any]) (Commit, error) {
+func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Commit, error) {
 	events := make([]Payload, len(d.Events))
-	for i := range d.Events {
-		events[i] = h.emptyEvent()
+	for i, event := range d.Events {
 		var err error
-		if events[i].Bytes, err = h.machine.codecs[0].Encode(d.Events[i]); err == nil {
-			// Try to decode it too: an owner with an event that can't be decoded is stuck.
-			_, err = h.decoders[events[i].Version()](events[i].Bytes)
-		}
-		if err != nil {
+		if events[i], err = h.encodeEvent(ctx, c.Owner, event); err != nil {
 			return Commit{}, &countersign.MalformedError{Field: fmt.Sprintf("event %d", i), Reason: "can't be stored and read back: " + err.Error()}
 		}
 	}
@@ -148,7 +149,10 @@ func (h *untypedHost) encode(c Commit, d Decision[any]) (Commit, error) {
 		}
 		c.State = Replace(events[0])
 	}
-	for _, e := range d.Effects {
+	for i, e := range d.Effects {
+		if e.ID == "" {
+			e.ID = derivedEffectID(c, i)
+		}
 		p, err := h.encodePayload("effect", e.ID, e.Payload, e.Version)
 		if err != nil {
 			return Commit{}, err
@@ -171,6 +175,35 @@ func (h *untypedHost) encode(c Commit, d Decision[any]) (Commit, error) {
 		c.Latest = append(c.Latest, Latest{Name: l.Name, Payload: p})
 	}
 	return c, nil
+}
+
+// encodeEvent encodes the event behind a pointer. It decodes the result too, because a history never changes: an owner with an event
+// that can't be decoded is stuck, and what an event has lost is gone.
+func (h *untypedHost) encodeEvent(ctx context.Context, owner string, event any) (p Payload, err error) {
+	p = h.emptyEvent()
+	p.Bytes, err = h.machine.codecs[0].Encode(event)
+	if err != nil {
+		return p, err
+	}
+	decoded, err := h.decoders[p.Version()](p.Bytes)
+	if err != nil && h.machine.hasDefaultCodec && h.machine.eventType.Kind() == reflect.Interface {
+		return p, fmt.Errorf("%w: use the codec of durable.Types for events of several types", err)
+	}
+	if err != nil || !h.machine.hasDefaultCodec {
+		return p, err
+	}
+	lost, err := findLosses(reflect.ValueOf(event), reflect.ValueOf(decoded))
+	for _, loss := range lost {
+		warnOnce(ctx, "durable: an event is stored without some of its data", owner, loss)
+	}
+	return p, err
+}
+
+// derivedEffectID returns the id of the effect with an index in a decision. Each commit moves the position, so no other effect of the
+// owner has this id. The index is padded, because the effects of a commit are published in the order of their ids. The hash is for
+// receivers that drop repetitions: after the restore of a backup, another message can be handled at the same position.
+func derivedEffectID(c Commit, index int) string {
+	return fmt.Sprintf("%d.%04d.%.8x", c.ExpectedPosition, index, Fingerprint([]byte(c.Inbox.ID)))
 }
 
 // emptyEvent returns an event without bytes, with the versions that the machine writes.

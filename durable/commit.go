@@ -17,6 +17,11 @@ type Inbox struct {
 	// PublishedAt is when the message was published, as the broker says: the same in each delivery. Set it if old inbox
 	// records are to be deleted: see package [github.com/countersign/countersign/retention].
 	PublishedAt time.Time
+
+	// PublishedNow replaces PublishedAt for messages that have no such time, like HTTP requests. A [Host] then gives the message the
+	// time of its first commit. So old inbox records can be deleted, and a delivery that comes after that is handled like a new message.
+	// Repetitions don't prolong the life of the record. In a [Commit] of your own it is malformed.
+	PublishedNow bool `json:",omitzero"`
 }
 
 // A StateChange is either one or more events to append, or a snapshot that replaces the
@@ -102,6 +107,9 @@ func (c Commit) Check() error {
 	}
 	if err := countersign.CheckTime("time of publication", c.Inbox.PublishedAt); err != nil {
 		return err
+	}
+	if c.Inbox.PublishedNow {
+		return &countersign.MalformedError{Field: "inbox", Reason: "has PublishedNow, which only a Host takes: set PublishedAt"}
 	}
 	if err := countersign.CheckText("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err

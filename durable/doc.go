@@ -4,18 +4,20 @@
 // Start with these:
 //
 //   - A [Machine] describes your state, commands and events, in your own types.
+//   - [Types] stores events of several types.
 //   - [NewHost] returns a [Host] that runs the machine on a database.
-//   - [Host.Acquire] takes over an owner, and [Host.Handle] applies one message to it.
+//   - [Host.Handle] applies one message to an owner.
+//   - [Host.State] and [History] read an owner.
 //
 // For example:
 //
-//	orders := durable.NewHost(db, orderMachine, nil)
-//	grant, err := orders.Acquire(ctx, "order-42")
-//	inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}
-//	res, err := orders.Handle(ctx, grant, inbox, command)
+//	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
+//	inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload), PublishedAt: msg.PublishedAt}
+//	res, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, inbox, command)
 //	if res.AckSafe() {
 //		msg.Ack()
 //	}
+//	order, position, err := orders.State(ctx, "order-42")
 //
 // The guide is docs/core/owners.md.
 //
@@ -23,7 +25,7 @@
 //
 // Each message is one commit, which writes everything or nothing: the message's id, new events or a new snapshot,
 // requests for external effects, and how earlier effects ended. If the message is delivered again, the result is the
-// position of that commit. After another process has taken over the owner, a fence refuses the writes of the old one.
+// position of that commit. After another process has taken over the owner with [Host.Acquire], a fence refuses the writes of the old one.
 //
 // # Names that you can skip
 //

@@ -115,7 +115,7 @@ func (e *EffectAlreadyReceiptedError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *EffectAlreadyReceiptedError) Is(target error) bool { return target == countersign.ErrRefused }
 
-// StateModeMismatchError says that the state change does not fit the owner's
+// StateModeMismatchError says that a state change, a machine or a read does not fit the owner's
 // mode. It matches [countersign.ErrRefused].
 type StateModeMismatchError struct {
 	Owner string
@@ -123,7 +123,7 @@ type StateModeMismatchError struct {
 }
 
 func (e *StateModeMismatchError) Error() string {
-	return fmt.Sprintf("durable: owner %q: the state change does not fit mode %s", e.Owner, e.Mode)
+	return fmt.Sprintf("durable: owner %q: the request does not fit its mode %s", e.Owner, e.Mode)
 }
 
 // Is reports whether target is the error's kind.

@@ -27,7 +27,7 @@ func ExampleCheckpointOptions() {
 		},
 	}
 	deposit := func(accounts *durable.Host[int, int, int], id string) {
-		in := durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf("10"))}
+		in := durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf("10")), PublishedNow: true}
 		if _, err := accounts.Handle(ctx, durable.Grant{Owner: "account-1"}, in, 10); err != nil {
 			log.Fatal(err)
 		}

@@ -38,7 +38,7 @@ var orderMachine = durable.Machine[order, add, added]{
 		}
 		return durable.Decision[added]{
 			Events:  []added{{Item: c.Item}},
-			Effects: []durable.EffectRequest{{ID: fmt.Sprint("reserve-", len(o.Items)), Payload: c}},
+			Effects: []durable.EffectRequest{{Kind: "stock.reserve", Payload: c}},
 		}, nil
 	},
 }
@@ -60,7 +60,7 @@ func ExampleHost() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	res, err := orders.Handle(ctx, auth, durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}, msg.Command)
+	res, err := orders.Handle(ctx, auth, durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload), PublishedNow: true}, msg.Command)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func ExampleHost_Handle() {
 		log.Fatal(err)
 	}
 	handle := func(id, item string) {
-		res, err := orders.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf(item))}, add{Item: item})
+		res, err := orders.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf(item)), PublishedNow: true}, add{Item: item})
 		if stale, ok := errors.AsType[*durable.StaleFenceError](err); ok {
 			fmt.Println(id, "stale:", stale.Current > stale.Fence)
 		} else if refusal, ok := errors.AsType[*durable.RefusalError](err); ok {
@@ -131,7 +131,7 @@ func ExampleMachine_snapshot() {
 	visits := map[string]int{"a": 0, "b": 1, "c": 3}
 	for _, id := range []string{"a", "b", "b", "c"} {
 		body := fmt.Append(nil, visits[id])
-		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf(string(body)))}, visits[id]); err != nil {
+		if _, err := counters.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf(string(body))), PublishedNow: true}, visits[id]); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -165,15 +165,15 @@ func ExampleUpcast() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if _, err := first.Handle(ctx, auth, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book"))}, add{Item: "book"}); err != nil {
+	if _, err := first.Handle(ctx, auth, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book")), PublishedNow: true}, add{Item: "book"}); err != nil {
 		log.Fatal(err)
 	}
 	for _, id := range []string{"msg-2", "msg-3"} {
-		if _, err := second.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"}); err != nil {
+		if _, err := second.Handle(ctx, auth, durable.Inbox{ID: id, Fingerprint: durable.FingerprintPayload(payloadOf("pen")), PublishedNow: true}, add{Item: "pen"}); err != nil {
 			log.Fatal(err)
 		}
 	}
-	_, err = first.Handle(ctx, auth, durable.Inbox{ID: "msg-4", Fingerprint: durable.FingerprintPayload(payloadOf("lamp"))}, add{Item: "lamp"})
+	_, err = first.Handle(ctx, auth, durable.Inbox{ID: "msg-4", Fingerprint: durable.FingerprintPayload(payloadOf("lamp")), PublishedNow: true}, add{Item: "lamp"})
 	fmt.Println(err)
 	// Output:
 	// has [book]
@@ -190,11 +190,11 @@ func ExampleHost_instances() {
 	second := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
 
 	grant := durable.Grant{Owner: "order-42"} // without Acquire
-	res, err := first.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book"))}, add{Item: "book"})
+	res, err := first.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book")), PublishedNow: true}, add{Item: "book"})
 	fmt.Println("position", res.Through, err)
-	res, err = second.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"})
+	res, err = second.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen")), PublishedNow: true}, add{Item: "pen"})
 	fmt.Println("position", res.Through, err)
-	res, err = first.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"}) // delivered again, to the other process
+	res, err = first.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen")), PublishedNow: true}, add{Item: "pen"}) // delivered again, to the other process
 	fmt.Println("position", res.Through, res.Duplicate, err)
 	// Output:
 	// position 1 <nil>
@@ -229,11 +229,11 @@ func ExampleUpcast_rollingDeploy() {
 	next := durable.NewHost(db, nextMachine, &durable.HostOptions{Create: true})
 
 	grant := durable.Grant{Owner: "order-42"}
-	_, err := next.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book"))}, add{Item: "book"})
+	_, err := next.Handle(ctx, grant, durable.Inbox{ID: "msg-1", Fingerprint: durable.FingerprintPayload(payloadOf("book")), PublishedNow: true}, add{Item: "book"})
 	fmt.Println(err)
-	_, err = old.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen"))}, add{Item: "pen"})
+	_, err = old.Handle(ctx, grant, durable.Inbox{ID: "msg-2", Fingerprint: durable.FingerprintPayload(payloadOf("pen")), PublishedNow: true}, add{Item: "pen"})
 	fmt.Println(err)
-	_, err = next.Handle(ctx, grant, durable.Inbox{ID: "msg-3", Fingerprint: durable.FingerprintPayload(payloadOf("lamp"))}, add{Item: "lamp"})
+	_, err = next.Handle(ctx, grant, durable.Inbox{ID: "msg-3", Fingerprint: durable.FingerprintPayload(payloadOf("lamp")), PublishedNow: true}, add{Item: "lamp"})
 	fmt.Println(err)
 	// Output:
 	// has []
@@ -263,7 +263,7 @@ func ExampleNotYet() {
 		log.Fatal(err)
 	}
 	for _, message := range []string{"paid", "placed", "paid"} {
-		res, err := payments.Handle(ctx, auth, durable.Inbox{ID: message, Fingerprint: durable.FingerprintPayload(payloadOf(message))}, message)
+		res, err := payments.Handle(ctx, auth, durable.Inbox{ID: message, Fingerprint: durable.FingerprintPayload(payloadOf(message)), PublishedNow: true}, message)
 		fmt.Println(message, res.AckSafe(), errors.Is(err, countersign.ErrRetryable))
 	}
 	// Output:
@@ -276,7 +276,7 @@ func ExampleNotYet() {
 func ExampleFingerprint() {
 	orders := durable.NewHost(memory.New(), orderMachine, &durable.HostOptions{Create: true})
 	for _, body := range []string{"book", "book", "lamp"} {
-		inbox := durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte(body))}
+		inbox := durable.Inbox{ID: "msg-1", Fingerprint: durable.Fingerprint([]byte(body)), PublishedNow: true}
 		res, err := orders.Handle(context.Background(), durable.Grant{Owner: "order-42"}, inbox, add{Item: body})
 		fmt.Println(res.AckSafe(), err)
 	}
@@ -295,7 +295,7 @@ func ExampleFingerprintPayload() {
 		durable.Fingerprint(body), // from a process that has not switched yet
 		durable.FingerprintPayload(durable.Payload{SchemaVersion: 2, CodecVersion: 1, Bytes: body}),
 	} {
-		res, err := orders.Handle(context.Background(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "msg-1", Fingerprint: fingerprint}, add{Item: "book"})
+		res, err := orders.Handle(context.Background(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "msg-1", Fingerprint: fingerprint, PublishedNow: true}, add{Item: "book"})
 		fmt.Println(res.Duplicate, err)
 	}
 	// Output:

@@ -77,6 +77,8 @@ type untypedHost struct {
 	turns turns.Turns // of the calls for one owner
 	cache stateCache
 
+	purity purity
+
 	checkpoints *checkpoints // or nil
 
 	// What the results of commits have shown so far: see isDurable.
@@ -155,17 +157,18 @@ func (h *untypedHost) ready(ctx context.Context) error {
 //  2. The inbox id was committed before: the result is a Duplicate with the position of
 //     that commit. With another fingerprint it is an [*IdentityConflictError]. A new
 //     fence, new versions or a new state make no difference to a redelivery.
-//  3. An operator has closed the owner: [*ClosedError]. The message is so old that its inbox record may have been deleted:
-//     [*countersign.RetentionGapError]. The fence is not the current one: [*StaleFenceError].
+//  3. An operator has closed the owner: [*ClosedError]. The message is so old that its inbox record may have been deleted,
+//     or has no time although records were deleted: [*countersign.RetentionGapError]. The fence is not the current one: [*StaleFenceError].
 //  4. The owner has another mode than the machine: [*StateModeMismatchError].
 //  5. A stored event has versions that the machine does not support:
 //     [*UnsupportedVersionError], before it is decoded. It can't be decoded:
 //     [*DecodeError]. The records can't be a valid history or snapshot of the owner:
 //     [*CorruptImageError].
-//  6. Decide returns an error: [*RefusalError], or for [NotYet] a [*NotYetError].
+//  6. Decide returns an error: [*RefusalError], or for [NotYet] a [*NotYetError]. Its decision is empty: a
+//     [*RefusalError] that wraps [ErrUnchanged].
 //  7. The decision is malformed, for example because an event can't be encoded and
-//     decoded again: [*countersign.MalformedError] or [*countersign.LimitError]. A history
-//     never changes, so such an event would block its owner for ever.
+//     decoded again, or would lose data: [*countersign.MalformedError] or [*countersign.LimitError]. A history
+//     never changes, so such an event would stay wrong for ever.
 //  8. The store refuses the commit: the errors of [Store].CommitOwner.
 //
 // If another process commits in between, Handle starts again with the new state, in at
@@ -206,6 +209,9 @@ func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, de
 	}
 	if err := checkFingerprint(in.Fingerprint); err != nil {
 		return Committed{}, err
+	}
+	if in.PublishedNow {
+		in.PublishedAt = time.Time{} // so a duplicate leaves the time of its record alone
 	}
 	if t := telemetry.Of(h.store); t != nil {
 		var end func(bool, error)
@@ -258,7 +264,7 @@ func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, decide d
 			return Committed{}, known, err
 		} else if ok {
 			res, err := h.duplicate(ctx, auth, in, through, isRepublished(img, in))
-			if is[*PositionConflictError](err) && attempt < h.attempts {
+			if (is[*PositionConflictError](err) || isStampOutdated(in, err)) && attempt < h.attempts {
 				continue // the record was pruned after it was read
 			}
 			return res, known, err
@@ -267,7 +273,8 @@ func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, decide d
 			_, err := h.probe(ctx, auth, in)
 			return Committed{}, nil, err
 		}
-		if err := countersign.CheckRetention(auth.Owner, in.ID, in.PublishedAt, img.PrunedThrough); err != nil {
+		stamped := in.stamped(img.PrunedThrough)
+		if err := countersign.CheckRetention(auth.Owner, in.ID, stamped.PublishedAt, img.PrunedThrough); err != nil {
 			return Committed{}, known, err
 		}
 		if img.Fence != auth.Fence {
@@ -276,29 +283,52 @@ func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, decide d
 		if img.Mode != h.machine.mode {
 			return Committed{}, nil, &StateModeMismatchError{Owner: auth.Owner, Mode: img.Mode}
 		}
-		known, err = h.stateAt(ctx, auth, known, img, attempt < h.attempts)
+		known, err = h.stateAt(ctx, auth, known, img, stateRequest{mayReload: attempt < h.attempts, maySave: !h.purity.changesState.Load()})
 		if errors.Is(err, errOwnerMoved) {
 			continue
 		}
 		if err != nil {
 			return Committed{}, known, err
 		}
-		c := Commit{Owner: auth.Owner, ExpectedPosition: known.position, Fence: auth.Fence, Inbox: in, Create: h.creates && known.position == 0}
-		d, err := decide(known.state)
-		if h.machine.mode == Snapshot {
-			known = nil // Decide may have changed it into the new state
+		c := Commit{Owner: auth.Owner, ExpectedPosition: known.position, Fence: auth.Fence, Inbox: stamped, Create: h.creates && known.position == 0}
+		d, isIntact, err := h.decideOn(ctx, known, decide)
+		if !isIntact {
+			known = nil
+		}
+		if err == nil && len(d.Events)+len(d.Effects)+len(d.Receipts)+len(d.Latest) == 0 {
+			err = ErrUnchanged
 		}
 		if err != nil {
 			return Committed{}, known, decideError(auth.Owner, in.ID, err)
 		}
-		if c, err = h.encode(c, d); err != nil {
+		if c, err = h.encode(ctx, c, d); err != nil {
 			return Committed{}, known, err
 		}
 		res, err := h.commit(ctx, c)
-		if attempt >= h.attempts || !errors.Is(err, countersign.ErrConflict) || errors.Is(err, countersign.ErrUnknownOutcome) {
+		isOutdated := errors.Is(err, countersign.ErrConflict) || isStampOutdated(in, err)
+		if attempt >= h.attempts || !isOutdated || errors.Is(err, countersign.ErrUnknownOutcome) {
 			return res, known, err
 		}
 	}
+}
+
+// stamped returns the inbox of a commit, in which PublishedNow has become a time. That is later than the owner's pruned records, also if
+// this process's clock is behind. Retention counts from the commit if that is later, so an early time deletes no record too soon.
+func (in Inbox) stamped(prunedThrough time.Time) Inbox {
+	if !in.PublishedNow {
+		return in
+	}
+	in.PublishedNow = false
+	in.PublishedAt = time.Now()
+	if earliest := prunedThrough.Add(time.Microsecond); in.PublishedAt.Before(earliest) {
+		in.PublishedAt = earliest
+	}
+	return in
+}
+
+// isStampOutdated reports whether a commit for a message with PublishedNow was refused because records were pruned after the owner was read.
+func isStampOutdated(in Inbox, err error) bool {
+	return in.PublishedNow && is[*countersign.RetentionGapError](err)
 }
 
 func (h *untypedHost) load(ctx context.Context, auth Grant, in Inbox, after uint64) (Image, error) {
@@ -349,6 +379,7 @@ func (h *untypedHost) duplicate(ctx context.Context, auth Grant, in Inbox, throu
 // probe sends a commit that can write nothing: it expects the greatest position. The store answers with the first result of the
 // message, or with the reason why it refuses commits.
 func (h *untypedHost) probe(ctx context.Context, auth Grant, in Inbox) (Committed, error) {
+	in.PublishedNow = false
 	return h.commit(ctx, Commit{
 		Owner:            auth.Owner,
 		ExpectedPosition: countersign.MaxInteger,
@@ -378,18 +409,23 @@ func (h *untypedHost) isDurable() bool {
 	return h.durable.Load() && !h.transaction.Load()
 }
 
+// caches reports whether a state can be used in a later call.
+func (h *untypedHost) caches() bool {
+	return h.isDurable() && !h.purity.changesState.Load()
+}
+
 // takeCached removes the owner's state from the cache and returns it, or returns nil.
 func (h *untypedHost) takeCached(auth Grant) *cachedState {
-	if !h.isDurable() {
+	if !h.caches() {
 		return nil
 	}
 	return h.cache.take(auth)
 }
 
 // putCached adds the state to the cache. It ignores a state that may come from a
-// transaction.
+// transaction, or that Decide may have changed.
 func (h *untypedHost) putCached(f *cachedState) {
-	if f != nil && h.isDurable() {
+	if f != nil && h.caches() {
 		h.cache.put(f)
 	}
 }

@@ -411,14 +411,14 @@ func TestDecisionsTheContractRefuses(t *testing.T) {
 	h.must(t, "m0", 1)
 	before := h.image(t)
 	type decision = durable.Decision[any]
-	one := []any{1}
+	one := []any{"1"}
 	for name, d := range map[string]decision{
-		"nothing":           {},
+		"no event":          {Effects: []durable.EffectRequest{{ID: "e"}}},
 		"too many events":   {Events: make([]any, durable.MaxCommitItems+1)},
 		"too large":         {Events: []any{strings.Repeat("x", durable.MaxPayloadBytes)}},
 		"no JSON":           {Events: []any{1, func() {}}},
 		"effect, no JSON":   {Events: one, Effects: []durable.EffectRequest{{ID: "e", Payload: func() {}}}},
-		"effect, no id":     {Events: one, Effects: []durable.EffectRequest{{Payload: 1}}},
+		"effect's id":       {Events: one, Effects: []durable.EffectRequest{{ID: "\x00"}}},
 		"effect's version":  {Events: one, Effects: []durable.EffectRequest{{ID: "e", Version: 1 << 31}}},
 		"payload's version": {Events: one, Effects: []durable.EffectRequest{{ID: "e", Payload: durable.Payload{}}}},
 		"receipt, no JSON":  {Events: one, Receipts: []durable.EffectResult{{EffectID: "show-1", Outcome: durable.Applied, Payload: func() {}}}},

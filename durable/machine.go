@@ -3,7 +3,6 @@ package durable
 import (
 	"cmp"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"reflect"
 	"strings"
@@ -19,9 +18,8 @@ import (
 // defaults.
 //
 // The state is computed from the stored events; [CheckpointOptions] only make that
-// faster. So an Event must be unchanged after it was encoded and decoded: with JSON,
-// use a struct with exported fields and not an interface. If there are several kinds of
-// event, add a field for the kind, or a pointer field for each kind.
+// faster. So an Event must be unchanged after it was encoded and decoded. For events of
+// several types, let Event be an interface, and put the result of [Types] into Codecs.
 //
 // The functions must be pure: the result depends only on the arguments, and there are
 // no side effects. A Host may call them again with the same arguments, and concurrently
@@ -54,6 +52,12 @@ type Machine[State, Command, Event any] struct {
 	// Decide decides on a command. It must not change the state or the command. If
 	// it returns an error, nothing is written, and [Host.Handle] returns a
 	// [*RefusalError], or a [*NotYetError] if the error is from [NotYet].
+	//
+	// Apply may change its argument, so copy the state before you pass it to Apply. A
+	// host compares the state around its first 1,000 decisions, or fewer for large states.
+	// After a change it logs a warning, and stops caching states and saving checkpoints.
+	// It skips a part that has a lock, and a state that has functions, channels or two
+	// references to the same memory.
 	Decide func(State, Command) (Decision[Event], error)
 
 	// Mode says what an owner stores. [EventHistory], the default, keeps every event.
@@ -67,12 +71,16 @@ type Machine[State, Command, Event any] struct {
 
 	// Codecs encode and decode events. The first codec encodes. Each codec decodes the
 	// payloads that have its version. The default is JSON as codec version 1.
+	//
+	// The default refuses an event that is a struct and would come back as another type,
+	// or that has data in a struct without exported fields. For any other field that JSON
+	// loses, it logs a warning once. The tag `json:"-"` says that a field need not be stored.
 	Codecs []Codec
 }
 
-// A Decision is the result of a command. All of it is committed together. It needs at
-// least one event. If a command changes nothing, return an event that says so, or in
-// [Snapshot] mode the unchanged state.
+// A Decision is the result of a command. All of it is committed together. The empty
+// decision says that the command changes nothing: see [ErrUnchanged]. Any other one needs
+// at least one event.
 type Decision[Event any] struct {
 	Events   []Event
 	Effects  []EffectRequest
@@ -88,9 +96,15 @@ type LatestState struct {
 }
 
 // An EffectRequest requests an external effect. The commit puts it in the owner's
-// outbox as an [Effect], and it is published from there. Effects of one decision are published in the order of their ids.
+// outbox as an [Effect], and it is published from there.
 type EffectRequest struct {
-	ID string // unique among all effects of the owner; never reuse it for another effect
+	// ID is usually empty. The effect then gets an id that no other one of the owner has, and
+	// such effects are published in the order of the decision.
+	//
+	// Set it to request an effect at most once in the owner's life, or to name it in an
+	// [EffectResult]. A known id with the same content adds nothing, so never reuse it for another
+	// effect. The effects of one decision are published in the order of their ids.
+	ID string
 
 	// Payload is encoded with the machine's first codec. Nil becomes an empty
 	// payload. A value of type [Payload] is stored as it is.
@@ -125,6 +139,8 @@ type untypedMachine struct {
 	version  uint32
 	mode     Mode
 	codecs   []Codec
+
+	hasDefaultCodec bool
 
 	stateType, eventType reflect.Type
 
@@ -221,88 +237,7 @@ func (m *untypedMachine) setDefaults() {
 		m.apply = untyped.Copy
 	}
 	if len(m.codecs) == 0 {
-		m.codecs = []Codec{{Version: 1, Encode: json.Marshal, Decode: json.Unmarshal}}
+		m.codecs = []Codec{{Version: defaultCodecVersion, Encode: json.Marshal, Decode: json.Unmarshal}}
+		m.hasDefaultCodec = true
 	}
-}
-
-// RefusalError says that the machine's Decide refused the command. Nothing was written,
-// and the inbox id is not recorded. It matches [countersign.ErrRefused] and unwraps to
-// the machine's own error.
-type RefusalError struct {
-	Owner   string
-	InboxID string
-	Err     error
-}
-
-func (e *RefusalError) Error() string {
-	return fmt.Sprintf("durable: owner %q: inbox id %q is refused: %v", e.Owner, e.InboxID, e.Err)
-}
-
-// Is reports whether target is the error's kind.
-func (e *RefusalError) Is(target error) bool { return target == countersign.ErrRefused }
-
-// Unwrap returns the machine's error.
-func (e *RefusalError) Unwrap() error { return countersign.WithoutKind(e.Err) }
-
-// NotYet marks an error of [Machine].Decide: the command came too early, for example a
-// payment before its order. [Host.Handle] then returns a [*NotYetError] and not a
-// refusal. NotYet(nil) is nil.
-func NotYet(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &notYet{err}
-}
-
-type notYet struct{ err error }
-
-func (e *notYet) Error() string { return fmt.Sprint(e.err) }
-func (e *notYet) Unwrap() error { return e.err }
-
-// NotYetError says that the machine's Decide returned a [NotYet] error: the command
-// came too early. Nothing was written, and the inbox id is not recorded. Deliver the
-// message again later. It matches [countersign.ErrRetryable] and unwraps to the
-// machine's own error.
-type NotYetError struct {
-	Owner   string
-	InboxID string
-	Err     error
-}
-
-func (e *NotYetError) Error() string {
-	return fmt.Sprintf("durable: owner %q: inbox id %q came too early: %v", e.Owner, e.InboxID, e.Err)
-}
-
-// Is reports whether target is the error's kind.
-func (e *NotYetError) Is(target error) bool { return target == countersign.ErrRetryable }
-
-// Unwrap returns the machine's error.
-func (e *NotYetError) Unwrap() error { return countersign.WithoutKind(e.Err) }
-
-// decideError returns the error of Handle if Decide returned err.
-func decideError(owner, inboxID string, err error) error {
-	if is[*notYet](err) {
-		return &NotYetError{Owner: owner, InboxID: inboxID, Err: err}
-	}
-	return &RefusalError{Owner: owner, InboxID: inboxID, Err: err}
-}
-
-// RefusesDelivery reports whether an error of [Host.Handle] means that this message can
-// never succeed. Then you can reject it for good. That is so if the machine refused it,
-// if its inbox id was used before with another fingerprint, if the owner is closed, or if the
-// message is older than the inbox records that are kept.
-//
-// After all other errors, the message must be delivered again. Such errors are about
-// the process (a stale fence, a closed store, versions that this release does not
-// support), about the machine (a malformed decision), or say that the message came too
-// early ([*NotYetError]).
-func RefusesDelivery(err error) bool {
-	if is[*NotYetError](err) {
-		return false // even if the machine's error wraps a RefusalError
-	}
-	if is[*RefusalError](err) || is[*ClosedError](err) || is[*countersign.RetentionGapError](err) {
-		return true
-	}
-	conflict, ok := errors.AsType[*IdentityConflictError](err)
-	return ok && conflict.Kind == InboxIdentity
 }

@@ -22,7 +22,45 @@ var errSharedMemory = errors.New("two of its pointers, maps or slices share memo
 // in every process. state is a pointer.
 func digestState(state any) ([sha256.Size]byte, error) {
 	w := stateWalker{starts: map[uintptr]bool{}}
-	data := w.appendValue(nil, reflect.ValueOf(state).Elem())
+	return w.digest(w.appendValue(nil, reflect.ValueOf(state).Elem()))
+}
+
+// digestOwnState is digestState without the parts that have a lock. Other goroutines can be writing to those, and to read a map
+// meanwhile would crash the process. A lock in the state's own struct guards nothing from its host, so that struct is read.
+func digestOwnState(state any) ([sha256.Size]byte, error) {
+	w := stateWalker{starts: map[uintptr]bool{}, skipsLocked: true}
+	root := indirect(reflect.ValueOf(state))
+	switch root.Kind() {
+	case reflect.Invalid:
+		return w.digest(nil)
+	case reflect.Struct:
+		return w.digest(w.appendFields(nil, root))
+	default:
+		return w.digest(w.appendValue(nil, root))
+	}
+}
+
+// hasLock reports whether a value of a type has a mutex, an atomic value or the like, or points directly to one.
+func hasLock(t reflect.Type) bool {
+	isSync := func(t reflect.Type) bool { return t.PkgPath() == "sync" || t.PkgPath() == "sync/atomic" }
+	switch t.Kind() {
+	case reflect.Pointer:
+		return isSync(t.Elem())
+	case reflect.Array:
+		return hasLock(t.Elem())
+	case reflect.Struct:
+		for i := range t.NumField() {
+			if hasLock(t.Field(i).Type) {
+				return true
+			}
+		}
+	default:
+	}
+	return isSync(t)
+}
+
+// digest returns the hash of what the walker has encoded.
+func (w *stateWalker) digest(data []byte) ([sha256.Size]byte, error) {
 	slices.SortFunc(w.spans, func(a, b span) int { return cmp.Compare(a.start, b.start) })
 	for i := 1; i < len(w.spans); i++ {
 		if w.spans[i].start < w.spans[i-1].end {
@@ -40,6 +78,25 @@ type stateWalker struct {
 	spans  []span
 	starts map[uintptr]bool // of the spans; they end a cycle
 	err    error
+
+	skipsLocked bool
+	locked      map[reflect.Type]bool // the results of hasLock
+}
+
+// skips reports whether the walk leaves out the values of a type.
+func (w *stateWalker) skips(t reflect.Type) bool {
+	if !w.skipsLocked || t.Kind() != reflect.Struct {
+		return false
+	}
+	if w.locked == nil {
+		w.locked = map[reflect.Type]bool{}
+	}
+	isLocked, isKnown := w.locked[t]
+	if !isKnown {
+		isLocked = hasLock(t)
+		w.locked[t] = isLocked
+	}
+	return isLocked
 }
 
 // enter notes the memory behind v, and reports whether the walk can go on there.
@@ -76,10 +133,10 @@ func (w *stateWalker) appendValue(b []byte, v reflect.Value) []byte {
 	case reflect.Array:
 		return w.appendElements(b, v)
 	case reflect.Struct:
-		for i := range v.NumField() {
-			b = w.appendValue(b, v.Field(i))
+		if w.skips(v.Type()) {
+			return b
 		}
-		return b
+		return w.appendFields(b, v)
 	}
 	b = appendBool(b, v.IsNil())
 	if v.IsNil() {
@@ -97,7 +154,7 @@ func (w *stateWalker) appendReferenced(b []byte, v reflect.Value) []byte {
 		if v.Type() == reflect.TypeFor[*time.Location]() {
 			return appendLocation(b, v)
 		}
-		if w.enter(v, v.Type().Elem().Size()) {
+		if !w.skips(v.Type().Elem()) && w.enter(v, v.Type().Elem().Size()) {
 			return w.appendValue(b, v.Elem())
 		}
 	case reflect.Slice:
@@ -110,6 +167,13 @@ func (w *stateWalker) appendReferenced(b []byte, v reflect.Value) []byte {
 		}
 	default:
 		w.err = fmt.Errorf("it has a value of type %s", v.Type())
+	}
+	return b
+}
+
+func (w *stateWalker) appendFields(b []byte, v reflect.Value) []byte {
+	for i := range v.NumField() {
+		b = w.appendValue(b, v.Field(i))
 	}
 	return b
 }

@@ -39,7 +39,7 @@ var errorKinds = map[error][]error{
 	countersign.ErrRefused: {
 		&countersign.MalformedError{}, &countersign.LimitError{},
 		&durable.IdentityConflictError{}, &durable.UnknownOwnerError{}, &durable.StaleFenceError{}, &durable.UnknownEffectError{}, &durable.EffectAlreadyReceiptedError{},
-		&durable.StateModeMismatchError{}, &durable.PositionOverflowError{}, &durable.FenceDidNotAdvanceError{}, &durable.UnsupportedVersionError{}, &durable.RefusalError{},
+		&durable.StateModeMismatchError{}, &durable.PositionOverflowError{}, &durable.FenceDidNotAdvanceError{}, &durable.UnsupportedVersionError{}, &durable.RefusalError{}, durable.ErrUnchanged,
 		&durable.DecodeError{}, &durable.CorruptImageError{}, &proof.CorruptCheckpointError{}, &proof.ProjectionError{}, &proof.ReplayMismatchError{}, &proof.NoHistoryError{}, &durable.ClosedError{}, &countersign.RetentionGapError{},
 		&eventlog.SchemaError{}, &eventlog.SchemaChangedError{}, &eventlog.ViolationsError{}, &eventlog.SequenceOverflowError{},
 		&eventlog.UnknownObserverError{}, &eventlog.StaleObserverError{}, &eventlog.NotFailedError{},

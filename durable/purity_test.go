@@ -1,0 +1,120 @@
+package durable_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+var errNoCover = errors.New("not enough money")
+
+// wallet returns a machine whose Decide tries each movement on its state.
+func wallet[S any](initial func() S, balance func(S) *int) durable.Machine[S, int, int] {
+	apply := func(w S, cents int) S {
+		*balance(w) += cents
+		return w
+	}
+	return durable.Machine[S, int, int]{Version: 1, Initial: initial, Apply: apply, Decide: func(w S, cents int) (durable.Decision[int], error) {
+		if *balance(apply(w, cents)) < 0 {
+			return durable.Decision[int]{}, errNoCover
+		}
+		return durable.Decision[int]{Events: []int{cents}}, nil
+	}}
+}
+
+func checkWallet[S any](t *testing.T, name string, m durable.Machine[S, int, int]) {
+	t.Run(name, func(t *testing.T) {
+		log := captureWarnings(t)
+		db := memory.New()
+		host := durable.NewHost(db, m, &durable.HostOptions{Create: true, Checkpoints: &durable.CheckpointOptions{Every: 1}})
+		require.NoError(t, tell(t, host, "1", 100))
+		require.ErrorIs(t, tell(t, host, "2", -200), errNoCover)
+		require.NoError(t, tell(t, host, "3", -100), "the refused command has left nothing behind")
+		require.ErrorIs(t, tell(t, host, "4", -1), errNoCover)
+		assert.Equal(t, 1, strings.Count(log.String(), "\n"), log.String())
+		assert.Contains(t, log.String(), "Decide has changed its state")
+		saved, err := db.ReadStateCheckpoint(t.Context(), "o")
+		require.NoError(t, err)
+		assert.Zero(t, saved.Position)
+	})
+}
+
+// prices are shared by all owners, and change under their lock.
+type prices struct {
+	mu     sync.Mutex
+	ofItem map[int]int
+}
+
+type purse struct {
+	mu     sync.Mutex //nolint:unused // as in an aggregate that was ported
+	cents  int
+	prices *prices
+}
+
+func TestDecideThatChangesItsStateDoesNoHarm(t *testing.T) {
+	checkWallet(t, "slice", wallet(func() []int { return []int{0} }, func(w []int) *int { return &w[0] }))
+	checkWallet(t, "map", wallet(func() map[string]*int { return map[string]*int{"EUR": new(0)} }, func(w map[string]*int) *int { return w["EUR"] }))
+	checkWallet(t, "pointer with a lock", wallet(func() *purse { return &purse{prices: &prices{}} }, func(w *purse) *int { return &w.cents }))
+}
+
+func TestChangedStateIsNotUsedAfterAConflict(t *testing.T) {
+	captureWarnings(t)
+	db := memory.New()
+	m := wallet(func() []int { return []int{0} }, func(w []int) *int { return &w[0] })
+	other := durable.NewHost(db, m, creating)
+	require.NoError(t, tell(t, other, "1", 100))
+	var interfere sync.Once
+	decide := m.Decide
+	m.Decide = func(w []int, cents int) (durable.Decision[int], error) {
+		interfere.Do(func() { require.NoError(t, tell(t, other, "2", -10)) })
+		return decide(w, cents)
+	}
+	assert.NoError(t, tell(t, durable.NewHost(db, m, nil), "3", -90))
+}
+
+func TestPureDecideKeepsItsCacheAlongsideSharedMemory(t *testing.T) {
+	log := captureWarnings(t)
+	shared := &prices{ofItem: map[int]int{}}
+	applies := 0
+	host := durable.NewHost(memory.New(), durable.Machine[*purse, int, int]{
+		Version: 1,
+		Initial: func() *purse { return &purse{prices: shared} },
+		Apply: func(w *purse, cents int) *purse {
+			applies++
+			w.cents += cents
+			return w
+		},
+		Decide: func(_ *purse, cents int) (durable.Decision[int], error) {
+			shared.mu.Lock() // as another goroutine would during the decision
+			defer shared.mu.Unlock()
+			shared.ofItem[cents]++
+			return durable.Decision[int]{Events: []int{cents}}, nil
+		},
+	}, creating)
+	for i := range 10 {
+		require.NoError(t, tell(t, host, fmt.Sprint(i), i))
+	}
+	assert.Equal(t, 9, applies)
+	assert.Empty(t, log.String())
+}
+
+func TestStateThatCannotBeComparedFailsNoCommand(t *testing.T) {
+	log := captureWarnings(t)
+	host := durable.NewHost(memory.New(), durable.Machine[func(), int, int]{
+		Version: 1,
+		Initial: func() func() { return func() {} },
+		Apply:   func(f func(), _ int) func() { return f },
+		Decide: func(_ func(), n int) (durable.Decision[int], error) {
+			return durable.Decision[int]{Events: []int{n}}, nil
+		},
+	}, creating)
+	require.NoError(t, tell(t, host, "1", 1))
+	assert.Empty(t, log.String())
+}
