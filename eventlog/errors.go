@@ -86,6 +86,7 @@ const (
 	OpSaveObserver        = "save observer"
 	OpRetryPartition      = "retry partition"
 	OpReplayObserver      = "replay observer"
+	OpDropObserver        = "drop observer"
 	OpIndex               = "complete constraint index"
 )
 

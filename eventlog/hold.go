@@ -3,6 +3,7 @@ package eventlog
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign/internal/repeat"
@@ -31,6 +32,11 @@ type run struct {
 	beside      int               // how many of them take none of the places for new events
 	ended       chan *batch       // has room for all that can run
 	incarnation uint64            // of the events that were read, or 0
+
+	// The store refuses to drop an observer during a lease. But a runner can also be alive without one, while it is paused, cut off, or
+	// waits to take over. It must not create the observer again, which would deliver every event a second time.
+	exists    bool // a claim has shown that the observer exists
+	isDropped bool // a later claim has not found it
 }
 
 // end waits until no handler is running.
@@ -73,18 +79,39 @@ type hold struct {
 	failure error                        // of the store, when a partition's events were read
 }
 
-// hold claims the observer, calls deliver, and releases the observer.
-func (r *run) hold(ctx context.Context, deliver func(*hold) error) error {
-	if r.incarnation != 0 { // if the namespace was dropped, a claim would create a new observer
-		if _, err := r.store.ReadEvents(ctx, ReadEvents{Sequence: r.o.Sequence, Limit: 1, Incarnation: r.incarnation}); err != nil {
-			return err
+// takeLease claims the observer, and returns when it has asked for that. Only the first claim of a run can create the observer.
+func (r *run) takeLease(ctx context.Context) (state ObserverState, asked time.Time, err error) {
+	if err := r.checkIncarnation(ctx); err != nil { // another runner may have created the observer in a new namespace
+		return state, asked, err
+	}
+	req := r.claim()
+	req.MustExist = r.exists
+	state, err = repeat.WhileUnknown(ctx, repeats, func() (ObserverState, error) {
+		asked = time.Now()
+		return r.store.ClaimObserver(ctx, req)
+	})
+	_, hasOtherRunner := errors.AsType[*ObserverHeldError](err)
+	r.exists = r.exists || err == nil || hasOtherRunner
+	if _, r.isDropped = errors.AsType[*UnknownObserverError](err); r.isDropped {
+		if gone, isGone := errors.AsType[*IncarnationError](r.checkIncarnation(ctx)); isGone { // the whole namespace, a moment ago
+			err = gone
 		}
 	}
-	var asked time.Time
-	state, err := repeat.WhileUnknown(ctx, repeats, func() (ObserverState, error) {
-		asked = time.Now()
-		return r.store.ClaimObserver(ctx, r.claim())
-	})
+	return state, asked, err
+}
+
+// checkIncarnation returns an [*IncarnationError] if the namespace whose events the run has read was dropped.
+func (r *run) checkIncarnation(ctx context.Context) error {
+	if r.incarnation == 0 {
+		return nil
+	}
+	_, err := r.store.ReadEvents(ctx, ReadEvents{Sequence: r.o.Sequence, Limit: 1, Incarnation: r.incarnation})
+	return err
+}
+
+// hold claims the observer, calls deliver, and releases the observer.
+func (r *run) hold(ctx context.Context, deliver func(*hold) error) error {
+	state, asked, err := r.takeLease(ctx)
 	if err != nil {
 		return err
 	}

@@ -243,6 +243,7 @@ const (
 //   - the store is closed ([countersign.ErrClosed])
 //   - the store refuses the observer's definition ([countersign.ErrMalformed])
 //   - the namespace was dropped ([*IncarnationError])
+//   - the observer was dropped, alone or with a namespace of which this call has read no event ([*UnknownObserverError])
 //   - the observer has seen events that the sequence doesn't have, as after the restore of a
 //     backup ([*AheadError])
 //   - Run or CatchUp of the same Observer is running ([*ObserverRunningError]).
@@ -265,7 +266,7 @@ func (o *Observer) Run(ctx context.Context) error {
 		switch {
 		case ctx.Err() != nil:
 			return countersign.ContextError(ctx)
-		case isFinal(err):
+		case isFinal(err) || r.isDropped:
 			return err
 		}
 		if _, held := errors.AsType[*ObserverHeldError](err); held {

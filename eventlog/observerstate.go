@@ -115,6 +115,9 @@ type Observers interface {
 	// current holder must claim the observer again; until its lease ends, nobody else
 	// can. An idle runner notices that within a second. Events that it delivers until
 	// then may be delivered again.
+	//
+	// A replay of a projection's observer applies no record again, because the projection
+	// remembers how far it has followed each owner. To rebuild it, run it under a new name.
 	ReplayObserver(ctx context.Context, req ReplayObserver) (ObserverState, error)
 
 	// ReadObserver returns the state of an observer. If it doesn't exist, the error is

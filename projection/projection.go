@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -36,12 +37,15 @@ type FactFunc func(owner string, r durable.Record) (*proof.Fact, error)
 
 // Options are the options of a [Projection]. The zero value is useful.
 type Options struct {
-	Concurrency int           // how many owners are followed at the same time; 0 is [eventlog.DefaultConcurrency]
-	Lease       time.Duration // how long others wait before they take over; 0 is [eventlog.DefaultLease]
-	Logger      *slog.Logger  // for failures that are retried; nil is [slog.Default]
+	// Concurrency is how many owners are followed at the same time; 0 is [eventlog.DefaultConcurrency]. Set it to 1 if your function
+	// reads a row that several owners share, and writes it back. Otherwise concurrent transactions overwrite each other's changes.
+	Concurrency int
+
+	Lease  time.Duration // how long others wait before they take over; 0 is [eventlog.DefaultLease]
+	Logger *slog.Logger  // for failures that are retried; nil is [slog.Default]
 
 	// IDPrefix selects the owners whose ids begin with it: pass that of their [durable.Machine]. Empty selects all. The projection stores
-	// nothing for other owners, so don't [Wait] for them.
+	// nothing for other owners, so don't [Wait] for them. If you change the prefix, also change the projection's name.
 	IDPrefix string
 }
 
@@ -177,13 +181,14 @@ func (p *Projection) prepare() *Projection {
 	if p.err != nil {
 		return p
 	}
+	fence := new(atomic.Uint64) // an observer has one run at a time
 	handle := func(ctx context.Context, d eventlog.Delivery) error {
 		if !strings.HasPrefix(d.Source, p.o.IDPrefix) {
 			return nil
 		}
-		return p.catchUp(ctx, d.Source, runOf(ctx).fence.Load())
+		return p.catchUp(ctx, d.Source, fence.Load())
 	}
-	p.observer, p.err = eventlog.NewObserver(runLog{p.store}, handle, eventlog.ObserverOptions{
+	p.observer, p.err = eventlog.NewObserver(fencedLog{p.store, fence}, handle, eventlog.ObserverOptions{
 		Name: observerPrefix + p.name, Sequence: Feed(), Concurrency: p.o.Concurrency, Lease: p.o.Lease, Logger: p.o.Logger,
 	})
 	return p
@@ -191,6 +196,9 @@ func (p *Projection) prepare() *Projection {
 
 // Key returns the observer of the [Feed] that a projection uses, for operators: owners whose records can't be applied
 // are its partitions. They can be retried, but not skipped: to leave out a record, let your function ignore it, and retry.
+//
+// A replay of this observer applies no record again, because the projection remembers how far it has followed each owner. To rebuild
+// it, run it under a new name: see [Projection].
 func Key(name string) eventlog.ObserverKey {
 	return eventlog.ObserverKey{Sequence: Feed(), Name: observerPrefix + name}
 }
@@ -206,7 +214,7 @@ func (p *Projection) Run(ctx context.Context) error {
 	if err := p.check(); err != nil {
 		return err
 	}
-	return untilDropped(ctx, p.observer.Run)
+	return p.observer.Run(ctx)
 }
 
 // CatchUp follows the owners to where they are now, and returns. Owners that fail are not in its error: see [Key]. An owner
@@ -216,7 +224,7 @@ func (p *Projection) CatchUp(ctx context.Context) error {
 	if err := p.check(); err != nil {
 		return err
 	}
-	return untilDropped(ctx, p.observer.CatchUp)
+	return p.observer.CatchUp(ctx)
 }
 
 func (p *Projection) check() error {

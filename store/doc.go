@@ -43,6 +43,7 @@
 //   - [eventlog.Indexer]: BuildIndex
 //   - [eventlog.Observers]: ClaimObserver, SaveObserver, RetryPartition, ReplayObserver,
 //     ReadObserver, ListObservers, ReadPartitions
+//   - [eventlog.ObserverDropper]: DropObserver
 //   - [receipt.Store]: AppendWithReceipt, RecordEffect, ReadReceipt, ListReceipts
 //   - [ack.Ledger]: AdmitDelivery, RecordEvidence, GetEvidence, ListEvidence
 //   - [ack.Operations]: CountEvidence, FindEvidence, ListRefusedDeliveries, PruneEvidence

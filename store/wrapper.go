@@ -146,6 +146,15 @@ func (w Wrapper) BuildIndex(ctx context.Context, s eventlog.Sequence) (eventlog.
 	return db.BuildIndex(ctx, s)
 }
 
+// DropObserver implements [eventlog.ObserverDropper].
+func (w Wrapper) DropObserver(ctx context.Context, req eventlog.DropObserver) error {
+	db, err := require[eventlog.ObserverDropper](w.Backend, "DropObserver")
+	if err != nil {
+		return err
+	}
+	return db.DropObserver(ctx, req)
+}
+
 // Prune implements [retention.Store].
 func (w Wrapper) Prune(ctx context.Context, p retention.Policy) (retention.Pruned, error) {
 	db, err := require[retention.Store](w.Backend, "Prune")

@@ -36,7 +36,7 @@ type Relays = outbox.Relays
 // Projections implements [projection.Store].
 type Projections = projections.Projections
 
-// Events implements [eventlog.Store], [eventlog.Indexer], [eventlog.Observers] and [receipt.Store].
+// Events implements [eventlog.Store], [eventlog.Indexer], [eventlog.Observers], [eventlog.ObserverDropper] and [receipt.Store].
 type Events = events.Events
 
 // Queues implements [trigger.Store], [occurrence.Queue], [occurrence.Operations], [occurrence.Schedules], [occurrence.Waker],
@@ -63,32 +63,33 @@ type Acts = acts.Acts
 type Keys = seal.Keys
 
 var (
-	_ ack.Ledger            = (*Ledger)(nil)
-	_ ack.Operations        = (*Ledger)(nil)
-	_ audit.Store           = (*Acts)(nil)
-	_ countersign.KeyStore  = (*Keys)(nil)
-	_ durable.Operations    = (*Owners)(nil)
-	_ durable.StateStore    = (*Owners)(nil)
-	_ durable.Store         = (*Owners)(nil)
-	_ eventlog.Indexer      = (*Events)(nil)
-	_ eventlog.Observers    = (*Events)(nil)
-	_ eventlog.Store        = (*Events)(nil)
-	_ occurrence.Eraser     = (*Queues)(nil)
-	_ occurrence.Waker      = (*Queues)(nil)
-	_ occurrence.Operations = (*Queues)(nil)
-	_ occurrence.Queue      = (*Queues)(nil)
-	_ occurrence.Schedules  = (*Queues)(nil)
-	_ once.Answers          = (*AnswerReader)(nil)
-	_ once.Eraser           = (*Retention)(nil)
-	_ once.Tx               = (*Answers)(nil)
-	_ projection.Store      = (*Projections)(nil)
-	_ receipt.Store         = (*Events)(nil)
-	_ relay.Operations      = (*Relays)(nil)
-	_ relay.Sender          = (*Relays)(nil)
-	_ relay.Store           = (*Relays)(nil)
-	_ retention.Erasures    = (*Retention)(nil)
-	_ retention.Store       = (*Retention)(nil)
-	_ trigger.Store         = (*Queues)(nil)
+	_ ack.Ledger               = (*Ledger)(nil)
+	_ ack.Operations           = (*Ledger)(nil)
+	_ audit.Store              = (*Acts)(nil)
+	_ countersign.KeyStore     = (*Keys)(nil)
+	_ durable.Operations       = (*Owners)(nil)
+	_ durable.StateStore       = (*Owners)(nil)
+	_ durable.Store            = (*Owners)(nil)
+	_ eventlog.Indexer         = (*Events)(nil)
+	_ eventlog.ObserverDropper = (*Events)(nil)
+	_ eventlog.Observers       = (*Events)(nil)
+	_ eventlog.Store           = (*Events)(nil)
+	_ occurrence.Eraser        = (*Queues)(nil)
+	_ occurrence.Waker         = (*Queues)(nil)
+	_ occurrence.Operations    = (*Queues)(nil)
+	_ occurrence.Queue         = (*Queues)(nil)
+	_ occurrence.Schedules     = (*Queues)(nil)
+	_ once.Answers             = (*AnswerReader)(nil)
+	_ once.Eraser              = (*Retention)(nil)
+	_ once.Tx                  = (*Answers)(nil)
+	_ projection.Store         = (*Projections)(nil)
+	_ receipt.Store            = (*Events)(nil)
+	_ relay.Operations         = (*Relays)(nil)
+	_ relay.Sender             = (*Relays)(nil)
+	_ relay.Store              = (*Relays)(nil)
+	_ retention.Erasures       = (*Retention)(nil)
+	_ retention.Store          = (*Retention)(nil)
+	_ trigger.Store            = (*Queues)(nil)
 
 	_ occurrence.LimitConfigurer = (*Queues)(nil)
 )

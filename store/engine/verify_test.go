@@ -246,7 +246,6 @@ func TestVerifyFindsDamage(t *testing.T) {
 		{"inbox_missing", "inbox", values{"committed_through": int64(2)}, nil},
 		{"owner_state", "owners", nil, values{"moved": int64(7)}},
 		{"timer_missing", "outbox", values{"effect_id": "timer1"}, nil},
-		{"checkpoint_missing", "checkpoints", values{"projection": "p", "owner_id": "history"}, nil},
 		{"checkpoint_missing", "checkpoints", values{"projection": "p", "owner_id": "history"}, values{"through": int64(2)}},
 		{"store_id", "store", values{"name": "id"}, nil},
 		{"answer", "answers", nil, values{"answer": []byte("{")}},

@@ -383,6 +383,13 @@ func (b *broken) BuildIndex(ctx context.Context, q eventlog.Sequence) (eventlog.
 	return through(ctx, b, q, b.handle.BuildIndex)
 }
 
+func (b *broken) DropObserver(ctx context.Context, req eventlog.DropObserver) error {
+	_, err := through(ctx, b, req, func(ctx context.Context, req eventlog.DropObserver) (struct{}, error) {
+		return struct{}{}, b.handle.DropObserver(ctx, req)
+	})
+	return err
+}
+
 func (b *broken) Close() error {
 	if b.fault.closes != nil {
 		return b.fault.closes(b)

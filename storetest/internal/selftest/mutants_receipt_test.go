@@ -233,6 +233,9 @@ var observerMutants = []mutant{
 		}
 		return b.Backend.SaveObserver(ctx, saving{Key: r.Key, Fence: s.Fence, Next: r.From})
 	})},
+	{"drops no observer", "results/observers", instead(func(context.Context, *broken, eventlog.DropObserver, func(eventlog.DropObserver) (any, error)) (any, error) {
+		return struct{}{}, nil
+	})},
 	{"does not mark a replay", inEvents, shows(func(s *eventlog.ObserverState) { s.ReplayBefore = 0 })},
 	{"replays all partitions instead of one", inEvents, sends(func(_ *broken, r *eventlog.ReplayObserver) { r.Source = "" })},
 	{"lists partitions whatever their case", inNames, shows(func(all *[]eventlog.Partition) {

@@ -75,6 +75,7 @@ const (
 	NeedAnswerEraser     Need = "once.Eraser" + OfBackend
 	NeedStates           Need = "durable.StateStore" + OfBackend
 	NeedIndexer          Need = "eventlog.Indexer" + OfBackend
+	NeedObserverDropper  Need = "eventlog.ObserverDropper" + OfBackend
 	needErasures         Need = "retention.Erasures" + OfBackend
 	NeedKeyStore         Need = "countersign.KeyStore" + OfBackend
 
@@ -100,6 +101,7 @@ var interfaceTypes = map[Need]reflect.Type{
 	NeedEvents:           reflect.TypeFor[eventlog.Store](),
 	NeedObservers:        reflect.TypeFor[eventlog.Observers](),
 	NeedIndexer:          reflect.TypeFor[eventlog.Indexer](),
+	NeedObserverDropper:  reflect.TypeFor[eventlog.ObserverDropper](),
 	NeedReceipts:         reflect.TypeFor[receipt.Store](),
 	NeedTriggers:         reflect.TypeFor[trigger.Store](),
 	NeedQueue:            reflect.TypeFor[occurrence.Queue](),

@@ -47,23 +47,15 @@ func DropProjection(ctx context.Context, tx driver.Tx, name string, dropCheckpoi
 	if err := reserveProjection(ctx, tx, key); err != nil {
 		return err
 	}
-	observer, err := readObserver(ctx, tx, schema.LockObserver, key)
+	observer, err := lockIdleObserver(ctx, tx, key)
 	if err != nil {
 		return err
-	}
-	if observer != nil && observer.State.Holder != "" && observer.State.Now.Before(observer.State.LeaseUntil) {
-		return &eventlog.ObserverHeldError{Observer: key, Holder: observer.State.Holder, Until: observer.State.LeaseUntil}
 	}
 	err = dropCheckpoints()
 	if err != nil || observer == nil {
 		return err
 	}
-	for _, t := range []*driver.Table{&schema.PartitionTable.Table, &schema.SkipTable.Table, &schema.ObserverTable.Table} {
-		if _, err := tx.DeleteAll(ctx, t, observer.Key); err != nil {
-			return err
-		}
-	}
-	return nil
+	return deleteObserver(ctx, tx, observer.Key)
 }
 
 // errSkipInProjection refuses a skip. An event of the feed stands for all new records of an owner, so

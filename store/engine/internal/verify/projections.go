@@ -31,7 +31,8 @@ func (v *verifier) readProjections(ctx context.Context) error {
 	return nil
 }
 
-// projected checks that each projection which has passed the owner in the feed has its checkpoint.
+// projected checks that no projection which has passed the owner in the feed has a checkpoint that is behind. An absent checkpoint is
+// no damage: a projection stores nothing for the owners that its IDPrefix leaves out, and the prefix is not stored.
 func (c *ownerCheck) projected(number uint64) {
 	if c.isSnapshot || c.Closed == schema.OwnerErased || c.Listed == 0 {
 		return
@@ -46,7 +47,8 @@ func (c *ownerCheck) projected(number uint64) {
 				return
 			}
 			refer(c.verifier, schema.PagedOf, schema.PagedRow{Projection: name, Owner: c.ID}, func(paged *schema.PagedRow) {
-				if paged == nil || paged.Through < c.Listed {
+				isAbsent := whole == nil && paged == nil
+				if !isAbsent && (paged == nil || paged.Through < c.Listed) {
 					c.setAside(name, o.Key)
 				}
 			})
@@ -63,7 +65,8 @@ func (c *ownerCheck) setAside(name string, observer int64) {
 		}
 		refer(c.verifier, skipsOf, partition, func(skipped *schema.PartitionRow) {
 			if skipped == nil {
-				c.wrong("checkpoint_missing", fmt.Sprintf(" in projection %q", name), "the projection has passed position %d, and has no checkpoint of it", c.Listed)
+				c.wrong("checkpoint_missing", fmt.Sprintf(" in projection %q", name),
+					"the projection has passed position %d, and its checkpoint is behind: rebuild it under a new name, also if you have changed its IDPrefix", c.Listed)
 			}
 		})
 	})

@@ -190,5 +190,13 @@ func compareObservers(p *Pair) {
 	p.reopen()
 	p.db.Clock.Pass(time.Minute)
 	readAll()
+	if p.has("DropObserver") {
+		drop := eventlog.DropObserver{Key: key, Operator: scriptOperator, Reason: scriptReason}
+		p.refuse("DropObserver", drop) // during the lease
+		p.db.Clock.Pass(eventlog.MaxLease)
+		p.write("DropObserver", drop)
+		p.refuse("DropObserver", drop)
+		readAll()
+	}
 	p.write("DropNamespace", scriptSpace)
 }
