@@ -119,6 +119,7 @@ func (t *task) answer(e Evidence, err error) bool {
 		err = errors.Join(ErrNoEvidence, err)
 	}
 	t.errorText = t.o.errorTextOf(err, t.c)
+	noteJobErrorText(t.delivery, t.errorText)
 	reason := t.c.redact(err)
 	if errors.Is(err, ErrNoEvidence) {
 		reason = ErrNoEvidence.Error()

@@ -25,7 +25,8 @@ import (
 // A job is also quarantined if its handler returns [github.com/countersign/countersign/once.Refuse], unless you have wrapped the
 // [Delivery]. The zero scope is [countersign.DefaultScope].
 //
-// The source defines no [occurrence.Limit], but those that a worker has stored bind it. [occurrence.Limit.Throttled] pauses one of those,
+// The source knows no [occurrence.JobOptions], so by default the jobs of a kind run one at a time: prefer [JobsOf]. The settings and
+// limits that a worker or an operator has stored bind it. [occurrence.Limit.Throttled] pauses one of those limits,
 // unless you have wrapped the [Delivery]. A gate takes that error for [NotDone], and counts the attempt. Other consumers count none.
 //
 // If an operator cancels a running job, its handler's context ends with an [*occurrence.LeaseLostError], unless you have wrapped
@@ -34,10 +35,42 @@ func Jobs(q occurrence.Queue, scope countersign.Scope, triggers ...string) Sourc
 	if q == nil {
 		return nil
 	}
-	j := &jobs{queue: q, claim: occurrence.ClaimOccurrences{Scope: scope, Worker: "gate/" + rand.Text(), Triggers: triggers, Wait: time.Minute}}
+	return newJobs(q, occurrence.ClaimOccurrences{Scope: scope, Triggers: triggers})
+}
+
+// JobsOf is like [Jobs] for one kind of job, whose Concurrency, RateLimit and Limits then apply as they do for a worker. Each delivery
+// counts against them, also one that only looks up a call in doubt. Each consumer still handles at most [Options].Concurrency jobs.
+//
+// The consumer decides on retries and timeouts, so the kind's other options have no effect. The message's payload is the job's JSON.
+// If the kind is nil or malformed, the consumer returns the error.
+func JobsOf[Payload any](q occurrence.Queue, scope countersign.Scope, kind *occurrence.Job[Payload]) Source {
+	w := occurrence.NewWorker(q, scope, occurrence.WorkerOptions{}) // it never runs, and only tells what it would claim
+	kind.Handle(w, func(context.Context, Payload, occurrence.Claimed) error { return nil })
+	return jobsOfWorker(q, w)
+}
+
+func jobsOfWorker(q occurrence.Queue, w *occurrence.Worker) Source {
+	if q == nil {
+		return nil
+	}
+	described, err := jobstep.WorkerOf(w).Claim()
+	claim := described.(occurrence.ClaimOccurrences)
+	for kind, d := range claim.Definitions {
+		d.AttemptLimit = 0 // with a limit of 1, one crash would quarantine a job before the gate has looked up its call
+		claim.Definitions[kind] = d
+	}
+	j := newJobs(q, claim)
+	j.configErr = err
+	return j
+}
+
+func newJobs(q occurrence.Queue, claim occurrence.ClaimOccurrences) *jobs {
+	claim.Worker = "gate/" + rand.Text()
+	claim.Wait = time.Minute
+	j := &jobs{queue: q, claim: claim}
 	j.link = jobhost.NewObserver(j.running.connect)
 	j.turn = make(chan struct{}, 1)
-	j.recovery = &runner.Recovery{Queue: q, Link: j.link, Scope: scope, Worker: j.claim.Worker, Lease: occurrence.DefaultLease, Release: j.releaseLost}
+	j.recovery = &runner.Recovery{Queue: q, Link: j.link, Scope: claim.Scope, Worker: j.claim.Worker, Lease: occurrence.DefaultLease, Release: j.releaseLost}
 	return j
 }
 
@@ -47,6 +80,8 @@ type jobs struct {
 	link    *jobhost.Link
 	running runningJobs
 
+	configErr error // of the kind; each Receive returns it
+
 	recovery *runner.Recovery
 	turn     chan struct{} // has a value during a Receive, because the recovery needs one claim at a time
 }
@@ -54,6 +89,9 @@ type jobs struct {
 func (*jobs) Confirms() bool { return true }
 
 func (j *jobs) Receive(ctx context.Context) (Delivery, error) {
+	if j.configErr != nil {
+		return nil, j.configErr
+	}
 	select {
 	case j.turn <- struct{}{}:
 		defer func() { <-j.turn }()
@@ -91,13 +129,14 @@ func (j *jobs) releaseLost(ctx context.Context, l jobhost.Lease) error {
 }
 
 type job struct {
-	queue    occurrence.Queue
-	running  *runningJobs
-	recovery *runner.Recovery
-	log      *slog.Logger
-	failure  string                           // see [noteJobFailure]
-	isOutage atomic.Bool                      // see [noteJobOutage]
-	throttle atomic.Pointer[jobstep.Throttle] // see [noteJobThrottle]
+	queue     occurrence.Queue
+	running   *runningJobs
+	recovery  *runner.Recovery
+	log       *slog.Logger
+	failure   string                           // see [noteJobFailure]
+	errorText string                           // see [noteJobErrorText]
+	isOutage  atomic.Bool                      // see [noteJobOutage]
+	throttle  atomic.Pointer[jobstep.Throttle] // see [noteJobThrottle]
 	occurrence.Claimed
 }
 
@@ -148,7 +187,7 @@ func (j *job) Extend(ctx context.Context) error {
 }
 
 func (j *job) Reject(ctx context.Context, reason string) error {
-	result, err := j.queue.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: j.Scope, Lease: j.Lease, Error: reason, Never: true})
+	result, err := j.queue.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: j.Scope, Lease: j.Lease, Error: j.withErrorText(reason), Never: true})
 	j.recovery.Forget(j.ID, j.Epoch, err)
 	j.logQuarantine(result)
 	return err

@@ -2,6 +2,7 @@ package ack
 
 import (
 	"cmp"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack/internal/receiver"
@@ -26,6 +27,22 @@ func noteJobFailure(d Delivery, text string) {
 	}
 }
 
+// noteJobErrorText keeps what [Options].StoreErrorText allows of a handler's error, if the delivery is a job. A job never becomes a dead
+// letter, so the text goes into its own error.
+func noteJobErrorText(d Delivery, text string) {
+	if j := jobOf(d); j != nil {
+		j.errorText = text
+	}
+}
+
+// withErrorText returns the error that the job gets for a reason.
+func (j *job) withErrorText(reason string) string {
+	if strings.Contains(reason, j.errorText) { // there is none, or it is safe
+		return reason
+	}
+	return reason + ": " + j.errorText
+}
+
 // noteJobOutage says that the database has kept the handler from beginning, if the delivery is a job.
 func noteJobOutage(d Delivery) {
 	if j := jobOf(d); j != nil {
@@ -37,12 +54,12 @@ func noteJobOutage(d Delivery) {
 func (j *job) setbackOf(reason string, delay time.Duration) jobwait.Setback {
 	switch reason {
 	case reasonInDoubt:
-		return jobwait.Setback{Wait: jobwait.InDoubt}
+		return jobwait.Setback{Wait: jobwait.InDoubt, Error: j.errorText}
 	case "", reasonUnpublished, reasonReserved, reasonThrottled, receiver.ReasonStop:
 		return jobwait.Setback{}
 	}
 	if delay == 0 && j.failure == "" { // it was not tried
 		return jobwait.Setback{}
 	}
-	return jobwait.Setback{Wait: jobwait.Retrying, Error: cmp.Or(j.failure, reason), IsOutage: reason == receiver.ReasonOutage || j.isOutage.Load()}
+	return jobwait.Setback{Wait: jobwait.Retrying, Error: j.withErrorText(cmp.Or(j.failure, reason)), IsOutage: reason == receiver.ReasonOutage || j.isOutage.Load()}
 }

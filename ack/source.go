@@ -70,6 +70,8 @@ type Options struct {
 
 	// StoreErrorText stores the text of a handler's latest error with the body of its dead letter, after the contract's Redact. Only
 	// operators who may see payloads can read it, and it is deleted with the letter. The ledger and the log still get only its type.
+	//
+	// With [Jobs] and [JobsOf], the text becomes part of the job's error, as with a worker, unless you have wrapped the [Delivery].
 	StoreErrorText bool
 }
 

@@ -135,6 +135,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	switch {
 	case isOwnFailure:
 		d.errorText = c.options.errorTextOf(failure, Contract{})
+		noteJobErrorText(d, d.errorText)
 		attempts, err := c.countFailure(ctx, d, text)
 		if err != nil { // the handler has probably met the same outage
 			isOwnFailure = false

@@ -204,8 +204,22 @@ type attempt = jobstep.Carrier
 // Effect returns the identity of an effect of this occurrence, for package
 // [github.com/countersign/countersign/receipt]. However often the occurrence is tried, the effect
 // is recorded once.
+//
+// Prefer [Claimed.OwnEffect]. If ns is not the namespace of the job's queue, the job does not show the receipt, and its erasure
+// leaves the response. Only a job in the queue of an application has its receipts in all namespaces of its event store.
 func (c Claimed) Effect(ns countersign.Namespace, name string) receipt.Effect {
 	return receipt.Effect{Key: receipt.Key{Namespace: ns, Occurrence: c.ID, Effect: name}, Epoch: c.Epoch}
+}
+
+// OwnEffect is [Claimed.Effect] in the namespace of the job's queue. Operators see the receipt with the job, and an erasure of the job
+// empties it. Its events are appended in that namespace too.
+//
+// The queue of an application has no namespace. Its jobs' own receipts are in the namespace "countersign.application", so use Effect
+// there if you append events.
+//
+// The namespace is part of a receipt's key. If a handler has used another one so far, let its jobs finish before you switch.
+func (c Claimed) OwnEffect(name string) receipt.Effect {
+	return c.Effect(jobstep.Namespace(c.Scope), name)
 }
 
 // Complete completes the occurrence in a transaction of its handler, so that it commits together with the handler's own

@@ -98,7 +98,9 @@ type Worker struct {
 func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	scope = queueOf(scope)
 	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope})
-	return &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
+	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
+	jobstep.WorkerOf(w).Claim = func() (any, error) { return w.claimOfKinds() }
+	return w
 }
 
 // Handle sets the handler of a trigger. Call it before [Worker.Run]. The worker claims only what it has
@@ -218,11 +220,11 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	case w.o.Concurrency < 0 || w.o.Timeout < 0 || w.o.StopTimeout < 0 || w.o.RateLimitWait < 0:
 		return nil, &countersign.MalformedError{Field: "worker's option", Reason: "is negative"}
 	}
-	definitions, err := w.definitions()
+	claim, err := w.claimOfKinds()
 	if err != nil {
 		return nil, err
 	}
-	r := &run{options: maps.Clone(w.options), logsPostponed: w.o.Logger != nil, queue: w.queue, o: w.o, handlers: maps.Clone(w.handlers), freed: make(chan struct{}, 1), tasks: map[*task]bool{}}
+	r := &run{claim: claim, options: maps.Clone(w.options), logsPostponed: w.o.Logger != nil, queue: w.queue, o: w.o, handlers: maps.Clone(w.handlers), freed: make(chan struct{}, 1), tasks: map[*task]bool{}}
 	if w.o.TakeNewJobs {
 		r.newJobs, err = runner.NewJobsOf(w.queue)
 		if err != nil {
@@ -256,19 +258,29 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	if w.o.ID != "" {
 		id = w.o.ID + "/" + id[:8]
 	}
-	r.claim = ClaimOccurrences{Scope: w.scope, Worker: id, Lease: r.o.Lease, Triggers: slices.Sorted(maps.Keys(r.handlers)), Wait: claimWait, Definitions: definitions}
-	r.claim.Limits = w.limits()
-	for _, limits := range r.claim.Limits {
-		if len(limits) > 0 {
-			err = port.CheckCarriesLimits(w.queue)
-			break
-		}
-	}
-	if err != nil {
-		return nil, err
-	}
+	r.claim.Worker = id
+	r.claim.Lease = r.o.Lease
+	r.claim.Wait = claimWait
 	r.o.Logger = r.o.Logger.With("worker", id)
 	return r, r.claim.Check()
+}
+
+// claimOfKinds returns the part of a claim that says which kinds of jobs the worker takes, and with which settings and limits.
+func (w *Worker) claimOfKinds() (ClaimOccurrences, error) {
+	if w.err != nil {
+		return ClaimOccurrences{}, w.err
+	}
+	definitions, err := w.definitions()
+	if err != nil {
+		return ClaimOccurrences{}, err
+	}
+	claim := ClaimOccurrences{Scope: w.scope, Triggers: slices.Sorted(maps.Keys(w.handlers)), Definitions: definitions, Limits: w.limits()}
+	for _, limits := range claim.Limits {
+		if len(limits) > 0 {
+			return claim, port.CheckCarriesLimits(w.queue)
+		}
+	}
+	return claim, nil
 }
 
 // Run handles occurrences until ctx ends. Then it waits for the running handlers, and returns the

@@ -3,7 +3,7 @@
 //
 // Start with [GetOrPropose], which returns the receipt of an [Effect], or else commits your [Proposal] together with a new receipt:
 //
-//	res, err := receipt.GetOrPropose(ctx, db, job.Effect(ns, "invoice-created"), func(ctx context.Context) (receipt.Proposal, error) {
+//	res, err := receipt.GetOrPropose(ctx, db, job.OwnEffect("invoice-created"), func(ctx context.Context) (receipt.Proposal, error) {
 //		return receipt.Proposal{Events: []eventlog.Event{created}, Response: number}, nil
 //	})
 //

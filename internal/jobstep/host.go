@@ -51,12 +51,15 @@ func (a *Attempt) Host() Host { return a.host }
 // ErrNoHandlers is the error of a worker that was given nothing to do, and no malformed handler either. Package app allows that.
 var ErrNoHandlers error = &countersign.MalformedError{Field: "worker", Reason: "has no handlers: call Handle of a job or a flow before Run"}
 
-// A Worker has what the packages flow, countersigntest and app need of a worker. It is filled in before the worker runs.
+// A Worker has what the packages flow, ack, countersigntest and app need of a worker. It is filled in before the worker runs.
 type Worker struct {
 	Queue any               // an occurrence.Queue
 	Scope countersign.Scope // a queue, or an event store
 
 	Triggers []string // that have a handler
+
+	// Claim returns an occurrence.ClaimOccurrences with the kinds that have a handler, and with their settings and limits.
+	Claim func() (claim any, err error)
 
 	// TooLate is set while a service of package app runs the worker. Handle then calls it, and sets no handler.
 	TooLate func(trigger string)

@@ -43,5 +43,5 @@ type Setback struct {
 	IsOutage bool
 
 	Wait  Wait   // Retrying or InDoubt; empty if there is no setback
-	Error string // of Retrying
+	Error string // required with Retrying, and optional with InDoubt
 }

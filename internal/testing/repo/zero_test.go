@@ -50,7 +50,7 @@ var zeros = []any{
 
 // functions are those that take what can be nil.
 var functions = []any{
-	durable.Recover, proof.ReconcileOwner, proof.NewHistoryHasher, proof.NewProjector, proof.Project, proof.Reconcile, proof.CertifyReplay,
+	durable.Recover, durable.History, durable.Types[any], proof.ReconcileOwner, proof.NewHistoryHasher, proof.NewProjector, proof.Project, proof.Reconcile, proof.CertifyReplay,
 	durable.RefusesDelivery, durable.NotYet, proof.RepairIntent, proof.FingerprintHistory,
 	eventlog.NewObserver, eventlog.NewTxObserver[*memory.Tx], eventlog.WaitObserved, eventlog.Events, eventlog.Follow,
 	receipt.Append, receipt.Record, receipt.Get, receipt.List, receipt.GetOrPropose, receipt.RefusesDelivery,
@@ -63,7 +63,7 @@ var functions = []any{
 	postgres.New, postgres.Migrate, postgres.Classify, mongo.Open, mongo.New, mongo.Migrate, mongo.Classify,
 	countersign.KindOf, countersign.WithoutKind,
 	retention.Run, retention.PruneAll, relay.New, relay.NewTx[*memory.Tx], relay.Rejected, relay.Never,
-	ack.NewGate, ack.Once[int, *memory.Tx], ack.Atomic[*memory.Tx], ack.Jobs, ack.Resolve, ack.LookUpEffect, ack.NotDone, ack.NotReached, ack.Never, ack.Decide, ack.FingerprintOf,
+	ack.NewGate, ack.Once[int, *memory.Tx], ack.Atomic[*memory.Tx], ack.Jobs, ack.JobsOf[int], ack.Resolve, ack.LookUpEffect, ack.NotDone, ack.NotReached, ack.Never, ack.Decide, ack.FingerprintOf,
 	flow.Tx[int, *memory.Tx], flow.Step[int], flow.Call[int], flow.Sleep, flow.WaitAll[int], flow.Since, flow.Removed, flow.Check, flow.IsFinal,
 	flow.UndoTx[int, *memory.Tx], flow.UndoStep[int], flow.Undo[int], flow.UndoChild[int, int],
 	projection.Read, projection.Wait, projection.Reconcile, projection.ReconcileAll, projection.Moves, projection.NewTx[*memory.Tx],
@@ -109,6 +109,10 @@ func callWithZeros(t *testing.T, name string, f reflect.Value) {
 					for _, err := range r {
 						assert.NotNil(t, countersign.KindOf(err), "%s: %v", name, err)
 						break
+					}
+				case iter.Seq2[durable.Record, error]:
+					for _, err := range r {
+						assert.NotNil(t, countersign.KindOf(err), "%s: %v", name, err)
 					}
 				case interface{ AckSafe() bool }:
 					assert.False(t, r.AckSafe(), name)

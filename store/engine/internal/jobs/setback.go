@@ -1,10 +1,12 @@
 package jobs
 
 import (
+	"cmp"
 	"math"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 )
@@ -22,6 +24,7 @@ func decideRelease(i queuerules.Item, req occurrence.ReleaseOccurrence, setback 
 	}
 	if setback.Wait == jobwait.InDoubt {
 		d.Item.WaitReason = string(jobwait.InDoubt)
+		d.Item.LastError = cmp.Or(repeat.ErrorText(setback.Error, occurrence.MaxErrorBytes), d.Item.LastError)
 	}
 	if setback.Wait != jobwait.Retrying {
 		return d, nil
