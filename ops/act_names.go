@@ -47,6 +47,9 @@ func NameActs(ctx context.Context, db store.Backend, acts []audit.Act) ([]Act, e
 	}
 	for n, a := range named {
 		named[n].IsGone = erased[a.Subject] || erased[ownerOfEffect(a.Subject)]
+		if record.IsReplayOfProjection(Action(a.Action), a.Subject) {
+			named[n].Title = titleOfReplay(a.Subject)
+		}
 	}
 	namer, canName := v.Reader.(inspect.Namer)
 	if !canName {
@@ -61,6 +64,12 @@ func NameActs(ctx context.Context, db store.Backend, acts []audit.Act) ([]Act, e
 		}
 	}
 	return named, nil
+}
+
+// titleOfReplay names the observer of a projection, and says what its replay has not done.
+func titleOfReplay(partition countersign.Subject) string {
+	_, names, _ := partition.Parse()
+	return fmt.Sprintf("%s (%s)", record.ObserverOf(names).Name, record.ProjectionReplayNote)
 }
 
 // ownerOfEffect returns "" for another kind of subject.

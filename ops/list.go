@@ -46,6 +46,8 @@ func States(kind string) []string { return list.States(kind) }
 // In a list by the reason of a wait, the delayed ones come first. Jobs with a limit key take turns, so they are listed key by key,
 // before the other waiting ones.
 //
+// Owners are in the order of their ids. Those that carry the messages of relay.Send are left out.
+//
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
 // State "failed" or "running", the reason of a wait, or a State of another kind than job.
 // A filter that makes no sense is a [*countersign.MalformedError].

@@ -219,7 +219,7 @@ func TestPagesHaveEachItemOnce(t *testing.T) {
 			}
 		}
 		assert.Equal(t, 3+3+3+3+2, parts)
-		for _, f := range []ops.Filter{{Kind: "owner"}, {Kind: "effect", State: occurrence.Waiting}, {Trigger: "job/1"}, {After: "x"}, {Limit: -1}} {
+		for _, f := range []ops.Filter{{Kind: "message"}, {Kind: "effect", State: occurrence.Waiting}, {Trigger: "job/1"}, {After: "x"}, {Limit: -1}} {
 			_, err := ops.List(t.Context(), db, f)
 			assert.ErrorIs(t, err, countersign.ErrMalformed, "%+v", f)
 		}

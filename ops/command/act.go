@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/actionrule"
 )
@@ -147,5 +148,6 @@ func isRefusal(err error) bool {
 	}
 	_, pending := errors.AsType[*durable.PendingEffectsError](err)
 	_, reserved := errors.AsType[*ack.ReservedError](err)
-	return pending || reserved || errors.Is(err, countersign.ErrConflict) || errors.Is(err, countersign.ErrRefused) && !errors.Is(err, countersign.ErrMalformed)
+	_, held := errors.AsType[*eventlog.ObserverHeldError](err)
+	return pending || reserved || held || errors.Is(err, countersign.ErrConflict) || errors.Is(err, countersign.ErrRefused) && !errors.Is(err, countersign.ErrMalformed)
 }

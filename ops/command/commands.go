@@ -49,11 +49,12 @@ var commands = []command{
 		},
 	},
 	{
-		name: "list", args: "[LIST | JOB-KIND]", about: "List jobs, flows, dead letters and other records. Without -state, it lists those that need attention. A LIST is jobs, flows, outbox, dead-letters, calls, partitions, schedules or kinds.", example: "-state waiting send-invoice",
+		name: "list", args: "[LIST | JOB-KIND]", about: "List jobs, flows, dead letters and other records. Without -state, it lists those that need attention. A LIST is jobs, flows, outbox, dead-letters, calls, partitions, schedules, kinds or owners.", example: "-state waiting send-invoice",
 		own: (*call).isKind, most: 1, run: printList, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.IntVar(&o.limit, "limit", 100, "at most so many; 0 is all")
 			filtering(o, f)
+			f.StringVar(&o.ownerPrefix, "prefix", "", "only owners whose ids begin with this `text`")
 			f.BoolVar(&o.newest, "newest", false, "of jobs that have ended, the last one comes first")
 			f.BoolVar(&o.payload, "payload", false, "print the start of each job's payload, which can have personal data")
 		},
@@ -65,7 +66,7 @@ var commands = []command{
 		name: "show", args: "SUBJECT", about: "Print a record's timeline: its cause, what has happened, and what you can do.", example: "message/reserve-stock/order-42",
 		own: (*call).isRecord, min: 1, most: 1, run: printStory, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
-			f.BoolVar(&o.payload, "payload", false, "print payloads and answers, which can have personal data")
+			f.BoolVar(&o.payload, "payload", false, "print payloads, answers and an owner's events, which can have personal data")
 			f.IntVar(&o.limit, "limit", 200, "of what has happened, print the last so many")
 		},
 	},
@@ -126,6 +127,7 @@ var commands = []command{
 		name: "close", args: "OWNER...", about: "Close durable owners for good, so that every later commit is refused.", example: `-reason "moved to the new system" owner/order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: anyNumber, run: act(ops.Close), flags: acting,
 	},
+	dropObserverCommand,
 	eraseCommand,
 	eraseTenantCommand,
 	{

@@ -26,6 +26,7 @@ var kinds = []struct{ name, word string }{
 	{countersign.DeliverySubject, "calls"},
 	{countersign.ScheduleSubject, "schedules"},
 	{countersign.TriggerSubject, "kinds"},
+	{countersign.OwnerSubject, "owners"},
 }
 
 // partialLists have a part of one kind, under the words by which people look for it.

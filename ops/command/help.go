@@ -19,14 +19,14 @@ var tasks = []struct {
 	{"Steer flows (workflows)", []string{"undo", "outcome", "signal", "dismiss"}},
 	{"Handle dead letters (DLQ) and calls in doubt", []string{"letters", "replay", "withdraw", "resolve"}},
 	{"Control the load", []string{"pause", "resume", "limits"}},
-	{"Delete data (retention and GDPR)", []string{"prune", "repair-retention", "erase", "erase-tenant", "close", "confirm-keys"}},
+	{"Delete data (retention and GDPR)", []string{"prune", "repair-retention", "erase", "erase-tenant", "close", "drop-observer", "confirm-keys"}},
 	{"Maintain the database", []string{"migrate", "verify", "export", "import", "version"}},
 }
 
 // terms explain the arguments of the commands.
 var terms = []string{
 	"A SUBJECT names a record, as in job/ID or effect/OWNER/ID: status, list and show print them. The beginning of a job's id will do.",
-	"A LIST is jobs, flows, outbox, dead-letters, calls, partitions, schedules or kinds.",
+	"A LIST is jobs, flows, outbox, dead-letters, calls, partitions, schedules, kinds or owners.",
 	"A JOB-KIND is the name of a job kind or of a flow. If both have the same name, write job:NAME or flow:NAME.",
 }
 

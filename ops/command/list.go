@@ -26,6 +26,13 @@ func printList(ctx context.Context, c *call) (bool, error) {
 	if err != nil {
 		return false, err
 	}
+	if c.ownerPrefix != "" {
+		f.Kind = cmp.Or(f.Kind, countersign.OwnerSubject)
+		if f.Kind != countersign.OwnerSubject || f.Name != "" {
+			return false, c.misused("-prefix is only for owners, and can't be combined with -name")
+		}
+		f.Name = c.ownerPrefix
+	}
 	f.Newest = c.newest
 	f.Payloads = c.payload
 	if f.Newest && f.Kind == "" {

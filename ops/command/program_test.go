@@ -80,7 +80,7 @@ func (s *server) failToOpen(err error) {
 	s.program.Open = func(context.Context, command.Request) (command.Backend, error) { return (*handle)(nil), err }
 }
 
-var recommendsCountersign = regexp.MustCompile(`countersign( [a-z-]|:)`)
+var recommendsCountersign = regexp.MustCompile(`countersign( [a-z-]|:[^f])`) // the store of the feed is countersign:feeds
 
 // runArgs runs a command, and checks what holds for all of them.
 func (s *server) runArgs(code int, args ...string) (out, errs string) {

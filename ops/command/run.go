@@ -73,6 +73,7 @@ type options struct {
 	jobIDs           age
 	maxAge           age
 	failsWith        string
+	ownerPrefix      string
 	until            moment
 
 	actsOptions

@@ -91,7 +91,7 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 		if locateErr == nil && len(found.Stories) == 1 && (err != nil || found.Stories[0].Items[0].Subject == subject) {
 			story := found.Stories[0]
 			if !c.payload {
-				removePayloads(story)
+				removePayloads(&story)
 			}
 			return story, nil
 		}
@@ -102,7 +102,8 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 	return ops.Show(ctx, c.db, subject, o)
 }
 
-func removePayloads(s ops.Story) {
+func removePayloads(s *ops.Story) {
+	s.Entries = slices.DeleteFunc(s.Entries, func(e ops.Entry) bool { return e.Stage == "event" && kindOf(e.Subject) == countersign.OwnerSubject })
 	for n := range s.Entries {
 		s.Entries[n].Payload = nil
 	}

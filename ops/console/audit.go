@@ -147,7 +147,7 @@ func recordOfAct(act ops.Act) record {
 // otherActs are the words for the acts that have no button of their own among the verbs.
 var otherActs = map[string]string{
 	string(ops.Erase): "Erased", string(ops.Close): "Closed", "configure": "Limits changed", string(ops.Keep): "Kept", "resolve": "Resolved",
-	string(ack.Reopen): reopen.Done,
+	string(ack.Reopen): reopen.Done, "drop": "Dropped",
 }
 
 // actLabel names what an operator has done with a record. Applications can record actions of their own.

@@ -92,7 +92,7 @@ func (r *request) filterForm(kind listKind, f ops.Filter) filterForm {
 	form := filterForm{
 		Kind: f.Kind, State: string(f.State), Name: f.Name, Tenant: f.Tenant, Error: f.Error, Since: r.query.Get("since"), Until: r.query.Get("until"),
 		NameLabel: kind.nameLabel, HasTenant: kind.hasTenant, HasTimes: kind.hasTimes,
-		HasError: r.operator.MaySeePayloads && f.Kind != countersign.TriggerSubject,
+		HasError: r.operator.MaySeePayloads && f.Kind != countersign.TriggerSubject && f.Kind != countersign.OwnerSubject,
 	}
 	form.Trigger = string(f.Trigger) // a name and a tenant can match in several queues, so the form keeps the subject
 	form.TriggerOf = jobKindLabel(f.Trigger)

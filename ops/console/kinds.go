@@ -71,6 +71,11 @@ var listKinds = []listKind{
 		about:  "Cron schedules, which enqueue jobs at fixed times.",
 		isUsed: func(u inspect.Usage) bool { return u.Schedules },
 	},
+	{
+		kind: countersign.OwnerSubject, title: "Owners", one: "owner", key: "u", nameLabel: "Id begins with", allLabel: "All",
+		about:  "Durable owners, such as orders or accounts. The page of each has its messages and its events.",
+		isUsed: func(u inspect.Usage) bool { return u.Owners },
+	},
 }
 
 var everyKind = listKind{title: needsAttention, about: "Everything that has stopped, and waits for a decision.", nameLabel: "Name", allLabel: "All", hasTimes: true}

@@ -9,7 +9,7 @@ import (
 )
 
 // allUsed is the usage of a store that can't tell: no section is hidden on a guess.
-var allUsed = inspect.Usage{Jobs: true, Schedules: true, Effects: true, Deliveries: true, Observers: true}
+var allUsed = inspect.Usage{Jobs: true, Schedules: true, Effects: true, Deliveries: true, Observers: true, Owners: true}
 
 // A menu leaves out the sections that a store has no records for.
 //

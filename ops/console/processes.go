@@ -66,6 +66,9 @@ func (d *diagnosis) adviseOnRunner(f *finding, p ops.Place) {
 		return
 	case p.NoListedProcess:
 		f.Advice += "No listed process handles it. " + check + " Processes of older releases are not listed."
+		if p.Kind == ops.ObserverPlace {
+			f.Advice += " If you have removed or renamed the observer, end this with the command drop-observer."
+		}
 	default:
 		f.Advice += "A listed process may take it, but has not. It can be busy with other work, hang, or have just died: see its log."
 	}

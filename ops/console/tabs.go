@@ -101,7 +101,7 @@ func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 		ofKind := f
 		ofKind.Kind = kind.kind
 		switch kind.kind {
-		case countersign.TriggerSubject: // a pause is somebody's decision
+		case countersign.TriggerSubject, countersign.OwnerSubject: // a pause is somebody's decision, and so is the end of an owner
 			continue
 		case countersign.ScheduleSubject: // their default list has all of them
 			ofKind.State = stateFailing

@@ -32,7 +32,7 @@ var deeds = map[Action]string{
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
 	Replay: "marked it for replay", Withdraw: "withdrew its replay",
 	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", Signal: "sent it a signal",
-	wording.ConfigureAction: "changed its limits", wording.RepairRetentionAction: "lowered the watermarks that were in the future",
+	wording.DropAction: "dropped it", wording.ConfigureAction: "changed its limits", wording.RepairRetentionAction: "lowered the watermarks that were in the future",
 }
 
 // String says who has done what, when and why, as in `ann retried it at 2026-03-01 09:30:00 UTC: the server is back`.

@@ -9,13 +9,13 @@ import (
 
 // A Filter says what ops.List returns: by default everything that needs somebody.
 type Filter struct {
-	// Kind is the kind of the subjects: job, effect, partition, delivery, schedule or trigger. With a Trigger or a State, the default
-	// is job.
+	// Kind is the kind of the subjects: job, effect, partition, delivery, schedule, trigger or owner. With a Trigger or a State, the
+	// default is job.
 	Kind string
 
 	Trigger countersign.Subject // only jobs or schedules of this trigger, in its queue
 
-	// State is one of ops.States of the kind. Empty is the states that need somebody. But with the Kind schedule or trigger, it is all.
+	// State is one of ops.States of the kind. Empty is the states that need somebody. But with the Kind schedule, trigger or owner, it is all.
 	State occurrence.State
 
 	Limit int    // 0 is 100; at most 10,000
@@ -23,7 +23,7 @@ type Filter struct {
 
 	// Name chooses the items with this [Item].Name, such as the jobs of a trigger in all queues; or the flows with this name.
 	// "job:checkout" chooses only the jobs with the name checkout, and "flow:checkout" only the flows. "flow:*" chooses all flows.
-	// "(no kind)" chooses the outbox messages that have none.
+	// "(no kind)" chooses the outbox messages that have none. Of owners, it chooses those whose ids begin with it.
 	Name string
 
 	Tenant string    // only items with this [Item].Tenant

@@ -78,6 +78,19 @@ type Reader interface {
 
 	// FindByPrefix returns records whose ids begin with prefix: at most limit of each kind. Those with just that id can be missing.
 	FindByPrefix(ctx context.Context, prefix string, limit int) (Found, error)
+
+	// ListOwners returns owners in the order of their ids, without those of the outbox. Only the last page is short.
+	ListOwners(ctx context.Context, req ListOwners) ([]durable.Head, error)
+
+	// ReadCommitTimes returns when an owner's records after a position were committed, or its snapshot, by their positions.
+	ReadCommitTimes(ctx context.Context, owner string, after uint64, limit int) (map[uint64]time.Time, error)
+}
+
+// ListOwners is the request of [Reader.ListOwners].
+type ListOwners struct {
+	Prefix string // of their ids
+	After  string // the last id of the page before
+	Limit  int    // at least 1
 }
 
 // A Depth says at which jobs of a trigger a search looks, if no index leads to those that it wants.

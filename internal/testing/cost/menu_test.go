@@ -29,11 +29,11 @@ func TestMenuReadsOneRowForEachSectionThatIsNew(t *testing.T) {
 		}
 		usage, cost := read(usage)
 		assert.Equal(t, inspect.Usage{Jobs: true, Effects: true}, usage)
-		assert.EqualValues(t, 2, cost.rows)
+		assert.EqualValues(t, 3, cost.rows)
 
 		_, cost = read(usage)
-		assert.Zero(t, cost.rows)
-		_, cost = read(inspect.Usage{Jobs: true, Schedules: true, Effects: true, Deliveries: true, Observers: true})
+		assert.EqualValues(t, 1, cost.rows, "the first owner, which belongs to the outbox")
+		_, cost = read(inspect.Usage{Jobs: true, Schedules: true, Effects: true, Deliveries: true, Observers: true, Owners: true})
 		assert.Zero(t, cost.statements)
 	})
 }

@@ -25,6 +25,7 @@ var counters = []struct {
 	{countersign.DeliverySubject, countDeliveries},
 	{countersign.ScheduleSubject, countItems(countersign.ScheduleSubject)},
 	{countersign.TriggerSubject, countItems(countersign.TriggerSubject)},
+	{countersign.OwnerSubject, countItems(countersign.OwnerSubject)},
 }
 
 // mostListed is how many records of one state are counted, if they must be read for that.

@@ -76,6 +76,8 @@ func actOf(d model.Decision) (act, []string, error) {
 	}
 	carryOut := acts[kind][d.Action]
 	switch {
+	case record.IsReplayOfProjection(d.Action, d.Subject):
+		return nil, nil, &countersign.MalformedError{Field: "action", Reason: "is of no use, because " + record.ProjectionReplayNote}
 	case carryOut == nil:
 		return nil, nil, &countersign.MalformedError{Field: "action", Reason: fmt.Sprintf("%.40q is not possible for %s", string(d.Action), d.Subject)}
 	case d.Reason == "":

@@ -23,7 +23,7 @@ func checkFilter(f model.Filter) error {
 	case f.Limit < 0 || f.Limit > occurrence.MaxPageLimit:
 		return &countersign.MalformedError{Field: "limit", Reason: fmt.Sprint("is not between 0 and ", occurrence.MaxPageLimit)}
 	case f.Kind != "" && states == nil:
-		return &countersign.MalformedError{Field: "kind", Reason: "is none of job, effect, partition, delivery, schedule and trigger"}
+		return &countersign.MalformedError{Field: "kind", Reason: "is none of job, effect, partition, delivery, schedule, trigger and owner"}
 	case f.Trigger != "" && !hasTriggers:
 		return &countersign.MalformedError{Field: "kind", Reason: "is not job, schedule or trigger: only these have a trigger to choose"}
 	case f.State != "" && !slices.Contains(states, string(f.State)):

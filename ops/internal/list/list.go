@@ -28,6 +28,7 @@ var listers = []lister{
 	{countersign.DeliverySubject, deliveryParts},
 	{countersign.ScheduleSubject, scheduleParts},
 	{countersign.TriggerSubject, triggerParts},
+	{countersign.OwnerSubject, ownerParts},
 }
 
 var statesOfKinds = map[string][]string{
@@ -40,6 +41,7 @@ var statesOfKinds = map[string][]string{
 	},
 	countersign.ScheduleSubject: {record.StateActive, record.StateFailing},
 	countersign.TriggerSubject:  {record.StateActive, record.StatePaused},
+	countersign.OwnerSubject:    {record.StateOpen, record.StateClosed, record.StateErased},
 }
 
 // jobStates has newer states after older ones, so that these keep their positions.

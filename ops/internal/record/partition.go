@@ -3,6 +3,7 @@ package record
 import (
 	"strconv"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/countersign/countersign/projection"
@@ -14,6 +15,18 @@ func TenantOf(key eventlog.ObserverKey) string {
 		return ""
 	}
 	return key.Sequence.Namespace.Name
+}
+
+// ProjectionReplayNote tells an operator what a replay does not do.
+const ProjectionReplayNote = "a replay of a projection applies no record again: to rebuild it, run it under a new name"
+
+// IsReplayOfProjection reports whether an action on a subject is the replay of a projection, or of one of its owners.
+func IsReplayOfProjection(action model.Action, s countersign.Subject) bool {
+	if action != model.Replay {
+		return false
+	}
+	kind, names, err := s.Parse()
+	return err == nil && kind == countersign.PartitionSubject && projection.IsKey(ObserverOf(names))
 }
 
 // PartitionItem returns the item of a partition that an observer has not caught up with.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -169,6 +170,14 @@ func (plainReader) FindRefused(context.Context, string) ([]ack.RefusedDelivery, 
 
 func (plainReader) FindByPrefix(context.Context, string, int) (inspect.Found, error) {
 	return inspect.Found{}, nil
+}
+
+func (p plainReader) ListOwners(context.Context, inspect.ListOwners) ([]durable.Head, error) {
+	return nil, Unsupported(p.db, "a list of owners")
+}
+
+func (plainReader) ReadCommitTimes(context.Context, string, uint64, int) (map[uint64]time.Time, error) {
+	return nil, nil
 }
 
 func (plainReader) ListProcesses(context.Context, time.Time, string) ([]inspect.Process, string, error) {

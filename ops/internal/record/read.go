@@ -100,9 +100,15 @@ func MessageItem(a once.Answered) model.Item {
 	return i
 }
 
+// The states of an owner that is not erased.
+const (
+	StateOpen   = "open"
+	StateClosed = "closed"
+)
+
 // OwnerItem returns the item of an owner. closing can be zero, and then the item has no time.
 func OwnerItem(head durable.Head, closing durable.Closing) model.Item {
-	i := model.Item{Subject: OwnerSubject(head.Owner), Title: fmt.Sprintf("%s at position %d", head.Mode, head.Position), State: "open", Actions: []model.Action{model.Close, model.Erase}}
+	i := model.Item{Subject: OwnerSubject(head.Owner), Title: fmt.Sprintf("%s at position %d", head.Mode, head.Position), State: StateOpen, Actions: []model.Action{model.Close, model.Erase}}
 	if reserved.IsOwner(head.Owner) {
 		i.Title = "outbox messages " + WithKey(head.Owner)
 		i.Actions = []model.Action{model.Erase}
@@ -113,7 +119,7 @@ func OwnerItem(head durable.Head, closing durable.Closing) model.Item {
 		i.Since = closing.ErasedAt
 		i.Actions = nil
 	case head.Closed:
-		i.State = "closed"
+		i.State = StateClosed
 		i.Since = closing.At
 		i.Actions = []model.Action{model.Erase}
 	}

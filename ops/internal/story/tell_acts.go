@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/audit"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
 
@@ -39,6 +40,9 @@ func (t *teller) tellActs(ctx context.Context) error {
 		}
 	}
 	for _, a := range acts {
+		if record.IsReplayOfProjection(model.Action(a.Action), a.Subject) {
+			t.unknown("Note that %s.", record.ProjectionReplayNote)
+		}
 		t.add(model.Entry{At: a.At, Subject: a.Subject, Stage: stageAct, What: a.Action, By: a.Operator, Detail: a.Reason})
 	}
 	return nil

@@ -218,6 +218,11 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
+	if !reserved.IsOwner(id) {
+		if err := t.tellHistory(ctx, o.Head); err != nil {
+			return err
+		}
+	}
 	effects, hasAllEffects, err := t.effectsOf(ctx, id)
 	if err != nil {
 		return err

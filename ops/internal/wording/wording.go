@@ -9,6 +9,7 @@ import (
 // The audit log's names for acts that are not an ops.Action.
 const (
 	ConfigureAction       = "configure" // a ConfigureTrigger that neither pauses nor resumes
+	DropAction            = "drop"      // of an observer
 	RepairRetentionAction = "repair-retention"
 )
 

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/durable"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/reserved"
@@ -16,7 +15,6 @@ import (
 )
 
 var (
-	ownersAfter   = table.NewQuery(schema.OwnerTable, "", "owner_id")
 	handlersAfter = table.NewQuery(schema.AnswerTable, "", "handler", table.Show("handler"))
 	messagesAfter = table.NewQuery(schema.AnswerTable, "handler", "message_id", table.Show("handler message_id"))
 	keysAfter     = table.NewQuery(schema.EvidenceTable, "", "message_key", table.Show("message_key"))
@@ -34,11 +32,12 @@ const (
 
 // FindByPrefix implements [inspect.Reader].
 func (in *inspector) FindByPrefix(ctx context.Context, prefix string, limit int) (found inspect.Found, err error) {
-	found.Owners, err = in.ownersWith(ctx, prefix, limit)
+	found.Owners, err = in.ownersWith(ctx, prefix, prefix, limit)
 	if err != nil {
 		return found, err
 	}
-	ofKeys, err := in.ownersWith(ctx, reserved.OwnerOfKey(prefix), limit)
+	ofKey := reserved.OwnerOfKey(prefix)
+	ofKeys, err := in.ownersWith(ctx, ofKey, ofKey, limit)
 	if err != nil {
 		return found, err
 	}
@@ -50,25 +49,6 @@ func (in *inspector) FindByPrefix(ctx context.Context, prefix string, limit int)
 	}
 	found.Deliveries, err = in.deliveriesWith(ctx, prefix, limit)
 	return found, err
-}
-
-func (in *inspector) ownersWith(ctx context.Context, prefix string, limit int) (heads []durable.Head, err error) {
-	read := table.Find(ownersAfter, schema.OwnerRow{ID: prefix})
-	read.Limit = limit
-	if err := in.db.Read(ctx, &read.Read); err != nil {
-		return nil, err
-	}
-	for row := range read.Each {
-		if !strings.HasPrefix(row.ID, prefix) {
-			break
-		}
-		head, err := row.Head()
-		if err != nil {
-			return nil, err
-		}
-		heads = append(heads, head)
-	}
-	return heads, nil
 }
 
 // messagesWith goes from one handler to the next along the primary key.

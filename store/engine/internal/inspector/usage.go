@@ -6,6 +6,7 @@ import (
 
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -22,6 +23,7 @@ var (
 	anyLetter   = fromFirstKey(schema.LetterTable, "message_key")
 	anyFailure  = fromFirstKey(schema.FailureTable, "handler")
 	anyObserver = fromFirstKey(schema.ObserverTable, "observer_key")
+	anyOwner    = fromFirstKey(schema.OwnerTable, "owner_id")
 )
 
 // fromFirstKey returns a query that shows only the first column of a table's primary key.
@@ -32,6 +34,7 @@ func fromFirstKey[R any](t *table.Table[R], column string) *table.Query[R] {
 // ReadUsage implements [inspect.UsageReader].
 func (in *inspector) ReadUsage(ctx context.Context, known inspect.Usage) (inspect.Usage, error) {
 	usage := known
+	firstOwner := table.Find(anyOwner, schema.OwnerRow{})
 	probes := []struct {
 		isUsed *bool
 		read   *driver.Read
@@ -44,6 +47,8 @@ func (in *inspector) ReadUsage(ctx context.Context, known inspect.Usage) (inspec
 		{&usage.Deliveries, &table.Find(anyLetter, deadletter.Head{}).Read},
 		{&usage.Deliveries, &table.Find(anyFailure, deadletter.Failure{}).Read},
 		{&usage.Observers, &table.Find(anyObserver, schema.ObserverRow{Key: math.MinInt64}).Read},
+		{&usage.Owners, &table.Find(anyOwner, schema.OwnerRow{ID: afterReservedOwners}).Read},
+		{&usage.Owners, &firstOwner.Read},
 	}
 	var reads []*driver.Read
 	for _, p := range probes {
@@ -57,6 +62,9 @@ func (in *inspector) ReadUsage(ctx context.Context, known inspect.Usage) (inspec
 	}
 	if err := in.db.Read(ctx, reads...); err != nil {
 		return known, err
+	}
+	if firstOwner.Found.Len() > 0 && reserved.IsOwner(firstOwner.Row(0).ID) { // then any other owner comes after those of the outbox
+		firstOwner.Found.Values = nil
 	}
 	for _, p := range probes {
 		*p.isUsed = *p.isUsed || p.read.Found.Len() > 0

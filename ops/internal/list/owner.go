@@ -1,0 +1,41 @@
+package list
+
+import (
+	"context"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
+)
+
+// ownerParts has the subject of the last owner as its cursor. No owner needs attention, so a list of all kinds has none.
+func ownerParts(_ context.Context, v *record.View, f model.Filter) ([]part, error) {
+	if f.Kind == "" || f.Tenant != "" || !matchesTime(f, time.Time{}) { // an owner has neither a tenant nor a time
+		return nil, nil
+	}
+	owners := part{countersign.OwnerSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
+		req := inspect.ListOwners{Prefix: f.Name, Limit: limit}
+		if after != "" {
+			kind, names, err := countersign.Subject(after).Parse()
+			if err != nil || kind != countersign.OwnerSubject || durable.CheckOwner(names[0]) != nil {
+				return nil, "", record.ErrCursor
+			}
+			req.After = names[0]
+		}
+		heads, err := v.Reader.ListOwners(ctx, req)
+		if err != nil {
+			return nil, "", err
+		}
+		for _, head := range heads {
+			items = append(items, record.OwnerItem(head, durable.Closing{}))
+		}
+		if len(items) == limit {
+			next = string(items[limit-1].Subject)
+		}
+		return items, next, nil
+	}}
+	return []part{owners.onlyIn(string(f.State))}, nil
+}
