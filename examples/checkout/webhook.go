@@ -23,7 +23,7 @@ type Settlement struct {
 // settle tells a checkout of its settlement. The signal commits together with the answer, so a repeated delivery sends no second one.
 // A settlement that the checkout will not take is kept for the accountants, in the same transaction.
 func settle(ctx context.Context, db *sqlite.Store, s Settlement) (answer string, err error) {
-	return once.Do(ctx, db, once.Message{Handler: "settlement", ID: s.Event}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
+	return once.Do(ctx, db, once.Message{Handler: "settlement", ID: s.Event, PublishedNow: true}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
 		_, err := settled.SendOnce(ctx, tx, checkout.Ref(s.Order), s.Event, s)
 		if _, isLate := errors.AsType[*flow.TooLateError](err); isLate {
 			_, err = tx.SQL.ExecContext(ctx, "INSERT INTO late_settlements VALUES (?, ?)", s.Event, s.Order)

@@ -39,8 +39,8 @@ var contract = ack.Contract{
 func place(ctx context.Context, tx *sqlite.Tx, a *ack.Attempt) (ack.Evidence, error) {
 	order := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: a.Payload}
 	committed, err := tx.CommitOwner(ctx, durable.Commit{
-		Owner: a.Key, Create: true, Inbox: durable.Inbox{ID: a.Key, Fingerprint: durable.FingerprintPayload(order)}, State: durable.Append(order),
-		Effects: []durable.Intent{{ID: "announce", Kind: "orders.placed", Payload: order}},
+		Owner: a.Key, Create: true, Inbox: durable.Inbox{ID: a.Key, Fingerprint: durable.FingerprintPayload(order), PublishedAt: a.PublishedAt},
+		State: durable.Append(order), Effects: []durable.Intent{{ID: "announce", Kind: "orders.placed", Payload: order}},
 	})
 	return ack.Evidence{ID: fmt.Sprintf("%s@%d", a.Key, committed.Through)}, err
 }

@@ -55,19 +55,24 @@ func open(ctx context.Context, backend, address string) (*store.Database, error)
 	return nil, fmt.Errorf("there is no backend %q", backend)
 }
 
-// ride is the owner. Its state, its command and its event are all a number of minutes.
-var ride = durable.Machine[int, int, int]{
+type (
+	ride      struct{ minutes int } // the owner's state
+	endRide   struct{ Minutes int } // its command
+	rideEnded struct{ Minutes int } // its event
+)
+
+var rideMachine = durable.Machine[ride, endRide, rideEnded]{
 	Version: 1,
-	Apply:   func(_, minutes int) int { return minutes },
-	Decide: func(_, minutes int) (durable.Decision[int], error) {
-		ended := durable.EffectRequest{ID: "ended", Kind: "ride-ended", Payload: minutes}
-		return durable.Decision[int]{Events: []int{minutes}, Effects: []durable.EffectRequest{ended}}, nil
+	Apply:   func(_ ride, e rideEnded) ride { return ride{e.Minutes} },
+	Decide: func(_ ride, c endRide) (durable.Decision[rideEnded], error) {
+		price := durable.EffectRequest{Kind: priceRide.Trigger(), Payload: rideEnded(c)}
+		return durable.Decision[rideEnded]{Events: []rideEnded{rideEnded(c)}, Effects: []durable.EffectRequest{price}}, nil
 	},
 }
 
 // These are the triggers. Each of their jobs is an occurrence.
 var (
-	priceRide  = occurrence.Define[int]("price-ride", occurrence.JobOptions{})
+	priceRide  = occurrence.Define[rideEnded]("price-ride", occurrence.JobOptions{})
 	chargeRide = occurrence.Define[json.RawMessage]("charge-ride", occurrence.JobOptions{})
 )
 
@@ -81,22 +86,16 @@ func run(ctx context.Context, backend, address string, out *log.Logger) error {
 	defer stop()
 
 	// The relay turns each effect that an owner has committed into a job.
-	enqueue := func(ctx context.Context, p relay.Publication) error {
-		minutes, err := ride.Decode(p.Owner, durable.Record{Payload: p.Effect.Payload})
-		if err != nil {
-			return err
-		}
-		_, err = priceRide.Record(ctx, db, minutes, &occurrence.RecordOptions{ID: p.ID})
-		return err
-	}
-	service := app.New(db, app.Options{Publisher: relay.PublisherFunc(enqueue), Keep: app.Forever})
+	service := app.New(db, app.Options{Keep: app.Forever, Publisher: relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error {
+		return occurrence.RecordFollowUp(ctx, db, p.Effect.Kind, p.ID, json.RawMessage(p.Effect.Payload.Bytes))
+	})})
 
 	// The message comes twice, and changes its owner once.
-	rides := durable.NewHost(db, ride, &durable.HostOptions{Create: true})
+	rides := durable.NewHost(db, rideMachine, &durable.HostOptions{Create: true})
 	grant := durable.Grant{Owner: "ride-" + rand.Text()}
-	body := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("25")}
 	for range 2 {
-		result, err := rides.Handle(ctx, grant, durable.Inbox{ID: "lock-closed", Fingerprint: durable.FingerprintPayload(body)}, 25)
+		inbox := durable.Inbox{ID: "lock-closed", Fingerprint: durable.Fingerprint([]byte(`{"Minutes":25}`)), PublishedNow: true}
+		result, err := rides.Handle(ctx, grant, inbox, endRide{Minutes: 25})
 		if err != nil {
 			return err
 		}
@@ -104,11 +103,10 @@ func run(ctx context.Context, backend, address string, out *log.Logger) error {
 	}
 
 	// The tariff rises between the two attempts, but the retry finds the first price in the receipt.
-	priceRide.Handle(service.Worker, func(ctx context.Context, minutes int, job occurrence.Claimed) error {
+	priceRide.Handle(service.Worker, func(ctx context.Context, ended rideEnded, job occurrence.Claimed) error {
 		centsPerMinute := 10 * job.Attempt
-		namespace := countersign.Namespace{EventStore: job.Scope.EventStore, Name: job.Scope.Namespace}
-		price, err := receipt.GetOrPropose(ctx, db, job.Effect(namespace, "price"), func(context.Context) (receipt.Proposal, error) {
-			return receipt.Proposal{Response: fmt.Append(nil, minutes*centsPerMinute)}, nil
+		price, err := receipt.GetOrPropose(ctx, db, job.OwnEffect("price"), func(context.Context) (receipt.Proposal, error) {
+			return receipt.Proposal{Response: fmt.Append(nil, ended.Minutes*centsPerMinute)}, nil
 		})
 		if err != nil {
 			return err
@@ -122,7 +120,7 @@ func run(ctx context.Context, backend, address string, out *log.Logger) error {
 	})
 
 	// The gate acknowledges the charge only after it has stored the bank's evidence.
-	charges := ack.Jobs(db, countersign.DefaultScope(), "charge-ride")
+	charges := ack.JobsOf(db, countersign.DefaultScope(), chargeRide)
 	gate, err := ack.NewGate(db, ack.Contract{
 		Version: 1, OperationScope: "rides/charges", Effect: ack.ExternalWithoutLookup, Confirms: charges.Confirms(),
 		RequiredEffect: "the rider is charged once", EvidenceSource: "the bank's statement", Reviewer: "the billing team",

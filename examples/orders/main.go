@@ -71,7 +71,7 @@ func (s service) handlePost(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "can't read the body", http.StatusBadRequest)
 		return
 	}
-	c, err := s.placeOnce(r.Context(), once.Message{Handler: "POST /orders", ID: r.Header.Get("Idempotency-Key"), Body: body})
+	c, err := s.placeOnce(r.Context(), once.Message{Handler: "POST /orders", ID: r.Header.Get("Idempotency-Key"), Body: body, PublishedNow: true})
 	refusal, isRefused := errors.AsType[*once.RefusedError](err)
 	_, isConflict := errors.AsType[*once.IDConflictError](err)
 	switch {
@@ -94,7 +94,7 @@ func (s service) handlePost(w http.ResponseWriter, r *http.Request) {
 // handleDelivery handles a message from a broker. It returns what to tell the
 // broker: "ack", "dead-letter", or "requeue" to get the message again.
 func (s service) handleDelivery(ctx context.Context, id string, body []byte) (confirmation, string) {
-	c, err := s.placeOnce(ctx, once.Message{Handler: "orders queue", ID: id, Body: body})
+	c, err := s.placeOnce(ctx, once.Message{Handler: "orders queue", ID: id, Body: body, PublishedNow: true})
 	if once.AckSafe(err) { // placed, or refused for good
 		return c, "ack"
 	}

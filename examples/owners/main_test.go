@@ -1,21 +1,110 @@
 package main
 
 import (
-	"bytes"
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/durable"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-func TestEachPaymentCountsOnce(t *testing.T) {
-	var out bytes.Buffer
-	require.NoError(t, run(t.Context(), &out))
-	assert.Equal(t, `m1 for order-1: handled
-m2 for order-2: handled
-m3 for order-1: handled
-m3 for order-1: handled before
-m4 for order-1: refused
-sales: 1999 cents
-`, out.String())
+// The rules are pure functions, so their test needs no database: given these events, when this command comes, then that is decided.
+func TestRulesOfAnOrder(t *testing.T) {
+	decide := func(command Command, given ...Event) (durable.Decision[Event], error) {
+		order := orderMachine.Initial()
+		for _, event := range given {
+			order = orderMachine.Apply(order, event)
+		}
+		return orderMachine.Decide(order, command)
+	}
+	book := ItemAdded{Item: "book", Cents: 1999}
+
+	d, err := decide(Pay{}, book, Placed{Customer: "ann"})
+	require.NoError(t, err)
+	assert.Equal(t, []Event{Paid{Items: map[string]int{"book": 1999}}}, d.Events)
+
+	d, err = decide(Cancel{}, book, Cancelled{})
+	require.NoError(t, err)
+	assert.Zero(t, d)
+
+	_, err = decide(Pay{}, book, Cancelled{})
+	assert.EqualError(t, err, "the order is cancelled")
+}
+
+// A shop is the running service, as its clients see it.
+type shop struct {
+	t   *testing.T
+	api http.Handler
+}
+
+func startShop(t *testing.T) shop {
+	db := sqlitetest.New(t).Open()
+	service, err := newService(t.Context(), db)
+	require.NoError(t, err)
+	ctx, stop := context.WithCancel(t.Context())
+	ended := make(chan error)
+	go func() { ended <- service.Run(ctx) }()
+	t.Cleanup(func() {
+		stop()
+		assert.NoError(t, <-ended)
+	})
+	return shop{t, newAPI(db)}
+}
+
+func (s shop) send(method, path, key, body string) *httptest.ResponseRecorder {
+	r := httptest.NewRequestWithContext(s.t.Context(), method, path, strings.NewReader(body))
+	r.Header.Set("Idempotency-Key", key)
+	w := httptest.NewRecorder()
+	s.api.ServeHTTP(w, r)
+	return w
+}
+
+func (s shop) post(status int, path, key, body string) {
+	s.t.Helper()
+	w := s.send(http.MethodPost, path, key, body)
+	require.Equal(s.t, status, w.Code, w.Body.String())
+}
+
+// await waits until a page has its content, because the outbox and the projection work in the background.
+func (s shop) await(path, want string) {
+	s.t.Helper()
+	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
+		assert.JSONEq(t, want, s.send(http.MethodGet, path, "", "").Body.String())
+	}, time.Minute, 10*time.Millisecond)
+}
+
+func TestPaidOrderIsShownRewardedAndCountedOnce(t *testing.T) {
+	s := startShop(t)
+	assert.Equal(t, http.StatusNotFound, s.send(http.MethodGet, "/orders/42", "", "").Code)
+
+	s.post(http.StatusNoContent, "/orders/42/add", "1", `{"Item":"book","Cents":1999}`)
+	s.post(http.StatusNoContent, "/orders/42/add", "2", `{"Item":"pen","Cents":250}`)
+	s.post(http.StatusNoContent, "/orders/42/remove", "3", `{"Item":"pen"}`)
+	s.post(http.StatusNoContent, "/orders/42/remove", "4", `{"Item":"pen"}`) // it changes nothing
+	s.post(http.StatusConflict, "/orders/42/pay", "5", "")
+	s.post(http.StatusNoContent, "/orders/42/place", "6", `{"Customer":"ann"}`)
+	s.post(http.StatusNoContent, "/orders/42/pay", "7", "")
+	s.post(http.StatusNoContent, "/orders/42/pay", "7", "") // a retry
+	s.post(http.StatusConflict, "/orders/42/pay", "8", "")  // a second payment
+
+	s.await("/orders/42", `{"Status":"paid","Customer":"ann","Items":{"book":1999}}`)
+	s.await("/orders/42/history", `[
+		{"Position":1,"Type":"ItemAdded","Event":{"Item":"book","Cents":1999}},
+		{"Position":2,"Type":"ItemAdded","Event":{"Item":"pen","Cents":250}},
+		{"Position":3,"Type":"ItemRemoved","Event":{"Item":"pen"}},
+		{"Position":4,"Type":"Placed","Event":{"Customer":"ann"}},
+		{"Position":5,"Type":"Paid","Event":{"Items":{"book":1999}}}
+	]`)
+	s.await("/sales", `{"book":1999}`)
+	s.await("/accounts/ann", `{"Points":19}`)
+
+	s.post(http.StatusConflict, "/accounts/ann/spend", "9", `{"Points":20}`)
+	s.post(http.StatusNoContent, "/accounts/ann/spend", "10", `{"Points":15}`)
+	s.await("/accounts/ann", `{"Points":4}`)
 }

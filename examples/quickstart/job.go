@@ -38,7 +38,7 @@ func reserve(ctx context.Context, db *sqlite.Store, id string, body []byte) (Con
 	if err := json.Unmarshal(body, &order); err != nil {
 		return Confirmation{}, err
 	}
-	return once.Do(ctx, db, once.Message{Handler: "reserve-stock", ID: id, Body: body},
+	return once.Do(ctx, db, once.Message{Handler: "reserve-stock", ID: id, Body: body, PublishedNow: true},
 		func(ctx context.Context, tx *sqlite.Tx) (Confirmation, error) {
 			answer := Confirmation{Order: order.ID}
 			row := tx.SQL.QueryRowContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ? RETURNING quantity", order.Item)

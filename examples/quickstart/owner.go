@@ -47,7 +47,7 @@ func handle(ctx context.Context, shop *durable.Host[orders, delivery, delivery],
 		return "refused", nil // poison: nobody will ever be able to read it
 	}
 	body := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: line}
-	res, err := shop.Handle(ctx, auth, durable.Inbox{ID: d.ID, Fingerprint: durable.FingerprintPayload(body)}, d)
+	res, err := shop.Handle(ctx, auth, durable.Inbox{ID: d.ID, Fingerprint: durable.FingerprintPayload(body), PublishedNow: true}, d)
 	var conflict *durable.IdentityConflictError
 	var refusal *durable.RefusalError
 	switch {

@@ -99,7 +99,7 @@ func (s *liveShop[T]) placeOrder(ctx context.Context, order Order) error {
 	if err != nil {
 		return err
 	}
-	_, err = once.Do(ctx, s.db, once.Message{Handler: "place-order", ID: order.ID, Body: body}, func(ctx context.Context, tx T) (Confirmation, error) {
+	_, err = once.Do(ctx, s.db, once.Message{Handler: "place-order", ID: order.ID, Body: body, PublishedNow: true}, func(ctx context.Context, tx T) (Confirmation, error) {
 		if _, err := checkout.Start(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}); err != nil {
 			return Confirmation{}, err
 		}

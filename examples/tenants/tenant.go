@@ -63,7 +63,7 @@ func (t *tenant) close() error {
 
 // placeOrder records the job for an order once. Other tenants can use the same id.
 func (t *tenant) placeOrder(ctx context.Context, id string) error {
-	_, err := once.Do(ctx, t.db, once.Message{Handler: "place-order", ID: id}, func(ctx context.Context, tx *postgres.Tx) (string, error) {
+	_, err := once.Do(ctx, t.db, once.Message{Handler: "place-order", ID: id, PublishedNow: true}, func(ctx context.Context, tx *postgres.Tx) (string, error) {
 		_, err := invoice.Record(ctx, tx, id, nil)
 		return id, err
 	})

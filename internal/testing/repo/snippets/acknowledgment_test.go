@@ -22,11 +22,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+var chargeOrder = occurrence.Define[Invoice]("charge", occurrence.JobOptions{Concurrency: 8})
+
+func newJobSource(db store.Backend) ack.Source {
+	source := ack.JobsOf(db, countersign.DefaultScope(), chargeOrder)
+	return source
+}
+
 // newChargeSource returns a source with one message.
 func newChargeSource(t *testing.T, db store.Backend) ack.Source {
 	t.Helper()
-	require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "charge", "order-42", 1999))
-	return ack.Jobs(db, countersign.DefaultScope(), "charge")
+	_, err := chargeOrder.Record(t.Context(), db, Invoice{Order: "order-42", Cents: 1999}, nil)
+	require.NoError(t, err)
+	return newJobSource(db)
 }
 
 // A fakeProvider remembers the idempotency keys of its charges.
@@ -47,9 +55,7 @@ func (p *fakeProvider) Find(context.Context, string) (providerCharge, error) {
 	return providerCharge{}, nil
 }
 
-func runPaymentGate(ctx context.Context, db store.Backend, source ack.Source, provider *fakeProvider) error {
-	service := app.New(db, app.Options{})
-
+func addPaymentGate(service *app.Service, db store.Backend, source ack.Source, provider *fakeProvider) error {
 	findCharge := func(ctx context.Context, r ack.Record) (ack.Finding, error) {
 		charge, err := provider.Find(ctx, r.ProviderKey)
 		return ack.Finding{Evidence: charge.ID}, err // without an id, the gate asks again later
@@ -73,7 +79,7 @@ func runPaymentGate(ctx context.Context, db store.Backend, source ack.Source, pr
 		return ack.Evidence{ID: charge.ID}, err
 	}
 	service.Add(func(ctx context.Context) error { return gate.Run(ctx, source, chargeCustomer) })
-	return service.Run(ctx)
+	return nil
 }
 
 // chargeOneOrder runs the gate for a minute of synctest's clock. The store's clock stands still, so there is one delivery.
@@ -81,7 +87,9 @@ func chargeOneOrder(t *testing.T, provider *fakeProvider) *memory.Store {
 	db := countersigntest.Memory(t).Open()
 	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 	defer stop()
-	require.NoError(t, runPaymentGate(ctx, db, newChargeSource(t, db), provider))
+	service := app.New(db, app.Options{})
+	require.NoError(t, addPaymentGate(service, db, newChargeSource(t, db), provider))
+	require.NoError(t, service.Run(ctx))
 	return db
 }
 
@@ -91,7 +99,7 @@ func TestAcknowledgmentGate(t *testing.T) {
 		db := chargeOneOrder(t, provider)
 		require.Len(t, provider.keys, 1)
 		assert.NotEmpty(t, provider.keys[0])
-		assert.Equal(t, occurrence.Completed, countersigntest.Jobs[int](t, db, "charge", 1)[0].State)
+		assert.Equal(t, occurrence.Completed, countersigntest.Jobs[Invoice](t, db, "charge", 1)[0].State)
 	})
 }
 

@@ -64,10 +64,10 @@ func TestEgressSendToAnHTTPService(t *testing.T) {
 }
 
 // commitDecision has a machine of order-42 make this decision.
-func commitDecision(t *testing.T, db durable.Store, decision durable.Decision[Added]) {
+func commitDecision(t *testing.T, db durable.Store, decision durable.Decision[Event]) {
 	t.Helper()
 	machine := orderMachine
-	machine.Decide = func(OrderState, Add) (durable.Decision[Added], error) { return decision, nil }
+	machine.Decide = func(OrderState, Command) (durable.Decision[Event], error) { return decision, nil }
 	host := durable.NewHost(db, machine, &durable.HostOptions{Create: true})
 	_, err := host.Handle(t.Context(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "message-1", Fingerprint: durable.FingerprintPayload(durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("add")})}, Add{})
 	require.NoError(t, err)
@@ -82,11 +82,11 @@ func TestEgressRelay(t *testing.T) {
 		stop()
 		return nil
 	})
-	events := []Added{{Item: "book"}}
+	events := []Event{Added{Item: "book"}}
 	mail := "thank you"
 
 	// what your machine's Decide returns
-	decision := durable.Decision[Added]{Events: events, Effects: []durable.EffectRequest{{ID: "confirm", Kind: "mail.confirm", Payload: mail}}}
+	decision := durable.Decision[Event]{Events: events, Effects: []durable.EffectRequest{{ID: "confirm", Kind: "mail.confirm", Payload: mail}}}
 	commitDecision(t, db, decision)
 
 	err := relay.New(db, publisher, relay.Options{}).Run(ctx)
@@ -98,7 +98,7 @@ func TestEgressRelay(t *testing.T) {
 func TestEgressParked(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
-	commitDecision(t, db, durable.Decision[Added]{Events: []Added{{}}, Effects: []durable.EffectRequest{{ID: "confirm"}, {ID: "invoice"}}})
+	commitDecision(t, db, durable.Decision[Event]{Events: []Event{Added{}}, Effects: []durable.EffectRequest{{ID: "confirm"}, {ID: "invoice"}}})
 	for _, id := range []string{"confirm", "invoice"} {
 		claimed, err := db.ClaimEffects(ctx, relay.ClaimEffects{Relay: "relay"})
 		require.NoError(t, err)
@@ -133,10 +133,10 @@ func TestEgressLatestValue(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	ctx, stop := newRunContext(t)
 	shopWindow := &fakeShopWindow{stop: stop}
-	events := []Added{{Item: "book"}}
+	events := []Event{Added{Item: "book"}}
 	stock := 9
 
-	decision := durable.Decision[Added]{Events: events, Latest: []durable.LatestState{{Name: "stock", Value: stock}}}
+	decision := durable.Decision[Event]{Events: events, Latest: []durable.LatestState{{Name: "stock", Value: stock}}}
 	commitDecision(t, db, decision)
 
 	p := projection.NewLatest(db, "stock to the shop window", func(ctx context.Context, v durable.LatestValue) error {

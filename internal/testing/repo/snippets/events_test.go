@@ -2,6 +2,7 @@ package snippets_test
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
+	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -191,8 +193,23 @@ func TestEventsObserver(t *testing.T) {
 	assert.Equal(t, "order-42 at 0", updated)
 }
 
+const balancesTable = "CREATE TABLE balances (source TEXT PRIMARY KEY, amount INTEGER)"
+
+func addBalancesObserver(service *app.Service, db *sqlite.Store) error {
+	ns := europe
+	balances, err := eventlog.NewTxObserver(db, func(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
+		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, 1) ON CONFLICT DO UPDATE SET amount = amount + 1", d.Source)
+		return err
+	}, eventlog.ObserverOptions{Name: "balances", Sequence: eventlog.Log(ns)})
+	if err != nil {
+		return err
+	}
+	service.Add(balances.Run)
+	return nil
+}
+
 func TestEventsTxObserver(t *testing.T) {
-	db := openShop(t, "CREATE TABLE balances (source TEXT PRIMARY KEY, amount INTEGER)")
+	db := openShop(t, balancesTable)
 	ns := europe
 	orders := newOrderLog(t, db)
 	event := newOrderPlaced()
@@ -206,15 +223,31 @@ func TestEventsTxObserver(t *testing.T) {
 		return err
 	})
 	service := app.New(db, app.Options{})
-
-	balances, err := eventlog.NewTxObserver(db, func(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
-		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, 1) ON CONFLICT DO UPDATE SET amount = amount + 1", d.Source)
-		return err
-	}, eventlog.ObserverOptions{Name: "balances", Sequence: eventlog.Log(ns)})
-	require.NoError(t, err)
-	service.Add(balances.Run)
+	require.NoError(t, addBalancesObserver(service, db))
 	require.NoError(t, service.Run(ctx))
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT amount FROM balances"))
+}
+
+var createInvoice = occurrence.Define[Order]("create-invoice", occurrence.JobOptions{})
+
+func handleInvoices(service *app.Service, db store.Backend, currentPrice func(string) int, sendMail func(context.Context, string, []byte) error) {
+	createInvoice.Handle(service.Worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
+		out, err := receipt.GetOrPropose(ctx, db, job.OwnEffect("invoice"), func(context.Context) (receipt.Proposal, error) {
+			invoice, err := json.Marshal(Invoice{Order: order.ID, Cents: currentPrice(order.Item)})
+			event := eventlog.Event{Type: "invoice-created", Source: order.ID, Content: invoice}
+			return receipt.Proposal{Events: []eventlog.Event{event}, Response: invoice}, err
+		})
+		if err != nil {
+			return err
+		}
+		return sendMail(ctx, job.GlobalID, out.Receipt.Response) // the same invoice in every attempt
+	})
+}
+
+func enqueueInvoice(ctx context.Context, db store.Backend, order Order) error {
+	ns := europe
+	_, err := createInvoice.Record(ctx, db, order, &occurrence.RecordOptions{Scope: ns.Scope()}) // the queue of the namespace
+	return err
 }
 
 // The first mail fails, and the price rises with each look at it. The store follows synctest's clock, so the retry is not waited for.
@@ -239,29 +272,34 @@ func TestEventsReceiptOfAJob(t *testing.T) {
 			stop()
 			return nil
 		}
-		service := app.New(db, app.Options{})
-
-		createInvoice := occurrence.Define[Order]("create-invoice", occurrence.JobOptions{})
-
-		createInvoice.Handle(service.Worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
-			out, err := receipt.GetOrPropose(ctx, db, job.Effect(ns, "invoice"), func(context.Context) (receipt.Proposal, error) {
-				invoice, err := json.Marshal(Invoice{Order: order.ID, Cents: currentPrice(order.Item)})
-				event := eventlog.Event{Type: "invoice-created", Source: order.ID, Content: invoice}
-				return receipt.Proposal{Events: []eventlog.Event{event}, Response: invoice}, err
-			})
-			if err != nil {
-				return err
-			}
-			return sendMail(ctx, job.GlobalID, out.Receipt.Response) // the same invoice in every attempt
-		})
-
-		_, err := createInvoice.Record(ctx, db, Order{ID: "order-42", Item: "book"}, nil)
-		require.NoError(t, err)
+		service := app.New(db, app.Options{Scope: ns.Scope()})
+		handleInvoices(service, db, currentPrice, sendMail)
+		require.NoError(t, enqueueInvoice(ctx, db, Order{ID: "order-42", Item: "book"}))
 		require.NoError(t, service.Run(ctx))
 		const invoice = `{"Order":"order-42","Cents":100}`
 		assert.Equal(t, []string{invoice, invoice}, mails)
 		countersigntest.Events[Invoice](t, db, eventlog.Log(ns), "invoice-created", 1)
 	})
+}
+
+func TestEventsStartup(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	started := occurrence.Define[string]("started", occurrence.JobOptions{})
+	const version = "1.4.2"
+
+	client := occurrence.NewClient(db, countersign.DefaultScope())
+	_, err := db.RegisterTriggers(ctx, trigger.RegisterTriggers{
+		EventStore: countersign.DefaultScope().EventStore,
+		Triggers:   []trigger.Trigger{{ID: started.Trigger(), Schema: []byte("true")}},
+	})
+	require.NoError(t, err)
+	thisStart := rand.Text()
+	for range 2 {
+		_, err = client.RecordStartup(ctx, started.Trigger(), thisStart, version)
+		require.NoError(t, err)
+	}
+	assert.Equal(t, occurrence.Startup, countersigntest.Jobs[string](t, db, "started", 1)[0].Kind)
 }
 
 func TestEventsReceipt(t *testing.T) {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
@@ -14,39 +16,80 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-type OrderState struct{ Items []string }
-type Add struct{ Item string }   // a command
-type Added struct{ Item string } // an event
-
-var orderMachine = durable.Machine[OrderState, Add, Added]{
-	IDPrefix: "order-", // of every order's id
-	Version:  1,
-	Apply: func(o OrderState, e Added) OrderState { // the state after an event
-		o.Items = append(o.Items, e.Item)
-		return o
-	},
-	Decide: func(o OrderState, c Add) (durable.Decision[Added], error) { // what a command does
-		if len(o.Items) == 10 {
-			return durable.Decision[Added]{}, errors.New("the order is full")
-		}
-		id := fmt.Sprint("reserve-", len(o.Items)) // each effect of an owner needs an id of its own
-		return durable.Decision[Added]{
-			Events:  []Added{{Item: c.Item}},
-			Effects: []durable.EffectRequest{{ID: id, Kind: "stock.reserve", Payload: c}},
-		}, nil
-	},
+type OrderState struct {
+	Items  []string
+	IsPaid bool
 }
+
+type (
+	Command any
+	Add     struct{ Item string }
+	Remove  struct{ Item string }
+	Pay     struct{ Cents int }
+
+	Event   any
+	Added   struct{ Item string }
+	Removed struct{ Item string }
+	Paid    struct{ Cents int }
+)
+
+var orderMachine = durable.Machine[OrderState, Command, Event]{
+	IDPrefix: "order-", // of every order's id
+	Version:  1,        // of the events
+	Codecs:   []durable.Codec{durable.Types(2, map[string]Event{"added": Added{}, "removed": Removed{}, "paid": Paid{}})},
+	Apply:    apply,
+	Decide:   decide,
+}
+
+func apply(o OrderState, event Event) OrderState {
+	switch e := event.(type) {
+	case Added:
+		o.Items = append(o.Items, e.Item)
+	case Removed:
+		o.Items = slices.DeleteFunc(o.Items, func(item string) bool { return item == e.Item })
+	case Paid:
+		o.IsPaid = true
+	}
+	return o
+}
+
+func decide(o OrderState, command Command) (d durable.Decision[Event], err error) {
+	if o.IsPaid {
+		return d, errors.New("the order is paid")
+	}
+	switch c := command.(type) {
+	case Add:
+		if !slices.Contains(o.Items, c.Item) { // otherwise the command changes nothing
+			d.Events = []Event{Added(c)}
+			d.Effects = []durable.EffectRequest{{Kind: "stock.reserve", Payload: c}}
+		}
+	case Remove:
+		if slices.Contains(o.Items, c.Item) {
+			d.Events = []Event{Removed(c)}
+			d.Effects = []durable.EffectRequest{{Kind: "stock.release", Payload: c}}
+		}
+	case Pay:
+		d.Events = []Event{Paid(c)}
+	default: // during a deployment, a newer process may know it
+		return d, durable.NotYet(fmt.Errorf("unknown command %T", c))
+	}
+	return d, nil
+}
+
+type orderHost = durable.Host[OrderState, Command, Event]
 
 // A commandMessage is a message with its decoded body.
 type commandMessage struct {
 	brokerMessage
-	Payload durable.Payload // the body with its versions
-	Command Add
+	Payload  durable.Payload // the body with its versions
+	OrderID  string
+	Command  Command
+	Commands []Command
 }
 
-func newAddBook(id string) *commandMessage {
-	book := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("book")}
-	return &commandMessage{brokerMessage{ID: id, Body: book.Bytes}, book, Add{Item: "book"}}
+func newCommandMessage(id string, published time.Time, commands ...Command) *commandMessage {
+	body := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: fmt.Appendf(nil, "%#v", commands)}
+	return &commandMessage{brokerMessage{ID: id, Body: body.Bytes, PublishedAt: published}, body, "order-42", commands[0], commands}
 }
 
 // newCommit returns the first commit of an owner.
@@ -65,43 +108,112 @@ func readPosition(t *testing.T, db durable.Store, owner string) uint64 {
 	return image.Position
 }
 
+func newOrderHost(db durable.Store) *orderHost {
+	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
+	return orders
+}
+
+// deliverCommand returns what the broker was told.
+func deliverCommand(ctx context.Context, orders *orderHost, msg *commandMessage) string {
+	inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload), PublishedAt: msg.PublishedAt}
+	res, err := orders.Handle(ctx, durable.Grant{Owner: msg.OrderID}, inbox, msg.Command)
+	switch {
+	case res.AckSafe(): // committed, by this call or by an earlier one
+		msg.Ack()
+	case durable.RefusesDelivery(err): // refused, or it changes nothing
+		msg.Reject()
+	default:
+		msg.Retry()
+	}
+	return msg.told
+}
+
+// showOrder returns what a page would show.
+func showOrder(ctx context.Context, db durable.Store, orders *orderHost) (page []any, err error) {
+	show := func(position uint64, v any) { page = append(page, position, v) }
+	err = func() error {
+		order, position, err := orders.State(ctx, "order-42")
+		if err != nil {
+			return err // a *durable.UnknownOwnerError is your 404
+		}
+		show(position, order)
+
+		for record, err := range durable.History(ctx, db, "order-42", 0) {
+			if err != nil {
+				return err
+			}
+			event, err := orderMachine.Decode("order-42", record)
+			if err != nil {
+				return err
+			}
+			show(record.Position, event)
+		}
+		return nil
+	}()
+	return page, err
+}
+
+const changesTable = "CREATE TABLE changes (order_id TEXT, position INTEGER)"
+
+func changeOrderWithRows(ctx context.Context, db *sqlite.Store, msg *commandMessage) error {
+	message := once.Message{Handler: "change-order", ID: msg.ID, Body: msg.Body, PublishedAt: msg.PublishedAt}
+	_, err := once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+		orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true})
+		for i, command := range msg.Commands {
+			id := fmt.Sprintf("%s/%s/%d", message.Handler, msg.ID, i) // each command needs an id of its own
+			res, err := orders.Handle(ctx, durable.Grant{Owner: msg.OrderID}, durable.Inbox{ID: id, PublishedNow: true}, command)
+			switch {
+			case errors.Is(err, durable.ErrUnchanged), res.Duplicate: // the owner has not changed, so your rows must not
+				continue
+			case durable.RefusesDelivery(err):
+				return false, once.Refuse(err) // rolls back all commands of the message
+			case err != nil:
+				return false, err
+			}
+			if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO changes VALUES (?, ?)", msg.OrderID, res.Through); err != nil {
+				return false, err
+			}
+		}
+		return true, nil
+	})
+	return err
+}
+
 func TestOwnersHandle(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
-	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
-	deliver := func(msg *commandMessage) string {
-		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}
-		res, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, inbox, msg.Command)
-		switch {
-		case res.AckSafe(): // committed, by this call or by an earlier one
-			msg.Ack()
-		case durable.RefusesDelivery(err): // no redelivery can succeed
-			msg.Reject()
-		default:
-			msg.Retry()
-		}
-		return msg.told
+	orders := newOrderHost(db)
+	deliver := func(id string, command Command) string {
+		return deliverCommand(ctx, orders, newCommandMessage(id, time.Now(), command))
 	}
-	for _, id := range []string{"message-1", "message-1", "message-2"} {
-		assert.Equal(t, "ack", deliver(newAddBook(id)))
-	}
+	book := Add{Item: "book"}
+	assert.Equal(t, "ack", deliver("message-1", book))
+	assert.Equal(t, "ack", deliver("message-1", book))
+	assert.Equal(t, "reject", deliver("message-2", book), "it changes nothing")
+	assert.Equal(t, "ack", deliver("message-3", Remove(book)))
+	assert.Equal(t, "ack", deliver("message-4", book))
+	assert.Equal(t, "retry", deliver("message-5", "a command of the next deployment"))
 	countersigntest.Effects[Add](t, db, "order-42", "stock.reserve", 2)
 
-	_, err := orders.Acquire(ctx, "order-42")
+	page, err := showOrder(ctx, db, orders)
 	require.NoError(t, err)
-	assert.Equal(t, "retry", deliver(newAddBook("message-3")), "the grant has no fence")
+	assert.Equal(t, []any{uint64(3), OrderState{Items: []string{"book"}}, uint64(1), Added(book), uint64(2), Removed(book), uint64(3), Added(book)}, page)
+
+	_, err = orders.Acquire(ctx, "order-42")
+	require.NoError(t, err)
+	assert.Equal(t, "retry", deliver("message-6", Pay{}), "the grant has no fence")
 
 	_, err = db.CloseOwner(ctx, durable.EndOwner{Owner: "order-42", Operator: "ann", Reason: "duplicate order"})
 	require.NoError(t, err)
-	assert.Equal(t, "reject", deliver(newAddBook("message-3")))
-	assert.Equal(t, "ack", deliver(newAddBook("message-2")))
+	assert.Equal(t, "reject", deliver("message-6", Pay{}))
+	assert.Equal(t, "ack", deliver("message-4", book))
 }
 
 func TestOwnersAcquire(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
 	takeOver := func(msg *commandMessage) error {
-		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}
+		inbox := durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload), PublishedAt: msg.PublishedAt}
 
 		orders := durable.NewHost(db, orderMachine, nil)
 		grant, err := orders.Acquire(ctx, "order-42") // once, when this process starts to work on the order
@@ -113,30 +225,19 @@ func TestOwnersAcquire(t *testing.T) {
 		return err
 	}
 	for _, id := range []string{"message-1", "message-1", "message-2"} {
-		require.NoError(t, takeOver(newAddBook(id)))
+		require.NoError(t, takeOver(newCommandMessage(id, time.Now(), Add{Item: id})))
 	}
 	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
 }
 
 func TestOwnersWithOwnRows(t *testing.T) {
 	ctx := t.Context()
-	db := openShop(t, stockTable)
-	for i := range 11 { // one more than an order takes
-		msg := newAddBook(fmt.Sprint("message-", i))
-
-		_, err := once.Do(ctx, db, once.Message{Handler: "place-order", ID: msg.ID, Body: msg.Body}, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
-			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", msg.Command.Item); err != nil {
-				return false, err
-			}
-			orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true})
-			_, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: msg.ID, Fingerprint: durable.FingerprintPayload(msg.Payload)}, msg.Command)
-			if durable.RefusesDelivery(err) {
-				return false, once.Refuse(err) // otherwise the message would be redelivered for ever
-			}
-			return true, err
-		})
-		require.True(t, once.AckSafe(err), err)
+	db := openShop(t, changesTable)
+	for range 2 {
+		require.NoError(t, changeOrderWithRows(ctx, db, newCommandMessage("message-1", time.Now(), Add{Item: "book"}, Add{Item: "book"}, Add{Item: "pen"})))
 	}
-	assert.Zero(t, queryNumber(t, db.DB(), "SELECT quantity FROM stock"))
-	assert.EqualValues(t, 10, readPosition(t, db, "order-42"))
+	err := changeOrderWithRows(ctx, db, newCommandMessage("message-2", time.Now(), Pay{}, Add{Item: "lamp"}))
+	require.ErrorAs(t, err, new(*once.RefusedError))
+	assert.Equal(t, 2, queryNumber(t, db.DB(), "SELECT count(*) FROM changes"))
+	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
 }

@@ -32,8 +32,14 @@ func stock(_ string, r durable.Record) (*proof.Fact, error) { // the first argum
 		return &proof.Fact{Type: proof.Create, EntityID: e.Item, Value: strconv.Itoa(e.Left)}, nil
 	case "item-sold":
 		return &proof.Fact{Type: proof.Amend, EntityID: e.Item, Value: strconv.Itoa(e.Left)}, nil
+	case "item-dropped":
+		return &proof.Fact{Type: proof.Retract, EntityID: e.Item}, nil
 	}
 	return nil, nil // the event changes nothing here
+}
+
+func addStockProjection(service *app.Service, db projection.Backend) {
+	service.Add(projection.New(db, "stock", stock, projection.Options{IDPrefix: "shelf-"}).Run)
 }
 
 func TestProjectionsEntities(t *testing.T) {
@@ -48,7 +54,7 @@ func TestProjectionsEntities(t *testing.T) {
 	})
 
 	service := app.New(db, app.Options{})
-	service.Add(projection.New(db, "stock", stock, projection.Options{IDPrefix: "shelf-"}).Run)
+	addStockProjection(service, db)
 	require.NoError(t, service.Run(ctx))
 
 	ctx = t.Context()
@@ -70,44 +76,46 @@ func TestProjectionsEntities(t *testing.T) {
 	assert.Equal(t, []string{"shelf-1 is healthy", "shelf-1 is healthy"}, shown)
 }
 
-func TestProjectionsOwnTables(t *testing.T) {
-	db := openShop(t, "CREATE TABLE sales (owner TEXT, item TEXT)")
-	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
-	inbox := durable.Inbox{ID: "message-1"}
-	ctx := newContextUntil(t, func(ctx context.Context) error {
-		res, err := orders.Handle(ctx, durable.Grant{Owner: "order-42"}, inbox, Add{Item: "book"})
-		if err != nil {
-			return err
-		}
-		err = projection.Wait(ctx, db, "sales", "order-42", res.Through)
-		return err
-	})
-	service := app.New(db, app.Options{})
+const salesTable = "CREATE TABLE sales (owner TEXT, cents INTEGER)"
 
+func addSalesProjection(service *app.Service, db *sqlite.Store) *projection.Projection {
 	sales := projection.NewTx(db, "sales", func(ctx context.Context, tx *sqlite.Tx, owner string, records []durable.Record) error {
 		if len(records) == 0 { // the owner was erased
 			_, err := tx.SQL.ExecContext(ctx, "DELETE FROM sales WHERE owner = ?", owner)
 			return err
 		}
 		for _, r := range records {
-			added, err := orderMachine.Decode(owner, r) // also converts events of older versions
+			event, err := orderMachine.Decode(owner, r) // also converts events of older versions
 			if err != nil {
 				return err
 			}
-			if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO sales (owner, item) VALUES (?, ?)", owner, added.Item); err != nil {
-				return err
+			if paid, ok := event.(Paid); ok {
+				if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO sales (owner, cents) VALUES (?, ?)", owner, paid.Cents); err != nil {
+					return err
+				}
 			}
 		}
 		return nil
 	}, projection.Options{IDPrefix: orderMachine.IDPrefix}) // only orders
 	service.Add(sales.Run)
-	require.NoError(t, service.Run(ctx))
-	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM sales WHERE item = 'book'"))
+	return sales
+}
 
-	published := durable.TerminalReceipt{ID: "reserve-0", EffectID: "reserve-0", Outcome: durable.Applied, Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 1}}
-	_, err := db.RecordReceipt(t.Context(), durable.RecordReceipt{Owner: "order-42", Receipt: published}) // a pending effect would delay the erasure
-	require.NoError(t, err)
-	_, err = db.EraseOwner(t.Context(), durable.EndOwner{Owner: "order-42", Operator: "ann"})
+func TestProjectionsOwnTables(t *testing.T) {
+	db := openShop(t, salesTable)
+	ctx := newContextUntil(t, func(ctx context.Context) error {
+		res, err := newOrderHost(db).Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "message-1", PublishedNow: true}, Pay{Cents: 1999})
+		if err != nil {
+			return err
+		}
+		return projection.Wait(ctx, db, "sales", "order-42", res.Through)
+	})
+	service := app.New(db, app.Options{})
+	sales := addSalesProjection(service, db)
+	require.NoError(t, service.Run(ctx))
+	assert.Equal(t, 1999, queryNumber(t, db.DB(), "SELECT sum(cents) FROM sales"))
+
+	_, err := db.EraseOwner(t.Context(), durable.EndOwner{Owner: "order-42", Operator: "ann"})
 	require.NoError(t, err)
 	require.NoError(t, sales.CatchUp(t.Context()))
 	assert.Zero(t, queryNumber(t, db.DB(), "SELECT count(*) FROM sales"))

@@ -24,7 +24,7 @@ func consumeAsInReadme(t *testing.T, msg *brokerMessage, order Order) {
 	defer db.Close()
 
 	// msg comes from your broker, and order is decoded from msg.Body
-	answer, err := once.Do(ctx, db, once.Message{Handler: "reserve-stock", ID: msg.ID, Body: msg.Body},
+	answer, err := once.Do(ctx, db, once.Message{Handler: "reserve-stock", ID: msg.ID, Body: msg.Body, PublishedAt: msg.PublishedAt},
 		func(ctx context.Context, tx *sqlite.Tx) (Confirmation, error) {
 			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", order.Item); err != nil {
 				return Confirmation{}, err

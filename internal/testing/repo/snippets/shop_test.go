@@ -66,9 +66,10 @@ func newContextUntil(t *testing.T, wait func(context.Context) error) context.Con
 
 // A brokerMessage remembers what its consumer has told the broker.
 type brokerMessage struct {
-	ID   string
-	Body []byte
-	told string
+	ID          string
+	Body        []byte
+	PublishedAt time.Time
+	told        string
 }
 
 func (m *brokerMessage) Ack()    { m.told = "ack" }

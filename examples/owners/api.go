@@ -1,0 +1,109 @@
+package main
+
+import (
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"net/http"
+	"reflect"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+// newAPI returns the routes. It authenticates nobody: a real service does, and sets idempotency.Options.Caller.
+func newAPI(db *sqlite.Store) http.Handler {
+	mux := http.NewServeMux()
+	mux.Handle("POST /orders/{id}/add", handleCommand[AddItem](db, orderMachine))
+	mux.Handle("POST /orders/{id}/remove", handleCommand[RemoveItem](db, orderMachine))
+	mux.Handle("POST /orders/{id}/place", handleCommand[Place](db, orderMachine))
+	mux.Handle("POST /orders/{id}/pay", handleCommand[Pay](db, orderMachine))
+	mux.Handle("POST /orders/{id}/cancel", handleCommand[Cancel](db, orderMachine))
+	mux.Handle("GET /orders/{id}", showState(db, orderMachine))
+	mux.Handle("GET /orders/{id}/history", showHistory(db, orderMachine))
+	mux.Handle("POST /accounts/{id}/spend", handleCommand[Spend](db, accountMachine))
+	mux.Handle("GET /accounts/{id}", showState(db, accountMachine))
+	mux.Handle("GET /accounts/{id}/history", showHistory(db, accountMachine))
+	mux.Handle("GET /sales", showSales(db))
+	return mux
+}
+
+// handleCommand gives the body of a request to an owner, as a command of the type C. A retry with the same Idempotency-Key gets the
+// first response.
+func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State, Command, Event]) http.Handler {
+	return idempotency.Handler(db, func(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
+		owner := machine.IDPrefix + r.PathValue("id")
+		var command C
+		if err := json.NewDecoder(r.Body).Decode(&command); err != nil && !errors.Is(err, io.EOF) || durable.CheckOwner(owner) != nil {
+			http.Error(w, "send a valid id, and the command as JSON", http.StatusBadRequest)
+			return nil
+		}
+		host := durable.NewHost(tx, machine, &durable.HostOptions{Create: true})
+		inbox := durable.Inbox{ID: rand.Text(), PublishedNow: true} // package idempotency has recognised the retries
+		_, err := host.Handle(r.Context(), durable.Grant{Owner: owner}, inbox, command)
+		switch {
+		case err == nil, errors.Is(err, durable.ErrUnchanged):
+			w.WriteHeader(http.StatusNoContent)
+			return nil
+		case durable.RefusesDelivery(err):
+			return once.Refuse(err) // status 409
+		}
+		return err // status 503
+	}, idempotency.Options{})
+}
+
+func showState[State any](db *sqlite.Store, machine durable.Machine[State, Command, Event]) http.Handler {
+	host := durable.NewHost(db, machine, nil)
+	return show(func(r *http.Request) (any, error) {
+		state, _, err := host.State(r.Context(), machine.IDPrefix+r.PathValue("id"))
+		return state, err
+	})
+}
+
+// A change is one line of a history.
+type change struct {
+	Position uint64
+	Type     string
+	Event    Event
+}
+
+func showHistory[State any](db *sqlite.Store, machine durable.Machine[State, Command, Event]) http.Handler {
+	return show(func(r *http.Request) (any, error) {
+		owner := machine.IDPrefix + r.PathValue("id")
+		var changes []change
+		for record, err := range durable.History(r.Context(), db, owner, 0) {
+			if err != nil {
+				return nil, err
+			}
+			event, err := machine.Decode(owner, record)
+			if err != nil {
+				return nil, err
+			}
+			changes = append(changes, change{record.Position, reflect.TypeOf(event).Name(), event})
+		}
+		return changes, nil
+	})
+}
+
+// show answers with the JSON of what read returns.
+func show(read func(r *http.Request) (any, error)) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		result, err := read(r)
+		_, isUnknown := errors.AsType[*durable.UnknownOwnerError](err)
+		switch {
+		case isUnknown, errors.Is(err, countersign.ErrMalformed): // no owner can have such an id
+			http.NotFound(w, r)
+		case err != nil:
+			log.Print(r.Pattern, ": ", err)
+			http.Error(w, "try again", http.StatusServiceUnavailable)
+		default:
+			w.Header().Set("Content-Type", "application/json")
+			_ = json.NewEncoder(w).Encode(result) // the client has gone
+		}
+	})
+}
