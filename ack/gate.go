@@ -119,6 +119,9 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	}
 	subject := countersign.NewSubject(countersign.DeliverySubject, t.key)
 	t.log = g.o.Logger.With("subject", subject)
+	if g.o.StoreErrorText {
+		keepJobErrorText(d)
+	}
 	t.stopped = withOrigin(ctx, subject, d)
 	t.ctx = t.stopped
 	if g.c.Retention.Evidence > 0 && m.PublishedAt.IsZero() {

@@ -135,6 +135,7 @@ type job struct {
 	log       *slog.Logger
 	failure   string                           // see [noteJobFailure]
 	errorText string                           // see [noteJobErrorText]
+	keepsText bool                             // see [keepJobErrorText]
 	isOutage  atomic.Bool                      // see [noteJobOutage]
 	throttle  atomic.Pointer[jobstep.Throttle] // see [noteJobThrottle]
 	occurrence.Claimed
@@ -161,6 +162,9 @@ func (j *job) Ack(ctx context.Context) (bool, error) {
 }
 
 func (j *job) Nack(ctx context.Context, reason string, delay time.Duration) error {
+	if j.failure != "" { // it would replace the job's error
+		j.recallErrorText(ctx)
+	}
 	setback := j.setbackOf(reason, delay)
 	if setback.IsOutage {
 		delay = max(delay, runner.OutageDelay(j.ID, j.Epoch, j.Attempt))
@@ -187,6 +191,7 @@ func (j *job) Extend(ctx context.Context) error {
 }
 
 func (j *job) Reject(ctx context.Context, reason string) error {
+	j.recallErrorText(ctx)
 	result, err := j.queue.FailOccurrence(ctx, occurrence.FailOccurrence{Scope: j.Scope, Lease: j.Lease, Error: j.withErrorText(reason), Never: true})
 	j.recovery.Forget(j.ID, j.Epoch, err)
 	j.logQuarantine(result)

@@ -139,3 +139,30 @@ func TestJobKeepsTheErrorTextOnlyOnRequest(t *testing.T) {
 		}
 	}
 }
+
+func TestJobKeepsTheErrorTextIfALookUpEndsIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		kind := occurrence.Define[int]("charge", occurrence.JobOptions{})
+		recorded, err := kind.Record(t.Context(), db, 1, nil)
+		require.NoError(t, err)
+		var calledAt atomic.Int64
+		contract := payments()
+		contract.Retry = ack.RetryPolicy{AttemptLimit: 2}
+		contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) {
+			return ack.Finding{Absent: time.Now().Unix()-calledAt.Load() > 30}, nil // so a later delivery finds that out
+		}
+		gate, err := ack.NewGate(db, contract, ack.Options{StoreErrorText: true, Logger: slog.New(slog.DiscardHandler)})
+		require.NoError(t, err)
+		ctx, stop := context.WithTimeout(t.Context(), 10*time.Minute)
+		defer stop()
+		_ = gate.Run(ctx, ack.JobsOf(db, countersign.Scope{}, kind), func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			calledAt.Store(time.Now().Unix())
+			return ack.Evidence{}, errors.New("certificate expired")
+		})
+		job, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{ID: recorded.ID})
+		require.NoError(t, err)
+		assert.Equal(t, occurrence.Quarantined, job.State)
+		assert.Contains(t, job.LastError, "certificate expired")
+	})
+}

@@ -2,11 +2,13 @@ package ack
 
 import (
 	"cmp"
+	"context"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/occurrence"
 )
 
 // A consumer counts the attempts of a job itself, and gives it back to the queue after each. The queue would take that for a
@@ -35,12 +37,34 @@ func noteJobErrorText(d Delivery, text string) {
 	}
 }
 
+// keepJobErrorText says that [Options].StoreErrorText is set, if the delivery is a job.
+func keepJobErrorText(d Delivery) {
+	if j := jobOf(d); j != nil {
+		j.keepsText = true
+	}
+}
+
+// recallErrorText takes the error of an earlier delivery if this one has called no handler, as when a look-up ends the attempt. If
+// the job can't be read, it only loses that text.
+func (j *job) recallErrorText(ctx context.Context) {
+	if !j.keepsText || j.errorText != "" {
+		return
+	}
+	if stored, err := j.queue.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: j.Scope, ID: j.ID}); err == nil {
+		j.errorText = stored.LastError
+	}
+}
+
 // withErrorText returns the error that the job gets for a reason.
 func (j *job) withErrorText(reason string) string {
-	if strings.Contains(reason, j.errorText) { // there is none, or it is safe
+	switch {
+	case strings.Contains(reason, j.errorText): // there is none, or it is safe
 		return reason
+	case strings.HasPrefix(j.errorText, reason+": "): // it was recalled from a delivery with the same reason
+		return j.errorText
+	default:
+		return reason + ": " + j.errorText
 	}
-	return reason + ": " + j.errorText
 }
 
 // noteJobOutage says that the database has kept the handler from beginning, if the delivery is a job.

@@ -89,6 +89,26 @@ func (m *untypedMachine) decoders() decoders {
 
 // decoderOf returns nil if the machine does not support the version.
 func (m *untypedMachine) decoderOf(v Version) decoder {
+	decode := m.uncheckedDecoderOf(v)
+	if decode == nil || v.Codec == m.codecs[0].Version || m.eventType.Kind() != reflect.Interface {
+		return decode
+	}
+	// An earlier codec that stores no types gives a map for each struct, and Apply would pass over it. So a map counts as an event
+	// only if the machine's current codec can write it.
+	return func(data []byte) (any, error) {
+		event, err := decode(data)
+		if err != nil || indirect(reflect.ValueOf(event)).Kind() != reflect.Map {
+			return event, err
+		}
+		if _, err := m.codecs[0].Encode(event); err != nil {
+			return event, fmt.Errorf("codec %d does not tell the event's type: raise the machine's Version, and convert version %d in Upcast", v.Codec, v.Schema)
+		}
+		return event, nil
+	}
+}
+
+// uncheckedDecoderOf is decoderOf with only the codec and the upcast.
+func (m *untypedMachine) uncheckedDecoderOf(v Version) decoder {
 	upcast, isOld := m.upcasts[v.Schema]
 	if v.Schema != m.version && !isOld {
 		return nil
@@ -135,6 +155,9 @@ func (m *untypedMachine) decode(owner string, r Record) (any, error) {
 // encode adds the encoded decision to the commit. It doesn't check the limits and ids:
 // the store does.
 func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Commit, error) {
+	if len(d.Events) == 0 {
+		return Commit{}, &countersign.MalformedError{Field: "decision", Reason: "has no event: add one that says what has happened, because each commit moves the position"}
+	}
 	events := make([]Payload, len(d.Events))
 	for i, event := range d.Events {
 		var err error
@@ -143,7 +166,7 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 		}
 	}
 	c.State = Append(events...)
-	if h.machine.mode == Snapshot && len(events) > 0 {
+	if h.machine.mode == Snapshot {
 		if len(events) > 1 {
 			return Commit{}, &countersign.MalformedError{Field: "decision", Reason: "has several events, where one is the whole new state"}
 		}
@@ -153,7 +176,7 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 		if e.ID == "" {
 			e.ID = derivedEffectID(c, i)
 		}
-		p, err := h.encodePayload("effect", e.ID, e.Payload, e.Version)
+		p, err := h.encodePayload(ctx, c.Owner, "effect", e.ID, e.Payload, e.Version)
 		if err != nil {
 			return Commit{}, err
 		}
@@ -161,14 +184,14 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 	}
 	for _, r := range d.Receipts {
 		id := cmp.Or(r.ID, r.EffectID)
-		p, err := h.encodePayload("receipt", id, r.Payload, r.Version)
+		p, err := h.encodePayload(ctx, c.Owner, "receipt", id, r.Payload, r.Version)
 		if err != nil {
 			return Commit{}, err
 		}
 		c.Receipts = append(c.Receipts, TerminalReceipt{ID: id, EffectID: r.EffectID, Outcome: r.Outcome, Payload: p})
 	}
 	for _, l := range d.Latest {
-		p, err := h.encodePayload("latest value", l.Name, l.Value, l.Version)
+		p, err := h.encodePayload(ctx, c.Owner, "latest value", l.Name, l.Value, l.Version)
 		if err != nil {
 			return Commit{}, err
 		}
@@ -194,7 +217,7 @@ func (h *untypedHost) encodeEvent(ctx context.Context, owner string, event any) 
 	}
 	lost, err := findLosses(reflect.ValueOf(event), reflect.ValueOf(decoded))
 	for _, loss := range lost {
-		warnOnce(ctx, "durable: an event is stored without some of its data", owner, loss)
+		warnOnce(ctx, "durable: an event is stored without some of its data", loss, "owner", owner)
 	}
 	return p, err
 }
@@ -212,7 +235,7 @@ func (h *untypedHost) emptyEvent() Payload {
 }
 
 // encodePayload encodes the value of an effect or a receipt.
-func (h *untypedHost) encodePayload(what, id string, v any, schema uint32) (Payload, error) {
+func (h *untypedHost) encodePayload(ctx context.Context, owner, what, id string, v any, schema uint32) (Payload, error) {
 	if p, ok := v.(Payload); ok {
 		return p, nil
 	}
@@ -224,6 +247,12 @@ func (h *untypedHost) encodePayload(what, id string, v any, schema uint32) (Payl
 	var err error
 	if p.Bytes, err = codec.Encode(v); err != nil {
 		return p, &countersign.MalformedError{Field: fmt.Sprintf("payload of %s %.40q", what, id), Reason: "can't be encoded: " + err.Error()}
+	}
+	if !h.machine.hasDefaultCodec {
+		return p, nil
+	}
+	if err := checkNotOpaque(reflect.ValueOf(v)); err != nil { // released programs have such payloads, so it is no refusal
+		warnOnce(ctx, "durable: a payload is stored without some of its data", err.Error(), "owner", owner)
 	}
 	return p, nil
 }

@@ -3,6 +3,7 @@ package durable
 import (
 	"context"
 	"errors"
+	"reflect"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -183,21 +184,25 @@ func (h *untypedHost) ready(ctx context.Context) error {
 // dropped then, and the next call reads the owner from the beginning. After a refusal,
 // the state stays cached.
 func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in Inbox, command Command) (res Committed, err error) {
-	return h.untyped().handleInTurn(ctx, auth, in, func(state any) (Decision[any], error) {
+	decide := func(state any) (Decision[any], error) {
 		d, err := h.decide(*state.(*State), command)
 		events := make([]any, len(d.Events))
 		for i := range events {
 			events[i] = &d.Events[i]
 		}
 		return Decision[any]{Events: events, Effects: d.Effects, Receipts: d.Receipts, Latest: d.Latest}, err
-	})
+	}
+	return h.untyped().handleInTurn(ctx, auth, in, untypedCommand{decide: decide, dynamicType: reflect.TypeOf(command)})
 }
 
-// A decideFunc calls the machine's Decide for one command. The state and the events are pointers.
-type decideFunc func(state any) (Decision[any], error)
+// An untypedCommand is one command, together with the machine's Decide.
+type untypedCommand struct {
+	decide      func(state any) (Decision[any], error) // the state and the events are pointers
+	dynamicType reflect.Type                           // nil for a nil interface
+}
 
 // handleInTurn checks the arguments, and handles the message while no other call has the owner.
-func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, decide decideFunc) (res Committed, err error) {
+func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, command untypedCommand) (res Committed, err error) {
 	if err := h.ready(ctx); err != nil {
 		return Committed{}, err
 	}
@@ -224,7 +229,7 @@ func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, de
 	}
 	defer unlock()
 	err = telemetry.ErrNotReturned // after a panic
-	res, known, err := h.handleDurably(ctx, auth, in, decide, h.takeCached(auth))
+	res, known, err := h.handleDurably(ctx, auth, in, command, h.takeCached(auth))
 	h.saveCheckpoint(ctx, known, err)
 	// Don't defer this: after a panic, the state must not go back to the cache.
 	h.putCached(known)
@@ -233,15 +238,15 @@ func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, de
 
 // handleDurably is handle with a result that survives a failover. Most messages end in a commit, which
 // also confirms what was read. Only the others read again, and wait for the database's standby.
-func (h *untypedHost) handleDurably(ctx context.Context, auth Grant, in Inbox, decide decideFunc, known *cachedState) (Committed, *cachedState, error) {
+func (h *untypedHost) handleDurably(ctx context.Context, auth Grant, in Inbox, command untypedCommand, known *cachedState) (Committed, *cachedState, error) {
 	var skipped atomic.Bool
 	withoutWaiting := port.Mark(ctx, func(m *port.Marks) { m.SkippedStandby = &skipped })
-	res, known, err := h.handle(withoutWaiting, auth, in, decide, known)
+	res, known, err := h.handle(withoutWaiting, auth, in, command, known)
 	restsOnRead := res.Duplicate || RefusesDelivery(err)
 	if !skipped.Load() || !restsOnRead {
 		return res, known, err
 	}
-	res, known, err = h.handle(ctx, auth, in, decide, known)
+	res, known, err = h.handle(ctx, auth, in, command, known)
 	if errors.Is(err, port.ErrUnconfirmed) {
 		err = &UnknownOutcomeError{Op: OpCommit, Owner: auth.Owner, Err: port.ErrUnconfirmed}
 	}
@@ -250,7 +255,7 @@ func (h *untypedHost) handleDurably(ctx context.Context, auth Grant, in Inbox, d
 
 // handle returns the result, and the state to cache. The state is nil if it may be
 // wrong.
-func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, decide decideFunc, known *cachedState) (Committed, *cachedState, error) {
+func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, command untypedCommand, known *cachedState) (Committed, *cachedState, error) {
 	for attempt := 1; ; attempt++ {
 		img, err := h.load(ctx, auth, in, known.before())
 		if err == nil && known != nil && !known.continues(&img) {
@@ -291,7 +296,7 @@ func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, decide d
 			return Committed{}, known, err
 		}
 		c := Commit{Owner: auth.Owner, ExpectedPosition: known.position, Fence: auth.Fence, Inbox: stamped, Create: h.creates && known.position == 0}
-		d, isIntact, err := h.decideOn(ctx, known, decide)
+		d, isIntact, err := h.decideOn(ctx, known, command)
 		if !isIntact {
 			known = nil
 		}

@@ -36,8 +36,8 @@ func findLosses(sent, back reflect.Value) (lost []string, err error) {
 		}
 		f.lost = append(f.lost, text)
 	}
-	if t := findOpaque(event, 0); t != nil {
-		return nil, fmt.Errorf("%v has no exported field, so its data would be lost: export its fields, or give it MarshalJSON and UnmarshalJSON", t)
+	if err := checkNotOpaque(event); err != nil {
+		return nil, err
 	}
 	f.compare(event, decoded, place{owner: event.Type()}, 0)
 	return f.lost, nil
@@ -49,6 +49,14 @@ func indirect(v reflect.Value) reflect.Value {
 		v = v.Elem()
 	}
 	return v
+}
+
+// checkNotOpaque returns an error if v has a struct of which package json would store nothing.
+func checkNotOpaque(v reflect.Value) error {
+	if t := findOpaque(v, 0); t != nil {
+		return fmt.Errorf("%v has no exported field, so its data would be lost: export its fields, or give it MarshalJSON and UnmarshalJSON", t)
+	}
+	return nil
 }
 
 // findOpaque returns the type of a struct in v that is not zero and has no exported field, or nil.

@@ -148,7 +148,7 @@ type untypedMachine struct {
 	upcasts   map[uint32]func(decode func(into any) error) (event any, err error)
 	initial   func() (state any)
 	apply     func(state, event any) // it replaces the value that state points to
-	hasDecide bool                   // the function comes with each command: see [decideFunc]
+	hasDecide bool                   // the function comes with each command: see [untypedCommand]
 }
 
 // untyped returns the machine without its defaults.

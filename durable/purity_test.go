@@ -3,6 +3,9 @@ package durable_test
 import (
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -61,6 +64,12 @@ type purse struct {
 func TestDecideThatChangesItsStateDoesNoHarm(t *testing.T) {
 	checkWallet(t, "slice", wallet(func() []int { return []int{0} }, func(w []int) *int { return &w[0] }))
 	checkWallet(t, "map", wallet(func() map[string]*int { return map[string]*int{"EUR": new(0)} }, func(w map[string]*int) *int { return w["EUR"] }))
+	checkWallet(t, "two pointers to one value", wallet(func() [2]*int { return [2]*int(slices.Repeat([]*int{new(0)}, 2)) }, func(w [2]*int) *int { return w[1] }))
+	type withFunction struct {
+		Format func(int) string
+		Cents  *int
+	}
+	checkWallet(t, "function", wallet(func() withFunction { return withFunction{strconv.Itoa, new(0)} }, func(w withFunction) *int { return w.Cents }))
 	checkWallet(t, "pointer with a lock", wallet(func() *purse { return &purse{prices: &prices{}} }, func(w *purse) *int { return &w.cents }))
 }
 
@@ -105,7 +114,7 @@ func TestPureDecideKeepsItsCacheAlongsideSharedMemory(t *testing.T) {
 	assert.Empty(t, log.String())
 }
 
-func TestStateThatCannotBeComparedFailsNoCommand(t *testing.T) {
+func TestFunctionAsStateFailsNoCommand(t *testing.T) {
 	log := captureWarnings(t)
 	host := durable.NewHost(memory.New(), durable.Machine[func(), int, int]{
 		Version: 1,
@@ -116,5 +125,49 @@ func TestStateThatCannotBeComparedFailsNoCommand(t *testing.T) {
 		},
 	}, creating)
 	require.NoError(t, tell(t, host, "1", 1))
+	assert.Empty(t, log.String())
+}
+
+func TestRareCommandIsComparedAfterManyOthers(t *testing.T) {
+	log := captureWarnings(t)
+	host := durable.NewHost(memory.New(), durable.Machine[[]int, any, int]{
+		Version: 1,
+		Initial: func() []int { return []int{0} },
+		Apply:   func(w []int, _ int) []int { return w },
+		Decide: func(w []int, command any) (durable.Decision[int], error) {
+			if _, isRare := command.(Paid); isRare {
+				w[0]++
+			}
+			return durable.Decision[int]{Events: []int{1}}, nil
+		},
+	}, creating)
+	for i := range 1100 {
+		require.NoError(t, tell(t, host, fmt.Sprint(i), any(Issued{})))
+	}
+	require.NoError(t, tell(t, host, "rare", any(Paid{})))
+	assert.Contains(t, log.String(), "Decide has changed its state")
+}
+
+func TestGraphInAMapIsNoChange(t *testing.T) {
+	type node struct{ Others map[int]*node }
+	log := captureWarnings(t)
+	host := durable.NewHost(memory.New(), durable.Machine[map[int]*node, int, int]{
+		Version: 1,
+		Initial: func() map[int]*node { return map[int]*node{} },
+		Apply: func(all map[int]*node, n int) map[int]*node {
+			added := &node{Others: maps.Clone(all)}
+			for _, other := range all {
+				other.Others[n] = added
+			}
+			all[n] = added
+			return all
+		},
+		Decide: func(_ map[int]*node, n int) (durable.Decision[int], error) {
+			return durable.Decision[int]{Events: []int{n}}, nil
+		},
+	}, creating)
+	for i := range 40 {
+		require.NoError(t, tell(t, host, fmt.Sprint(i), i))
+	}
 	assert.Empty(t, log.String())
 }

@@ -25,19 +25,47 @@ func digestState(state any) ([sha256.Size]byte, error) {
 	return w.digest(w.appendValue(nil, reflect.ValueOf(state).Elem()))
 }
 
-// digestOwnState is digestState without the parts that have a lock. Other goroutines can be writing to those, and to read a map
-// meanwhile would crash the process. A lock in the state's own struct guards nothing from its host, so that struct is read.
-func digestOwnState(state any) ([sha256.Size]byte, error) {
-	w := stateWalker{starts: map[uintptr]bool{}, skipsLocked: true}
-	root := indirect(reflect.ValueOf(state))
-	switch root.Kind() {
+// digestOwnState returns a hash that changes if somebody writes to a state, and that is valid only in this process. Unlike digestState,
+// it takes any state, also one with shared memory or functions.
+//
+// It leaves out the parts that have a lock. Other goroutines can be writing to those, and to read a map meanwhile would crash the
+// process. A lock in the state's own struct guards nothing from its host, so that struct is read.
+func digestOwnState(state any) [sha256.Size]byte {
+	w := stateWalker{skipsLocked: true, targets: map[target]bool{}}
+	var own []byte
+	switch root := indirect(reflect.ValueOf(state)); root.Kind() {
 	case reflect.Invalid:
-		return w.digest(nil)
 	case reflect.Struct:
-		return w.digest(w.appendFields(nil, root))
+		own = w.appendFields(nil, root)
 	default:
-		return w.digest(w.appendValue(nil, root))
+		own = w.appendValue(nil, root)
 	}
+	slices.SortFunc(w.contents, bytes.Compare)
+	return sha256.Sum256(bytes.Join(append(w.contents, own), nil))
+}
+
+// A target is what a pointer, a map or a slice refers to.
+type target struct {
+	address uintptr
+	length  int
+	of      reflect.Type
+}
+
+// appendAddress appends the address in a pointer, a map or a slice, and adds its target to the contents once. If the content stood
+// where the walk first meets it, the order of a map's entries would change the hash of a state with shared memory.
+func (w *stateWalker) appendAddress(b []byte, v reflect.Value, appendContent func([]byte, reflect.Value) []byte) []byte {
+	t := target{address: v.Pointer(), of: v.Type()}
+	if v.Kind() == reflect.Slice {
+		t.length = v.Len()
+	}
+	name := binary.AppendVarint(binary.AppendUvarint(nil, uint64(t.address)), int64(t.length))
+	b = append(b, name...)
+	if !w.targets[t] {
+		w.targets[t] = true
+		content := appendContent(name, v)
+		w.contents = append(w.contents, content)
+	}
+	return b
 }
 
 // hasLock reports whether a value of a type has a mutex, an atomic value or the like, or points directly to one.
@@ -79,8 +107,11 @@ type stateWalker struct {
 	starts map[uintptr]bool // of the spans; they end a cycle
 	err    error
 
+	// Only digestOwnState uses these.
 	skipsLocked bool
 	locked      map[reflect.Type]bool // the results of hasLock
+	targets     map[target]bool       // that the walk has met
+	contents    [][]byte              // of these targets
 }
 
 // skips reports whether the walk leaves out the values of a type.
@@ -99,19 +130,21 @@ func (w *stateWalker) skips(t reflect.Type) bool {
 	return isLocked
 }
 
-// enter notes the memory behind v, and reports whether the walk can go on there.
-func (w *stateWalker) enter(v reflect.Value, size uintptr) bool {
-	if size == 0 {
-		return true
-	}
+// enter notes the memory behind v, and appends its content unless the walk has been there.
+func (w *stateWalker) enter(b []byte, v reflect.Value, size uintptr, appendContent func([]byte, reflect.Value) []byte) []byte {
 	start := v.Pointer()
-	if w.starts[start] {
+	switch {
+	case size == 0:
+	case w.targets != nil:
+		return w.appendAddress(b, v, appendContent)
+	case w.starts[start]:
 		w.err = errSharedMemory
-		return false
+		return b
+	default:
+		w.starts[start] = true
+		w.spans = append(w.spans, span{start, start + size})
 	}
-	w.starts[start] = true
-	w.spans = append(w.spans, span{start, start + size})
-	return true
+	return appendContent(b, v)
 }
 
 func (w *stateWalker) appendValue(b []byte, v reflect.Value) []byte {
@@ -154,21 +187,21 @@ func (w *stateWalker) appendReferenced(b []byte, v reflect.Value) []byte {
 		if v.Type() == reflect.TypeFor[*time.Location]() {
 			return appendLocation(b, v)
 		}
-		if !w.skips(v.Type().Elem()) && w.enter(v, v.Type().Elem().Size()) {
-			return w.appendValue(b, v.Elem())
+		if !w.skips(v.Type().Elem()) {
+			return w.enter(b, v, v.Type().Elem().Size(), w.appendPointee)
 		}
 	case reflect.Slice:
-		if w.enter(v, uintptr(v.Cap())*v.Type().Elem().Size()) { //nolint:gosec // a capacity is not negative
-			return w.appendElements(b, v)
-		}
+		return w.enter(b, v, uintptr(v.Cap())*v.Type().Elem().Size(), w.appendElements) //nolint:gosec // a capacity is not negative
 	case reflect.Map:
-		if w.enter(v, 1) {
-			return w.appendMap(b, v)
-		}
+		return w.enter(b, v, 1, w.appendMap)
 	default:
 		w.err = fmt.Errorf("it has a value of type %s", v.Type())
 	}
 	return b
+}
+
+func (w *stateWalker) appendPointee(b []byte, v reflect.Value) []byte {
+	return w.appendValue(b, v.Elem())
 }
 
 func (w *stateWalker) appendFields(b []byte, v reflect.Value) []byte {

@@ -2,14 +2,17 @@ package durable
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"reflect"
 	"slices"
+	"sync"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jsonfields"
 )
 
 // Types returns a JSON codec for a machine whose Event is an interface with several types. It stores the name of each event's type:
@@ -24,7 +27,11 @@ import (
 // field which JSON would lose, such as an unexported one. Tag a field with `json:"-"` if it need not be stored. A stored name that is
 // not in the map is a [*DecodeError]. So all processes must know a new type before the first one writes it.
 //
-// The payloads of effects and receipts, latest values and checkpoints are plain JSON. If the arguments are malformed, the codec
+// Values come back as package json decodes them: an int in an interface becomes a float64, and invalid UTF-8 in a string is replaced.
+// If a field of a stored event seems renamed, the codec logs that once.
+//
+// The payloads of effects and receipts, latest values and checkpoints are plain JSON, and are refused if they have data in a struct
+// without exported fields. If the arguments are malformed, the codec
 // returns a [*countersign.MalformedError] for each event.
 func Types[Event any](version uint32, types map[string]Event) Codec {
 	examples := make(map[string]any, len(types))
@@ -93,6 +100,9 @@ func (c *typeCodec) encode(v any) ([]byte, error) {
 	}
 	event, isEvent := eventOf(v)
 	if !isEvent {
+		if err := checkNotOpaque(reflect.ValueOf(v)); err != nil {
+			return nil, err
+		}
 		return json.Marshal(v)
 	}
 	if event.IsNil() {
@@ -129,7 +139,7 @@ func (c *typeCodec) decode(data []byte, into any) error {
 	}
 	event, isEvent := eventOf(into)
 	if !isEvent {
-		return c.decodePlain(data, into)
+		return decodePlain(data, into)
 	}
 	var stored envelope
 	if err := json.Unmarshal(data, &stored); err != nil || stored.Data == nil {
@@ -142,25 +152,55 @@ func (c *typeCodec) decode(data []byte, into any) error {
 	if !t.AssignableTo(event.Type()) {
 		return fmt.Errorf("the type %v of %q does not implement %v", t, stored.Type, event.Type())
 	}
-	decoded := reflect.New(t)
-	if err := json.Unmarshal(stored.Data, decoded.Interface()); err != nil {
+	decoded, err := decodeData(stored.Data, t)
+	if err != nil {
 		return fmt.Errorf("%q: %w", stored.Type, err)
 	}
 	event.Set(decoded.Elem())
 	return nil
 }
 
+// decodeData returns a pointer to an event of a type. It logs a field that seems renamed, because package json leaves the new one
+// zero. That is no error, since one field can really have been removed and another added.
+func decodeData(data []byte, t reflect.Type) (reflect.Value, error) {
+	decoded := reflect.New(t)
+	if decodeStrictly(data, decoded.Interface()) == nil {
+		return decoded, nil
+	}
+	decoded = reflect.New(t)
+	if err := json.Unmarshal(data, decoded.Interface()); err != nil {
+		return decoded, err
+	}
+	fields, isKnown := comparedFields.Load(t)
+	if !isKnown {
+		fields, _ = comparedFields.LoadOrStore(t, jsonfields.Compared(t))
+	}
+	if rename, isRenamed := fields.(jsonfields.Fields).FindRenamed(data); isRenamed {
+		warnOnce(context.Background(), "durable: a field of an event seems renamed, so stored events lack its value: give the field its old name in a json tag",
+			"the event has the type "+t.String(), "stored", rename.Stored, "wanted", rename.Wanted)
+	}
+	return decoded, nil
+}
+
+// comparedFields has the [jsonfields.Fields] of each type of event that was stored with a field which it lacks now.
+var comparedFields sync.Map
+
+// decodeStrictly returns an error for a field for which into has no room.
+func decodeStrictly(data []byte, into any) error {
+	strict := json.NewDecoder(bytes.NewReader(data))
+	strict.DisallowUnknownFields()
+	return strict.Decode(into)
+}
+
 // decodePlain decodes into anything but an interface. An upcast that asks for the struct of one type would get an event with all
 // fields zero, because they are inside the envelope. So only a value that has room for the envelope gets an event.
-func (c *typeCodec) decodePlain(data []byte, into any) error {
+func decodePlain(data []byte, into any) error {
 	var stored envelope
-	isEvent := bytes.HasPrefix(data, []byte(`{"type":`)) && json.Unmarshal(data, &stored) == nil && stored.Data != nil && c.types[stored.Type] != nil
+	isEvent := bytes.HasPrefix(data, []byte(`{"type":`)) && json.Unmarshal(data, &stored) == nil && stored.Data != nil
 	if !isEvent {
 		return json.Unmarshal(data, into)
 	}
-	strict := json.NewDecoder(bytes.NewReader(data))
-	strict.DisallowUnknownFields()
-	if err := strict.Decode(into); err != nil {
+	if err := decodeStrictly(data, into); err != nil {
 		return fmt.Errorf("the event %q can't be decoded into %T: let the function of From take the machine's type Event", stored.Type, into)
 	}
 	return nil

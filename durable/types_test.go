@@ -114,3 +114,45 @@ func TestMachineMovesFromPlainJSONToTypes(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, []Event{Issued{5}, Paid{5}}, state)
 }
+
+func TestPlainEventWithoutAnUpcastIsNotPassedOver(t *testing.T) {
+	db := memory.New()
+	require.NoError(t, tell(t, durable.NewHost(db, recorder[Paid](), creating), "1", Paid{5}))
+	err := tell(t, durable.NewHost(db, recorder[Event](invoiceMachine.Codecs[0], jsonCodec(1)), nil), "2", Event(Paid{5}))
+	assert.ErrorContains(t, mustBe[*durable.DecodeError](t, err, countersign.ErrRefused), "Upcast")
+}
+
+func TestUpcastFromAStructOfARetiredNameFails(t *testing.T) {
+	m := recorder[Event](durable.Types(2, map[string]Event{"issued": Issued{}}))
+	m.Version = 2
+	m.Upcast = durable.Upcast[Event]{1: durable.From(func(old Paid) Event { return Issued(old) })}
+	_, err := m.Decode("o", durable.Record{Payload: durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte(`{"type":"paid","data":{"Cents":5}}`)}})
+	mustBe[*durable.DecodeError](t, err, countersign.ErrRefused)
+}
+
+func TestRenamedFieldOfAStoredEventIsLogged(t *testing.T) {
+	log := captureWarnings(t)
+	decode := func(data string) {
+		stored := durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte(`{"type":"paid","data":` + data + `}`)}
+		_, err := invoiceMachine.Decode("invoice-1", durable.Record{Payload: stored})
+		require.NoError(t, err)
+	}
+	decode(`{"Cents":5,"Removed":1}`)
+	assert.Empty(t, log.String())
+	decode(`{"Amount":5}`)
+	assert.Contains(t, log.String(), "stored=Amount wanted=Cents")
+}
+
+func TestPayloadOfAnEffectLosesNothingSilently(t *testing.T) {
+	log := captureWarnings(t)
+	send := func(codecs ...durable.Codec) error {
+		m := recorder[Event](codecs...)
+		m.Decide = func([]Event, Event) (durable.Decision[Event], error) {
+			return durable.Decision[Event]{Events: []Event{"sent"}, Effects: []durable.EffectRequest{{Payload: struct{ Amount opaqueMoney }{opaqueMoney{5}}}}}, nil
+		}
+		return tell(t, durable.NewHost(memory.New(), m, creating), "1", nil)
+	}
+	require.NoError(t, send())
+	assert.Contains(t, log.String(), "opaqueMoney")
+	assert.ErrorContains(t, send(durable.Types(2, map[string]Event{"text": ""})), "opaqueMoney")
+}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonfields"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/untyped"
@@ -18,7 +19,7 @@ import (
 
 // A shape is what the checks of values need to know about a type.
 type shape struct {
-	fields jobstep.Fields
+	fields jsonfields.Fields
 	err    error // if no value of the type can be stored
 }
 
@@ -29,7 +30,7 @@ func shapeOf(t reflect.Type) *shape {
 	if known, ok := shapes.Load(t); ok {
 		return known.(*shape) //nolint:forcetypeassert // it has nothing else
 	}
-	s := &shape{fields: jobstep.ComparedFields(t)}
+	s := &shape{fields: jsonfields.Compared(t)}
 	_, s.err = jobstep.FormOf(t)
 	shapes.Store(t, s)
 	return s

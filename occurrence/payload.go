@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonfields"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/untyped"
 )
@@ -34,12 +35,12 @@ type payloadReader struct {
 	trigger     string
 	payloadType reflect.Type
 	isStrict    bool // see [JobOptions].StrictPayload
-	fields      jobstep.Fields
+	fields      jsonfields.Fields
 	keyOf       func(p any) string // of [Job.WithLimitKey], or nil
 }
 
 func newPayloadReader(trigger string, t reflect.Type, isStrict bool) payloadReader {
-	return payloadReader{trigger: trigger, payloadType: t, isStrict: isStrict, fields: jobstep.ComparedFields(t)}
+	return payloadReader{trigger: trigger, payloadType: t, isStrict: isStrict, fields: jsonfields.Compared(t)}
 }
 
 // payloadReader returns the reader for the job's handlers.

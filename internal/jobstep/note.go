@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jsonfields"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/untyped"
 )
@@ -37,9 +38,9 @@ func DecodeNote(text []byte) Note {
 
 // A Form tells the store which evidence of an operator can become the result of a call.
 type Form struct {
-	Zero    json.RawMessage `json:"zero,omitzero"`     // the zero value of the result
-	Fields  Fields          `json:"fields,omitzero"`   // also those that the zero value omits
-	TakesID bool            `json:"takes_id,omitzero"` // a bare id will do
+	Zero    json.RawMessage   `json:"zero,omitzero"`     // the zero value of the result
+	Fields  jsonfields.Fields `json:"fields,omitzero"`   // also those that the zero value omits
+	TakesID bool              `json:"takes_id,omitzero"` // a bare id will do
 }
 
 // FormOf returns the form of a result, or an error if no value of the type can be stored.
@@ -67,7 +68,7 @@ func FormOf(t reflect.Type) (Form, error) {
 		zero = nil
 	}
 	err = decodeEvidence("id", untyped.New(t))
-	return Form{Zero: zero, Fields: fieldsOf(shown), TakesID: err == nil}, nil
+	return Form{Zero: zero, Fields: jsonfields.Of(shown), TakesID: err == nil}, nil
 }
 
 // Check returns a [*countersign.MalformedError] unless the evidence can become a result.
@@ -80,7 +81,7 @@ func (f Form) Check(evidence string) error {
 	if json.Unmarshal([]byte(evidence), &given) != nil || given == nil || !fits(zero, given) {
 		return &countersign.MalformedError{Field: "evidence", Reason: fmt.Sprintf("must be the call's result as JSON, in the form %s", f.Zero)}
 	}
-	if mistake := f.Fields.findMistyped(given); mistake != "" {
+	if mistake := f.Fields.FindMistyped(given); mistake != "" {
 		return &countersign.MalformedError{Field: "evidence", Reason: mistake}
 	}
 	return nil

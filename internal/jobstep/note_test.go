@@ -100,6 +100,6 @@ func TestFieldsOfRecursiveTypesAreBounded(t *testing.T) {
 	assert.Nil(t, storedForm[list](t).Fields)
 	text, err := json.Marshal(storedForm[node](t).Fields)
 	require.NoError(t, err)
-	assert.Less(t, len(text), mostFieldBytes)
+	assert.Less(t, len(text), 2<<10)
 	isRefused[node](t, `{"a":{"z":null}}`)
 }

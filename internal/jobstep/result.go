@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jsonfields"
 	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/receipt"
@@ -70,7 +71,7 @@ func decodeResult(text []byte, result any) error {
 	if err := jsonvalue.Unmarshal(text, result); err != nil {
 		return err
 	}
-	if field := findForeign(untyped.TypeOf(result), text); field != "" {
+	if field := jsonfields.FindForeign(untyped.TypeOf(result), text); field != "" {
 		return fmt.Errorf("the type has none of its fields, such as %.80q", field)
 	}
 	return nil

@@ -33,6 +33,9 @@ func printList(ctx context.Context, c *call) (bool, error) {
 		}
 		f.Name = c.ownerPrefix
 	}
+	if f.Kind == countersign.OwnerSubject && (!f.Since.IsZero() || !f.Until.IsZero()) {
+		return false, c.misused("-since and -until are not for owners, which have no time")
+	}
 	f.Newest = c.newest
 	f.Payloads = c.payload
 	if f.Newest && f.Kind == "" {

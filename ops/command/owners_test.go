@@ -33,12 +33,14 @@ func TestOwnersAreListedAndShownWithTheirEvents(t *testing.T) {
 		assert.NotContains(t, out, "wallet")
 	}
 	assert.Contains(t, s.run(2, "list -prefix order- jobs"), "only for owners")
+	assert.Contains(t, s.run(2, "list -since 1h owners"), "not for owners")
 	assert.NotContains(t, s.run(0, "list"), "order-1")
 	assert.Regexp(t, `open +2`, s.run(0, "counts owners"))
 
 	for _, name := range []string{"owner/order-1", "order-1"} {
 		assert.Contains(t, s.run(0, "show -payload "+name), `position 1, version 1 {"item":"book"}`)
 		assert.NotRegexp(t, `book|version 1`, s.run(0, "show "+name))
+		assert.Contains(t, s.run(0, "show -limit 1 "+name), "message-1", "a hidden event uses none of the limit")
 	}
 }
 

@@ -90,9 +90,13 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 		found, locateErr := ops.Locate(ctx, c.db, arg, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true, Limit: c.limit}})
 		if locateErr == nil && len(found.Stories) == 1 && (err != nil || found.Stories[0].Items[0].Subject == subject) {
 			story := found.Stories[0]
-			if !c.payload {
-				removePayloads(&story)
+			if c.payload {
+				return story, nil
 			}
+			if slices.ContainsFunc(story.Entries, isEventOfOwner) { // these have used up the limit of the other entries
+				return ops.Show(ctx, c.db, story.Items[0].Subject, o)
+			}
+			removePayloads(story)
 			return story, nil
 		}
 	}
@@ -102,8 +106,11 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 	return ops.Show(ctx, c.db, subject, o)
 }
 
-func removePayloads(s *ops.Story) {
-	s.Entries = slices.DeleteFunc(s.Entries, func(e ops.Entry) bool { return e.Stage == "event" && kindOf(e.Subject) == countersign.OwnerSubject })
+func isEventOfOwner(e ops.Entry) bool {
+	return e.Stage == "event" && kindOf(e.Subject) == countersign.OwnerSubject
+}
+
+func removePayloads(s ops.Story) {
 	for n := range s.Entries {
 		s.Entries[n].Payload = nil
 	}

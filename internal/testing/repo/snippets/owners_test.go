@@ -54,9 +54,6 @@ func apply(o OrderState, event Event) OrderState {
 }
 
 func decide(o OrderState, command Command) (d durable.Decision[Event], err error) {
-	if o.IsPaid {
-		return d, errors.New("the order is paid")
-	}
 	switch c := command.(type) {
 	case Add:
 		if !slices.Contains(o.Items, c.Item) { // otherwise the command changes nothing
@@ -72,6 +69,9 @@ func decide(o OrderState, command Command) (d durable.Decision[Event], err error
 		d.Events = []Event{Paid(c)}
 	default: // during a deployment, a newer process may know it
 		return d, durable.NotYet(fmt.Errorf("unknown command %T", c))
+	}
+	if o.IsPaid {
+		return d, errors.New("the order is paid") // with an error, the decision is dropped
 	}
 	return d, nil
 }

@@ -192,6 +192,7 @@ func compareObservers(p *Pair) {
 	readAll()
 	if p.has("DropObserver") {
 		drop := eventlog.DropObserver{Key: key, Operator: scriptOperator, Reason: scriptReason}
+		p.write("ClaimObserver", claim)
 		p.refuse("DropObserver", drop) // during the lease
 		p.db.Clock.Pass(eventlog.MaxLease)
 		p.write("DropObserver", drop)

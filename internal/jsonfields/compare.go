@@ -1,7 +1,6 @@
-package jobstep
+package jsonfields
 
 import (
-	"errors"
 	"iter"
 	"maps"
 	"reflect"
@@ -12,28 +11,14 @@ import (
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
-// A MisfitError says that today's code can't read a stored value. A worker holds the job until a deployment has fixed that.
-type MisfitError struct{ Err error }
-
-func (e *MisfitError) Error() string { return e.Err.Error() }
-
-// Unwrap returns the cause.
-func (e *MisfitError) Unwrap() error { return e.Err }
-
-// IsMisfit reports whether err is or wraps a [*MisfitError].
-func IsMisfit(err error) bool {
-	_, is := errors.AsType[*MisfitError](err)
-	return is
-}
-
 // These limit the fields that stored values are compared with. They are only kept in memory.
 const (
 	deepestCompared  = 8
 	mostComparedSize = 64 << 10
 )
 
-// ComparedFields returns the fields of a type for [Fields.FindRenamed].
-func ComparedFields(t reflect.Type) Fields {
+// Compared returns the fields of a type for [Fields.FindRenamed].
+func Compared(t reflect.Type) Fields {
 	return fieldWalk{room: mostComparedSize, skipsMarshalers: true}.deepest(t, deepestCompared)
 }
 
@@ -52,9 +37,9 @@ func (f Fields) FindRenamed(text []byte) (r Rename, found bool) {
 	return c.rename, c.rename.Stored != "" && c.rename.Wanted != ""
 }
 
-// findForeign returns a non-zero field of a stored struct of which t knows no field, or "". It looks behind pointers and into
+// FindForeign returns a non-zero field of a stored struct of which t knows no field, or "". It looks behind pointers and into
 // lists and maps, but not into the fields of a struct.
-func findForeign(t reflect.Type, text []byte) string {
+func FindForeign(t reflect.Type, text []byte) string {
 	const depth = 4
 	var c comparison
 	f := fieldWalk{room: mostComparedSize, skipsMarshalers: true}.deepest(t, depth)

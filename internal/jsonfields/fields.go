@@ -1,4 +1,5 @@
-package jobstep
+// Package jsonfields compares the fields of a Go type with those of a JSON value, to notice a field that was renamed or mistyped.
+package jsonfields
 
 import (
 	"cmp"
@@ -23,8 +24,8 @@ const (
 	mostFieldBytes = 2 << 10 // they are stored with each call
 )
 
-// fieldsOf returns the fields of a type, as deep as there is room for.
-func fieldsOf(t reflect.Type) Fields {
+// Of returns the fields of a type, as deep as there is room for.
+func Of(t reflect.Type) Fields {
 	return fieldWalk{room: mostFieldBytes}.deepest(t, deepestFields)
 }
 
@@ -101,15 +102,15 @@ func isInvalidInTag(r rune) bool {
 	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("!#$%&()*+-./:;<=>?@[]^_{|}~ ", r)
 }
 
-// findMistyped describes a name in a decoded JSON value that no field has, or returns "". Such a name does no harm in an object that
+// FindMistyped describes a name in a decoded JSON value that no field has, or returns "". Such a name does no harm in an object that
 // has all fields.
-func (f Fields) findMistyped(value any) string {
+func (f Fields) FindMistyped(value any) string {
 	if f == nil {
 		return ""
 	}
 	elements, _ := value.([]any)
 	for _, element := range elements {
-		if mistake := f.findMistyped(element); mistake != "" {
+		if mistake := f.FindMistyped(element); mistake != "" {
 			return mistake
 		}
 	}
@@ -124,7 +125,7 @@ func (f Fields) findMistyped(value any) string {
 			unknown = append(unknown, key)
 			continue
 		}
-		if mistake := f[names[i]].findMistyped(object[key]); mistake != "" {
+		if mistake := f[names[i]].FindMistyped(object[key]); mistake != "" {
 			return mistake
 		}
 		missing = slices.DeleteFunc(missing, matches)
