@@ -285,8 +285,8 @@ func (w *Worker) claimOfKinds() (ClaimOccurrences, error) {
 
 // Run handles occurrences until ctx ends. Then it waits for the running handlers, and returns the
 // context's error, or an [*OverrunError] if a handler does not return. After an error of the database it
-// tries again, with increasing delays. It returns before ctx ends only if an option is malformed, or if
-// the store is closed ([countersign.ErrClosed]).
+// tries again, with increasing delays. It returns before ctx ends only if an option is malformed, if the queue
+// does not support it ([errors.ErrUnsupported]), or if the store is closed ([countersign.ErrClosed]).
 //
 // Any number of workers can run for the same queue, in this process and in others.
 func (w *Worker) Run(ctx context.Context) error {

@@ -9,7 +9,7 @@ import (
 )
 
 // A Database is an open store of any backend. Every package of the library accepts it, so only main has to know which backend it is.
-// Make one with [Any].
+// Make one with [Any] or [AnyWith].
 //
 // It has all methods of a [Wrapper]. Unwrap returns the backend, for example as a *postgres.Store.
 type Database struct {
@@ -51,12 +51,21 @@ func Any[T Tx](db interface {
 	if err != nil {
 		return nil, err
 	}
-	if port.IsNil(db) {
+	return AnyWith(db, db)
+}
+
+// AnyWith is [Any] for a backend whose transactions come from elsewhere. Use it if your handlers need those of database/sql on Postgres:
+//
+//	db, err := store.AnyWith(pg, pg.OnSQL(sqlDB)) // a Tx is then a *postgres.SQLTx
+//
+// InTx calls transactions, and every other method calls db, so both must lead to the same store. Close closes only db.
+func AnyWith[T Tx](db Backend, transactions once.Database[T]) (*Database, error) {
+	if port.IsNil(db) || port.IsNil(transactions) {
 		return nil, &countersign.MalformedError{Field: "database", Reason: "is nil"}
 	}
 	adapted := &Database{Wrapper: Wrap(db)}
 	adapted.inTx = func(ctx context.Context, body func(ctx context.Context, tx Tx) error) error {
-		return db.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, tx) })
+		return transactions.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, tx) })
 	}
 	if port.IsUnwrapped(db) { // a user's wrapper must still see all calls
 		adapted.carrier = port.Carry(port.Carried(db))

@@ -14,7 +14,7 @@ import (
 // values of T and Backend pass unchanged, so a harness can still assert their types.
 
 func (h Harness) private() suite.Harness {
-	p := suite.Harness{Wire: h.Wire, Faults: h.Faults, Parallel: h.Parallel, Rounds: h.Rounds}
+	p := suite.Harness{Wire: h.Wire, Faults: h.Faults, Parallel: h.Parallel, Rounds: h.Rounds, Lacks: h.Lacks, Supports: h.Supports}
 	if h.New != nil {
 		p.New = func(t suite.T) suite.Opener {
 			t.Helper()

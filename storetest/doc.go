@@ -89,6 +89,7 @@
 //   - Use [OpenOptions.Clock] if it is set. The cases move the clock, and compare times.
 //   - Set [Harness.WriteRow], [Harness.CountRows] and [Harness.Endings]. Without them the suite can't
 //     test the main promise: a user's rows and the answer are committed together or not at all.
+//   - If your queue leaves out some features, name them in [Harness.Lacks].
 //   - Set [Harness.Plant]. Without it the suite can't test the largest and smallest
 //     integers, or that the store recognises a corrupt image.
 //   - Set Harness.Faults, and open handles with OpenOptions.Faults. Without it the suite can't test

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -126,6 +127,15 @@ type Harness struct {
 	// chance. 0 means each case's own count, which is at most 100. Set it for a slow store: no
 	// case stops early because it has taken long.
 	Rounds int
+
+	// Lacks, optional, names the features that the backend's queue does not have, out of [rules.NamedLimits], [rules.GivingUp],
+	// [rules.OrderKeys] and [rules.UniqueKeys]. The suite skips their cases and fixture scenarios, and checks instead that the queue
+	// refuses them, as [rules.CheckRequest] does.
+	Lacks []rules.Feature
+
+	// Supports, optional, names the further features that the backend's queue has. The suite tests a feature other than the four of
+	// Lacks only if it is named here, so a release that adds one asks nothing new of your adapter.
+	Supports []rules.Feature
 
 	_ struct{} // literals must name their fields, so that more can be added
 }

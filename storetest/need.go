@@ -1,7 +1,7 @@
 package storetest
 
 // A Need is an interface of the backend, or a field of the harness, that a case requires. Cases also have needs for which there is
-// no constant: an optional interface, or a choice of interfaces.
+// no constant: an optional interface, a choice of interfaces, or a feature of the queue (see [Harness.Lacks]).
 type Need string
 
 const (

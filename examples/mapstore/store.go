@@ -1,50 +1,65 @@
-// Package mapstore is an adapter of one interface, [store.Store], on Go's maps. It shows how little an adapter of your own needs:
-// package rules decides what each request does, and the adapter only locks, reads and writes. Its test runs the conformance suite.
+// Package mapstore is an adapter of the three narrow interfaces on Go's maps: [store.Store] in owners.go, [store.ReceiptStore] in
+// receipts.go, and [store.OccurrenceQueue] in queue.go. It shows how little an adapter of your own needs: the packages named rules
+// decide what each request does, and the adapter only locks, reads and writes. Its test runs the conformance suite.
 //
 // The guide is docs/core/backends.md. For a complete backend in memory, use package store/memory.
 package mapstore
 
 import (
 	"context"
+	"crypto/rand"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/occurrence/rules"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/trigger"
 )
 
 // A Database stands for the file or the server, which outlives its handles. The zero value is empty.
 type Database struct {
-	mu     sync.Mutex // stands for a transaction
-	owners map[string]*owner
-}
+	mu sync.Mutex // stands for a transaction
+	id string     // differs between databases; empty until the first Open
 
-// An owner has all records of one durable owner.
-type owner struct {
-	rules.Slice // its head, inbox, outbox and receipts
+	owners   map[string]*owner
+	receipts map[receipt.Key]receipt.Receipt
 
-	history  []durable.Record
-	snapshot *durable.Record
+	triggers      map[string][]trigger.Definition // all revisions by event store, ordered by id and then by revision
+	jobs          map[string]rules.Item           // by id
+	triggerStates map[rules.TriggerKey]rules.TriggerState
 }
 
 // A Store is one process's handle on a database. It is safe for concurrent use.
 type Store struct {
 	db       *Database
-	now      func() time.Time
+	clock    func() time.Time
 	isClosed atomic.Bool
 }
 
-var _ store.Store = (*Store)(nil)
-
 // Open returns a new handle. With a nil clock, it uses the real time.
 func (d *Database) Open(clock countersign.Clock) *Store {
-	if clock == nil {
-		return &Store{db: d, now: time.Now}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.id == "" {
+		d.create()
 	}
-	return &Store{db: d, now: clock.Now}
+	if clock == nil {
+		return &Store{db: d, clock: time.Now}
+	}
+	return &Store{db: d, clock: clock.Now}
+}
+
+// create stands for the creation of the tables.
+func (d *Database) create() {
+	d.id = rand.Text()
+	d.owners = map[string]*owner{}
+	d.receipts = map[receipt.Key]receipt.Receipt{}
+	d.triggers = map[string][]trigger.Definition{}
+	d.jobs = map[string]rules.Item{}
+	d.triggerStates = map[rules.TriggerKey]rules.TriggerState{}
 }
 
 // Close makes all later requests fail.
@@ -53,13 +68,16 @@ func (s *Store) Close() error {
 	return nil
 }
 
+// now returns the store's time.
+func (s *Store) now() time.Time { return s.clock().UTC().Truncate(time.Microsecond) }
+
 // A request can say whether it is malformed.
 type request interface{ Check() error }
 
-// transact makes the checks that every request needs, and then calls body under the lock.
-func (s *Store) transact(ctx context.Context, req request, body func() error) error {
-	if err := req.Check(); err != nil {
-		return err
+// transact makes the checks that every request needs, and then calls body under the lock. refusal is the result of the request's check.
+func (s *Store) transact(ctx context.Context, refusal error, body func() error) error {
+	if refusal != nil {
+		return refusal
 	}
 	if err := store.CheckContext(ctx); err != nil {
 		return err
@@ -70,60 +88,4 @@ func (s *Store) transact(ctx context.Context, req request, body func() error) er
 	s.db.mu.Lock()
 	defer s.db.mu.Unlock()
 	return body()
-}
-
-// decide asks a rule what a request does to an owner, and stores that.
-func decide[R request](ctx context.Context, s *Store, id string, req R, rule func(rules.Slice, R) (rules.Plan, error)) (rules.Plan, error) {
-	var plan rules.Plan
-	err := s.transact(ctx, req, func() (err error) {
-		o := s.db.owners[id]
-		if o == nil {
-			o = &owner{}
-		}
-		o.Now = s.now()
-		plan, err = rule(o.Slice, req)
-		if err == nil && plan.Writes {
-			s.db.write(id, o, plan)
-		}
-		return err
-	})
-	return plan, err
-}
-
-func (d *Database) write(id string, o *owner, plan rules.Plan) {
-	o.Apply(plan)
-	o.history = append(o.history, plan.Events...)
-	if plan.Snapshot != nil {
-		o.snapshot = plan.Snapshot
-	}
-	if d.owners == nil {
-		d.owners = map[string]*owner{}
-	}
-	d.owners[id] = o
-}
-
-// CreateOwner implements [store.Store].
-func (s *Store) CreateOwner(ctx context.Context, req durable.CreateOwner) (durable.Head, error) {
-	plan, err := decide(ctx, s, req.Owner, req, rules.DecideCreate)
-	return plan.Head, err
-}
-
-// AdvanceFence implements [store.Store].
-func (s *Store) AdvanceFence(ctx context.Context, req durable.AdvanceFence) (durable.Head, error) {
-	plan, err := decide(ctx, s, req.Owner, req, rules.DecideFence)
-	return plan.Head, err
-}
-
-// CommitOwner implements [store.Store].
-func (s *Store) CommitOwner(ctx context.Context, req durable.Commit) (durable.Committed, error) {
-	req = req.Clone() // the caller may reuse its slices
-	plan, err := decide(ctx, s, req.Owner, req, rules.DecideCommit)
-	return durable.Committed{Through: plan.Through, Duplicate: plan.Duplicate}, err
-}
-
-// RecordReceipt implements [store.Store].
-func (s *Store) RecordReceipt(ctx context.Context, req durable.RecordReceipt) (durable.ReceiptRecorded, error) {
-	req.Receipt.Payload = req.Receipt.Payload.Clone()
-	plan, err := decide(ctx, s, req.Owner, req, rules.DecideReceipt)
-	return durable.ReceiptRecorded{RecordedAt: plan.Through, Fence: plan.Fence, Duplicate: plan.Duplicate}, err
 }

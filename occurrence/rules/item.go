@@ -56,6 +56,16 @@ func (i Item) Public() occurrence.Occurrence {
 	return o
 }
 
+// Claimed returns an item that [Claim] has leased as its worker sees it. The store adds GlobalID and AskedAt.
+func (i Item) Claimed() occurrence.Claimed {
+	return occurrence.Claimed{
+		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
+		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
+		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
+		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey, LimitKey: i.LimitKey,
+	}
+}
+
 // settled returns the result of a request that has changed the item, or found it like this.
 func (i Item) settled(already bool) occurrence.Settled {
 	return occurrence.Settled{State: i.State, Already: already, LeaseUntil: i.LeaseUntil, DueAt: i.DueAt}

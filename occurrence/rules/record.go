@@ -25,7 +25,7 @@ type Prepared struct {
 }
 
 // Prepare checks a record. schema is that of the trigger's revision, or nil if there is none. tick
-// says that a schedule records it.
+// says that a schedule records it. Only the library can make such a schema, so an adapter calls [Trigger.Prepare].
 func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Schema, revision uint32, tick bool) Prepared {
 	r.Kind = cmp.Or(r.Kind, occurrence.Application)
 	p := Prepared{Record: r, Revision: revision}
@@ -60,11 +60,16 @@ func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Sc
 // Malformed reports whether the record can't be looked up, because of its form.
 func (p Prepared) Malformed() bool { return p.form }
 
-// DecideRecord decides about a record that is not Malformed. existing is the item with its id, or nil.
-// revision is the newest one of its trigger, or 0 if that is not registered. If the record is new, the
-// result is the item to insert, and it still needs a Number.
+// DecideRecord decides about a record. existing is the item with its id, or nil. revision is the newest one of its trigger, or 0 if
+// that is not registered. If the record is new, the result is the item to insert, which shares the record's payload. The store still
+// gives it a Number that is greater than all earlier ones, and the Cause that [countersign.CauseOf] returns for the request's context.
+//
+// The rule only copies a unique key. A store with [UniqueKeys] looks for the item that holds it: see [Item.HoldsUniqueKey].
 func DecideRecord(existing *Item, revision uint32, scope countersign.Scope, p Prepared, now time.Time) (*Item, occurrence.Recorded) {
+	scope = cmp.Or(scope, countersign.DefaultScope())
 	switch {
+	case p.Malformed():
+		return nil, occurrence.Recorded{Err: p.Err}
 	case revision == 0:
 		return nil, occurrence.Recorded{Err: &occurrence.UnknownTriggerError{EventStore: scope.EventStore, Trigger: p.Trigger}}
 	case existing != nil && existing.Sum != [32]byte{} && (existing.Sum != p.sum || existing.Kind != p.Kind):

@@ -52,6 +52,8 @@ func (t SQLTx) Record(ctx context.Context, trigger, id string, payload any) erro
 //
 // If db has a limit of connections, or takes them from a pool of pgx's, the transactions leave one of them free,
 // so that a body can read through db.
+//
+// The result has only transactions. [store.AnyWith] joins it with the store into one value that every package accepts.
 func (s *Store) OnSQL(db *sql.DB) SQLStore { return SQLStore{s, db} }
 
 // Telemetry returns that of the store, or nil.

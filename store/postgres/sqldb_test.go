@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres"
@@ -89,4 +90,33 @@ func TestOnSQLRefusesAnotherDatabase(t *testing.T) {
 		assert.ErrorContains(t, err, "another database")
 	}
 	assert.Equal(t, 2, runs)
+}
+
+func TestAnyWithTransactionsOnSQL(t *testing.T) {
+	parallel(t)
+	s, err := postgres.Open(t.Context(), migratedDatabase(t, serverDSN(t)), &postgres.Options{BusyTimeout: patience})
+	require.NoError(t, err)
+	app := stdlib.OpenDBFromPool(s.Pool())
+	db, err := store.AnyWith(s, s.OnSQL(app))
+	require.NoError(t, err)
+	defer func() { require.NoError(t, errors.Join(app.Close(), db.Close())) }()
+
+	ship := occurrence.Define[int]("ship", occurrence.JobOptions{})
+	_, err = once.Do(t.Context(), db, once.Message{Handler: "sell", ID: "1"}, func(ctx context.Context, tx store.Tx) (bool, error) {
+		assert.IsType(t, &postgres.SQLTx{}, tx)
+		_, err := ship.Record(ctx, tx, 1, &occurrence.RecordOptions{ID: "1"})
+		return true, err
+	})
+	require.NoError(t, err)
+
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	occurrence.HandleTx(ship, worker, db, func(ctx context.Context, tx store.Tx, _ int, _ occurrence.Claimed) error {
+		_, err := tx.(*postgres.SQLTx).SQL.ExecContext(ctx, "SELECT 1")
+		return err
+	})
+	_, err = worker.RunDue(t.Context())
+	require.NoError(t, err)
+	job, err := ship.Ref("1").Read(t.Context(), db)
+	require.NoError(t, err)
+	assert.Equal(t, occurrence.Completed, job.State)
 }

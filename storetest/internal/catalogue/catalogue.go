@@ -44,16 +44,23 @@ func guardedCases(cases []suite.Case) []suite.Case {
 				t.Logf("not run; %s", suite.DescribeMissing(missing))
 				return
 			}
-			suite.Guard(t, likelyCauseOf(c), func(t suite.T) { c.Run(t, h.Within(t.(*suite.GuardedT), c.Required())) })
+			suite.Guard(t, "", func(t suite.T) {
+				g := t.(*suite.GuardedT)
+				g.Cite(c.Section())
+				c.Run(t, suspectingDrivers(h, g, likelyCauseOf(c)).Within(g, c.Required()))
+			})
 		}
 	}
 	return cases
 }
 
-// missingHooks returns the needs for the user's rows that the harness does not meet. A caller that chooses its cases by their needs
-// can be older than these.
+// missingHooks returns the needs for the user's rows and for features of the queue that the harness does not meet. A caller that
+// chooses its cases by their needs can be older than these.
 func missingHooks(h suite.Harness, needs []suite.Need) []suite.Need {
 	return slices.DeleteFunc(slices.Clone(needs), func(n suite.Need) bool {
+		if feature, isFeature := n.Feature(); isFeature {
+			return h.HasFeature(feature)
+		}
 		isMissing := n == suite.NeedRows && !h.HasRows() || n == suite.NeedEndings && len(h.Endings) == 0
 		return !isMissing
 	})

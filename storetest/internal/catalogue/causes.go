@@ -2,11 +2,35 @@ package catalogue
 
 import (
 	"cmp"
+	"context"
+	"sync"
 
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// likelyCauseOf returns what usually makes a case fail, or "".
+// suspectingDrivers returns a harness that gives the case its likely cause, if it opens a backend that is built on package engine.
+// There the rules are ours, so the fault is the driver's. An adapter without the engine has more likely left out a rule.
+func suspectingDrivers(h suite.Harness, g *suite.GuardedT, likelyCause string) suite.Harness {
+	newDatabase := h.New
+	if newDatabase == nil {
+		return h
+	}
+	suspect := sync.OnceFunc(func() { g.Suspect(likelyCause) })
+	h.New = func(t suite.T) suite.Opener {
+		open := newDatabase(t)
+		return func(ctx context.Context, o suite.OpenOptions) (suite.Backend, error) {
+			b, err := open(ctx, o)
+			if err == nil && port.Of(b) != nil {
+				suspect()
+			}
+			return b, err
+		}
+	}
+	return h
+}
+
+// likelyCauseOf returns what usually makes a case fail on a driver, or "".
 func likelyCauseOf(c suite.Case) string {
 	return cmp.Or(LikelyCauses[c.String()], LikelyCauses[c.Group])
 }

@@ -164,6 +164,11 @@ func MetNeeds(t suite.T, h suite.Harness, cases []suite.Case) suite.NeedSet {
 	if h.New == nil {
 		t.Fatalf("Harness.New is nil")
 	}
+	for _, feature := range h.Lacks {
+		if !slices.Contains(suite.AssumedFeatures, feature) || slices.Contains(h.Supports, feature) {
+			t.Fatalf("Harness.Lacks has %q. It takes only features out of %q that Supports does not name", feature, suite.AssumedFeatures)
+		}
+	}
 	var b suite.Backend
 	suite.Guard(t, "", func(t suite.T) {
 		var err error
@@ -174,7 +179,7 @@ func MetNeeds(t suite.T, h suite.Harness, cases []suite.Case) suite.NeedSet {
 	if b == nil {
 		t.Fatalf("the opener has returned no backend and no error")
 	}
-	met := suite.InterfacesOf(b)
+	met := h.NeedsMetBy(b)
 	met[suite.NeedAnswers] = met[suite.NeedTransactions] && probe(t, "runs_an_empty_transaction", func(t suite.T) bool {
 		has, err := session.HasOnce(t.Context(), b)
 		if err != nil {
@@ -248,10 +253,11 @@ func Differ(t suite.T, stores map[string]suite.Harness) {
 	if len(stores) < 2 {
 		t.Fatalf("Differ needs at least two stores, got %d; add store/memory to compare yours with", len(stores))
 	}
-	suite.Guard(t, LikelyCauses["random"], func(t suite.T) {
+	suite.Guard(t, "", func(t suite.T) {
+		g := t.(*suite.GuardedT)
 		within := map[string]suite.Harness{}
 		for name, h := range stores {
-			within[name] = h.Within(t.(*suite.GuardedT), nil)
+			within[name] = h.Within(g, nil)
 		}
 		random.Histories(t, within, suite.MostHistories(), store.Capabilities{Owners: true, Transactions: true})
 	})

@@ -5,11 +5,13 @@ import (
 	"io"
 	"maps"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
@@ -74,11 +76,10 @@ func (s *summary) text(test string, hasFailed bool) string {
 	if s.started == len(Cases()) && !hasFailed {
 		lines = append(lines, s.proof()...)
 	}
-	if warning := s.promiseWarning(); warning != "" {
-		lines = append(lines, warning)
-	}
-	if warning := s.queueWarning(); warning != "" {
-		lines = append(lines, warning)
+	for _, warning := range []string{s.promiseWarning(), s.receiptWarning(), s.queueWarning()} {
+		if warning != "" {
+			lines = append(lines, warning)
+		}
 	}
 	var interfaces []suite.Need
 	for _, need := range needsIn(s.notRun, s.inPart) {
@@ -88,6 +89,10 @@ func (s *summary) text(test string, hasFailed bool) string {
 			lines = append(lines, fmt.Sprintf("Set %s of the harness to run %s.", name, s.affectedBy(need)))
 		case strings.HasSuffix(string(need), suite.OfOpener):
 			lines = append(lines, fmt.Sprintf("The opener ignores %s. Pass it on to the store to run %s.", name, s.affectedBy(need)))
+		case strings.HasSuffix(string(need), suite.OfQueue):
+			if s.met[suite.NeedQueue] {
+				lines = append(lines, s.adviceOnFeature(need))
+			}
 		case need == suite.NeedFlows:
 			lines = append(lines, fmt.Sprintf("Flows need package engine behind the backend. Let wrappers pass on the context of ReadOccurrence to run %s.", s.affectedBy(need)))
 		default:
@@ -132,6 +137,24 @@ func (s *summary) promiseWarning() string {
 		return "The main promise was not tested for transactions that the server ends, as it does after a deadlock."
 	}
 	return ""
+}
+
+// receiptWarning says if receipts have only been seen without events.
+func (s *summary) receiptWarning() string {
+	if !s.met[suite.NeedReceipts] || s.met[suite.NeedEvents] || !slices.Contains(needsIn(s.notRun, s.inPart), suite.NeedEvents) {
+		return ""
+	}
+	return fmt.Sprintf("The main promise of receipts was not tested: that a receipt and its events are committed together, or neither of them. "+
+		"The backend can append no event without the %d methods of eventlog.Store.", reflect.TypeFor[eventlog.Store]().NumMethod())
+}
+
+// adviceOnFeature names a feature of the queue that was not tested, and the field of the harness that says so.
+func (s *summary) adviceOnFeature(need suite.Need) string {
+	feature, _ := need.Feature()
+	if slices.Contains(suite.AssumedFeatures, feature) {
+		return fmt.Sprintf("The queue lacks %s, which leaves out all or part of %s.", feature, s.affectedBy(need))
+	}
+	return fmt.Sprintf("If the queue has %s, name that in Supports of the harness to run %s.", feature, s.affectedBy(need))
 }
 
 // queueWarning says if a queue has only been seen to refuse requests.

@@ -19,7 +19,8 @@ var features = []feature{
 	{"durable (owners)", []suite.Need{suite.NeedOwners}},
 	{"occurrence (jobs)", []suite.Need{suite.NeedJobs}},
 	{"occurrence (schedules)", []suite.Need{suite.NeedJobs, suite.NeedSchedules}},
-	{"receipt (effect receipts)", []suite.Need{suite.NeedReceipts}},
+	{"receipt (receipts without events)", []suite.Need{suite.NeedReceipts}},
+	{"receipt (receipts with their events)", []suite.Need{suite.NeedReceipts, suite.NeedEvents}},
 	{"eventlog (events)", []suite.Need{suite.NeedEvents}},
 	{"eventlog (observers)", []suite.Need{suite.NeedEvents, suite.NeedObservers}},
 	{"projection (read models)", []suite.Need{suite.NeedOwners, suite.NeedEvents, suite.NeedObservers, suite.NeedProjections}},
@@ -35,15 +36,18 @@ func namesOf(needs []suite.Need) string { return needShortener.Replace(suite.Joi
 
 // proof says what a run of all cases without a failure has shown.
 func (s *summary) proof() []string {
-	var interfaces []suite.Need
+	var interfaces []string
 	for need, isMet := range s.met {
 		if isMet && strings.HasSuffix(string(need), suite.OfBackend) {
-			interfaces = append(interfaces, need)
+			interfaces = append(interfaces, namesOf([]suite.Need{need})+s.reservationAbout(need))
 		}
 	}
 	slices.Sort(interfaces)
 	lines := []string{fmt.Sprintf("Proved: the backend has passed %d cases for %s. Of these, %d replay JSON fixtures.",
-		s.started-len(s.notRun), namesOf(interfaces), s.fixtures)}
+		s.started-len(s.notRun), strings.Join(interfaces, ", "), s.fixtures)}
+	if s.met.Meets(suite.NeedReceipts, suite.NeedEvents) {
+		lines = append(lines, "Receipts were tested together with their events. To test that under crashes too, call storetest.CrashAppends.")
+	}
 
 	var usable []string
 	for _, f := range features {
@@ -55,6 +59,25 @@ func (s *summary) proof() []string {
 		lines = append(lines, "You can use it with: "+strings.Join(usable, ", ")+".")
 	}
 	return lines
+}
+
+// reservationAbout says which part of an interface was not tested, in parentheses, or returns "".
+func (s *summary) reservationAbout(need suite.Need) string {
+	var without []string
+	switch {
+	case need == suite.NeedReceipts && !s.met[suite.NeedEvents]:
+		without = []string{"events"}
+	case need == suite.NeedQueue:
+		for _, missing := range needsIn(s.notRun, s.inPart) {
+			if feature, isFeature := missing.Feature(); isFeature {
+				without = append(without, string(feature))
+			}
+		}
+	}
+	if len(without) == 0 {
+		return ""
+	}
+	return " (without " + strings.Join(without, ", ") + ")"
 }
 
 // adviceOn says which packages the missing interfaces would add.

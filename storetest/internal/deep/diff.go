@@ -1,92 +1,122 @@
 package deep
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
+	"maps"
+	"reflect"
+	"slices"
 	"strings"
 )
 
-// DiffLines returns the difference of two texts. "-" marks lines that are only in want,
-// "+" marks lines that are only in got. Some equal lines before and after are included.
-func DiffLines(want, got string) string {
-	a, b := strings.Split(strings.TrimRight(want, "\n"), "\n"), strings.Split(strings.TrimRight(got, "\n"), "\n")
-	start := 0
-	for start < len(a) && start < len(b) && a[start] == b[start] {
-		start++
-	}
-	end := 0
-	for end < len(a)-start && end < len(b)-start && a[len(a)-1-end] == b[len(b)-1-end] {
-		end++
-	}
-	middle := changes(a[start:len(a)-end], b[start:len(b)-end])
+// mostDifferences is how many differences a failure shows. One missing rule often changes every element of a long list.
+const mostDifferences = 5
 
-	const around = 4
-	var out strings.Builder
-	out.WriteString("  --- want\n  +++ got\n")
-	if start > around {
-		fmt.Fprintf(&out, "  … %d equal lines\n", start-around)
+// Diff returns a line for each of the first fields in which the [Text] of two values differs. Each has the field's path and both values.
+func Diff(want, got any) string {
+	var found differences
+	found.compare("", reflect.ValueOf(want), reflect.ValueOf(got))
+	if found.count > len(found.lines) {
+		found.lines = append(found.lines, fmt.Sprintf("  … and %d more differences", found.count-len(found.lines)))
 	}
-	for _, line := range a[max(0, start-around):start] {
-		out.WriteString("    " + line + "\n")
-	}
-	out.WriteString(middle)
-	rest := a[len(a)-end:]
-	for _, line := range rest[:min(around, len(rest))] {
-		out.WriteString("    " + line + "\n")
-	}
-	if len(rest) > around {
-		fmt.Fprintf(&out, "  … %d equal lines\n", len(rest)-around)
-	}
-	return out.String()
+	return strings.Join(found.lines, "\n")
 }
 
-// changes returns the lines of both texts, marked, by their longest common subsequence.
-// For very long texts it returns the beginnings of both instead.
-func changes(a, b []string) string {
-	const longest = 1500
-	var out strings.Builder
-	if len(a) > longest || len(b) > longest {
-		mark(&out, "-", a)
-		mark(&out, "+", b)
-		return out.String()
+// DiffJSON is [Diff] for two JSON texts.
+func DiffJSON(want, got string) string { return Diff(decoded(want), decoded(got)) }
+
+// decoded returns the value of a JSON text, or the text itself if it is none.
+func decoded(text string) (value any) {
+	decoder := json.NewDecoder(strings.NewReader(text))
+	decoder.UseNumber()
+	if decoder.Decode(&value) != nil {
+		return text
 	}
-	// common[i][j] is the length of the longest common subsequence of a[i:] and b[j:].
-	common := make([][]int16, len(a)+1)
-	for i := range common {
-		common[i] = make([]int16, len(b)+1)
+	return value
+}
+
+// differences counts the fields that differ, and has a line for the first ones.
+type differences struct {
+	lines []string
+	count int
+}
+
+func (d *differences) add(path, want, got string) {
+	d.count++
+	if d.count <= mostDifferences {
+		d.lines = append(d.lines, fmt.Sprintf("  %s: want %s, got %s", cmp.Or(strings.TrimPrefix(path, "."), "the value"), want, got))
 	}
-	for i := len(a) - 1; i >= 0; i-- {
-		for j := len(b) - 1; j >= 0; j-- {
-			if a[i] == b[j] {
-				common[i][j] = common[i+1][j+1] + 1
-			} else {
-				common[i][j] = max(common[i+1][j], common[i][j+1])
+}
+
+// compare adds the innermost parts of two values that differ. If no part does, it adds the values themselves.
+func (d *differences) compare(path string, want, got reflect.Value) {
+	wantText, gotText := show(want, " "), show(got, " ")
+	if wantText == gotText {
+		return
+	}
+	before := d.count
+	want, got = dereferenced(want), dereferenced(got)
+	if want.IsValid() && got.IsValid() && want.Type() == got.Type() && !hasOwnText(want.Type()) {
+		d.compareParts(path, want, got)
+	}
+	if d.count == before {
+		d.add(path, brief(wantText), brief(gotText))
+	}
+}
+
+func (d *differences) compareParts(path string, want, got reflect.Value) {
+	switch kind := want.Kind(); {
+	case kind == reflect.Struct:
+		for _, field := range ExportedFields(want.Type()) {
+			if !isOutsideTheModel(want.Type(), field.Name) {
+				d.compare(path+"."+field.Name, want.Field(field.Index), got.Field(field.Index))
 			}
 		}
-	}
-	i, j := 0, 0
-	for i < len(a) || j < len(b) {
-		switch {
-		case i < len(a) && j < len(b) && a[i] == b[j]:
-			out.WriteString("    " + a[i] + "\n")
-			i, j = i+1, j+1
-		case j == len(b) || i < len(a) && common[i+1][j] >= common[i][j+1]:
-			out.WriteString("  - " + a[i] + "\n")
-			i++
-		default:
-			out.WriteString("  + " + b[j] + "\n")
-			j++
+	case kind == reflect.Map:
+		keys := map[string]reflect.Value{}
+		for _, key := range slices.Concat(want.MapKeys(), got.MapKeys()) {
+			keys[fmt.Sprint(key)] = key
+		}
+		for _, name := range slices.Sorted(maps.Keys(keys)) {
+			d.compare(path+"."+name, want.MapIndex(keys[name]), got.MapIndex(keys[name]))
+		}
+	case kind == reflect.Slice && want.Type().Elem().Kind() != reflect.Uint8:
+		if want.Len() != got.Len() {
+			d.add(path, fmt.Sprint(want.Len(), " elements"), fmt.Sprint(got.Len()))
+		}
+		for i := range max(want.Len(), got.Len()) {
+			d.compare(fmt.Sprintf("%s[%d]", path, i), elementAt(want, i), elementAt(got, i))
 		}
 	}
-	return out.String()
 }
 
-// mark writes the first lines of a text that is too long to compare.
-func mark(out *strings.Builder, sign string, lines []string) {
-	const most = 60
-	for _, line := range lines[:min(most, len(lines))] {
-		fmt.Fprintf(out, "  %s %s\n", sign, line)
+// dereferenced returns what pointers and interfaces lead to. It is invalid after a nil.
+func dereferenced(v reflect.Value) reflect.Value {
+	for v.Kind() == reflect.Pointer || v.Kind() == reflect.Interface {
+		v = v.Elem()
 	}
-	if len(lines) > most {
-		fmt.Fprintf(out, "  %s … %d more lines\n", sign, len(lines)-most)
+	return v
+}
+
+// elementAt returns an invalid value after the end of the slice.
+func elementAt(slice reflect.Value, i int) reflect.Value {
+	if i >= slice.Len() {
+		return reflect.Value{}
 	}
+	return slice.Index(i)
+}
+
+// brief returns the text of a value for one line of a difference.
+func brief(text string) string {
+	const longest = 300
+	return Clip(cmp.Or(strings.TrimSpace(text), "an empty value"), longest)
+}
+
+// Clip returns the beginning of a text that has more than so many bytes.
+func Clip(text string, longest int) string {
+	if len(text) <= longest {
+		return text
+	}
+	return strings.ToValidUTF8(text[:longest], "") + "…"
 }

@@ -273,7 +273,7 @@ func (a Answer) Differs(want Answer) string {
 		return a.errorDiffers(want)
 	}
 	if !deep.SameText(a.Value, want.Value) {
-		return "wrong result:\n" + deep.DiffLines(deep.Text(want.Value), deep.Text(a.Value))
+		return "wrong result:\n" + deep.Diff(want.Value, a.Value)
 	}
 	if !a.Settlement.Settled() {
 		return fmt.Sprintf("the result is not settled: %s", a)
@@ -291,8 +291,8 @@ func (a Answer) errorDiffers(want Answer) string {
 	if e, ok := errors.AsType[*eventlog.IncarnationError](a.Err); ok {
 		e.Actual = min(e.Actual, 1) // as in answered
 	}
-	if got, wanted := deep.Text(Typed(a.Err)), deep.Text(Typed(want.Err)); got != wanted {
-		return "the error has wrong fields:\n" + deep.DiffLines(wanted, got)
+	if got, wanted := Typed(a.Err), Typed(want.Err); !deep.SameText(got, wanted) {
+		return "the error has wrong fields:\n" + deep.Diff(wanted, got)
 	}
 	if limit, ok := errors.AsType[*countersign.LimitError](want.Err); ok {
 		if got, ok := errors.AsType[*countersign.LimitError](a.Err); !ok || got.Limit != limit.Limit || got.Actual != limit.Actual {
@@ -309,15 +309,13 @@ func (a Answer) String() string {
 	if a.Err != nil {
 		return fmt.Sprintf("%s (%v)", a.Outcome(), a.Err)
 	}
-	return a.Outcome() + " " + deep.Text(a.Value)
+	return a.Outcome() + " " + deep.Clip(deep.Text(a.Value), longestValue)
 }
+
+// longestValue is how many bytes of a request or an answer a failure shows.
+const longestValue = 1000
 
 // Describe returns a request as text, for failure messages.
 func Describe(req any) string {
-	s := fmt.Sprintf("%T%s", req, deep.Text(req))
-	const longest = 3000
-	if len(s) > longest {
-		s = s[:longest] + "…"
-	}
-	return s
+	return deep.Clip(fmt.Sprintf("%T%s", req, deep.Text(req)), longestValue)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/catalogue"
 	"github.com/countersign/countersign/storetest/internal/crashes"
@@ -58,7 +59,7 @@ func TestSummaryOfAWholeRunSaysWhatIsProved(t *testing.T) {
 	text := summary(h)
 	assert.Regexp(t, `Proved: the backend has passed \d\d cases for durable.Store. Of these, 4 replay JSON fixtures.`, text)
 	assert.Contains(t, text, "You can use it with: durable (owners).\n")
-	assert.Contains(t, text, "For receipt (effect receipts), implement receipt.Store.")
+	assert.Contains(t, text, "For receipt (receipts without events), implement receipt.Store.")
 	assert.NotContains(t, text, "No job was run", "it has no queue")
 	assert.NotContains(t, text, "Set WriteRow", "that would not help without transactions")
 
@@ -147,4 +148,30 @@ func TestLoopOverCasesNeedsNoHooksForRows(t *testing.T) {
 			assert.Contains(t, strings.Join(v.Log, "\n"), "not run; missing: "+suite.NeedRows, c)
 		}
 	}
+}
+
+func TestSummarySaysWhetherReceiptsWereTestedWithEvents(t *testing.T) {
+	summary := func(adapter suite.Backend) string {
+		h := narrowTo(fault{}, adapter)
+		h.Rounds = 1
+		h.Wire = false
+		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, catalogue.Cases()) })
+		require.Empty(t, v.Failures)
+		return strings.Join(v.Log, "\n")
+	}
+	text := summary(onlyReceipts)
+	assert.Contains(t, text, "cases for receipt.Store (without events).")
+	assert.Contains(t, text, "The main promise of receipts was not tested")
+	assert.Contains(t, text, "the 8 methods of eventlog.Store")
+
+	if !tier.IsThorough() {
+		return
+	}
+	text = summary(struct {
+		Closer
+		Events
+		Receipts
+	}{})
+	assert.Contains(t, text, "Receipts were tested together with their events.")
+	assert.NotContains(t, text, "The main promise of receipts")
 }

@@ -39,7 +39,7 @@ type Handle struct {
 	store.AuditStore
 	store.AnswerStore
 	Backend suite.Backend // nil for a transaction
-	Met     suite.NeedSet // the interfaces of backend
+	Met     suite.NeedSet // the interfaces of Backend, and the features that the harness declares
 }
 
 // HandleOf returns a transaction as a handle.
@@ -90,6 +90,7 @@ func (d *Database) OpenHandle(ctx context.Context, o suite.OpenOptions) (*Handle
 		return nil, err
 	}
 	hd := NewHandle(b)
+	hd.Met = d.Harness.NeedsMetBy(b)
 	if hd.Met[suite.NeedQueue] && !hd.Met[suite.NeedQueueOperations] {
 		hd.OccurrenceQueue = limitedQueue{hd.OccurrenceQueue, &d.Limits}
 	}

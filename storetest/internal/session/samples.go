@@ -97,7 +97,7 @@ func (s *Session) queueSamples() []any {
 	full := sample.WorkOf(scope, "send", "unseen", "unseen too")
 	full.Records[0].Priority, full.Records[0].OrderKey, full.Records[0].Kind, full.Records[0].NotBefore = 3, "k", occurrence.Startup, time.Date(2020, 2, 3, 4, 5, 6, 7_891, time.UTC)
 	return model.Offered(s.Met, []any{
-		sample.RegisterTriggers(trigger.Trigger{ID: "unseen", Name: "A name", Schema: []byte(`{"type":"object"}`)}), trigger.ReadTriggers{EventStore: sample.Shop.EventStore, ID: "send"}, full,
+		sample.RegisterTriggers(trigger.Trigger{ID: "unseen", Name: "A name", Schema: []byte(`{"type":"object"}`)}), trigger.ReadTriggers{EventStore: sample.Shop.EventStore, ID: "send"}, s.Met.FitAll(full),
 		occurrence.ClaimOccurrences{Scope: scope, Worker: "w2", Max: 2, Lease: time.Second, Triggers: []string{"send"}}, occurrence.RenewLease{Scope: scope, Lease: claimed[0].Lease, Length: time.Hour},
 		occurrence.CompleteOccurrence{Scope: scope, Lease: claimed[1].Lease}, occurrence.FailOccurrence{Scope: scope, Lease: claimed[2].Lease, Error: "it fails"},
 		occurrence.ReleaseOccurrence{Scope: scope, Lease: claimed[3].Lease, Delay: time.Second}, occurrence.ReadOccurrence{Scope: scope, ID: claimed[0].ID},

@@ -65,7 +65,7 @@ func (s *Session) Apart(hd *Handle) *Session {
 // Failf ends the case with a failure that names the current step.
 func (s *Session) Failf(req any, format string, args ...any) {
 	s.Helper()
-	s.Fatalf("step %d, %s: %s", s.Step, model.Describe(req), fmt.Sprintf(format, args...))
+	s.Fatalf("step %d, %T: %s\nThe request was %s%s", s.Step, req, fmt.Sprintf(format, args...), model.Describe(req), suite.Cite(req))
 }
 
 // Send sends a request, which must have the outcome want. The model computes the whole answer.
@@ -89,7 +89,7 @@ func (s *Session) Exchange(req any) model.Answer {
 		s.Failf(req, "the store modified the caller's request: %s", model.Describe(sent))
 	}
 	if deep.Text(s.last) != s.lastText {
-		s.Failf(req, "the call changed a result that was returned before:\n%s", deep.DiffLines(s.lastText, deep.Text(s.last)))
+		s.Failf(req, "the call changed a result that was returned before, from %.500s to %.500s", s.lastText, deep.Text(s.last))
 	}
 	if s.inside && got.Settles && got.Err == nil {
 		if got.Settlement.Settled() {

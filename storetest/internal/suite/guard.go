@@ -75,6 +75,7 @@ type GuardedT struct {
 	// mu is held during each call that reports to T, so that none can overlap the end of the test.
 	mu          sync.Mutex
 	likelyCause string // until a failure has named it
+	section     string // of the contract; likewise
 	isStopped   bool
 	hasEnded    bool
 }
@@ -105,7 +106,7 @@ func (g *GuardedT) Logf(format string, args ...any) {
 	}
 }
 
-// Errorf reports a failure unless the case has stopped. The first one gets the likely cause.
+// Errorf reports a failure unless the case has stopped. The first one gets the section of the contract, and the likely cause.
 func (g *GuardedT) Errorf(format string, args ...any) {
 	g.Helper()
 	failure := fmt.Sprintf(format, args...)
@@ -114,6 +115,10 @@ func (g *GuardedT) Errorf(format string, args ...any) {
 	if g.isStopped || g.hasEnded {
 		return
 	}
+	if g.section != "" && !strings.Contains(failure, ContractLabel) {
+		failure += "\n" + ContractLabel + g.section + "."
+	}
+	g.section = ""
 	if g.likelyCause != "" && !strings.Contains(failure, CauseLabel) {
 		failure += "\n" + CauseLabel + g.likelyCause
 	}
@@ -158,6 +163,13 @@ func (g *GuardedT) Suspect(likelyCause string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.likelyCause = likelyCause
+}
+
+// Cite sets the section of the contract for the next failure, unless that names one itself.
+func (g *GuardedT) Cite(section string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.section = section
 }
 
 func (g *GuardedT) stop() {

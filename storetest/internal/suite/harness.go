@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 )
@@ -45,6 +46,8 @@ type Harness struct {
 	Faults    bool
 	Parallel  bool
 	Rounds    int
+	Lacks     []rules.Feature
+	Supports  []rules.Feature
 
 	// Omitted, if set, adds a need to the summary of the run, and reports whether it is new there: see [Harness.Omit].
 	Omitted func(Need) bool

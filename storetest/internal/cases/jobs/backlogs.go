@@ -25,8 +25,8 @@ var backlogCases = []suite.Case{
 	{Group: "queues", Name: "due_jobs_are_found_among_many_queues", Needs: []suite.Need{suite.NeedJobs}, Run: claimAmongManyQueues},
 	{Group: "queues", Name: "queues_take_turns", Needs: []suite.Need{suite.NeedJobs}, Run: takeTurns},
 	{Group: "queues", Name: "many_schedules_tick_once", Needs: []suite.Need{suite.NeedQueues, suite.NeedSchedules}, Run: tickManySchedules},
-	{Group: "queues", Name: "order_key_goes_on_however_a_job_ends", Needs: []suite.Need{suite.NeedJobs}, Run: endJobsOfOrderKey},
-	{Group: "queues", Name: "order_key_is_worked_while_it_grows", Needs: []suite.Need{suite.NeedJobs}, Run: growOrderKey},
+	{Group: "queues", Name: "order_key_goes_on_however_a_job_ends", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys}, Run: endJobsOfOrderKey},
+	{Group: "queues", Name: "order_key_is_worked_while_it_grows", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys}, Run: growOrderKey},
 }
 
 // manyQueues is more than a store of package engine looks at one by one.

@@ -23,17 +23,20 @@ var jobCases = []suite.Case{
 	{Group: "queues", Name: "erased_job_is_empty_and_never_runs", Needs: []suite.Need{suite.NeedJobs, suite.NeedJobEraser}, Run: eraseRunningJob},
 }
 
-// newKeyedJobs returns a session with the jobs "1" and "2" of trigger "a", which share an order key.
+// newKeyedJobs returns a session with the jobs "1" and "2" of trigger "a", which share an order key. In a queue without order keys,
+// they share the trigger's only live lease instead.
 func newKeyedJobs(t suite.T, h suite.Harness) *session.Session {
 	s := session.New(t, h)
 	s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("a")))
-	s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: 100})
+	if s.Met[suite.NeedOrderKeys] {
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: 100})
+	}
 	jobs := sample.WorkOf(sample.Queue, "a", "1", "2")
 	for i := range jobs.Records {
 		jobs.Records[i].OrderKey = "secret key"
 		jobs.Records[i].Payload = []byte(`"secret payload"`)
 	}
-	s.Send(model.Accepted, jobs)
+	s.Send(model.Accepted, s.Met.FitAll(jobs))
 	return s
 }
 
@@ -122,6 +125,7 @@ func compareGlobalIDs(t suite.T, h suite.Harness) {
 	if again := claimJobs(s, 1, "after the lease")[0]; again.GlobalID != first.GlobalID {
 		t.Errorf("the global id has changed from %q to %q", first.GlobalID, again.GlobalID)
 	}
+	s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: 2})
 	s.Send(model.Accepted, sample.WorkOf(sample.Queue, "a", "3"))
 	if next := claimJobs(s, 1, "another job")[0]; next.GlobalID == first.GlobalID {
 		t.Errorf("two jobs have the global id %q", first.GlobalID)

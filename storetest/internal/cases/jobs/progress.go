@@ -17,8 +17,8 @@ import (
 var ProgressCases = []suite.Case{
 	{Group: "steps", Name: "a_new_result_resets_the_attempts", Needs: []suite.Need{suite.NeedQueues, suite.NeedReceipts}, Run: resetAttempts},
 	{Group: "queues", Name: "held_job_counts_nothing_and_keeps_its_key", Needs: []suite.Need{suite.NeedJobs}, Run: holdJob},
-	{Group: "queues", Name: "compensation_keeps_its_order_key", Needs: []suite.Need{suite.NeedJobs}, Run: compensateInOrder},
-	{Group: "queues", Name: "compensation_shares_the_limits_of_its_job", Needs: []suite.Need{suite.NeedJobs}, Run: compensateWithinLimits},
+	{Group: "queues", Name: "compensation_keeps_its_order_key", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys, suite.NeedGivingUp}, Run: compensateInOrder},
+	{Group: "queues", Name: "compensation_shares_the_limits_of_its_job", Needs: []suite.Need{suite.NeedJobs, suite.NeedGivingUp}, Run: compensateWithinLimits},
 }
 
 func resetAttempts(t suite.T, h suite.Harness) {
@@ -83,8 +83,14 @@ func resetAttempts(t suite.T, h suite.Harness) {
 func holdJob(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
 	defined := occurrence.Definition{AttemptLimit: 1}
-	first := RecordJob(s, 0, occurrence.RecordOptions{ID: "first", OrderKey: "key"})
-	RecordJob(s, 0, occurrence.RecordOptions{ID: "second", OrderKey: "key"})
+	orderKey, behind := "", 0
+	if s.CanTest(suite.NeedOrderKeys) {
+		orderKey, behind = "key", 1
+	}
+	first := RecordJob(s, 0, occurrence.RecordOptions{ID: "first", OrderKey: orderKey})
+	for range behind {
+		RecordJob(s, 0, occurrence.RecordOptions{ID: "second", OrderKey: orderKey})
+	}
 	var since time.Time
 	for _, wait := range []time.Duration{time.Second, time.Hour, occurrence.LongestRetry} {
 		job := claimDefined(s, defined, 1, "when the held job is due")[0]
@@ -108,7 +114,7 @@ func holdJob(t suite.T, h suite.Harness) {
 	if o := readJob(s, first.ID); !o.HeldSince.IsZero() {
 		t.Errorf("a completed job is held since %v", o.HeldSince)
 	}
-	claimDefined(s, defined, 1, "after the held job has ended")
+	claimDefined(s, defined, behind, "after the held job has ended")
 }
 
 // claimWithCompensations claims as a worker with OnGiveUp does. want are the ids, with "undo " before those of compensations.

@@ -25,7 +25,7 @@ import (
 var Cases = append([]suite.Case{
 	{Group: "queues", Name: "pages_have_everything_once", Needs: []suite.Need{suite.NeedQueues}, Run: pageThroughWork},
 	{Group: "queues", Name: "much_delayed_work_keeps_its_order", Needs: []suite.Need{suite.NeedJobs}, Run: claimDelayed},
-	{Group: "queues", Name: "backlog_of_an_order_key_holds_up_no_others", Needs: []suite.Need{suite.NeedJobs}, Run: claimBehindOrderKey},
+	{Group: "queues", Name: "backlog_of_an_order_key_holds_up_no_others", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys}, Run: claimBehindOrderKey},
 	{Group: "queues", Name: "startup_and_shutdown_are_recorded_once", Needs: []suite.Need{suite.NeedJobs}, Run: recordLifecycle},
 	{Group: "queues", Name: "waiting_workers_are_woken", Needs: []suite.Need{suite.NeedJobs}, Run: waitForWork},
 	{Group: "queues", Name: "observers_see_each_change", Needs: []suite.Need{suite.NeedQueues}, Run: observeWork},
@@ -33,7 +33,7 @@ var Cases = append([]suite.Case{
 	{Group: "queues", Name: "worker_of_an_event_store_finds_every_queue", Needs: []suite.Need{suite.NeedJobs}, Run: findQueues},
 	{Group: "queues", Name: "schedules_record_each_tick_once", Needs: []suite.Need{suite.NeedQueues, suite.NeedSchedules}, Run: tickSchedules},
 	{Group: "queues", Name: "follow_up_work_commits_with_its_transaction", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions}, Run: recordInTransactions},
-}, slices.Concat(jobCases, typedJobCases, backlogCases, snapshotCases)...)
+}, slices.Concat(jobCases, typedJobCases, backlogCases, snapshotCases, featureCases)...)
 
 // pageThroughWork lists a queue in small pages. A page also ends when it has enough bytes.
 func pageThroughWork(t suite.T, h suite.Harness) {

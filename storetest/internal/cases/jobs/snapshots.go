@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/storetest/internal/session"
@@ -44,6 +45,25 @@ var hiddenJobs = []hiddenJob{
 		claimCrowd(s, "a", 2, time.Minute)
 		recordWanted(s, func(*occurrence.Record) {})
 	}},
+	{"the ended leases of a paused trigger", func(s *session.Session) {
+		recordCrowd(s, "a", func(*occurrence.Record) {})
+		claimCrowd(s, "a", crowd, time.Second)
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", Pause: true, Operator: "ann"})
+		recordWanted(s, func(*occurrence.Record) {})
+		claimCrowd(s, "b", 1, time.Minute)
+		s.DB.Clock.Pass(2 * time.Minute)
+	}},
+	{"ended leases without another attempt", func(s *session.Session) {
+		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "b", AttemptLimit: 1})
+		recordCrowd(s, "b", func(*occurrence.Record) {})
+		claimCrowd(s, "b", crowd, time.Second)
+		recordWanted(s, func(*occurrence.Record) {})
+		s.DB.Clock.Pass(time.Minute)
+	}},
+}
+
+// hiddenByOrderKeys are for a queue with order keys.
+var hiddenByOrderKeys = []hiddenJob{
 	{"the backlog of an order key whose first job runs", func(s *session.Session) {
 		recordCrowd(s, "b", func(r *occurrence.Record) { r.OrderKey = "key" })
 		claimCrowd(s, "b", 1, time.Minute)
@@ -59,21 +79,6 @@ var hiddenJobs = []hiddenJob{
 		})
 		recordWanted(s, func(r *occurrence.Record) { r.NotBefore = s.Model.Now().Add(time.Minute) })
 		s.DB.Clock.Pass(2 * time.Minute)
-	}},
-	{"the ended leases of a paused trigger", func(s *session.Session) {
-		recordCrowd(s, "a", func(*occurrence.Record) {})
-		claimCrowd(s, "a", crowd, time.Second)
-		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", Pause: true, Operator: "ann"})
-		recordWanted(s, func(*occurrence.Record) {})
-		claimCrowd(s, "b", 1, time.Minute)
-		s.DB.Clock.Pass(2 * time.Minute)
-	}},
-	{"ended leases without another attempt", func(s *session.Session) {
-		s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "b", AttemptLimit: 1})
-		recordCrowd(s, "b", func(*occurrence.Record) {})
-		claimCrowd(s, "b", crowd, time.Second)
-		recordWanted(s, func(*occurrence.Record) {})
-		s.DB.Clock.Pass(time.Minute)
 	}},
 }
 
@@ -141,7 +146,12 @@ func mustObserve(s *session.Session, limit int, behind string, want ...string) i
 
 // observeClaimable hides the only job that can be claimed in each possible way.
 func observeClaimable(t suite.T, h suite.Harness) {
-	for _, hidden := range hiddenJobs {
+	all := slices.Concat(hiddenJobs, hiddenByOrderKeys)
+	if !h.HasFeature(rules.OrderKeys) {
+		h.Omit(t, suite.NeedOrderKeys)
+		all = hiddenJobs
+	}
+	for _, hidden := range all {
 		s := newObservedQueue(t, h)
 		hidden.fill(s)
 		for _, limit := range []int{1, 2, crowd - 1, crowd + 1} {

@@ -20,17 +20,17 @@ import (
 
 // typedJobCases are about what [occurrence.Job] needs of a store.
 var typedJobCases = []suite.Case{
-	{Group: "queues", Name: "unique_key_holds_until_the_first_attempt", Needs: []suite.Need{suite.NeedJobs}, Run: holdUniqueKey},
-	{Group: "queues", Name: "debounced_job_replaces_the_waiting_one", Needs: []suite.Need{suite.NeedJobs}, Run: debounceJobs},
-	{Group: "queues", Name: "debounced_job_has_a_longest_wait", Needs: []suite.Need{suite.NeedJobs}, Run: limitDebouncing},
-	{Group: "queues", Name: "overdue_debounced_job_passes_a_backlog", Needs: []suite.Need{suite.NeedJobs}, Run: debounceBehindBacklog},
+	{Group: "queues", Name: "unique_key_holds_until_the_first_attempt", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: holdUniqueKey},
+	{Group: "queues", Name: "debounced_job_replaces_the_waiting_one", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: debounceJobs},
+	{Group: "queues", Name: "debounced_job_has_a_longest_wait", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: limitDebouncing},
+	{Group: "queues", Name: "overdue_debounced_job_passes_a_backlog", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: debounceBehindBacklog},
 	{Group: "queues", Name: "job_is_read_and_cancelled_by_its_own_id", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions}, Run: referToJobs},
 	{Group: "queues", Name: "zero_scope_is_the_default_queue", Needs: []suite.Need{suite.NeedJobs}, Run: leaveOutScopes},
-	{Group: "queues", Name: "racing_records_share_a_unique_key", Needs: []suite.Need{suite.NeedJobs}, Run: raceForUniqueKey},
-	{Group: "queues", Name: "duplicate_keeps_the_waiting_job_from_beginning", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions}, Run: holdJobOfUniqueKey},
+	{Group: "queues", Name: "racing_records_share_a_unique_key", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: raceForUniqueKey},
+	{Group: "queues", Name: "duplicate_keeps_the_waiting_job_from_beginning", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions, suite.NeedUniqueKeys}, Run: holdJobOfUniqueKey},
 	{Group: "queues", Name: "rate_limit_holds_over_all_workers", Needs: []suite.Need{suite.NeedJobs}, Run: limitRate},
 	{Group: "queues", Name: "claims_store_what_a_definition_changes", Needs: []suite.Need{suite.NeedJobs}, Run: storeDefinitions},
-	{Group: "queues", Name: "quarantined_job_is_given_up_once", Needs: []suite.Need{suite.NeedJobs}, Run: giveUpJobs},
+	{Group: "queues", Name: "quarantined_job_is_given_up_once", Needs: []suite.Need{suite.NeedJobs, suite.NeedGivingUp}, Run: giveUpJobs},
 	{Group: "queues", Name: "jobs_wait_as_long_as_asked", Needs: []suite.Need{suite.NeedJobs}, Run: delayJobs},
 	{Group: "queues", Name: "wide_integers_are_compared_exactly", Needs: []suite.Need{suite.NeedJobs}, Run: recordWideIntegers},
 }
@@ -117,11 +117,12 @@ func holdUniqueKey(t suite.T, h suite.Harness) {
 
 func debounceJobs(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
-	debounced := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, OrderKey: "user-7"}
+	orderKey := s.Met.Fit(occurrence.Record{OrderKey: "user-7"}).OrderKey
+	debounced := occurrence.RecordOptions{UniqueKey: "user-7", Replace: true, Delay: time.Minute, OrderKey: orderKey}
 	first := RecordJob(s, 1, debounced)
 	s.DB.Clock.Pass(50 * time.Second)
 	record := func(id, payload string) occurrence.Record {
-		return occurrence.Record{Trigger: "a", IdempotencyID: id, Payload: []byte(payload), UniqueKey: "user-7", Replace: true, Delay: time.Minute, OrderKey: "user-7"}
+		return occurrence.Record{Trigger: "a", IdempotencyID: id, Payload: []byte(payload), UniqueKey: "user-7", Replace: true, Delay: time.Minute, OrderKey: orderKey}
 	}
 	batch := occurrence.RecordOccurrences{Scope: sample.Queue, Records: []occurrence.Record{record("2", "2"), record("3", "3"), record("broken", "{")}}
 	for range 2 { // as after a lost reply

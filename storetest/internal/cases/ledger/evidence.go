@@ -94,7 +94,7 @@ func followEvidence(t suite.T, h suite.Harness) {
 			got = v.Record
 		}
 		if fmt.Sprint(a.Err) != fmt.Sprint(wantErr) || a.Err == nil && deep.Text(got) != deep.Text(want) {
-			t.Fatalf("%s: got %v\n%s", model.Describe(req), a.Err, deep.DiffLines(deep.Text(want), deep.Text(got)))
+			t.Fatalf("%s: got %v\n%s", model.Describe(req), a.Err, deep.Diff(want, got))
 		}
 		if g.IntN(3) == 0 {
 			s.DB.Clock.Pass([]time.Duration{time.Second, time.Minute, time.Hour}[g.IntN(3)])
@@ -156,7 +156,7 @@ func compareEvidence(s *session.Session, known map[string]*ack.Record) {
 				now := *known[r.Key]
 				now.AsOf = s.Model.Now()
 				if one, err := s.Store.GetEvidence(s.Context(), r.Key); err != nil || deep.Text(r) != deep.Text(now) || deep.Text(one) != deep.Text(now) {
-					s.Errorf("a list has another record; %v\n%s", err, deep.DiffLines(deep.Text(now), deep.Text(r)))
+					s.Errorf("a list has another record; %v\n%s", err, deep.Diff(now, r))
 				}
 			}
 			if req.After = page.Next; req.After == "" {

@@ -84,6 +84,7 @@ func (r *history) recordSome() {
 			Trigger: pick(r, "a", "a", "b", "c"), IdempotencyID: fmt.Sprint(len(r.jobs) + i), LimitKey: pick(r, "", "k", "k", "l", north.Namespace),
 			Priority: pick(r, 0, 0, 0, 1, -1), OrderKey: pick(r, "", "", "", "order"), Delay: pick(r, 0, 0, 0, 10*time.Second),
 		}
+		records[i] = r.Met.Fit(records[i])
 	}
 	r.recordAll(r.drawQueue(), records)
 }
@@ -133,7 +134,7 @@ func (r *history) useLease() {
 		r.release(j, pick(r, 0, delay), noLimit)
 	case verb == "throttle" && len(limits) > 0:
 		r.release(j, delay, pick(r, limits...))
-	case verb == "quarantine" && j.Trigger == j.kind() && j.OrderKey == "": // the books don't know the order of compensations
+	case verb == "quarantine" && r.Met[suite.NeedGivingUp] && j.Trigger == j.kind() && j.OrderKey == "": // the books don't know the order of compensations
 		r.quarantine(j)
 	default:
 		r.complete(j)

@@ -65,6 +65,9 @@ func requeueMany(t suite.T, h suite.Harness) {
 	const jobs = 120 // more than a claim of package engine reads of the delayed ones
 	w := newWorld(t, h, deployment{"poll": nil})
 	for _, key := range []string{"", "k"} {
+		if key != "" && !w.CanTest(suite.NeedNamedLimits) {
+			return
+		}
 		w.record(north, "poll", key, numbered(key+"p", jobs))
 		started := w.drain(w.request(allQueues, plenty))
 		slices.Reverse(started)

@@ -162,7 +162,7 @@ func (w *world) request(scope countersign.Scope, most int, kinds ...string) occu
 			continue
 		}
 		req.Triggers = append(req.Triggers, kind, occurrence.GiveUpTrigger(kind))
-		req.Definitions[kind] = occurrence.Definition{AttemptLimit: plenty, LiveLeases: plenty, GivesUp: true}
+		req.Definitions[kind] = occurrence.Definition{AttemptLimit: plenty, LiveLeases: plenty, GivesUp: w.Met[suite.NeedGivingUp]}
 		req.Definitions[occurrence.GiveUpTrigger(kind)] = occurrence.Definition{AttemptLimit: plenty, LiveLeases: plenty}
 	}
 	return req

@@ -234,7 +234,7 @@ func recordActs(t suite.T, h suite.Harness) {
 		}
 	}
 	if deep.Text(got) != deep.Text(want) {
-		t.Errorf("the acts are wrong:\n%s", deep.DiffLines(deep.Text(want), deep.Text(got)))
+		t.Errorf("the acts are wrong:\n%s", deep.Diff(want, got))
 	}
 	last := want[len(want)-2:]
 	if page, err := w.Store.ListActs(ctx, audit.ListActs{Since: last[0].At}); err != nil || deep.Text(page.Acts) != deep.Text(last) {
@@ -322,7 +322,7 @@ func tellOfEffects(t suite.T, w *waiting, at time.Time) {
 			t.Fatalf("want one effect, got %+v, %v, and with its payload %+v, %v", all, err, one, err2)
 		}
 		if one[0].Effect.Payload = all[0].Effect.Payload; deep.Text(one) != deep.Text(all) || all[0].Effect.ID != "effect/1" || all[0].RequestedAt.Before(w.since) {
-			t.Errorf("the same effect is told in two ways:\n%s", deep.DiffLines(deep.Text(all), deep.Text(one)))
+			t.Errorf("the same effect is told in two ways:\n%s", deep.Diff(all, one))
 		}
 		return all[0]
 	}

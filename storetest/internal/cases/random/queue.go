@@ -80,7 +80,7 @@ func (g *Generator) Record() occurrence.Record {
 	if g.OneIn(12) {
 		r.Payload = []byte(Pick(g, `1`, `null`, `{`, ``, `{"n":1,"n":1}`, `[9007199254740993]`, `"\ud800"`))
 	}
-	return r
+	return g.Met.Fit(r)
 }
 
 // occurrence returns the id of an occurrence, usually of one in the given state.

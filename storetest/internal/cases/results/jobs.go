@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -61,7 +62,7 @@ func compareJobs(p *Pair) {
 		p.writeTwice("WakeOccurrence", occurrence.WakeOccurrence{Scope: scope, ID: jobs[10].ID, Operator: scriptOperator, Reason: scriptReason})
 		p.refuse("WakeOccurrence", occurrence.WakeOccurrence{Scope: scope, ID: jobs[6].ID})
 	}
-	if p.has("ConfigureLimitKey") {
+	if p.has("ConfigureLimitKey") && p.met[suite.NeedNamedLimits] {
 		p.writeTwice("ConfigureLimitKey", occurrence.ConfigureLimitKey{EventStore: scope.EventStore, Limit: sample.LongName("limit"), Key: sample.LongName("key"), Concurrency: 3})
 	}
 	for _, lost := range []occurrence.Lease{jobs[3].Lease, {ID: occurrence.ID(scope, "no", "job"), Epoch: 1}} {
@@ -96,14 +97,14 @@ func compareJobs(p *Pair) {
 	p.read("ListQueues")
 }
 
-// giveUpJob leaves, in a queue of its own, a job that was given up and one whose lease has ended.
+// giveUpJob leaves, in a queue of its own, a job that was given up, if the queue can do that, and one whose lease has ended.
 func (p *Pair) giveUpJob() {
 	p.Helper()
 	scope := countersign.Namespace{EventStore: scriptSpace.EventStore, Name: "giving up"}.Scope()
 	const name = "short enough"
 	p.write("RegisterTriggers", trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{sample.AnyPayload(name)}})
 	p.write("RecordOccurrences", sample.WorkOf(scope, name, "given up", "abandoned"))
-	claim := occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 2, Lease: time.Millisecond, Definitions: map[string]occurrence.Definition{name: {GivesUp: true}}}
+	claim := occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 2, Lease: time.Millisecond, Definitions: map[string]occurrence.Definition{name: {GivesUp: p.met[suite.NeedGivingUp]}}}
 	jobs := p.write("ClaimOccurrences", claim).([]occurrence.Claimed)
 	p.write("FailOccurrence", occurrence.FailOccurrence{Scope: scope, Lease: jobs[0].Lease, Never: true})
 	p.read("ReadOccurrence", occurrence.ReadOccurrence{Scope: scope, ID: jobs[0].ID})

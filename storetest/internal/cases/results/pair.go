@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"reflect"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,6 +37,14 @@ const (
 type Call struct {
 	Method string
 	Args   []any
+}
+
+// cite names the section of the contract that is about the call's request.
+func (c Call) cite() string {
+	if len(c.Args) == 0 {
+		return ""
+	}
+	return suite.Cite(c.Args[0])
 }
 
 // A Pair sends the calls of a script to the store under test and to package memory, and compares
@@ -103,7 +112,7 @@ func newPair(t suite.T, h suite.Harness, writeRoute Route, readRoutes ...Route) 
 	p.db.Clock.Pass(time.Duration(scriptStart.UnixNano()))
 	p.Tested.ordinals = ordinals{}
 	p.reopen()
-	p.met = suite.InterfacesOf(p.Tested.handle)
+	p.met = h.NeedsMetBy(p.Tested.handle)
 	if p.met[suite.NeedTransactions] {
 		var err error
 		if p.met[suite.NeedAnswers], err = session.HasOnce(t.Context(), p.Tested.handle); err != nil {
@@ -190,8 +199,8 @@ func (p *Pair) change(c Call) Reply {
 		p.drop(c)
 		return Reply{Value: zeroResultOf(c.Method)}
 	}
-	if c.Method == "ClaimOccurrences" {
-		c.Args = []any{p.db.Limits.AddTo(c.Args[0].(occurrence.ClaimOccurrences))}
+	if len(c.Args) == 1 {
+		c.Args = []any{p.fit(c.Args[0])}
 	}
 	eachUserBytes(c.Args, func(hash uint64) { p.sent[hash] = true })
 	via := p.routeFor(c, p.writeRoute)
@@ -200,6 +209,23 @@ func (p *Pair) change(c Call) Reply {
 	want := p.expect(c, via)
 	p.compare(c, via, got, want)
 	return want
+}
+
+// fit returns a request without the features that the queue lacks. A claim gets the limits that stand in for ConfigureTrigger.
+func (p *Pair) fit(req any) any {
+	switch r := req.(type) {
+	case occurrence.ClaimOccurrences:
+		return p.db.Limits.AddTo(r)
+	case occurrence.RecordOccurrences:
+		r.Records = slices.Clone(r.Records)
+		return p.met.FitAll(r)
+	case occurrence.SetSchedule:
+		if !p.met[suite.NeedNamedLimits] {
+			r.Schedule.LimitKey = ""
+		}
+		return r
+	}
+	return req
 }
 
 // drop notes a write that the store can't get. The limits of a trigger go with the later claims instead.
@@ -300,7 +326,7 @@ func (p *Pair) compare(c Call, via Route, got, want Reply) {
 		p.Inspect(c, via, got, func(r Reply) string { return p.differs(r.canonical(p.Tested.ordinals.clone()), want) })
 	}
 	if diff := p.differs(got.canonical(p.Tested.ordinals), want); diff != "" {
-		p.Fatalf("%s %s, %s: %s", c.Method, via, model.Describe(c.Args), diff)
+		p.Fatalf("%s %s: %s\nThe arguments were %s%s", c.Method, via, diff, model.Describe(c.Args), c.cite())
 	}
 	deep.Scribble(got.Value) // the store must not have kept it
 }
@@ -309,11 +335,11 @@ func (p *Pair) compare(c Call, via Route, got, want Reply) {
 // with the requests, because the reference shares its engine with most stores.
 func (p *Pair) differs(got, want Reply) (diff string) {
 	if !deep.SameText(got, want) {
-		return fmt.Sprintf("wrong reply (error: %v):\n%s", got.err, deep.DiffLines(deep.Text(want), deep.Text(got)))
+		return fmt.Sprintf("wrong reply (error: %v):\n%s", got.err, deep.Diff(want, got))
 	}
 	eachUserBytes(got.Value, func(hash uint64) {
 		if !p.sent[hash] {
-			diff = "the reply has bytes that no request had: " + deep.Text(got)
+			diff = "the reply has bytes that no request had: " + model.Describe(got)
 		}
 	})
 	return diff

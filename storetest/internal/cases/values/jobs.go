@@ -40,7 +40,7 @@ func sendJobNames(s *session.Session, names []string) {
 		jobs.Records[i].OrderKey = name
 	}
 	s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: len(names)})
-	s.Send(model.Accepted, jobs)
+	s.Send(model.Accepted, s.Met.FitAll(jobs))
 	s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: names[0], Max: len(names)})
 }
 

@@ -52,7 +52,7 @@ func sendLongestNames(t suite.T, h suite.Harness) {
 		{has.Events && has.Observers, "observers observer_partitions observer_skips", keepLongObserver},
 		{l.Met.Meets(suite.NeedJobs), "triggers queues queue_triggers occurrences occurrence_ids unique_keys", keepLongJob},
 		{l.Met.Meets(suite.NeedJobs, suite.NeedSchedules), "schedules", keepLongSchedule},
-		{l.Met.Meets(suite.NeedJobs), "limits limited_triggers limit_keys occurrences", keepLongLimit},
+		{l.Met.Meets(suite.NeedJobs, suite.NeedNamedLimits), "limits limited_triggers limit_keys occurrences", keepLongLimit},
 		{has.Events, "store", dropLongNamespace},
 		{has.Evidence, "evidence refused_deliveries", keepLongEvidence},
 		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
@@ -255,10 +255,13 @@ func keepLongJob(l lengthTest) {
 	ctx := l.Context()
 	scope := longSequence().Namespace.Scope()
 	job := occurrence.Record{Trigger: sample.LongName("trigger"), IdempotencyID: sample.LongName("job"), OrderKey: sample.LongName("order"), UniqueKey: sample.LongName("unique"), Payload: []byte("1")}
+	job = l.Met.Fit(job)
 	_, err := l.RegisterTriggers(ctx, trigger.RegisterTriggers{EventStore: scope.EventStore, Triggers: []trigger.Trigger{{ID: job.Trigger, Schema: []byte("true")}}})
 	l.must("RegisterTriggers", err)
 	sameKey := job
-	sameKey.IdempotencyID = "second"
+	if job.UniqueKey != "" {
+		sameKey.IdempotencyID = "second"
+	}
 	sameID := job
 	sameID.UniqueKey = ""
 	for i, record := range []occurrence.Record{job, sameKey, sameID} {

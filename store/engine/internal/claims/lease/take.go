@@ -152,11 +152,7 @@ func (c *claim) skipLocked(ctx context.Context, tx driver.Tx) error {
 }
 
 func claimedOf(i queuerules.Item, label datasubject.Label) occurrence.Claimed {
-	return occurrence.Claimed{
-		Lease: occurrence.Lease{ID: i.ID, Epoch: i.Epoch, Worker: i.Worker, Number: i.Number},
-		Scope: i.Scope, Trigger: i.Trigger, IdempotencyID: i.IdempotencyID, Kind: i.Kind,
-		Payload: i.Payload, Revision: i.Revision, Attempt: i.Attempt, UncountedAttempts: i.UncountedAttempts, Cause: i.Cause, Trace: i.Trace,
-		RecordedAt: i.RecordedAt, NotBefore: i.NotBefore, LeaseUntil: i.LeaseUntil, OrderKey: i.OrderKey, LimitKey: i.LimitKey,
-		Label: label.Text(),
-	}
+	claimed := i.Claimed()
+	claimed.Label = label.Text()
+	return claimed
 }

@@ -7,11 +7,76 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/rules"
+	"github.com/countersign/countersign/store"
 )
+
+var _ store.Store = (*Store)(nil)
+
+// An owner has all records of one durable owner.
+type owner struct {
+	rules.Slice // its head, inbox, outbox and receipts
+
+	history  []durable.Record
+	snapshot *durable.Record
+}
+
+// decide asks a rule what a request does to an owner, and stores that.
+func decide[R request](ctx context.Context, s *Store, id string, req R, rule func(rules.Slice, R) (rules.Plan, error)) (rules.Plan, error) {
+	var plan rules.Plan
+	err := s.transact(ctx, req.Check(), func() (err error) {
+		o := s.db.owners[id]
+		if o == nil {
+			o = &owner{}
+		}
+		o.Now = s.now()
+		plan, err = rule(o.Slice, req)
+		if err == nil && plan.Writes {
+			s.db.write(id, o, plan)
+		}
+		return err
+	})
+	return plan, err
+}
+
+func (d *Database) write(id string, o *owner, plan rules.Plan) {
+	o.Apply(plan)
+	o.history = append(o.history, plan.Events...)
+	if plan.Snapshot != nil {
+		o.snapshot = plan.Snapshot
+	}
+	d.owners[id] = o
+}
+
+// CreateOwner implements [store.Store].
+func (s *Store) CreateOwner(ctx context.Context, req durable.CreateOwner) (durable.Head, error) {
+	plan, err := decide(ctx, s, req.Owner, req, rules.DecideCreate)
+	return plan.Head, err
+}
+
+// AdvanceFence implements [store.Store].
+func (s *Store) AdvanceFence(ctx context.Context, req durable.AdvanceFence) (durable.Head, error) {
+	plan, err := decide(ctx, s, req.Owner, req, rules.DecideFence)
+	return plan.Head, err
+}
+
+// CommitOwner implements [store.Store].
+func (s *Store) CommitOwner(ctx context.Context, req durable.Commit) (durable.Committed, error) {
+	req = req.Clone() // the caller may reuse its slices
+	plan, err := decide(ctx, s, req.Owner, req, rules.DecideCommit)
+	return durable.Committed{Through: plan.Through, Duplicate: plan.Duplicate}, err
+}
+
+// RecordReceipt implements [store.Store].
+func (s *Store) RecordReceipt(ctx context.Context, req durable.RecordReceipt) (durable.ReceiptRecorded, error) {
+	req.Receipt.Payload = req.Receipt.Payload.Clone()
+	plan, err := decide(ctx, s, req.Owner, req, rules.DecideReceipt)
+	return durable.ReceiptRecorded{RecordedAt: plan.Through, Fence: plan.Fence, Duplicate: plan.Duplicate}, err
+}
 
 // view calls read with an owner that exists. What read returns to the caller must be a copy.
 func (s *Store) view(ctx context.Context, id string, req request, read func(*owner)) error {
-	return s.transact(ctx, req, func() error {
+	return s.transact(ctx, req.Check(), func() error {
 		o := s.db.owners[id]
 		if o == nil {
 			return &durable.UnknownOwnerError{Owner: id}
