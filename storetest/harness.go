@@ -12,8 +12,7 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// Backend is an open handle of the store under test. The suite calls
-// [github.com/countersign/countersign/store.CapabilitiesOf] to find out which
+// Backend is an open handle of the store under test. The suite looks at its methods to find out which
 // interfaces it implements.
 type Backend interface {
 	Close() error

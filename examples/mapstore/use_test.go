@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/examples/mapstore"
+	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store"
@@ -80,4 +81,14 @@ func TestWorkerEndsIfItsJobsNeedAMissingFeature(t *testing.T) {
 	var unsupported *store.UnsupportedError
 	require.ErrorAs(t, worker.Run(t.Context()), &unsupported)
 	assert.Contains(t, unsupported.Error(), "named limits")
+}
+
+func TestFlowsAreRefused(t *testing.T) {
+	db := (&mapstore.Database{}).Open(nil)
+	checkout := flow.Define[int, int]("checkout", flow.Options{})
+	_, err := checkout.Start(t.Context(), db, 1, nil)
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
+	checkout.Handle(worker, func(*flow.Run, int) (int, error) { return 0, nil })
+	assert.ErrorIs(t, worker.Run(t.Context()), errors.ErrUnsupported)
 }

@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"slices"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
 )
@@ -20,11 +21,14 @@ const (
 	UniqueKeys  Feature = "unique keys"  // a record's UniqueKey, with Replace and MaxDelay
 )
 
+// flows is no feature that an adapter can have, because the requests of a flow's steps are not public.
+const flows Feature = "flows"
+
 // CheckRequest returns the error of the request's own Check. Otherwise it returns a [*store.UnsupportedError] if the request needs a
 // feature that is not among the supported ones. Call it first in each method of a queue, so that the adapter also refuses the
 // features of later releases.
 //
-// A request with several records is refused as a whole.
+// It always refuses the jobs of flows, which need package engine. A request with several records is refused as a whole.
 func CheckRequest(req interface{ Check() error }, supported ...Feature) error {
 	if err := req.Check(); err != nil {
 		return err
@@ -43,6 +47,7 @@ var remedies = map[Feature]string{
 	GivingUp:    "leave out OnGiveUp",
 	OrderKeys:   "leave out OrderKey",
 	UniqueKeys:  "leave out UniqueKey",
+	flows:       "use a built-in backend, or one with a driver",
 }
 
 // featuresOf returns the features that a request needs. The request can be a pointer.
@@ -58,8 +63,10 @@ func featuresOf(req any) (needed []Feature) {
 			need(NamedLimits, record.LimitKey != "")
 			need(OrderKeys, record.OrderKey != "")
 			need(UniqueKeys, record.UniqueKey != "")
+			need(flows, jobstep.IsFlow(record.Trigger))
 		}
 	case occurrence.ClaimOccurrences:
+		need(flows, slices.ContainsFunc(r.Triggers, jobstep.IsFlow))
 		for _, limits := range r.Limits {
 			need(NamedLimits, len(limits) > 0)
 		}
@@ -70,6 +77,7 @@ func featuresOf(req any) (needed []Feature) {
 		need(NamedLimits, r.Throttles != "")
 	case occurrence.SetSchedule:
 		need(NamedLimits, r.Schedule.LimitKey != "")
+		need(flows, jobstep.IsFlow(r.Schedule.Trigger))
 	}
 	return needed
 }

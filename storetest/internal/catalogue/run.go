@@ -9,9 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/cases/fixtures"
 	"github.com/countersign/countersign/storetest/internal/cases/flows"
+	"github.com/countersign/countersign/storetest/internal/cases/jobs"
 	"github.com/countersign/countersign/storetest/internal/cases/random"
 	"github.com/countersign/countersign/storetest/internal/cases/rows"
 	"github.com/countersign/countersign/storetest/internal/session"
@@ -193,7 +196,22 @@ func MetNeeds(t suite.T, h suite.Harness, cases []suite.Case) suite.NeedSet {
 	}
 	met[suite.NeedOnceIn] = met[suite.NeedAnswers] && isWanted(suite.NeedOnceIn) && probe(t, "runs_once_in", func(t suite.T) bool { return rows.HasOnceIn(t.Context(), b) })
 	met[suite.NeedFlows] = !isWanted(suite.NeedFlows) || !met[suite.NeedQueue] || probe(t, "reads_a_job", func(t suite.T) bool { return flows.HasFlows(t.Context(), b) })
+	refused := make(chan []rules.Feature, 1)
+	if queue, isQueue := b.(occurrence.Queue); isQueue {
+		tested := slices.DeleteFunc(slices.Clone(suite.AssumedFeatures), func(f rules.Feature) bool { return !h.HasFeature(f) || !isWanted(suite.NeedOfFeature(f)) })
+		probe(t, "asks_for_features", func(t suite.T) bool {
+			refused <- jobs.RefusedFeatures(t.Context(), queue, tested)
+			return true
+		})
+	}
 	probe(t, "closes_a_handle", func(suite.T) bool { return b.Close() == nil })
+	select {
+	case features := <-refused:
+		if len(features) > 0 {
+			t.Fatalf("the queue refuses %q. Name these features in Harness.Lacks, or pass them to rules.CheckRequest if the queue has them", features)
+		}
+	default: // there is no queue, or it has failed
+	}
 	met[suite.NeedPlant] = h.Plant != nil
 	met[suite.NeedKill] = h.Kill != nil
 	met[suite.NeedWire] = h.Wire

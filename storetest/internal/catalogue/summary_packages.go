@@ -18,6 +18,7 @@ type feature struct {
 var features = []feature{
 	{"durable (owners)", []suite.Need{suite.NeedOwners}},
 	{"occurrence (jobs)", []suite.Need{suite.NeedJobs}},
+	{"occurrence (listing, retrying and cancelling jobs)", []suite.Need{suite.NeedQueues}},
 	{"occurrence (schedules)", []suite.Need{suite.NeedJobs, suite.NeedSchedules}},
 	{"receipt (receipts without events)", []suite.Need{suite.NeedReceipts}},
 	{"receipt (receipts with their events)", []suite.Need{suite.NeedReceipts, suite.NeedEvents}},

@@ -8,6 +8,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 )
 
 // mostDifferences is how many differences a failure shows. One missing rule often changes every element of a long list.
@@ -61,7 +62,7 @@ func (d *differences) compare(path string, want, got reflect.Value) {
 		d.compareParts(path, want, got)
 	}
 	if d.count == before {
-		d.add(path, brief(wantText), brief(gotText))
+		d.add(path, brief(wantText), brief(gotText)+noteOnClock(want, got))
 	}
 }
 
@@ -89,6 +90,17 @@ func (d *differences) compareParts(path string, want, got reflect.Value) {
 			d.compare(fmt.Sprintf("%s[%d]", path, i), elementAt(want, i), elementAt(got, i))
 		}
 	}
+}
+
+// noteOnClock says if a store has used the real time. The clocks of cases are years away from that.
+func noteOnClock(want, got reflect.Value) string {
+	isNow := func(v reflect.Value) bool {
+		return v.IsValid() && v.Type() == reflect.TypeFor[time.Time]() && time.Since(v.Interface().(time.Time)).Abs() < time.Hour
+	}
+	if isNow(got) && !isNow(want) {
+		return ", which is the real time: use OpenOptions.Clock"
+	}
+	return ""
 }
 
 // dereferenced returns what pointers and interfaces lead to. It is invalid after a nil.

@@ -28,11 +28,13 @@ var featureMutants = []mutant{
 		}
 		return next(r)
 	})},
+	{"ignores the wait of a claim", "queues/waiting_workers_are_woken", sends(func(_ *broken, r *claiming) { r.Wait = 0 })},
 }
 
 // refusing adds to a fault that the store refuses some features, as an adapter does that lacks them.
 func refusing(f fault, lacks ...rules.Feature) fault {
 	supported := slices.DeleteFunc(slices.Clone(suite.AssumedFeatures), func(feature rules.Feature) bool { return slices.Contains(lacks, feature) })
+	supported = append(supported, "flows") // the engine is behind this store
 	inner := f.call
 	f.call = func(ctx context.Context, b *broken, req any, next next) (any, error) {
 		if checked, canCheck := req.(interface{ Check() error }); canCheck && checked.Check() == nil {
@@ -94,6 +96,15 @@ func TestQueueThatIgnoresAMissingFeatureFails(t *testing.T) {
 		h := narrowTo(fault{}, onlyJobs)
 		h.Lacks = []rules.Feature{feature}
 		assert.Contains(t, strings.Join(caseNamed(t, inRefusals).Try(t.Context(), h).Failures, ""), "the harness lacks "+string(feature))
+	}
+}
+
+func TestForgottenLacksFailsOnce(t *testing.T) {
+	for _, feature := range suite.AssumedFeatures {
+		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, narrowTo(refusing(fault{}, feature), onlyJobs), catalogue.Cases()) })
+		require.Len(t, v.Failures, 1)
+		assert.Contains(t, v.Failures[0], "Harness.Lacks")
+		assert.Contains(t, v.Failures[0], string(feature))
 	}
 }
 

@@ -39,6 +39,7 @@ func TestSummaryNamesWhatIsMissingAndTheRemedy(t *testing.T) {
 	assert.Equal(t, `of the 4 cases of test/case, 3 were not run and 1 ran only in part.
     Set Plant of the harness to run 2 cases (recover).
     For occurrence (jobs), implement trigger.Store, occurrence.Queue.
+    For occurrence (listing, retrying and cancelling jobs), implement trigger.Store, occurrence.Queue, occurrence.Operations.
     For occurrence (schedules), implement trigger.Store, occurrence.Queue, occurrence.Schedules.
     For once and idempotency (messages and HTTP requests), implement store.Transactor, once.Tx of its transactions.
     The packages app and ops need all of store.Backend, and flow needs package engine, which provides every interface on top of a driver.

@@ -62,20 +62,39 @@ func refuseMissingFeatures(t suite.T, h suite.Harness) {
 	s.CompareAll()
 }
 
+// RefusedFeatures returns those of some features that a queue refuses. It names no registered trigger, so it stores nothing.
+func RefusedFeatures(ctx context.Context, queue occurrence.Queue, features []rules.Feature) (refused []rules.Feature) {
+	records := map[rules.Feature]occurrence.Record{rules.NamedLimits: {LimitKey: "key"}, rules.OrderKeys: {OrderKey: "key"}, rules.UniqueKeys: {UniqueKey: "key"}}
+	for _, feature := range features {
+		var err error
+		if r, isOfRecord := records[feature]; isOfRecord {
+			err = sendRecord(ctx, queue, r)
+		} else if feature == rules.GivingUp {
+			_, err = queue.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Definitions: map[string]occurrence.Definition{"a": {GivesUp: true}}})
+		}
+		if model.Is[*store.UnsupportedError](err) {
+			refused = append(refused, feature)
+		}
+	}
+	return refused
+}
+
 // errNotApplicable says that the backend has no method for a [featureUse].
 var errNotApplicable = errors.New("the backend lacks the method")
 
 // refusedID is the idempotency id of the records that must be refused.
 const refusedID = "refused"
 
-// recordingWith accepts the refusal both as the error of the request, and as that of the record.
-func recordingWith(r occurrence.Record) func(*session.Session, occurrence.Claimed) error {
+// sendRecord returns the error of the request, or else that of its record.
+func sendRecord(ctx context.Context, queue occurrence.Queue, r occurrence.Record) error {
 	r.Trigger = "a"
 	r.IdempotencyID = refusedID
 	r.Payload = []byte("1")
-	return func(s *session.Session, _ occurrence.Claimed) error {
-		return model.RecordedAnswer(s.Store.RecordOccurrences(s.Context(), occurrence.RecordOccurrences{Scope: sample.Queue, Records: []occurrence.Record{r}})).Err
-	}
+	return model.RecordedAnswer(queue.RecordOccurrences(ctx, occurrence.RecordOccurrences{Scope: sample.Queue, Records: []occurrence.Record{r}})).Err
+}
+
+func recordingWith(r occurrence.Record) func(*session.Session, occurrence.Claimed) error {
+	return func(s *session.Session, _ occurrence.Claimed) error { return sendRecord(s.Context(), s.Store, r) }
 }
 
 func claimingWith(req occurrence.ClaimOccurrences) func(*session.Session, occurrence.Claimed) error {

@@ -154,6 +154,12 @@ func waitForWork(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
 	other := s.DB.Handle()
 	s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("a")))
+	const wait = 40 * time.Millisecond
+	asked := time.Now()
+	s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Wait: wait})
+	if waited := time.Since(asked); waited < wait/2 {
+		t.Fatalf("a claim with a Wait of %v has found nothing, and returned after %v. An idle worker would claim without a pause", wait, waited)
+	}
 	for i, hd := range []*session.Handle{s.Store, other, other} {
 		r := sample.WorkOf(sample.Queue, "a", fmt.Sprint(i))
 		// The last one is delayed. A worker that looks before the clock is moved waits that long in real time.

@@ -29,7 +29,7 @@ func leaveOutScopes(t suite.T, h suite.Harness) {
 		t.Helper()
 		job, err := s.Store.ReadOccurrence(ctx, occurrence.ReadOccurrence{ID: occurrence.ID(zero, "a", "1")})
 		if err != nil || job.State != want || job.ID != id || job.Scope != countersign.DefaultScope() {
-			t.Fatalf("want the job %s in the default queue, got %+v, %v", want, job, err)
+			t.Fatalf("want the job %s in the default queue, for which the zero scope stands; got the error %v and %+v", want, err, job)
 		}
 		if !canOperate {
 			return

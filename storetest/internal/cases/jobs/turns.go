@@ -1,6 +1,7 @@
 package jobs
 
 import (
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -44,5 +45,35 @@ func takeTurns(t suite.T, h suite.Harness) {
 	s.Send(model.Accepted, urgent)
 	if job := claim(); job.IdempotencyID != "urgent" {
 		t.Fatalf("want the higher priority before the next turn, got job %s of %+v", job.IdempotencyID, job.Scope)
+	}
+	passFullBacklog(session.New(t, h))
+}
+
+// passFullBacklog claims behind more jobs than a store reads at once. Their trigger is at its limit in their queue.
+func passFullBacklog(s *session.Session) {
+	s.Helper()
+	s.Send(model.Accepted, sample.RegisterTriggers(sample.AnyPayload("a"), sample.AnyPayload("b")))
+	const backlog = 1100
+	var requests []occurrence.RecordOccurrences
+	for ids := range slices.Chunk(sample.Numbered("job", backlog), occurrence.MaxRecords) {
+		requests = append(requests, sample.WorkOf(tenantScope(0), "a", ids...))
+	}
+	for _, req := range append(requests, sample.WorkOf(tenantScope(0), "b", "of another trigger"), sample.WorkOf(tenantScope(1), "a", "of another queue")) {
+		if _, err := s.Store.RecordOccurrences(s.Context(), req); err != nil {
+			s.Fatalf("record: %v", err)
+		}
+		s.DB.Clock.Pass(time.Second)
+	}
+	const lanes, claims = 3, 5
+	claimed := 0
+	for range claims {
+		all, err := s.Store.ClaimOccurrences(s.Context(), occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: sample.Shop.EventStore}, Worker: "w", Max: lanes})
+		if err != nil {
+			s.Fatalf("claim: %v", err)
+		}
+		claimed += len(all)
+	}
+	if claimed != lanes {
+		s.Fatalf("want one job of each trigger in each queue, got %d of %d. A backlog of %d jobs must not hide those of another trigger or queue", claimed, lanes, backlog)
 	}
 }
