@@ -38,8 +38,8 @@ type commands struct {
 
 func (c *commands) monitor(o *options.ClientOptions) {
 	o.SetMonitor(&event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
-		if bytes.Contains(e.Command, []byte("notices\x00")) {
-			return // they are sent in the background
+		if bytes.Contains(e.Command, []byte("notices\x00")) || bytes.Contains(e.Command, []byte("coordination")) || e.CommandName == "connectionStatus" {
+			return // notices and the heartbeat are sent in the background
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()

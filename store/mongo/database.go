@@ -101,6 +101,8 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 		return err
 	}
 	defer d.s.calls.Leave()
+	d.s.heartbeat.enter()
+	defer d.s.heartbeat.leave()
 	conflicts := 0
 	learnt := skipper{busy: map[string]bool{}}
 	isWide := false
@@ -244,7 +246,7 @@ type lockedRow struct {
 // begin returns the context for the commands of the transaction.
 func (t *transaction) begin(ctx context.Context, o *options.TransactionOptionsBuilder) (context.Context, error) {
 	if t.session == nil {
-		session, err := t.store.client.StartSession()
+		session, err := t.store.startSession(ctx)
 		if err != nil {
 			return nil, err
 		}

@@ -136,7 +136,7 @@ func (d *databases) empty(name string) error {
 			if !d.isSharded {
 				err = errors.Join(err, emptyCollection(ctx, db.Collection(name)))
 			}
-		case mongo.DefaultPrefix + "sharded", userRows:
+		case mongo.DefaultPrefix + "sharded", mongo.DefaultPrefix + "coordination", userRows:
 			err = errors.Join(err, emptyCollection(ctx, db.Collection(name)))
 		default:
 			err = errors.Join(err, db.Collection(name).Drop(ctx))

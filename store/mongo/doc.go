@@ -57,10 +57,9 @@
 // it, for as long as [Options.BusyTimeout]. Appends to one sequence work in the same way.
 // Requests that wait in one process share a transaction, so this is rare.
 //
-// If a process dies in the middle of a transaction, the owner stays locked until the server
-// ends the transaction: after transactionLifetimeLimitSeconds, a minute by default. Until
-// then, requests for that owner get a retryable error. Relays, the feed of owners and pruning
-// pass over a locked owner, and workers pass over a locked job or trigger.
+// If a process dies or freezes in a transaction, the other stores end that after about five seconds: see [Options].NoHeartbeat.
+// Until then, requests for its owner get a retryable error. Relays, the feed of owners and pruning pass over a locked owner, and
+// workers pass over a locked job or trigger.
 //
 // # Routers
 //
@@ -90,7 +89,8 @@
 // # Collections
 //
 // The data is in countersign_rows and countersign_events, and the schema's version in
-// countersign_schema. They can't be sharded, but other collections of the same database can.
+// countersign_schema. They can't be sharded, but other collections of the same database can. The processes
+// tell each other what they are doing in countersign_coordination, which needs no backup.
 //
 // # Shards
 //

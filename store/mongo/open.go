@@ -51,6 +51,11 @@ type Options struct {
 	// processes, because this one wakes no others.
 	PollOnly bool
 
+	// NoHeartbeat turns off the heartbeat, by which the stores of a database end the transactions of a dead or frozen process after
+	// about five seconds. This store then ends none, and nobody ends its own: their locks remain for the server's
+	// transactionLifetimeLimitSeconds. Set it if you stop a process in a debugger.
+	NoHeartbeat bool
+
 	// Telemetry is told what the store and everything that uses it does, for metrics and traces. Nil tells nobody.
 	Telemetry countersign.Telemetry
 
@@ -120,6 +125,7 @@ type Store struct {
 	watching   watching
 	teller     remote.Teller
 	calls      remote.Calls
+	heartbeat  *heartbeat // nil while the store is being opened, and with Options.NoHeartbeat
 }
 
 var (
@@ -182,6 +188,7 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 	if err := prepare(s, ctx); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+	s.heartbeat = newHeartbeat(s, new(*o).SetMinPoolSize(0).SetMaxPoolSize(1))
 	return s, nil
 }
 
@@ -197,6 +204,7 @@ func New(ctx context.Context, client *mongo.Client, opts *Options) (*Store, erro
 	if err := s.verify(ctx); err != nil {
 		return nil, err
 	}
+	s.heartbeat = newHeartbeat(s, nil)
 	return s, nil
 }
 
@@ -323,6 +331,9 @@ func (s *Store) checkDriverAndServer(ctx context.Context) error {
 //
 // Outside a transaction, its read concern is "snapshot". Behind mongos it is "majority", because a snapshot can miss a commit that
 // went through another router. There a read can see part of a commit that spans shards, unless you read in [Store.InTx].
+//
+// The server refuses Watch and EstimatedDocumentCount with the read concern "snapshot". For those, take the database from
+// [Store.Client].
 func (s *Store) Database() *mongo.Database {
 	if s.rows == nil {
 		return nil
@@ -350,6 +361,7 @@ func (s *Store) Close() error {
 	}
 	engine.WakeAll(s.Store)
 	err := s.calls.Wait(s.options.BusyTimeout)
+	s.heartbeat.close(s.ownsClient)
 	if s.ownsClient {
 		ctx, cancel := context.WithTimeout(context.Background(), lastPatience)
 		defer cancel()

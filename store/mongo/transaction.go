@@ -90,7 +90,9 @@ func wrapUnlessUnknown(ctx context.Context, err error, waited time.Duration) err
 // once carries body out in a transaction and commits it. After an error nothing was
 // written, except after an [*unknownCommit].
 func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) error {
-	session, err := s.client.StartSession()
+	s.heartbeat.enter()
+	defer s.heartbeat.leave()
+	session, err := s.startSession(ctx)
 	if err != nil {
 		return err
 	}

@@ -36,6 +36,7 @@ func (d database) Watch(ctx context.Context, heard func(string)) (time.Duration,
 	if ctx.Value(inBody{d.s}) != nil {
 		return 0, store.ErrNestedTransaction
 	}
+	d.s.heartbeat.keepWatching()
 	if d.s.options.PollOnly {
 		return lookAround, nil
 	}

@@ -1,0 +1,157 @@
+package mongo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/mongo/readconcern"
+	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
+	"go.mongodb.org/mongo-driver/v2/mongo/writeconcern"
+)
+
+// This file has the commands of a [heartbeat].
+//
+// A list is silent if its last write was five beats ago. Three were too few for live processes on an overloaded machine. But all lists
+// look silent after a failover, a stall of the server, or a pause of the process that looks. So a store judges only after so many of its
+// own beats in a row were on time.
+const (
+	silentBeats = 5
+	lateBeat    = 2 * beatInterval // from the end of one beat to that of the next
+)
+
+// A sessionList is the document of one store.
+type sessionList struct {
+	ID       string     `bson:"_id"`
+	At       time.Time  `bson:"at"` // by the server's clock
+	Sessions []bson.Raw `bson:"sessions"`
+}
+
+// coordinationOn returns the collection of the lists of sessions, and of the tickets. It has no part of the stored data: a failover
+// can lose its writes, and the first write creates it.
+func (s *Store) coordinationOn(client *mongo.Client) *mongo.Collection {
+	o := options.Collection().SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary())
+	return client.Database(s.options.Database).Collection(s.options.Prefix+"coordination", o)
+}
+
+// A beater is the state of a heartbeat's goroutine.
+type beater struct {
+	*heartbeat
+	spare *mongo.Client // nil until the first tick, and without spareOptions
+	// user is who the client is logged in as, or nil before the first write. The server ends only the sessions of the same user.
+	user *string
+
+	lastBeat    time.Time
+	timelyBeats int
+	// Nothing is written before writeAt, and no session is ended before endAt, because the server has refused that.
+	writeAt, endAt time.Time
+}
+
+// tick writes the list, and ends the sessions of silent stores.
+func (b *beater) tick() {
+	client := b.connect()
+	err := b.write(client)
+	b.timelyBeats++
+	if err != nil || !b.lastBeat.IsZero() && time.Since(b.lastBeat) > lateBeat {
+		b.timelyBeats = 0
+	}
+	b.lastBeat = time.Now()
+	if b.timelyBeats >= silentBeats && time.Now().After(b.endAt) && b.isRefusal(b.endSilentSessions(client)) {
+		b.endAt = time.Now().Add(refusalPause)
+	}
+}
+
+// connect returns the client for the beats. A process that ends within a second never needs the spare one.
+func (b *beater) connect() *mongo.Client {
+	if b.spare == nil && b.spareOptions != nil {
+		b.spare, _ = mongo.Connect(b.spareOptions) // the store's client has had the same options
+	}
+	if b.spare == nil {
+		return b.store.client
+	}
+	return b.spare
+}
+
+func (b *beater) disconnect() {
+	if b.spare != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), lastPatience)
+		defer cancel()
+		_ = b.spare.Disconnect(ctx)
+	}
+}
+
+var errRefusedBefore = errors.New("mongo: the server has refused the list of sessions")
+
+// write replaces the store's list, and lets the transactions begin that wait for that.
+func (b *beater) write(client *mongo.Client) (err error) {
+	ids, written := b.takeSessions()
+	defer close(written)
+	if time.Now().Before(b.writeAt) {
+		return errRefusedBefore
+	}
+	ctx, cancel := context.WithTimeout(b.ctx, beatTimeout)
+	defer cancel()
+	if b.user == nil {
+		b.user, err = userOf(ctx, client)
+	}
+	if err == nil {
+		update := bson.D{{Key: "$currentDate", Value: bson.M{"at": true}}, {Key: "$set", Value: bson.M{"user": *b.user, "sessions": ids}}}
+		_, err = b.store.coordinationOn(client).UpdateByID(ctx, b.id, update, options.UpdateOne().SetUpsert(true))
+	}
+	if b.isRefusal(err) {
+		b.writeAt = time.Now().Add(refusalPause)
+	}
+	return err
+}
+
+// userOf returns a text for the user of a client, also on a server without users.
+func userOf(ctx context.Context, client *mongo.Client) (*string, error) {
+	var status struct {
+		AuthInfo struct {
+			Users []struct{ User, DB string } `bson:"authenticatedUsers"`
+		} `bson:"authInfo"`
+	}
+	if err := client.Database("admin").RunCommand(ctx, bson.M{"connectionStatus": 1}).Decode(&status); err != nil {
+		return nil, err
+	}
+	return new(fmt.Sprint(status.AuthInfo.Users)), nil
+}
+
+func (b *beater) deleteOwnList() {
+	if b.user != nil {
+		ctx, cancel := context.WithTimeout(b.ctx, beatTimeout)
+		defer cancel()
+		_, _ = b.store.coordinationOn(b.store.client).DeleteOne(ctx, byID(b.id)) // otherwise another store ends its idle sessions
+	}
+}
+
+// endSilentSessions deletes a list only after its sessions have ended, and only if its store has not come back meanwhile.
+func (b *beater) endSilentSessions(client *mongo.Client) error {
+	ctx, cancel := context.WithTimeout(b.ctx, beatTimeout) // so a process that is paused here does not act on what it has read before
+	defer cancel()
+	lists := b.store.coordinationOn(client)
+	silentSince := bson.M{"$subtract": bson.A{"$$NOW", (silentBeats * beatInterval).Milliseconds()}}
+	cursor, err := lists.Find(ctx, bson.M{"user": *b.user, "$expr": bson.M{"$lte": bson.A{"$at", silentSince}}})
+	if err != nil {
+		return err
+	}
+	var silent []sessionList
+	if err := cursor.All(ctx, &silent); err != nil {
+		return err
+	}
+	for _, list := range silent {
+		if len(list.Sessions) > 0 { // the command with an empty list would end all sessions of the user
+			if err := client.Database("admin").RunCommand(ctx, bson.M{"killSessions": list.Sessions}).Err(); err != nil {
+				return err
+			}
+		}
+		if _, err := lists.DeleteOne(ctx, bson.M{"_id": list.ID, "at": list.At}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
