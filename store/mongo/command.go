@@ -71,8 +71,8 @@ func (b *bulk) command(operations []operation) bson.D {
 	}
 }
 
-// errUnreadableReply says that the reply to a bulk write lacks something that the protocol demands.
-var errUnreadableReply = errors.New("mongo: the reply to a bulk write can't be read")
+// errUnreadableReply says that a reply lacks something that the protocol demands.
+var errUnreadableReply = errors.New("mongo: the server's reply can't be read")
 
 // readReply adds the counts of a reply to those of the bulk, and gives the probes their results. It returns the error of the
 // operation that has failed. The first batch has all results, because a command with probes is short, and others stop at an error.

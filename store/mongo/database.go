@@ -56,8 +56,7 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 	return d.s.time.Learn(answer.LocalTime, sent), nil
 }
 
-// Read implements [driver.Reader]. One query is a snapshot of its own. Several are a
-// transaction.
+// Read implements [driver.Reader]. One command is a snapshot of its own. Several are a transaction.
 func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 	if err := d.s.enter(ctx); err != nil {
 		return err
@@ -82,7 +81,7 @@ func (s *Store) readSnapshot(ctx context.Context, reads []*driver.Read) error {
 	if err := s.syncOwnShards(ctx, s.directory.partitionsOf(reads...)); err != nil {
 		return err
 	}
-	if len(finds) == 1 {
+	if len(finds) == 1 || fitOneCommand(finds, reads) {
 		return s.find(mongo.NewSessionContext(ctx, nil), finds, reads)
 	}
 	return s.once(ctx, TransactionOptions(), func(ctx context.Context) error { return s.find(ctx, finds, reads) })

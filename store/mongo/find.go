@@ -159,11 +159,14 @@ type found struct {
 	size int
 }
 
-// find carries the queries out, one after another, and gives each read its rows.
+// find carries the queries out, and gives each read its rows.
 func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) error {
 	rows := make([][]found, len(reads))
-	finds, err := s.findManyRanges(ctx, finds, reads, rows)
+	finds, err := s.findUnited(ctx, finds, reads, rows)
 	if err != nil {
+		return err
+	}
+	if finds, err = s.findManyRanges(ctx, finds, reads, rows); err != nil {
 		return err
 	}
 	sizes := make([]int, len(reads))
@@ -232,68 +235,28 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 		defer cancel()
 		ctx = late
 	}
-	const batch = 10_000
-	o := options.Find().SetBatchSize(batch)
-	filter := f.filter()
-	if f.order != 0 && len(f.busy) > 0 && reads[f.spans[0].read].Skip { // busy rows must not use up the limit
-		free := bson.D{{Key: "_id", Value: bson.D{{Key: "$nin", Value: slices.Sorted(maps.Keys(f.busy))}}}}
-		filter = bson.D{{Key: "$and", Value: bson.A{filter, free}}}
-	}
-	if s.isSharded() {
-		filter = f.partitions(s.directory, reads).narrow(filter)
-		o.SetHint(bson.D{{Key: f.field, Value: 1}}) // or the server tries to scan the partition
-	} else if s.isRouted && f.field != "_id" {
-		o.SetHint(bson.D{{Key: f.field, Value: 1}}) // as in syncOwnShards, which a user's transaction does not call
+	o := options.Find().SetBatchSize(batchSize)
+	if s.needsHint(f) {
+		o.SetHint(bson.D{{Key: f.field, Value: 1}})
 	}
 	if f.order != 0 {
 		o.SetSort(bson.D{{Key: f.field, Value: f.order}}).SetLimit(int64(f.limit))
-		// Without a hint the server plans each range by itself. It could also keep a plan that leaves out busy rows along _id.
-		if len(f.spans) > 1 || len(f.busy) > 0 {
-			o.SetHint(bson.D{{Key: f.field, Value: 1}})
-		}
-		if r := reads[f.spans[0].read]; len(r.Shown()) < len(r.Table.Columns) { // a page of whole documents could be very large
-			fields := bson.D{{Key: f.field, Value: 1}}
-			if s.isSharded() {
-				fields = append(fields, bson.E{Key: partitionField, Value: 1})
-			}
-			for _, c := range r.Shown() {
-				if c >= r.Table.Key {
-					fields = append(fields, bson.E{Key: r.Table.Columns[c].Name, Value: 1})
-				}
-			}
-			o.SetProjection(fields)
-		}
 	}
-	cursor, err := f.collection.Find(ctx, filter, o)
+	if fields := s.fieldsOf(f, reads); fields != nil {
+		o.SetProjection(fields)
+	}
+	cursor, err := f.collection.Find(ctx, s.filterOf(f, reads), o)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = cursor.Close(context.WithoutCancel(ctx)) }()
 	size := 0
 	for cursor.Next(ctx) {
-		at, _ := cursor.Current.Lookup(f.field).StringValueOK()
-		of := f.single[at]
-		for _, s := range f.spans {
-			if at >= s.low && at < s.high {
-				of = append(of[:len(of):len(of)], s.lookUp)
-			}
+		bytes, err := s.distribute(f, cursor.Current, reads, rows)
+		if err != nil {
+			return err
 		}
-		for _, l := range of {
-			if reads[l.read].Skip && f.isBusy(cursor.Current) {
-				continue
-			}
-			row, err := rowOf(reads[l.read], cursor.Current)
-			if err != nil {
-				return err
-			}
-			s.directory.learnDocument(reads[l.read].Table, row, cursor.Current)
-			bytes := 0
-			for _, c := range reads[l.read].Shown() {
-				bytes += driver.BytesOf(row[c])
-			}
-			rows[l.read] = append(rows[l.read], found{of: l.of, at: at, row: row, size: bytes})
-			size += bytes
-		}
+		size += bytes
 		if f.order != 0 {
 			if most := reads[f.spans[0].read].MaxBytes; most > 0 && size > most {
 				return nil
@@ -301,4 +264,81 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 		}
 	}
 	return cursor.Err()
+}
+
+// batchSize is how many documents a reply of the server may have.
+const batchSize = 10_000
+
+// needsHint reports whether a query names its index.
+func (s *Store) needsHint(f *find) bool {
+	switch {
+	case s.isSharded(): // or the server tries to scan the partition
+		return true
+	case s.isRouted && f.field != "_id": // as in syncOwnShards, which a user's transaction does not call
+		return true
+	}
+	// Without a hint the server plans each range by itself. It could also keep a plan that leaves out busy rows along _id.
+	return f.order != 0 && (len(f.spans) > 1 || len(f.busy) > 0)
+}
+
+// filterOf is [find.filter] for the layout of the store, and without busy rows.
+func (s *Store) filterOf(f *find, reads []*driver.Read) bson.D {
+	filter := f.filter()
+	if f.order != 0 && len(f.busy) > 0 && reads[f.spans[0].read].Skip { // busy rows must not use up the limit
+		free := bson.D{{Key: "_id", Value: bson.D{{Key: "$nin", Value: slices.Sorted(maps.Keys(f.busy))}}}}
+		filter = bson.D{{Key: "$and", Value: bson.A{filter, free}}}
+	}
+	if s.isSharded() {
+		filter = f.partitions(s.directory, reads).narrow(filter)
+	}
+	return filter
+}
+
+// fieldsOf returns the projection of a query, or nil. A page of whole documents could be very large.
+func (s *Store) fieldsOf(f *find, reads []*driver.Read) bson.D {
+	if f.order == 0 {
+		return nil
+	}
+	r := reads[f.spans[0].read]
+	if len(r.Shown()) == len(r.Table.Columns) {
+		return nil
+	}
+	fields := bson.D{{Key: f.field, Value: 1}}
+	if s.isSharded() {
+		fields = append(fields, bson.E{Key: partitionField, Value: 1})
+	}
+	for _, c := range r.Shown() {
+		if c >= r.Table.Key {
+			fields = append(fields, bson.E{Key: r.Table.Columns[c].Name, Value: 1})
+		}
+	}
+	return fields
+}
+
+// distribute gives a document to the look-ups that it answers, and returns the size of their rows.
+func (s *Store) distribute(f *find, document bson.Raw, reads []*driver.Read, rows [][]found) (size int, _ error) {
+	at, _ := document.Lookup(f.field).StringValueOK()
+	of := f.single[at]
+	for _, s := range f.spans {
+		if at >= s.low && at < s.high {
+			of = append(of[:len(of):len(of)], s.lookUp)
+		}
+	}
+	for _, l := range of {
+		if reads[l.read].Skip && f.isBusy(document) {
+			continue
+		}
+		row, err := rowOf(reads[l.read], document)
+		if err != nil {
+			return 0, err
+		}
+		s.directory.learnDocument(reads[l.read].Table, row, document)
+		bytes := 0
+		for _, c := range reads[l.read].Shown() {
+			bytes += driver.BytesOf(row[c])
+		}
+		rows[l.read] = append(rows[l.read], found{of: l.of, at: at, row: row, size: bytes})
+		size += bytes
+	}
+	return size, nil
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/countersign/countersign/store/driver"
 )
 
-// A query has one limit, so a range with a limit of its own needs a query of its own. But if a read has many ranges, as for the
-// triggers of all tenants, most of them are empty or short. So one query reads a window of ranges in the order of the index, and the
+// A query has one limit, so a range with a limit of its own needs a query of its own. But if a read has more ranges than one
+// command takes (union.go), as for the triggers of all tenants, most of them are empty or short. So one query reads a window of ranges in the order of the index, and the
 // next one goes on where its limit has ended it.
 
 const (

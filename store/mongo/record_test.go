@@ -29,8 +29,8 @@ func TestQueriesOfARecord(t *testing.T) {
 	}
 	record() // creates the trigger and the queue
 	record() // finds the queue
-	queries := slices.DeleteFunc(seen.ofUsual(t, record), func(name string) bool { return name != "find" })
-	assert.Len(t, queries, 3, "the rows that are found by their keys, the queue's last job, and the trigger")
+	queries := slices.DeleteFunc(seen.ofUsual(t, record), func(name string) bool { return name != "find" && name != "aggregate" })
+	assert.Len(t, queries, 1, "one command has the rows that are found by their keys, the queue's last job, and the trigger")
 	_, err := occurrence.NewClient(s, countersign.DefaultScope()).Read(t.Context(), "ship", strconv.Itoa(jobs))
 	require.NoError(t, err)
 }
@@ -47,5 +47,5 @@ func TestCommandsOfACompletion(t *testing.T) {
 	before := len(seen.names())
 	require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *mongo.Tx) error { return claimed[0].Complete(ctx, tx) }))
 	sent := slices.DeleteFunc(seen.names()[before:], func(name string) bool { return name == "hello" }) // asks for the time
-	assert.Equal(t, []string{"find", "find", "bulkWrite", "commitTransaction"}, sent)
+	assert.Equal(t, []string{"aggregate", "bulkWrite", "commitTransaction"}, sent)
 }
