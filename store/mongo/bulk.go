@@ -24,6 +24,8 @@ type bulk struct {
 	wanted    counts                  // what the server must report, apart from deletions
 	reported  counts
 	timeout   time.Duration // for the reply
+
+	waitsForMajority bool // it is outside a transaction, whose commit would do that
 }
 
 // An operation is one write of a bulk.
@@ -250,6 +252,11 @@ var errMismatch = errors.New("mongo: a row is not as it was read")
 func (b *bulk) send(ctx context.Context) error {
 	ctx, cancel := remote.Patient(ctx, b.timeout)
 	defer cancel()
+	return b.runAll(ctx)
+}
+
+// runAll is send with a context as it is.
+func (b *bulk) runAll(ctx context.Context) error {
 	if b.store.isSharded() { // a router needs a round trip for each change of the shard
 		slices.SortStableFunc(b.all, func(x, y operation) int { return cmp.Compare(x.partition, y.partition) })
 	}

@@ -62,13 +62,17 @@ func (b *bulk) command(operations []operation) bson.D {
 		encoded[i] = append(bson.D{{Key: o.verb, Value: slices.Index(collections, collection)}}, o.fields...)
 		hasProbes = hasProbes || o.probe != nil
 	}
-	return bson.D{
+	command := bson.D{
 		{Key: "bulkWrite", Value: 1},
 		{Key: "ordered", Value: true},
 		{Key: "errorsOnly", Value: !hasProbes},
 		{Key: "ops", Value: encoded},
 		{Key: "nsInfo", Value: namespaces},
 	}
+	if b.waitsForMajority {
+		command = append(command, bson.E{Key: "writeConcern", Value: doc("w", "majority")})
+	}
+	return command
 }
 
 // errUnreadableReply says that a reply lacks something that the protocol demands.

@@ -110,7 +110,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 		if !isWide {
 			t.reach = d.s.narrowReach()
 		}
-		err := d.attempt(ctx, t, body)
+		err := t.endOptimism(ctx, d.attempt(ctx, t, body))
 		if errors.Is(err, errTooNarrow) {
 			t = &transaction{store: d.s, skipper: skipper{busy: learnt.busy}}
 			err = d.attempt(ctx, t, body)
@@ -142,7 +142,11 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 	if err := t.relock(ctx); err != nil {
 		return err
 	}
-	err := body(ctx, t)
+	var tx driver.Tx = t
+	if d.HasOptimists() {
+		tx = optimist{t}
+	}
+	err := body(ctx, tx)
 	switch {
 	case t.committing:
 		if t.failed == nil {
@@ -216,6 +220,7 @@ func (s *Store) tell(told []string) {
 // A transaction is a [driver.Guesser]. It begins with its first command. What it writes is
 // sent with the next read, or before the commit.
 type transaction struct {
+	optimism
 	store      *Store
 	session    *mongo.Session
 	queued     []driver.Write
@@ -341,6 +346,12 @@ func (t *transaction) Read(ctx context.Context, reads ...*driver.Read) error {
 
 func (t *transaction) readInside(ctx context.Context, reads []*driver.Read) error {
 	finds := t.store.plan(reads)
+	if t.draw != nil {
+		var err error
+		if finds, err = t.store.narrow(ctx, t.draw, finds, reads); err != nil {
+			return t.fail(err)
+		}
+	}
 	if len(finds) == 0 {
 		return t.store.find(ctx, nil, reads)
 	}
@@ -365,6 +376,9 @@ func (t *transaction) readInside(ctx context.Context, reads []*driver.Read) erro
 	t.read = true
 	for _, r := range reads {
 		t.brief = t.brief || r.Brief
+		if t.draw != nil && isWindow(r) {
+			continue
+		}
 		before := len(t.locked)
 		for i := 0; r.Lock && i < r.Found.Len(); i++ {
 			key := r.Found.Row(i)[:r.Table.Key] // a lock returns the key first
@@ -389,6 +403,9 @@ func (t *transaction) Write(_ context.Context, writes ...driver.Write) error {
 	for _, w := range writes {
 		if w.Len() > 0 {
 			t.queued, t.wrote = append(t.queued, w), true
+		}
+		if t.draw != nil && w.Len() > 0 && w.Table == t.draw.table {
+			t.draw.written += w.Len()
 		}
 	}
 	return t.failed

@@ -22,6 +22,7 @@ type find struct {
 	limit      int
 	order      int
 	busy       map[string]bool // the _ids that reads with Skip leave out
+	only       []string        // if it is not nil, the range has just these places: see tickets.go
 }
 
 // A lookUp is one of those of a read.
@@ -115,6 +116,9 @@ func ascendingSpans(n int, r *driver.Read) (spans []span) {
 
 // filter returns the query's filter.
 func (f *find) filter() bson.D {
+	if f.only != nil {
+		return bson.D{{Key: f.field, Value: bson.D{{Key: "$in", Value: f.only}}}}
+	}
 	var any bson.A
 	if len(f.single) > 0 {
 		places := slices.Sorted(maps.Keys(f.single))

@@ -111,21 +111,23 @@ func (o *Options) withDefaults() (Options, error) {
 // The documentation of package [store] lists them under "Methods".
 type Store struct {
 	engine.Store
-	client     *mongo.Client
-	admin      *mongo.Database
-	ownsClient bool
-	isRouted   bool // the client talks to mongos
-	options    Options
-	rows       *mongo.Collection // see collectionOf
-	events     *mongo.Collection
-	schema     *mongo.Collection
-	directory  *directory // nil in the unsharded layout
-	shared     sharedReads
-	time       remote.Clock
-	watching   watching
-	teller     remote.Teller
-	calls      remote.Calls
-	heartbeat  *heartbeat // nil while the store is being opened, and with Options.NoHeartbeat
+	client       *mongo.Client
+	admin        *mongo.Database
+	ownsClient   bool
+	isRouted     bool // the client talks to mongos
+	options      Options
+	rows         *mongo.Collection // see collectionOf
+	events       *mongo.Collection
+	schema       *mongo.Collection
+	coordination *mongo.Collection // see coordinationOn
+	rivals       [ticketDocuments]rivals
+	directory    *directory // nil in the unsharded layout
+	shared       sharedReads
+	time         remote.Clock
+	watching     watching
+	teller       remote.Teller
+	calls        remote.Calls
+	heartbeat    *heartbeat // nil while the store is being opened, and with Options.NoHeartbeat
 }
 
 var (
@@ -273,6 +275,7 @@ func newStore(client *mongo.Client, o Options) *Store {
 		events:  db.Collection(o.Prefix + "events"),
 		schema:  db.Collection(o.Prefix+"schema", options.Collection().SetReadConcern(readconcern.Majority())),
 	}
+	s.coordination = s.coordinationOn(client)
 	s.startEngine()
 	return s
 }

@@ -125,7 +125,7 @@ func (b *beater) deleteOwnList() {
 	if b.user != nil {
 		ctx, cancel := context.WithTimeout(b.ctx, beatTimeout)
 		defer cancel()
-		_, _ = b.store.coordinationOn(b.store.client).DeleteOne(ctx, byID(b.id)) // otherwise another store ends its idle sessions
+		_, _ = b.store.coordination.DeleteOne(ctx, byID(b.id)) // otherwise another store ends its idle sessions
 	}
 }
 

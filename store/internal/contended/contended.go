@@ -3,6 +3,7 @@
 package contended
 
 import (
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
@@ -49,3 +50,40 @@ type Condition struct {
 	// Increments are written with Counter, except that the number is added to the stored one. There need not be any.
 	Increments driver.Rows
 }
+
+// An Optimist is a [driver.Tx] of the store's own, on a server that neither queues for locks nor skips them: of two transactions that
+// write one row, one fails. Claims use it to run side by side all the same. A scope is a name that rivals share.
+//
+// HasRivals, Yield and Spread come before the first read. In a transaction that has begun, there are no rivals, and Yield does nothing.
+type Optimist interface {
+	// HasRivals reports whether the transactions of a scope have lately met each other.
+	HasRivals(scope string) bool
+
+	// Yield makes a conflict end the transaction with [ErrTaken], instead of another attempt. The scope has rivals from then on.
+	Yield(scope string)
+
+	// Spread follows Yield. The windows of the first read, which are its ranges that skip and have a limit, then find other rows than
+	// those of the rivals, or the read fails with [ErrAllTaken]. Later windows find no further rows. None of these rows is locked until
+	// it is written. The windows obey [driver.Read].Until.
+	Spread()
+
+	// Confirm checks a condition right after the commit, and writes its increments. Both happen at once for each row, which so
+	// conflicts with every transaction that has read the row earlier and writes it. If that fails, the error is [ErrUnconfirmed].
+	Confirm(Condition)
+}
+
+// An OptimisticDriver is a [driver.Driver] whose transactions can be optimists.
+type OptimisticDriver interface {
+	// HasOptimists reports whether they are. Others can then read writes that are not yet confirmed, or never will be.
+	HasOptimists() bool
+}
+
+// The errors of an [Optimist]. Users never see them.
+var (
+	// ErrTaken says that the transaction was rolled back, because another one has written one of its rows.
+	ErrTaken = errors.New("contended: another transaction has taken a row")
+	// ErrAllTaken says that rivals are about to take all rows of the windows, or that there are none.
+	ErrAllTaken = errors.New("contended: other transactions are taking all rows")
+	// ErrUnconfirmed says that the transaction has committed, but that its condition may not hold. The caller must undo its writes.
+	ErrUnconfirmed = errors.New("contended: the transaction has committed, and is not confirmed")
+)

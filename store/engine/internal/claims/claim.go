@@ -21,14 +21,15 @@ type Claimer struct {
 	handle  *txn.Handle
 	cache   *Cache
 	views   *jobqueue.Views
+	release lease.Release
 	host    jobhost.Host  // the jobs that workers run on this handle
 	waiting longpoll.Room // the claims of remote workers that wait on it
 	panics  txn.LatePanic // of the looks for cancelled jobs
 }
 
 // New returns the claimer of a handle.
-func New(h *txn.Handle, cache *Cache, views *jobqueue.Views) Claimer {
-	return Claimer{handle: h, cache: cache, views: views}
+func New(h *txn.Handle, cache *Cache, views *jobqueue.Views, release lease.Release) Claimer {
+	return Claimer{handle: h, cache: cache, views: views, release: release}
 }
 
 // Claim is [occurrence.Queue.ClaimOccurrences] for a checked request.
@@ -91,7 +92,7 @@ func (cl *Claimer) Poll(ctx context.Context, req occurrence.ClaimOccurrences, wh
 	if err := tasks.BeforeSearch(ctx, req); err != nil {
 		return nil, 0, err
 	}
-	jobs := lease.Leaser{Source: cl.SourceOf(req.Scope), History: &state.history, UnusedKeys: &cl.cache.unusedKeys}
+	jobs := lease.Leaser{Source: cl.SourceOf(req.Scope), History: &state.history, UnusedKeys: &cl.cache.unusedKeys, Release: cl.release}
 	for {
 		claimed, next, err = jobs.ClaimDue(ctx, req, who)
 		hasFailed := err != nil && !errors.Is(err, lease.ErrTriggerLocked)

@@ -45,6 +45,7 @@ func (q *Queues) ConfigureTrigger(ctx context.Context, req occurrence.ConfigureT
 		key, created := jobqueue.QueueKey(q.keyMaker, queue, req.Scope, now)
 		queueTrigger := schema.QueueTriggerRow{Queue: key, Trigger: req.Trigger}
 		before := table.Find(jobqueue.LockQueueTrigger, queueTrigger)
+		before.Eager = true // busy workers write the row all the time
 		if err := tx.Read(ctx, &before.Read); err != nil {
 			return err
 		}

@@ -54,8 +54,8 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		cache:      cache,
 		rows:       h.Rows,
 		keyMaker:   h.KeyMaker(),
-		claimer:    claims.New(h, &cache.claims, &cache.views),
 	}
+	q.claimer = claims.New(h, &cache.claims, &cache.views, q.ReleaseOccurrence)
 	q.scheduler = schedules.New(h, &cache.schedules, &cache.views, tickRecorder{q})
 	if h.Joined {
 		q.uncommitted = &Cache{}

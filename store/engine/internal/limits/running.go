@@ -112,7 +112,9 @@ func findWorkersWithJobs(ctx context.Context, db driver.Reader, eventStore strin
 }
 
 func (r runningKinds) lock(ctx context.Context, tx driver.Tx) error {
-	return tx.Read(ctx, &table.Find(jobqueue.LockQueueTrigger, r.triggers...).Read)
+	locked := table.Find(jobqueue.LockQueueTrigger, r.triggers...)
+	locked.Eager = true // busy workers write the rows all the time
+	return tx.Read(ctx, &locked.Read)
 }
 
 // givePlaces follows the write of the definitions. The jobs use up no tokens, because they have begun before.

@@ -15,6 +15,7 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/internal/contended"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -98,6 +99,9 @@ func (c *queueCheck) settings(t *schema.QueueTriggerRow) {
 
 // countLeases checks the bounds of the leases. Claims raise a bound while the scan goes on, so one read decides.
 func (c *queueCheck) countLeases(ctx context.Context) error {
+	if db, ok := c.db.(contended.OptimisticDriver); ok && db.HasOptimists() { // a claim raises the bound only after its commit
+		return nil
+	}
 	for _, name := range slices.Sorted(maps.Keys(c.leases)) {
 		if c.leases[name] <= c.bounds[name] {
 			continue

@@ -159,7 +159,7 @@ func noteMissed(b *busyJobs, c *claim, t *claimTrigger) {
 	delete(b.missed, t.Key())
 	for _, number := range t.missed {
 		txn.Put(&b.missed, t.Key(), t.missed)
-		if slices.Contains(before, number) {
+		if slices.Contains(before, number) && c.optimist == nil { // an optimist misses only the jobs of its rivals
 			t.skipped[number] = true
 		} else {
 			c.retryAfter = min(c.retryAfter, shortestPause)

@@ -39,7 +39,7 @@ func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	var prefetch windowReads
 	var counts leaseReads
 	isQueued := c.locking == lockInQueue && c.round == 1
-	if isQueued {
+	if isQueued || c.readsAhead && c.round == 1 {
 		prefetch = c.findPrefetch()
 		counts = c.findLeases(c.isNearLimit)
 		reads = slices.Concat(reads, prefetch.reads(), counts.reads())

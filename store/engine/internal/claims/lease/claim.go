@@ -29,9 +29,12 @@ type claim struct {
 	isolation remoteIsolation
 	history   *History
 
-	locking locking
-	lot     float64      // from 0 to 1: see isNearLimit
-	server  contended.Tx // is used unless locking is lockIfFree
+	locking  locking
+	lot      float64            // from 0 to 1: see isNearLimit
+	server   contended.Tx       // nil with lockIfFree, and for an optimist
+	optimist contended.Optimist // nil unless the transaction is one
+	// readsAhead says that the first read of an optimist with lockIfFree also has the jobs and the leases, as with lockInQueue.
+	readsAhead bool
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger
@@ -197,6 +200,9 @@ func (c *claim) execute(ctx context.Context, tx driver.Tx) error {
 
 		// Delayed jobs are ordered by time, so a full window of them can hide a higher priority.
 		if isFirst && slices.ContainsFunc(c.triggers, (*claimTrigger).hasMoreDelayed) {
+			if c.isConfirmedLater() {
+				return errNeedsLock
+			}
 			if err := c.moveDelayed(ctx, tx); err != nil {
 				return err
 			}

@@ -11,6 +11,7 @@ import (
 // concurrent use, and the zero value is empty.
 type History struct {
 	busy     busyJobs
+	contests contests
 	orders   slotOrders
 	warnings defaultWarnings
 

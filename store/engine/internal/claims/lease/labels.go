@@ -13,7 +13,7 @@ func (c *claim) findAnyLabel() *table.Read[schema.LabelRow] {
 	anyLabel := table.Find(schema.LabelsOfQueue)
 	anyLabel.Limit = 1
 	for i, t := range c.triggers {
-		if c.server != nil && (i == 0 || t.Queue != c.triggers[i-1].Queue) {
+		if c.mayPrefetch() && (i == 0 || t.Queue != c.triggers[i-1].Queue) {
 			anyLabel.Add(schema.LabelRow{LabelledKey: schema.QueueOfLabels(t.Scope)})
 		}
 	}
@@ -21,7 +21,7 @@ func (c *claim) findAnyLabel() *table.Read[schema.LabelRow] {
 }
 
 func (c *claim) noteAnyLabel(anyLabel *table.Read[schema.LabelRow]) {
-	c.hasNoLabels = c.server != nil && anyLabel.Found.Len() == 0
+	c.hasNoLabels = c.mayPrefetch() && anyLabel.Found.Len() == 0
 }
 
 // addLabel adds the look-up for the label of a pick. The read that has found no labels covers only the jobs that were locked before it.

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/maintenance"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 // A Leaser leases the jobs of one scope.
@@ -24,7 +25,11 @@ type Leaser struct {
 	search.Source
 	History    *History
 	UnusedKeys *maintenance.KeySweep
+	Release    Release
 }
+
+// A Release is [occurrence.Queue.ReleaseOccurrence] of the handle.
+type Release func(context.Context, occurrence.ReleaseOccurrence) (occurrence.Settled, error)
 
 // A Claimant is the worker that a call is for. At most one of Link and Remote is set.
 type Claimant struct {
@@ -60,6 +65,9 @@ func (l Leaser) ClaimDue(ctx context.Context, req occurrence.ClaimOccurrences, w
 			c.noteRoom(l.State, s.Obstacles.Full[jobhost.NamedLimits])
 		}
 		switch {
+		case errors.Is(err, errSearchAgain):
+			s.Restart()
+			continue
 		case canWaitOut(req, err):
 			return nil, s.Next, ErrTriggerLocked
 		case err != nil:
@@ -126,7 +134,7 @@ func (l Leaser) leaseBatch(ctx context.Context, req occurrence.ClaimOccurrences,
 		if err != nil {
 			return nil, err
 		}
-		c, err := runClaim(ctx, l.Handle.DB, begin)
+		c, err := l.runClaim(ctx, begin)
 		if errors.Is(err, errIsolationChanged) {
 			continue
 		}
@@ -156,19 +164,22 @@ func (l Leaser) leaseBatch(ctx context.Context, req occurrence.ClaimOccurrences,
 
 // runClaim runs the transaction of a claim, and returns the attempt that has committed. begin returns a new attempt. If a [locking]
 // fails, it goes on with a more modest one.
-func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*claim, error) {
+func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, error) {
+	db := l.Handle.DB
 	c := begin()
 	best := lockAtCommit
 	if c.history.isStuck(c.batch) {
 		best = lockIfFree
 	}
-	isUsed := false
+	isUsed, hasCounted := false, false
 	body := func(ctx context.Context, tx driver.Tx) error {
 		if isUsed {
 			c = begin()
 		}
 		isUsed = true
-		c.chooseLocking(tx, best)
+		if err := c.chooseLocking(tx, best, hasCounted); err != nil {
+			return err
+		}
 		best = min(best, lockInQueue) // a repetition can't trust the rows of the search
 		return c.run(ctx, tx)
 	}
@@ -184,7 +195,24 @@ func runClaim(ctx context.Context, db driver.Driver, begin func() *claim) (*clai
 			return c, nil
 		case isBusy && c.locking == lockInQueue:
 			best = lockIfFree
-		case isBusy && c.locking == lockAtCommit, errors.Is(err, errNeedsLock):
+		case errors.Is(err, errNeedsLock):
+			c.history.contests.noteNeedsLock()
+		case isBusy && c.locking == lockAtCommit:
+		case errors.Is(err, errMustCount):
+			hasCounted = true
+			// It only saves time, so the claim goes on after an error, and probably meets that itself.
+			_ = jobqueue.Change(ctx, db, "claim", func(ctx context.Context, tx driver.Tx) error { return begin().countLeases(ctx, tx) })
+		case errors.Is(err, contended.ErrTaken):
+			c.history.contests.noteLost(c.firstJob())
+			return nil, errSearchAgain
+		case errors.Is(err, contended.ErrAllTaken):
+			c.isContended = true
+			return c, nil
+		case errors.Is(err, contended.ErrUnconfirmed): // the settings have changed, the limit is reached, or somebody holds a trigger
+			if err := l.giveBack(ctx, c); err != nil {
+				return nil, err
+			}
+			best = lockIfFree
 		default:
 			return nil, err
 		}

@@ -71,6 +71,12 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Reader, r leaseReads) 
 			return err
 		}
 	}
+	c.noteCounts(r)
+	return nil
+}
+
+// noteCounts adds the results of the reads to the lanes, and replaces the bounds of the triggers that were counted.
+func (c *claim) noteCounts(r leaseReads) {
 	for _, t := range c.triggers {
 		if r.counted[t] {
 			t.Leases = 0
@@ -88,7 +94,6 @@ func (c *claim) readLimits(ctx context.Context, tx driver.Reader, r leaseReads) 
 		c.trigger(row.QueueTrigger()).addFirstOfKey(row, c.now)
 	}
 	c.countCompensations(r.compensations, r.counted)
-	return nil
 }
 
 // mostPicks returns how many of a trigger's places the round can take at most.

@@ -25,7 +25,8 @@ type locking uint8
 
 const (
 	// lockIfFree locks the rows first, and holds them for two round trips or more. A request that can wait skips those that are taken,
-	// and comes back later. It works on every driver, and the others need a [contended.Tx].
+	// and comes back later. It works on every driver, and the others need a [contended.Tx]. For the last one, a
+	// [contended.Optimist] will do: see optimism.go.
 	lockIfFree locking = iota
 	// lockInQueue waits for its turn at the server, so no time passes between two holders. The same round trip locks the jobs that it
 	// will probably pick (prefetch.go), so it mostly holds the rows for only one.
@@ -47,10 +48,13 @@ var (
 )
 
 // chooseLocking begins the transaction. best is the last of the three that it may choose.
-func (c *claim) chooseLocking(tx driver.Tx, best locking) {
+func (c *claim) chooseLocking(tx driver.Tx, best locking, hasCounted bool) error {
+	if optimist, isOptimist := tx.(contended.Optimist); isOptimist {
+		return c.chooseOptimism(optimist, best, hasCounted)
+	}
 	server, isContended := tx.(contended.Tx)
 	if !isContended || best == lockIfFree {
-		return
+		return nil
 	}
 	c.server = server
 	c.lot = rand.Float64()
@@ -64,6 +68,7 @@ func (c *claim) chooseLocking(tx driver.Tx, best locking) {
 		server.Enqueue(queues)
 	}
 	c.chooseLockingWindows()
+	return nil
 }
 
 // needsLock reports whether a trigger rules out lockAtCommit, as far as the search knows.
@@ -133,6 +138,12 @@ func (c *claim) readWithoutTriggers(ctx context.Context, tx driver.Tx) error {
 
 // prepareCommit ends the transaction of a claim.
 func (c *claim) prepareCommit() {
+	if c.optimist != nil {
+		if c.locking == lockAtCommit && len(c.claimed) > 0 {
+			c.optimist.Confirm(c.assumptions())
+		}
+		return
+	}
 	if c.locking == lockAtCommit && len(c.claimed)+len(c.quarantined) > 0 {
 		c.server.Require(c.assumptions())
 	}

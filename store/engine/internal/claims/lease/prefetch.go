@@ -17,6 +17,8 @@ import (
 //   - If any job of a trigger can run, its windows are the first jobs that the claim can lock. So it never picks those of another claim.
 //   - Jobs with keys may have to wait, and need wide windows. The claim reads those without locks, and locks only their first jobs, among
 //     which its picks mostly are.
+//
+// An optimist with lockIfFree goes the second way without the locks. To write a pick is its lock.
 const (
 	minPrefetch = 32 // jobs of a section
 
@@ -26,10 +28,15 @@ const (
 )
 
 var (
-	lockDue      = table.With(jobqueue.DueAfter, table.Locked, table.SkipLocked)
-	prefetchDue  = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Locked, table.SkipLocked)
-	prefetchSlot = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "", table.Locked, table.SkipLocked)
+	lockDue       = table.With(jobqueue.DueAfter, table.Locked, table.SkipLocked)
+	prefetchDue   = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number", table.Locked, table.SkipLocked)
+	readAheadDue  = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase", "at number")
+	readAheadSlot = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "")
+	prefetchSlot  = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id phase at", "", table.Locked, table.SkipLocked)
 )
+
+// mayPrefetch reports whether the claim can read jobs together with their windows.
+func (c *claim) mayPrefetch() bool { return c.server != nil || c.readsAhead }
 
 // canPrefetch reports whether so many jobs are small enough, if they are like the last ones.
 func (c *claim) canPrefetch(jobs int) bool {
@@ -87,17 +94,21 @@ func (c *claim) findWindows() (windows windowReads) {
 
 // findPrefetch returns the reads of the second way.
 func (c *claim) findPrefetch() (windows windowReads) {
+	due, inSlot := prefetchDue, prefetchSlot
+	if c.optimist != nil {
+		due, inSlot = readAheadDue, readAheadSlot
+	}
 	for _, t := range c.triggers {
 		size := c.expectedOf(t)
 		for _, section := range t.Sections {
 			if !t.locksWindows && section != schema.LeasedSection { // a lock would hold up a late renewal
-				c.addLockingWindow(&windows, prefetchDue, t, section, size)
+				c.addLockingWindow(&windows, due, t, section, size)
 			}
 		}
 		for _, slot := range t.slots {
 			lookUp := t.In(schema.Ready)
 			lookUp.At = int64(slot)
-			windows.of(prefetchSlot, schema.ReadySection, (size+len(t.slots)-1)/len(t.slots)).Add(lookUp)
+			windows.of(inSlot, schema.ReadySection, (size+len(t.slots)-1)/len(t.slots)).Add(lookUp)
 		}
 	}
 	jobs := 0

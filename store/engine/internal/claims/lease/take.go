@@ -52,6 +52,9 @@ func (c *claim) take(ctx context.Context, tx driver.Tx, picks []queuerules.Pick)
 		row := c.locked[jobqueue.JobKey{Queue: t.Queue, Number: p.Number}] // zero if another has locked it or it is gone, which matches no entry
 		isSkipped := row.Entry() != t.entries[p.Number]
 		isExhausted := p.Quarantine || !row.GivenUpAt.IsZero() // older releases let an operator retry a job that was given up
+		if !isSkipped && c.isConfirmedLater() && (isExhausted || row.UniqueKey != "" && row.Epoch == 0) {
+			return false, errNeedsLock
+		}
 		if !isSkipped && !isExhausted && !c.reserveBytes(t, &row) {
 			break
 		}
