@@ -39,7 +39,7 @@ func (c *claim) noteEmpty(s *search.Search) {
 
 // NoteServed passes on the turns that the claim has used, and the jobs that come next in its triggers.
 func (c *claim) noteServed(state *search.State) {
-	list := state.NoteClaim(c.request, c.batch, len(c.claimed))
+	list := state.NoteClaim(c.request, c.batch, len(c.claimed), c.hasFilledItsLimits())
 	if list == nil {
 		return
 	}
@@ -50,6 +50,16 @@ func (c *claim) noteServed(state *search.State) {
 			list.Set(next, t.Turn)
 		}
 	}
+}
+
+// hasFilledItsLimits reports whether the claim has met named limits, and has left no room in any of them.
+func (c *claim) hasFilledItsLimits() bool {
+	for k := range c.allowances {
+		if c.book.Use(k).Room(c.now) > 0 {
+			return false
+		}
+	}
+	return len(c.allowances) > 0
 }
 
 // firstLeft returns the entry of a trigger after the claim, if it has a candidate left.

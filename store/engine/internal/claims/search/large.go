@@ -35,6 +35,10 @@ type largeScope struct {
 	list     DueList
 	stops    knownStops
 	resumeAt atomic.Pointer[position] // where the last search has stopped in the ready entries; nil before the first
+
+	// heldBackAt is how many jobs the last claim has got if named limits have held it back, and otherwise 0. The next one probably
+	// gets no more, so it need not probe a trigger for each job that it asks for.
+	heldBackAt atomic.Int64
 }
 
 // largeScopeOf returns a list for each set of kinds that named limits leave without room. So these keep their places in the others.
@@ -74,6 +78,9 @@ func (s *Search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 	s.list = &known.list
 	s.large = &largeSearch{known: known, knownAbove: occurrence.MaxPriority}
 	s.timers = map[schema.QueueTriggerKey]ListedTrigger{}
+	if jobs := int(known.heldBackAt.Load()); jobs > 0 && s.request.Wait > 0 {
+		s.batchSize = min(s.batchSize, 2*jobs)
+	}
 	if s.shortcut.isOpen() {
 		return nil
 	}
@@ -252,10 +259,15 @@ func (s *Search) readTurns(ctx context.Context) error {
 	return nil
 }
 
-// NoteClaim follows a claim that has leased so many jobs. It returns the list for it to correct, or nil in a small scope.
-func (s *State) NoteClaim(req occurrence.ClaimOccurrences, b Batch, jobs int) *DueList {
+// NoteClaim follows a claim that has leased so many jobs. isHeldBack says that it has filled all named limits that it has met. It
+// returns the list for the claim to correct, or nil in a small scope.
+func (s *State) NoteClaim(req occurrence.ClaimOccurrences, b Batch, jobs int, isHeldBack bool) *DueList {
 	s.updateHints(req.Triggers, func(h *claimHints) { h.times.claimed += jobs })
 	if large := s.hintsOf(listName(req.Triggers, b.fullKinds)).large; large != nil {
+		if !isHeldBack {
+			jobs = 0
+		}
+		large.heldBackAt.Store(int64(jobs))
 		return &large.list
 	}
 	return nil
