@@ -22,6 +22,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/transfer"
 	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/contended"
 	"github.com/countersign/countersign/store/internal/group"
 )
 
@@ -163,6 +164,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 	h := &base.handle
 	h.Backfill = func(ctx context.Context) { process.backfill.Advance(ctx, h.DB) }
 	h.Snapshots, _ = db.(txn.SnapshotReporter)
+	h.Optimists, _ = db.(contended.OptimisticDriver)
 	p := &base.port
 	h.Port = p
 	sealer := seal.NewSealer(h, base.keyring)

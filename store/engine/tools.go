@@ -45,7 +45,8 @@ type Violation struct {
 // use: what looks wrong because others write meanwhile is looked at again. progress gets the number of records that were
 // looked at, now and then; it can be nil.
 func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Violation, error) {
-	found, err := verify.Run(ctx, DriverOf(s), progress)
+	optimists := s.base.handle.Optimists
+	found, err := verify.Run(ctx, DriverOf(s), optimists != nil && optimists.HasOptimists(), progress)
 	var violations []Violation
 	for _, v := range found {
 		violations = append(violations, Violation(v))

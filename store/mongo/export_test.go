@@ -2,6 +2,7 @@ package mongo
 
 import (
 	"context"
+	"time"
 
 	"github.com/countersign/countersign/internal/backend/mongouri"
 	"go.mongodb.org/mongo-driver/v2/mongo"
@@ -31,4 +32,17 @@ func ShardWithoutRouter(ctx context.Context, client *mongo.Client, opts *Options
 		return err
 	}
 	return s.shard(ctx, progress)
+}
+
+// SetRivals makes the store behave as if its claims had just met those of others, or never had.
+func SetRivals(s *Store, hasRivals bool) {
+	for i := range s.rivals {
+		r := &s.rivals[i]
+		r.mu.Lock()
+		r.seenAt = time.Time{}
+		r.mu.Unlock()
+		if hasRivals {
+			r.note()
+		}
+	}
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -22,6 +23,14 @@ const (
 // Slots is how many jobs a limit lets run at the same time.
 const Slots = 3
 
+// A backlog whose name begins with RoomyPrefix has a Concurrency of RoomySlots, and [Compete] asks for RoomyClaim of these. So one claim
+// stays well below the limit, and two exceed it.
+const (
+	RoomyPrefix = "roomy-"
+	RoomySlots  = 16
+	RoomyClaim  = 10
+)
+
 // Postponement is the delay of [Postpone] and [Throttle].
 const Postponement = time.Minute
 
@@ -33,10 +42,15 @@ const (
 	Throttle Verb = "backlog-throttle" // likewise, but its handler pauses the named limit
 )
 
+func (b Backlog) isRoomy() bool { return strings.HasPrefix(string(b), RoomyPrefix) }
+
 // limits returns the kind's concurrency and its named limits.
 func (b Backlog) limits() (int, []occurrence.LimitDefinition) {
 	if b == KindLimited {
 		return Slots, nil
+	}
+	if b.isRoomy() {
+		return RoomySlots, nil
 	}
 	options := occurrence.LimitOptions{Concurrency: Slots, PerKey: b == KeyLimited}
 	return occurrence.MaxClaims, []occurrence.LimitDefinition{{Name: "provider", LimitOptions: options}}
@@ -46,6 +60,9 @@ func (w Worker) compete(ctx context.Context, b Backlog, wait string) (_ []string
 	concurrency, named := b.limits()
 	request := b.Claim(w.Name)
 	request.Max = Slots
+	if b.isRoomy() {
+		request.Max = RoomyClaim
+	}
 	request.Definitions[string(b)] = occurrence.Definition{LiveLeases: concurrency}
 	request.Limits = map[string][]occurrence.LimitDefinition{string(b): named}
 	if request.Wait, err = time.ParseDuration(wait); err != nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/turns"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 // A Handle is what a domain is built from: the database as a store sees it, or as a caller's open transaction does.
@@ -19,6 +20,9 @@ type Handle struct {
 	Telemetry countersign.Telemetry // or nil
 	Snapshots SnapshotReporter      // or nil
 	Port      port.Port             // of the store or the transaction, for [port.Offer]
+
+	// Optimists is nil unless the driver can have them.
+	Optimists contended.OptimisticDriver
 
 	// Joined says that DB is a transaction that is open already. What it reads and writes may be rolled back.
 	Joined bool

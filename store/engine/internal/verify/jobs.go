@@ -15,7 +15,6 @@ import (
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
-	"github.com/countersign/countersign/store/internal/contended"
 	"github.com/countersign/countersign/trigger"
 )
 
@@ -99,7 +98,7 @@ func (c *queueCheck) settings(t *schema.QueueTriggerRow) {
 
 // countLeases checks the bounds of the leases. Claims raise a bound while the scan goes on, so one read decides.
 func (c *queueCheck) countLeases(ctx context.Context) error {
-	if db, ok := c.db.(contended.OptimisticDriver); ok && db.HasOptimists() { // a claim raises the bound only after its commit
+	if c.hasOptimists {
 		return nil
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.leases)) {

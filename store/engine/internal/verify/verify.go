@@ -26,8 +26,8 @@ type violation struct {
 }
 
 // Run returns the violations that are still there at a second look. progress can be nil.
-func Run(ctx context.Context, db driver.Driver, progress func(records int64)) ([]violation, error) {
-	v := &verifier{db: db, progress: progress, unmarked: map[int64]string{}}
+func Run(ctx context.Context, db driver.Driver, hasOptimists bool, progress func(records int64)) ([]violation, error) {
+	v := &verifier{db: db, hasOptimists: hasOptimists, progress: progress, unmarked: map[int64]string{}}
 	if progress == nil {
 		v.progress = func(int64) {}
 	}
@@ -66,6 +66,8 @@ type verifier struct {
 	records  int64
 	found    []suspect
 	rest     bool // no parent has the rows that are looked at
+
+	hasOptimists bool // claims can raise the bound of a trigger's leases after their commits
 
 	references []reference      // checks that wait for a look-up
 	flows      []pendingFlow    // whose histories are read before the next look-up
