@@ -35,6 +35,8 @@ type claim struct {
 	optimist contended.Optimist // nil unless the transaction is one
 	// readsAhead says that the first read of an optimist with lockIfFree also has the jobs and the leases, as with lockInQueue.
 	readsAhead bool
+	// locksFirst says that such an optimist has rivals: see lockFirst.
+	locksFirst bool
 
 	// triggers are in the order of their keys. After readCandidates, the transaction has locked each of them.
 	triggers []*claimTrigger

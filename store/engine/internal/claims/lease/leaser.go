@@ -180,6 +180,11 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 		if err := c.chooseLocking(tx, best, hasCounted); err != nil {
 			return err
 		}
+		if c.locksFirst {
+			if err := c.lockFirst(ctx, tx); err != nil {
+				return err
+			}
+		}
 		best = min(best, lockInQueue) // a repetition can't trust the rows of the search
 		return c.run(ctx, tx)
 	}
@@ -204,7 +209,12 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 			_ = jobqueue.Change(ctx, db, "claim", func(ctx context.Context, tx driver.Tx) error { return begin().countLeases(ctx, tx) })
 		case errors.Is(err, contended.ErrTaken):
 			c.history.contests.noteLost(c.firstJob())
-			return nil, errSearchAgain
+			if !c.locksFirst {
+				return nil, errSearchAgain
+			}
+			lost := begin()
+			lost.isContended = true
+			return lost, nil
 		case errors.Is(err, contended.ErrAllTaken):
 			c.isContended = true
 			return c, nil

@@ -21,6 +21,7 @@ import (
 // This file has lockAtCommit for a [contended.Optimist], as on MongoDB. It differs in four ways:
 //
 //   - It costs round trips, so a claim chooses it only after claims have met each other. A lone one uses lockIfFree.
+//     So do rivals near a limit, which then take their locks first.
 //   - The condition is checked after the commit. If it fails, the claim releases its leases before any handler has begun. If the
 //     process dies before that, they end like any others, and until then the bound of their trigger leaves them out.
 //   - A release can't undo everything. So a claim locks its triggers if it would quarantine a job, or take one that holds a unique key.
@@ -78,10 +79,16 @@ func (h *contests) noteNeedsLock() {
 	h.lockedTill = time.Now().Add(lockingLasts)
 }
 
-func (h *contests) mustLock(firstJob uint64) bool {
+func (h *contests) hasNeededLock() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.firstJob == firstJob && h.lost >= mostLostContests || time.Now().Before(h.lockedTill)
+	return time.Now().Before(h.lockedTill)
+}
+
+func (h *contests) isStuck(firstJob uint64) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.firstJob == firstJob && h.lost >= mostLostContests
 }
 
 // chooseOptimism is [claim.chooseLocking] for an optimist. It returns errMustCount, unless the claim has counted already.
@@ -89,12 +96,16 @@ func (c *claim) chooseOptimism(optimist contended.Optimist, best locking, hasCou
 	c.optimist = optimist
 	c.lot = 1 // so only the last eighth of a limit is near it
 	c.readsAhead = best == lockAtCommit
-	if best != lockAtCommit || slices.ContainsFunc(c.triggers, c.needsLock) || c.history.contests.mustLock(c.firstJob()) {
+	if best != lockAtCommit || c.request.Wait <= 0 || c.history.contests.isStuck(c.firstJob()) {
 		return nil
 	}
 	scope := TurnOf(c.request.Scope)
+	optimist.Yield(scope)
 	if !optimist.HasRivals(scope) {
-		optimist.Yield(scope)
+		return nil
+	}
+	if slices.ContainsFunc(c.triggers, c.needsLock) || c.history.contests.hasNeededLock() {
+		c.locksFirst = true
 		return nil
 	}
 	// Twice as many claims count as on other servers. If none has by the last eighth, all of them lock for a while.
@@ -107,9 +118,19 @@ func (c *claim) chooseOptimism(optimist contended.Optimist, best locking, hasCou
 	c.locking = lockAtCommit
 	c.countFreeSlots()
 	c.chooseLockingWindows()
-	optimist.Yield(scope)
 	optimist.Spread()
 	return nil
+}
+
+// lockFirst takes the locks of the triggers in a command of its own. Otherwise each rival would read and write its jobs before it learns
+// that it has lost, and under a tight limit that would be most of the server's work.
+func (c *claim) lockFirst(ctx context.Context, tx driver.Tx) error {
+	locked := table.Find(jobqueue.LockTriggerIfFree)
+	locked.Eager = true
+	for _, t := range c.triggers {
+		locked.Add(t.QueueTriggerRow)
+	}
+	return tx.Read(ctx, &locked.Read)
 }
 
 // isConfirmedLater reports whether the claim may have to release its leases.
