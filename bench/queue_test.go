@@ -23,7 +23,7 @@ import (
 	"github.com/riverqueue/river/rivermigrate"
 )
 
-// A queue is one side: this library, or River.
+// A queue is one side: this library, or its peer.
 type queue struct {
 	record func(ctx context.Context, ids ...int) error
 	// work handles work until ctx ends. It calls done when the outcomes of some are stored.
@@ -146,9 +146,15 @@ func (c counting) CompleteOccurrence(ctx context.Context, r occurrence.CompleteO
 	return s, err
 }
 
-// queues returns this library and River on databases of the same kind, with the same durability.
+// ratioUnits name the peer on each kind of database.
+var ratioUnits = map[string]string{"sqlite": "x-river", "postgres": "x-river", "mongo": "x-plain"}
+
+// queues returns this library and its peer on databases of the same kind, with the same durability.
 func queues(b *testing.B, kind string) (this, peer queue) {
 	b.Helper()
+	if kind == "mongo" {
+		return mongoQueues(b)
+	}
 	if kind == "sqlite" {
 		db, theirs := sqliteFiles(b)
 		return newQueue(b, db), newRiver(b, riversqlite.New(theirs), "")
@@ -179,14 +185,14 @@ func queues(b *testing.B, kind string) (this, peer queue) {
 
 // BenchmarkRecord records work from 16 callers, one piece a call.
 func BenchmarkRecord(b *testing.B) {
-	for _, kind := range []string{"sqlite", "postgres"} {
+	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
 		b.Run(kind, func(b *testing.B) {
 			this, peer := queues(b, kind)
 			var n atomic.Int64
 			one := func(q queue) func(int) error {
 				return func(int) error { return q.record(context.Background(), int(n.Add(1))) }
 			}
-			compare(b, "records/s", "x-river", one(this), one(peer))
+			compare(b, "records/s", ratioUnits[kind], one(this), one(peer))
 		})
 	}
 }
@@ -213,13 +219,13 @@ func BenchmarkRecordMany(b *testing.B) {
 
 // BenchmarkWork handles work that was recorded before. The handler does nothing.
 func BenchmarkWork(b *testing.B) {
-	for _, kind := range []string{"sqlite", "postgres"} {
+	for _, kind := range []string{"sqlite", "postgres", "mongo"} {
 		b.Run(kind, func(b *testing.B) {
 			this, peer := queues(b, kind)
 			oursTime, theirsTime := workOff(b, this), workOff(b, peer)
 			b.ReportMetric(float64(b.N)/oursTime.Seconds(), "handled/s")
 			b.ReportMetric(float64(b.N)/theirsTime.Seconds(), "peer/s")
-			b.ReportMetric(theirsTime.Seconds()/oursTime.Seconds(), "x-river")
+			b.ReportMetric(theirsTime.Seconds()/oursTime.Seconds(), ratioUnits[kind])
 		})
 	}
 }

@@ -36,14 +36,20 @@ func newShopDatabase(b *testing.B) (*mongo.Database, *network) {
 	return db, n
 }
 
+func newMongoStore(b *testing.B, in *mongo.Database) *csmongo.Store {
+	b.Helper()
+	opts := &csmongo.Options{Database: in.Name()}
+	must(b, csmongo.Migrate(b.Context(), in.Client(), opts))
+	db, err := csmongo.New(b.Context(), in.Client(), opts)
+	must(b, err)
+	b.Cleanup(func() { _ = db.Close() })
+	return db
+}
+
 // mongoShops compares with three plain inserts in a transaction, because River has no driver for MongoDB.
 func mongoShops(b *testing.B) (this, peer shop) {
 	ours, ourNetwork := newShopDatabase(b)
-	opts := &csmongo.Options{Database: ours.Name()}
-	must(b, csmongo.Migrate(b.Context(), ours.Client(), opts))
-	db, err := csmongo.New(b.Context(), ours.Client(), opts)
-	must(b, err)
-	b.Cleanup(func() { _ = db.Close() })
+	db := newMongoStore(b, ours)
 	orders := ours.Collection("orders")
 	writeOrder := func(ctx context.Context, _ *csmongo.Tx, id string) error {
 		_, err := orders.InsertOne(ctx, bson.M{"_id": id})

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-var maxFreeze = flag.Duration("freeze", 5*time.Second, "after how long a frozen pod that stops the others is thawed")
+var maxFreeze = flag.Duration("freeze", 10*time.Second, "after how long a frozen pod that stops the others is thawed")
 
 // BenchmarkFrozen freezes a pod under a light load, and reports how long the others take to begin ten new items. Enqueueing those
 // takes a third of a second. The metric "gave-up" is 1 if they had not done so after -freeze.

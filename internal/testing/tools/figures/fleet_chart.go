@@ -12,13 +12,13 @@ const plotLeft, plotRight, plotTop, plotBottom = 48, 730, 96, 336
 // drawFleetChart returns an SVG document with throughput against pods. It leaves out cells that are not measured.
 func drawFleetChart(p *page) (string, error) {
 	chart := newPicture(
-		"Throughput against pods, with a backlog of jobs on Postgres",
+		"Throughput against pods, with a backlog of jobs",
 		"The unit is the throughput of one pod that never waits for the database. More is better.",
-		[]string{"countersign, no limit", "River, tuned", "countersign, Concurrency of 2,000"},
+		[]string{"Postgres, no limit", "River on Postgres, tuned", "Postgres, limit of 2,000", "MongoDB, no limit"},
 		142,
 	)
 	drawFleetAxes(chart)
-	for series, w := range []fleetWorkload{fleetJobs, fleetRiver, fleetLimit} {
+	for series, w := range []fleetWorkload{fleetJobs, fleetRiver, fleetLimit, fleetMongo} {
 		found, err := p.findRow(backlogTable, w.label)
 		if err != nil {
 			return "", err

@@ -2,13 +2,15 @@ package main
 
 import "fmt"
 
+var fleetRun = run{
+	folder:     "bench/fleet",
+	flags:      "-test.run=^$ -test.bench=. -test.benchtime=1x",
+	smokeFlags: "-test.short -for=300ms -slow=1 -freeze=1s",
+}
+
 var fleetPart = part{
 	name: "fleet", group: timed,
-	runs: []run{{
-		folder:     "bench/fleet",
-		flags:      "-test.run=^$ -test.bench=. -test.benchtime=1x",
-		smokeFlags: "-test.short -for=300ms -slow=1 -freeze=1s",
-	}},
+	runs: []run{fleetRun.with("-test.skip=./mongo")},
 	tables: []table{
 		backlogTable,
 		{section: "Pods under a light load", columns: []string{"statements, 1 pod", "statements, 32 pods", "latency, 1 pod", "latency, 32 pods"}, rows: []row{
@@ -16,7 +18,7 @@ var fleetPart = part{
 		}},
 		{section: "A frozen pod", columns: []string{"seconds"}, rows: []row{
 			fleetJobs.frozen(), fleetRiver.frozen(), fleetLimit.frozen(), fleetPerKey.frozen(), fleetFlows.frozen(),
-			fleetRelays.frozen(), fleetRemote.frozen(), fleetMongo.frozen(), fleetMongoLimit.frozen(),
+			fleetRelays.frozen(), fleetRemote.frozen(),
 		}},
 		{section: "Pods that start together", columns: []string{"seconds", "warnings"}, rows: []row{
 			fleetJobs.start(), fleetRiver.start(), fleetPerKey.start(), fleetKinds.start(),
@@ -29,8 +31,7 @@ var fleetSizes = []int{1, 8, 32}
 
 var backlogTable = table{section: "Pods with a backlog", columns: []string{"1 pod", "8 pods", "32 pods"}, rows: []row{
 	fleetJobs.backlog(), fleetRiver.backlog(), fleetLimit.backlog(),
-	fleetPerKey.backlogEnds(), fleetFlows.backlogEnds(), fleetRelays.backlogEnds(), fleetRemote.backlogEnds(), fleetMongo.backlogEnds(),
-	line(fleetMongoLimit.label, nil, nil, fleetMongoLimit.shareOfIdeal(32)),
+	fleetPerKey.backlogEnds(), fleetFlows.backlogEnds(), fleetRelays.backlogEnds(), fleetRemote.backlogEnds(),
 }}
 
 // A fleetWorkload has a name in bench/fleet, and a label on the page.

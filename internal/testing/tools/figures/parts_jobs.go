@@ -3,7 +3,7 @@ package main
 var jobsPart = part{
 	name: "jobs", group: timed,
 	runs: []run{
-		bench("bench", "Record$", 5000),
+		bench("bench", "Record$/sqlite|Record$/postgres", 5000),
 		bench("bench", "RecordMany$/postgres", 32).repeated(3),
 		bench("bench", "Work$/sqlite", 6000).repeated(3),
 		bench("bench", "Work$/postgres", 25_000).repeated(5),

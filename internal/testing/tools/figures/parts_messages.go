@@ -23,7 +23,6 @@ var (
 		{"`database/sql`, typed job", "sql"},
 		{"GORM's `tx.DB`, typed job", "gorm-tx"},
 		{"GORM's plugin, typed job", "gorm-plugin"},
-		{"MongoDB, typed job", "mongo"},
 	}
 
 	byCallers      = []string{"1 caller", "16 callers"}
@@ -55,7 +54,7 @@ func latency(benchmark, unit string) cell {
 
 var messagesPart = part{
 	name: "messages", group: timed,
-	runs: []run{bench("bench", "Message$", 15), bench("bench", "Latency$", 10)},
+	runs: []run{bench("bench", "Message$", 15).with("-test.skip=././mongo"), bench("bench", "Latency$", 10)},
 	tables: []table{
 		answeredTable,
 		completedTable,

@@ -29,7 +29,8 @@ text { font: 13px -apple-system, "Segoe UI", Helvetica, Arial, sans-serif; fill:
 .first { color: #0b62c4 }
 .second { color: #e8a33d }
 .third { color: #818b98 }
-rect.first, rect.second, rect.third { fill: currentColor }
+.fourth { color: #1a7f37 }
+rect.first, rect.second, rect.third, rect.fourth { fill: currentColor }
 polyline { fill: none; stroke: currentColor; stroke-width: 1.5 }
 @media (prefers-color-scheme: dark) {
   text { fill: #e6edf3 }
@@ -41,7 +42,7 @@ polyline { fill: none; stroke: currentColor; stroke-width: 1.5 }
 `
 
 // seriesClasses give each bar or curve of a panel its colour.
-var seriesClasses = []string{"first", "second", "third"}
+var seriesClasses = []string{"first", "second", "third", "fourth"}
 
 // A picture is the body of an SVG document.
 type picture struct {
