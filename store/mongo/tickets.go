@@ -221,7 +221,7 @@ func (s *Store) sendDraw(ctx context.Context, d *draw, offers []offer, replaced 
 		doc("$lte", bson.A{"$$this.until", doc("$add", bson.A{"$$NOW", 2 * ticketLifetime.Milliseconds()})}), // the clock can be set back
 		doc("$not", doc("$in", bson.A{"$$this.id", bson.A{replaced, d.id}})),
 	})
-	taken := doc("$reduce", bson.M{"input": "$draws.tickets", "initialValue": bson.A{}, "in": doc("$concatArrays", bson.A{"$$value", "$$this"})})
+	taken := doc("$reduce", bson.M{"input": "$draws", "initialValue": bson.A{}, "in": doc("$concatArrays", bson.A{"$$value", "$$this.tickets"})})
 	own := bson.M{
 		"id": d.id, "until": doc("$add", bson.A{"$$NOW", ticketLifetime.Milliseconds()}),
 		"tickets": doc("$let", bson.M{"vars": doc("taken", taken), "in": doc("$concatArrays", won)}),
