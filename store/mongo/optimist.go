@@ -23,8 +23,12 @@ import (
 //
 // That is why the confirmation writes the row even if it adds nothing, and waits for a majority.
 
-// confirmTimeout limits the wait for a transaction that holds the row. A claim does so for a few round trips.
-const confirmTimeout = 2 * time.Second
+// A confirmation waits for a transaction that holds the row, and meanwhile the jobs of all its kinds wait too. A claim holds the row
+// for about as long as this one has taken, but a user's transaction can do so for much longer.
+const (
+	leastConfirmPatience   = 300 * time.Millisecond
+	confirmPatiencePerTime = 3 // times as long as the attempt has taken
+)
 
 // An optimist is a transaction in the unsharded layout. In the sharded one, the tickets of all queues would be on one shard.
 type optimist struct{ *transaction }
@@ -38,6 +42,7 @@ var (
 type optimism struct {
 	rivals    *rivals // nil unless it yields
 	draw      *draw   // nil unless it spreads
+	spreadAt  time.Time
 	condition *contended.Condition
 }
 
@@ -57,7 +62,10 @@ func (o optimist) Yield(scope string) {
 }
 
 // Spread implements [contended.Optimist].
-func (o optimist) Spread() { o.draw = &draw{rivals: o.rivals} }
+func (o optimist) Spread() {
+	o.draw = &draw{rivals: o.rivals}
+	o.spreadAt = time.Now()
+}
 
 // Confirm implements [contended.Optimist].
 func (o optimist) Confirm(c contended.Condition) { o.condition = &c }
@@ -68,18 +76,19 @@ func (t *transaction) endOptimism(ctx context.Context, err error) error {
 		t.store.endDraw(t.draw, err == nil)
 		t.skipper = skipper{busy: t.skipper.busy} // a search for the busy rows would hold up the rivals, who would then search too
 	}
+	patience := max(leastConfirmPatience, confirmPatiencePerTime*time.Since(t.spreadAt))
 	switch {
 	case t.rivals != nil && hasCode(err, codeWriteConflict):
 		t.rivals.note()
 		return &bodyError{contended.ErrTaken}
-	case err == nil && t.condition != nil && t.store.confirm(ctx, *t.condition) != nil:
+	case err == nil && t.condition != nil && t.store.confirm(ctx, *t.condition, patience) != nil:
 		return &bodyError{contended.ErrUnconfirmed}
 	}
 	return err
 }
 
 // confirm returns an error unless a condition holds. Some increments can be written all the same.
-func (s *Store) confirm(ctx context.Context, c contended.Condition) error {
+func (s *Store) confirm(ctx context.Context, c contended.Condition, patience time.Duration) error {
 	b := s.newBulk()
 	b.waitsForMajority = true
 	table := c.Counter.Table
@@ -91,7 +100,7 @@ func (s *Store) confirm(ctx context.Context, c contended.Condition) error {
 		b.forbid(c.Absent.Table, byID(placeOf(c.Absent.Table, c.Absent.LookUps.Row(i)...)))
 	}
 	// The driver passes the deadline on to the server. A caller that has given up would have to undo the commit.
-	ctx, cancel := context.WithTimeout(mongo.NewSessionContext(context.WithoutCancel(ctx), nil), confirmTimeout)
+	ctx, cancel := context.WithTimeout(mongo.NewSessionContext(context.WithoutCancel(ctx), nil), patience)
 	defer cancel()
 	return b.runAll(ctx)
 }

@@ -198,6 +198,42 @@ func TestOptimistPassesOverAJobThatAUserHolds(t *testing.T) {
 	assert.Equal(t, []string{"2", "3"}, r.claimBesideRivals(t, 3, 30*time.Second))
 }
 
+func TestHeldKindDelaysOnlyOneClaimOfItsNeighbour(t *testing.T) {
+	t.Parallel()
+	r := newRivalry(t)
+	r.record(t, 9, nil)
+	recordMany(t, r.other.Store, tenantQueue(0), "neighbour", 9, nil)
+	request := contestedClaim(2, time.Second)
+	request.Definitions["neighbour"] = occurrence.Definition{LiveLeases: 100}
+	require.NoError(t, errorOf(r.other.ClaimOccurrences(t.Context(), request))) // stores the definition
+	tx, release := hold(t, r.other.Store)
+	require.NoError(t, errorOf(tx.ConfigureTrigger(t.Context(), pauseRequest(true))))
+	var draws atomic.Int64
+	r.optimist.onCommand(func(e *event.CommandStartedEvent) {
+		if e.CommandName == "findAndModify" {
+			draws.Add(1)
+		}
+	})
+	claim := func() []occurrence.Claimed {
+		mongo.SetRivals(r.optimist.Store, true)
+		claimed, err := r.optimist.ClaimOccurrences(t.Context(), request)
+		require.NoError(t, err)
+		require.NotEmpty(t, claimed)
+		return claimed
+	}
+	for range 3 {
+		for _, job := range claim() {
+			assert.Equal(t, "neighbour", job.Trigger)
+		}
+	}
+	assert.EqualValues(t, 1, draws.Load(), "the later claims skip the kind")
+
+	release()
+	claim()
+	claim()
+	assert.EqualValues(t, 2, draws.Load(), "one claim has found the kind free")
+}
+
 // Under a rate limit, each claim locks the job kind.
 func TestOperatorGetsThroughAmongBusyPods(t *testing.T) {
 	tier.Slow(t)

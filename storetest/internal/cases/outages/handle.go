@@ -169,13 +169,20 @@ func closeDuringCalls(t suite.T, h suite.Harness) {
 	const rounds = 5
 	s := session.New(t, h)
 	closeMidway(s, 0) // what the process keeps for all handles exists after the first one
-	before := inUse()
-	for round := range rounds {
-		closeMidway(s, 1+round)
-	}
-	left := inUse()
-	for begin := time.Now(); left.above(before, rounds) && time.Since(begin) < suite.Patience(t); left = inUse() {
-		time.Sleep(10 * time.Millisecond) // connections may end a little later
+	var before, left resources
+	// A handle that stays open can add something once, such as a connection for a timer. A leak shows in a second series too.
+	for series, patience := range []time.Duration{time.Second, suite.Patience(t)} {
+		before = inUse()
+		for round := range rounds {
+			closeMidway(s, 1+series*rounds+round)
+		}
+		left = inUse()
+		for begin := time.Now(); left.above(before, rounds) && time.Since(begin) < patience; left = inUse() {
+			time.Sleep(10 * time.Millisecond) // connections may end a little later
+		}
+		if !left.above(before, rounds) {
+			break
+		}
 	}
 	if left.above(before, rounds) {
 		stacks := make([]byte, 1<<16)

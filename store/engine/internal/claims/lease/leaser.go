@@ -168,10 +168,10 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 	db := l.Handle.DB
 	c := begin()
 	best := lockAtCommit
-	if c.history.isStuck(c.batch) {
+	if c.history.isStuck(c.batch) || c.history.contests.isAnyHeld(c) {
 		best = lockIfFree
 	}
-	isUsed, hasCounted := false, false
+	isUsed, hasCounted, wasUnconfirmed := false, false, false
 	body := func(ctx context.Context, tx driver.Tx) error {
 		if isUsed {
 			c = begin()
@@ -196,6 +196,7 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 			noteSkipped(&c.history.busy, c)
 			if best == lockIfFree {
 				noteStuck(c.history, c)
+				c.history.contests.noteHeld(c, wasUnconfirmed)
 			}
 			return c, nil
 		case isBusy && c.locking == lockInQueue:
@@ -223,6 +224,7 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 				return nil, err
 			}
 			best = lockIfFree
+			wasUnconfirmed = true
 		default:
 			return nil, err
 		}

@@ -49,6 +49,8 @@ type contests struct {
 	firstJob   uint64 // of the last claim that has lost
 	lost       int    // with that first job
 	lockedTill time.Time
+	// held are triggers that have kept a claim from its confirmation, and that no claim has been able to lock since.
+	held []schema.QueueTriggerKey
 }
 
 // firstJob returns the least number among the first jobs that the search has found.
@@ -89,6 +91,26 @@ func (h *contests) isStuck(firstJob uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.firstJob == firstJob && h.lost >= mostLostContests
+}
+
+// isAnyHeld reports whether a claim must skip locked triggers. Its confirmation would wait for them, and fail for all its jobs.
+func (h *contests) isAnyHeld(c *claim) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.ContainsFunc(h.held, func(key schema.QueueTriggerKey) bool { return c.trigger(key) != nil })
+}
+
+// noteHeld follows a claim with lockIfFree. wasUnconfirmed says that it has come after a confirmation that failed.
+func (h *contests) noteHeld(c *claim, wasUnconfirmed bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if wasUnconfirmed {
+		h.held = nil
+		for _, due := range c.batch.Triggers {
+			h.held = append(h.held, due.Key())
+		}
+	}
+	h.held = slices.DeleteFunc(h.held, func(key schema.QueueTriggerKey) bool { return c.trigger(key) != nil }) // it has locked these
 }
 
 // chooseOptimism is [claim.chooseLocking] for an optimist. It returns errMustCount, unless the claim has counted already.
