@@ -130,7 +130,7 @@ func TestEventsThatLoseData(t *testing.T) {
 	checkLoss(t, "computed field", kept, "", derived{"ann", "ANN"})
 	checkLoss(t, "left out on purpose", kept, "", struct {
 		Total opaqueMoney `json:"-"`
-		note  string      `json:"-"` //nolint:govet // that is how an unexported field says so
+		note  string      `json:"-"` // that is how an unexported field says so
 	}{amount, "a"})
 	checkLoss(t, "usual types", kept, "", &struct {
 		At      time.Time

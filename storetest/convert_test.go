@@ -35,6 +35,8 @@ func withOneField[V any](t *testing.T) (all []V) {
 			value.SetInt(1)
 		case reflect.Func:
 			value.Set(reflect.MakeFunc(field.Type, nil))
+		case reflect.Slice:
+			value.Set(reflect.MakeSlice(field.Type, 1, 1))
 		case reflect.Map:
 			value.Set(reflect.MakeMap(field.Type))
 			value.SetMapIndex(reflect.Zero(field.Type.Key()), reflect.Zero(field.Type.Elem()))

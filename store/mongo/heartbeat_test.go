@@ -173,8 +173,8 @@ func TestRefusedHeartbeatIsLoggedOnce(t *testing.T) {
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
 	p := newPod(t, server(t), podOptions(t), func(o *options.ClientOptions) { o.SetAppName(t.Name()) })
-	const unauthorized = 13
-	fail(t, p.Store, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"update"}}, {Key: "errorCode", Value: unauthorized}, {Key: "appName", Value: t.Name()}})
+	const lacksRight = 13
+	fail(t, p.Store, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"update"}}, {Key: "errorCode", Value: lacksRight}, {Key: "appName", Value: t.Name()}})
 	for range 3 {
 		require.NoError(t, errorOf(handleOrder(t.Context(), p.Store, "", func() {})))
 		_, _ = session(t, p.Store) // so the next call gets a new one

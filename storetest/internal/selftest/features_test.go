@@ -101,7 +101,9 @@ func TestQueueThatIgnoresAMissingFeatureFails(t *testing.T) {
 
 func TestForgottenLacksFailsOnce(t *testing.T) {
 	for _, feature := range suite.AssumedFeatures {
-		v := verdictOf(t, func(t suite.T) { catalogue.RunAll(t, narrowTo(refusing(fault{}, feature), onlyJobs), catalogue.Cases()) })
+		v := verdictOf(t, func(t suite.T) {
+			catalogue.RunAll(t, narrowTo(refusing(fault{}, feature), onlyJobs), catalogue.Cases())
+		})
 		require.Len(t, v.Failures, 1)
 		assert.Contains(t, v.Failures[0], "Harness.Lacks")
 		assert.Contains(t, v.Failures[0], string(feature))
@@ -138,7 +140,7 @@ func TestBaseContractOfTheQueueDoesNotGrow(t *testing.T) {
 }
 
 // mutantsOfFeatures are found by a case of the base contract, but only in what it does with a feature.
-var mutantsOfFeatures = []string{}
+var mutantsOfFeatures = []string{"ignores order keys", "has no order keys among many triggers"}
 
 // A mutant about jobs must still be found without the features, unless only cases of features are meant to find it.
 func TestMutantsAreKilledWithoutTheFeatures(t *testing.T) {
