@@ -168,7 +168,7 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 	db := l.Handle.DB
 	c := begin()
 	best := lockAtCommit
-	if c.history.isStuck(c.batch) || c.history.contests.isAnyHeld(c) {
+	if c.history.isStuck(c.batch) || isAnyHeld(&c.history.contests, c) {
 		best = lockIfFree
 	}
 	isUsed, hasCounted, wasUnconfirmed := false, false, false
@@ -196,7 +196,7 @@ func (l Leaser) runClaim(ctx context.Context, begin func() *claim) (*claim, erro
 			noteSkipped(&c.history.busy, c)
 			if best == lockIfFree {
 				noteStuck(c.history, c)
-				c.history.contests.noteHeld(c, wasUnconfirmed)
+				noteHeld(&c.history.contests, c, wasUnconfirmed)
 			}
 			return c, nil
 		case isBusy && c.locking == lockInQueue:

@@ -94,14 +94,14 @@ func (h *contests) isStuck(firstJob uint64) bool {
 }
 
 // isAnyHeld reports whether a claim must skip locked triggers. Its confirmation would wait for them, and fail for all its jobs.
-func (h *contests) isAnyHeld(c *claim) bool {
+func isAnyHeld(h *contests, c *claim) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.ContainsFunc(h.held, func(key schema.QueueTriggerKey) bool { return c.trigger(key) != nil })
 }
 
 // noteHeld follows a claim with lockIfFree. wasUnconfirmed says that it has come after a confirmation that failed.
-func (h *contests) noteHeld(c *claim, wasUnconfirmed bool) {
+func noteHeld(h *contests, c *claim, wasUnconfirmed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if wasUnconfirmed {
