@@ -28,7 +28,7 @@ func (in *inspector) ListOwners(ctx context.Context, req inspect.ListOwners) (he
 		return nil, nil
 	}
 	if req.After == "" && req.Prefix != "" { // a range leaves out the id after which it begins
-		heads, err = in.readOwners(ctx, table.Find(schema.OwnerByID, schema.OwnerRow{ID: req.Prefix}), req.Prefix)
+		heads, err = readOwners(ctx, in, table.Find(schema.OwnerByID, schema.OwnerRow{ID: req.Prefix}), req.Prefix)
 		if err != nil || len(heads) == req.Limit {
 			return heads, err
 		}
@@ -47,10 +47,10 @@ func (in *inspector) ListOwners(ctx context.Context, req inspect.ListOwners) (he
 func (in *inspector) ownersWith(ctx context.Context, prefix, after string, limit int) ([]durable.Head, error) {
 	read := table.Find(ownersAfter, schema.OwnerRow{ID: after})
 	read.Limit = limit
-	return in.readOwners(ctx, read, prefix)
+	return readOwners(ctx, in, read, prefix)
 }
 
-func (in *inspector) readOwners(ctx context.Context, read *table.Read[schema.OwnerRow], prefix string) (heads []durable.Head, err error) {
+func readOwners(ctx context.Context, in *inspector, read *table.Read[schema.OwnerRow], prefix string) (heads []durable.Head, err error) {
 	if err := in.db.Read(ctx, &read.Read); err != nil {
 		return nil, err
 	}
