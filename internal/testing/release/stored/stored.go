@@ -49,6 +49,8 @@ func DumpMongo(t testing.TB, db *mongo.Database) (dump MongoDump) {
 	require.NoError(t, err)
 	var collections []MongoCollection
 	require.NoError(t, listed.All(t.Context(), &collections))
+	// Heartbeats and tickets are no stored data. Their collection appears with its first write.
+	collections = slices.DeleteFunc(collections, func(c MongoCollection) bool { return strings.HasSuffix(c.Name, "_coordination") })
 	slices.SortFunc(collections, func(a, b MongoCollection) int { return strings.Compare(a.Name, b.Name) })
 	for _, c := range collections {
 		indexes, err := db.Collection(c.Name).Indexes().List(t.Context())
