@@ -270,7 +270,7 @@ func TestJSONIsAlwaysJSON(t *testing.T) {
 		{0, "run -reason r " + invoiceJob}, {0, "cancel -reason r " + invoiceJob}, {exitFound, "cancel -reason r " + invoiceJob + " " + invoiceJob},
 		{exitFound, "undo -reason r " + invoiceJob}, {0, "undo -reason r -dry-run send-invoice"}, {0, "dismiss -reason r -dry-run send-invoice"}, {exitError, "outcome -step s -result { -reason r " + invoiceJob},
 		{exitFound, "signal -name s -value 1 -reason r " + invoiceJob}, {exitError, "signal -name s -value { -reason r " + invoiceJob},
-		{0, "skip -reason r effect/order-42/confirm"}, {exitError, "resolve -absent -reason r delivery/x"},
+		{exitFound, "drop-observer -reason r nobody"}, {0, "skip -reason r effect/order-42/confirm"}, {exitError, "resolve -absent -reason r delivery/x"},
 		{0, "pause -reason r send-invoice"}, {0, "resume -reason r send-invoice"}, {0, "close -reason r owner/order-42"}, {0, "erase -reason r owner/order-42"},
 		{exitFound, "replay -reason r delivery/x"}, {0, "withdraw -reason r -all -dry-run"},
 		{exitFound, "letters -payload delivery/x"}, {0, "find -scan order-42"}, {exitError, "list -nonsense"}, {exitError, "status DIR/none.db"}, {exitFound, "show owner/nobody"}, {exitError, "mend"},

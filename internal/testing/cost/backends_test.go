@@ -94,7 +94,8 @@ func (m *meteredDB) connectMongo(t testing.TB) *mongodriver.Database {
 	t.Helper()
 	m.countsCommands = true
 	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
-		if e.CommandName == "find" || e.CommandName == "getMore" {
+		isRead := e.CommandName == "find" || e.CommandName == "aggregate" || e.CommandName == "getMore"
+		if collection, _ := e.Command.Lookup(e.CommandName).StringValueOK(); isRead && collection != "countersign_coordination" { // heartbeats
 			m.statements.Add(1)
 		}
 	}}

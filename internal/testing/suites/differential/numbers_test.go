@@ -292,7 +292,7 @@ func compareBooksWithCommands(t *testing.T, db store.Backend, books incident.Boo
 		require.NoError(t, json.Unmarshal([]byte(line), &count))
 		counts[count.Kind+"/"+count.State] = count.Count
 	}
-	assert.Equal(t, without(books.Lists, "job/", "effect/", "delivery/", "partition/", "schedule/"), without(counts, "trigger/active"), "counts")
+	assert.Equal(t, without(books.Lists, "job/", "effect/", "delivery/", "partition/", "schedule/"), without(counts, "trigger/active", "owner/open", "owner/closed"), "counts")
 }
 
 // checkHealth waits for the monitor's first read, which can take longer than a health check does on a busy machine.

@@ -176,7 +176,7 @@ func TestLifeFillsItsTablesAndTheChart(t *testing.T) {
 	}
 	require.NoError(t, xml.Unmarshal([]byte(readFile(t, docs, chartFile)), &chart))
 	var lengths []float64
-	for _, bar := range chart.Rects[1+len(seriesClasses):] { // after the background and the legend
+	for _, bar := range chart.Rects[1+3:] { // after the background and the legend of three sides
 		lengths = append(lengths, parseNumber(bar.Width)/longestBar)
 	}
 	assert.Equal(t, slices.Repeat([]float64{0.5, 0.25, 1}, len(lifeCosts)+1), lengths)
