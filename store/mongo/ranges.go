@@ -10,11 +10,12 @@ import (
 )
 
 // A query has one limit, so a range with a limit of its own needs a query of its own. But if a read has more ranges than one
-// command takes (union.go), as for the triggers of all tenants, most of them are empty or short. So one query reads a window of ranges in the order of the index, and the
-// next one goes on where its limit has ended it.
+// command takes (union.go), as for the triggers of all tenants, most of them are empty or short. So one query reads a window of
+// ranges in the order of the index, and the next one goes on where its limit has ended it.
 
 const (
 	manyRanges    = 32     // of a read, from which they share queries
+	firstWindow   = 64     // ranges in the first query; the later ones have twice as many, while that wastes nothing
 	widestWindow  = 1_000  // ranges in a query
 	mostDocuments = 10_000 // that a window returns, unless one range may return more
 )
@@ -89,7 +90,7 @@ func hasOverlap(sorted []span) bool {
 func (s *Store) findInWindows(ctx context.Context, spans []span, reads []*driver.Read, rows [][]found) error {
 	n := spans[0].read
 	r := reads[n]
-	for width := manyRanges; len(spans) > 0; {
+	for width := firstWindow; len(spans) > 0; {
 		window := spans[:min(width, len(spans))]
 		f := &find{collection: s.collectionOf(r.Table), field: fieldOf(r.Query), spans: window, order: 1}
 		if r.Descending {

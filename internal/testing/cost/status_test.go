@@ -74,10 +74,6 @@ const fewTenants = 12
 // requireFewMoreStatements runs each look at some tenants and at ten times as many. A statement for each tenant would add more than 100.
 func requireFewMoreStatements(t *testing.T, db *meteredDB, add func(first, end int), looks map[string]func(s engine.Store, tenants int)) {
 	t.Helper()
-	var allowed int64 = 20
-	if db.countsCommands { // on MongoDB, only the smaller reads are single commands
-		allowed = 40
-	}
 	before := map[string]readCost{}
 	add(0, fewTenants)
 	for name, look := range looks {
@@ -87,7 +83,7 @@ func requireFewMoreStatements(t *testing.T, db *meteredDB, add func(first, end i
 	for name, look := range looks {
 		after := db.costOf(func() { look(db.newProcess(), 10*fewTenants) })
 		t.Logf("%s: %+v, then %+v", name, before[name], after)
-		assert.LessOrEqual(t, after.statements, before[name].statements+allowed, name)
+		assert.LessOrEqual(t, after.statements, before[name].statements+20, name)
 		assert.LessOrEqual(t, after.rows, 11*before[name].rows, name)
 	}
 }

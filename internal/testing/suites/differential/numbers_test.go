@@ -292,7 +292,14 @@ func compareBooksWithCommands(t *testing.T, db store.Backend, books incident.Boo
 		require.NoError(t, json.Unmarshal([]byte(line), &count))
 		counts[count.Kind+"/"+count.State] = count.Count
 	}
-	assert.Equal(t, without(books.Lists, "job/", "effect/", "delivery/", "partition/", "schedule/"), without(counts, "trigger/active", "owner/open", "owner/closed"), "counts")
+	want := without(books.Lists, "job/", "effect/", "delivery/", "partition/", "schedule/")
+	owners, err := ops.List(t.Context(), db, ops.Filter{Kind: countersign.OwnerSubject, Limit: 200}) // the books have no owners
+	require.NoError(t, err)
+	require.Empty(t, owners.Next)
+	for _, owner := range owners.Items {
+		want[fmt.Sprint("owner/", owner.State)]++
+	}
+	assert.Equal(t, want, without(counts, "trigger/active"), "counts")
 }
 
 // checkHealth waits for the monitor's first read, which can take longer than a health check does on a busy machine.
