@@ -54,10 +54,9 @@ type Machine[State, Command, Event any] struct {
 	// [*RefusalError], or a [*NotYetError] if the error is from [NotYet].
 	//
 	// Apply may change its argument, so copy the state before you pass it to Apply. A
-	// host compares the state around its first 1,000 decisions, or fewer for large states.
-	// After a change it logs a warning, and stops caching states and saving checkpoints.
-	// It skips a part that has a lock, and a state that has functions, channels or two
-	// references to the same memory.
+	// host compares the state around its first 1,000 decisions for each type of command,
+	// or fewer for large states. After a change it logs a warning, and stops caching states
+	// and saving checkpoints. It skips the parts of a state that have a lock.
 	Decide func(State, Command) (Decision[Event], error)
 
 	// Mode says what an owner stores. [EventHistory], the default, keeps every event.

@@ -31,8 +31,7 @@ import (
 // If a field of a stored event seems renamed, the codec logs that once.
 //
 // The payloads of effects and receipts, latest values and checkpoints are plain JSON, and are refused if they have data in a struct
-// without exported fields. If the arguments are malformed, the codec
-// returns a [*countersign.MalformedError] for each event.
+// without exported fields. If the arguments are malformed, the codec returns a [*countersign.MalformedError] for each event.
 func Types[Event any](version uint32, types map[string]Event) Codec {
 	examples := make(map[string]any, len(types))
 	for name, example := range types {

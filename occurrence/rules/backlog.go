@@ -38,9 +38,8 @@ type Backlog struct {
 
 	// Jobs are the waiting and running jobs in the claim's queues, in any order. A scope with only an event store has all its queues.
 	//
-	// A store without order keys can leave out the waiting
-	// jobs that are not due. Of the due ones, it needs only the first thousand of each trigger in each queue, by priority and then
-	// by DueAt.
+	// A store without order keys can leave out the waiting jobs that are not due. Of the due ones, it needs only the first
+	// thousand of each trigger in each queue, by priority and then by DueAt.
 	Jobs []Item
 	// Triggers are the stored states of the triggers in the claim's queues.
 	Triggers map[TriggerKey]TriggerState
