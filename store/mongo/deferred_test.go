@@ -4,6 +4,8 @@ import (
 	"context"
 	"testing"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -68,4 +70,45 @@ func TestViolationAfterADeferredJobRunsOnce(t *testing.T) {
 		assert.True(t, driver.IsDuplicateKeyError(err), err)
 		assert.Equal(t, 1, runs)
 	}
+}
+
+// A repeater sends each request twice, as a wrapper does after an unknown outcome.
+type repeater struct{ *mongo.Store }
+
+func (r repeater) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+	if _, err := r.Store.RecordOccurrences(ctx, req); err != nil {
+		return nil, err
+	}
+	return r.Store.RecordOccurrences(ctx, req)
+}
+
+// Outside a transaction, a job without an id is inserted without a read.
+func TestLoneRecordGetsTheVerdictOfARead(t *testing.T) {
+	t.Parallel()
+	warmStore := func(t *testing.T) *mongo.Store {
+		s := made(t, nil, nil)
+		for range warmUps {
+			require.NoError(t, errorOf(shipping.Record(t.Context(), s, 1, nil)))
+		}
+		return s
+	}
+	t.Run("a new revision", func(t *testing.T) {
+		s := warmStore(t)
+		requireStrings(t, s)
+		assert.ErrorIs(t, errorOf(shipping.Record(t.Context(), s, 1, nil)), countersign.ErrRefused)
+		assert.Len(t, waitingJobs(t, s), warmUps)
+	})
+	t.Run("the queue is gone", func(t *testing.T) {
+		s := warmStore(t)
+		require.NoError(t, errorOf(rowsOf(s).DeleteMany(t.Context(), inTable("queues"))))
+		require.NoError(t, errorOf(shipping.Record(t.Context(), s, 1, nil)))
+		assert.Len(t, waitingJobs(t, s), 1)
+	})
+	t.Run("a repeated request", func(t *testing.T) {
+		s := warmStore(t)
+		recorded, err := shipping.Record(t.Context(), repeater{s}, 1, nil)
+		require.NoError(t, err)
+		assert.True(t, recorded.AlreadyRecorded)
+		assert.Len(t, waitingJobs(t, s), warmUps+1)
+	})
 }

@@ -43,7 +43,6 @@ type Queues struct {
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	q := &Queues{
 		db:         h.DB,
-		batcher:    txn.NewBatcher(h, withFlows(h.Rows, executeQueues(h.Rows, h.KeyMaker()))),
 		handle:     h,
 		settlement: h.Settlement,
 		changed:    h.Changed,
@@ -55,6 +54,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		rows:       h.Rows,
 		keyMaker:   h.KeyMaker(),
 	}
+	q.batcher = txn.NewBatcher(h, q.withLoneRecords(withFlows(h.Rows, executeQueues(h.Rows, h.KeyMaker()))))
 	q.claimer = claims.New(h, &cache.claims, &cache.views, q.ReleaseOccurrence)
 	q.scheduler = schedules.New(h, &cache.schedules, &cache.views, tickRecorder{q})
 	if h.Joined {
