@@ -1,6 +1,7 @@
 package engine_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -169,6 +170,57 @@ func TestClaimRestsAfterARoundOfFullKeys(t *testing.T) {
 		}
 		round := cost(0)
 		assert.Less(t, cost(time.Second), 3*round)
+	})
+}
+
+// A slowReader takes a millisecond for each read.
+type slowReader struct{ driver.Driver }
+
+func (d slowReader) Read(ctx context.Context, reads ...*driver.Read) error {
+	time.Sleep(time.Millisecond)
+	return d.Driver.Read(ctx, reads...)
+}
+
+// 34 tenants share two full keys. A claim that has just searched them all reads the keys first.
+func TestFullKeysSpareTheSearchOfEachTenant(t *testing.T) {
+	const wait = time.Minute
+	blocked := func(t *testing.T) (s *jobShop, running []occurrence.Claimed, rowsOfASearch int) {
+		s = newJobShop(t)
+		for n := range 34 {
+			s.record(tenant(n), keyedJobs(2, 3))
+		}
+		s = s.on(slowReader{s.meter})
+		running = s.claimUnder(onePerKey, 32, 0)
+		require.Len(t, running, 2)
+		require.Empty(t, s.claimUnder(onePerKey, 32, 0)) // it also does what is due on an idle store
+		s.meter.claimCost = claimCost{}
+		require.Empty(t, s.claimUnder(onePerKey, 32, 0))
+		return s, running, s.meter.rows
+	}
+	synctest.Test(t, func(t *testing.T) {
+		s, running, rowsOfASearch := blocked(t)
+		s.meter.claimCost = claimCost{}
+		claimed := make(chan []occurrence.Claimed)
+		go func() { claimed <- s.claimUnder(onePerKey, 32, wait) }()
+		time.Sleep(10 * time.Millisecond)
+		synctest.Wait()
+		assert.Less(t, s.meter.rows, rowsOfASearch/4)
+		s.complete(running[:1])
+		assert.Len(t, <-claimed, 1)
+	})
+	synctest.Test(t, func(t *testing.T) { // a job with another key waits only for a moment
+		s, _, _ := blocked(t)
+		s.record(tenant(20), jobs(1, occurrence.Record{Trigger: "a", IdempotencyID: "new", LimitKey: "free"}))
+		began := time.Now()
+		require.Len(t, s.claimUnder(onePerKey, 32, wait), 1)
+		assert.Less(t, time.Since(began), 200*time.Millisecond)
+	})
+	synctest.Test(t, func(t *testing.T) { // a key with room ends the blockade at once
+		s, running, _ := blocked(t)
+		s.complete(running[:1])
+		began := time.Now()
+		require.Len(t, s.claimUnder(onePerKey, 32, wait), 1)
+		assert.Less(t, time.Since(began), 30*time.Millisecond)
 	})
 }
 

@@ -73,13 +73,17 @@ func TestViolationAfterADeferredJobRunsOnce(t *testing.T) {
 }
 
 // A repeater sends each request twice, as a wrapper does after an unknown outcome.
-type repeater struct{ *mongo.Store }
+type repeater struct {
+	*mongo.Store
+	second []occurrence.Recorded
+}
 
-func (r repeater) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+func (r *repeater) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) (_ []occurrence.Recorded, err error) {
 	if _, err := r.Store.RecordOccurrences(ctx, req); err != nil {
 		return nil, err
 	}
-	return r.Store.RecordOccurrences(ctx, req)
+	r.second, err = r.Store.RecordOccurrences(ctx, req)
+	return r.second, err
 }
 
 // Outside a transaction, a job without an id is inserted without a read.
@@ -106,9 +110,9 @@ func TestLoneRecordGetsTheVerdictOfARead(t *testing.T) {
 	})
 	t.Run("a repeated request", func(t *testing.T) {
 		s := warmStore(t)
-		recorded, err := shipping.Record(t.Context(), repeater{s}, 1, nil)
-		require.NoError(t, err)
-		assert.True(t, recorded.AlreadyRecorded)
+		wrapper := &repeater{Store: s}
+		require.NoError(t, errorOf(shipping.Record(t.Context(), wrapper, 1, nil)))
+		assert.True(t, wrapper.second[0].AlreadyRecorded)
 		assert.Len(t, waitingJobs(t, s), warmUps+1)
 	})
 }

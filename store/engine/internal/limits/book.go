@@ -212,6 +212,12 @@ func (b *Book) IsEmpty() bool {
 	return true
 }
 
+// Has reports whether the book has read a limit.
+func (b *Book) Has(limit string) bool {
+	_, isRead := b.limits[limit]
+	return isRead
+}
+
 // HasAllOf reports whether the book has each limit of a trigger.
 func (b *Book) HasAllOf(trigger string) bool {
 	return len(b.LimitsOf(trigger)) == len(b.names[KindOf(trigger)])

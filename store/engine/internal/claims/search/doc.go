@@ -7,7 +7,7 @@
 //     for it (probe.go). In a small scope, one read probes all triggers.
 //  2. In a large scope, the process keeps a list of due triggers (duelist.go). The search adds what a part of the wake index shows, and
 //     probes the first ones (large.go, wake.go, ready.go).
-//  3. It leaves out what named limits hold back, and finds the next keys that have room (named.go, keyscan.go, keyrounds.go).
+//  3. It leaves out what named limits hold back, and finds the next keys that have room (named.go, keyscan.go, keyrounds.go, blockade.go).
 //  4. It makes a batch of the triggers that come first, about one for each job that is asked for (batches.go).
 //
 // A large scope finds a job only by its entry in the wake index, and no claim reads a blocked job. So every write of a job sets its entry,

@@ -37,8 +37,9 @@ type largeScope struct {
 	resumeAt atomic.Pointer[position] // where the last search has stopped in the ready entries; nil before the first
 
 	// heldBackAt is how many jobs the last claim has got if named limits have held it back, and otherwise 0. The next one probably
-	// gets no more, so it need not probe a trigger for each job that it asks for.
+	// gets no more, so it need not scan and probe a trigger for each job that it asks for.
 	heldBackAt atomic.Int64
+	blockade   atomic.Pointer[blockade] // the last one, or nil
 }
 
 // largeScopeOf returns a list for each set of kinds that named limits leave without room. So these keep their places in the others.
@@ -75,11 +76,19 @@ func (s *Search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 		return err
 	}
 	known := s.State.largeScopeOf(s.request.Triggers, s.fullKinds)
+	if isBlocked, err := s.isBlocked(ctx, known.blockade.Load(), now); isBlocked || err != nil {
+		s.list = &DueList{}
+		s.shortcut = shortcut{}
+		return err
+	}
+	s.draft = blockadeDraft{began: time.Now()}
 	s.list = &known.list
 	s.large = &largeSearch{known: known, knownAbove: occurrence.MaxPriority}
 	s.timers = map[schema.QueueTriggerKey]ListedTrigger{}
+	stops := max(s.request.Max, leastScan)
 	if jobs := int(known.heldBackAt.Load()); jobs > 0 && s.request.Wait > 0 {
-		s.batchSize = min(s.batchSize, 2*jobs)
+		s.batchSize = min(s.batchSize, jobs)
+		stops = min(stops, 2*jobs)
 	}
 	if s.shortcut.isOpen() {
 		return nil
@@ -97,7 +106,6 @@ func (s *Search) beginLarge(ctx context.Context, view jobqueue.View, now time.Ti
 			return err
 		}
 	}
-	stops := max(s.request.Max, leastScan)
 	if s.Handle.Partition != nil {
 		stops += queuesPerSearch
 	}

@@ -159,6 +159,7 @@ func (s *Search) noteScan(scan *KeyScan, now time.Time) {
 	firsts := slices.Concat(scan.Open, scan.openPlain, t.firstTimed)
 	if len(firsts) == 0 {
 		s.SetAside(t.Key())
+		s.draft.explain(scan)
 		return
 	}
 	entries := map[schema.QueueTriggerKey]ListedTrigger{}

@@ -43,6 +43,8 @@ type Search struct {
 	timers map[schema.QueueTriggerKey]ListedTrigger
 	// stalled are the first triggers that were set aside.
 	stalled []ListedTrigger
+	// draft is used only in a large scope.
+	draft blockadeDraft
 	// Full are the triggers that probes have found at their concurrency.
 	Full []FullTrigger
 	// Obstacles are for the report to the worker.
@@ -99,6 +101,9 @@ func (s *Search) NextBatches(ctx context.Context) (batches []Batch, err error) {
 			batches = append(batches, s.newBatch(triggers, turnsBefore))
 			turnsBefore += occurrence.MaxClaims
 		}
+		if len(batches) == 0 && s.large != nil {
+			s.keepBlockade()
+		}
 		if len(batches) > 0 || !s.shortcut.isOpen() {
 			return batches, nil
 		}
@@ -151,6 +156,7 @@ func (s *Search) begin(ctx context.Context) error {
 // SetAside takes a trigger out of the list that has due jobs, but can't give one now.
 func (s *Search) SetAside(key schema.QueueTriggerKey) {
 	s.probed[key] = nil
+	s.draft.unexplained++
 	if t, ok := s.list.remove(key); ok && len(s.stalled) < maxStalled {
 		s.stalled = append(s.stalled, t)
 	}
