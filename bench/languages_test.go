@@ -31,7 +31,8 @@ func BenchmarkLanguagesWork(b *testing.B) {
 	nodeSides := []side{
 		typeScriptSide, graphileSide,
 		graphileSide.with("small-batches", strconv.Itoa(languageConcurrency+1)), // the starting point in its documentation
-		graphileSide.with("large-batches", "500"),                               // as in its own benchmark
+		typeScriptSide.with("tuned", "500"),
+		graphileSide.with("large-batches", "500"), // as in its own benchmark
 	}
 	inRounds(b, pythonSides, func(b *testing.B, s side) { measureWorker(b, s, scaled(pythonBacklog)) })
 	inRounds(b, nodeSides, func(b *testing.B, s side) { measureWorker(b, s, scaled(nodeBacklog)) })

@@ -51,8 +51,8 @@ type WorkerOptions struct {
 	RateLimitWait time.Duration
 
 	// TakeNewJobs makes the worker turn the rows of the table new_jobs into jobs, of all kinds and queues. Other programs and database
-	// triggers insert them by SQL: see docs/reference/new-jobs.md. Any number of workers can have it, and each looks every 250 ms.
-	// With this option, a worker needs no handler.
+	// triggers insert them by SQL: see docs/reference/new-jobs.md. Any number of workers can have it. Each looks every 250 ms, and
+	// on Postgres also when an insert wakes it. With this option, a worker needs no handler.
 	TakeNewJobs bool
 
 	Middleware []func(Handler) Handler // the first one is called first

@@ -11,6 +11,9 @@ type NewJobs interface {
 	// TakeNewJobs turns the first rows into jobs, of whatever queue, and deletes them in the same commit. It can be repeated after
 	// any error, and any number of processes can call it.
 	TakeNewJobs(ctx context.Context) (Taken, error)
+	// ListenForNewJobs returns a channel that is closed when there may be new rows. Not every insert is announced, and on some
+	// backends none. Listen before you take the rows, and call leave when you stop waiting.
+	ListenForNewJobs(ctx context.Context) (woken <-chan struct{}, leave func())
 }
 
 // Taken is the result of [NewJobs].TakeNewJobs.

@@ -8,10 +8,11 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/timer"
 )
 
 const (
-	newJobsPause      = 250 * time.Millisecond // between two looks at the table
+	newJobsPause      = 250 * time.Millisecond // between two looks at the table, unless a notice comes
 	newJobsErrorPause = time.Second
 )
 
@@ -29,24 +30,37 @@ func NewJobsOf(db any) (port.NewJobs, error) {
 func KeepTakingNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) error {
 	var logged string // a failure that lasts is logged once
 	for {
+		woken, leave := table.ListenForNewJobs(ctx)
 		err := TakeNewJobs(ctx, table, log)
+		switch {
+		case err == nil:
+			logged = ""
+			awaitNewJobs(ctx, woken, newJobsPause)
+		case ctx.Err() == nil && !errors.Is(err, countersign.ErrClosed):
+			if err.Error() != logged {
+				log.WarnContext(ctx, "worker: the rows of new_jobs could not be taken", "error", err)
+			}
+			logged = err.Error()
+			awaitNewJobs(ctx, nil, newJobsErrorPause)
+		}
+		leave()
 		if ctx.Err() != nil {
 			return countersign.ContextError(ctx)
 		}
 		if errors.Is(err, countersign.ErrClosed) {
 			return err
 		}
-		pause, failure := newJobsPause, ""
-		if err != nil {
-			pause, failure = newJobsErrorPause, err.Error()
-		}
-		if failure != "" && failure != logged {
-			log.WarnContext(ctx, "worker: the rows of new_jobs could not be taken", "error", err)
-		}
-		logged = failure
-		if err := Sleep(ctx, pause); err != nil {
-			return err
-		}
+	}
+}
+
+// awaitNewJobs returns when it is woken, after a pause, or when ctx ends.
+func awaitNewJobs(ctx context.Context, woken <-chan struct{}, pause time.Duration) {
+	due, stopTimer := timer.Start(pause)
+	defer stopTimer()
+	select {
+	case <-woken:
+	case <-due:
+	case <-ctx.Done():
 	}
 }
 

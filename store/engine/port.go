@@ -72,6 +72,11 @@ func (p *storePort) FinishBackfill(ctx context.Context) error {
 // RepeatBackfill implements [port.Setup].
 func (p *storePort) RepeatBackfill(ctx context.Context) error { return backfill.Run(ctx, p.db) }
 
+// ListenForNewJobs implements [port.NewJobs].
+func (p *storePort) ListenForNewJobs(ctx context.Context) (woken <-chan struct{}, leave func()) {
+	return jobs.ListenForNewJobs(ctx, p.queues)
+}
+
 // TakeNewJobs implements [port.NewJobs].
 func (p *storePort) TakeNewJobs(ctx context.Context) (port.Taken, error) {
 	return jobs.TakeNewJobs(ctx, p.queues, ledger.KeepIn)

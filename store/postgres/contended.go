@@ -17,19 +17,39 @@ var _ contended.Tx = (*guesser)(nil)
 var (
 	// A server that can't get a large reply out to a frozen process is not idle, so TCP gets the same limit. On other systems than Linux,
 	// the server would log each time that it can't set that.
-	setContendedSettings = setOwnSettings +
-		", CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', $2::text, true) END"
+	setContendedSettings = setOwnSettings + ", " + setTCPTimeout("$2")
+	setIdleLimit         = "SELECT pg_catalog.set_config('idle_in_transaction_session_timeout', $1::text, true), " + setTCPTimeout("$1")
 
 	// The server evaluates the columns from left to right, so the state is that from before the change of the setting.
 	stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous_commit', 'off', true)")
 )
 
+func setTCPTimeout(parameter string) string {
+	return "CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', " + parameter + "::text, true) END"
+}
+
 // LimitIdleTime implements [contended.Tx]. Pods that start together meet each other's locks, so the first attempt waits longer than
 // usual. Otherwise the server would log a lock timeout for each.
 func (g *guesser) LimitIdleTime(limit time.Duration) {
-	g.isContended = true
-	g.begin = beginOwn(max(g.wait, min(pgsql.ContendedWait, g.store.options.BusyTimeout)), min(limit, answerTimeout))
+	g.idleLimit = min(limit, answerTimeout)
+	g.begin = beginOwn(max(g.wait, min(pgsql.ContendedWait, g.store.options.BusyTimeout)), g.idleLimit)
 	g.begin[1].Text = setContendedSettings
+}
+
+// slowestUplink is 1 Mbit/s, in bytes.
+const slowestUplink = 125_000
+
+// allowUpload lengthens the idle limit by the time that the queued writes can need to reach the server, which counts a message that is
+// still arriving as idle time. That takes a round trip, so small writes do without. Call it before the writes are sent.
+func (g *guesser) allowUpload(ctx context.Context) error {
+	upload := time.Duration(g.unsentBytes) * time.Second / slowestUplink
+	g.unsentBytes = 0
+	if g.idleLimit == 0 || upload < g.idleLimit/2 || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
+		return nil
+	}
+	g.idleLimit = min(g.idleLimit+upload, answerTimeout)
+	g.failed = g.s.run(ctx, &pgsql.Statement{Text: setIdleLimit, Args: []any{strconv.FormatInt(lockMilliseconds(g.idleLimit), 10)}})
+	return g.failed
 }
 
 // Enqueue implements [contended.Tx] with advisory locks, which the server grants in the order of their requests.
@@ -43,7 +63,7 @@ func (g *guesser) Enqueue(names []string) {
 
 // Reserve implements [driver.Tx]. A whole fleet can queue for the name of a contended transaction, which takes more than a moment.
 func (g *guesser) Reserve(ctx context.Context, name string) error {
-	if !g.isContended || g.wait != briefly {
+	if g.idleLimit == 0 || g.wait != briefly {
 		return g.transaction.Reserve(ctx, name)
 	}
 	g.queued = append(g.queued, &pgsql.Statement{Text: pgsql.EnterQueues, Args: g.store.queueArguments([]string{name})})
@@ -66,16 +86,21 @@ func (g *guesser) Require(c contended.Condition) {
 	g.queued = append(g.queued, g.store.texts.LockUnchanged(c, g.store.queueArguments(c.Queues)), g.store.texts.IncrementIfAbsent(c))
 }
 
-// UnlockEarly implements [contended.Tx].
-func (g *guesser) UnlockEarly(own *driver.Read) { g.ownRow = own }
+// UnlockEarly implements [contended.Tx]. With a synchronous standby it does nothing: each commit would need a logical message to wait
+// for the standby, and change data capture would get them all.
+func (g *guesser) UnlockEarly(own *driver.Read) {
+	if !g.store.expectsStandby.Load() {
+		g.ownRow = own
+	}
+}
 
-// commitUnlockingEarly is [Store.commit] for a transaction whose locks must not wait for the disk or for a standby.
+// commitUnlockingEarly is [Store.commit] for a transaction whose locks must not wait for the disk.
 //
 //  1. It commits asynchronously, which releases the locks.
 //  2. In the same round trip, a second transaction locks ownRow, and commits as usual. That writes WAL, and the WAL is flushed in
 //     order, so the first commit is on disk when the second is. A logical message would do too, but change data capture would get one
 //     for each claim. It is sent only if the row was taken.
-//  3. With a synchronous standby, [Store.flushWAL] replaces step 2, because a batch does not show whether its wait was cancelled.
+//  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] follows, because a batch does not show whether its wait was cancelled.
 //
 // Any error after step 1 is an unknown outcome.
 func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, ownRow *driver.Read, told []string) error {
@@ -83,11 +108,9 @@ func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statem
 	defer cancel()
 	var state sessionState
 	end := &pgsql.Statement{Text: "COMMIT"}
+	lock := s.texts.Find(ownRow)
 	statements = append(statements, s.ask(stateBeforeEarlyUnlock, func(row []any) { state = s.noteState(row) }), end)
-	if !s.expectsStandby.Load() {
-		lock := s.texts.Find(ownRow)
-		statements = append(statements, &pgsql.Statement{Text: "SELECT " + pgsql.PlannerSettings[lock.Planning].Set}, lock)
-	}
+	statements = append(statements, &pgsql.Statement{Text: "SELECT " + pgsql.PlannerSettings[lock.Planning].Set}, lock)
 	err := ownSession{conn}.run(ctx, statements...)
 	switch {
 	case end.Tag != "COMMIT":

@@ -32,7 +32,9 @@ type pod struct {
 	request occurrence.ClaimOccurrences
 
 	roundTrips atomic.Int64
-	willFreeze atomic.Bool // before its next commit
+	rollbacks  atomic.Int64
+	unlocks    atomic.Int64 // commits that don't wait for the disk
+	willFreeze atomic.Bool  // before its next commit
 	frozen     chan struct{}
 	thaw       func()
 }
@@ -50,6 +52,12 @@ func newPod(t *testing.T, dsn, name string, concurrency int, limits []occurrence
 	p := &pod{t: t, frozen: make(chan struct{}), thaw: sync.OnceFunc(func() { close(thawed) })}
 	w := &wire{before: func(sent []byte) bool {
 		p.roundTrips.Add(1)
+		if bytes.Contains(sent, []byte("ROLLBACK\x00")) {
+			p.rollbacks.Add(1)
+		}
+		if bytes.Contains(sent, []byte("'synchronous_commit', 'off'")) {
+			p.unlocks.Add(1)
+		}
 		if bytes.Contains(sent, []byte("COMMIT\x00")) && p.willFreeze.Swap(false) {
 			close(p.frozen)
 			<-thawed
@@ -119,7 +127,7 @@ func TestLimitsBindAClaimThatIsUnderWay(t *testing.T) {
 		change      func(*pod)
 		room        int
 	}{
-		"the same concurrency": {20, func(*pod) {}, 20},
+		"the same concurrency": {48, func(*pod) {}, 48},
 		"a new concurrency":    {occurrence.Unlimited, func(p *pod) { p.configure(occurrence.ConfigureTrigger{LiveLeases: 3}) }, 3},
 		"a new rate": {occurrence.Unlimited, func(p *pod) {
 			p.configure(occurrence.ConfigureTrigger{RateLimit: occurrence.RateLimit{Count: 1, Period: time.Hour}})
@@ -129,15 +137,26 @@ func TestLimitsBindAClaimThatIsUnderWay(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			slow, quick := twoPods(t, c.concurrency)
-			quick.record("a", 30, occurrence.RecordOptions{})
-			finish := slow.freezeInClaim(5)
+			quick.record("a", 60, occurrence.RecordOptions{})
+			finish := slow.freezeInClaim(1)
 			_, err := quick.Pool().Exec(t.Context(), "SELECT FROM countersign.queue_triggers FOR UPDATE NOWAIT")
 			require.NoError(t, err, "the frozen pod must not hold the kind")
 			c.change(quick)
-			assert.Len(t, quick.claim(30, 0), c.room)
+			assert.Len(t, quick.claim(60, 0), c.room)
 			assert.Empty(t, finish())
 		})
 	}
+}
+
+// Without the lock, all but one of the claims after a burst would fail at their commits, and the server would log an error for each.
+func TestClaimThatIsLargeForItsLimitLocksFirst(t *testing.T) {
+	t.Parallel()
+	p, other := twoPods(t, occurrence.DefaultConcurrency)
+	other.record("a", 10, occurrence.RecordOptions{})
+	finish := p.freezeInClaim(10)
+	_, err := other.Pool().Exec(t.Context(), "SELECT FROM countersign.queue_triggers FOR UPDATE NOWAIT")
+	assert.ErrorContains(t, err, "55P03")
+	assert.Len(t, finish(), 10)
 }
 
 func TestLaterLimitCountsTheLeasesOfAllClaims(t *testing.T) {
@@ -246,6 +265,41 @@ func TestKindThatStaysLockedHoldsUpNoOther(t *testing.T) {
 	}
 }
 
+// A claim that waited for the limit would keep its place in the queue of the other kind meanwhile, and so would each pod after it.
+func TestLimitThatStaysLockedIsNotWaitedFor(t *testing.T) {
+	t.Parallel()
+	p, holder := twoPods(t, 3, namedLimit(occurrence.LimitOptions{Concurrency: 3})...)
+	p.record("b", 2, occurrence.RecordOptions{})
+	p.claim(1, patience)
+	p.record("a", 1, occurrence.RecordOptions{})
+	require.NoError(t, errorOf(beginOn(t, holder.Store).Exec(t.Context(), "SELECT FROM countersign.limits FOR UPDATE")))
+	p.rollbacks.Store(0)
+	claimed := p.claim(10, patience)
+	require.Len(t, claimed, 1)
+	assert.Equal(t, "b", claimed[0].Trigger)
+	assert.Zero(t, p.rollbacks.Load())
+}
+
+// The server counts a message that is still arriving as idle time.
+func TestSlowUploadIsNoFrozenPod(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	const payloadBytes = 1_000_000
+	uplink := &wire{before: func(sent []byte) bool {
+		if len(sent) > payloadBytes {
+			time.Sleep(1500 * time.Millisecond)
+		}
+		return false
+	}}
+	s := wiredTo(t, suiteDatabase(t, serverDSN(t)), uplink, "cache_statement", nil)
+	const insert = `INSERT INTO countersign.new_jobs (kind, payload) VALUES ('a', '"' || repeat('x', $1) || '"')`
+	require.NoError(t, errorOf(s.Pool().Exec(t.Context(), insert, payloadBytes)))
+	require.NoError(t, errorOf(port.Of(s).(port.NewJobs).TakeNewJobs(t.Context())))
+	page, err := s.ListOccurrences(t.Context(), occurrence.ListOccurrences{})
+	require.NoError(t, err)
+	assert.Len(t, page.Occurrences, 1)
+}
+
 func TestUnlimitedKindKeepsOrderKeysAndTenantsTurns(t *testing.T) {
 	t.Parallel()
 	first, second := twoPods(t, occurrence.Unlimited)
@@ -301,6 +355,19 @@ func TestClaimReturnsWhenItsLeasesAreOnDisk(t *testing.T) {
 	assert.True(t, isFlushed)
 }
 
+// Otherwise the claims behind one whose flush stalls would go on taking tokens.
+func TestClaimUnderARateKeepsItsLocksUntilItIsOnDisk(t *testing.T) {
+	t.Parallel()
+	rate := occurrence.RateLimit{Count: 1000, Period: time.Second}
+	for _, o := range []occurrence.LimitOptions{{Concurrency: 3}, {RateLimit: rate}} {
+		p, _ := twoPods(t, occurrence.Unlimited, namedLimit(o)...)
+		p.record("a", 1, occurrence.RecordOptions{})
+		p.unlocks.Store(0)
+		require.Len(t, p.claim(1, patience), 1)
+		assert.Equal(t, o.RateLimit != rate, p.unlocks.Load() > 0)
+	}
+}
+
 func TestClusterClaimWaitsForTheStandby(t *testing.T) {
 	t.Parallel()
 	pair := clusters.StartPostgres(t)
@@ -309,7 +376,7 @@ func TestClusterClaimWaitsForTheStandby(t *testing.T) {
 	p.record("a", 3, occurrence.RecordOptions{})
 	pair.Cut()
 	stop := cancelWaits(t, pair.Primary)
-	for _, wait := range []time.Duration{0, patience} { // the first unlocks early
+	for _, wait := range []time.Duration{0, patience} { // without a standby, the first would unlock early
 		req := p.request
 		req.Wait = wait
 		claimed, err := p.ClaimOccurrences(t.Context(), req)
@@ -319,6 +386,7 @@ func TestClusterClaimWaitsForTheStandby(t *testing.T) {
 	stop()
 	pair.Reconnect()
 	assert.Len(t, p.claim(1, patience), 1)
+	assert.Zero(t, p.unlocks.Load())
 }
 
 func TestRetentionDoesNotWaitForAnotherPodsClaimOfAPass(t *testing.T) {

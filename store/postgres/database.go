@@ -251,6 +251,9 @@ func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpoo
 func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, body func(context.Context, driver.Tx) error) error {
 	g := &guesser{transaction: t, conn: conn, wait: wait, begin: beginOwn(wait, answerTimeout)}
 	err := body(ctx, g)
+	if err == nil && !g.done {
+		err = g.allowUpload(ctx)
+	}
 	switch {
 	case g.done:
 		return nil
@@ -305,24 +308,39 @@ type guesser struct {
 	done  bool               // a guess was right, and everything is committed
 
 	wait        time.Duration // for a lock
-	isContended bool          // [guesser.LimitIdleTime] was called
+	idleLimit   time.Duration // 0 unless [guesser.LimitIdleTime] was called
+	unsentBytes int           // of the queued writes
 	ownRow      *driver.Read  // of [guesser.UnlockEarly], or nil
 }
 
-func (g *guesser) first() {
+// prepareSending comes before each round trip of the body.
+func (g *guesser) prepareSending(ctx context.Context) error {
 	g.queued = append(g.begin, g.queued...)
 	g.begin = nil
+	return g.allowUpload(ctx)
+}
+
+// Write implements [driver.Tx].
+func (g *guesser) Write(ctx context.Context, writes ...driver.Write) error {
+	for _, w := range writes {
+		g.unsentBytes += driver.BytesOf(w.Values...)
+	}
+	return g.transaction.Write(ctx, writes...)
 }
 
 // Read implements [driver.Reader].
 func (g *guesser) Read(ctx context.Context, reads ...*driver.Read) error {
-	g.first()
+	if err := g.prepareSending(ctx); err != nil {
+		return err
+	}
 	return g.transaction.Read(ctx, reads...)
 }
 
 // DeleteAll implements [driver.Tx].
 func (g *guesser) DeleteAll(ctx context.Context, table *driver.Table, key ...any) (int, error) {
-	g.first()
+	if err := g.prepareSending(ctx); err != nil {
+		return 0, err
+	}
 	return g.transaction.DeleteAll(ctx, table, key...)
 }
 

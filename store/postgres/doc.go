@@ -107,7 +107,8 @@
 // [Store.Close]. Readers also look every two seconds, or four times a second while there is
 // no such connection, for example behind a pooler in transaction mode.
 //
-// An append in your own transaction sends NOTIFY inside it. You can't PREPARE such a
+// Of your own transactions that append events or enqueue work at the same time, one sends
+// NOTIFY inside it, and the others do so in [Tx.Committed]. So don't PREPARE such a
 // transaction for a two-phase commit.
 //
 // # Poolers

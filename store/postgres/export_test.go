@@ -67,3 +67,6 @@ func (s *Store) OldSnapshotAfter(ctx context.Context, wait time.Duration) (*insp
 func IsHarmful(s inspect.OldSnapshot) bool {
 	return snapshotHolder{OldSnapshot: s, now: time.Now(), deadRows: leastDeadRows}.isHarmful()
 }
+
+// Channel returns where the notices of a schema are sent.
+var Channel = channel

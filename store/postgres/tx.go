@@ -59,7 +59,7 @@ type txState struct {
 	mu     sync.Mutex // is held during a whole request, so that the statements of two requests don't mix
 	done   bool       // the body has returned or the transaction has ended; requests get store.ErrTxDone from now on
 	broken error      // what every later request gets; a body's transaction with one is never committed
-	told   []string   // of a body: the notices to send after the commit
+	told   []string   // the notices to send after the commit
 
 	snapshot snapshot
 	isUsed   bool // a request has read or written, so what the caller was told may need the standby's confirmation
@@ -131,7 +131,8 @@ func (s *Store) newTx(settled *countersign.Settlement) *Tx {
 }
 
 // Committed tells the library that your Commit has returned nil. Call it only then. From now
-// on AckSafe of the results is true, and the Tx can't be used any more.
+// on AckSafe of the results is true, and the Tx can't be used any more. It also wakes the workers
+// of other processes, which may otherwise find your jobs only at their next poll.
 //
 // With a synchronous standby, Commit also returns nil if its wait for the standby was cancelled. So
 // Committed waits for the standby, for about [Options.BusyTimeout] at most. Without its confirmation
@@ -141,8 +142,20 @@ func (t *Tx) Committed() {
 		return
 	}
 	t.end()
+	t.tellOthers()
 	if t.committed != nil && !t.wasEnded && t.isCommitted() && t.store.confirmBeside(t.snapshot.sessionState) == nil {
 		t.committed()
+	}
+}
+
+// tellOthers sends the notices that a caller's transaction has left out.
+func (t *Tx) tellOthers() {
+	t.mu.Lock()
+	told := t.told
+	t.told = nil
+	t.mu.Unlock()
+	if len(told) > 0 { // the store can be nil
+		t.store.tell(told)
 	}
 }
 
@@ -332,8 +345,7 @@ func (t *Tx) withSavepoint(ctx context.Context, x *transaction, body func(contex
 			x.queued = []*pgsql.Statement{{Text: "ROLLBACK TO SAVEPOINT countersign_request"}}
 		}
 	default:
-		// The COMMIT is not ours to add something to.
-		x.queued = append(x.queued, notices(t.store.options.Schema, x.told)...)
+		t.queueNotices(x)
 	}
 	// From here on the end of the caller's context must not break the transaction, which is
 	// the caller's.

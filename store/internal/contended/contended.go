@@ -30,7 +30,7 @@ type Tx interface {
 	// the round trip of the commit, so call it last.
 	Require(Condition)
 
-	// UnlockEarly releases the locks before the commit is on disk. Transact still returns only when it is durable, but others can read
+	// UnlockEarly may release the locks before the commit is on disk. Transact still returns only when it is durable, but others can read
 	// the writes before that. own must lock, and skip, a row that the transaction has written and that few others want.
 	UnlockEarly(own *driver.Read)
 }

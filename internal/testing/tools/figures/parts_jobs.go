@@ -26,6 +26,21 @@ var jobsPart = part{
 	},
 }
 
+var ownTransactionPart = part{
+	name: "own-transaction", group: timed,
+	runs: []run{bench("bench", "OwnTransaction$", 5)},
+	tables: []table{{section: "A job in your own transaction", columns: []string{"transactions per second", "ratio to River"}, rows: []row{
+		ownTransactionLine("no delay", "0s"),
+		ownTransactionLine("2 ms", "2ms"),
+		ownTransactionLine("20 ms", "20ms"),
+	}}},
+}
+
+func ownTransactionLine(label, flush string) row {
+	benchmark := "bench/OwnTransaction/flush=" + flush
+	return line(label, rate(benchmark, "commits/s"), ratio(benchmark, "x-river"))
+}
+
 func startTime(benchmark, unit string) cell {
 	return text("%s ms (River %s)", divided(1000, benchmark, unit), divided(1000, benchmark, "peer-"+unit))
 }

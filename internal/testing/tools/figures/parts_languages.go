@@ -25,7 +25,8 @@ var languagesPart = part{
 			{"countersign, TypeScript", "typescript", ""},
 			{"Graphile Worker without batches", "graphile", "typescript"},
 			{"Graphile Worker with a local queue of 33", "graphile-small-batches", "typescript"},
-			{"Graphile Worker with a local queue of 500", "graphile-large-batches", "typescript"},
+			{"countersign, TypeScript, concurrency of 500", "typescript-tuned", ""},
+			{"Graphile Worker with a local queue of 500", "graphile-large-batches", "typescript-tuned"},
 		}),
 		usageTables(languageRecordSection, languageRecord, "the caller", []languageSide{
 			{"`insert_job`, 1 caller", "callers=1/python", ""},

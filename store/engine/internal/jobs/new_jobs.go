@@ -39,6 +39,19 @@ var (
 // A KeepLetter stores a whole dead letter in a transaction.
 type KeepLetter func(ctx context.Context, tx driver.Tx, l deadletter.Letter) error
 
+// newJobsNotice is sent by a trigger of the table on Postgres. It has the cooldown of a [txn.WorkNotice], because all processes hear it.
+const newJobsNotice = txn.WorkNotice + "\x1fnew jobs"
+
+// ListenForNewJobs implements [port.NewJobs].
+func ListenForNewJobs(ctx context.Context, q *Queues) (woken <-chan struct{}, leave func()) {
+	if q.check(ctx, nil) != nil {
+		return nil, func() {}
+	}
+	woken, leave = q.shared.Signals.Listen(newJobsNotice)
+	_, _ = q.shared.Watch(ctx, q.db) // TakeNewJobs gets the same error
+	return woken, leave
+}
+
 // TakeNewJobs implements [port.NewJobs].
 //
 // # Steps
@@ -120,6 +133,9 @@ func (q *Queues) takeRows(ctx context.Context, rows []schema.NewJobRow, keep Kee
 		return port.Taken{}, err
 	}
 	q.announce(locked)
+	if len(rows) == 1 && len(locked) == 1 { // if rows come faster than they are taken, the cooldown gathers them
+		q.shared.FoundWork(newJobsNotice)
+	}
 	return port.Taken{Refused: letters}, nil
 }
 

@@ -218,6 +218,16 @@ func (b *Book) Has(limit string) bool {
 	return isRead
 }
 
+// HasRate reports whether a key that was read has a rate limit.
+func (b *Book) HasRate() bool {
+	for _, u := range b.uses {
+		if u.Options.RateLimit.Count > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // HasAllOf reports whether the book has each limit of a trigger.
 func (b *Book) HasAllOf(trigger string) bool {
 	return len(b.LimitsOf(trigger)) == len(b.names[KindOf(trigger)])

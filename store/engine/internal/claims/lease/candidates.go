@@ -17,7 +17,7 @@ import (
 // readCandidates begins a round. It locks the triggers, drops those that it can't lock, and fills the lanes of the others.
 func (c *claim) readCandidates(ctx context.Context, tx driver.Tx) error {
 	lock := jobqueue.LockQueueTrigger
-	if c.skipsLocks() {
+	if c.skipsTriggers() {
 		lock = jobqueue.LockTriggerIfFree
 	}
 	locked := table.Find(lock)

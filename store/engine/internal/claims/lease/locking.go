@@ -59,7 +59,7 @@ func (c *claim) chooseLocking(tx driver.Tx, best locking, hasCounted bool) error
 	c.server = server
 	c.lot = rand.Float64()
 	switch queues := c.queueNames(); {
-	case best == lockAtCommit && !slices.ContainsFunc(c.triggers, c.needsLock):
+	case best == lockAtCommit && !slices.ContainsFunc(c.triggers, c.needsLock) && !slices.ContainsFunc(c.triggers, c.hasSmallLimit):
 		c.locking = lockAtCommit
 		c.countFreeSlots()
 		server.Enqueue(nil)
@@ -89,6 +89,13 @@ func (c *claim) isNearLimit(t *claimTrigger) bool {
 	return !t.IsUnlimited() && (isChosen || t.Leases+c.request.Max >= limit-limit/8)
 }
 
+// hasSmallLimit reports whether a few claims of this size could exceed a trigger's limit together, as after a burst of jobs. With
+// lockAtCommit, all but the first of them would fail, and the server would log an error for each.
+func (c *claim) hasSmallLimit(t *claimTrigger) bool {
+	const leastClaims = 48 // so the last eighth of the limit has room for six
+	return !t.IsUnlimited() && search.SettingsOf(t.QueueTriggerRow).LiveLeases/leastClaims < c.request.Max
+}
+
 // queueNames returns what the claim waits for: the named limits of its triggers, and the triggers that have none. It returns nil if these
 // are too many.
 func (c *claim) queueNames() (names []string) {
@@ -109,8 +116,13 @@ func (c *claim) queueNames() (names []string) {
 	return names
 }
 
-// skipsLocks reports whether the claim leaves out the triggers and limits that others have locked.
-func (c *claim) skipsLocks() bool { return c.locking == lockIfFree && c.request.Wait > 0 }
+// skipsTriggers reports whether the claim leaves out the triggers that others have locked. With lockInQueue it waits for them, because
+// the same round trip locks their first jobs. The holder would then pass over these jobs, and take later ones.
+func (c *claim) skipsTriggers() bool { return c.locking == lockIfFree && c.request.Wait > 0 }
+
+// skipsLimits is the same for named limits. A claim with lockInQueue has waited for the other claims already. So the holder is probably
+// a user's transaction, and a wait for that would hold up the queues of all the claim's triggers.
+func (c *claim) skipsLimits() bool { return c.request.Wait > 0 }
 
 // readWithoutTriggers is [claim.readCandidates] for lockAtCommit. The triggers' rows are those of the search.
 func (c *claim) readWithoutTriggers(ctx context.Context, tx driver.Tx) error {
@@ -148,9 +160,15 @@ func (c *claim) prepareCommit() {
 		c.server.Require(c.assumptions())
 	}
 	// Others may read leases that a crash then undoes, because no handler has begun. They could act on a quarantine.
-	if c.locking != lockIfFree && len(c.claimed) > 0 && len(c.quarantined) == 0 && c.mayHaveRivals() {
+	if c.locking != lockIfFree && len(c.claimed) > 0 && len(c.quarantined) == 0 && c.mayHaveRivals() && !c.hasRate() {
 		c.server.UnlockEarly(&table.Find(lockOwnJob, schema.OccurrenceRowAt(c.lastLeased.Queue, c.lastLeased.Number)).Read)
 	}
+}
+
+// hasRate reports whether a rate limit counts the claim's jobs. Then it keeps its locks until it is on disk. While the disk stalls, the
+// next claims would otherwise go on taking tokens, and all their jobs would begin at once afterwards.
+func (c *claim) hasRate() bool {
+	return c.book.HasRate() || slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return t.RateLimit.Count > 0 })
 }
 
 // mayHaveRivals reports whether others are likely to wait for the claim's locks. A lone worker need not pay for a second commit. Rivals

@@ -33,7 +33,7 @@ func (c *claim) findExpectedLimits() limits.Pending {
 	if !c.batch.ExpectsRoom && c.locking != lockInQueue {
 		return limits.Pending{}
 	}
-	return c.book.FindExpected(c.skipsLocks(), func(kind string) (keys []string) {
+	return c.book.FindExpected(c.skipsLimits(), func(kind string) (keys []string) {
 		for _, t := range c.triggers {
 			if limits.KindOf(t.Trigger) != kind {
 				continue
@@ -56,7 +56,7 @@ func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
 	if c.book.IsEmpty() || !slices.ContainsFunc(c.triggers, func(t *claimTrigger) bool { return len(t.lane.Candidates) > 0 }) {
 		return nil
 	}
-	if err := c.book.Lock(ctx, tx, c.skipsLocks(), c.keysOf); err != nil {
+	if err := c.book.Lock(ctx, tx, c.skipsLimits(), c.keysOf); err != nil {
 		return err
 	}
 	for _, t := range c.triggers {
@@ -72,7 +72,7 @@ func (c *claim) lockLimits(ctx context.Context, tx driver.Tx) error {
 // catchUpWithLocks reads the time again in a claim that may have waited for a limit. A user's transaction can hold that for long. The
 // claims behind it would otherwise use the tokens of the times when they came, and start their jobs all at once.
 func (c *claim) catchUpWithLocks(ctx context.Context, tx driver.Tx) error {
-	if c.book.IsEmpty() || c.skipsLocks() {
+	if c.book.IsEmpty() || c.skipsLimits() {
 		return nil
 	}
 	return c.readTime(ctx, tx)

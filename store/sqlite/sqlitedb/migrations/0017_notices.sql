@@ -1,0 +1,1 @@
+-- This step changes nothing. On Postgres, the step of this number lets an insert into new_jobs wake the processes that take its rows.
