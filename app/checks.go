@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -77,9 +78,9 @@ func (s *Service) wantedConnections() int {
 	role := s.options.Role
 	hasAPI := role.servesAPI() && slices.ContainsFunc(s.servers, func(srv server) bool { return !srv.isAdmin })
 	hasConsumers := role.doesWork() && len(s.functions) > 0
-	jobs := s.options.Worker.Concurrency
-	if jobs == 0 {
-		jobs = occurrence.DefaultConcurrency
+	jobs := 0
+	for _, p := range s.pools() {
+		jobs += cmp.Or(p.slots, occurrence.DefaultConcurrency)
 	}
 	if hasAPI || hasConsumers || jobs >= smallestPool {
 		return smallestPool
@@ -158,7 +159,7 @@ func (c *checker) warn(ctx context.Context, found finding, place ops.Place) {
 
 // missingPart returns the warning if this service can't do the work of a place, or "".
 func (c *checker) missingPart(place ops.Place, kind string) string {
-	worker := jobstep.WorkerOf(c.Worker)
+	handles := func(p pool) bool { return slices.Contains(jobstep.WorkerOf(p.Worker).Triggers, kind) }
 	isOutbox := place.Kind == ops.RelayPlace
 	switch {
 	case isOutbox && c.options.Publisher == nil:
@@ -167,9 +168,9 @@ func (c *checker) missingPart(place ops.Place, kind string) string {
 		return warnKindLeftOut
 	case isOutbox:
 		return ""
-	case !slices.Contains(worker.Triggers, kind):
+	case !slices.ContainsFunc(c.pools(), handles):
 		return warnNoHandler
-	case !covers(worker.Scope, place.Scope):
+	case !covers(jobstep.WorkerOf(c.Worker).Scope, place.Scope):
 		return warnOtherQueue
 	}
 	return ""

@@ -46,7 +46,7 @@ type Options struct {
 	Keep time.Duration
 
 	// Retention has other times than Keep for some kinds of records. Its zero times take the value of Keep, except JobIDs: the ids
-	// of jobs are kept for ever unless you set that. Its Interval allows a later deletion, which costs the database less.
+	// that you give to jobs are kept for ever unless you set that. Its Interval allows a later deletion, which costs the database less.
 	Retention retention.Policy
 
 	// Role says which parts this process runs. The default is all of them.
@@ -131,12 +131,16 @@ func (o Options) policy() retention.Policy {
 		}
 		return 0
 	}
+	jobIDs := o.Retention.JobIDs
+	if jobIDs == Forever && period(o.Retention.Jobs) == 0 { // it only says that the ids of ticks stay, too
+		jobIDs = 0
+	}
 	return retention.Policy{
 		Answers:  period(o.Retention.Answers),
 		Inbox:    period(o.Retention.Inbox),
 		Jobs:     period(o.Retention.Jobs),
 		Effects:  period(o.Retention.Effects),
-		JobIDs:   period(cmp.Or(o.Retention.JobIDs, Forever)),
+		JobIDs:   jobIDs,
 		Interval: o.Retention.Interval,
 	}
 }

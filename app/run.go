@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ const windingUp = 5 * time.Second
 // Run stops the parts in stages, so that each can finish with the help of the later ones:
 //
 //  1. The servers of [Service.Serve] finish their requests, and the functions of [Service.Add] return.
-//  2. The worker finishes its jobs.
+//  2. The workers finish their jobs.
 //  3. The relay publishes the outbox messages that have been committed so far.
 //  4. The servers of [Service.ServeAdmin] stop.
 //
@@ -69,7 +70,7 @@ func (s *Service) Run(ctx context.Context) error {
 	s.health.isStopping.Store(true)
 	s.news().InfoContext(ctx, "app: the service is stopping")
 	intake.stop(max(s.options.StopTimeout, DefaultStopTimeout)) // gates and projections have that default of their own
-	handlers.stop(s.options.Worker.StopTimeout)
+	handlers.stop(max(s.options.Worker.StopTimeout, s.longestStop))
 	if outbox.isRunning() {
 		s.awaitOutbox(context.WithoutCancel(ctx))
 	}
@@ -96,7 +97,7 @@ func (s *Service) begin(ctx context.Context) error {
 		return &countersign.MalformedError{Field: "Service.Run", Reason: "was called twice: make a new service with app.New"}
 	}
 	s.hasBegun = true
-	if err := s.options.check(); err != nil {
+	if err := cmp.Or(s.options.check(), s.checkKinds()); err != nil {
 		return err
 	}
 	for _, srv := range s.servers {
@@ -112,11 +113,15 @@ func (s *Service) begin(ctx context.Context) error {
 
 // refuseLateHandlers makes a call of Handle the error of Run, until allow is called. The running worker would ignore that handler.
 func (s *Service) refuseLateHandlers() (allow func()) {
-	worker := jobstep.WorkerOf(s.Worker)
-	worker.TooLate = func(kind string) {
-		s.failure.set(&countersign.MalformedError{Field: fmt.Sprintf("Handle of %.80q", kind), Reason: "was called after Run: call it before"})
+	setHook := func(tooLate func(kind string)) {
+		for _, p := range s.pools() {
+			jobstep.WorkerOf(p.Worker).TooLate = tooLate
+		}
 	}
-	return func() { worker.TooLate = nil }
+	setHook(func(kind string) {
+		s.failure.set(&countersign.MalformedError{Field: fmt.Sprintf("Handle of %.80q", kind), Reason: "was called after Run: call it before"})
+	})
+	return func() { setHook(nil) }
 }
 
 // markForConsumers returns a context with the settings that a consumer takes from its service.
@@ -136,13 +141,19 @@ func (s *Service) startWork(intake, handlers, outbox *stage) {
 		s.publisher.Publisher = s.options.Publisher
 		outbox.start("the relay", relay.New(s.db, &s.publisher, s.options.Relay).Run)
 	}
-	handlers.start("the worker", func(ctx context.Context) error {
-		err := s.Worker.Run(ctx)
-		if errors.Is(err, jobstep.ErrNoHandlers) { // a service need not have jobs
-			return nil
+	for i, p := range s.pools() {
+		name := "the worker"
+		if i > 0 {
+			name = fmt.Sprintf("worker %d of Service.NewWorker", i)
 		}
-		return err
-	})
+		handlers.start(name, func(ctx context.Context) error {
+			err := p.Run(ctx)
+			if errors.Is(err, jobstep.ErrNoHandlers) { // a service need not have jobs
+				return nil
+			}
+			return err
+		})
+	}
 	if pruned, canPrune := s.db.(retention.Store); canPrune && s.prunes() {
 		intake.start("retention", func(ctx context.Context) error {
 			return retention.Run(ctx, pruned, s.options.policy(), s.options.Logger)

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/observe"
@@ -15,7 +16,7 @@ import (
 
 // A Service runs the parts of one process. Make it with [New], set it up, and call [Service.Run] once.
 type Service struct {
-	// Worker handles jobs, schedules and flows. Give it your handlers before you call Run.
+	// Worker handles jobs, schedules and flows. Give it your handlers before you call Run. [Service.NewWorker] adds further workers.
 	Worker *occurrence.Worker
 
 	// Monitor reads what waits in the store. [Service.Alerts] uses it, and your metrics can share its reads.
@@ -32,6 +33,9 @@ type Service struct {
 	hasBegun  bool // Run was called, so the fields below no longer change
 	functions []func(context.Context) error
 	servers   []server
+
+	further     []pool        // of NewWorker
+	longestStop time.Duration // the greatest StopTimeout of these
 }
 
 // New returns a service on a store. It starts nothing and reads nothing. If an option is malformed, [Service.Run] returns the error.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
@@ -38,7 +39,7 @@ func declare(name, text string) error {
 	return &finalError{flowstore.Failure{Text: text, Names: []string{repeat.Beginning(name, longestName)}}}
 }
 
-// IsFinal reports whether err wraps an error from [NewError], [once.Refuse], [occurrence.Never] or ack.Never.
+// IsFinal reports whether err wraps an error from [NewError], [once.Refuse], [occurrence.Never], [occurrence.Discard] or ack.Never.
 func IsFinal(err error) bool {
 	_, isDeclared := errors.AsType[*finalError](err)
 	_, isRefused := errors.AsType[*once.RefusedError](err)
@@ -99,7 +100,18 @@ func appendNames(names []string, err error) []string {
 }
 
 // errSuspended is what a handler gets from each step once its run is over.
-var errSuspended = fmt.Errorf("flow: this run is suspended, and the flow goes on in a later one; return this error from the handler: %w", countersign.ErrRetryable)
+var errSuspended error = suspendedError{}
+
+type suspendedError struct{}
+
+func (suspendedError) Error() string {
+	return "flow: this run is suspended, and the flow goes on in a later one; return this error from the handler: " + countersign.ErrRetryable.Error()
+}
+
+// Is reports whether target is the error's kind, or the mark of a handler that only waits.
+func (suspendedError) Is(target error) bool {
+	return target == countersign.ErrRetryable || target == jobstep.ErrWaiting
+}
 
 // errHandlerReturned is what a goroutine gets from each step once its handler has finished.
 var errHandlerReturned = fmt.Errorf("flow: the step was not made, because its handler has returned: %w", countersign.ErrRefused)

@@ -38,6 +38,10 @@ var (
 
 	// Repeatable is for a [Step] that only reads. It saves a commit.
 	Repeatable Option = func(s *settings) { s.isRepeatable = true }
+
+	// Interruptible is for a long [Step] that has no undo and is not irreversible. If the flow is cancelled, the step's context ends with
+	// the cause [ErrCancelled], and the flow is undone when the function has returned. That attempt does not count.
+	Interruptible Option = func(s *settings) { s.isInterruptible = true }
 )
 
 // Attempts says how often a step or its undo is tried. The default is 10.
@@ -72,7 +76,7 @@ type settings struct {
 	orderKey  string
 	limitKey  string // of a child; if it is empty, the store gives the child that of its parent
 
-	isIrreversible, isOptional, isRepeatable bool
+	isIrreversible, isOptional, isRepeatable, isInterruptible bool
 
 	// undo makes the step u, which undoes one with this stored result.
 	undo  func(u *step, result []byte) error
@@ -115,6 +119,8 @@ func (s settings) check(kind flowstore.Kind) error {
 		return errors.New("is irreversible, and has an undo")
 	case s.isRepeatable && (kind != flowstore.KindStep || mayNotBeGivenUp):
 		return errors.New("can't be repeatable: that is for a Step that only reads")
+	case s.isInterruptible && (kind != flowstore.KindStep || mayNotBeGivenUp):
+		return errors.New("can't be interruptible: that is for a Step that has no undo and is not irreversible")
 	case s.isOptional && kind == flowstore.KindStep && mayNotBeGivenUp:
 		return errors.New("can't be optional: it has an undo or is irreversible, and a failed attempt may have had its effect")
 	case kind == flowstore.KindChild && s.isOptional:

@@ -80,11 +80,16 @@ func (s *step) attemptStep(do stepFunc) error {
 	function := s.function(key)
 	isRepeatable := s.isRepeatable
 	isRisky := s.HasUndo || s.IsIrreversible
-	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (any, error) {
+	ctx, stopWatching := s.watchCancellation()
+	result, err := callAside(ctx, s, func(ctx context.Context) (any, error) {
 		result, err := f.intercept(function, func() (any, error) { return do(ctx, key) })
 		isCutOff := (ctx.Err() != nil && !isRepeatable) || (isRisky && jobstep.IsTimeout(err))
 		return result, distrust(err, isCutOff)
 	})
+	if cancellation := stopWatching(); cancellation != nil && err != nil {
+		f.head.Cancel = cancellation
+		return f.suspend(verdict{givesWay: true})
+	}
 	if err != nil {
 		return s.fail(err)
 	}

@@ -24,7 +24,7 @@ func GiveUpTrigger(trigger string) string { return trigger + jobstep.GiveUpSuffi
 // it had this handler has freed its order key, so the next job can come first.
 //
 // The first job stays quarantined. Its steps may have been undone, so a retry is refused with a
-// [*GivenUpError]. Cancel it once it needs no more attention. A job that is cancelled before it is
+// [*GivenUpError]. Cancel it once it needs no more attention, or set [JobOptions].CloseAfterGiveUp. A job that is cancelled before it is
 // quarantined is not compensated for.
 func (j *Job[Payload]) OnGiveUp(w *Worker, h func(ctx context.Context, p Payload, job Claimed, failed Occurrence) error) {
 	var compensate giveUpHandler
@@ -49,7 +49,7 @@ func (j untypedJob) onGiveUp(w *Worker, h giveUpHandler) {
 		return
 	}
 	w.compensated = append(w.compensated, j.trigger)
-	w.options[name] = JobOptions{Concurrency: j.options.Concurrency, Timeout: j.options.Timeout}
+	w.options[name] = JobOptions{Concurrency: j.options.Concurrency, Timeout: j.options.Timeout, CloseAfterGiveUp: j.options.CloseAfterGiveUp}
 	payloads := j.payloadReader()
 	w.Handle(name, func(ctx context.Context, job Claimed) error {
 		hadTime := !errors.Is(ctx.Err(), context.DeadlineExceeded)

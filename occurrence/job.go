@@ -76,6 +76,10 @@ type JobOptions struct {
 	// that the type lacks, and the type has a field that it lacks. Without this option, the first fails the attempt, and the second
 	// is only logged.
 	StrictPayload bool
+
+	// CloseAfterGiveUp cancels a quarantined job when its handler of [Job.OnGiveUp] has succeeded, in the same commit. The job then
+	// raises no alert any more, and retention deletes it as usual.
+	CloseAfterGiveUp bool
 }
 
 // Define returns a kind of job. name is its trigger: it is stored, so it must not change. Define stores
@@ -166,6 +170,10 @@ type RecordOptions struct {
 	// transaction has ended, so it sees your rows. Once it has begun, the key is free. If a waiting job
 	// stands in for yours, your ID is not stored.
 	UniqueKey string
+	// UntilEnded keeps the UniqueKey taken while the other job runs or waits for a retry, and while a flow sleeps or is held. It is free
+	// once that job is completed, quarantined or cancelled. A job that has begun may not see your rows, and one that records its own
+	// key is its own duplicate. Set it in all calls for that key. It can't go with Replace.
+	UntilEnded bool
 	// Replace cancels the waiting job with the UniqueKey, and records this one. With a Delay, that debounces. Without
 	// Delay and At, this job keeps the place of the other one in the queue and in their OrderKey.
 	Replace bool
@@ -217,22 +225,12 @@ func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOpt
 	if o == nil {
 		o = &RecordOptions{}
 	}
-	text, err := encodePayload(p)
+	record, err := j.newRecord(p, o)
 	if err != nil {
 		return Recorded{}, err
-	}
-	limitKey, err := jobstep.LimitKey(o.LimitKey, j.keyOf, p)
-	if err != nil {
-		return Recorded{}, err
-	}
-	record := Record{
-		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
-		Priority: o.Priority, OrderKey: o.OrderKey, UniqueKey: o.UniqueKey, Replace: o.Replace, MaxDelay: o.MaxDelay,
-		LimitKey: limitKey, DataSubject: o.DataSubject,
 	}
 	client := Client{queue: tx, scope: queueOf(o.Scope)}
 	if o.ID == "" {
-		record.IdempotencyID = rand.Text()
 		ctx = port.Mark(ctx, func(m *port.Marks) { m.FreshID = port.JobName{Trigger: j.trigger, ID: record.IdempotencyID} })
 	}
 	recorded, err := client.Record(ctx, record)
@@ -246,6 +244,27 @@ func (j untypedJob) record(ctx context.Context, tx Recorder, p any, o *RecordOpt
 		recorded.AlreadyRecorded = recorded.ID != ID(client.scope, j.trigger, record.IdempotencyID)
 	}
 	return recorded, err
+}
+
+// newRecord returns the record of a job. It makes up an id if the options have none.
+func (j untypedJob) newRecord(p any, o *RecordOptions) (Record, error) {
+	text, err := encodePayload(p)
+	if err != nil {
+		return Record{}, err
+	}
+	limitKey, err := jobstep.LimitKey(o.LimitKey, j.keyOf, p)
+	if err != nil {
+		return Record{}, err
+	}
+	record := Record{
+		Trigger: j.trigger, IdempotencyID: o.ID, Payload: text, NotBefore: o.At, Delay: o.Delay,
+		Priority: o.Priority, OrderKey: o.OrderKey, LimitKey: limitKey, DataSubject: o.DataSubject,
+		UniqueKey: o.UniqueKey, UntilEnded: o.UntilEnded, Replace: o.Replace, MaxDelay: o.MaxDelay,
+	}
+	if o.ID == "" {
+		record.IdempotencyID = rand.Text()
+	}
+	return record, nil
 }
 
 // Handle sets the worker's handler for these jobs. See [Handler] for what it returns. If a payload does

@@ -234,7 +234,11 @@ func (c Claimed) Complete(ctx context.Context, tx Queue) error {
 	if err := c.checkSteps(ctx, tx); err != nil {
 		return err
 	}
-	settled, err := tx.CompleteOccurrence(ctx, CompleteOccurrence{Scope: c.Scope, Lease: c.Lease})
+	req := CompleteOccurrence{Scope: c.Scope, Lease: c.Lease}
+	if host, hasWorker := jobstep.Of(c).Host().(flowHost); hasWorker {
+		req.ClosesGivenUp = host.t.completion().ClosesGivenUp
+	}
+	settled, err := tx.CompleteOccurrence(ctx, req)
 	if err == nil && settled.Already {
 		return &LeaseLostError{Lease: c.Lease, Current: c.Epoch, State: settled.State}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 )
 
-// A Ref names one job by the ID that you gave it in [RecordOptions]. Make one with [Job.Ref]. Its methods take the backend in which the
+// A Ref names one job by its id. Make one with [Job.Ref]. Its methods take the backend in which the
 // job was recorded, or a transaction of it.
 type Ref[Payload any] struct {
 	job   *Job[Payload]
@@ -26,7 +26,9 @@ type untypedRef struct {
 }
 
 // Ref returns the job with an id, in the default queue. It reads nothing. id is the ID of [RecordOptions], which a handler sees as
-// [Claimed].IdempotencyID.
+// [Claimed].IdempotencyID. If no job has that as its own, it is taken for the ID of a [Recorded], of a job of this kind and queue.
+//
+// An id is no permission: a duplicate gets the id of another caller's job. So check in the payload that the job is your caller's.
 func (j *Job[Payload]) Ref(id string) Ref[Payload] {
 	return Ref[Payload]{job: j, id: id, scope: countersign.DefaultScope()}
 }
@@ -52,7 +54,7 @@ type Status[Payload any] struct {
 // has deleted it because it was recorded without an ID. A job that a later one has replaced is [Cancelled], and the reason in its
 // CancelledBy names that one.
 //
-// The error is an [*UnknownOccurrenceError] if no job has this id. That is also so if its record was a duplicate of a waiting job
+// The error is an [*UnknownOccurrenceError] if no job has this id. That is also so for your own ID if its record was a duplicate of a job
 // with the same UniqueKey. If the payload does not fit the type, as described at [JobOptions].StrictPayload, the error is a
 // [*countersign.MalformedError], and the status has all other fields.
 func (r Ref[Payload]) Read(ctx context.Context, db Queue) (status Status[Payload], err error) {
@@ -70,6 +72,9 @@ func (r untypedRef) read(ctx context.Context, db Queue, job *Occurrence) (p any,
 		return nil, err
 	}
 	stored, err := db.ReadOccurrence(ctx, ReadOccurrence{Scope: r.scope, ID: r.storedID()})
+	if r.mayBeRecordedID(err) {
+		stored, err = r.readByRecordedID(ctx, db)
+	}
 	if err != nil {
 		return nil, r.describe(err)
 	}
@@ -111,14 +116,25 @@ func (r untypedRef) cancel(ctx context.Context, db Queue, reason string) error {
 	if err := r.check(ctx, db); err != nil {
 		return err
 	}
-	if isCompleting(ctx, r.storedID()) { // the cancellation would keep its own transaction from committing
+	err := r.cancelStored(ctx, db, r.storedID(), reason)
+	if r.mayBeRecordedID(err) {
+		if _, err = r.readByRecordedID(ctx, db); err == nil {
+			err = r.cancelStored(ctx, db, r.id, reason)
+		}
+	}
+	return r.describe(err)
+}
+
+// cancelStored takes the id under which the store knows the job.
+func (r untypedRef) cancelStored(ctx context.Context, db Queue, id, reason string) error {
+	if isCompleting(ctx, id) { // the cancellation would keep its own transaction from committing
 		return nil
 	}
 	operations, ok := db.(canceller)
 	if !ok {
-		return r.describe(&port.HiddenError{Remedy: port.Remedy(db)})
+		return &port.HiddenError{Remedy: port.Remedy(db)}
 	}
-	req := CancelOccurrence{Scope: r.scope, ID: r.storedID(), Operator: reserved.Application, Reason: reason}
+	req := CancelOccurrence{Scope: r.scope, ID: id, Operator: reserved.Application, Reason: reason}
 	err := repeatWhileUnknown(ctx, func() error {
 		_, err := operations.CancelOccurrence(ctx, req)
 		return err
@@ -127,7 +143,21 @@ func (r untypedRef) cancel(ctx context.Context, db Queue, reason string) error {
 	if hasEnded && finished.State == Cancelled {
 		return nil
 	}
-	return r.describe(err)
+	return err
+}
+
+// mayBeRecordedID reports whether a request has found no job with the id as its own, and the id has the form of a [Recorded].ID.
+func (r untypedRef) mayBeRecordedID(err error) bool {
+	_, isUnknown := errors.AsType[*UnknownOccurrenceError](err)
+	return isUnknown && checkID(r.scope, r.id) == nil
+}
+
+func (r untypedRef) readByRecordedID(ctx context.Context, db Queue) (Occurrence, error) {
+	job, err := db.ReadOccurrence(ctx, ReadOccurrence{Scope: r.scope, ID: r.id})
+	if err == nil && job.Trigger != r.job.trigger {
+		return Occurrence{}, &UnknownOccurrenceError{ID: r.id}
+	}
+	return job, err
 }
 
 func (r untypedRef) check(ctx context.Context, db Queue) error {
@@ -135,7 +165,7 @@ func (r untypedRef) check(ctx context.Context, db Queue) error {
 		return err
 	}
 	if r.id == "" {
-		return &countersign.MalformedError{Field: "job's id", Reason: "is empty: pass the ID that the job got in RecordOptions"}
+		return &countersign.MalformedError{Field: "job's id", Reason: "is empty: pass the ID that the job got in RecordOptions, or the one that Record has returned"}
 	}
 	return countersign.CheckIdentity("job's id", r.id)
 }

@@ -44,6 +44,10 @@ type Record struct {
 
 	// DataSubject replaces that of the context: see [RecordOptions].
 	DataSubject string `json:",omitzero"`
+
+	// UntilEnded makes the record a duplicate of the latest occurrence with its UniqueKey for as long as that is waiting or in
+	// progress: see [RecordOptions].
+	UntilEnded bool `json:",omitzero"`
 }
 
 // Check returns the first error in the record: a [*countersign.MalformedError], a
@@ -94,6 +98,10 @@ func (r Record) check() error {
 		return &countersign.MalformedError{Field: "record", Reason: "has both a delay and a time"}
 	case r.Replace && r.UniqueKey == "":
 		return &countersign.MalformedError{Field: "record", Reason: "is to replace another one, and has no unique key"}
+	case r.UntilEnded && r.UniqueKey == "":
+		return &countersign.MalformedError{Field: "record", Reason: "has UntilEnded, and no UniqueKey for it"}
+	case r.UntilEnded && r.Replace:
+		return &countersign.MalformedError{Field: "record", Reason: "has both UntilEnded and Replace, but a job that has begun can't be replaced"}
 	case r.MaxDelay < 0:
 		return &countersign.MalformedError{Field: "record's MaxDelay", Reason: "is negative"}
 	case r.MaxDelay > 0 && r.MaxDelay < time.Millisecond:
@@ -260,6 +268,9 @@ func (r RenewLease) Check() error {
 type CompleteOccurrence struct {
 	Scope countersign.Scope
 	Lease Lease
+
+	// ClosesGivenUp also cancels the quarantined occurrence for which this one compensates, if there is one: see [JobOptions].
+	ClosesGivenUp bool `json:",omitzero"`
 }
 
 // Check returns the first error in the request.
@@ -278,12 +289,18 @@ type FailOccurrence struct {
 	// Hold says that the worker's code is at fault, and not the job: see [Occurrence].HeldSince. The attempt does not count. The
 	// job waits as long as it has been held so far, at least [FirstRetry] and at most [LongestRetry].
 	Hold bool `json:",omitzero"`
+
+	// Discard cancels the job instead of quarantining it: see [Discard]. It requires Never. A flow is held all the same.
+	Discard bool `json:",omitzero"`
 }
 
 // Check returns the first error in the request.
 func (r FailOccurrence) Check() error {
 	if r.Delay < 0 {
 		return &countersign.MalformedError{Field: "delay", Reason: "is negative"}
+	}
+	if r.Discard && !r.Never {
+		return &countersign.MalformedError{Field: "request", Reason: "is to discard a job, and lacks Never"}
 	}
 	if r.Hold && (r.Never || r.Delay > 0) {
 		return &countersign.MalformedError{Field: "request", Reason: "is to hold a job, and also has Never or a delay"}
@@ -301,6 +318,9 @@ type ReleaseOccurrence struct {
 	Delay time.Duration
 	// Until is an alternative to Delay, as a time of the store. Such a release never counts.
 	Until time.Time `json:",omitzero"`
+
+	// Uncounted says that a release with a Delay never counts either: see [Snooze].
+	Uncounted bool `json:",omitzero"`
 
 	// Throttles names a limit that pauses for Delay, but at most for [MaxThrottle]: see [Limit.Throttled]. A name that no worker has
 	// defined pauses nothing.

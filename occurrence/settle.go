@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -42,7 +43,10 @@ func (t *task) settle(out outcome) error {
 	case halt.Reason == jobstep.Sleeping, halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked, jobstep.IsMisfit(out.err):
 	case out.err != nil && t.steps.IsOutage():
 		t.log().Warn("worker: a job waits for the store, and no attempt counts", "error", fmt.Sprint(out.err))
-	case out.err != nil && (!isPostponed || t.logsPostponed):
+	case isPostponed && t.logsPostponed:
+		t.log().Info("worker: a job is postponed", "reason", fmt.Sprint(out.err))
+	case isPostponed, isDiscard(out.err):
+	case out.err != nil:
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
 	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, shortestReport)}
@@ -81,11 +85,13 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		const text = "a call that was in doubt has ended without a result"
 		err = t.failAttempt(ctx, text, false)
 	case out.err == nil:
-		_, err = t.queue.CompleteOccurrence(ctx, CompleteOccurrence{Scope: t.Scope, Lease: t.Lease})
+		err = t.complete(ctx)
 	case throttle != nil:
 		err = t.throttle(ctx, throttle)
 	case isEarly:
-		err = t.postpone(ctx, early.delay, out.err)
+		err = t.release(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: early.delay, Uncounted: early.isSnooze}, out.err)
+	case isDiscard(out.err):
+		err = t.discard(ctx, repeat.WithoutURLSecrets(out.err))
 	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case !isHopeless && t.steps.IsOutage() && !t.starvation.IsOwnFault():
@@ -95,6 +101,42 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		err = t.postpone(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), FirstRetry, out.err)
 	default:
 		err = t.failAttempt(ctx, repeat.WithoutURLSecrets(out.err), isHopeless)
+	}
+	return err
+}
+
+// isUnsupported reports whether a request was refused for another reason than its lease. An older server or an adapter does that if it
+// doesn't know a field. The job must not stay claimed then, so the caller sends the request again without that field.
+func isUnsupported(err error) bool {
+	_, isLost := errors.AsType[*LeaseLostError](err)
+	_, isGone := errors.AsType[*UnknownOccurrenceError](err)
+	return errors.Is(err, countersign.ErrRefused) && !isLost && !isGone
+}
+
+func (t *task) complete(ctx context.Context) error {
+	req := t.completion()
+	_, err := t.queue.CompleteOccurrence(ctx, req)
+	if req.ClosesGivenUp && isUnsupported(err) {
+		t.log().Warn("worker: a compensated job could not be closed, so it stays quarantined", "error", err)
+		req.ClosesGivenUp = false
+		_, err = t.queue.CompleteOccurrence(ctx, req)
+	}
+	return err
+}
+
+func (t *task) completion() CompleteOccurrence {
+	isCompensation := strings.HasSuffix(t.Trigger, jobstep.GiveUpSuffix)
+	return CompleteOccurrence{Scope: t.Scope, Lease: t.Lease, ClosesGivenUp: isCompensation && t.options[t.Trigger].CloseAfterGiveUp}
+}
+
+func (t *task) discard(ctx context.Context, reason string) error {
+	result, err := t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: reason, Never: true, Discard: true})
+	if isUnsupported(err) {
+		t.log().Warn("worker: a job could not be discarded", "error", err)
+		return t.failAttempt(ctx, reason, true)
+	}
+	if err == nil && result.State == Quarantined { // a wrapper has left the field out
+		t.logQuarantine(reason)
 	}
 	return err
 }
@@ -116,10 +158,14 @@ func (t *task) postpone(ctx context.Context, delay time.Duration, cause error) e
 // release sends the request of a postponement.
 func (t *task) release(ctx context.Context, req ReleaseOccurrence, cause error) error {
 	result, err := t.queue.ReleaseOccurrence(ctx, req)
-	_, isLost := errors.AsType[*LeaseLostError](err)
-	if req.Throttles != "" && errors.Is(err, countersign.ErrRefused) && !isLost { // by a server: the job must not stay claimed for that
+	switch {
+	case req.Throttles != "" && isUnsupported(err):
 		t.log().Warn("worker: a limit could not be paused, so only this job waits", "error", err)
 		req.Throttles = ""
+		result, err = t.queue.ReleaseOccurrence(ctx, req)
+	case req.Uncounted && isUnsupported(err):
+		t.log().Warn("worker: a snooze counts as a postponement", "error", err)
+		req.Uncounted = false
 		result, err = t.queue.ReleaseOccurrence(ctx, req)
 	}
 	if err == nil && result.State == Quarantined {

@@ -55,7 +55,7 @@ type WorkerOptions struct {
 	// on Postgres also when an insert wakes it. With this option, a worker needs no handler.
 	TakeNewJobs bool
 
-	Middleware []func(Handler) Handler // the first one is called first
+	Middleware []func(Handler) Handler // the first one is called first; see [IsFailure]
 	Logger     *slog.Logger            // for failed attempts, quarantines and errors of the database; nil is [slog.Default]
 }
 
@@ -63,7 +63,8 @@ type WorkerOptions struct {
 // make its effects idempotent: see [Claimed.Effect]. It returns
 //
 //   - nil if the work is done,
-//   - [NotYet] if it is too early: the attempt doesn't count,
+//   - [NotYet] or [Snooze] if it is too early: the attempt doesn't count,
+//   - [Discard] if the work has become pointless: the job ends without an alert,
 //   - [Limit.Throttled] if other jobs should wait too,
 //   - [Never] if trying again can't help: the occurrence is quarantined at once. The same holds for
 //     [github.com/countersign/countersign/once.Refuse], and for the refusal that a once.Do in the handler returns,
@@ -154,27 +155,6 @@ func (w *Worker) handlePayloads(payloads payloadReader, h payloadHandler) {
 		return h(ctx, p, o)
 	})
 }
-
-type notYet struct {
-	delay time.Duration
-	err   error
-}
-
-func (e *notYet) Error() string { return fmt.Sprintf("not before %v: %v", e.delay, e.err) }
-func (e *notYet) Unwrap() error { return countersign.WithoutKind(e.err) }
-
-// Is reports whether target is the error's kind: so metrics don't count a postponed occurrence as failed.
-func (e *notYet) Is(target error) bool { return target == countersign.ErrRetryable }
-
-// NotYet returns an error with which a handler postpones the occurrence. The attempt does not count.
-// reason is only logged.
-func NotYet(delay time.Duration, reason error) error {
-	return &notYet{delay: max(delay, time.Millisecond), err: reason}
-}
-
-// Never returns an error with which a handler quarantines the occurrence at once, because a retry can't succeed.
-// Never(nil) is nil.
-func Never(err error) error { return runner.Never(err) }
 
 // LeaseExpiredError is the [context.Cause] in a handler if the worker could not renew the lease in time, or if a remote worker has lost the
 // connection to its server. Return from the handler. The error matches [countersign.ErrRetryable].

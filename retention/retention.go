@@ -27,6 +27,9 @@ type Policy struct {
 	// JobIDs is for the ids of pruned and erased jobs and flows, since they were completed or cancelled. After that the job is
 	// unknown, and recording its id again runs it again, with the same idempotency keys. So choose a time after which nobody repeats
 	// an id. It needs Jobs, and can't be shorter.
+	//
+	// With 0, the ticks of schedules lose their ids together with their jobs, because nobody can record such an id again. To keep these
+	// for ever too, set the greatest duration, which is app.Forever.
 	JobIDs time.Duration
 
 	// Interval is the time between two passes of [Run] over a kind of record, so a record is deleted up to that much after its time.

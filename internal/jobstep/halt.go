@@ -2,6 +2,7 @@ package jobstep
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
@@ -106,3 +107,6 @@ func (a *Attempt) FailIfUnread() {
 		_ = a.Fail(first)
 	}
 }
+
+// ErrWaiting matches the errors of a handler whose job or flow only waits.
+var ErrWaiting = errors.New("it waits")

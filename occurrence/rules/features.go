@@ -19,6 +19,9 @@ const (
 	GivingUp    Feature = "giving up"    // GivesUp in a claim's Definitions
 	OrderKeys   Feature = "order keys"   // a record's OrderKey
 	UniqueKeys  Feature = "unique keys"  // a record's UniqueKey, with Replace and MaxDelay
+
+	KeysUntilEnded Feature = "keys until ended"      // a record's UntilEnded, together with UniqueKeys
+	ClosingGivenUp Feature = "closing given-up jobs" // a completion's ClosesGivenUp, together with GivingUp
 )
 
 // flows is no feature that an adapter can have, because the requests of a flow's steps are not public.
@@ -43,11 +46,13 @@ func CheckRequest(req interface{ Check() error }, supported ...Feature) error {
 
 // remedies tell the user of an adapter which option has asked for a feature.
 var remedies = map[Feature]string{
-	NamedLimits: "leave out Limits and LimitKey",
-	GivingUp:    "leave out OnGiveUp",
-	OrderKeys:   "leave out OrderKey",
-	UniqueKeys:  "leave out UniqueKey",
-	flows:       "use a built-in backend, or one with a driver",
+	NamedLimits:    "leave out Limits and LimitKey",
+	GivingUp:       "leave out OnGiveUp",
+	OrderKeys:      "leave out OrderKey",
+	UniqueKeys:     "leave out UniqueKey",
+	KeysUntilEnded: "leave out UntilEnded",
+	ClosingGivenUp: "leave out CloseAfterGiveUp",
+	flows:          "use a built-in backend, or one with a driver",
 }
 
 // featuresOf returns the features that a request needs. The request can be a pointer.
@@ -63,6 +68,7 @@ func featuresOf(req any) (needed []Feature) {
 			need(NamedLimits, record.LimitKey != "")
 			need(OrderKeys, record.OrderKey != "")
 			need(UniqueKeys, record.UniqueKey != "")
+			need(KeysUntilEnded, record.UntilEnded)
 			need(flows, jobstep.IsFlow(record.Trigger))
 		}
 	case occurrence.ClaimOccurrences:
@@ -73,6 +79,8 @@ func featuresOf(req any) (needed []Feature) {
 		for _, definition := range r.Definitions {
 			need(GivingUp, definition.GivesUp)
 		}
+	case occurrence.CompleteOccurrence:
+		need(ClosingGivenUp, r.ClosesGivenUp)
 	case occurrence.ReleaseOccurrence:
 		need(NamedLimits, r.Throttles != "")
 	case occurrence.SetSchedule:

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -75,10 +76,15 @@ func DecideFail(i Item, r occurrence.FailOccurrence, limit int, now time.Time) (
 	switch {
 	case i.Failed && i.isOf(r.Lease):
 		return repeated(i)
+	case r.Discard && i.State == occurrence.Cancelled && i.isOf(r.Lease): // a cancellation of the running job would have raised its epoch
+		return repeated(i)
 	case !i.holds(r.Lease):
 		return i.giveBack(r.Lease)
 	case r.Hold:
 		return written(i.hold(r.Error, now))
+	case r.Discard && !jobstep.IsFlow(i.Trigger):
+		i.LastError = repeat.ErrorText(r.Error, occurrence.MaxErrorBytes)
+		return written(i.cancelForApplication("its handler has discarded it", now))
 	}
 	i = i.fail(r.Error, r.Never, limit, now)
 	if i.State == occurrence.Waiting && r.Delay > 0 && i.HeldSince.IsZero() {
@@ -145,7 +151,7 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 	if !i.holds(r.Lease) {
 		return i.giveBack(r.Lease)
 	}
-	if r.Delay > 0 && !jobstep.IsFlow(i.Trigger) {
+	if r.Delay > 0 && !r.Uncounted && !jobstep.IsFlow(i.Trigger) {
 		if i.Postponed >= occurrence.MaxPostponements {
 			return written(i.fail("it was postponed too often", false, limit, now))
 		}
@@ -215,4 +221,21 @@ func DecideCancel(i Item, r occurrence.CancelOccurrence, now time.Time) (Decisio
 	i.CancelledBy = occurrence.Act{Operator: r.Operator, Reason: r.Reason, At: now}
 	i.end(occurrence.Cancelled, now)
 	return written(i)
+}
+
+// cancelForApplication ends an item that no handler runs any more. That is not in the audit log, because no person has decided it.
+func (i Item) cancelForApplication(reason string, now time.Time) Item {
+	i.Failed = false
+	i.CancelledBy = occurrence.Act{Operator: reserved.Application, Reason: reason, At: now}
+	i.end(occurrence.Cancelled, now)
+	return i
+}
+
+// DecideClose decides about the item for which a completed one has compensated, if that request has ClosesGivenUp.
+func DecideClose(givenUp Item, now time.Time) Decision {
+	if givenUp.State != occurrence.Quarantined || givenUp.GivenUpAt.IsZero() {
+		return Decision{Item: givenUp}
+	}
+	closed := givenUp.cancelForApplication("it was given up, and its compensation has completed", now)
+	return Decision{Item: closed, Writes: true}
 }

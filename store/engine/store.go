@@ -181,7 +181,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		carrier:      port.Carry(p),
 		base:         base,
 	}
-	s.Retention = prune.New(h, s.Queues, s.Ledger)
+	s.Retention = prune.New(h, s.Ledger)
 	*p = storePort{operations{h.DB, sealer, s.Ledger, s.Queues, s.Relays}, s, opts.Connections}
 	return s
 }

@@ -31,6 +31,9 @@ type Store interface {
 	// Update is the request of the worker that runs a flow. It is refused with the queue's error unless the lease holds.
 	Update(ctx context.Context, req Update) (Updated, error)
 
+	// AwaitCancellation returns when a flow has a cancellation that will undo it, or with an error.
+	AwaitCancellation(ctx context.Context, flow Ref) (Cancellation, error)
+
 	// DeletePreviousRound deletes a batch of the round before the current one, under the worker's lease. The first request has no
 	// cursor, and the last one returns none. A worker does this before it ends a later round, so a flow has two rounds at most.
 	DeletePreviousRound(ctx context.Context, flow Ref, lease occurrence.Lease, cursor string) (next string, err error)

@@ -57,7 +57,11 @@ func (p *period) limit() time.Duration {
 }
 
 func (c *config) policy() retention.Policy {
-	return retention.Policy{Jobs: c.keep.limit(), JobIDs: c.keepJobIDs.limit(), Interval: time.Duration(c.pruneInterval)}
+	p := retention.Policy{Jobs: c.keep.limit(), JobIDs: c.keepJobIDs.limit(), Interval: time.Duration(c.pruneInterval)}
+	if p.Jobs > 0 { // then "forever" keeps the ids of ticks, too
+		p.JobIDs = time.Duration(c.keepJobIDs)
+	}
+	return p
 }
 
 func (c *config) checkRetention() error {

@@ -124,6 +124,9 @@ func (b *batch) cancel(f *openFlow, c flowstore.Cancellation) {
 	job.UncountedAttempts = max(job.UncountedAttempts, job.Attempt-(occurrence.DefaultAttemptLimit-1))
 	b.putJob(f, job) // also if that has changed nothing: see [batch.touch]
 	b.wake(f)
+	if job.State == occurrence.InProgress {
+		b.notify(cancelNotice(f.id))
+	}
 }
 
 // cancelChild cancels a child for its parent, unless it is too late for that. Before the undoing has begun, the parent asks only for

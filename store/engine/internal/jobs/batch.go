@@ -45,6 +45,8 @@ type queueRequest struct {
 	result occurrence.Settled
 	act    occurrence.Act // of an operator, or zero
 
+	closesGivenUp bool // see [occurrence.CompleteOccurrence]
+
 	isRemote  bool // the worker that settles is in another process
 	mustHurry bool // the batch has ended a job for whose order key another one waits
 
@@ -199,6 +201,9 @@ func executeQueues(known *txn.RowCache, keyMaker txn.KeyMaker) txn.ExecuteFunc[*
 			return err
 		}
 		if err := b.giveUp(ctx, tx, now); err != nil {
+			return err
+		}
+		if err := b.closeGivenUp(ctx, tx, now); err != nil {
 			return err
 		}
 		if err := b.unblockSuccessors(ctx, tx); err != nil {

@@ -5,6 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -24,6 +27,43 @@ func (b *queueBatch) giveUp(ctx context.Context, tx driver.Tx, now time.Time) er
 		failed = append(failed, jobqueue.FailedJob{Queue: queue.key, Item: i.Item})
 	}
 	return jobqueue.GiveUp(ctx, tx, failed, now)
+}
+
+// closeGivenUp follows the write of a batch. It cancels the jobs whose compensations have completed with ClosesGivenUp. These jobs have
+// passed their order keys on already, and take no slot.
+func (b *queueBatch) closeGivenUp(ctx context.Context, tx driver.Tx, now time.Time) error {
+	if !slices.ContainsFunc(b.requests, func(r *queueRequest) bool { return r.closesGivenUp }) {
+		return nil
+	}
+	ids := table.Find(jobqueue.NumberByID)
+	scopes := map[int64]countersign.Scope{}
+	for _, r := range b.requests {
+		if !r.closesGivenUp || !r.HasWrites || r.Err != nil {
+			continue
+		}
+		queue := b.queues[r.scope]
+		compensation := queue.items[r.id]
+		kind := jobqueue.CompensatedKey(schema.QueueTriggerKey{Trigger: compensation.Trigger}).Trigger
+		scopes[queue.key] = r.scope
+		ids.Add(schema.IDRow{Queue: queue.key, ID: schema.IDOf(occurrence.ID(r.scope, kind, compensation.IdempotencyID))})
+	}
+	if err := tx.Read(ctx, &ids.Read); err != nil {
+		return err
+	}
+	givenUp := table.Find(jobqueue.LockOccurrence)
+	for row := range ids.Each {
+		givenUp.Add(schema.OccurrenceRowAt(row.Queue, row.Number))
+	}
+	if err := tx.Read(ctx, &givenUp.Read); err != nil {
+		return err
+	}
+	closed := table.Update(schema.OccurrenceTable, jobqueue.MoveOccurrence)
+	for row := range givenUp.Each {
+		if d := queuerules.DecideClose(row.ToItem(scopes[row.Queue]), now); d.Writes {
+			closed.Add(schema.NewOccurrenceRow(row.Queue, d.Item, now))
+		}
+	}
+	return tx.Write(ctx, closed.Write)
 }
 
 func (queue *openQueue) needsGivingUp(i *openItem) bool {

@@ -20,7 +20,7 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	return jobprune.Prune(ctx, q.handle, req)
+	return jobprune.Prune(ctx, q.handle, req, false)
 }
 
 // EraseOccurrence implements [occurrence.Eraser].

@@ -14,10 +14,7 @@ import (
 // decideRelease is [queuerules.DecideRelease] for a caller that can have had a setback. That changes what operators see of the job,
 // but neither its due time nor its attempts.
 func decideRelease(i queuerules.Item, req occurrence.ReleaseOccurrence, setback jobwait.Setback, limit int, now time.Time) (queuerules.Decision, error) {
-	if setback.IsOutage && req.Delay > 0 { // a release with a time never counts
-		req.Until = now.Add(req.Delay)
-		req.Delay = 0
-	}
+	req.Uncounted = req.Uncounted || setback.IsOutage
 	d, err := queuerules.DecideRelease(i, req, limit, now)
 	if err != nil || d.Item.Failed { // it was postponed too often, which is a failure of its own
 		return d, err

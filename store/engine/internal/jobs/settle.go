@@ -32,12 +32,14 @@ func (q *Queues) CompleteOccurrence(ctx context.Context, req occurrence.Complete
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Settled{}, err
 	}
-	return q.settle(ctx, "complete", req.Scope, req.Lease, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
+	r := newSettlement(ctx, "complete", req.Scope, req.Lease, func(i queuerules.Item, _ occurrence.Settings, now time.Time) (queuerules.Decision, error) {
 		if flows.IsFlow(i) {
 			return queuerules.Decision{}, errFlowNotEnded
 		}
 		return queuerules.DecideComplete(i, req, now)
 	})
+	r.closesGivenUp = req.ClosesGivenUp
+	return q.executeSettlement(ctx, r)
 }
 
 // FailOccurrence implements [occurrence.Queue].
@@ -112,12 +114,16 @@ func (q *Queues) checkDryRun(dryRun port.Flag) error {
 
 // settle settles an occurrence for its worker.
 func (q *Queues) settle(ctx context.Context, op string, scope countersign.Scope, lease occurrence.Lease, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) (occurrence.Settled, error) {
+	return q.executeSettlement(ctx, newSettlement(ctx, op, scope, lease, rule))
+}
+
+func newSettlement(ctx context.Context, op string, scope countersign.Scope, lease occurrence.Lease, rule func(queuerules.Item, occurrence.Settings, time.Time) (queuerules.Decision, error)) *queueRequest {
 	r := &queueRequest{scope: scope, op: op, id: schema.IDOf(lease.ID), number: lease.Number, settle: rule}
 	if lease.WithoutFlows.IsSet() || port.MarksOf(ctx).WithoutFlows {
 		r.settle = refuseFlows(rule)
 		r.isRemote = true
 	}
-	return q.executeSettlement(ctx, r)
+	return r
 }
 
 // settleFor settles an occurrence for an operator.

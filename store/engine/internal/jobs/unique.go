@@ -18,13 +18,16 @@ import (
 // A record with a unique key locks the row of that key, and the job that holds it. So no claim takes that job before the
 // record's transaction has ended, and its handler sees what else the transaction has written.
 //
+// A record with UntilEnded is also a duplicate of the key's latest job while that runs or waits for a retry. It does not lock that job,
+// which a handler can hold for long. It need not: only an operator makes a job unfinished again, and the key's row keeps other records out.
+//
 // Jobs are claimed in the order of their numbers, and a replacement that is due at once keeps the place of the job that it replaces.
 // It takes the number before that job's, for which [jobqueue.AssignNumber] has left room. If that is used up, it goes to the end.
 // Giving it the same number would be exact, but others read a job's number before they lock its row, and would then change the
 // wrong job. Older releases could erase the replacement in that way.
 
 var (
-	holderAt = table.With(phaseAt, table.Show("queue_key number phase epoch recorded_at"))
+	holderAt = table.With(phaseAt, table.Show("queue_key number trigger_id phase idempotency_id epoch recorded_at"))
 	numberAt = table.With(phaseAt, table.Show("queue_key number"))
 )
 
@@ -36,6 +39,7 @@ type openKey struct {
 	holder *openItem // the latest job with it, or nil if that has begun
 	exists bool      // in the database
 	dirty  bool
+	begun  string // the id of the latest job with it, if that has begun and not ended
 
 	replacements uint64 // how many records may take the holder's place
 	room         uint64 // how many numbers directly before the holder's are known to be free
@@ -93,9 +97,12 @@ func (b *queueBatch) readUniqueKeys(ctx context.Context, tx driver.Tx) error {
 	holders := table.Find(jobqueue.LockOccurrence)
 	recordedAt := map[jobqueue.JobKey]time.Time{} // it never changes, so the locking read can leave it out
 	for row := range phases.Each {
-		if row.Epoch == 0 && row.Phase < schema.Leased {
+		switch {
+		case row.Epoch == 0 && row.Phase < schema.Leased:
 			recordedAt[jobqueue.KeyOf(row)] = row.RecordedAt
 			holders.Add(row)
+		case row.Phase <= schema.Leased:
+			byNumber[jobqueue.KeyOf(row)].begun = occurrence.ID(scopes[row.Queue], row.Trigger, row.IdempotencyID)
 		}
 	}
 	if err := tx.Read(ctx, &holders.Read); err != nil {
@@ -144,6 +151,9 @@ func (queue *openQueue) takeUniqueKey(added *openItem, record occurrence.Record,
 		return occurrence.Recorded{}, true
 	}
 	key := queue.uniqueKeys[uniqueKey{added.Trigger, added.UniqueKey}]
+	if id := queue.unfinishedWith(key); record.UntilEnded && id != "" {
+		return occurrence.Recorded{ID: id, AlreadyRecorded: true}, false
+	}
 	if holder := key.holder; holder != nil && holder.HoldsUniqueKey() {
 		if !record.Replace {
 			return occurrence.Recorded{ID: holder.ID, AlreadyRecorded: true}, false
@@ -167,6 +177,22 @@ func (queue *openQueue) takeUniqueKey(added *openItem, record occurrence.Record,
 		key.room = jobqueue.ReplacementRoom
 	}
 	return occurrence.Recorded{}, true
+}
+
+// unfinishedWith returns the id of the latest job with a key, or "" if that has ended. A claim can have taken the holder before it was
+// locked, and an earlier request of the batch can have settled the job.
+func (queue *openQueue) unfinishedWith(key *openKey) string {
+	latest := key.holder
+	if latest == nil && key.begun != "" {
+		latest = queue.items[schema.IDOf(key.begun)]
+	}
+	switch {
+	case latest == nil:
+		return key.begun
+	case latest.State == occurrence.Waiting, latest.State == occurrence.InProgress:
+		return latest.ID
+	}
+	return ""
 }
 
 // hasTakenPlace reports whether a new waiting job has taken the place of one that it replaces.

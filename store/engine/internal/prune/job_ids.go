@@ -5,7 +5,9 @@ import (
 	"encoding/json"
 	"math"
 	"strconv"
+	"time"
 
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -37,9 +39,18 @@ func (p *pruning) saveSweep(c sweepCursor) {
 	p.next.Second = string(text)
 }
 
+// periodOfIDs returns after how long the ids of jobs are deleted, or 0 for never. The greatest duration differs from 0 only in that it
+// keeps the ids of ticks, too.
+func periodOfIDs(p retention.Policy) time.Duration {
+	if p.JobIDs == math.MaxInt64 {
+		return 0
+	}
+	return p.JobIDs
+}
+
 // jobIDs deletes what is left of old pruned jobs.
 func (p *pruning) jobIDs(ctx context.Context) (end bool, err error) {
-	if p.policy.JobIDs == 0 {
+	if periodOfIDs(p.policy) == 0 {
 		return true, nil
 	}
 	step, err := jobprune.DeleteIDs(ctx, p.handle, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), prunedAtOnce)

@@ -9,7 +9,6 @@ import (
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/jobs/jobprune"
 	"github.com/countersign/countersign/store/engine/internal/jobs/workers"
 	"github.com/countersign/countersign/store/engine/internal/ledger"
@@ -27,7 +26,6 @@ type Retention struct {
 	handle *txn.Handle
 	db     driver.Driver
 	rows   *txn.RowCache
-	queues *jobs.Queues
 	ledger *ledger.Ledger
 
 	maxDeletes int // see [txn.Handle]
@@ -38,12 +36,11 @@ type Retention struct {
 }
 
 // New returns the retention of a handle, which must not be a joined one.
-func New(h *txn.Handle, queues *jobs.Queues, evidence *ledger.Ledger) *Retention {
+func New(h *txn.Handle, evidence *ledger.Ledger) *Retention {
 	return &Retention{
 		handle:     h,
 		db:         h.DB,
 		rows:       h.Rows,
-		queues:     queues,
 		ledger:     evidence,
 		maxDeletes: h.MaxDeletes,
 		runner:     rand.Text(),
@@ -187,7 +184,8 @@ func (p *pruning) jobs(ctx context.Context) (end bool, err error) {
 	queue := found.Queue
 	full := false
 	for _, state := range found.States {
-		n, err := p.queues.PruneOccurrences(ctx, occurrence.PruneOccurrences{Scope: queue.Scope, State: state, Age: p.policy.Jobs, Limit: prunedAtOnce})
+		req := occurrence.PruneOccurrences{Scope: queue.Scope, State: state, Age: p.policy.Jobs, Limit: prunedAtOnce}
+		n, err := jobprune.Prune(ctx, p.handle, req, p.policy.JobIDs == 0)
 		if err != nil {
 			return false, err
 		}

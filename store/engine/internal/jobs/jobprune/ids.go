@@ -30,7 +30,9 @@ func (b *pruneBatch) findFreeIDs(ctx context.Context, jobs []*endedJob) error {
 	for _, j := range jobs {
 		hasExpired := b.expiresIDs && j.isPruned() && j.row.At <= b.cut
 		parent, isChild := parentOf(j.row)
-		j.isIDFree = hasExpired || ((j.idRow.IsGenerated || isChild) && !j.isErased())
+		_, _, isTick := parseTickID(j.row.IdempotencyID)
+		isUnrepeatable := j.idRow.IsGenerated || isChild || (isTick && b.freesTicks)
+		j.isIDFree = hasExpired || (isUnrepeatable && !j.isErased())
 		compensated := jobqueue.CompensatedKey(j.row.QueueTrigger()).Trigger
 		switch {
 		case !j.isIDFree || j.idRow.IsGenerated:

@@ -18,7 +18,7 @@ import (
 // Pruning deletes the payload, the errors and the steps of a job that has ended. It deletes both rows of the job instead if the id is
 // free, which means that nobody needs it to recognise a repetition:
 //
-//   - A generated id is free at once.
+//   - A generated id is free at once. So is that of a tick which its schedule has moved past, unless the policy has a time for ids.
 //   - The id of a child is free when its parent is old enough to be pruned, since only a run of the parent records it.
 //   - Any other id, and that of an erased job, is free when it has expired: see [DeleteIDs].
 //
@@ -34,8 +34,9 @@ var endedAfter = table.NewQuery(schema.OccurrenceTable, "queue_key trigger_id ph
 // candidateColumns are what pruning must know of a job before it locks it.
 const candidateColumns = "queue_key number trigger_id phase at idempotency_id epoch acts"
 
-// Prune prunes the old jobs of a queue, and returns how many. The caller has checked the request.
-func Prune(ctx context.Context, h *txn.Handle, req occurrence.PruneOccurrences) (count int, err error) {
+// Prune prunes the old jobs of a queue, and returns how many. The caller has checked the request. freesTicks says that the ids of ticks are
+// free at once.
+func Prune(ctx context.Context, h *txn.Handle, req occurrence.PruneOccurrences, freesTicks bool) (count int, err error) {
 	if err := h.DB.Writable(ctx); err != nil { // also if there is nothing to prune
 		return 0, err
 	}
@@ -49,6 +50,7 @@ func Prune(ctx context.Context, h *txn.Handle, req occurrence.PruneOccurrences) 
 	}
 	const most = 1_000
 	p := newPruner(h, req.Scope, now.Add(-req.Age).UnixMicro())
+	p.freesTicks = freesTicks
 	old, err := p.findOldest(ctx, known.Triggers, jobqueue.PhasesOf[req.State][0], cmp.Or(req.Limit, most))
 	if err != nil {
 		return 0, err
@@ -70,6 +72,7 @@ type pruner struct {
 	scope      countersign.Scope
 	cut        int64 // jobs that had ended by this time are old; in µs
 	expiresIDs bool  // the ids of old jobs have expired
+	freesTicks bool  // see [Prune]
 
 	// What has committed.
 	isDone  map[uint64]bool // the numbers of the jobs that are pruned or deleted
