@@ -165,7 +165,7 @@ var commands = []command{
 			f.Var(&o.answers, "answers", "delete answers of once.Do after this `time`, as in 30d or 4w, or before a date; 0 keeps them.\nA retry of an HTTP request that comes later is handled like a new request")
 			f.Var(&o.inbox, "inbox", "delete inbox records of owners after this `time`; 0 keeps them")
 			f.Var(&o.jobs, "jobs", "delete payloads and errors of ended jobs after this `time`; 0 keeps them")
-			f.Var(&o.jobIDs, "job-ids", "delete the ids that pruned jobs leave behind after this `time`; 0 keeps them.\nA job that is recorded with the same id later runs again")
+			f.Var(&o.jobIDs, "job-ids", "delete the ids that pruned jobs leave behind after this `time`; 0 keeps all but those of ticks.\nA job that is recorded with the same id later runs again")
 			f.Var(&o.effects, "effects", "delete published outbox messages after this `time`; 0 keeps them. Only if their ids are never used again")
 		},
 	},
