@@ -68,6 +68,9 @@ func (c *Client) record(ctx context.Context, req occurrence.RecordOccurrences, m
 			return wire.DecodeRecorded(reply, refused)
 		},
 	}.Do(ctx, c.conn)
+	if wire.IsUnknownField(err) && slices.ContainsFunc(m.Records, (*pb.Record).GetUntilEnded) {
+		return nil, &store.UnsupportedError{Capability: "UntilEnded at this server: upgrade all servers before you use it"}
+	}
 	if wire.IsUnknownField(err) && slices.ContainsFunc(m.Records, func(r *pb.Record) bool { return r.DataSubject != "" }) {
 		return nil, &store.UnsupportedError{Capability: "data subjects at this server: upgrade all servers before you name them"}
 	}

@@ -59,7 +59,7 @@ func (c *config) flags() *flag.FlagSet {
 	f.StringVar(&c.keys, "keys", "", "the `database` that has the keys of personal data (default $COUNTERSIGN_KEYS)")
 	f.StringVar(&c.keysTables, "keys-tables", "", "the `name` that -tables would be for the database of -keys")
 	f.Var(&c.keep, "keep", "how long finished jobs are kept: a `time` such as 30d, or forever")
-	f.Var(&c.keepJobIDs, "keep-job-ids", "the `time` after which a finished job's id is deleted too, so that it can run again (default forever)")
+	f.Var(&c.keepJobIDs, "keep-job-ids", "the `time` after which a finished job's id is deleted too, so that it can run again, or forever; by default, ids are kept for ever, but those of schedules' ticks are deleted with their jobs")
 	f.Var(&c.pruneInterval, "prune-interval", "the `time` between two passes of retention, by which a deletion can be late (default at most 1d)")
 	f.StringVar(&c.listen, "listen", defaultAddress, "the `address` to listen on; the port 0 is any free one")
 	f.StringVar(&c.tokensFile, "tokens", "", "the JSON `file` with each caller's name, token, scopes and rights; it is read again when it changes")

@@ -3,12 +3,15 @@ package main
 import (
 	"flag"
 	"os"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/app"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign/retention"
 )
 
 func TestMistakesAreRefusedWithARemedy(t *testing.T) {
@@ -58,6 +61,21 @@ func TestSecretInTheWrongPlaceIsNotPrinted(t *testing.T) {
 	assert.NotContains(t, short, "S3CRET")
 	assert.Contains(t, short, "-tokens must name a file")
 	assert.Contains(t, refusal(t, withToken, path), path, "a path is no secret")
+}
+
+func TestOnlyAnExplicitForeverKeepsTheIDsOfTicks(t *testing.T) {
+	t.Parallel()
+	for flags, want := range map[string]retention.Policy{
+		"-keep 30d":                           {Jobs: 30 * day},
+		"-keep 30d -keep-job-ids 60d":         {Jobs: 30 * day, JobIDs: 60 * day},
+		"-keep 30d -keep-job-ids forever":     {Jobs: 30 * day, JobIDs: app.Forever},
+		"-keep forever -keep-job-ids forever": {},
+		"-keep-job-ids forever":               {},
+	} {
+		c, err := parseConfig(append(strings.Fields(flags), "shop.db"), func(string) string { return token })
+		require.NoError(t, err, flags)
+		assert.Equal(t, want, c.policy(), flags)
+	}
 }
 
 // Nothing listens on these addresses.

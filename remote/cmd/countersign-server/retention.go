@@ -58,7 +58,7 @@ func (p *period) limit() time.Duration {
 
 func (c *config) policy() retention.Policy {
 	p := retention.Policy{Jobs: c.keep.limit(), JobIDs: c.keepJobIDs.limit(), Interval: time.Duration(c.pruneInterval)}
-	if p.Jobs > 0 { // then "forever" keeps the ids of ticks, too
+	if p.Jobs > 0 { // "forever" differs from the default, which frees the ids of ticks with their jobs
 		p.JobIDs = time.Duration(c.keepJobIDs)
 	}
 	return p

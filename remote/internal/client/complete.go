@@ -40,18 +40,23 @@ type batch struct {
 	err      error
 }
 
-// Complete completes a job, in one call with others of its worker that wait at the same time.
+// Complete completes a job, in one call with others of its worker that wait at the same time. A batch has only leases, so a
+// completion that closes a job is sent by itself. If an older server refuses that one, the others are not affected.
 func (c *Conn) Complete(ctx context.Context, req occurrence.CompleteOccurrence, m *pb.CompleteOccurrenceRequest) (occurrence.Settled, error) {
 	if err := c.Check(ctx); err != nil {
 		return occurrence.Settled{}, err
+	}
+	single := Call[*pb.CompleteOccurrenceRequest, *pb.Settled, occurrence.Settled]{
+		Request: req, Message: m, Send: Store.CompleteOccurrence, Decode: wire.DecodeSettled,
+	}
+	if req.ClosesGivenUp {
+		return single.Do(ctx, c)
 	}
 	key := laneKey{req.Scope, req.Lease.Worker}
 	b, place := c.join(ctx, key, m.GetLease())
 	if place == alone {
 		defer c.finish(key, b)
-		return Call[*pb.CompleteOccurrenceRequest, *pb.Settled, occurrence.Settled]{
-			Request: req, Message: m, Send: Store.CompleteOccurrence, Decode: wire.DecodeSettled,
-		}.Do(ctx, c)
+		return single.Do(ctx, c)
 	}
 	select {
 	case <-b.done:

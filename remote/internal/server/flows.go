@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 )
@@ -16,10 +17,11 @@ func (c *call) signalFlow(ctx context.Context, m *pb.SignalFlowRequest) (*pb.Sig
 	if err := c.admit(req.Flow.Scope, req); err != nil {
 		return nil, err
 	}
-	requests, err := facade.ReachFlow(ctx, c.db.Store, req.Flow)
+	requests, flow, err := c.reachFlow(ctx, req.Flow)
 	if err != nil {
 		return nil, err
 	}
+	req.Flow = flow
 	isDuplicate, err := requests.Send(ctx, req)
 	if limit, isLimit := errors.AsType[*countersign.LimitError](err); isLimit { // the request itself has passed its check
 		return nil, &wire.FlowFullError{Limit: *limit}
@@ -27,7 +29,7 @@ func (c *call) signalFlow(ctx context.Context, m *pb.SignalFlowRequest) (*pb.Sig
 	if err != nil {
 		return nil, err
 	}
-	return &pb.SignalFlowResponse{FlowId: req.Flow.ID, AlreadySent: isDuplicate}, nil
+	return &pb.SignalFlowResponse{FlowId: m.GetFlowId(), AlreadySent: isDuplicate}, nil
 }
 
 func (c *call) cancelFlow(ctx context.Context, m *pb.CancelFlowRequest) (*pb.CancelFlowResponse, error) {
@@ -36,14 +38,15 @@ func (c *call) cancelFlow(ctx context.Context, m *pb.CancelFlowRequest) (*pb.Can
 	if err := c.admitAct(req.Flow.Scope, req); err != nil {
 		return nil, err
 	}
-	requests, err := facade.ReachFlow(ctx, c.db.Store, req.Flow)
+	requests, flow, err := c.reachFlow(ctx, req.Flow)
 	if err != nil {
 		return nil, err
 	}
+	req.Flow = flow
 	if err := requests.Cancel(ctx, req); err != nil {
 		return nil, err
 	}
-	return &pb.CancelFlowResponse{FlowId: req.Flow.ID}, nil
+	return &pb.CancelFlowResponse{FlowId: m.GetFlowId()}, nil
 }
 
 func (c *call) getFlowStatus(ctx context.Context, m *pb.GetFlowStatusRequest) (*pb.FlowStatus, error) {
@@ -51,11 +54,11 @@ func (c *call) getFlowStatus(ctx context.Context, m *pb.GetFlowStatusRequest) (*
 	if err := c.admit(flow.Scope, flow); err != nil {
 		return nil, err
 	}
-	requests, err := facade.ReachFlow(ctx, c.db.Store, flow)
+	requests, found, err := c.reachFlow(ctx, flow)
 	if err != nil {
 		return nil, err
 	}
-	status, err := requests.ReadStatus(ctx, flow)
+	status, err := requests.ReadStatus(ctx, found)
 	if err != nil {
 		return nil, err
 	}
@@ -70,13 +73,9 @@ func (c *call) getFlowResult(ctx context.Context, m *pb.GetFlowResultRequest) (*
 	if err := c.admit(flow.Scope, flow); err != nil {
 		return nil, err
 	}
-	requests, err := facade.ReachFlow(ctx, c.db.Store, flow)
-	if err != nil {
-		return nil, err
-	}
-	end, err := c.readEnd(ctx, requests, flow)
+	requests, found, end, err := c.readEnd(ctx, flow)
 	if err == nil && end == nil && wait > 0 {
-		end, err = c.awaitEnd(ctx, requests, flow, wait)
+		end, err = c.awaitEnd(ctx, requests, found, wait)
 	}
 	if err != nil {
 		return nil, err
@@ -84,15 +83,52 @@ func (c *call) getFlowResult(ctx context.Context, m *pb.GetFlowResultRequest) (*
 	return wire.EncodeFlowResult(end), nil
 }
 
+// reachFlow returns what carries out the requests about a flow, and the flow's name for those.
+func (c *call) reachFlow(ctx context.Context, flow facade.FlowRef) (facade.FlowRequests, facade.FlowRef, error) {
+	found, err := c.resolveFlow(ctx, flow)
+	if err != nil {
+		return nil, flow, err
+	}
+	requests, err := facade.ReachFlow(ctx, c.db.Store, found)
+	return requests, found, err
+}
+
+// resolveFlow replaces the id of a flow's job by the flow's own id. A start that was a duplicate by its unique key has returned only
+// the former. Any other id stays, and so does one that a flow has as its own.
+func (c *call) resolveFlow(ctx context.Context, flow facade.FlowRef) (facade.FlowRef, error) {
+	byJobID := occurrence.ReadOccurrence{Scope: flow.Scope, ID: flow.ID}
+	if isJobID := byJobID.Check() == nil; !isJobID {
+		return flow, nil
+	}
+	_, err := c.db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: flow.Scope, ID: flow.Job()})
+	if !isUnknownJob(err) {
+		return flow, err
+	}
+	job, err := c.db.ReadOccurrence(ctx, byJobID)
+	if err != nil && !isUnknownJob(err) {
+		return flow, err
+	}
+	found := facade.FlowRef{Scope: flow.Scope, Name: flow.Name, ID: job.IdempotencyID}
+	if found.Job() != flow.ID { // there is no such job, or it is of another kind
+		return flow, nil
+	}
+	return found, nil
+}
+
 // readEnd comes before each wait, so that "unfinished" is what the store has said, and not its silence. A long call has given its
 // memory back, so the read takes its own.
-func (c *call) readEnd(ctx context.Context, requests facade.FlowRequests, flow facade.FlowRef) (*facade.FlowEnd, error) {
+func (c *call) readEnd(ctx context.Context, flow facade.FlowRef) (requests facade.FlowRequests, found facade.FlowRef, end *facade.FlowEnd, err error) {
 	working := c.memory.reading.working
 	if err := acquire(ctx, working, readCost); err != nil {
-		return nil, err
+		return nil, flow, nil, err
 	}
 	defer working.Release(readCost)
-	return requests.ReadEnd(ctx, flow)
+	requests, found, err = c.reachFlow(ctx, flow)
+	if err != nil {
+		return nil, flow, nil, err
+	}
+	end, err = requests.ReadEnd(ctx, found)
+	return requests, found, end, err
 }
 
 // awaitEnd waits as long as the request, the caller and the server allow. It returns nil if the flow has not ended by then.

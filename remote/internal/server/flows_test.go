@@ -286,3 +286,33 @@ func TestWaitForAFlowIsBounded(t *testing.T) {
 		})
 	}
 }
+
+func TestTheIDOfItsJobNamesAFlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := openChat(t)
+		r.run()
+		ask := func(call, name, id, fields string) string {
+			_, text := r.post(call, fmt.Sprintf(`{"flow": %q, "flowId": %q%s}`, name, id, fields))
+			return text
+		}
+		elsewhere := countersign.Scope{EventStore: home.EventStore, Namespace: "elsewhere"}
+		_, err := chat.Start(t.Context(), r.db, 1, &occurrence.RecordOptions{ID: "1", Scope: elsewhere})
+		require.NoError(t, err)
+		for _, call := range []string{"CancelFlow", "GetFlowStatus", "GetFlowResult"} {
+			assert.Contains(t, ask(call, "other", r.job, ""), "unknown_flow", "the id is of another kind")
+			assert.Contains(t, ask(call, "chat", occurrence.ID(elsewhere, chat.Trigger(), "1"), ""), "unknown_flow", "the id is of another queue")
+		}
+
+		assert.JSONEq(t, fmt.Sprintf(`{"flowId": %q, "status": "1"}`, r.job), ask("GetFlowStatus", "chat", r.job, ""))
+		assert.Contains(t, ask("SignalFlow", "chat", r.job, `, "signal": "said", "signalId": "a", "payload": "\"hello\""`), r.job)
+		r.run()
+		assert.Contains(t, r.ask("GetFlowStatus", ""), `"2"`)
+		assert.Contains(t, ask("CancelFlow", "chat", r.job, ""), r.job)
+		r.run()
+		assert.Contains(t, ask("GetFlowResult", "chat", r.job, ""), "cancelled")
+
+		_, err = chat.Start(t.Context(), r.db, 1, &occurrence.RecordOptions{ID: r.job})
+		require.NoError(t, err)
+		assert.Contains(t, ask("GetFlowResult", "chat", r.job, ""), "unfinished", "a flow's own id wins")
+	})
+}

@@ -10,9 +10,11 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
+	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"github.com/countersign/countersign/store"
 )
@@ -68,5 +70,50 @@ func TestForgedLeaseDoesNotReachAFlowBehindAWrapper(t *testing.T) {
 		_, err = c.RecordEffectReceipt(t.Context(), step)
 		require.ErrorContains(t, err, "only a worker with access to the database")
 		assert.Equal(t, before, readJob(t, db, home, flow.ID))
+	})
+}
+
+func TestTheRightToWorkDiscardsAndClosesOnlyItsOwnJobs(t *testing.T) {
+	inBubbles(t, func(t *testing.T, p protocol) {
+		db := newStore(t)
+		worker := serve(t, db).as(p, Caller{Name: "worker", Scopes: []countersign.Scope{home}, Rights: []Right{Work}})
+		claim := func() string {
+			req := occurrence.ClaimOccurrences{Scope: home, Worker: "w", Triggers: []string{occurrence.GiveUpTrigger("mail")}}
+			claimed, err := db.ClaimOccurrences(t.Context(), req)
+			require.NoError(t, err)
+			require.Len(t, claimed, 1)
+			return wire.EncodeLease(home, claimed[0].Lease)
+		}
+		mail := occurrence.Define[int]("mail", occurrence.JobOptions{})
+		definitions := map[string]occurrence.Definition{"mail": {GivesUp: true}}
+		begin := func(id string) (job, lease string) {
+			_, err := mail.Record(t.Context(), db, 1, &occurrence.RecordOptions{ID: id})
+			require.NoError(t, err)
+			req := occurrence.ClaimOccurrences{Scope: home, Worker: "w", Triggers: []string{"mail"}, Definitions: definitions}
+			claimed, err := db.ClaimOccurrences(t.Context(), req)
+			require.NoError(t, err)
+			require.Len(t, claimed, 1)
+			return claimed[0].ID, wire.EncodeLease(home, claimed[0].Lease)
+		}
+		fail := func(id string, discards bool) (job string) {
+			job, lease := begin(id)
+			_, err := worker.FailOccurrence(t.Context(), &pb.FailOccurrenceRequest{Lease: lease, Never: true, Discard: discards})
+			require.NoError(t, err)
+			return job
+		}
+		closeWith := func(lease string) {
+			_, err := worker.CompleteOccurrence(t.Context(), &pb.CompleteOccurrenceRequest{Lease: lease, ClosesGivenUp: true})
+			require.NoError(t, err)
+		}
+
+		discarded, compensated, other := fail("discarded", true), fail("compensated", false), fail("other", false)
+		closeWith(claim())
+		plain, lease := begin("plain")
+		closeWith(lease)
+
+		assert.Equal(t, occurrence.Cancelled, readJob(t, db, home, discarded).State)
+		assert.Equal(t, occurrence.Cancelled, readJob(t, db, home, compensated).State)
+		assert.Equal(t, occurrence.Quarantined, readJob(t, db, home, other).State)
+		assert.Equal(t, occurrence.Completed, readJob(t, db, home, plain).State)
 	})
 }

@@ -43,6 +43,7 @@ func encodeRecord(r occurrence.Record) *pb.Record {
 		MaxDelay:      EncodeDuration(r.MaxDelay),
 		LimitKey:      r.LimitKey,
 		DataSubject:   Text(r.DataSubject),
+		UntilEnded:    r.UntilEnded,
 	}
 }
 
@@ -68,6 +69,7 @@ func (d *decoder) record(m *pb.Record) occurrence.Record {
 		MaxDelay:      d.duration("max delay", m.GetMaxDelay()),
 		LimitKey:      m.GetLimitKey(),
 		DataSubject:   m.GetDataSubject(),
+		UntilEnded:    m.GetUntilEnded(),
 	}
 }
 
@@ -88,6 +90,7 @@ func BatchOf(m *pb.RecordOccurrenceRequest) *pb.RecordOccurrencesRequest {
 		IdIsRandom:    m.GetIdIsRandom(),
 		LimitKey:      m.GetLimitKey(),
 		DataSubject:   m.GetDataSubject(),
+		UntilEnded:    m.GetUntilEnded(),
 	}
 	return &pb.RecordOccurrencesRequest{Scope: m.GetScope(), Records: []*pb.Record{record}, Cause: m.GetCause()}
 }

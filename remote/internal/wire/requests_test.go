@@ -64,6 +64,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 	sendRequests(t, c, encodeRecords, wire.DecodeRecordOccurrences, occurrence.RecordOccurrences{Scope: queue, Records: []occurrence.Record{
 		{Trigger: "send", IdempotencyID: "1", Payload: []byte(" 1.0\n"), Kind: occurrence.Startup, NotBefore: lastTime, Priority: -occurrence.MaxPriority, OrderKey: "o", LimitKey: "l", DataSubject: "s"},
 		{Trigger: "send", IdempotencyID: "2", Payload: schema, Delay: math.MinInt64, UniqueKey: "u", Replace: true, MaxDelay: math.MaxInt64},
+		{Trigger: "send", IdempotencyID: "3", Payload: schema, UniqueKey: "u", UntilEnded: true},
 	}})
 	definition := occurrence.Definition{AttemptLimit: 2, LiveLeases: 3, RateLimit: occurrence.RateLimit{Count: 5, Period: time.Hour, Burst: 4}, GivesUp: true}
 	provider := occurrence.LimitDefinition{Name: "provider", LimitOptions: occurrence.LimitOptions{RateLimit: definition.RateLimit}}
@@ -79,12 +80,12 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		occurrence.ConfigureLimitKey{EventStore: "shop", Limit: "endpoint", Key: "k", Concurrency: 6, RateLimit: definition.RateLimit})
 	sendRequests(t, c, wire.EncodeRenewLease, wire.DecodeRenewLease, occurrence.RenewLease{Scope: queue, Lease: lease, Length: time.Minute})
 	sendRequests(t, c, wire.EncodeCompleteOccurrence, wire.DecodeCompleteOccurrence,
-		occurrence.CompleteOccurrence{Scope: application, Lease: occurrence.Lease{ID: jobID}})
+		occurrence.CompleteOccurrence{Scope: application, Lease: occurrence.Lease{ID: jobID}, ClosesGivenUp: true})
 	sendRequests(t, c, wire.EncodeFailOccurrence, wire.DecodeFailOccurrence,
-		occurrence.FailOccurrence{Scope: queue, Lease: lease, Error: "no", Never: true, Delay: 1},
+		occurrence.FailOccurrence{Scope: queue, Lease: lease, Error: "no", Never: true, Delay: 1, Discard: true},
 		occurrence.FailOccurrence{Scope: queue, Lease: lease, Hold: true})
 	sendRequests(t, c, wire.EncodeReleaseOccurrence, wire.DecodeReleaseOccurrence,
-		occurrence.ReleaseOccurrence{Scope: queue, Lease: lease, Delay: time.Hour, Throttles: "provider"},
+		occurrence.ReleaseOccurrence{Scope: queue, Lease: lease, Delay: time.Hour, Throttles: "provider", Uncounted: true},
 		occurrence.ReleaseOccurrence{Scope: queue, Lease: lease, Until: time.Unix(0, 0).UTC()})
 	sendRequests(t, c, wire.EncodeReadOccurrence, wire.DecodeReadOccurrence, occurrence.ReadOccurrence{Scope: queue, ID: jobID})
 	sendRequests(t, c, wire.EncodeObserveOccurrences, wire.DecodeObserveOccurrences, occurrence.ObserveOccurrences{Scope: queue, Limit: 5, Period: 6})
@@ -124,7 +125,7 @@ func TestTheSingleRecordKeepsEachFieldInItsBatch(t *testing.T) {
 	second := durationpb.New(time.Second)
 	single := &pb.RecordOccurrenceRequest{
 		Trigger: "t", IdempotencyId: "i", Payload: "1", Kind: "k", NotBefore: timestamppb.New(lastTime), Delay: second, Priority: 2, OrderKey: "o",
-		UniqueKey: "u", Replace: true, MaxDelay: durationpb.New(time.Hour), IdIsRandom: true, LimitKey: "l", DataSubject: "s",
+		UniqueKey: "u", Replace: true, MaxDelay: durationpb.New(time.Hour), IdIsRandom: true, LimitKey: "l", DataSubject: "s", UntilEnded: true,
 		Scope: &pb.Scope{EventStore: "e", Namespace: "n", Application: true}, Cause: "c",
 	}
 	c := coverage{}

@@ -27,13 +27,13 @@ func EncodeCompleteOccurrence(r occurrence.CompleteOccurrence) (*pb.CompleteOccu
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	return &pb.CompleteOccurrenceRequest{Lease: EncodeLease(r.Scope, r.Lease)}, nil
+	return &pb.CompleteOccurrenceRequest{Lease: EncodeLease(r.Scope, r.Lease), ClosesGivenUp: r.ClosesGivenUp}, nil
 }
 
 // DecodeCompleteOccurrence decodes the request.
 func DecodeCompleteOccurrence(m *pb.CompleteOccurrenceRequest) (occurrence.CompleteOccurrence, error) {
 	scope, lease, err := DecodeLease(m.GetLease())
-	return occurrence.CompleteOccurrence{Scope: scope, Lease: lease}, err
+	return occurrence.CompleteOccurrence{Scope: scope, Lease: lease, ClosesGivenUp: m.GetClosesGivenUp()}, err
 }
 
 // EncodeFailOccurrence checks and encodes the request. A handler's error can have any bytes and any length, so it is repaired and
@@ -43,11 +43,12 @@ func EncodeFailOccurrence(r occurrence.FailOccurrence) (*pb.FailOccurrenceReques
 		return nil, err
 	}
 	return &pb.FailOccurrenceRequest{
-		Lease: EncodeLease(r.Scope, r.Lease),
-		Error: repeat.ErrorText(r.Error, occurrence.MaxErrorBytes),
-		Never: r.Never,
-		Delay: EncodeDuration(r.Delay),
-		Hold:  r.Hold,
+		Lease:   EncodeLease(r.Scope, r.Lease),
+		Error:   repeat.ErrorText(r.Error, occurrence.MaxErrorBytes),
+		Never:   r.Never,
+		Delay:   EncodeDuration(r.Delay),
+		Hold:    r.Hold,
+		Discard: r.Discard,
 	}, nil
 }
 
@@ -56,12 +57,13 @@ func DecodeFailOccurrence(m *pb.FailOccurrenceRequest) (occurrence.FailOccurrenc
 	var d decoder
 	scope, lease := d.lease(m.GetLease())
 	r := occurrence.FailOccurrence{
-		Scope: scope,
-		Lease: lease,
-		Error: m.GetError(),
-		Never: m.GetNever(),
-		Delay: d.duration("delay", m.GetDelay()),
-		Hold:  m.GetHold(),
+		Scope:   scope,
+		Lease:   lease,
+		Error:   m.GetError(),
+		Never:   m.GetNever(),
+		Delay:   d.duration("delay", m.GetDelay()),
+		Hold:    m.GetHold(),
+		Discard: m.GetDiscard(),
 	}
 	return r, d.err
 }
@@ -76,6 +78,7 @@ func EncodeReleaseOccurrence(r occurrence.ReleaseOccurrence) (*pb.ReleaseOccurre
 		Delay:     EncodeDuration(r.Delay),
 		Until:     EncodeTime(r.Until),
 		Throttles: r.Throttles,
+		Uncounted: r.Uncounted,
 	}, nil
 }
 
@@ -89,6 +92,7 @@ func DecodeReleaseOccurrence(m *pb.ReleaseOccurrenceRequest) (occurrence.Release
 		Delay:     d.duration("delay", m.GetDelay()),
 		Until:     d.time("until", m.GetUntil()),
 		Throttles: m.GetThrottles(),
+		Uncounted: m.GetUncounted(),
 	}
 	return r, d.err
 }

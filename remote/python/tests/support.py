@@ -127,6 +127,7 @@ class Proxy(http.server.ThreadingHTTPServer):
         self.faults: dict[str, list[int]] = {}
         self.calls: list[str] = []
         self.headers: dict[str, dict[str, str]] = {}  # of each method's last call
+        self.rewrite: Callable[[str, bytes], bytes] = lambda _method, body: body  # returns the request that the server gets
 
     def handle_error(self, request: object, client_address: object) -> None:
         """A worker that stops leaves during its claim."""
@@ -139,7 +140,8 @@ class _Forwarder(http.server.BaseHTTPRequestHandler):
         method = self.path.rpartition("/")[2]
         self.server.calls.append(method)
         self.server.headers[method] = dict(self.headers)
-        body = self.rfile.read(int(self.headers["content-length"]))
+        body = self.server.rewrite(method, self.rfile.read(int(self.headers["content-length"])))
+        self.headers.replace_header("content-length", str(len(body)))
         faults = self.server.faults.get(method)
         fault = faults.pop(0) if faults else None
         if fault is not None and fault < 0:

@@ -1,10 +1,12 @@
 import asyncio
+import contextlib
 import gc
 import json
 import math
 import pickle
 import re
 import socket
+import sqlite3
 import subprocess
 import sys
 import threading
@@ -50,6 +52,31 @@ def test_options_reach_the_store(server: Server, kind: str) -> None:
     job = server.job(kind, "b", tenant="eu")
     assert job.not_before and job.recorded_at
     assert job.not_before.to_seconds() - job.recorded_at.to_seconds() == pytest.approx(3600)
+
+
+def test_until_ended_keeps_the_key_of_a_running_job(server: Server, kind: str) -> None:
+    options: countersign.RecordOptions = {"unique_key": "u", "until_ended": True}
+    first = server.client.record(kind, 1, **options)
+    assert server.client.store.claim_occurrences(pb.ClaimOccurrencesRequest(worker=kind, triggers=[kind])).jobs
+    second = server.client.record(kind, 2, **options)
+    assert (second.id, second.already_recorded) == (first.id, True)
+    assert server.client.store.get_occurrence(pb.GetOccurrenceRequest(id=second.id)).state == "claimed"
+    server.client.store.cancel_occurrence(pb.CancelOccurrenceRequest(id=second.id))
+    assert not server.client.record(kind, 3, **options).already_recorded
+
+
+def test_until_ended_needs_a_unique_key_and_a_client(server: Server, kind: str) -> None:
+    with pytest.raises(ValueError, match="until_ended needs a unique_key"):
+        server.client.start_flow(kind, 1, until_ended=True)
+    with contextlib.closing(sqlite3.connect(":memory:")) as db, pytest.raises(TypeError, match="no column for until_ended"):
+        countersign.insert_job(db, kind, 1, unique_key="u", until_ended=True)  # type: ignore[call-arg]
+
+
+def test_the_id_of_a_duplicate_start_names_the_other_flow(server: Server, kind: str) -> None:
+    first, second = (server.client.start_flow(kind, 1, unique_key="u", until_ended=True) for _ in range(2))
+    server.client.signal_flow(kind, second.id, "paid", 1, id="s")
+    repeat = pb.SignalFlowRequest(flow=kind, flow_id=first.idempotency_id, signal="paid", signal_id="s", payload="1")
+    assert server.client.store.signal_flow(repeat).already_sent
 
 
 def test_payloads_are_stored_exactly(server: Server, kind: str) -> None:

@@ -4,7 +4,7 @@ import { abortSignal, check, checkOptions, flag, milliseconds, name, text } from
 import { type CallSettings, Connection, type ConnectionOptions, connectionRules } from "./connection.js";
 import type { Method, Reply, Request, StoreClient } from "./connection.js";
 import { currentJob, currentOrigin } from "./context.js";
-import { CountersignError, FlowError, isStray, isTransient, RefusedError, UnknownOutcomeError } from "./errors.js";
+import { CountersignError, FlowError, isStray, isTransient, malformed, RefusedError, UnknownOutcomeError } from "./errors.js";
 import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
 import { decodePayload, encodePayload } from "./payload.js";
 import { backoffMs, now, sleep, toDuration } from "./time.js";
@@ -19,7 +19,10 @@ export interface CallOptions extends Pick<ConnectionOptions, "tenant" | "eventSt
   signal?: AbortSignal | undefined;
 }
 
-export interface RecordOptions extends NewJobOptions, CallOptions {}
+export interface RecordOptions extends NewJobOptions, CallOptions {
+  /** Keeps the `uniqueKey` taken until the other job is completed, quarantined or cancelled. Set it in all calls for that key. */
+  untilEnded?: boolean | undefined;
+}
 
 export interface SignalOptions extends CallOptions {
   /** Your id. The flow gets a signal with the same name and id only once. The default is a random one. */
@@ -29,11 +32,11 @@ export interface SignalOptions extends CallOptions {
 }
 
 export interface Recorded {
-  /** The job's id in the store, as in `Job.id`. */
+  /** The job's id in the store, as in `Job.id`. It also names a flow in the other calls. If another job has the `uniqueKey`, it is that job's. */
   id: string;
-  /** The `id` that you have given, or the random one. It names a flow in the other calls. */
+  /** The `id` that you have given, or the random one. It names no job if another one has the `uniqueKey`. */
   idempotencyId: string;
-  /** The job existed before, perhaps from a try of this call whose reply was lost. Or a job with its `uniqueKey` waits. */
+  /** The job existed before, perhaps from a try of this call whose reply was lost. Or another job has its `uniqueKey`. */
   alreadyRecorded: boolean;
 }
 
@@ -60,9 +63,10 @@ export class Client {
 
   /** Records a job, which is durable when the promise resolves. An unknown kind is registered. */
   async record(kind: string, payload: unknown, options: RecordOptions = {}): Promise<Recorded> {
-    checkOptions(options, { ...newJobRules, ...callRules });
+    checkOptions(options, { ...newJobRules, ...callRules, untilEnded: flag });
     checkNewJob(kind, options);
-    const { id, delayMs, runAt, priority = 0, orderKey = "", uniqueKey = "", limitKey = "", signal } = options;
+    const { id, delayMs, runAt, priority = 0, orderKey = "", uniqueKey = "", limitKey = "", untilEnded = false, signal } = options;
+    if (untilEnded && !uniqueKey) throw malformed("untilEnded needs a uniqueKey");
     const { cause, ...trace } = currentOrigin();
     const tenantHash = currentJob.getStore()?.tenantHash ?? "";
     const headers = Object.entries({ ...trace, "countersign-tenant-hash": tenantHash }).filter(([, value]) => value);
@@ -71,7 +75,7 @@ export class Client {
     const due = runAt ? { notBefore: timestampFromDate(runAt) } : { delay: toDuration(delayMs ?? 0) };
     const job = { trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), priority, orderKey, uniqueKey, limitKey };
     const dataSubject = dataSubjectOf(options);
-    const send = () => this.#repeat("recordOccurrence", { ...job, ...due, scope, cause, dataSubject }, { signal, headers });
+    const send = () => this.#repeat("recordOccurrence", { ...job, ...due, scope, cause, dataSubject, untilEnded }, { signal, headers });
     const reply = await send().catch(async (error: unknown) => {
       if (!(error instanceof RefusedError && error.type === "unknown_trigger")) throw error;
       const triggers = [{ id: kind, schema: "true" }];

@@ -67,7 +67,12 @@ export class Never extends Error {
   override name = "Never";
 }
 
-/** Throw it if it is too early. The job waits, and the attempt does not count. */
+/** Throw it if the job has become pointless. It is cancelled, with the message as its last error, and raises no alert. */
+export class Discard extends Error {
+  override name = "Discard";
+}
+
+/** Throw it if it is too early. The job waits, and the attempt does not count. After 1,000 times, each one does. */
 export class NotYet extends Error {
   override name = "NotYet";
 
@@ -76,6 +81,11 @@ export class NotYet extends Error {
     super(`the job waits for ${delayMs} ms`, options);
     check("delayMs", delayMs < 0 ? 0 : delayMs, milliseconds(0));
   }
+}
+
+/** Throw it to run again after the delay. Unlike {@link NotYet}, it never counts, so a handler that polls must give up by itself. */
+export class Snooze extends NotYet {
+  override name = "Snooze";
 }
 
 /** Throw it after an answer such as 429. It is like {@link NotYet}, and also pauses a named limit, or this job's key in it. */

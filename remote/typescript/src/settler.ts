@@ -1,7 +1,7 @@
 import { type Connection, repeat, type Request } from "./connection.js";
 import { fromDetail, RefusedError, UnknownOutcomeError } from "./errors.js";
 import type { CompleteOccurrencesResponse } from "./gen/countersign/v1/store_pb.js";
-import { Never, type NotYet, Throttled } from "./job.js";
+import { Discard, Never, type NotYet, type Snooze, Throttled } from "./job.js";
 import { describeError } from "./log.js";
 import { sleep, toDuration } from "./time.js";
 
@@ -35,7 +35,18 @@ export class Settler {
   /** Without a delay, the server's growing one holds. It would take 0 for none. */
   fail(lease: string, error: unknown, delayMs: number | undefined): Promise<string> {
     const delay = delayMs === undefined ? {} : { delay: toDuration(Math.max(delayMs, 1)) };
-    return this.#send("failOccurrence", { lease, error: describeError(error), never: error instanceof Never, ...delay });
+    const never = error instanceof Never || error instanceof Discard;
+    return this.#send("failOccurrence", { lease, error: describeError(error), never, ...delay });
+  }
+
+  /** Cancels the job. An older server refuses that as malformed. */
+  discard(lease: string, reason: Discard): Promise<string> {
+    return this.#send("failOccurrence", { lease, error: describeError(reason), never: true, discard: true });
+  }
+
+  /** A postponement that never counts. An older server refuses it as malformed. */
+  snooze(lease: string, wish: Snooze): Promise<string> {
+    return this.#send("releaseOccurrence", { lease, delay: toDuration(Math.max(wish.delayMs, 1)), uncounted: true });
   }
 
   /** Gives a job back, so that the attempt does not count. */

@@ -1,4 +1,4 @@
-import { checkOptions, name } from "./check.js";
+import { check, checkOptions, name, object } from "./check.js";
 import { currentOrigin } from "./context.js";
 import { malformed } from "./errors.js";
 import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
@@ -22,6 +22,8 @@ export async function insertJob(connection: SqlConnection, kind: string, payload
     throw malformed("the connection has no method query: pass a client of pg, or one of the README's adapters for other libraries");
   }
   if ("totalCount" in connection) throw malformed("a Pool would insert the job outside of your transaction: pass a client of it");
+  check("the options", options, object);
+  if ("untilEnded" in options) throw malformed("the table new_jobs has no column for untilEnded: use a client's record or startFlow");
   checkOptions(options, { ...newJobRules, schema: name });
   checkNewJob(kind, options);
   const row = {

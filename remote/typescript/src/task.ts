@@ -2,8 +2,9 @@ import { setMaxListeners } from "node:events";
 import { types } from "node:util";
 import { check, milliseconds } from "./check.js";
 import { runInJob } from "./context.js";
+import { RefusedError } from "./errors.js";
 import type { Claimed } from "./gen/countersign/v1/store_pb.js";
-import { type Job, Never, NotYet } from "./job.js";
+import { Discard, type Job, Never, NotYet, Snooze } from "./job.js";
 import type { Kind } from "./kind.js";
 import { Lease } from "./lease.js";
 import type { Log } from "./log.js";
@@ -90,7 +91,7 @@ export class Task {
     };
     try {
       const result = await runInJob(this.job, () => kind.handler(toJob(this.job), context));
-      if (result instanceof Never || result instanceof NotYet) throw result; // Go's handlers return these
+      if (result instanceof Discard || result instanceof Never || result instanceof NotYet) throw result; // Go's handlers return these
       if (use.hasSignal) signal.throwIfAborted(); // it may have left a loop, or caught the errors of calls that were cut off
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, whose code has not run");
       return "done";
@@ -127,10 +128,25 @@ export class Task {
     if (outcome === "not begun" || this.#cause === "cancellation") return settler.release(lease); // which frees its order key
     if (outcome === "done") return settler.complete(lease);
     const { error, isHung } = outcome;
+    if (error instanceof Discard) {
+      return settler.discard(lease, error).catch(this.#fallBack("a job could not be discarded", () => settler.fail(lease, error, undefined)));
+    }
+    if (error instanceof Snooze) {
+      return settler.snooze(lease, error).catch(this.#fallBack("a snooze counts as a postponement", () => settler.postpone(lease, error)));
+    }
     if (error instanceof NotYet) return settler.postpone(lease, error);
     if (this.#cause === "stop" && !isHung && !(error instanceof Never)) return settler.release(lease);
     this.#log("warn", "an attempt has failed", { err: error });
     return settler.fail(lease, error, this.#retryDelayMs());
+  }
+
+  /** Returns a handler for the refusal of a server that is too old for an outcome. The job must not stay claimed for that. */
+  #fallBack(warning: string, settle: () => Promise<string>): (err: unknown) => Promise<string> {
+    return (err) => {
+      if (!(err instanceof RefusedError && err.type === "malformed")) throw err;
+      this.#log("warn", warning, { err });
+      return settle();
+    };
   }
 
   #retryDelayMs(): number | undefined {

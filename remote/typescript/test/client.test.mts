@@ -5,7 +5,7 @@ import { describe, it } from "node:test";
 import { promisify } from "node:util";
 import { create, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import { timestampMs } from "@bufbuild/protobuf/wkt";
-import { Client, CountersignError, RefusedError } from "countersign-client";
+import { Client, CountersignError, insertJob, RefusedError } from "countersign-client";
 import { FlowResultSchema } from "countersign-client/proto";
 import { type Fault, startHttpProxy } from "./proxies.mjs";
 import { newKind, startProgram, startServer, temporaryFolder, token } from "./server.mjs";
@@ -66,6 +66,32 @@ describe("a client", { concurrency: true }, () => {
     await assert.rejects(client.waitForFlow("review", id, { signal: AbortSignal.timeout(50) }), { name: "TimeoutError" });
     await client.cancelFlow("review", id, { reason: "withdrawn" });
     await assert.rejects(client.waitForFlow("review", "other"), { name: "RefusedError", type: "unknown_flow" });
+  });
+
+  it("keeps the key of a running job with untilEnded", async () => {
+    const kind = newKind();
+    const options = { uniqueKey: "u", untilEnded: true };
+    const first = await client.record(kind, 1, options);
+    await client.store.claimOccurrences({ worker: kind, triggers: [kind] });
+    const { id, alreadyRecorded } = await client.record(kind, 2, options);
+    assert.deepEqual([id, alreadyRecorded, (await read(id)).state], [first.id, true, "claimed"]);
+    await client.store.cancelOccurrence({ id });
+    assert.equal((await client.record(kind, 3, options)).alreadyRecorded, false);
+  });
+
+  it("refuses untilEnded without a uniqueKey, and in an insert", async () => {
+    await assert.rejects(client.startFlow("review", 1, { untilEnded: true }), { type: "malformed", message: /needs a uniqueKey/ });
+    const db = { query: () => assert.fail("it has inserted the job") };
+    // @ts-expect-error -- the compiler refuses it too
+    await assert.rejects(insertJob(db, "k", 1, { uniqueKey: "u", untilEnded: true }), { type: "malformed", message: /no column for untilEnded/ });
+  });
+
+  it("names the other flow by the id of a duplicate start", async () => {
+    const flow = newKind();
+    const first = await client.startFlow(flow, 1, { uniqueKey: "u", untilEnded: true });
+    const second = await client.startFlow(flow, 2, { uniqueKey: "u", untilEnded: true });
+    await client.signalFlow(flow, second.id, "scored", 3, { id: "s" });
+    assert.deepEqual(await client.signalFlow(flow, first.idempotencyId, "scored", 3, { id: "s" }), { alreadySent: true });
   });
 
   it("waits for the end of a flow", async (t) => {

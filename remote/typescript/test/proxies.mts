@@ -1,6 +1,7 @@
 import { once } from "node:events";
 import * as http from "node:http";
 import * as net from "node:net";
+import { buffer } from "node:stream/consumers";
 import type { TestContext } from "node:test";
 
 async function listen(t: TestContext, server: net.Server): Promise<string> {
@@ -39,6 +40,22 @@ export async function startHttpProxy(t: TestContext, target: string, choose: (me
     request.pipe(upstream);
   });
   return { url: await listen(t, server), count: (method: string) => counts.get(method) ?? 0 };
+}
+
+/** A proxy for HTTP/1.1 that can change the body of each request. */
+export function startRewritingProxy(t: TestContext, target: string, rewrite: (method: string, body: Buffer) => Buffer): Promise<string> {
+  const forward = async (request: http.IncomingMessage, response: http.ServerResponse) => {
+    const path = request.url ?? "";
+    const body = rewrite(path.slice(path.lastIndexOf("/") + 1), await buffer(request));
+    const headers = { ...request.headers, "content-length": body.length };
+    delete headers["transfer-encoding"];
+    const upstream = http.request(target + path, { method: "POST", headers }, (reply) => {
+      reply.on("error", () => response.destroy()).pipe(response.writeHead(reply.statusCode ?? 502, reply.headers));
+    });
+    response.on("close", () => upstream.destroy());
+    upstream.on("error", () => response.destroy()).end(body);
+  };
+  return listen(t, http.createServer((request, response) => void forward(request, response).catch(() => response.destroy())));
 }
 
 /** A proxy for any protocol, whose connections can go silent. */

@@ -667,7 +667,11 @@ type Record struct {
 	LimitKey string `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
 	// Whom the job is about, such as "customer-7", for an erasure. Only a hash is stored. In a handler, pass
 	// Claimed.data_subject, unless the new job has a unique key or serves many people.
-	DataSubject   string `protobuf:"bytes,14,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
+	DataSubject string `protobuf:"bytes,14,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
+	// Keeps unique_key taken until the other job is completed, quarantined or cancelled: also while it runs
+	// or waits for a retry, and while a flow sleeps or is held. Set it in all records with that key. It
+	// requires unique_key, and can't go with replace.
+	UntilEnded    bool `protobuf:"varint,15,opt,name=until_ended,json=untilEnded,proto3" json:"until_ended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -800,7 +804,14 @@ func (x *Record) GetDataSubject() string {
 	return ""
 }
 
-// The fields 1 to 14 are those of Record.
+func (x *Record) GetUntilEnded() bool {
+	if x != nil {
+		return x.UntilEnded
+	}
+	return false
+}
+
+// The fields 1 to 15 are those of Record.
 type RecordOccurrenceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Trigger       string                 `protobuf:"bytes,1,opt,name=trigger,proto3" json:"trigger,omitempty"`
@@ -818,6 +829,7 @@ type RecordOccurrenceRequest struct {
 	IdIsRandom  bool                   `protobuf:"varint,12,opt,name=id_is_random,json=idIsRandom,proto3" json:"id_is_random,omitempty"`
 	LimitKey    string                 `protobuf:"bytes,13,opt,name=limit_key,json=limitKey,proto3" json:"limit_key,omitempty"`
 	DataSubject string                 `protobuf:"bytes,14,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
+	UntilEnded  bool                   `protobuf:"varint,15,opt,name=until_ended,json=untilEnded,proto3" json:"until_ended,omitempty"`
 	Scope       *Scope                 `protobuf:"bytes,100,opt,name=scope,proto3" json:"scope,omitempty"`
 	// As in RecordOccurrencesRequest.
 	Cause         string `protobuf:"bytes,101,opt,name=cause,proto3" json:"cause,omitempty"`
@@ -953,6 +965,13 @@ func (x *RecordOccurrenceRequest) GetDataSubject() string {
 	return ""
 }
 
+func (x *RecordOccurrenceRequest) GetUntilEnded() bool {
+	if x != nil {
+		return x.UntilEnded
+	}
+	return false
+}
+
 func (x *RecordOccurrenceRequest) GetScope() *Scope {
 	if x != nil {
 		return x.Scope
@@ -971,7 +990,7 @@ type RecordOccurrenceResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The job's id: 64 hexadecimal digits.
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// It was recorded before with the same payload, or a job with its unique key waits.
+	// It was recorded before with the same payload, or another job has its unique key. Then id is that job's.
 	AlreadyRecorded bool `protobuf:"varint,2,opt,name=already_recorded,json=alreadyRecorded,proto3" json:"already_recorded,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
@@ -2403,7 +2422,10 @@ func (x *RenewOccurrenceLeaseRequest) GetLength() *durationpb.Duration {
 type CompleteOccurrenceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The token of the claim.
-	Lease         string `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	Lease string `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
+	// If this is a job of "<trigger>:give-up", the quarantined job for which it compensates is cancelled in
+	// the same commit. For any other job, the field has no effect.
+	ClosesGivenUp bool `protobuf:"varint,2,opt,name=closes_given_up,json=closesGivenUp,proto3" json:"closes_given_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2443,6 +2465,13 @@ func (x *CompleteOccurrenceRequest) GetLease() string {
 		return x.Lease
 	}
 	return ""
+}
+
+func (x *CompleteOccurrenceRequest) GetClosesGivenUp() bool {
+	if x != nil {
+		return x.ClosesGivenUp
+	}
+	return false
 }
 
 type CompleteOccurrencesRequest struct {
@@ -2600,7 +2629,11 @@ type FailOccurrenceRequest struct {
 	// Until the next attempt. The default is a second, doubled with each attempt up to ten minutes.
 	Delay *durationpb.Duration `protobuf:"bytes,4,opt,name=delay,proto3" json:"delay,omitempty"`
 	// The worker's code is at fault, and not the job. It waits for a deployment, and no attempt counts.
-	Hold          bool `protobuf:"varint,5,opt,name=hold,proto3" json:"hold,omitempty"`
+	Hold bool `protobuf:"varint,5,opt,name=hold,proto3" json:"hold,omitempty"`
+	// The job has become pointless, so it is cancelled instead of quarantined: it raises no alert, and nothing
+	// compensates for it. It requires never. If an older server refuses the field, the job is still yours:
+	// fail it without this field.
+	Discard       bool `protobuf:"varint,6,opt,name=discard,proto3" json:"discard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2670,11 +2703,19 @@ func (x *FailOccurrenceRequest) GetHold() bool {
 	return false
 }
 
+func (x *FailOccurrenceRequest) GetDiscard() bool {
+	if x != nil {
+		return x.Discard
+	}
+	return false
+}
+
 type ReleaseOccurrenceRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The token of the claim.
 	Lease string `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
-	// How long the job waits. After 1,000 releases with a delay, each one counts as a failed attempt.
+	// How long the job waits. After 1,000 releases with a delay, each one counts as a failed attempt,
+	// unless it has uncounted.
 	Delay *durationpb.Duration `protobuf:"bytes,2,opt,name=delay,proto3" json:"delay,omitempty"`
 	// An alternative to delay, which never counts.
 	Until *timestamppb.Timestamp `protobuf:"bytes,3,opt,name=until,proto3" json:"until,omitempty"`
@@ -2689,7 +2730,10 @@ type ReleaseOccurrenceRequest struct {
 	// limit is claimed, but at most for an hour. In a limit per key, that holds only for this job's key. It
 	// never shortens a pause, and a name that is not stored pauses nothing. If the call is denied, the job
 	// is still yours: release it without this field.
-	Throttles     string `protobuf:"bytes,7,opt,name=throttles,proto3" json:"throttles,omitempty"`
+	Throttles string `protobuf:"bytes,7,opt,name=throttles,proto3" json:"throttles,omitempty"`
+	// The delay never counts, however often the job is released. If an older server refuses the field, the job
+	// is still yours: release it without this field.
+	Uncounted     bool `protobuf:"varint,8,opt,name=uncounted,proto3" json:"uncounted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2771,6 +2815,13 @@ func (x *ReleaseOccurrenceRequest) GetThrottles() string {
 		return x.Throttles
 	}
 	return ""
+}
+
+func (x *ReleaseOccurrenceRequest) GetUncounted() bool {
+	if x != nil {
+		return x.Uncounted
+	}
+	return false
 }
 
 // Settled is what has become of a job.
@@ -3887,7 +3938,9 @@ type SignalFlowRequest struct {
 	Scope *Scope `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
 	// The flow's name, as in "checkout".
 	Flow string `protobuf:"bytes,2,opt,name=flow,proto3" json:"flow,omitempty"`
-	// The idempotency id with which it was started, as in "order-42".
+	// The idempotency id with which it was started, as in "order-42". If no flow has that as its own, it is
+	// taken for the id that RecordOccurrence has returned, of a flow with this name in this queue. After a
+	// start that was a duplicate by its unique key, only that id names the flow.
 	FlowId string `protobuf:"bytes,3,opt,name=flow_id,json=flowId,proto3" json:"flow_id,omitempty"`
 	// The signal's name, as in "paid".
 	Signal string `protobuf:"bytes,4,opt,name=signal,proto3" json:"signal,omitempty"`
@@ -8016,7 +8069,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x0fTriggerRevision\x121\n" +
 	"\atrigger\x18\x01 \x01(\v2\x17.countersign.v1.TriggerR\atrigger\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\rR\brevision\x12?\n" +
-	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\xef\x03\n" +
+	"\rregistered_at\x18\x03 \x01(\v2\x1a.google.protobuf.TimestampR\fregisteredAt\"\x90\x04\n" +
 	"\x06Record\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -8035,7 +8088,9 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\fid_is_random\x18\f \x01(\bR\n" +
 	"idIsRandom\x12\x1b\n" +
 	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12!\n" +
-	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\"\xc3\x04\n" +
+	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\x12\x1f\n" +
+	"\vuntil_ended\x18\x0f \x01(\bR\n" +
+	"untilEnded\"\xe4\x04\n" +
 	"\x17RecordOccurrenceRequest\x12\x18\n" +
 	"\atrigger\x18\x01 \x01(\tR\atrigger\x12%\n" +
 	"\x0eidempotency_id\x18\x02 \x01(\tR\ridempotencyId\x12\x18\n" +
@@ -8054,7 +8109,9 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\fid_is_random\x18\f \x01(\bR\n" +
 	"idIsRandom\x12\x1b\n" +
 	"\tlimit_key\x18\r \x01(\tR\blimitKey\x12!\n" +
-	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\x12+\n" +
+	"\fdata_subject\x18\x0e \x01(\tR\vdataSubject\x12\x1f\n" +
+	"\vuntil_ended\x18\x0f \x01(\bR\n" +
+	"untilEnded\x12+\n" +
 	"\x05scope\x18d \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x14\n" +
 	"\x05cause\x18e \x01(\tR\x05cause\"U\n" +
 	"\x18RecordOccurrenceResponse\x12\x0e\n" +
@@ -8175,9 +8232,10 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"tenantHash\"f\n" +
 	"\x1bRenewOccurrenceLeaseRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x121\n" +
-	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\"1\n" +
+	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\"Y\n" +
 	"\x19CompleteOccurrenceRequest\x12\x14\n" +
-	"\x05lease\x18\x01 \x01(\tR\x05lease\"4\n" +
+	"\x05lease\x18\x01 \x01(\tR\x05lease\x12&\n" +
+	"\x0fcloses_given_up\x18\x02 \x01(\bR\rclosesGivenUp\"4\n" +
 	"\x1aCompleteOccurrencesRequest\x12\x16\n" +
 	"\x06leases\x18\x01 \x03(\tR\x06leases\"S\n" +
 	"\x1bCompleteOccurrencesResponse\x124\n" +
@@ -8185,13 +8243,14 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\n" +
 	"Completion\x121\n" +
 	"\asettled\x18\x01 \x01(\v2\x17.countersign.v1.SettledR\asettled\x12+\n" +
-	"\x05error\x18\x02 \x01(\v2\x15.countersign.v1.ErrorR\x05error\"\x9e\x01\n" +
+	"\x05error\x18\x02 \x01(\v2\x15.countersign.v1.ErrorR\x05error\"\xb8\x01\n" +
 	"\x15FailOccurrenceRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x14\n" +
 	"\x05never\x18\x03 \x01(\bR\x05never\x12/\n" +
 	"\x05delay\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x12\x12\n" +
-	"\x04hold\x18\x05 \x01(\bR\x04hold\"\xfe\x01\n" +
+	"\x04hold\x18\x05 \x01(\bR\x04hold\x12\x18\n" +
+	"\adiscard\x18\x06 \x01(\bR\adiscard\"\x9c\x02\n" +
 	"\x18ReleaseOccurrenceRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12/\n" +
 	"\x05delay\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x05delay\x120\n" +
@@ -8199,7 +8258,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x19\n" +
 	"\bin_doubt\x18\x05 \x01(\bR\ainDoubt\x12\x16\n" +
 	"\x06outage\x18\x06 \x01(\bR\x06outage\x12\x1c\n" +
-	"\tthrottles\x18\a \x01(\tR\tthrottles\"\xa9\x01\n" +
+	"\tthrottles\x18\a \x01(\tR\tthrottles\x12\x1c\n" +
+	"\tuncounted\x18\b \x01(\bR\tuncounted\"\xa9\x01\n" +
 	"\aSettled\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\aalready\x18\x02 \x01(\bR\aalready\x12;\n" +

@@ -3,15 +3,15 @@
 from . import testing
 from ._client import AsyncClient, Client, Recorded
 from ._errors import ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
-from ._job import UNLIMITED, Job, Limit, Never, NotYet, RateLimit, Throttled
-from ._record import JobOptions
+from ._job import UNLIMITED, Discard, Job, Limit, Never, NotYet, RateLimit, Snooze, Throttled
+from ._record import JobOptions, RecordOptions
 from ._sql import InsertOptions, insert_flow, insert_flow_async, insert_job, insert_job_async
 from ._worker import Worker
 
 __all__ = [  # noqa: RUF022
-    "AsyncClient", "Client", "JobOptions", "Recorded",
+    "AsyncClient", "Client", "JobOptions", "Recorded", "RecordOptions",
     "ConflictError", "CountersignError", "FlowError", "RefusedError", "RetryableError", "UnknownOutcomeError",
-    "Job", "Limit", "Never", "NotYet", "RateLimit", "Throttled", "UNLIMITED", "Worker",
+    "Discard", "Job", "Limit", "Never", "NotYet", "RateLimit", "Snooze", "Throttled", "UNLIMITED", "Worker",
     "InsertOptions", "insert_flow", "insert_flow_async", "insert_job", "insert_job_async",
     "testing",
 ]  # fmt: skip

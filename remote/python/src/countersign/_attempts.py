@@ -17,7 +17,7 @@ from protobuf.wkt import Duration
 from ._attendant import Attendant
 from ._errors import CountersignError
 from ._handlers import Call, Handlers, Interrupted, Kind, Mailbox
-from ._job import Never, NotYet, Throttled
+from ._job import Discard, Never, NotYet, Snooze, Throttled
 from ._link import Link, backoff, log
 from ._values import seconds
 from .v1 import store_pb as pb
@@ -210,6 +210,12 @@ class Attempts:
                 elif isinstance(request, pb.ReleaseOccurrenceRequest) and request.throttles and error.type != "lease_lost":
                     log.warning("the limit %r could not be paused, so only %s waits: %s", request.throttles, attempt, error)
                     request.throttles = ""
+                elif isinstance(request, pb.ReleaseOccurrenceRequest) and request.uncounted and error.type == "malformed":
+                    log.warning("the snooze of %s counts as a postponement: %s", attempt, error)  # the server is too old
+                    request.uncounted = False
+                elif isinstance(request, pb.FailOccurrenceRequest) and request.discard and error.type == "malformed":
+                    log.warning("%s could not be discarded: %s", attempt, error)  # the server is too old
+                    request.discard = False
                 else:
                     self._forget(attempt, error.detail)
 
@@ -223,9 +229,12 @@ class Attempts:
 def _request_after(attempt: Attempt, error: BaseException) -> _Return:
     """An attempt counts unless the handler has asked for a delay, or was stopped by no fault of its own."""
     lease = attempt.job.lease
-    if isinstance(error, NotYet | Throttled):
+    if isinstance(error, NotYet | Snooze | Throttled):
         delay = Duration.from_seconds(max(error.delay, 0.001))  # without a delay, the store would not count the postponements
-        return pb.ReleaseOccurrenceRequest(lease=lease, delay=delay, throttles=error.limit if isinstance(error, Throttled) else "")
+        limit = error.limit if isinstance(error, Throttled) else ""
+        return pb.ReleaseOccurrenceRequest(lease=lease, delay=delay, throttles=limit, uncounted=isinstance(error, Snooze))
+    if isinstance(error, Discard):
+        return pb.FailOccurrenceRequest(lease=lease, error=_describe(error), never=True, discard=True)
     if attempt.stop_reason == _TIMEOUT and isinstance(error, Interrupted):
         return _fail(attempt, TimeoutError("the handler was stopped at its timeout"))
     if isinstance(error, Interrupted) or (attempt.stop_reason not in ("", _TIMEOUT) and not isinstance(error, Never)):
@@ -235,8 +244,12 @@ def _request_after(attempt: Attempt, error: BaseException) -> _Return:
 
 def _fail(attempt: Attempt, error: BaseException) -> pb.FailOccurrenceRequest:
     log.warning("%s has failed", attempt, exc_info=error)
-    reason = "".join(traceback.format_exception_only(error)).strip()[:4096].encode(errors="backslashreplace").decode()
+    reason = _describe(error)
     return pb.FailOccurrenceRequest(lease=attempt.job.lease, error=reason, never=isinstance(error, Never), delay=_retry_delay(attempt))
+
+
+def _describe(error: BaseException) -> str:
+    return "".join(traceback.format_exception_only(error)).strip()[:4096].encode(errors="backslashreplace").decode()
 
 
 def _retry_delay(attempt: Attempt) -> Duration | None:

@@ -15,8 +15,8 @@ from protobuf.wkt import Duration
 from ._connection import LONGEST_WAIT, Connection, Reply, Request
 from ._errors import FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._link import backoff
-from ._record import FLOW_PREFIX, JobOptions, new_record
-from ._values import Key, Seconds, scope, seconds, text, to_json
+from ._record import FLOW_PREFIX, RecordOptions, new_record
+from ._values import Key, Seconds, flag, scope, seconds, text, to_json
 from .v1 import store_pb as pb
 from .v1.store_connect import StoreClient, StoreClientSync
 
@@ -27,7 +27,10 @@ _T = TypeVar("_T")
 
 
 class Recorded(NamedTuple):
-    """A job that is durable. The two ids are those of `Job`."""
+    """A job that is durable. The two ids are those of `Job`.
+
+    If another job has the unique key, `id` is that job's, and `idempotency_id` names no job.
+    """
 
     id: str
     idempotency_id: str
@@ -42,9 +45,12 @@ class _Calls:
         self._scope = scope(tenant, event_store)
         self._retry_for = seconds("retry_for", retry_for)
 
-    async def _record(self, kind: str, payload: object, **options: Unpack[JobOptions]) -> Recorded:
+    async def _record(self, kind: str, payload: object, **options: Unpack[RecordOptions]) -> Recorded:
         """Records a job. A kind that is new is registered, and then accepts any payload."""
-        request = new_record(kind, payload, options, JobOptions.__optional_keys__)
+        request = new_record(kind, payload, options, RecordOptions.__optional_keys__)
+        request.until_ended = flag("until_ended", options.get("until_ended", False))
+        if request.until_ended and not request.unique_key:
+            raise ValueError("until_ended needs a unique_key")
         request.scope = self._scope_of(options.get("tenant"), options.get("event_store"))
         request.id_is_random = not request.idempotency_id
         request.idempotency_id = request.idempotency_id or _random_id()
@@ -60,8 +66,8 @@ class _Calls:
         is_own_repeat = request.id_is_random and not request.unique_key
         return Recorded(reply.id, request.idempotency_id, reply.already_recorded and not is_own_repeat)
 
-    async def _start_flow(self, flow: str, input: object, **options: Unpack[JobOptions]) -> Recorded:
-        """Starts a flow, which a Go worker runs. The other methods name it by the result's `idempotency_id`."""
+    async def _start_flow(self, flow: str, input: object, **options: Unpack[RecordOptions]) -> Recorded:
+        """Starts a flow, which a Go worker runs. The other methods take the result's `id` as their `flow_id`, or your own id."""
         return await self._record(FLOW_PREFIX + flow, input, **options)
 
     async def _signal_flow(self, flow: str, flow_id: Key, signal: str, payload: object, *, id: Key = None, tenant: Key = None) -> None:

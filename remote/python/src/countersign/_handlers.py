@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from . import _django
-from ._job import Job, Never, NotYet, Throttled
+from ._job import Discard, Job, Never, NotYet, Snooze, Throttled
 from ._record import enter_job
 from ._threads import Threads
 from ._values import Seconds
@@ -150,7 +150,7 @@ class Call:
 
 
 def _check_result(result: object) -> None:
-    if isinstance(result, Never | NotYet | Throttled):  # as a handler in Go would say it
+    if isinstance(result, Discard | Never | NotYet | Snooze | Throttled):  # as a handler in Go would say it
         raise result
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the handler has returned a generator, whose code has not run")

@@ -39,8 +39,20 @@ class Never(Exception):
     """Raise it if trying again can't help. The job is quarantined at once."""
 
 
+class Discard(Exception):
+    """Raise it if the job has become pointless. It is cancelled, with the message as its last error, and raises no alert."""
+
+
 class NotYet(Exception):
-    """Raise it if it is too early. The job waits for the delay, and the attempt does not count."""
+    """Raise it if it is too early. The job waits for the delay, and the attempt does not count. After 1,000 times, each one does."""
+
+    def __init__(self, delay: Seconds) -> None:
+        super().__init__(delay)
+        self.delay = seconds("delay", delay)
+
+
+class Snooze(Exception):
+    """Raise it to run again after the delay. Unlike `NotYet`, it never counts, so a handler that polls must give up by itself."""
 
     def __init__(self, delay: Seconds) -> None:
         super().__init__(delay)

@@ -39,6 +39,13 @@ class JobOptions(TypedDict, total=False):
     event_store: str | None
 
 
+class RecordOptions(JobOptions, total=False):
+    """The options of a client's `record` and `start_flow`."""
+
+    until_ended: bool
+    """Keeps the `unique_key` taken until the other job is completed, quarantined or cancelled. Set it in all calls for that key."""
+
+
 def new_record(kind: str, payload: object, options: JobOptions, known: frozenset[str]) -> pb.RecordOccurrenceRequest:
     if unknown := options.keys() - known:
         raise TypeError(f"unknown option {min(unknown)!r}: the options are {', '.join(sorted(known))}")

@@ -25,6 +25,12 @@ def count(name: str, value: int, least: int = 1, most: int = 2**31 - 1) -> int:
     return int(value)
 
 
+def flag(name: str, value: object) -> bool:
+    if not isinstance(value, bool):
+        raise TypeError(f"{name} must be True or False, not {value!r}")
+    return value
+
+
 def text(name: str, value: Key) -> str:
     if isinstance(value, str):
         return value.encode().decode()  # refuses surrogates, and takes the value of an enum

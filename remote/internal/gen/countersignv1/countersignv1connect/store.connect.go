@@ -398,7 +398,7 @@ type StoreClient interface {
 	// Right: work.
 	CompleteOccurrence(context.Context, *countersignv1.CompleteOccurrenceRequest) (*countersignv1.Settled, error)
 	// CompleteOccurrences is CompleteOccurrence for up to 1,000 jobs, each with its own result. It can be
-	// repeated.
+	// repeated. A completion with closes_given_up needs a CompleteOccurrence of its own.
 	//
 	// Right: work.
 	CompleteOccurrences(context.Context, *countersignv1.CompleteOccurrencesRequest) (*countersignv1.CompleteOccurrencesResponse, error)
@@ -612,7 +612,7 @@ type StoreHandler interface {
 	// Right: work.
 	CompleteOccurrence(context.Context, *countersignv1.CompleteOccurrenceRequest) (*countersignv1.Settled, error)
 	// CompleteOccurrences is CompleteOccurrence for up to 1,000 jobs, each with its own result. It can be
-	// repeated.
+	// repeated. A completion with closes_given_up needs a CompleteOccurrence of its own.
 	//
 	// Right: work.
 	CompleteOccurrences(context.Context, *countersignv1.CompleteOccurrencesRequest) (*countersignv1.CompleteOccurrencesResponse, error)

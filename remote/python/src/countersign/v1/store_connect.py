@@ -141,7 +141,7 @@ class Store(Protocol):
     async def complete_occurrences(self, request: CompleteOccurrencesRequest, ctx: RequestContext[CompleteOccurrencesRequest, CompleteOccurrencesResponse], /) -> CompleteOccurrencesResponse:
         """
         CompleteOccurrences is CompleteOccurrence for up to 1,000 jobs, each with its own result. It can be
-        repeated.
+        repeated. A completion with closes_given_up needs a CompleteOccurrence of its own.
 
         Right: work.
         """
@@ -969,7 +969,7 @@ class StoreClient(ConnectClient):
     ) -> CompleteOccurrencesResponse:
         """
         CompleteOccurrences is CompleteOccurrence for up to 1,000 jobs, each with its own result. It can be
-        repeated.
+        repeated. A completion with closes_given_up needs a CompleteOccurrence of its own.
 
         Right: work.
         """
@@ -1595,7 +1595,7 @@ class StoreSync(Protocol):
     def complete_occurrences(self, request: CompleteOccurrencesRequest, ctx: RequestContext[CompleteOccurrencesRequest, CompleteOccurrencesResponse], /) -> CompleteOccurrencesResponse:
         """
         CompleteOccurrences is CompleteOccurrence for up to 1,000 jobs, each with its own result. It can be
-        repeated.
+        repeated. A completion with closes_given_up needs a CompleteOccurrence of its own.
 
         Right: work.
         """
@@ -2421,7 +2421,7 @@ class StoreClientSync(ConnectClientSync):
     ) -> CompleteOccurrencesResponse:
         """
         CompleteOccurrences is CompleteOccurrence for up to 1,000 jobs, each with its own result. It can be
-        repeated.
+        repeated. A completion with closes_given_up needs a CompleteOccurrence of its own.
 
         Right: work.
         """
