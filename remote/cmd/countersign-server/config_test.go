@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/app"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/retention"
 )
 
