@@ -115,7 +115,8 @@ func (r untypedRef) decodeEnd(end flowstore.End, result any) error {
 }
 
 // Cancel makes the flow undo its round and end with [ErrCancelled]. db can be a transaction. A [Call] in doubt, or a begun [Step] that
-// has an undo or is irreversible, gets its outcome first. A running step ends early only if it is [Interruptible]. If an irreversible step succeeds, the flow goes on to the end of its round.
+// has an undo or is irreversible, gets its outcome first. If an irreversible step succeeds, the flow goes on to the end of its round.
+// A running step ends early only if it is [Interruptible].
 //
 // You can repeat Cancel. The error is a [*TooLateError] if the flow has completed, has failed, or has made an irreversible step in this
 // round.

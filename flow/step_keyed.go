@@ -80,8 +80,8 @@ func (s *step) attemptStep(do stepFunc) error {
 	function := s.function(key)
 	isRepeatable := s.isRepeatable
 	isRisky := s.HasUndo || s.IsIrreversible
-	ctx, stopWatching := s.watchCancellation()
-	result, err := callAside(ctx, s, func(ctx context.Context) (any, error) {
+	do, stopWatching := s.watchCancellation(do)
+	result, err := callAside(f.live.ctx, s, func(ctx context.Context) (any, error) {
 		result, err := f.intercept(function, func() (any, error) { return do(ctx, key) })
 		isCutOff := (ctx.Err() != nil && !isRepeatable) || (isRisky && jobstep.IsTimeout(err))
 		return result, distrust(err, isCutOff)
