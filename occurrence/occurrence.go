@@ -235,10 +235,13 @@ func (c Claimed) Complete(ctx context.Context, tx Queue) error {
 		return err
 	}
 	req := CompleteOccurrence{Scope: c.Scope, Lease: c.Lease}
+	var settled Settled
+	var err error
 	if host, hasWorker := jobstep.Of(c).Host().(flowHost); hasWorker {
-		req.ClosesGivenUp = host.t.completion().ClosesGivenUp
+		settled, err = host.t.complete(ctx, tx, req)
+	} else {
+		settled, err = tx.CompleteOccurrence(ctx, req)
 	}
-	settled, err := tx.CompleteOccurrence(ctx, req)
 	if err == nil && settled.Already {
 		return &LeaseLostError{Lease: c.Lease, Current: c.Epoch, State: settled.State}
 	}

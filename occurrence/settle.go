@@ -85,7 +85,7 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		const text = "a call that was in doubt has ended without a result"
 		err = t.failAttempt(ctx, text, false)
 	case out.err == nil:
-		err = t.complete(ctx)
+		_, err = t.complete(ctx, t.queue, CompleteOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case throttle != nil:
 		err = t.throttle(ctx, throttle)
 	case isEarly:
@@ -113,20 +113,16 @@ func isUnsupported(err error) bool {
 	return errors.Is(err, countersign.ErrRefused) && !isLost && !isGone
 }
 
-func (t *task) complete(ctx context.Context) error {
-	req := t.completion()
-	_, err := t.queue.CompleteOccurrence(ctx, req)
+// complete sends the completion of the job, to the worker's queue or to a transaction of the handler.
+func (t *task) complete(ctx context.Context, queue Queue, req CompleteOccurrence) (Settled, error) {
+	req.ClosesGivenUp = strings.HasSuffix(t.Trigger, jobstep.GiveUpSuffix) && t.options[t.Trigger].CloseAfterGiveUp
+	settled, err := queue.CompleteOccurrence(ctx, req)
 	if req.ClosesGivenUp && isUnsupported(err) {
 		t.log().Warn("worker: a compensated job could not be closed, so it stays quarantined", "error", err)
 		req.ClosesGivenUp = false
-		_, err = t.queue.CompleteOccurrence(ctx, req)
+		return queue.CompleteOccurrence(ctx, req)
 	}
-	return err
-}
-
-func (t *task) completion() CompleteOccurrence {
-	isCompensation := strings.HasSuffix(t.Trigger, jobstep.GiveUpSuffix)
-	return CompleteOccurrence{Scope: t.Scope, Lease: t.Lease, ClosesGivenUp: isCompensation && t.options[t.Trigger].CloseAfterGiveUp}
+	return settled, err
 }
 
 func (t *task) discard(ctx context.Context, reason string) error {
