@@ -166,3 +166,55 @@ func TestMalformedRefIsRefused(t *testing.T) {
 	}
 	assert.ErrorIs(t, reminder.Ref("a").Cancel(t.Context(), nil, ""), countersign.ErrMalformed)
 }
+
+func TestRefTakesTheIDThatRecordReturns(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	export := occurrence.Define[int]("export", occurrence.JobOptions{})
+	first, err := export.Record(ctx, db, 1, nil)
+	require.NoError(t, err)
+	for name, stranger := range map[string]occurrence.Ref[int]{
+		"another kind":  occurrence.Define[int]("other", occurrence.JobOptions{}).Ref(first.ID),
+		"another queue": export.Ref(first.ID).In(countersign.Application("other")),
+	} {
+		var unknown *occurrence.UnknownOccurrenceError
+		_, err := stranger.Read(ctx, db)
+		require.ErrorAs(t, err, &unknown, name)
+		require.ErrorAs(t, stranger.Cancel(ctx, db, ""), &unknown, name)
+	}
+	cancelAndExpect := func(id string, payload int) {
+		t.Helper()
+		for _, want := range []occurrence.State{occurrence.Waiting, occurrence.Cancelled} {
+			status, err := export.Ref(id).Read(ctx, db)
+			require.NoError(t, err)
+			require.Equal(t, []any{payload, want}, []any{status.Payload, status.State})
+			require.NoError(t, export.Ref(id).Cancel(ctx, db, ""))
+		}
+	}
+	cancelAndExpect(first.ID, 1)
+	_, err = export.Record(ctx, db, 2, &occurrence.RecordOptions{ID: first.ID})
+	require.NoError(t, err)
+	cancelAndExpect(first.ID, 2) // a job's own id wins
+}
+
+func TestUntilEndedKeepsTheKeyUntilACancellation(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	keyed := occurrence.RecordOptions{UniqueKey: "key", UntilEnded: true}
+	job := occurrence.Define[int]("upload", occurrence.JobOptions{})
+	for _, o := range []occurrence.RecordOptions{{UntilEnded: true}, {UniqueKey: "key", UntilEnded: true, Replace: true}} {
+		_, err := job.Record(ctx, db, 0, &o)
+		require.ErrorIs(t, err, countersign.ErrMalformed)
+	}
+	_, err := job.Record(ctx, db, 0, &keyed)
+	require.NoError(t, err)
+	_, err = db.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Worker: "w"})
+	require.NoError(t, err)
+	duplicate, err := job.Record(ctx, db, 0, &keyed)
+	require.NoError(t, err)
+	require.True(t, duplicate.AlreadyRecorded)
+	require.NoError(t, job.Ref(duplicate.ID).Cancel(ctx, db, ""))
+	next, err := job.Record(ctx, db, 0, &keyed)
+	require.NoError(t, err)
+	require.False(t, next.AlreadyRecorded)
+}

@@ -132,8 +132,9 @@ type Harness struct {
 	// refuses them, as [rules.CheckRequest] does.
 	Lacks []rules.Feature
 
-	// Supports, optional, names the further features that the backend's queue has. The suite tests a feature other than the four of
-	// Lacks only if it is named here, so a release that adds one asks nothing new of your adapter.
+	// Supports, optional, names the further features that the backend's queue has, out of [rules.KeysUntilEnded] and
+	// [rules.ClosingGivenUp]. A backend with a driver has both. The suite tests a feature other than the four of Lacks only if it is
+	// named here, so a release that adds one asks nothing new of your adapter.
 	Supports []rules.Feature
 
 	_ struct{} // literals must name their fields, so that more can be added

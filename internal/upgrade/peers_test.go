@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release/peer"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -56,6 +57,7 @@ func TestSameRecordsComeToBothVersions(t *testing.T) {
 			p.replayLettersOfTheRelease()
 			p.handOverFlows("a", p.older, p.newer)
 			p.handOverFlows("b", p.newer, p.older)
+			p.runLaterKindsOfRecords()
 			p.eraseBesideTheRelease()
 			p.keepOrigins()
 			p.keepLimitsOfATenant()
@@ -171,6 +173,20 @@ func (p pair) handOverFlows(name string, first, second peer.Peer) {
 	p.do(first, peer.Send, ids[:2]...)
 	p.do(second, peer.Send, ids[1:]...)
 	assert.Equal(p, ids, p.do(second, peer.Publish))
+}
+
+// runLaterKindsOfRecords lets the release run jobs that were recorded in ways that it lacks.
+func (p pair) runLaterKindsOfRecords() {
+	reindex := occurrence.Define[string]("reindex", occurrence.JobOptions{})
+	o := occurrence.RecordOptions{Scope: countersign.Application("flows")}
+	_, err := reindex.RecordAll(p.Context(), p.db, []string{"a", "b"}, &o)
+	require.NoError(p, err)
+	o.UniqueKey, o.UntilEnded = "until ended", true
+	for _, want := range [][]string{{"reindex a", "reindex b", "reindex c"}, {"reindex c"}} { // the release's completion frees the key
+		_, err = reindex.Record(p.Context(), p.db, "c", &o)
+		require.NoError(p, err)
+		assert.Equal(p, want, p.do(p.older, peer.Run))
+	}
 }
 
 func (p pair) findJobsOfTheRelease() {

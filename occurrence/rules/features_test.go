@@ -22,15 +22,15 @@ import (
 func TestRulesKnowEveryFieldOfTheRequests(t *testing.T) {
 	for request, known := range map[reflect.Type]string{
 		reflect.TypeFor[occurrence.RecordOccurrences]():  "Scope Records",
-		reflect.TypeFor[occurrence.Record]():             "Trigger IdempotencyID Payload Kind NotBefore Priority OrderKey Delay UniqueKey Replace MaxDelay LimitKey DataSubject",
+		reflect.TypeFor[occurrence.Record]():             "Trigger IdempotencyID Payload Kind NotBefore Priority OrderKey Delay UniqueKey Replace MaxDelay LimitKey DataSubject UntilEnded",
 		reflect.TypeFor[occurrence.ClaimOccurrences]():   "Scope Worker Max Lease Triggers Wait Definitions Limits WithinQueue HasBegun Remote",
 		reflect.TypeFor[occurrence.Definition]():         "AttemptLimit LiveLeases RateLimit GivesUp",
 		reflect.TypeFor[occurrence.RateLimit]():          "Count Period Burst",
 		reflect.TypeFor[occurrence.Lease]():              "ID Epoch Worker Number WithoutFlows",
 		reflect.TypeFor[occurrence.RenewLease]():         "Scope Lease Length",
-		reflect.TypeFor[occurrence.CompleteOccurrence](): "Scope Lease",
-		reflect.TypeFor[occurrence.FailOccurrence]():     "Scope Lease Error Never Delay Hold",
-		reflect.TypeFor[occurrence.ReleaseOccurrence]():  "Scope Lease Delay Until Throttles WithinQueue",
+		reflect.TypeFor[occurrence.CompleteOccurrence](): "Scope Lease ClosesGivenUp",
+		reflect.TypeFor[occurrence.FailOccurrence]():     "Scope Lease Error Never Delay Hold Discard",
+		reflect.TypeFor[occurrence.ReleaseOccurrence]():  "Scope Lease Delay Until Uncounted Throttles WithinQueue",
 		reflect.TypeFor[occurrence.ReadOccurrence]():     "Scope ID OnlyCurrentRound",
 	} {
 		for field := range request.Fields() {
@@ -46,6 +46,9 @@ func TestCheckRequestRefusesOnlyWhatIsNotSupported(t *testing.T) {
 	assert.Contains(t, unsupported.Error(), "order keys")
 	require.ErrorAs(t, rules.CheckRequest(&ordered), &unsupported)
 	require.NoError(t, rules.CheckRequest(ordered, rules.OrderKeys))
+	untilEnded := occurrence.RecordOccurrences{Records: []occurrence.Record{{UniqueKey: "key", UntilEnded: true}}}
+	require.ErrorAs(t, rules.CheckRequest(untilEnded, rules.UniqueKeys), &unsupported)
+	require.NoError(t, rules.CheckRequest(untilEnded, rules.UniqueKeys, rules.KeysUntilEnded))
 	require.ErrorIs(t, rules.CheckRequest(occurrence.ClaimOccurrences{}), countersign.ErrMalformed)
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -23,6 +24,7 @@ type handle struct {
 
 func TestConformance(t *testing.T) {
 	storetest.Run(t, storetest.Harness{
+		Supports: backendtest.Features,
 		New: func(storetest.T) storetest.Opener {
 			medium := memory.NewMedium()
 			return func(_ context.Context, o storetest.OpenOptions) (storetest.Backend, error) {

@@ -79,6 +79,7 @@ func TestConformanceWithOutages(t *testing.T) {
 
 func harness(d *databases) storetest.Harness {
 	return withRows(storetest.Harness{
+		Supports: backendtest.Features,
 		New: func(t storetest.T) storetest.Opener {
 			name := d.takeWithRows(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {

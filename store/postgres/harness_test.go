@@ -290,6 +290,7 @@ func openAt(ctx context.Context, dsn string, clock countersign.Clock) (*postgres
 // is nil.
 func harness(server string, rounds int, connect func(string) string) storetest.Harness {
 	return withRows(storetest.Harness{
+		Supports: backendtest.Features,
 		New: func(t storetest.T) storetest.Opener {
 			dsn := rowsDatabase(t, server)
 			if connect != nil {

@@ -37,6 +37,7 @@ func TestConcurrentConformance(t *testing.T) {
 
 func harness() storetest.Harness {
 	return backendtest.WithSQLiteRows(storetest.Harness{
+		Supports: backendtest.Features,
 		New: func(t storetest.T) storetest.Opener {
 			path := migratedFile(t)
 			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {

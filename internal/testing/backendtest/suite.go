@@ -9,8 +9,12 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/storetest"
 )
+
+// Features are the later features of the queue, which all built-in backends have. They are for Supports of a harness.
+var Features = []rules.Feature{rules.KeysUntilEnded, rules.ClosingGivenUp}
 
 // FixtureGroup has the JSON fixtures of package conformance, which make test runs on each database.
 const FixtureGroup = "fixtures"

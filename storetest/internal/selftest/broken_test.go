@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/receipt"
@@ -99,8 +100,9 @@ func (f fault) harness() suite.Harness {
 				return b, c.idle(ctx, t)
 			}
 		},
-		Wire:   true,
-		Faults: true,
+		Wire:     true,
+		Faults:   true,
+		Supports: []rules.Feature{rules.KeysUntilEnded, rules.ClosingGivenUp},
 		Plant: func(_ context.Context, b suite.Backend, img durable.Image) error {
 			return b.(*broken).data.medium.Plant(img)
 		},

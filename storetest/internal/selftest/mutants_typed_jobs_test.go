@@ -28,6 +28,11 @@ var typedJobMutants = []mutant{
 			}
 		}
 	})},
+	{"frees each key with the first attempt", "queues/unique_key_can_hold_until_its_job_has_ended queues/racing_records_leave_one_job_unfinished", eachRecord(func(r *occurrence.Record) {
+		r.UntilEnded = false
+	})},
+	{"closes no job", "queues/compensation_can_close_its_job", sends(func(_ *broken, r *occurrence.CompleteOccurrence) { r.ClosesGivenUp = false })},
+	{"closes every job", "queues/compensation_can_close_its_job", sends(func(_ *broken, r *occurrence.CompleteOccurrence) { r.ClosesGivenUp = true })},
 	{"replaces no job", "queues/debounced_job_replaces_the_waiting_one", eachRecord(func(r *occurrence.Record) { r.Replace = false })},
 	{"debounces for ever", "queues/debounced_job_has_a_longest_wait queues/overdue_debounced_job_passes_a_backlog", eachRecord(func(r *occurrence.Record) { r.MaxDelay = 0 })},
 	{"reads no payloads", "queues/job_is_read_and_cancelled_by_its_own_id", returns(func(_ *broken, _ occurrence.ReadOccurrence, o *occurrence.Occurrence, _ *error) { o.Payload = nil })},

@@ -75,6 +75,9 @@ var Sections = map[string]string{
 	string(NeedRelays):      sectionRelay,
 	string(NeedLedger):      sectionEvidence,
 	string(NeedEvidence):    sectionEvidence,
+
+	string(NeedKeysUntilEnded): sectionRecording,
+	string(NeedClosingGivenUp): sectionOperators,
 }
 
 // Cite returns a line for the end of a failure, which names the section about a request. It is empty if there is none.

@@ -19,6 +19,12 @@ const (
 	NeedUniqueKeys  = Need(rules.UniqueKeys) + OfQueue
 )
 
+// The needs for the features that a queue has only if its harness supports them.
+const (
+	NeedKeysUntilEnded = Need(rules.KeysUntilEnded) + OfQueue
+	NeedClosingGivenUp = Need(rules.ClosingGivenUp) + OfQueue
+)
+
 // AssumedFeatures were released as part of the contract, so a harness that declares nothing has them. This list never grows: a later
 // feature is tested only if a harness supports it.
 var AssumedFeatures = []rules.Feature{rules.NamedLimits, rules.GivingUp, rules.OrderKeys, rules.UniqueKeys}

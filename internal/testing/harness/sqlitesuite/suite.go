@@ -65,6 +65,7 @@ func (d Driver) readValues(t *testing.T) {
 
 func (d Driver) harness() storetest.Harness {
 	return backendtest.WithSQLiteRows(storetest.Harness{
+		Supports: backendtest.Features,
 		New: func(t storetest.T) storetest.Opener {
 			db := d.migrated(t)
 			_, err := db.ExecContext(t.Context(), backendtest.CreateSQLiteRows)

@@ -35,6 +35,7 @@ type jobStore struct {
 	worker  *occurrence.Worker
 	advance func(time.Duration)
 	fail    func(...countersigntest.Fault)
+	open    func() store.Backend // another handle
 }
 
 func newJobStore[S interface {
@@ -43,7 +44,8 @@ func newJobStore[S interface {
 }](t *testing.T, d *countersigntest.Database[S]) *jobStore {
 	db := d.Open()
 	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
-	return &jobStore{T: t, db: db, engine: engineOf(any(db).(storetest.Backend)), worker: worker, advance: d.Advance, fail: d.FailCommits}
+	open := func() store.Backend { return d.Open() }
+	return &jobStore{T: t, db: db, engine: engineOf(any(db).(storetest.Backend)), worker: worker, advance: d.Advance, fail: d.FailCommits, open: open}
 }
 
 // onEachBackend runs the tests in turn on one database of each backend. Each gets a worker of its own.

@@ -139,6 +139,7 @@ func TestTickKeepsItsIDUntilItsScheduleHasMovedOn(t *testing.T) {
 	require.Len(t, claimed, 1)
 	_, err = s.db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: scope, Lease: claimed[0].Lease})
 	require.NoError(t, err)
+	require.Len(t, s.prune(job.Trigger()), 1, "also without a period for ids")
 	require.Len(t, s.expire(2*idPeriod, job.Trigger()), 1)
 
 	s.work()

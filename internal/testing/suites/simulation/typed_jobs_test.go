@@ -20,7 +20,7 @@ const (
 var (
 	typedQueue = countersign.Application("typed")
 	reindex    = occurrence.Define[string]("reindex", occurrence.JobOptions{Attempts: 1000, RateLimit: occurrence.RateLimit{Count: 1, Period: reindexEvery}})
-	doomed     = occurrence.Define[string]("doomed", occurrence.JobOptions{Attempts: 2})
+	doomed     = occurrence.Define[string]("doomed", occurrence.JobOptions{Attempts: 2, CloseAfterGiveUp: true})
 	documents  = []string{"unique", "debounced"}
 )
 
@@ -151,6 +151,9 @@ func (w *world) unfinishedTypedJobs(ctx context.Context) string {
 		}
 		if n := x.compensated[fmt.Sprint(number)]; n != 1 {
 			return fmt.Sprintf("a quarantined job was compensated for %d times", n)
+		}
+		if job, err := doomed.Ref(fmt.Sprint(number)).In(typedQueue).Read(ctx, w.db); err != nil || job.State != occurrence.Cancelled {
+			return fmt.Sprintf("a compensated job is %s, and not closed: %v", job.State, err)
 		}
 	}
 	for _, document := range documents {

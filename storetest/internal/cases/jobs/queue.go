@@ -33,7 +33,7 @@ var Cases = append([]suite.Case{
 	{Group: "queues", Name: "worker_of_an_event_store_finds_every_queue", Needs: []suite.Need{suite.NeedJobs}, Run: findQueues},
 	{Group: "queues", Name: "schedules_record_each_tick_once", Needs: []suite.Need{suite.NeedQueues, suite.NeedSchedules}, Run: tickSchedules},
 	{Group: "queues", Name: "follow_up_work_commits_with_its_transaction", Needs: []suite.Need{suite.NeedJobs, suite.NeedTransactions}, Run: recordInTransactions},
-}, slices.Concat(jobCases, typedJobCases, backlogCases, snapshotCases, featureCases)...)
+}, slices.Concat(jobCases, typedJobCases, endingCases, backlogCases, snapshotCases, featureCases)...)
 
 // pageThroughWork lists a queue in small pages. A page also ends when it has enough bytes.
 func pageThroughWork(t suite.T, h suite.Harness) {
