@@ -23,7 +23,7 @@ func TestRecordAllEnqueuesANewKindInOrder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			db := countersigntest.Memory(t).Open()
-			keyOf := func(p string) string { return strings.TrimSpace(p) }
+			keyOf := strings.TrimSpace
 			job := occurrence.Define[string]("index", occurrence.JobOptions{}).WithLimitKey(keyOf)
 			var payloads []string
 			for i := range c.count {

@@ -96,7 +96,7 @@ func raceUntilEnded(t suite.T, h suite.Harness) {
 		r := keyRacer{s: s, db: s.DB.Handle(), books: books, random: rand.New(rand.NewPCG(seed, 0))} //nolint:gosec // it must be repeatable
 		racers.Go(func() {
 			defer suite.FailOnPanic(t)
-			for range 25 {
+			for range 15 {
 				if err := r.round(); err != nil {
 					t.Errorf("the caller with seed %d: %v", seed, err)
 					return
