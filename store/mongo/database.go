@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
-	"github.com/countersign/countersign/store/internal/deferred"
 	"go.mongodb.org/mongo-driver/v2/bson"
 	"go.mongodb.org/mongo-driver/v2/mongo"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
@@ -106,15 +105,13 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	conflicts := 0
 	learnt := skipper{busy: map[string]bool{}}
 	isWide := false
-	mayDefer := d.s.canDefer()
 	err := d.s.repeat(ctx, func() error {
-		t := &transaction{store: d.s, skipper: learnt, mayDefer: mayDefer}
-		mayDefer = false
+		t := &transaction{store: d.s, skipper: learnt}
 		if !isWide {
 			t.reach = d.s.narrowReach()
 		}
 		err := t.endOptimism(ctx, d.attempt(ctx, t, body))
-		if errors.Is(err, errTooNarrow) || t.forgetWrongAssumption(err) {
+		if errors.Is(err, errTooNarrow) {
 			t = &transaction{store: d.s, skipper: skipper{busy: learnt.busy}}
 			err = d.attempt(ctx, t, body)
 		}
@@ -146,10 +143,7 @@ func (d database) attempt(ctx context.Context, t *transaction, body func(context
 		return err
 	}
 	var tx driver.Tx = t
-	switch {
-	case t.mayDefer:
-		tx = firstAttempt{optimist{t}}
-	case d.HasOptimists():
+	if d.HasOptimists() {
 		tx = optimist{t}
 	}
 	err := body(ctx, tx)
@@ -230,12 +224,10 @@ type transaction struct {
 	store      *Store
 	session    *mongo.Session
 	queued     []driver.Write
-	held       *heldWork           // of earlier requests in a user's transaction, or of a deferred insert; otherwise nil
-	mayDefer   bool                // it is a [firstAttempt]
-	assumed    deferred.Assumption // by the insert that such an attempt has deferred, or nil
-	locked     []lockedRow         // that no other transaction may have changed
-	reserved   []string            // names whose reservation waits for the next read: see Reserve
-	told       []string            // notices, which are sent after the commit; those of a caller's transaction, with its last writes
+	held       *heldWork   // of earlier requests in a user's transaction, or nil
+	locked     []lockedRow // that no other transaction may have changed
+	reserved   []string    // names whose reservation waits for the next read: see Reserve
+	told       []string    // notices, which are sent after the commit; those of a caller's transaction, with its last writes
 	skipper    skipper
 	reach      reach
 	last       bool

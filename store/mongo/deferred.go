@@ -54,43 +54,11 @@ func (r joinedRequest) Defer(insert deferred.Insert) {
 	if !slices.Contains(r.state.assumed, insert.Assumed) {
 		r.state.assumed = append(r.state.assumed, insert.Assumed)
 	}
-	r.transaction.queueInsert(insert)
-}
-
-func (t *transaction) queueInsert(insert deferred.Insert) {
 	for _, read := range insert.Assumed.Reads() {
-		t.held.expect(read)
+		r.state.held.expect(read)
 	}
-	t.queued = append(t.queued, insert.Rows...)
-	t.wrote = true
-}
-
-// A firstAttempt is an attempt of the store's own transaction that may defer. The engine defers only if that is all that the
-// transaction writes.
-type firstAttempt struct{ optimist }
-
-var _ deferred.Tx = firstAttempt{}
-
-// CanDefer implements [deferred.Tx].
-func (firstAttempt) CanDefer() bool { return true }
-
-// HasChanged implements [deferred.Tx].
-func (a firstAttempt) HasChanged(*driver.Table) bool { return a.wrote }
-
-// Defer implements [deferred.Tx].
-func (a firstAttempt) Defer(insert deferred.Insert) {
-	a.held = &heldWork{}
-	a.assumed = insert.Assumed
-	a.queueInsert(insert)
-}
-
-// forgetWrongAssumption follows an attempt. It reports whether that has failed in a way that a wrong assumption would cause.
-func (t *transaction) forgetWrongAssumption(err error) bool {
-	if _, isRace := errors.AsType[*racedError](err); !isRace || t.assumed == nil {
-		return false
-	}
-	t.assumed.Forget()
-	return true
+	r.transaction.queued = append(r.transaction.queued, insert.Rows...)
+	r.transaction.wrote = true
 }
 
 func (t *Tx) hasAssumed() bool { return len(t.assumed) > 0 }

@@ -2,15 +2,17 @@ package mongo_test
 
 import (
 	"context"
+	"strconv"
 	"testing"
+	"time"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/event"
 	driver "go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // After a wrong assumption, the handler's next request that reads fails.
@@ -72,47 +74,27 @@ func TestViolationAfterADeferredJobRunsOnce(t *testing.T) {
 	}
 }
 
-// A repeater sends each request twice, as a wrapper does after an unknown outcome.
-type repeater struct {
-	*mongo.Store
-	second []occurrence.Recorded
-}
-
-func (r *repeater) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) (_ []occurrence.Recorded, err error) {
-	if _, err := r.Store.RecordOccurrences(ctx, req); err != nil {
-		return nil, err
-	}
-	r.second, err = r.Store.RecordOccurrences(ctx, req)
-	return r.second, err
-}
-
-// Outside a transaction, a job without an id is inserted without a read.
-func TestLoneRecordGetsTheVerdictOfARead(t *testing.T) {
+// A late reply sets a process's idea of the server's time back. So outside a handler, a job's number must come from a read.
+func TestJobsOfTwoProcessesKeepTheirOrder(t *testing.T) {
 	t.Parallel()
-	warmStore := func(t *testing.T) *mongo.Store {
-		s := made(t, nil, nil)
-		for range warmUps {
-			require.NoError(t, errorOf(shipping.Record(t.Context(), s, 1, nil)))
-		}
-		return s
+	late := made(t, nil, func(o *options.ClientOptions) {
+		o.SetMonitor(&event.CommandMonitor{Succeeded: func(_ context.Context, e *event.CommandSucceededEvent) {
+			if e.CommandName == "hello" {
+				time.Sleep(200 * time.Millisecond)
+			}
+		}})
+	})
+	prompt, err := mongo.Open(t.Context(), server(t), &mongo.Options{Database: late.Database().Name(), BusyTimeout: patience})
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, prompt.Close()) }()
+	const jobs = 12
+	for i := range jobs {
+		s := []*mongo.Store{prompt, late}[i%2]
+		require.NoError(t, errorOf(shipping.Record(t.Context(), s, i, nil)))
 	}
-	t.Run("a new revision", func(t *testing.T) {
-		s := warmStore(t)
-		requireStrings(t, s)
-		assert.ErrorIs(t, errorOf(shipping.Record(t.Context(), s, 1, nil)), countersign.ErrRefused)
-		assert.Len(t, waitingJobs(t, s), warmUps)
-	})
-	t.Run("the queue is gone", func(t *testing.T) {
-		s := warmStore(t)
-		require.NoError(t, errorOf(rowsOf(s).DeleteMany(t.Context(), inTable("queues"))))
-		require.NoError(t, errorOf(shipping.Record(t.Context(), s, 1, nil)))
-		assert.Len(t, waitingJobs(t, s), 1)
-	})
-	t.Run("a repeated request", func(t *testing.T) {
-		s := warmStore(t)
-		wrapper := &repeater{Store: s}
-		require.NoError(t, errorOf(shipping.Record(t.Context(), wrapper, 1, nil)))
-		assert.True(t, wrapper.second[0].AlreadyRecorded)
-		assert.Len(t, waitingJobs(t, s), warmUps+1)
-	})
+	waiting := waitingJobs(t, prompt)
+	require.Len(t, waiting, jobs)
+	for i, job := range waiting {
+		assert.Equal(t, strconv.Itoa(i), string(job.Payload))
+	}
 }

@@ -63,7 +63,7 @@ func TestRoundTripsOfAJobDoNotGrowWithKindsAndTenants(t *testing.T) {
 			require.NoError(t, errorOf(s.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Scope: claimed[0].Scope, Lease: claimed[0].Lease})))
 		})
 	}
-	assert.LessOrEqual(t, len(record), 2, record)
+	assert.LessOrEqual(t, len(record), 3, record)
 	assert.LessOrEqual(t, len(claim), 5, claim)
 	assert.LessOrEqual(t, len(complete), 3, complete)
 }

@@ -43,6 +43,7 @@ type Queues struct {
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 	q := &Queues{
 		db:         h.DB,
+		batcher:    txn.NewBatcher(h, withFlows(h.Rows, executeQueues(h.Rows, h.KeyMaker()))),
 		handle:     h,
 		settlement: h.Settlement,
 		changed:    h.Changed,
@@ -54,7 +55,6 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Queues {
 		rows:       h.Rows,
 		keyMaker:   h.KeyMaker(),
 	}
-	q.batcher = txn.NewBatcher(h, q.withLoneRecords(withFlows(h.Rows, executeQueues(h.Rows, h.KeyMaker()))))
 	q.claimer = claims.New(h, &cache.claims, &cache.views, q.ReleaseOccurrence)
 	q.scheduler = schedules.New(h, &cache.schedules, &cache.views, tickRecorder{q})
 	if h.Joined {

@@ -30,8 +30,7 @@ import (
 //   - The caller does not ask whether the job is new. A [deferred.Comparer] then inserts nothing if the id has the same content.
 //     With other drivers, only the id is read.
 //
-// Every other record reads, and so does one that repeats an id of its own transaction. Outside a user's transaction, a record with a
-// made-up id takes the same path if it is alone in its batch, and the driver's own transactions can defer.
+// Every other record reads, and so does one that repeats an id of its own transaction.
 
 var (
 	lastNumber  = table.With(jobqueue.LastOccurrence, table.Show("number"))
@@ -47,8 +46,13 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 		return q.execute(ctx, r)
 	}
 	isFirst := q.uncommitted.isFirstUse(r.records)
-	queue, isSingle := q.queueOfSingle(r)
+	p := &r.records[0]
+	isSingle := len(r.records) == 1 && p.OrderKey == "" && p.UniqueKey == "" && p.Revision != 0 && p.Err == nil
 	if !isSingle {
+		return q.execute(ctx, r)
+	}
+	queue, isKnown := txn.RecallKey(q.rows, schema.QueueByScope, schema.QueueRow{Scope: r.scope})
+	if !isKnown {
 		return q.execute(ctx, r)
 	}
 	err := q.change(ctx, r.op, func(ctx context.Context, tx driver.Tx) error { return q.recordSingle(ctx, tx, queue, r, isFirst) })
@@ -61,35 +65,6 @@ func (q *Queues) executeRecords(ctx context.Context, r *queueRequest) error {
 		q.changed(jobqueue.Notice(r.scope.EventStore))
 	}
 	return r.Err
-}
-
-// queueOfSingle returns the key of the queue if a request has only one record, which is valid and has no keys, and the queue is known.
-func (q *Queues) queueOfSingle(r *queueRequest) (queue int64, isSingle bool) {
-	if len(r.records) != 1 {
-		return 0, false
-	}
-	if p := &r.records[0]; p.OrderKey != "" || p.UniqueKey != "" || p.Revision == 0 || p.Err != nil {
-		return 0, false
-	}
-	return txn.RecallKey(q.rows, schema.QueueByScope, schema.QueueRow{Scope: r.scope})
-}
-
-// withLoneRecords saves the read of a batch that has only one record, with a made-up id. If an assumption is wrong, the driver runs
-// the transaction again and no longer defers, so executeBatch gets the record.
-func (q *Queues) withLoneRecords(executeBatch txn.ExecuteFunc[*queueRequest]) txn.ExecuteFunc[*queueRequest] {
-	return func(ctx context.Context, tx driver.Tx, requests []*queueRequest) error {
-		r := requests[0]
-		own := txn.DriverTx(tx)
-		if later, _ := own.(deferred.Tx); len(requests) > 1 || r.isJoined || !mayAssume(later) {
-			return executeBatch(ctx, tx, requests)
-		}
-		if queue, isSingle := q.queueOfSingle(r); isSingle && r.records[0].HasGeneratedID {
-			if err := q.recordSingle(ctx, own, queue, r, true); !errors.Is(r.Err, errNeedsBatch) {
-				return err
-			}
-		}
-		return executeBatch(ctx, tx, requests)
-	}
 }
 
 // recordSingle decides and writes the only record of a request. queue is the key that its queue had when it was seen last. As in

@@ -15,15 +15,6 @@ type trackingTx struct {
 	byKey  map[primaryKey]int // positions in cached
 }
 
-// DriverTx returns the driver's own transaction behind that of an [ExecuteFunc], for its optional interfaces. What is read through it
-// is not cached, and waits fully for locks.
-func DriverTx(tx driver.Tx) driver.Tx {
-	if tracked, ok := tx.(*trackingTx); ok {
-		return tracked.Tx
-	}
-	return tx
-}
-
 type primaryKey struct {
 	table *driver.Table
 	key   any
