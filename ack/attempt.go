@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 )
 
-// attempt calls the handler. If the ledger has not begun an attempt, it records [ResponseLost] or [GiveUp] instead.
+// attempt calls the handler. Before it repeats an open call, it looks that up. If the ledger has not begun an attempt, it records [ResponseLost] or [GiveUp] instead.
 func (t *task) attempt() bool {
 	if t.record.Attempt != t.owner {
 		if t.record.hasOpenCall() {
@@ -27,7 +28,17 @@ func (t *task) attempt() bool {
 	}
 	limit := t.callLimit()
 	if r := t.record; r.Doubtful { // later, the other system would not recognise the repetition
-		limit = min(limit, r.KeySince.Add(r.Terms.ProviderWindow).Sub(r.AsOf))
+		lookedAt := time.Now()
+		finding, err := t.lookUp(t.ctx, r)
+		limit = min(limit, r.KeySince.Add(r.Terms.ProviderWindow).Sub(r.AsOf)-time.Since(lookedAt))
+		switch {
+		case finding.Evidence != "":
+			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: finding.Evidence}, "")...) == nil
+		case err != nil:
+			return t.skipRepetition("the look-up has failed, so the call was not repeated: " + t.c.redact(err))
+		case limit <= 0:
+			return t.recordWithRetry(Step{Event: ResponseLost, Value: r.Reason}) == nil
+		}
 	}
 	e, err := t.call(a, limit)
 	if errors.Is(err, runner.ErrStuck) {
@@ -36,6 +47,16 @@ func (t *task) attempt() bool {
 	}
 	noteJobThrottle(t.delivery, err)
 	return t.answer(e, withJobRefusal(t.delivery, err))
+}
+
+// skipRepetition ends an attempt that has not repeated an open call. The attempt is used up, so a look-up that keeps failing puts the call
+// in doubt in the end. Until then, the call stays open and keeps its key.
+func (t *task) skipRepetition(reason string) bool {
+	reason = repeat.ErrorText(reason, MaxReasonBytes)
+	if !t.record.canRepeatCall() {
+		return t.recordWithRetry(Step{Event: ResponseLost, Value: reason}) == nil
+	}
+	return t.giveBack(reason, t.c.pause(t.record.Attempts))
 }
 
 // call calls the handler. If that does not return in time, the error is [runner.ErrStuck], and its evidence is stored when it comes.
@@ -141,10 +162,10 @@ func (t *task) answer(e Evidence, err error) bool {
 
 // answerRepeatable follows a lost response of a call that can be repeated under its key. It looks the call up first, because nobody
 // repeats a call once its response is recorded as lost. A look-up without a finding is not [Absent], because the call can still arrive.
+// If the look-up fails, the call stays open too, and [task.attempt] repeats it only after one has succeeded.
 func (t *task) answerRepeatable(reason string) bool {
-	finding, err := t.lookUp(t.stopped, t.record) // a call that has timed out has used up the reservation's context
-	hasFailed := err != nil && t.stopped.Err() == nil
-	if finding.Evidence == "" && !finding.Absent && !hasFailed { // whoever reserves the message next repeats the call
+	finding, _ := t.lookUp(t.stopped, t.record) // a call that has timed out has used up the reservation's context
+	if finding.Evidence == "" && !finding.Absent {
 		return t.giveBack(reason, t.c.pause(t.record.Attempts))
 	}
 	return t.recordWithRetry(Step{Event: ResponseLost, Value: reason}) == nil && t.recordFinding(finding)

@@ -140,9 +140,9 @@ type RetryPolicy struct {
 	AttemptLimit int           // how many attempts a message has before it is given up
 	First        time.Duration // the delay after the first failure; 0 is FirstRetry
 	Longest      time.Duration // the delay doubles with each failure, up to this; 0 is LongestRetry
-	// RepeatLost repeats a call with the same idempotency key if its worker has died, or if its answer was lost. After a lost
-	// answer, the Lookup comes first, and the call is repeated only if that returns neither a finding nor an error. It is never repeated
-	// after Retention.ProviderWindow.
+	// RepeatLost repeats a call with the same idempotency key if its worker has died, or if its answer was lost. The Lookup
+	// comes before each repetition. If it fails, that attempt is used up without a call, and a later one looks again. After
+	// Retention.ProviderWindow or the AttemptLimit, the call is in doubt, and is never repeated unless somebody finds it absent.
 	RepeatLost bool
 }
 

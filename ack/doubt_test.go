@@ -175,3 +175,41 @@ func TestHarmlessAttemptNeedsNoOperator(t *testing.T) {
 		}))
 	}
 }
+
+// In a real outage, the look-up fails together with the call.
+func TestCallIsRepeatedOnlyAfterALookUpHasSucceeded(t *testing.T) {
+	errDown := errors.New("status 503")
+	type answer struct {
+		finding ack.Finding
+		err     error
+	}
+	for name, c := range map[string]struct {
+		lookUps []answer // the answer during each delivery after the first
+		calls   int
+		state   ack.State
+	}{
+		"the outage ends":         {[]answer{{err: errDown}, {}}, 2, ack.Acknowledged},
+		"the first call was made": {[]answer{{err: errDown}, {finding: ack.Finding{Evidence: "charge"}}}, 1, ack.Acknowledged},
+		"the outage lasts":        {[]answer{{err: errDown}, {err: errDown}, {}}, 1, ack.EffectIndeterminate},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := memory.New()
+			current := answer{err: errDown}
+			contract := payments()
+			contract.Retry = ack.RetryPolicy{AttemptLimit: 3, RepeatLost: true}
+			contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return current.finding, current.err }
+			keys := map[string]int{}
+			charge := func(_ context.Context, a *ack.Attempt) (ack.Evidence, error) {
+				keys[a.ProviderKey]++
+				return ack.Evidence{ID: "charge"}, current.err
+			}
+			deliverOnce(t, db, contract, charge)
+			for _, current = range c.lookUps {
+				deliverOnce(t, db, contract, charge)
+			}
+			r := recordOfA(t, db)
+			assert.Equal(t, c.state, r.State)
+			assert.Equal(t, map[string]int{r.ProviderKey: c.calls}, keys)
+		})
+	}
+}

@@ -31,6 +31,7 @@ func (s *Service) NewWorker(o occurrence.WorkerOptions) *occurrence.Worker {
 	o.Timeout = cmp.Or(o.Timeout, main.Timeout)
 	o.StopTimeout = cmp.Or(o.StopTimeout, main.StopTimeout)
 	o.Logger = cmp.Or(o.Logger, main.Logger)
+	o.AfterRestore = o.AfterRestore || main.AfterRestore
 	if o.Middleware == nil {
 		o.Middleware = main.Middleware
 	}

@@ -44,7 +44,7 @@ func (s *step) foreseeResult(resultType reflect.Type) {
 }
 
 // foreseeSignals compares the signals of a name that are left for later waits with the type of a wait.
-func (f *Run) foreseeSignals(name string, decode func(text []byte) (func(), error)) {
+func (f *Run) foreseeSignals(name string, decode func(text []byte) (func(*Run), error)) {
 	if f.live != nil || f.closing[name] != "" || f.foresight.compared[name] {
 		return
 	}

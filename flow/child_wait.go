@@ -112,7 +112,7 @@ func decodeChildren(f *Run, children []awaitedChild) ([]error, *verdict) {
 			outcomes[i] = &finalError{*stored.Failure}
 			continue
 		}
-		if err := decodeOutcome(stored, c.result); err != nil {
+		if err := f.decodeForHandler(stored, c.result); err != nil {
 			v := misfitOfChild(c.step, stored, err)
 			return nil, &v
 		}

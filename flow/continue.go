@@ -39,6 +39,7 @@ func (d untypedFlow) continueWith(f *Run, input any) error {
 	if err != nil {
 		return f.holdForCode("its next round can't begin: %v", err)
 	}
+	f.warnOfDroppedField()
 	f.nextInput = text
 	return errContinues
 }

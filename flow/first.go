@@ -22,7 +22,7 @@ type Source struct {
 	problem error
 
 	// decode reads a value. Its error is a clause about that, and deliver hands it to the handler.
-	decode func(text []byte) (deliver func(), err error)
+	decode func(text []byte) (deliver func(*Run), err error)
 }
 
 // A Winner is the [Signal] or the [Child] that has come first. Compare it with ==.
@@ -62,14 +62,21 @@ func After(d time.Duration) Source { return Source{limit: after(d)} }
 func Until(t time.Time) Source { return Source{limit: until(t)} }
 
 // decoderInto returns the function decode of a [Source]. into is a pointer, which can be a nil *T.
-func decoderInto(into any) func(text []byte) (func(), error) {
-	return func(text []byte) (func(), error) {
+func decoderInto(into any) func(text []byte) (func(*Run), error) {
+	return func(text []byte) (func(*Run), error) {
 		if reflect.ValueOf(into).IsNil() {
-			return func() {}, nil
+			return func(*Run) {}, nil
 		}
 		value := untyped.New(untyped.TypeOf(into))
-		err := decodeOutcome(flowstore.Outcome{Result: text}, value)
-		return func() { untyped.Copy(into, value) }, err
+		var unknownField string
+		var err error
+		if text != nil {
+			unknownField, err = decodeAndCompare(text, value)
+		}
+		return func(f *Run) {
+			untyped.Copy(into, value)
+			f.noteUnknownField(unknownField)
+		}, err
 	}
 }
 
@@ -223,10 +230,10 @@ func (w *firstWait) take(first arrival) error {
 }
 
 // decodeChild reads the result of a child that has ended, or returns the verdict for one that does not fit.
-func (w *firstWait) decodeChild(source Source) (deliver func(), _ *verdict) {
+func (w *firstWait) decodeChild(source Source) (deliver func(*Run), _ *verdict) {
 	outcome := *w.run.stored[source.stored.Child].Outcome
 	if outcome.Failure != nil {
-		return func() {}, nil
+		return func(*Run) {}, nil
 	}
 	deliver, err := source.decode(outcome.Result)
 	if err != nil {
@@ -309,6 +316,6 @@ func (w *firstWait) outcome() (Winner, error) {
 		return nil, f.suspend(misfit(w.String(), stored, err))
 	}
 	f.match(w.Name)
-	deliver()
+	deliver(f)
 	return source.winner, nil
 }

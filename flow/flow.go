@@ -61,12 +61,15 @@ type Options struct {
 	Backoff  func(attempt int) time.Duration
 	Timeout  time.Duration
 
-	// Strict turns on three rules that keep a small slip from costing money. Set it in new code. Without it, the worker logs one warning
+	// Strict turns on three rules against small slips that can cost money. Set it in new code. Without it, the worker logs one warning
 	// for each rule that would have applied.
 	//
 	//   - A flow is held while its input has a non-zero field that this code doesn't know, because [Flow.Continue] would delete it.
 	//   - A flow is held at a [First] whose deadline has fired in the previous round, unless it has waited or taken a signal since.
 	//   - Under a named limit with a rate, each attempt of a [Step] or a [Call] has a run of its own, so that the rate counts it.
+	//
+	// Two similar slips only get a warning, because correct flows can look the same: a Continue after a signal or a result with a field
+	// that this code doesn't know, and a [SleepUntil] with the same past date in each round.
 	Strict bool
 }
 

@@ -23,8 +23,9 @@ type program struct {
 	worker   *jobstep.Worker
 	handler  func(f *Run, input []byte) (result []byte, err error)
 
-	isStrict bool
-	warned   sync.Map // the rules of strict.go that were logged
+	isStrict    bool
+	warned      sync.Map // the texts of strict.go and warnings.go that were logged
+	passedDates passedDates
 }
 
 func (p *program) queue() occurrence.Queue {

@@ -88,6 +88,8 @@ type replay struct {
 	removed map[string]bool // the stored steps that the handler has passed over
 	undos   []pendingUndo
 
+	unknownField string // of a signal or a result that the handler has got, and that its type lacks; or empty
+
 	nextInput []byte // that the handler has given to Continue, or nil
 
 	noLongerCloses map[string]bool // the waits that close their signals in the history, and not in the code

@@ -9,7 +9,8 @@ import (
 // Sleep lets the flow wait, by the store's clock. The time is fixed when the sleep begins.
 func Sleep(f *Run, name string, d time.Duration) error { return sleep(f, name, after(d)) }
 
-// SleepUntil is [Sleep] until a time.
+// SleepUntil is [Sleep] until a time. If that has passed, it returns at once. In a loop of [Flow.Continue], prefer [First] with [Until]:
+// only that is held by [Options].Strict if you forget to move the date.
 func SleepUntil(f *Run, name string, t time.Time) error { return sleep(f, name, until(t)) }
 
 func sleep(f *Run, name string, limit timeLimit) error {
@@ -26,6 +27,7 @@ func sleep(f *Run, name string, limit timeLimit) error {
 		return err
 	}
 	if (!s.isStored() && limit.hasPassed(f.now)) || f.live == nil { // a check comes here if it looks ahead
+		s.warnOfPassedDate(limit.deadline)
 		return s.finishForward(flowstore.Outcome{})
 	}
 	return s.wait(limit, verdict{Release: flowstore.Release{IsSleep: true, For: "the end of the sleep in " + s.String()}})

@@ -356,7 +356,7 @@ func (s *step) readOutcome(result any) error {
 		f.match(s.Name)
 		return &finalError{*s.Outcome.Failure}
 	}
-	if err := decodeOutcome(*s.Outcome, result); err != nil {
+	if err := f.decodeForHandler(*s.Outcome, result); err != nil {
 		return f.suspend(misfit(s.String(), *s.Outcome, err))
 	}
 	f.match(s.Name)
@@ -371,6 +371,16 @@ func decodeOutcome(outcome flowstore.Outcome, result any) error {
 		return nil
 	}
 	return decodeStored(outcome.Result, result)
+}
+
+// decodeForHandler is [decodeOutcome] for a result that the handler gets.
+func (f *Run) decodeForHandler(outcome flowstore.Outcome, result any) error {
+	if outcome.Result == nil {
+		return nil
+	}
+	unknownField, err := decodeAndCompare(outcome.Result, result)
+	f.noteUnknownField(unknownField)
+	return err
 }
 
 // misfit returns the verdict for a result that the code can't read. The flow can't be undone either, because an undo needs it.

@@ -27,6 +27,8 @@ import (
 //
 // Then the flow asks lookUp at growing intervals. If that finds the call, its result counts. If it finds none, the call is repeated once
 // the request can't be under way any more. If lookUp is nil or keeps failing, an operator decides.
+//
+// A restored database has forgotten the latest calls: see [occurrence.WorkerOptions].AfterRestore.
 func Call[T any](f *Run, name string,
 	do func(ctx context.Context, key string) (T, error),
 	lookUp func(ctx context.Context, key string) (result T, found bool, err error),
@@ -108,6 +110,16 @@ func (s *step) attemptCall(resultType reflect.Type, do stepFunc, lookUp lookUpFu
 		return f.suspend(hold("the flow is held, because the call of %s was given up, and nobody has said whether it has happened: give the step its outcome", s))
 	}
 	wasInDoubt := s.IsInDoubt()
+	send := s.sendAside(do, lookUp != nil)
+	if f.worker.IsAfterRestore && lookUp != nil && !wasInDoubt {
+		standIn, err := s.findLostCall(lookUp)
+		if err != nil {
+			return err
+		}
+		if standIn != nil {
+			send = standIn
+		}
+	}
 	if err := s.recordCall(); err != nil {
 		return err
 	}
@@ -117,7 +129,7 @@ func (s *step) attemptCall(resultType reflect.Type, do stepFunc, lookUp lookUpFu
 	result := untyped.New(resultType)
 	outcome := jobcall.Run(ctx, jobcall.Call{
 		Store: f.callStore(), Ledgers: jobcall.LedgersOf(ack.Gate{}), Job: f.live.job, Name: s.Key(), Label: s.Name,
-		Do: s.sendAside(do, lookUp != nil), LookUp: s.lookUpAside(lookUp),
+		Do: send, LookUp: s.lookUpAside(lookUp),
 		// If a call in doubt turns out to have had no effect, the next run decides whether to make it again.
 		Policy: jobcall.Policy{IsOfFlow: true, ReadSteps: f.readReceipts, OnlyLooksUp: wasInDoubt, IsFinal: IsFinal, LookUpTimeout: limit},
 	}, result)
@@ -217,32 +229,38 @@ func (s *step) lookUpAside(lookUp lookUpFunc) lookUpFunc {
 	if lookUp == nil {
 		return nil
 	}
-	type answer struct {
-		result any
-		found  bool
-	}
-	f := s.run
 	// The step was stored before its last attempt began. If this run makes that attempt, the run's time is earlier still.
-	mayLag := s.lookUpLag > 0 && f.now.Before(s.At.Add(s.limit()).Add(s.lookUpLag))
+	mayLag := s.lookUpLag > 0 && s.run.now.Before(s.At.Add(s.limit()).Add(s.lookUpLag))
 	return func(_ context.Context, key string) (any, bool, error) {
-		function := s.function(key)
-		function.IsLookUp = true
-		a, err := callAside(f.live.ctx, s, func(ctx context.Context) (a answer, err error) {
-			a.result, err = f.intercept(function, func() (result any, err error) {
-				result, a.found, err = lookUp(ctx, key)
-				return result, err
-			})
-			return a, err
-		})
+		result, found, err := s.callLookUp(lookUp, key)
 		switch {
-		case err != nil, a.found:
+		case err != nil, found:
 		case s.Doubt != "":
 			err = fmt.Errorf("its look-up has not found it, but %s, so an operator must decide", s.Doubt)
 		case mayLag:
 			err = errMayLag
 		}
-		return a.result, a.found, err
+		return result, found, err
 	}
+}
+
+// callLookUp calls the user's look-up with the step's time limit.
+func (s *step) callLookUp(lookUp lookUpFunc, key string) (result any, found bool, err error) {
+	type answer struct {
+		result any
+		found  bool
+	}
+	f := s.run
+	function := s.function(key)
+	function.IsLookUp = true
+	a, err := callAside(f.live.ctx, s, func(ctx context.Context) (a answer, err error) {
+		a.result, err = f.intercept(function, func() (result any, err error) {
+			result, a.found, err = lookUp(ctx, key)
+			return result, err
+		})
+		return a, err
+	})
+	return a.result, a.found, err
 }
 
 // readReceipts reads those of the current round again.

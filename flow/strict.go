@@ -21,13 +21,10 @@ const (
 
 // enforces reports whether a rule that the run is about to break applies. If it doesn't, the flow's kind gets one warning.
 func (f *Run) enforces(rule strictRule, problem string) bool {
-	if f.isStrict || f.live == nil {
-		return f.isStrict
+	if !f.isStrict {
+		f.warnOnce(string(rule), problem)
 	}
-	if _, isLogged := f.warned.LoadOrStore(rule, true); !isLogged {
-		f.live.attempt.Host().Logger().Warn(string(rule), "error", problem)
-	}
-	return false
+	return f.isStrict
 }
 
 // checkUnknownField holds a flow whose input was written by newer code, as during a rolling deployment. field can be empty.

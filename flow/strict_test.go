@@ -197,3 +197,52 @@ func TestChildThatOnlyChargesIsNoPause(t *testing.T) {
 		assert.Len(t, w.booked, charges)
 	}
 }
+
+func TestSleepUntilTheSameDateIsLoggedOnce(t *testing.T) {
+	for warnings, next := range []func(time.Time) time.Time{func(date time.Time) time.Time { return date.Add(day) }, sameDate} {
+		w := newWorld(t)
+		kind := defineCheckout[time.Time](flow.Options{Strict: true})
+		worker, log := w.newLoggingWorker()
+		kind.Handle(worker, func(f *flow.Run, renews time.Time) (string, error) {
+			if err := flow.SleepUntil(f, "wait", renews); err != nil {
+				return "", err
+			}
+			return kind.Continue(f, next(renews))
+		})
+		startWith(w, kind, w.Now().Add(-30*day))
+		w.work(worker, times(10, time.Second)...)
+		assert.Equal(t, warnings, strings.Count(log.String(), "the same past date"))
+		assert.Zero(t, w.job().HeldSince)
+	}
+}
+
+func TestContinueAfterASignalWithAnUnknownFieldIsLogged(t *testing.T) {
+	changed := flow.NewSignal[oldAccount]("changed")
+	for name, wait := range map[string]func(*flow.Run, *oldAccount) error{
+		"Await": func(f *flow.Run, a *oldAccount) (err error) {
+			*a, err = changed.Await(f, "wait", time.Hour)
+			return err
+		},
+		"First": func(f *flow.Run, a *oldAccount) error {
+			_, err := flow.First(f, "wait", changed.Into(a))
+			return err
+		},
+	} {
+		for warnings, seats := range []int{0, 5} {
+			w := newWorld(t)
+			kind := defineCheckout[oldAccount](flow.Options{Strict: true})
+			worker, log := w.newLoggingWorker()
+			kind.Handle(worker, func(f *flow.Run, a oldAccount) (string, error) {
+				if err := wait(f, &a); err != nil {
+					return "", err
+				}
+				return kind.Continue(f, a)
+			})
+			startWith(w, kind, oldAccount{})
+			require.NoError(t, flow.NewSignal[newAccount]("changed").Send(t.Context(), w.db, kind.Ref("order"), withSeats(seats)))
+			w.work(worker)
+			assert.Equal(t, warnings, strings.Count(log.String(), "Plan.Seats"), name)
+			assert.Zero(t, w.job().HeldSince)
+		}
+	}
+}

@@ -55,6 +55,12 @@ type WorkerOptions struct {
 	// on Postgres also when an insert wakes it. With this option, a worker needs no handler.
 	TakeNewJobs bool
 
+	// AfterRestore is for the time after you have restored the database from a backup. Each flow.Call and each of its undos then asks its
+	// look-up before every attempt, and takes a result that it finds instead of calling again. If the look-up fails, the flow waits, and
+	// no attempt counts. A look-up must find only the call with its key, and a call without one is made as usual. See
+	// docs/run/databases.md for when to remove the option.
+	AfterRestore bool
+
 	Middleware []func(Handler) Handler // the first one is called first; see [IsFailure]
 	Logger     *slog.Logger            // for failed attempts, quarantines and errors of the database; nil is [slog.Default]
 }
@@ -98,7 +104,7 @@ type Worker struct {
 // [countersign.DefaultScope]. If anything is malformed, [Worker.Run] returns the error.
 func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	scope = queueOf(scope)
-	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope})
+	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope, IsAfterRestore: o.AfterRestore})
 	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
 	jobstep.WorkerOf(w).Claim = func() (any, error) { return w.claimOfKinds() }
 	return w

@@ -58,6 +58,8 @@ type Worker struct {
 
 	Triggers []string // that have a handler
 
+	IsAfterRestore bool // see occurrence.WorkerOptions
+
 	// Claim returns an occurrence.ClaimOccurrences with the kinds that have a handler, and with their settings and limits.
 	Claim func() (claim any, err error)
 

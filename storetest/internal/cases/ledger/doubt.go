@@ -153,11 +153,12 @@ func lookUpAndRepeat(t suite.T, h suite.Harness) {
 	g.contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return finding, nil }
 	keys := map[string]int{}
 	loseAnswer := func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
-		keys[a.ProviderKey]++
+		if keys[a.ProviderKey]++; keys[a.ProviderKey] == 2 {
+			finding.Evidence = "charge-1"
+		}
 		return timeOut(ctx, a)
 	}
 	g.deliver(g.message(), loseAnswer, "given back")
-	finding.Evidence = "charge-1"
 	g.deliver(g.message(), loseAnswer, "acknowledged")
 	if r := g.expect(0, ack.Acknowledged); keys[r.ProviderKey] != 2 {
 		t.Errorf("the calls had the keys %v, want one key twice", keys)
