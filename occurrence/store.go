@@ -103,7 +103,7 @@ type Operations interface {
 // A Recorded is the result of one [Record]: the occurrence's id, or an error.
 type Recorded struct {
 	ID              string
-	AlreadyRecorded bool // it was recorded before with the same payload, or a job with its unique key waits
+	AlreadyRecorded bool // it was recorded before with the same payload, or another job holds its unique key
 	// Err is an [*UnknownTriggerError], an [*IDConflictError], a [*PayloadInvalidError], or an error
 	// of the record's form.
 	Err error

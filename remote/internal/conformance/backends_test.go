@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/remote"
 	"github.com/countersign/countersign/store"
@@ -27,7 +28,8 @@ type setup struct {
 
 // harness gives each handle a server and a handle of the store of its own, so that a case with two handles has two servers.
 func (s setup) harness(c storetest.Case, calls *tally) storetest.Harness {
-	return storetest.Harness{Wire: s.isBare, Rounds: s.rounds, New: func(t storetest.T) storetest.Opener {
+	features := []rules.Feature{rules.KeysUntilEnded, rules.ClosingGivenUp}
+	return storetest.Harness{Wire: s.isBare, Rounds: s.rounds, Supports: features, New: func(t storetest.T) storetest.Opener {
 		open := s.newDatabase(t)
 		return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
 			db, err := open(ctx, o)

@@ -28,7 +28,7 @@ import (
 // The size of a transaction that takes new jobs.
 const (
 	newJobsAtOnce     = 500
-	newJobBytesAtOnce = 4 << 20
+	newJobBytesAtOnce = 512 << 10 // on Postgres, a poller that freezes during its upload holds the rows for a time that grows with it
 )
 
 var (

@@ -18,7 +18,7 @@ import (
 // just long enough that such searches take a tenth of the time.
 const (
 	blockadePerSearch = 9 // times as long as its search
-	longestBlockade   = txn.IdlePause / 2
+	longestBlockade   = txn.IdlePause / 4
 )
 
 // A blockade is the keys that have held back all due jobs of a large scope. It does not change once it is shared.
