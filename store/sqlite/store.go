@@ -96,7 +96,7 @@ func OpenReadOnly(ctx context.Context, path string, opts *Options) (*Store, erro
 //
 // The store keeps one connection of the pool until [Store.Close], and sets busy_timeout,
 // synchronous, fullfsync, secure_delete, cache_size, wal_autocheckpoint and its own commit and
-// rollback hooks on it. To read, it takes another
+// rollback hooks on it, and temp_store if no temporary folder is writable. To read, it takes another
 // connection for a moment, and changes no settings there. So the pool must allow at least
 // two connections. Close does not close your handle.
 func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {

@@ -38,6 +38,9 @@ var operators = map[int]string{
 
 // explain returns the error for a statement that SQLite has not carried out.
 func explain(err error) error {
+	if extendedCode(err) == lib.SQLITE_IOERR_GETTEMPPATH {
+		return &store.UnavailableError{Reason: noTempFolder, Err: err}
+	}
 	switch code := code(err); code {
 	case lib.SQLITE_BUSY, lib.SQLITE_LOCKED:
 		return &store.BusyError{Err: err}

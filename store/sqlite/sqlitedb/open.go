@@ -147,6 +147,9 @@ func open(ctx context.Context, name sqlitename.Name, options Options) (*Store, e
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
+	if err := addTempStore(ctx, name.Pragmas); err != nil {
+		return nil, wrap(err, 0)
+	}
 	db, err := sql.Open(driverName, dsn(path, name, options))
 	if err != nil {
 		return nil, wrap(err, 0)
@@ -190,7 +193,7 @@ func withPath(err error, path string) error {
 //
 // The store keeps one connection of the pool until [Store.Close], and sets busy_timeout,
 // synchronous, fullfsync, secure_delete, cache_size, wal_autocheckpoint and its own commit and
-// rollback hooks on it. To read, it takes another
+// rollback hooks on it, and temp_store if no temporary folder is writable. To read, it takes another
 // connection for a moment, and changes no settings there. So the pool must allow at least
 // two connections. Close does not close your handle.
 func New(ctx context.Context, db *sql.DB, opts *Options) (*Store, error) {

@@ -79,6 +79,11 @@ func (w *writer) session(ctx context.Context) (*connSession, error) {
 				return err
 			}
 		}
+		if w.path == "" { // otherwise Open has done it for the whole pool
+			if err := ensureTempStore(ctx, s); err != nil {
+				return err
+			}
+		}
 		w.s = s
 		w.files, err = openFiles(ctx, s, w.path)
 		return err
