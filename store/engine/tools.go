@@ -41,10 +41,21 @@ type Violation struct {
 	Detail string `json:"detail"`
 }
 
+// An integrityChecker is a driver whose database can check its own file. It returns one line for each problem.
+type integrityChecker interface {
+	CheckIntegrity(ctx context.Context) (problems []string, err error)
+}
+
 // Verify looks at every record of a store, and returns those that break a rule. It writes nothing, and the store can be in
 // use: what looks wrong because others write meanwhile is looked at again. progress gets the number of records that were
 // looked at, now and then; it can be nil.
+//
+// On SQLite, it first runs PRAGMA integrity_check on the whole file. If that finds damage, Verify returns only that, with the rule
+// "file_damaged", because the records of such a file can't be trusted.
 func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Violation, error) {
+	if damage, err := findDamage(ctx, s.base.checker); err != nil || len(damage) > 0 {
+		return damage, err
+	}
 	optimists := s.base.handle.Optimists
 	found, err := verify.Run(ctx, DriverOf(s), optimists != nil && optimists.HasOptimists(), progress)
 	var violations []Violation
@@ -52,6 +63,17 @@ func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Viola
 		violations = append(violations, Violation(v))
 	}
 	return violations, err
+}
+
+func findDamage(ctx context.Context, checker integrityChecker) (damage []Violation, err error) {
+	if checker == nil {
+		return nil, nil
+	}
+	problems, err := checker.CheckIntegrity(ctx)
+	for _, problem := range problems {
+		damage = append(damage, Violation{Rule: "file_damaged", Record: "database file", Detail: problem})
+	}
+	return damage, err
 }
 
 // Waiting returns how many requests wait for the next transaction. It is for tests of
