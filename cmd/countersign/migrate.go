@@ -28,6 +28,7 @@ type schemaState struct {
 	isCurrent     bool // everything is as this release needs it
 	version       int  // otherwise the last step that was recorded, or 0
 	isHalfApplied bool // see stepsql.KeepExisting
+	isUnversioned bool // see stepsql.ErrUnversioned
 	isFirstFormat bool // the tables must be converted
 
 	columns string // of a half-applied file: see stepsql.ColumnsQuery
@@ -91,7 +92,7 @@ func (s schemaState) outcome() string {
 		return "up_to_date"
 	case s.isFirstFormat:
 		return "converted"
-	case s.version == 0 && !s.isHalfApplied:
+	case s.version == 0 && !s.isHalfApplied && !s.isUnversioned:
 		return "created"
 	}
 	return "updated"
@@ -115,7 +116,7 @@ func (c migration) readSchemaState(ctx context.Context) (schemaState, error) {
 		if isFile {
 			return readFileState(ctx, builtin.FilePath(c.Database), prefix)
 		}
-		return schemaState{version: old.Found}, nil
+		return schemaState{version: old.Found, isUnversioned: errors.Is(err, stepsql.ErrUnversioned)}, nil
 	}
 	// Printed SQL can mend only the journal mode. Without -dry-run, Open finds out what it can mend.
 	unusable, ok := errors.AsType[*store.UnusableError](err)
@@ -155,7 +156,7 @@ func (c migration) printSteps(state schemaState) (err error) {
 	case connstring.IsMongo(c.Database):
 		script = "would create the missing collections and indexes\n"
 	case connstring.IsPostgres(c.Database):
-		script, err = postgresScript(cmp.Or(c.Tables, postgres.DefaultSchema), state.version)
+		script, err = postgresScript(cmp.Or(c.Tables, postgres.DefaultSchema), state)
 	default:
 		script, err = sqliteScript(cmp.Or(c.Tables, sqlite.DefaultPrefix), state)
 	}

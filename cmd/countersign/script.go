@@ -13,19 +13,22 @@ import (
 // scriptLockTimeout is how long the Postgres script tries to get its locks.
 const scriptLockTimeout = time.Minute
 
-// postgresScript returns the steps after a version, as one transaction.
-func postgresScript(schema string, version int) (string, error) {
+// postgresScript returns the steps that a schema lacks, as one transaction.
+func postgresScript(schema string, state schemaState) (string, error) {
 	steps, err := postgres.MigrationsInSchema(schema)
 	if err != nil {
 		return "", err
 	}
 	script := ""
 	for _, step := range steps {
-		if step.Version > version {
+		if step.Version > state.version {
 			script += stepsql.GuardCreateSchema(step.SQL)
 		}
 	}
-	if version > 0 {
+	if state.isUnversioned {
+		script = stepsql.VersionRows(script)
+	}
+	if state.version > 0 {
 		script = stepsql.WithLocksFirst(script, schema, scriptLockTimeout)
 	}
 	return "BEGIN;\n" + script + "COMMIT;\n", nil

@@ -142,6 +142,21 @@ func TestHalfAppliedScriptIsCompleted(t *testing.T) {
 	assert.ErrorContains(t, err, "the column value of countersign_store is missing")
 }
 
+func TestTruncatedSchemaIsMigrated(t *testing.T) {
+	schema, pool := newSchema(t)
+	dsn := serverenv.Postgres.Address(t)
+	succeed(t, "migrate", "-tables", schema, dsn)
+	for _, isPrinted := range []bool{false, true} {
+		execPostgres(t, pool, "TRUNCATE schema_versions, store")
+		if isPrinted {
+			execPostgres(t, pool, succeed(t, "migrate", "-dry-run", "-tables", schema, dsn))
+		} else {
+			assert.Contains(t, succeed(t, "migrate", "-tables", schema, dsn), "updated")
+		}
+		assert.Contains(t, succeed(t, "migrate", "-tables", schema, dsn), "up to date")
+	}
+}
+
 func TestOwnerOfOnlyTheSchemaMigrates(t *testing.T) {
 	for _, isPrinted := range []bool{false, true} {
 		schema, admin := newSchema(t)

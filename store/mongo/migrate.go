@@ -41,6 +41,9 @@ func recordOnly(context.Context, *Store) error { return nil }
 // createRows makes the collections explicitly, since not every server can do so inside a
 // transaction, and their indexes.
 func createRows(ctx context.Context, s *Store) error {
+	if s.isSharded() { // it has lost its versions, and has other indexes
+		return nil
+	}
 	for collection, n := range map[*mongo.Collection]int{s.rows: rowsIndexes, s.events: eventsIndexes} {
 		if err := collection.Database().CreateCollection(ctx, collection.Name()); err != nil && !hasCode(err, codeNamespaceExists) {
 			return err
@@ -53,7 +56,7 @@ func createRows(ctx context.Context, s *Store) error {
 			}
 		}
 		if _, err := collection.Indexes().CreateMany(ctx, indexes); err != nil {
-			return err
+			return s.explainIndexConflict(err)
 		}
 	}
 	return nil
@@ -86,6 +89,11 @@ func (s *Store) runSteps(ctx context.Context) error {
 	found, err := s.schemaVersion(ctx)
 	if err != nil {
 		return wrap(ctx, err, 0)
+	}
+	if found.Found == 0 {
+		if err := s.restoreLayout(ctx); err != nil {
+			return wrap(ctx, err, 0)
+		}
 	}
 	if err := s.findLayout(ctx); err != nil {
 		return wrap(ctx, err, 0)

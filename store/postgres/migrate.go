@@ -118,6 +118,16 @@ func (s *Store) tryStep(ctx context.Context, conn *pgxpool.Conn, steps []Migrati
 		for _, step := range steps[1:] {
 			sql += step.SQL
 		}
+		isUnversioned, err := s.hasVersionTable(ctx, conn)
+		if err != nil {
+			return err
+		}
+		if isUnversioned {
+			if err := s.checkUnversioned(ctx, conn, steps); err != nil {
+				return err
+			}
+			sql = stepsql.VersionRows(sql)
+		}
 	}
 	if hasSchema { // the role may lack the right to create schemas
 		sql = stepsql.WithoutCreateSchema(sql)
@@ -160,11 +170,19 @@ func (s *Store) verify(caller context.Context) error {
 	if err != nil {
 		return s.migrateError(caller, err)
 	}
+	if found.Found == 0 {
+		return s.migrateError(caller, s.explainNoVersion(ctx, conn, found))
+	}
 	if found.Found < found.Known {
 		return found
 	}
 	return s.migrateError(caller, s.checkTables(ctx, conn, found.Found))
 }
+
+// Not by to_regclass: behind the lock it may still go by what this session knew of the catalogue before.
+const versionTableExists = `EXISTS (
+		SELECT 1 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
+		WHERE n.nspname = $1::text AND c.relname = 'schema_versions')`
 
 // schemaVersion reads the version of the schema. A schema that needs a newer
 // library is an error, and so is a database whose ids could not be told apart.
@@ -172,11 +190,7 @@ func (s *Store) schemaVersion(ctx context.Context, conn *pgxpool.Conn) (*store.S
 	found := &store.SchemaVersionError{Known: len(oldestLibrary)}
 	var encoding string
 	var exists bool
-	// Not by to_regclass: behind the lock it may still go by what this session knew
-	// of the catalogue before.
-	if err := conn.QueryRow(ctx, `SELECT pg_catalog.current_setting('server_encoding'), EXISTS (
-		SELECT 1 FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-		WHERE n.nspname = $1::text AND c.relname = 'schema_versions')`, s.options.Schema).Scan(&encoding, &exists); err != nil {
+	if err := conn.QueryRow(ctx, `SELECT pg_catalog.current_setting('server_encoding'), `+versionTableExists, s.options.Schema).Scan(&encoding, &exists); err != nil {
 		return nil, err
 	}
 	if encoding != "UTF8" {

@@ -4,6 +4,7 @@
 package stepsql
 
 import (
+	"errors"
 	"regexp"
 	"slices"
 	"strings"
@@ -27,7 +28,7 @@ FROM (SELECT name FROM sqlite_schema WHERE type = 'table' AND rootpage > 0) t, p
 // of [ColumnsQuery]. Each ADD COLUMN must be one line.
 //
 // It is for a half-applied schema, whose table of versions exists and is empty. That is what a
-// sqlite3 shell before 3.42 makes of the SQL that release 1c69713 prints.
+// sqlite3 shell before 3.42 makes of the SQL that release 1c69713 prints. A copy of the schema without rows looks the same.
 func KeepExisting(step, columns string) string {
 	existing := strings.Fields(columns)
 	step = addColumnStatement.ReplaceAllStringFunc(step, func(statement string) string {
@@ -37,6 +38,16 @@ func KeepExisting(step, columns string) string {
 		return statement
 	})
 	return createStatement.ReplaceAllString(step, "$1 IF NOT EXISTS ")
+}
+
+// ErrUnversioned accompanies the SchemaVersionError of a Postgres schema that lacks only its [VersionRows].
+var ErrUnversioned = errors.New("the tables exist, and schema_versions is empty")
+
+var versionRow = regexp.MustCompile(`(?m)^INSERT INTO "\w+"\.schema_versions .*;\n`)
+
+// VersionRows returns only the statements with which Postgres steps record themselves.
+func VersionRows(steps string) string {
+	return strings.Join(versionRow.FindAllString(steps, -1), "")
 }
 
 // Postgres checks the right to create schemas before it looks at IF NOT EXISTS. So a role that

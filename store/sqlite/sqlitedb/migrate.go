@@ -110,7 +110,7 @@ func (s *Store) checkWritable(ctx context.Context) error {
 }
 
 // runSteps runs the steps that are missing in the writer's transaction, and checks the result.
-func (s *Store) runSteps(ctx context.Context) error {
+func (s *Store) runSteps(ctx context.Context) (err error) {
 	sess := s.writer.s
 	steps, err := MigrationsWithPrefix(s.options.Prefix)
 	if err != nil {
@@ -127,6 +127,10 @@ func (s *Store) runSteps(ctx context.Context) error {
 	isHalfApplied := existed && found.Found == 0
 	var columns string
 	if isHalfApplied {
+		defer func() { err = s.explainUnversioned(err) }()
+		if err := s.checkKeptTriggers(ctx, sess); err != nil {
+			return err
+		}
 		err := sess.query(ctx, stepsql.ColumnsQuery, nil, func(row []driver.Value) error {
 			columns = fmt.Sprintf("%s", row[0])
 			return nil
@@ -219,6 +223,11 @@ func (s *Store) verifyOnce(ctx context.Context) error {
 		found, err := s.schemaVersion(ctx, r.s)
 		if err != nil {
 			return err
+		}
+		if found.Found == 0 {
+			if err := s.checkKeptTriggers(ctx, r.s); err != nil {
+				return s.explainUnversioned(err)
+			}
 		}
 		if found.Found >= found.Known {
 			if err := s.checkTables(ctx, r.s, found.Found); err != nil {
