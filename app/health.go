@@ -47,8 +47,8 @@ func (s *Service) Health() http.Handler {
 	})}
 }
 
-// Alerts returns the handler for your monitoring. It answers 503 if the store does not answer, or if work is late or stuck by the
-// limits. The zero limits allow work to wait for 10 minutes, and nothing to be stuck, such as a quarantined job.
+// Alerts returns the handler for your monitoring. It answers 503 if the store does not answer or can't write, or if work is late or
+// stuck by the limits. The zero limits allow work to wait for 10 minutes, and nothing to be stuck, such as a quarantined job.
 //
 // The body is JSON with the problems and the amounts of waiting work: see [observe.Monitor.Handler].
 func (s *Service) Alerts(limits observe.Limits) http.Handler {

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/retention"
 )
@@ -44,6 +45,7 @@ func (s *Service) Run(ctx context.Context) error {
 		return err
 	}
 	defer s.refuseLateHandlers()()
+	defer runner.Report(ctx, s.db, port.Duty{}, "")() // Alerts learns of failing writes also without a worker, as in the role Web
 	intake := newStage(s.markForConsumers(ctx), &s.failure)
 	handlers := newStage(ctx, &s.failure)
 	outbox := newStage(ctx, &s.failure)

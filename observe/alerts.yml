@@ -13,6 +13,16 @@ groups:
             Run `countersign status` from the same machine. Its error says whether the network, the password or the database is to
             blame. Nothing is lost: jobs and effects go on when the database answers.
 
+      - alert: CountersignWritesFail
+        expr: countersign_store_writes_failing > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} on {{ $labels.instance }} can read its database, but can't write to it"
+          description: >-
+            Check that the disk has space, that the server is the primary, and that the user may write. `countersign status` shows
+            what waits. The alert ends within a minute after writes succeed again.
+
       - alert: CountersignSilent
         expr: absent(countersign_store_up)
         for: 10m

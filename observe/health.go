@@ -3,6 +3,7 @@ package observe
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -13,11 +14,12 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/store"
 )
 
-// Limits say when a store that answers is unhealthy all the same. The zero Limits ask only whether it answers. An age counts from the
-// moment when the work could first have run, by the store's clock. That of a job that keeps failing counts from its first failure. A
-// job that waits for a rate limit ages like any other, unless it waits only for its own key of a named limit.
+// Limits say when a store that answers is unhealthy all the same. The zero Limits ask only whether it answers and can write.
+// An age counts from the moment when the work could first have run, by the store's clock. That of a job that keeps failing counts
+// from its first failure. A job that waits for a rate limit ages like any other, unless it waits only for its own key of a named limit.
 type Limits struct {
 	JobAge    time.Duration // how long a job, a row of new_jobs or a schedule's tick may wait for a worker; 0 is Age, and a negative one is no limit
 	EffectAge time.Duration // how long an effect or a timer may wait for its publication; 0 is Age, and a negative one is no limit
@@ -116,8 +118,8 @@ type waiting struct {
 	hasFailure bool               // within failureShownFor
 }
 
-// Handler returns a handler for health checks. It answers 200 if the store answers and everything is within the limits, and
-// otherwise 503. The body is JSON with the problems, and with how much waits.
+// Handler returns a handler for health checks. It answers 200 if the store answers, has no [Status].WriteError, and everything is within
+// the limits. Otherwise it answers 503. The body is JSON with the problems, and with how much waits.
 //
 // It reads the store no more often than the monitor's interval allows, and answers after a second at the latest. The body has
 // only numbers, but show it to your own network only.
@@ -131,6 +133,7 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 		} else {
 			h.ReadAt = &status.ReadAt
 			h.waiting = status.sum(status.Now())
+			h.checkWrites(status.WriteError)
 			h.check(l)
 		}
 		h.Healthy = len(h.Problems) == 0
@@ -141,6 +144,20 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 		}
 		_ = json.NewEncoder(w).Encode(h) // the client may be gone
 	})
+}
+
+// checkWrites names only the usual causes, and nothing from the error's text.
+func (h *health) checkWrites(err error) {
+	if err == nil {
+		return
+	}
+	problem := "writes to the store fail"
+	if unavailable, ok := errors.AsType[*store.UnavailableError](err); ok && unavailable.Reason == "disk full" {
+		problem += ": its disk is full"
+	} else if errors.As(err, new(*store.ReadOnlyError)) {
+		problem += ": it is read-only"
+	}
+	h.Problems = append(h.Problems, problem)
 }
 
 func (h *health) check(l Limits) {

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
@@ -51,6 +52,8 @@ type Monitor struct {
 	status  *reading[Status]
 	storage *reading[ops.Storage]
 	limits  *reading[[]ops.NamedLimit]
+
+	processes port.Processes // nil unless the store is built on the engine
 }
 
 // New returns a monitor of a store.
@@ -59,11 +62,15 @@ func New(s Store, o Options) *Monitor {
 		return &Monitor{}
 	}
 	interval := cmp.Or(max(o.Interval, 0), DefaultInterval)
-	return &Monitor{
+	m := &Monitor{
 		status:  newReading(interval, func() (Status, error) { return readStatus(s) }),
 		limits:  newReading(interval, func() ([]ops.NamedLimit, error) { return readNamedLimits(s) }),
 		storage: newReading(max(storageIntervals*interval, interval), func() (ops.Storage, error) { return readStorage(s) }), // the product can overflow
 	}
+	if p := port.Of(s); p != nil {
+		m.processes = p.Processes()
+	}
+	return m
 }
 
 // A Status is what waits in a store.
@@ -76,6 +83,12 @@ type Status struct {
 
 	// Overview has the same by places, and also schedules, erasures and the ages of all. It leaves out gates at which nothing waits.
 	Overview ops.Overview
+
+	// WriteError is not nil while the store can't write, as on a full disk or a read-only server. A busy store is no such failure.
+	//
+	// It is the error of a small write that this process makes at least once a minute, while it runs a service of package app, a worker, a
+	// relay, an observer or a consumer on the store. The monitor itself never writes. The text can have names and addresses.
+	WriteError error
 
 	askedAt time.Time // when the store has told Overview.Now, by the clock of this process
 }
@@ -104,7 +117,11 @@ func (m *Monitor) Status(ctx context.Context) (Status, error) {
 	if err := m.check(ctx); err != nil {
 		return Status{}, err
 	}
-	return m.status.get(ctx)
+	status, err := m.status.get(ctx)
+	if err == nil && m.processes != nil {
+		status.WriteError = m.processes.WriteError() // the rest can be minutes old
+	}
+	return status, err
 }
 
 func (m *Monitor) check(ctx context.Context) error {

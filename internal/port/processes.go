@@ -12,9 +12,15 @@ import (
 // Processes keeps the row by which operators see this process. It is safe for concurrent use.
 type Processes interface {
 	// Report lists the process with a duty until ctx ends. All calls for a store share one row and its writes. The last one to return
-	// deletes the row, and waits a second at most for that. Errors are not reported: the next write repairs what one has missed.
+	// deletes the row, and waits a second at most for that. It returns no errors: the next write repairs what one has missed.
 	// worker is the name in the leases of the caller's jobs, or "".
+	//
+	// The zero Duty does not list the process. It only keeps the writes going, for WriteError.
 	Report(ctx context.Context, d Duty, worker string)
+
+	// WriteError returns why the last write of the row has failed. It is nil if that has succeeded, if the store was only busy, and
+	// while nobody calls Report.
+	WriteError() error
 
 	// SetName replaces the name and the version that the build gives the process. An empty one is taken from the build.
 	SetName(name, version string)

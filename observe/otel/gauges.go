@@ -37,6 +37,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 		return gauge
 	}
 	g.up = count("countersign.store.up", "", "1 if the store answers, otherwise 0.")
+	g.writesFailing = count("countersign.store.writes_failing", "", "1 while this process can't write to the store, as on a full disk or a read-only server.")
 	always := func(name, unit, description string, value func(ops.Place) int) placeCount {
 		return placeCount{gauge: count(name, unit, description), value: value, hasZero: true}
 	}
@@ -120,7 +121,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 type gauges struct {
 	monitor *observe.Monitor
 
-	up, total, atLeast, jobsByReason, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
+	up, writesFailing, total, atLeast, jobsByReason, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
 
 	ofPlaces map[string]placeGauges // by the kind of place
 	storage  storageGauges
@@ -244,6 +245,7 @@ func (g *gauges) observe(ctx context.Context, o metric.Observer) error {
 		return nil
 	}
 	o.ObserveInt64(g.up, 1)
+	o.ObserveInt64(g.writesFailing, oneIf(status.WriteError != nil))
 	all := status.Overview.Places
 	now := status.Now()
 	for series, places := range g.bySeries(all) {

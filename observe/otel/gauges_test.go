@@ -42,6 +42,7 @@ func TestGauges(t *testing.T) {
 			"countersign.observers.oldest_age observer=reader,sequence=shop/eu/log: 0",
 			"countersign.observers.quarantined observer=reader,sequence=shop/eu/log: 2",
 			"countersign.store.up : 1",
+			"countersign.store.writes_failing : 0",
 			"countersign.work state=backlog: 12",
 			"countersign.work state=failing: 0",
 			"countersign.work state=running: 0",
@@ -104,7 +105,7 @@ func TestGaugesAreLimited(t *testing.T) {
 		require.NoError(t, otel.RegisterGauges(observe.New(&waiting.Store{Namespaces: 999}, observe.Options{}), r.options))
 		for range 2 {
 			all := r.metrics(t)
-			assert.Equal(t, 4*201+17, len(all)) // Len would print them all
+			assert.Equal(t, 4*201+18, len(all)) // Len would print them all
 			assert.Contains(t, all, "countersign.jobs.waiting queue=_OTHER,trigger=_OTHER: 2400")
 		}
 	})

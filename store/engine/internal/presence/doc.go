@@ -10,6 +10,9 @@
 //  3. After the first write, delete the rows of silent processes, except the latest hundred.
 //  4. When the runner stops, pass on the turn and take the duty out. If it was the last one, delete the row.
 //
+// The error of the last write tells alerts that the store can't write. A process without a duty, such as a web server, needs that too.
+// It deletes its row in the transaction that writes it, so it is never listed.
+//
 // # Invariants
 //
 //   - No decision about work depends on a row, and no other transaction locks one. So any write can fail, and anybody can delete a

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"maps"
 	"slices"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/timer"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -35,6 +37,7 @@ type Reporter struct {
 	mu            sync.Mutex
 	entries       map[*entry]bool
 	name, version string // that the user has set
+	writeErr      error  // see [Reporter.WriteError]
 
 	// These belong to the call that has the turn.
 	id         string // of the row; empty before the first write
@@ -66,6 +69,9 @@ func (r *Reporter) change(apply func()) (isEmpty bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	apply()
+	if len(r.entries) == 0 {
+		r.writeErr = nil // no later write would clear it
+	}
 	select {
 	case r.changed <- struct{}{}:
 	default:
@@ -96,7 +102,9 @@ func (r *Reporter) Report(ctx context.Context, d port.Duty, worker string) {
 func (r *Reporter) keepWriting(ctx, writing context.Context) {
 	retry := firstRetry
 	for pause := port.ReportInterval; r.awaitWrite(ctx, pause); {
-		if err := r.write(writing); err != nil {
+		err := r.write(writing)
+		r.noteWrite(err)
+		if err != nil {
 			pause = retry
 			retry = min(2*retry, port.ReportInterval)
 			continue
@@ -107,6 +115,32 @@ func (r *Reporter) keepWriting(ctx, writing context.Context) {
 			r.hasSwept = sweep(ctx, r.db) == nil
 		}
 	}
+}
+
+// WriteError implements [port.Processes].
+func (r *Reporter) WriteError() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.writeErr
+}
+
+func (r *Reporter) noteWrite(err error) {
+	if !isFault(err) {
+		err = nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.writeErr = err
+}
+
+// isFault reports whether the error of a write says that the store can't write.
+func isFault(err error) bool {
+	if readOnly, ok := errors.AsType[*store.ReadOnlyError](err); ok {
+		return readOnly.Err != nil // otherwise the program has opened it for reading only
+	}
+	// A write that runs out of time may have waited for a lock or a connection: the busy timeout can be longer than writeTimeout.
+	hasWaited := errors.Is(err, runner.ErrBusy) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
+	return err != nil && !hasWaited
 }
 
 // awaitWrite waits until the row has changed or the pause is over. It returns false if ctx has ended.
@@ -122,7 +156,7 @@ func (r *Reporter) awaitWrite(ctx context.Context, pause time.Duration) bool {
 	return ctx.Err() == nil
 }
 
-// describe returns what the row must say now.
+// describe returns what the row must say now, or nil if no runner has a duty.
 func (r *Reporter) describe() *schema.Process {
 	process := identify()
 	r.mu.Lock()
@@ -133,7 +167,10 @@ func (r *Reporter) describe() *schema.Process {
 	}
 	process.Name = cmp.Or(r.name, process.Name)
 	process.Version = cmp.Or(r.version, process.Version)
-	entries := slices.Collect(maps.Keys(r.entries))
+	entries := slices.DeleteFunc(slices.Collect(maps.Keys(r.entries)), func(e *entry) bool { return e.duty.Kind == "" })
+	if len(entries) == 0 {
+		return nil
+	}
 	process.Duties = dutiesOf(entries)
 	process.Workers, process.HasMoreWorkers = workersOf(entries)
 	return &process
@@ -143,15 +180,19 @@ func (r *Reporter) write(ctx context.Context) error {
 	if r.id == "" {
 		r.id = rand.Text()
 	}
-	r.mayHaveRow = true
 	worker := schema.Worker{Process: r.describe()}
+	isListed := worker.Process != nil
+	r.mayHaveRow = r.mayHaveRow || isListed
 	return transact(ctx, r.db, func(ctx context.Context, tx driver.Tx) error {
 		now, err := tx.Now(ctx)
 		if err != nil {
 			return err
 		}
 		row := worker.Seen(countersign.Scope{}, r.id, now).Row()
-		return tx.Write(ctx, table.Put(schema.PropertyTable, row).Write)
+		if err := tx.Write(ctx, table.Put(schema.PropertyTable, row).Write); err != nil || isListed {
+			return err
+		}
+		return tx.Write(ctx, table.Delete(schema.PropertyTable, row).Write) // deleting alone would write nothing to the disk
 	})
 }
 
