@@ -1,6 +1,7 @@
 package ncruces_test
 
 import (
+	"context"
 	"database/sql"
 	"log"
 	"path/filepath"
@@ -31,3 +32,20 @@ func TestOpenWarnsBesideAnotherDriver(t *testing.T) {
 }
 
 func TestOpenBesideThisDriver(t *testing.T) { sqlitesuite.RunBeside(t, "sqlite3") }
+
+// Unlike the other drivers, this one tries no further folder.
+func TestMissingTempFolder(t *testing.T) {
+	folder := t.TempDir()
+	t.Setenv("SQLITE_TMPDIR", filepath.Join(folder, "missing"))
+	db, err := sql.Open("sqlite3", "file:"+filepath.Join(folder, "app.db"))
+	require.NoError(t, err)
+	defer db.Close()
+	require.NoError(t, sqlite.Migrate(t.Context(), db, nil))
+	s, err := sqlite.New(t.Context(), db, nil)
+	require.NoError(t, err)
+	defer s.Close()
+	require.NoError(t, s.InTx(t.Context(), func(ctx context.Context, tx *sqlite.Tx) error {
+		_, err := tx.SQL.ExecContext(ctx, "CREATE TEMP TABLE large AS SELECT zeroblob(3000000)")
+		return err
+	}))
+}
