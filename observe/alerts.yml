@@ -182,24 +182,18 @@ groups:
             It has not come again, or nobody has found out whether its effect has happened. Look whether the gate runs, and whether the
             broker still has the message. `countersign status` shows how many there are.
 
-      # The count stops at 1000, and can't grow then.
-      - alert: CountersignDeliveriesRefused
-        expr: max by (job) (delta(countersign_messages_refused[1h])) > 0 or max by (job) (countersign_messages_refused) >= 1000
-        labels: {severity: warning}
-        annotations:
-          summary: Deliveries were refused in the last hour, or 1000 refusals are stored
-          description: >-
-            They were malformed, too old, or had the key of another message. `countersign list` has them with their reasons. Correct the
-            sender, and let it send them again.
-
+      # A final refusal, such as a declined card, has no alert, because nobody can do anything about it. The gauge is missing while
+      # it is 0, so delta() would not see its first rise.
       - alert: CountersignMessagesGivenUp
-        expr: max by (job) (delta(countersign_messages_given_up[1h])) > 0
+        expr: >-
+          max by (job, gate) (countersign_messages_reopenable) > 0
+          unless max by (job, gate) (countersign_messages_reopenable) <= max by (job, gate) (countersign_messages_reopenable offset 1h)
         labels: {severity: warning}
         annotations:
-          summary: Messages were given up in the last hour
+          summary: "{{ $value }} messages of {{ $labels.gate }} have used up their attempts, some of them in the last hour"
           description: >-
-            They are not tried again. `countersign list` has their subjects, and `countersign show SUBJECT` the reason. If the work is still
-            needed, send it again as a new message.
+            `countersign list` has their subjects, and `countersign show SUBJECT` the reason. If the work is still needed, reopen them with
+            `countersign retry -reason WHY SUBJECT`, and send them again.
 
       - alert: CountersignObserverStopped
         expr: max by (job, sequence, observer) (countersign_observers_oldest_age_seconds) > 600

@@ -28,12 +28,13 @@ type Limits struct {
 
 	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
 	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of new_jobs, a dead letter that can be
-	// replayed, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a delivery was refused or given up.
+	// replayed, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a gate has given up a message
+	// that can be reopened. A final refusal, such as a declined card, does not count.
 	// Flows with unread signals or a warning are only counted.
 	Stuck bool
 }
 
-// failureShownFor is how long a failure that nobody can undo makes a store unhealthy.
+// failureShownFor is how long a message that can be reopened makes a store unhealthy. The operator may choose to leave it.
 const failureShownFor = time.Hour
 
 func (l Limits) withDefaults() Limits {
@@ -157,7 +158,7 @@ func (h *health) check(l Limits) {
 		h.Problems = append(h.Problems, "records that need an operator: "+backlog.Number(h.Total.Stuck, h.Total.AtLeast))
 	}
 	if l.Stuck && h.hasFailure {
-		h.Problems = append(h.Problems, "a delivery was refused or given up in the last hour")
+		h.Problems = append(h.Problems, "a delivery was given up in the last hour, and can be reopened")
 	}
 }
 

@@ -48,7 +48,7 @@ func TestEachLimitCoversItsKinds(t *testing.T) {
 			{JobAge: time.Hour, EffectAge: long}:               "job tick",
 			{JobAge: time.Hour, EffectAge: time.Hour, Age: -1}: "job tick effect",
 			{JobAge: -1, EffectAge: long, Age: time.Hour}:      "event message erasure",
-			{Stuck: true}: "need was",
+			{Stuck: true}: "need",
 		} {
 			code, body := get(t, m.Handler(limits))
 			var h struct{ Problems []string }
@@ -64,17 +64,27 @@ func TestEachLimitCoversItsKinds(t *testing.T) {
 	})
 }
 
-// Nobody can undo a refusal, so it must not keep the store unhealthy until it is pruned.
-func TestRefusalIsUnhealthyForAnHour(t *testing.T) {
+func TestFinalRefusalIsHealthy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		database := countersigntest.Memory(t)
 		db := database.Open()
 		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:1", Delivery: "d", Malformed: "no amount"})
 		require.NoError(t, err)
+		code, body := get(t, observe.New(db, observe.Options{}).Handler(observe.Limits{Stuck: true}))
+		assert.Equal(t, http.StatusOK, code)
+		assert.Contains(t, body, `"refused":1`)
+	})
+}
+
+// The operator may choose not to reopen it, so it must not keep the store unhealthy until it is pruned.
+func TestMessageThatCanBeReopenedIsUnhealthyForAnHour(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		database := countersigntest.Memory(t)
+		db := database.Open()
+		incident.GiveUp(t, db, "pay:1", incident.Exhausted)
 		for _, want := range []int{http.StatusServiceUnavailable, http.StatusOK} {
 			code, body := get(t, observe.New(db, observe.Options{}).Handler(observe.Limits{Stuck: true}))
-			assert.Equal(t, want, code)
-			assert.Contains(t, body, `"refused":1`)
+			assert.Equal(t, want, code, body)
 			database.Advance(time.Hour)
 		}
 	})

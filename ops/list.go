@@ -36,8 +36,10 @@ func States(kind string) []string { return list.States(kind) }
 //
 //   - quarantined and held jobs, parked effects, and partitions whose events fail;
 //   - flows that wait for each other, and flows with unread signals or a warning, which can be running well otherwise;
-//   - deliveries whose outcome is unknown, that were given up or refused, that have had their effect but must come again to be
-//     acknowledged, and unfinished ones whose messages have stopped coming;
+//   - deliveries whose outcome is unknown, that have had their effect but must come again to be acknowledged, and unfinished ones whose
+//     messages have stopped coming;
+//   - deliveries that were given up or refused, if they can be reopened or replayed. The states "terminal_failure" and "refused" also
+//     have the final ones;
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;
 //   - schedules that record no jobs because of an error.
 //
@@ -49,7 +51,7 @@ func States(kind string) []string { return list.States(kind) }
 // Owners are in the order of their ids. Those that carry the messages of relay.Send are left out.
 //
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
-// State "failed" or "running", the reason of a wait, or a State of another kind than job.
+// State "failed" or "running", the reason of a wait, or a State of another kind than job. So can those of the default list.
 // A filter that makes no sense is a [*countersign.MalformedError].
 func List(ctx context.Context, db store.Backend, f Filter) (Page, error) {
 	if err := check(ctx, db); err != nil {

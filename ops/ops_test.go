@@ -191,7 +191,7 @@ func TestPagesHaveEachItemOnce(t *testing.T) {
 		db := &racing{Store: stuck(t)}
 		whole, err := ops.List(t.Context(), db, ops.Filter{})
 		require.NoError(t, err)
-		require.Len(t, whole.Items, 12)
+		require.Len(t, whole.Items, 11, "one delivery was given up for good")
 		require.Empty(t, whole.Next)
 		for limit := 1; limit <= 13; limit++ {
 			var all []ops.Item
@@ -218,7 +218,7 @@ func TestPagesHaveEachItemOnce(t *testing.T) {
 				assert.Equal(t, i.State, s.Items[0].State)
 			}
 		}
-		assert.Equal(t, 3+3+3+3+2, parts)
+		assert.Equal(t, 3+3+3+2+2, parts)
 		for _, f := range []ops.Filter{{Kind: "message"}, {Kind: "effect", State: occurrence.Waiting}, {Trigger: "job/1"}, {After: "x"}, {Limit: -1}} {
 			_, err := ops.List(t.Context(), db, f)
 			assert.ErrorIs(t, err, countersign.ErrMalformed, "%+v", f)

@@ -56,7 +56,7 @@ type Place struct {
 
 	Since    time.Time           `json:"since,omitzero"`     // when the oldest work could first have run; zero if none could
 	Oldest   countersign.Subject `json:"oldest,omitzero"`    // that work, if it has a subject
-	FailedAt time.Time           `json:"failed_at,omitzero"` // of the latest of Failed, unless an operator has given it up
+	FailedAt time.Time           `json:"failed_at,omitzero"` // of the latest of Reopenable
 	Next     time.Time           `json:"next,omitzero"`      // when the first of Later is due, or the first tick that is not recorded
 	Paused   bool                `json:"paused,omitzero"`
 	Note     string              `json:"note,omitzero"`  // what is wrong, as far as the store knows
@@ -106,6 +106,7 @@ type Place struct {
 	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker
 	DeadLetters int `json:"dead_letters,omitzero"` // of a gate or of new_jobs, the stored messages that have not been handled
 	Replayable  int `json:"replayable,omitzero"`   // of a gate's Stuck, the messages whose dead letters await a replay. They are also among Refused
+	Reopenable  int `json:"reopenable,omitzero"`   // of Failed, the messages that have used up their attempts, and that [Retry] can reopen
 
 	// NoteWithoutCounts has the clauses of Note that still hold for a sum of several places.
 	NoteWithoutCounts string `json:"-"`
@@ -152,8 +153,9 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 }
 
 // NeedsAttention returns the places that need somebody, in this order: those with work that is stuck, with work that has waited longer
-// than maxAge, with work that fails and is tried again, with flows that have unread signals or a warning or with a failure in the last
-// 24 hours, and those that are paused. Within each group, the oldest work is first. A maxAge of 0 is 10 minutes.
+// than maxAge, with work that fails and is tried again, with flows that have unread signals or a warning or with a message that was given up
+// in the last 24 hours and can be reopened, and those that are paused. Within each group, the oldest work is first. A maxAge of 0 is 10
+// minutes. A final refusal, with nothing to replay or reopen, needs nobody.
 func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 	maxAge = cmp.Or(maxAge, defaultMaxAge)
 	var stuck, late, failing, failed, paused []Place

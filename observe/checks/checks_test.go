@@ -47,6 +47,7 @@ func neglectedStore(t *testing.T) observe.Store {
 	flows.LeaveUnread(t, "bill-1")
 	flows.Spin(t, "ann", 0, database.Advance)
 	incident.FillLimits(t, db)
+	incident.GiveUp(t, db, "pay:1", incident.Exhausted)
 	incident.InsertRows(t, db.Store, 0, incident.Row{})
 	incident.RunRetention(t, db, retention.Policy{Answers: 1000 * time.Hour})
 	return erasingStore{db}
@@ -155,7 +156,9 @@ func TestAlerts(t *testing.T) {
 			switch {
 			case strings.HasSuffix(metric, "_oldest_age_seconds"): // the limit of ops.Overview.NeedsAttention
 				assert.Regexp(t, `^max by \([^)]*\) \(`+metric+`\) > 600$`, alerts[metric], metric)
-			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|stuck|unknown_outcome|given_up|refused)$").MatchString(metric):
+			case metric == "countersign_messages_given_up", metric == "countersign_messages_refused": // they count final refusals too
+				assert.Empty(t, alerts[metric], metric)
+			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|stuck|unknown_outcome|reopenable|refused)$").MatchString(metric):
 				assert.Contains(t, alerts[metric], "> 0", "%s has no alert", metric)
 			}
 		}

@@ -89,6 +89,8 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 				unlessZero("countersign.messages.stuck", "{message}", "Messages and calls that keep failing, have stopped coming, are in doubt, or await a replay.", stuckOf),
 				unlessZero("countersign.messages.dead_letters", "{message}", "Messages that are stored as dead letters, and have not been handled.",
 					func(p ops.Place) int { return p.DeadLetters }),
+				unlessZero("countersign.messages.reopenable", "{message}", "Messages that have used up their attempts, and that an operator can reopen.",
+					func(p ops.Place) int { return p.Reopenable }),
 			},
 		},
 		ops.NewJobsPlace: {

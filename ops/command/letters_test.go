@@ -43,13 +43,6 @@ func TestDeadLettersAreReplayedOneOrAll(t *testing.T) {
 	assert.Contains(t, s.run(0, "withdraw -reason early -all -dry-run"), "would withdraw 2 of 2 records")
 }
 
-func TestStatusSaysWhatNeedsAttentionAlthoughNothingIsStuck(t *testing.T) {
-	s, db := newServerAt(t, &stillClock{time.Now()})
-	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:1", Delivery: "d", Malformed: "a bug", Refusal: ack.Exhausted})
-	require.NoError(t, err)
-	assert.Contains(t, s.run(0, "status"), "1 needs attention")
-}
-
 func TestNameOfAHandlerCanHaveAColon(t *testing.T) {
 	s, db := newServerAt(t, &stillClock{time.Now()})
 	for _, handler := range []string{"shop:orders", "shop:returns"} {

@@ -117,7 +117,7 @@ func hasOtherListed(b ops.Backlog) bool {
 	return b.Unread > 0 || b.Kind == countersign.DeliverySubject || (b.Kind == countersign.PartitionSubject && b.Failing > 0)
 }
 
-// printNeedy says how many records list prints. That is more than what is stuck: it also has refused messages, for example.
+// printNeedy says how many records list prints. That is more than what is stuck: it also has messages that can be reopened, for example.
 func (c *call) printNeedy(ctx context.Context) error {
 	counts, err := ops.Count(ctx, c.db, ops.Filter{})
 	if err != nil {

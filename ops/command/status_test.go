@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/relay"
@@ -77,4 +78,17 @@ func TestStatusShowsTheSizeAndTheErrorOfTheOutbox(t *testing.T) {
 	out := status("status", "-json")
 	assert.Contains(t, out, `"waiting":3,`)
 	assert.Contains(t, out, `"failing":1,"messages":300,"retry_at":`)
+}
+
+func TestStatusAsksForNoAttentionAfterAFinalRefusal(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	incident.GiveUp(t, db, "pay:declined", incident.Declined)
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:1", Delivery: "d", Malformed: "a bug", Refusal: ack.Exhausted})
+	require.NoError(t, err)
+	out := s.run(0, "status")
+	assert.Contains(t, out, "1 was given up; 1 delivery was refused")
+	assert.NotContains(t, out, "attention")
+
+	incident.GiveUp(t, db, "pay:outage", incident.Exhausted)
+	assert.Contains(t, s.run(0, "status"), "1 needs attention", "although nothing is stuck")
 }

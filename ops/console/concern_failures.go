@@ -26,7 +26,7 @@ const (
 func (d *diagnosis) checkStuck() error {
 	g := d.group
 	stuck := backlog.Place(g.Place).Stopped()
-	if stuck+g.Failed+g.Replayable == 0 {
+	if stuck+g.Replayable+g.Reopenable == 0 {
 		return nil
 	}
 	f := finding{Headline: stuckHeadline(g, stuck), Tooltip: stuckInAPIWords(g, stuck)}
@@ -62,7 +62,7 @@ func stuckHeadline(g *group, stuck int) string {
 	} else if stuck > 0 {
 		parts = append(parts, g.count(stuck, g.words.oneStuck, g.words.stuck))
 	}
-	if failed := max(g.Failed, g.Replayable); failed > 0 {
+	if failed := g.Replayable + g.Reopenable; failed > 0 {
 		parts = append(parts, g.count(failed, "message was", "messages were")+" refused or given up")
 	}
 	return strings.Join(parts, ". ")
@@ -293,7 +293,7 @@ func (d *diagnosis) addCalls(f *finding) error {
 	if err := d.offerReplay(f); err != nil {
 		return err
 	}
-	if d.group.Stuck-d.group.Replayable+d.group.Failed > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
+	if d.group.Stuck+d.group.Reopenable > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
 		f.Buttons = append(f.Buttons, button{Label: "See all", URL: filterLink("list", filter)})
 	}
 	return nil

@@ -98,6 +98,7 @@ type Place struct {
 	Abandoned   int
 	DeadLetters int
 	Replayable  int
+	Reopenable  int
 
 	NoteWithoutCounts string
 }

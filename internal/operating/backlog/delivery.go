@@ -2,9 +2,11 @@ package backlog
 
 import (
 	"cmp"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 )
@@ -15,6 +17,13 @@ const LongestSilence = deadletter.LongestSilence
 // IsStuckDelivery reports whether a record needs an operator: nobody knows whether its effect has happened, or its message has stopped
 // coming.
 func IsStuckDelivery(r ack.Record) bool { return hasUnknownOutcome(r) || isSilent(r) }
+
+// AwaitsReopening reports whether a message was given up, and an operator can still decide to give it new attempts. Any other that was
+// given up is final, like a declined card, and raises no alarm.
+func AwaitsReopening(r ack.Record) bool {
+	isDecided := r.Operator != "" && !r.OperatorAt.Before(r.ReservedAt) // an operator has given it up, and knows
+	return r.CanReopen() && !isDecided && !strings.HasPrefix(r.Key, jobstep.CallPrefix)
+}
 
 // IsRunningDelivery reports whether a worker handles the message of a record, or makes its call.
 func IsRunningDelivery(r ack.Record) bool { return isUnderWay(r) && r.IsReserved() }

@@ -182,7 +182,8 @@ func (t *gateTally) addRecord(r ack.Record) {
 	switch {
 	case r.State == ack.TerminalFailure:
 		t.givenUp++
-		if r.OperatorAt.Before(r.ReservedAt) || r.Operator == "" { // else an operator has given it up, and knows
+		if AwaitsReopening(r) {
+			t.Reopenable++
 			t.FailedAt = latest(t.FailedAt, r.ReceivedAt, r.ReservedAt)
 		}
 	case hasUnknownOutcome(r):

@@ -135,7 +135,6 @@ func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates 
 			count++
 			for _, t := range gates.of(d.Key) {
 				t.Refused++
-				t.FailedAt = latest(t.FailedAt, d.LastAt)
 			}
 		}
 		req.After = page.Next

@@ -78,6 +78,7 @@ func (p *Place) AddCounts(other Place) {
 	p.Abandoned += other.Abandoned
 	p.DeadLetters += other.DeadLetters
 	p.Replayable += other.Replayable
+	p.Reopenable += other.Reopenable
 	p.AtLeast = p.AtLeast || other.AtLeast
 }
 

@@ -146,7 +146,7 @@ func TestListsAndStoriesShareTheirReadsAmongTenants(t *testing.T) {
 		}
 		for _, f := range []ops.Filter{
 			{Kind: "job"}, {State: occurrence.Waiting, Name: "later"}, {State: occurrence.Completed, Newest: true},
-			{Kind: "partition"}, {Kind: "schedule"}, {Kind: "trigger", Name: "due"}, {Kind: "delivery"},
+			{Kind: "partition"}, {Kind: "schedule"}, {Kind: "trigger", Name: "due"}, {Kind: "delivery", State: "refused"},
 		} {
 			f.Limit = 1_000
 			looks[fmt.Sprint(f.Kind, f.State)] = func(s engine.Store, tenants int) {

@@ -46,7 +46,7 @@ func (f *filler) addGates() {
 		f.check(f.db.RecordEvidence(f.ctx, ack.RecordEvidence{Key: "uncommitted:1", Owner: "w", Steps: steps}))
 		f.check(f.db.RecordEvidence(f.ctx, ack.RecordEvidence{Key: "in-doubt:1", Owner: "w", Steps: steps}))
 	})
-	f.addGate("given-up", 0, call, ops.Place{Failed: 1, FailedAt: f.start, Note: "1 was given up"}, ack.Step{Event: ack.GiveUp, Value: "no"})
+	f.addGate("given-up", 0, call, ops.Place{Failed: 1, Note: "1 was given up"}, ack.Step{Event: ack.GiveUp, Value: "no"})
 	f.addGate("done", 0, call, ops.Place{}, evidenced, committed, ack.Step{Event: ack.Acknowledging})
 	f.addGate("retrying", Duration, call, ops.Place{Waiting: 1, Since: f.at(Duration)}, denied, giveBack)
 	f.addGate("running", Duration, call, ops.Place{Running: 1})
@@ -55,5 +55,5 @@ func (f *filler) addGates() {
 	f.after(Duration, func() {
 		f.check(f.db.AdmitDelivery(f.ctx, ack.AdmitDelivery{Key: "refusing:1", Delivery: "d", Malformed: "no amount"}))
 	})
-	f.expect(ops.Place{Kind: ops.GatePlace, Name: "refusing", Failed: 1, Refused: 1, FailedAt: f.at(Duration), Note: "1 delivery was refused"})
+	f.expect(ops.Place{Kind: ops.GatePlace, Name: "refusing", Failed: 1, Refused: 1, Note: "1 delivery was refused"})
 }

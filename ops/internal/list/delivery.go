@@ -24,7 +24,10 @@ func deliveryParts(_ context.Context, v *record.View, f model.Filter) (all []par
 		return all, nil
 	}
 	for _, state := range []ack.State{ack.EffectIndeterminate, ack.TerminalFailure, ack.EffectConfirmed} {
-		if f.State == "" || string(f.State) == string(state) {
+		switch {
+		case f.State == "" && state == ack.TerminalFailure:
+			all = append(all, deliveriesIn(v, f, state, backlog.AwaitsReopening))
+		case f.State == "" || string(f.State) == string(state):
 			all = append(all, deliveriesIn(v, f, state, isLeftAlone))
 		}
 	}
@@ -40,7 +43,10 @@ func deliveryParts(_ context.Context, v *record.View, f model.Filter) (all []par
 	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
 		all = append(all, failingMessages(v, f))
 	}
-	if f.State == "" || f.State == record.StateRefused {
+	if f.State == "" {
+		all = append(all, refusedDeliveries(v, f).without(isFinalRefusal))
+	}
+	if f.State == record.StateRefused {
 		all = append(all, refusedDeliveries(v, f))
 	}
 	if hasRows && (f.State == "" || f.State == record.StateWaiting) {
@@ -117,6 +123,11 @@ func waitingDeliveries(v *record.View, f model.Filter, isListed func(ack.Record)
 			return isWaiting && isListed(r)
 		})
 	}}
+}
+
+// isFinalRefusal reports whether a refused delivery has no dead letter that can be replayed, or is being replayed.
+func isFinalRefusal(i model.Item) bool {
+	return i.State == record.StateRefused && !slices.Contains(i.Actions, model.Replay)
 }
 
 func refusedDeliveries(v *record.View, f model.Filter) part {

@@ -6,12 +6,16 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
 
 // Each read of jobs looks into all queues. So many of them make it about twice as dear, and a page gets fewer reads.
 const queuesOfOneRead = 100
+
+// sparsePlaces are the parts of the default list that leave out most of what they read.
+var sparsePlaces = []string{"delivery/" + string(ack.TerminalFailure), "delivery/" + record.StateRefused}
 
 // mostReads returns after how many reads of a part a page ends, although it is not full.
 func (p part) mostReads(queues int) int {
@@ -35,7 +39,7 @@ func readParts(ctx context.Context, parts []part, f model.Filter, queues int) (p
 	for _, p := range parts {
 		mostReads := p.mostReads(queues)
 		hasNoIndexOfTenants := p.place == countersign.EffectSubject || p.place == placeOfNewJobs
-		mayPassOver := mayPassOver(f) || (f.Tenant != "" && hasNoIndexOfTenants)
+		mayPassOver := mayPassOver(f) || (f.Tenant != "" && hasNoIndexOfTenants) || slices.Contains(sparsePlaces, p.place)
 		for reads := 0; reads == 0 || after != ""; reads++ {
 			hasReadEnough := reads >= mostReads && (mayPassOver || len(page) > 0)
 			if len(page) == f.Limit || hasReadEnough {

@@ -291,7 +291,7 @@ func (n *night) addNewMessages() {
 		n.books.Add(n.admit(id, evidenced, giveBack), backlogged, "", "waiting", "effect_confirmed")
 	})
 	n.sometimes(func(id string) {
-		n.books.Add(n.admit(id, ack.Step{Event: ack.GiveUp, Value: "no"}), Numbers{}, "", "terminal_failure")
+		n.books.Add(n.admit(id, ack.Step{Event: ack.GiveUp, Value: "no"}), Numbers{}, "terminal_failure")
 	})
 	n.sometimes(func(id string) { n.books.Add(n.failMessage(id, 9), failing, "waiting", "failing") })
 	n.sometimes(func(id string) { n.books.Add(n.failMessage(id, 10), Numbers{Failing: 1, Stuck: 1}, "", "failing") })
@@ -324,7 +324,7 @@ func (n *night) addRefusals() {
 		n.books.Replayable = append(n.books.Replayable, account)
 	})
 	n.sometimes(func(id string) {
-		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "", "refused", "dead_letter")
+		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "refused", "dead_letter")
 	})
 	n.sometimes(func(id string) { answer(keepLetter(id), id, payload) })
 	n.sometimes(func(id string) { answer(refuse("urn:"+id), "urn:"+id, payload) })

@@ -121,16 +121,18 @@ func handleLettersLater(l letterTest) {
 		Steps: []ack.Step{{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}, {Event: ack.Acknowledging}},
 	})
 	l.must("AdmitDelivery", err)
-	expectOneProblem := func() {
+	expectOneLeft := func() {
 		l.Helper()
-		l.expectListed(ops.Filter{}, letterSubject("dead"))
+		l.expectListed(ops.Filter{State: "refused"}, letterSubject("dead"))
 		l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("dead"))
 	}
-	expectOneProblem()
+	expectOneLeft()
+	l.expectListed(ops.Filter{}, letterSubject("dead"))
 
 	l.db.Clock.Pass(2 * time.Hour)
 	l.prune(retention.Policy{Answers: time.Hour})
-	expectOneProblem()
+	expectOneLeft()
+	l.expectListed(ops.Filter{}) // it is now older than the answers, so nobody can replay it
 	for _, id := range []string{"handled", "at:the:broker", "of a gate"} {
 		if err := l.decide(ops.Replay, id); !errors.As(err, new(*ops.UnknownSubjectError)) {
 			l.Errorf("pruning has left a record of %q: %v", id, err)
