@@ -142,6 +142,26 @@ func TestConfirmedDeliveryWhoseJobWasCancelled(t *testing.T) {
 	assert.Equal(t, p.delivery, page.Items[0].Subject)
 }
 
+func TestConfirmedDeliveryThatHasStoppedComingIsDismissed(t *testing.T) {
+	p := newPayment(t)
+	p.records(ack.Step{Event: ack.Evidenced, Value: "ch_1"}, ack.Step{Event: ack.GiveBack})
+	p.does(ops.Cancel, p.job)
+	_, err := ops.Do(t.Context(), p.db, ops.Decision{Action: ops.Dismiss, Subject: p.delivery, Operator: "ann", Reason: "r", Seen: "0"})
+	require.ErrorIs(t, err, countersign.ErrRefused, "its message can still come")
+
+	p.clock.Advance(2 * time.Hour)
+	assert.Equal(t, []ops.Action{ops.Dismiss}, p.items()[p.delivery].Actions)
+	p.does(ops.Dismiss, p.delivery)
+	all, err := ops.Status(t.Context(), p.db)
+	require.NoError(t, err)
+	assert.Empty(t, all)
+	assert.Empty(t, listAll(t, p.db, ops.Filter{}))
+	r, err := p.db.GetEvidence(t.Context(), p.key)
+	require.NoError(t, err)
+	assert.True(t, ack.Decide(r).Acknowledge, "a late delivery does not repeat the local commit")
+	assert.Equal(t, "ann", r.Operator)
+}
+
 // If a gate dies during a call and the job is cancelled, no worker finds out that the outcome is unknown. An operator can still decide.
 func TestDeliveryWhoseGateHasDied(t *testing.T) {
 	p := newPayment(t)

@@ -230,6 +230,8 @@ func reasonAgainst(i ops.Item, a ops.Action) string {
 	switch {
 	case a == ops.Cancel && actionrule.IsUnfinishedFlow(i):
 		return "it is a flow: use undo, or add -without-undo"
+	case a == ops.Dismiss && kindOf(i.Subject) == countersign.DeliverySubject:
+		return "it is not confirmed, or its message can still come"
 	case i.Flow == "" && (a == ops.Undo || a == ops.Abort || a == ops.GiveOutcome || a == ops.Dismiss):
 		return "it is not a flow"
 	case a == ops.Dismiss:

@@ -177,6 +177,8 @@ func meaningOf(i ops.Item, a ops.Action) string {
 		return meanings[a] + ", which can repeat the effect of its step"
 	case reopensDelivery(i, a):
 		return "to give it new attempts, unless it was compensated for or sent again under a new key"
+	case a == ops.Dismiss && kindOf(i.Subject) == countersign.DeliverySubject:
+		return "once you have done the rest by hand"
 	case actionrule.DeletesSignals(i, a):
 		return "to delete its overlooked signals for good, once you have dealt with them"
 	case a == ops.Run && i.Wait == string(jobwait.Sleeping):

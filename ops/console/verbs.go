@@ -109,6 +109,13 @@ var reopen = verb{
 	Consequence: "The message gets all its attempts again. " + actionrule.ReopenWarning,
 }
 
+// finishByHand has the words for [ops.Dismiss] on the delivery of a gate.
+var finishByHand = verb{
+	Label: "Dismiss", Confirm: "Dismiss", BulkLabel: "Dismiss all", Done: "Dismissed", IsFinal: true,
+	Consequence: "You confirm that you have done by hand what follows the effect, such as the CommitLocally of its contract. " +
+		"If the message comes again, it is only acknowledged.",
+}
+
 // recordNow has the words for [ops.Replay] on a refused row of new_jobs.
 var recordNow = verb{
 	Label: "Replay", Confirm: "Record the job", BulkLabel: "Replay all", Done: "Replayed", isRemedy: true,
@@ -140,6 +147,9 @@ func verbFor(kind string, action ops.Action) (verb, bool) {
 	}
 	if actionrule.ReopensDelivery(kind, action) {
 		return reopen, true
+	}
+	if kind == countersign.DeliverySubject && action == ops.Dismiss {
+		return finishByHand, true
 	}
 	v, isOffered := verbs[action]
 	return v, isOffered

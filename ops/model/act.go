@@ -32,6 +32,8 @@ var deeds = map[Action]string{
 	Pause: "paused it", Resume: "resumed it", Close: "closed it", Erase: "erased it", GiveOutcome: "gave one of its steps an outcome",
 	Replay: "marked it for replay", Withdraw: "withdrew its replay",
 	Keep: "kept it out of an erasure", Dismiss: "dismissed its unread signals", Signal: "sent it a signal",
+	"acknowledging": "dismissed it", // the ledger names the act on a confirmed delivery after its last step
+
 	wording.DropAction: "dropped it", wording.ConfigureAction: "changed its limits", wording.RepairRetentionAction: "lowered the watermarks that were in the future",
 }
 

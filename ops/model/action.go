@@ -21,7 +21,7 @@ const (
 	Undo        Action = "undo"    // cancel a flow: it undoes its steps, and then ends
 	Abort       Action = "abort"   // end a flow at once, and undo nothing. The audit log has it as "cancel"
 	GiveOutcome Action = "outcome" // give a step or an undo of a flow its outcome: see Decision.Step
-	Dismiss     Action = "dismiss" // say that a flow's unread signals are dealt with. If the flow has not ended, that deletes them
+	Dismiss     Action = "dismiss" // say that a flow's unread signals are dealt with. If the flow has not ended, that deletes them. Of a confirmed delivery whose message has stopped coming, say that the rest was done by hand
 	Signal      Action = "signal"  // send a signal to a flow: see Decision.Signal
 
 	Keep     Action = "keep"     // say that a record which an erasure has listed is somebody else's: only for ops.DecideErasure

@@ -1,9 +1,12 @@
 package decision
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 
 	"github.com/countersign/countersign"
@@ -34,7 +37,7 @@ var acts = map[string]map[model.Action]act{
 	countersign.ScheduleSubject:  {model.Erase: eraseSchedule},
 	countersign.DeliverySubject: {
 		model.Found: resolveDelivery, model.Absent: resolveDelivery, model.GiveUp: resolveDelivery, model.Erase: eraseDelivery,
-		model.Retry: reopenDelivery, model.Replay: changeMarks, model.Withdraw: changeMarks,
+		model.Retry: reopenDelivery, model.Dismiss: dismissDelivery, model.Replay: changeMarks, model.Withdraw: changeMarks,
 	},
 	countersign.TriggerSubject: {model.Pause: configureTrigger, model.Resume: configureTrigger},
 	countersign.OwnerSubject:   {model.Close: endOwner, model.Erase: endOwner},
@@ -158,6 +161,31 @@ func resolveDelivery(ctx context.Context, v *record.View, d model.Decision, name
 		resolution.Evidence = d.Evidence
 	}
 	_, err = ack.Resolve(ctx, v.DB, resolution)
+	return err
+}
+
+// dismissDelivery finishes the record of a confirmed effect whose message has stopped coming. It records the steps of a gate after its
+// local commit, which the operator has done by hand. So a message that comes after all is only acknowledged.
+func dismissDelivery(ctx context.Context, v *record.View, d model.Decision, names []string) error {
+	if d.Seen == "" {
+		return errNotSeen
+	}
+	r, err := v.DB.GetEvidence(ctx, names[0])
+	if err != nil {
+		return err
+	}
+	switch item := record.DeliveryItem(r); {
+	case r.Key == "":
+		return v.UnknownError(d.Subject)
+	case !slices.Contains(item.Actions, model.Dismiss):
+		return NotOffered(model.Dismiss, item)
+	case item.Seen != d.Seen:
+		return v.ChangedError(d.Subject)
+	}
+	steps := []ack.Step{{Event: ack.Reserve}, {Event: ack.LocalCommitted, Value: cmp.Or(r.Reference, r.Evidence)}, {Event: ack.Acknowledging}, {Event: ack.GiveBack}}
+	_, err = v.DB.RecordEvidence(ctx, ack.RecordEvidence{
+		Request: rand.Text(), Key: r.Key, FencingVersion: r.FencingVersion, Owner: "operator/" + rand.Text(), Steps: steps, Operator: d.Operator, Reason: d.Reason,
+	})
 	return err
 }
 

@@ -73,6 +73,10 @@ func messageDeliveryItem(r ack.Record) model.Item {
 		if HasOpenCall(r) && !r.IsReserved() { // a delivery may repeat the call, but none may come
 			i.Actions = []model.Action{model.Found, model.Absent, model.GiveUp}
 		}
+	case ack.EffectConfirmed:
+		if backlog.IsStuckDelivery(r) && !r.IsReserved() { // until then, the message is likely to come and do the rest
+			i.Actions = []model.Action{model.Dismiss}
+		}
 	case ack.TerminalFailure:
 		if r.CanReopen() {
 			i.Actions = []model.Action{model.Retry}
@@ -92,6 +96,9 @@ func messageDeliveryItem(r ack.Record) model.Item {
 	} else if backlog.IsStuckDelivery(r) && !slices.Contains(i.Actions, model.Found) {
 		i.HasStoppedComing = true
 		AddNote(&i, silentNote)
+	}
+	if slices.Contains(i.Actions, model.Dismiss) {
+		AddNote(&i, "Send it again, or do the rest by hand and then dismiss it.")
 	}
 	if r.Handoff != "" && (state == ack.TerminalFailure || state == ack.EffectIndeterminate) {
 		i.Note += " Its local transaction is committed, and is neither undone nor repeated."
