@@ -36,6 +36,7 @@ func States(kind string) []string { return list.States(kind) }
 //
 //   - quarantined and held jobs, parked effects, and partitions whose events fail;
 //   - flows that wait for each other, and flows with unread signals or a warning, which can be running well otherwise;
+//   - with the Kind "job", also the jobs and flows that wait for a decision about a call. Without a Kind, the list has those calls;
 //   - deliveries whose outcome is unknown, that have had their effect but must come again to be acknowledged, and unfinished ones whose
 //     messages have stopped coming;
 //   - deliveries that were given up or refused, if they can be reopened or replayed. The states "terminal_failure" and "refused" also

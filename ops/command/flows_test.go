@@ -1,6 +1,8 @@
 package command_test
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"strings"
 	"testing"
@@ -104,3 +106,21 @@ func TestStatusAndListHaveTheFunctionOfAPanicInPlaceOfItsStack(t *testing.T) {
 }
 
 func renewWithoutPrice(*flow.Run, string) (string, error) { panic("no price") }
+
+func TestListOfFlowsHasThoseThatWaitForADecision(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+	checkout := flow.Define[string, string]("checkout", flow.Options{})
+	checkout.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		return flow.Call(f, "charge", func(context.Context, string) (string, error) { return "", errors.New("no answer") }, nil)
+	})
+	_, err := checkout.Start(t.Context(), db, "", &occurrence.RecordOptions{ID: "order-42"})
+	require.NoError(t, err)
+	assert.Contains(t, s.run(0, "list flows"), "nothing needs attention")
+	_, err = worker.RunDue(t.Context())
+	require.NoError(t, err)
+
+	assert.Regexp(t, `flow:checkout order-42 +in_doubt`, s.run(0, "list flows"))
+	assert.Equal(t, 1, strings.Count(s.run(0, "list"), "order-42"), "only its call")
+	assert.Contains(t, s.run(0, "undo -all -reason held-ones"), "0 records")
+}

@@ -109,7 +109,7 @@ func TestTabsCountStatesAndLeaveOutRareReasons(t *testing.T) {
 
 func TestNeedsAttentionHasATabForEachKindWithTrouble(t *testing.T) {
 	list := newClient(t, incident.New(t, "").DB, "ann").get("?page=list")
-	assert.Equal(t, "All 6 Jobs 3 Outbox 1 Calls 1 Partitions 1", list.part("nav", `class="tabs"`))
+	assert.Equal(t, "All 6 Jobs 4 Outbox 1 Calls 1 Partitions 1", list.part("nav", `class="tabs"`), "all has only the call of the job in doubt")
 	assert.Equal(t, 6, list.numRows())
 	assert.Contains(t, list.click("Outbox 1").text(), "outbox message")
 }

@@ -114,7 +114,8 @@ func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 			t := tab{Label: kind.title, URL: filterLink("list", ofKind)}
 			t.setCount(counted, bad)
 			all = append(all, t)
-			total.Count += counted.Count
+			inDoubt, _ := countOf(counts, string(jobwait.InDoubt)) // the list of all kinds has only their calls
+			total.Count += counted.Count - inDoubt.Count
 			total.AtLeast = total.AtLeast || counted.AtLeast
 		}
 	}

@@ -35,7 +35,7 @@ const ReopenWarning = "Your application may have compensated for the failed mess
 	"A retry only reopens the record: afterwards, send the message again, or retry its job."
 
 // NeedsStateFilter reports whether a bulk action takes an item only if its filter names a state. A flow that needs attention without
-// being held may be running well, and one cancellation frees a whole deadlock.
+// being held may be running well, and one cancellation frees a whole deadlock. A job in doubt needs a decision about its call first.
 func NeedsStateFilter(i model.Item, a model.Action) bool {
-	return i.Flow != "" && i.State != string(jobwait.Held) && a != model.Dismiss
+	return (i.Flow != "" || i.Wait == string(jobwait.InDoubt)) && i.State != string(jobwait.Held) && a != model.Dismiss
 }

@@ -124,6 +124,9 @@ func countJobs(ctx context.Context, v *record.View, f model.Filter, t tally) err
 			detail, _ := details.Get(port.Backlog{Name: status.Trigger})
 			place := backlog.TriggerPlace(scope, status, detail, v.Now)
 			t.addTrigger(place, detail.Listed)
+			if f.Kind == countersign.JobSubject { // as in the list
+				t.add("", place.Waits.InDoubt, false)
+			}
 			if v.Port != nil {
 				t.addReasons(place)
 			}

@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
@@ -58,18 +61,55 @@ func jobParts(ctx context.Context, v *record.View, f model.Filter) ([]part, erro
 	case f.State == record.StateWarned:
 		return []part{jobPart(v, record.StateWarned, warned, f)}, nil
 	case f.State == "" && !f.Newest: // a flow can need attention for several reasons, and only its first part has it
-		return []part{
+		parts := []part{
 			jobPart(v, countersign.JobSubject, req, f),
 			jobPart(v, record.StateHeld, held, f),
 			jobPart(v, record.StateDeadlocked, deadlocked, f),
 			jobPart(v, record.StateUnread, unread, f).without(isStuckFlow),
 			jobPart(v, record.StateWarned, warned, f).without(func(i model.Item) bool { return isStuckFlow(i) || i.Unread > 0 }),
-		}, nil
+		}
+		if f.Kind == countersign.JobSubject { // the list of all kinds has their calls instead
+			inDoubt := inspect.ListJobs{Scopes: scopes, Trigger: trigger, Name: f.Name, State: occurrence.Waiting, Wait: jobwait.InDoubt}
+			parts = append(parts, jobsInDoubt(v, inDoubt, f).without(func(i model.Item) bool { return i.IsDeadlocked || i.Unread > 0 || i.Warning != "" }))
+		}
+		return parts, nil
 	}
 	return []part{jobPart(v, countersign.JobSubject, req, f)}, nil
 }
 
 func isStuckFlow(i model.Item) bool { return i.State == record.StateHeld || i.IsDeadlocked }
+
+// jobsInDoubt lists the jobs that wait for a decision about a call. No index has them, but one has the calls. So it searches the waiting
+// jobs only while some call is in doubt.
+func jobsInDoubt(v *record.View, req inspect.ListJobs, f model.Filter) part {
+	all := jobPart(v, string(jobwait.InDoubt), req, f)
+	return part{all.place, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
+		if after == "" {
+			if mayHaveSome, err := mayHaveCallsInDoubt(ctx, v); err != nil || !mayHaveSome {
+				return nil, "", err
+			}
+		}
+		return all.list(ctx, after, limit)
+	}}
+}
+
+// mayHaveCallsInDoubt is also true if it has stopped before it has seen all unfinished calls.
+func mayHaveCallsInDoubt(ctx context.Context, v *record.View) (bool, error) {
+	isOfJob := func(r ack.Record) bool { return strings.HasPrefix(r.Key, jobstep.CallPrefix) && record.IsInDoubt(r) }
+	for _, req := range []ack.ListEvidence{
+		{State: ack.EffectIndeterminate, After: jobstep.CallPrefix, Limit: 1},
+		{Waiting: true, Limit: ack.MaxPageLimit}, // it has the calls whose worker has died
+	} {
+		page, err := v.DB.ListEvidence(ctx, req)
+		if err != nil {
+			return false, err
+		}
+		if slices.ContainsFunc(page.Records, isOfJob) || (req.Waiting && page.Next != "") {
+			return true, nil
+		}
+	}
+	return false, nil
+}
 
 // abandonedJobs lists the claimed jobs whose lease has ended.
 func abandonedJobs(v *record.View, claimed inspect.ListJobs, f model.Filter) part {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -15,7 +16,7 @@ import (
 const queuesOfOneRead = 100
 
 // sparsePlaces are the parts of the default list that leave out most of what they read.
-var sparsePlaces = []string{"delivery/" + string(ack.TerminalFailure), "delivery/" + record.StateRefused}
+var sparsePlaces = []string{"delivery/" + string(ack.TerminalFailure), "delivery/" + record.StateRefused, string(jobwait.InDoubt)}
 
 // mostReads returns after how many reads of a part a page ends, although it is not full.
 func (p part) mostReads(queues int) int {

@@ -103,7 +103,7 @@ func (n *night) addFlows() {
 	}
 	n.sometimes(func(id string) { n.books.Add(start(id, "panic"), stuck, "", "waiting", "held") })
 	n.sometimes(func(id string) {
-		n.books.Add(start(id, "call"), Numbers{}, "waiting", "in_doubt")
+		n.books.Add(start(id, "call"), Numbers{}, "", "waiting", "in_doubt")
 		n.books.Add(Account{Kind: ops.GatePlace, Name: "countersign.call"}, stuck, "", "effect_indeterminate")
 	})
 	worker := occurrence.NewWorker(n.db, countersign.Scope{EventStore: "shop"}, occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})

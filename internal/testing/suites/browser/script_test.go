@@ -23,6 +23,7 @@ func TestCheckBoxesChooseRecords(t *testing.T) {
 	b.open(ann + "?page=list&kind=job")
 	evaluate[bool](b, `document.getElementById("pick-all").click(), true`)
 	evaluate[bool](b, `document.querySelector("tbody [name=pick]").click(), true`)
+	evaluate[bool](b, `document.querySelector("tbody tr:last-child [name=pick]").click(), true`) // the job in doubt
 	assert.Contains(t, b.text(), "2 selected")
 	b.checkLook("selection")
 	b.setLook(desktop, "light")
@@ -34,7 +35,7 @@ func TestCheckBoxesChooseRecords(t *testing.T) {
 	b.await(`document.querySelector("#bulk h2").textContent === "Finished"`)
 	left, err := ops.List(t.Context(), shop.DB, ops.Filter{Kind: "job"})
 	require.NoError(t, err)
-	require.Len(t, left.Items, 1)
+	require.Len(t, left.Items, 2)
 	assert.Equal(t, "send-invoice "+shop.OrderID(incident.Bounced), left.Items[0].Title)
 }
 

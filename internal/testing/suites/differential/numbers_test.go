@@ -217,7 +217,8 @@ func without(counts map[string]int, keys ...string) map[string]int {
 
 // countNeedy returns the length of the list of all kinds.
 func countNeedy(books incident.Books) int {
-	return books.Lists["job/"] + books.Lists["effect/"] + books.Lists["delivery/"] + books.Lists["partition/"] + books.Lists["schedule/failing"]
+	jobs := books.Lists["job/"] - books.Lists["job/in_doubt"] // it has only their calls
+	return jobs + books.Lists["effect/"] + books.Lists["delivery/"] + books.Lists["partition/"] + books.Lists["schedule/failing"]
 }
 
 // waitingJobsOf returns the waiting jobs of each tenant, as status has them.
