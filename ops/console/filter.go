@@ -30,10 +30,14 @@ func (r *request) filter() (ops.Filter, error) {
 	if f.State == occurrence.InProgress { // it has no tab, because it would count jobs without a worker as running
 		f.State = stateRunning
 	}
-	f.Newest = f.State == occurrence.Completed || f.State == occurrence.Cancelled
+	f.Newest = showsNewestFirst(f.State)
 	var err error
 	f.Since, f.Until, err = r.period()
 	return f, err
+}
+
+func showsNewestFirst(s occurrence.State) bool {
+	return s == occurrence.Completed || s == occurrence.Cancelled
 }
 
 // period returns the times in the query. Both are zero if one is wrong.
@@ -97,7 +101,7 @@ func (r *request) filterForm(kind listKind, f ops.Filter) filterForm {
 	form.Trigger = string(f.Trigger) // a name and a tenant can match in several queues, so the form keeps the subject
 	form.TriggerOf = jobKindLabel(f.Trigger)
 	if form.Name != kind.name || form.Trigger+form.Tenant+form.Error+form.Since+form.Until != "" {
-		form.ClearURL = filterLink("list", ops.Filter{Kind: f.Kind, State: f.State, Name: kind.name})
+		form.ClearURL = tabLink(ops.Filter{Kind: f.Kind, State: f.State, Name: kind.name})
 	}
 	return form
 }

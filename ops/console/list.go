@@ -37,10 +37,17 @@ func showList(r *request) (response, error) {
 	if err == nil {
 		page, err = r.readPage(f)
 	}
+	// Counts and groups read more than the page. If the database is too slow for them, the operator still needs the list.
+	var counts []ops.StateCount
+	var countErr, groupErr error
+	if err == nil && f.Kind != "" {
+		counts, countErr = r.store.counts(r.Context(), firstPageOf(f))
+	}
+	if err == nil && countErr == nil && len(page.Items) == 0 && page.Next == "" && r.leavesTabOpen(f) {
+		f, page, countErr = r.firstTabWithRecords(f, counts)
+	}
 	kind := listOf(f)
-	all := f
-	all.After = ""
-	all.Limit = 0
+	all := firstPageOf(f)
 	data := &listPage{Title: kind.title, About: kind.about, Form: r.filterForm(kind, f)}
 	if kind.kind == countersign.TriggerSubject {
 		data.Related = []button{{Label: "Named limits", URL: namedLimitLink("")}}
@@ -71,14 +78,22 @@ func showList(r *request) (response, error) {
 		data.Pager.NextURL = extend(filterLink("list", all), "after", page.Next)
 	}
 
-	// Counts and groups read more than the page. If the database is too slow for them, the operator still needs the list.
-	var countErr, groupErr error
-	data.Tabs, countErr = r.tabs(kind, all)
+	if f.Kind == "" {
+		data.Tabs, countErr = r.kindTabs(all)
+	} else {
+		data.Tabs = stateTabs(kind, all, counts)
+	}
 	if f.After == "" && hasFailuresToGroup(f, page) {
 		data.Failures, groupErr = r.failureGroups(all)
 	}
 	res.cause = cmp.Or(countErr, groupErr)
 	return res, nil
+}
+
+func firstPageOf(f ops.Filter) ops.Filter {
+	f.After = ""
+	f.Limit = 0
+	return f
 }
 
 // readPage returns a page of a list. How far [ops.List] searches depends on its limit. So if a page has not reached the filter's

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/countersign/countersign"
@@ -25,13 +26,39 @@ type tab struct {
 // commonWaits have a tab even while no job waits for them.
 var commonWaits = []jobwait.Wait{jobwait.Due, jobwait.Scheduled, jobwait.Retrying}
 
-// tabs returns usable tabs also with an error. They then have no counts.
-func (r *request) tabs(kind listKind, f ops.Filter) (tabs, error) {
-	if f.Kind == "" {
-		return r.kindTabs(f)
+// tabLink leads to the tab of a filter's state, even if that is empty: see [request.leavesTabOpen].
+func tabLink(f ops.Filter) string {
+	if f.State == "" && f.Kind != "" {
+		return filterLink("list", f) + "&state="
 	}
-	counts, err := r.store.counts(r.Context(), f)
-	return stateTabs(kind, f, counts), err
+	return filterLink("list", f)
+}
+
+// leavesTabOpen reports whether a request opens a list, as the menu does, and asks for no certain tab, page, error or time.
+func (r *request) leavesTabOpen(f ops.Filter) bool {
+	return f.Kind != "" && !r.query.Has("state") && f.After+f.Error == "" && f.Since.IsZero() && f.Until.IsZero()
+}
+
+// firstTabWithRecords is for a filter whose default tab is empty. If all tabs are, or after an error, it returns that filter.
+func (r *request) firstTabWithRecords(f ops.Filter, counts []ops.StateCount) (ops.Filter, ops.Page, error) {
+	for _, name := range tabNames(f.Kind) {
+		other := f
+		other.State = occurrence.State(name)
+		other.Newest = showsNewestFirst(other.State)
+		counted, isCounted := countOf(counts, name) // finished jobs are not
+		if (isCounted && counted.Count == 0) || listOf(other).title != listOf(f).title {
+			continue
+		}
+		page, err := r.readPage(other)
+		switch {
+		case errors.Is(err, errors.ErrUnsupported):
+		case err != nil:
+			return f, ops.Page{}, err
+		case len(page.Items) > 0:
+			return other, page, nil
+		}
+	}
+	return f, ops.Page{}, nil
 }
 
 // stateTabs returns a tab for each state of a kind. counts is nil if they are not known.
@@ -57,7 +84,7 @@ func stateTabs(kind listKind, f ops.Filter, counts []ops.StateCount) tabs {
 			badge.Tone = bad
 		}
 		counted, isCounted := countOf(counts, name)
-		t := tab{Label: badge.Label, URL: filterLink("list", f), IsCurrent: f.State == current}
+		t := tab{Label: badge.Label, URL: tabLink(f), IsCurrent: f.State == current}
 		if isCounted {
 			t.setCount(counted, badge.Tone)
 		}
@@ -93,7 +120,7 @@ func tabNames(kind string) []string {
 	return names
 }
 
-// kindTabs splits what needs attention by its kinds. A kind of which nothing does has no tab.
+// kindTabs splits what needs attention by its kinds. A kind of which nothing does has no tab. With an error, it returns the first tab.
 func (r *request) kindTabs(f ops.Filter) (tabs, error) {
 	all := []tab{{Label: everyKind.allLabel, URL: filterLink("list", f), IsCurrent: true}}
 	var total ops.StateCount
