@@ -64,7 +64,7 @@ func (c *call) actFilter() ops.ActFilter {
 // printActs reads the whole period, a page at a time.
 func printActs(ctx context.Context, c *call) (bool, error) {
 	f := c.actFilter()
-	out := table{}
+	var out *table
 	for {
 		page, err := ops.ListActs(ctx, c.db, f)
 		if err != nil {
@@ -77,7 +77,7 @@ func printActs(ctx context.Context, c *call) (bool, error) {
 				}
 				continue
 			}
-			if out.Writer == nil {
+			if out == nil {
 				out = c.table("TIME (UTC)", "OPERATOR", "ACTION", "SUBJECT", "REASON", "TITLE")
 			}
 			out.row(a.At.UTC().Format(time.DateTime), a.Operator, a.Action, string(a.Subject), a.Reason, a.Title)
@@ -86,7 +86,7 @@ func printActs(ctx context.Context, c *call) (bool, error) {
 			break
 		}
 	}
-	if out.Writer == nil {
+	if out == nil {
 		if !c.json {
 			fmt.Fprintln(c.out, "nothing")
 		}

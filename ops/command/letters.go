@@ -33,7 +33,11 @@ func printLetters(ctx context.Context, c *call) (bool, error) {
 		return false, c.misused("dead letters can have personal data: add -payload to print them")
 	}
 	for _, arg := range c.args {
-		letters, err := ops.ReadDeadLetters(ctx, c.db, countersign.Subject(arg))
+		subject, err := c.completeCall(ctx, countersign.Subject(arg))
+		if err != nil {
+			return false, err
+		}
+		letters, err := ops.ReadDeadLetters(ctx, c.db, subject)
 		if err != nil {
 			return false, err
 		}

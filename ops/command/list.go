@@ -86,7 +86,7 @@ func (c *call) printItems(all []ops.Item) error {
 	}
 	out := c.table(head...)
 	for _, i := range all {
-		cells := []string{string(i.Subject), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), titleWithOrigin(i), remarkOn(i), i.PayloadStart}
+		cells := []string{c.subjectCell(i), i.State, cmp.Or(agoOf(i.Since), dueOf(i)), titleWithOrigin(i), remarkOn(i), i.PayloadStart}
 		out.row(cells[:len(head)]...)
 	}
 	return out.Flush()

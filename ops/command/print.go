@@ -2,13 +2,11 @@ package command
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"io"
 	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
 	"unicode"
 
@@ -74,22 +72,6 @@ func (c *call) note(text string) {
 		return
 	}
 	fmt.Fprintln(c.errs, text)
-}
-
-// A table prints rows of text. An empty cell is a dash, so that each row has all fields.
-type table struct{ *tabwriter.Writer }
-
-func (c *call) table(head ...string) table {
-	t := table{tabwriter.NewWriter(c.out, 0, 8, 2, ' ', 0)}
-	t.row(head...)
-	return t
-}
-
-func (t table) row(cells ...string) {
-	for i, cell := range cells {
-		cells[i] = cmp.Or(clean(cell), "-")
-	}
-	fmt.Fprintln(t, strings.Join(cells, "\t"))
 }
 
 // firstLine returns the first line of a text that can be long. Of a long line it keeps both ends, because the cause of an error is last.

@@ -96,6 +96,7 @@ type call struct {
 
 	in        io.Reader
 	out, errs io.Writer
+	width     int // of out, if that is a terminal
 }
 
 // Run is [Main] for tests, and for a program that has other commands too. args are the arguments after the program's name. Only import
@@ -105,6 +106,7 @@ type call struct {
 func Run(ctx context.Context, p Program, args []string, in io.Reader, out, errs io.Writer) (exitCode int) {
 	c := newCall(p)
 	c.in, c.out, c.errs = in, out, errs
+	c.width = terminalWidth(out)
 	if len(args) == 0 {
 		c.usage(errs)
 		return exitError

@@ -49,7 +49,7 @@ func (c *call) subject(ctx context.Context, arg string) (countersign.Subject, er
 		return c.jobBeginningWith(ctx, id)
 	}
 	if isSubject(arg) {
-		return countersign.Subject(arg), nil
+		return c.completeCall(ctx, countersign.Subject(arg))
 	}
 	found, err := ops.Find(ctx, c.db, arg)
 	if err != nil {
