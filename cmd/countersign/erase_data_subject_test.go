@@ -26,6 +26,9 @@ func TestEraseDataSubjectLeavesNoDataAndListsWhatHasNoSubject(t *testing.T) {
 		assert.Contains(s, s.run(exitError, "erase -data-subject acme/customer-7"), "-reason")
 		s.run(exitError, "erase -reason asked -data-subject acme/customer-7 -tenant acme")
 		assert.Contains(s, s.run(0, "erase -reason asked -data-subject customer-7"), "No record has this data subject")
+		for _, line := range []string{"erase -reason asked -data-subject nobody", "erase -dry-run -data-subject nobody", "erase -reason asked -id nobody"} {
+			assert.Regexp(s, `nothing was found[^\n]*\n$`, string(s.stdout(line)))
+		}
 		assert.Contains(s, s.run(0, "erase -without-subject"), "outbox messages of forgotten: 1")
 		require.Equal(s, marked, s.markedTables())
 

@@ -55,6 +55,8 @@ func TestEraseTenantNeedsItsPreviewAndLeavesNoData(t *testing.T) {
 		assert.Contains(s, erased, "complete: the namespace is dropped")
 		assert.Contains(s, erased, string(call.Subject))
 		assert.Empty(s, s.markedTables())
+		require.NoError(s, json.Unmarshal(s.stdout("erase-tenant -dry-run -json -event-store shop nobody"), &preview))
+		assert.Contains(s, s.run(0, "erase-tenant -reason asked -event-store shop -seen "+preview.Seen+" nobody"), "nothing was found")
 		s.run(0, "verify")
 		assert.Contains(s, s.run(0, "show "+string(call.Subject)), idempotencyKey)
 		s.run(0, "resolve -absent -reason asked -seen "+call.Seen+" "+string(call.Subject))

@@ -215,6 +215,12 @@ func (c *call) printErasureOutcome(o ops.ErasureOutcome) error {
 	case !o.Remains.Scan:
 		verdict = "complete, as far as a search without a scan can see"
 	}
+	if o.Erased == 0 && o.IsComplete && len(o.Remains.LeftAlone) == 0 {
+		verdict = "nothing was found"
+		if !o.Remains.Scan {
+			verdict += ", as far as a search without a scan can see"
+		}
+	}
 	if o.IsComplete && len(o.Remains.LeftAlone) > 0 {
 		verdict += ", apart from those that were left alone"
 	}

@@ -67,9 +67,14 @@ func (c *call) printWithoutSubject(groups []ops.RecordsWithoutSubject) {
 func (c *call) printSubjectErasure(o ops.DataSubjectErasure) error {
 	heading := "Erased"
 	verdict := "complete: no record with this data subject has data any more"
-	switch {
-	case c.dryRun:
+	isEmpty := o.Erased == ops.DataSubjectRecords{} && len(o.Remains) == 0 && o.Caller == ""
+	if c.dryRun {
 		heading = "Would be erased"
+	}
+	switch {
+	case isEmpty && (c.dryRun || o.IsComplete):
+		verdict = "nothing was found: no record has this data subject, so nothing was changed"
+	case c.dryRun:
 		verdict = "nothing was changed"
 	case len(o.Remains) > 0:
 		verdict = "NOT complete: do what the list says, and run this command again"

@@ -147,6 +147,8 @@ func (c *call) printTenantErasure(tenant countersign.Namespace, o ops.TenantEras
 		verdict = "NOT complete: the tenant's work is stopped. Do what the list says, and run this command again"
 	case !o.IsComplete:
 		verdict = "NOT complete: the tenant keeps getting new work. Stop what records it, and run this command again"
+	case slices.Contains(o.Warnings, wording.UnknownTenant):
+		verdict = "nothing was found: the store has no records of this tenant"
 	}
 	_, err := fmt.Fprintln(c.out, verdict)
 	return err

@@ -70,7 +70,7 @@ func (s *tenantSearch) count() model.TenantRecords {
 func (s *tenantSearch) warnings() (all []string) {
 	found := s.count()
 	if !s.isKnown && found == (model.TenantRecords{}) {
-		all = append(all, "The store has no records of this tenant. If you have expected some, check its name and its event store.")
+		all = append(all, wording.UnknownTenant)
 	}
 	if found.UnfinishedJobs > 0 {
 		all = append(all, fmt.Sprintf("The erasure ends %s for good. Flows undo nothing: what they have charged or reserved stays so.",

@@ -31,3 +31,6 @@ func PluralOrMore(n int, what string, mayBeMore bool) string {
 
 // FormatTime returns a time as notes and verdicts have it.
 func FormatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " UTC" }
+
+// UnknownTenant is the warning of an erasure that has found neither a namespace nor a record.
+const UnknownTenant = "The store has no records of this tenant. If you have expected some, check its name and its event store."
