@@ -11,7 +11,8 @@ import (
 // outbox messages and dead letters that are stored with it carry that data subject, and so does all that they cause.
 // ops.EraseDataSubject erases exactly those records.
 //
-// Subjects are global, so with tenants write "acme/customer-7". Only a hash is stored. Pass "" for work that serves many people.
+// Subjects are global, so with tenants write "acme/customer-7". Pass "" for work that serves many people. A record carries a hash of
+// its subject, but ids are stored as they are: that of an HTTP request has its Caller, even if that is the subject.
 //
 // Schedules, and jobs with a unique key, take no subject from their context, because others can share them. A duplicate or a signal
 // does not change the subject of a record, and a child flow has that of its parent.

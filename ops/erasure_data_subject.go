@@ -22,7 +22,8 @@ type RecordsWithoutSubject = model.RecordsWithoutSubject
 //
 // It cancels the subject's jobs and flows without undoing or compensating anything, and discards its unpublished messages of relay.Send.
 // Then it deletes payloads, steps, answers, errors, outbox messages and dead letters. The ids of jobs and messages stay, so that no
-// work is repeated, and so does a call in doubt, without its data. Events and owners are untouched.
+// work is repeated, and so does a call in doubt, without its data. Events and owners are untouched, and so are schedules: remove those
+// of the person with [github.com/countersign/countersign/occurrence.Job.Unschedule].
 //
 // The erasure is not complete while a handler or a relay still works on one of the records, or while an owner waits for the
 // publication of one. A job can erase its own subject: pass its handler's context, and it is spared. New work is not refused.

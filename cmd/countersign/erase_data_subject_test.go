@@ -33,7 +33,7 @@ func TestEraseDataSubjectLeavesNoDataAndListsWhatHasNoSubject(t *testing.T) {
 		require.Equal(s, marked, s.markedTables())
 
 		out := s.run(0, "erase -reason asked -data-subject acme/customer-7")
-		for _, text := range []string{"complete: no record", "DestroySubjectKey", "EraseOwner"} {
+		for _, text := range []string{"complete: no record", "DestroySubjectKey", "EraseOwner", "Unschedule"} {
 			assert.Contains(s, out, text)
 		}
 		assert.Empty(s, s.markedTables())

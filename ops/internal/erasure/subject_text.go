@@ -17,7 +17,9 @@ const (
 
 func keptOfSubject() []string {
 	return []string{
-		"The ids of jobs and messages stay, with their states and times, so that no work is repeated. So do the names of steps, and the evidence of deliveries.",
+		"The ids of jobs and messages stay, with their states and times, so that no work is repeated. So do the names of steps, and the evidence of deliveries. " +
+			"The id of an HTTP request has its Caller.",
+		"Schedules stay with their payloads, and go on enqueuing jobs. Remove those of the person with Unschedule, or with countersign erase schedule/….",
 		"Events are untouched. To erase encrypted events, destroy the person's key with DestroySubjectKey.",
 		"Owners and their projections are untouched. Erase an owner with EraseOwner, or with countersign erase owner/ID.",
 		"Records without a data subject are untouched. ops.ListWithoutSubject and countersign erase -without-subject say which handlers and kinds have some.",
