@@ -114,7 +114,7 @@ func openLater(ctx context.Context, folder string, n int, t countersign.Telemetr
 	if err != nil {
 		return nil, err
 	}
-	return newShop(ctx, db, bank(folder), app.Options{Publisher: nowhere, Keep: app.Forever})
+	return newShop(ctx, db, bank(folder), logUnsubscribe, app.Options{Publisher: nowhere, Keep: app.Forever})
 }
 
 type ahead time.Duration

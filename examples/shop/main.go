@@ -3,6 +3,7 @@
 //
 //	POST /orders       takes the items out of the stock, stores the order and records a job: placeOrder
 //	GET /orders/{id}   shows the order: showOrder
+//	DELETE /account    ends the customer's subscription, and then erases their data: deleteAccount
 //	the job            charges the customer, and stores how that has ended: handleCharge
 //	the outbox         tells other services of each change of an order: saveOrder
 //
@@ -49,7 +50,7 @@ func run(ctx context.Context) error {
 	}
 	defer func() { _ = db.Close() }()
 
-	s, err := newShop(ctx, db, logCharge, app.Options{
+	s, err := newShop(ctx, db, logCharge, logUnsubscribe, app.Options{
 		Publisher: relay.PublisherFunc(logMessage),
 		Keep:      30 * 24 * time.Hour, // longer than anybody tries again
 		Role:      app.Role(os.Getenv("ROLE")),
@@ -82,6 +83,12 @@ func newServer(address string, handler http.Handler) *http.Server {
 func logCharge(ctx context.Context, key string, o Order) (paid bool, err error) {
 	slog.InfoContext(ctx, "call your payment provider here", "key", key, "customer", o.Customer, "cents", o.Cents)
 	return true, nil
+}
+
+// logUnsubscribe stands for your payment provider too.
+func logUnsubscribe(ctx context.Context, customer string) error {
+	slog.InfoContext(ctx, "end the subscription at your payment provider here", "customer", customer)
+	return nil
 }
 
 // logMessage stands for the publisher of your broker: see docs/guides/brokers.md, which also shows how to add a consumer.

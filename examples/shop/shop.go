@@ -22,6 +22,7 @@ const schema = `
 CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, quantity INTEGER NOT NULL, cents INTEGER NOT NULL);
 CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, customer TEXT NOT NULL, item TEXT NOT NULL,
 	quantity INTEGER NOT NULL, cents INTEGER NOT NULL, status TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS closing (customer TEXT PRIMARY KEY);
 INSERT OR IGNORE INTO stock VALUES ('book', 1000, 1999);`
 
 // An Order is a row of the table orders, and the payload of its job and its outbox messages.
@@ -41,28 +42,33 @@ var chargeJob = occurrence.Define[Order]("charge", occurrence.JobOptions{Concurr
 type chargeFunc func(ctx context.Context, key string, o Order) (paid bool, err error)
 
 type shop struct {
-	db      *sqlite.Store
-	charge  chargeFunc
-	routes  *http.ServeMux
-	service *app.Service
+	db          *sqlite.Store
+	charge      chargeFunc
+	unsubscribe unsubscribeFunc
+	routes      *http.ServeMux
+	service     *app.Service
 }
 
 // newShop connects the handlers. It starts nothing, so that tests can call the routes and the worker themselves.
-func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, options app.Options) (*shop, error) {
+func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, unsubscribe unsubscribeFunc, options app.Options) (*shop, error) {
 	if _, err := db.DB().ExecContext(ctx, schema); err != nil {
 		return nil, err
 	}
-	s := &shop{db: db, charge: charge, routes: http.NewServeMux(), service: app.New(db, options)}
+	s := &shop{db: db, charge: charge, unsubscribe: unsubscribe, routes: http.NewServeMux(), service: app.New(db, options)}
 	chargeJob.Handle(s.service.Worker, s.handleCharge)
+	deleteAccountJob.Handle(s.service.Worker, s.handleDeleteAccount)
 
-	retries := idempotency.Options{Caller: customer, Compare: idempotency.CompareContent} // see docs/guides/http.md
+	// See docs/guides/http.md. The response, the jobs and the outbox messages of a request inherit its data subject.
+	retries := idempotency.Options{Caller: customer, DataSubject: customer, Compare: idempotency.CompareContent}
 	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
+	s.routes.Handle("DELETE /account", idempotency.Handler(db, deleteAccount, retries))
 	s.routes.HandleFunc("GET /orders/{id}", s.showOrder)
 	s.routes.Handle("GET /healthz", s.service.Health())
 	return s, nil
 }
 
 // customer returns who has sent a request. Put your authentication here: this one trusts the header, which a proxy has to set.
+// Return a customer number and no email address, because the ids of requests keep it after an erasure.
 func customer(r *http.Request) string { return r.Header.Get("X-Forwarded-User") }
 
 // placeOrder serves POST /orders. What it writes with tx and its response are committed together, once for each Idempotency-Key.
@@ -76,6 +82,13 @@ func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 		return nil
 	}
 	o := Order{ID: rand.Text(), Customer: customer(r), Item: wanted.Item, Quantity: wanted.Quantity, Status: "placed"}
+	var isClosing bool
+	if err := tx.SQL.QueryRowContext(r.Context(), "SELECT count(*) > 0 FROM closing WHERE customer = ?", o.Customer).Scan(&isClosing); err != nil {
+		return err
+	}
+	if isClosing { // the erasure could cancel the order's charge
+		return once.Refuse(errors.New("the account is being deleted"))
+	}
 	err := tx.SQL.QueryRowContext(r.Context(), `UPDATE stock SET quantity = quantity - ?1
 		WHERE item = ?2 AND quantity >= ?1 RETURNING cents * ?1`, o.Quantity, o.Item).Scan(&o.Cents)
 	if errors.Is(err, sql.ErrNoRows) {

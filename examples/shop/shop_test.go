@@ -34,7 +34,7 @@ func bank(folder string) chargeFunc {
 }
 
 func open(t *testing.T, db *sqlite.Store, charge chargeFunc) *shop {
-	s, err := newShop(t.Context(), db, charge, app.Options{})
+	s, err := newShop(t.Context(), db, charge, logUnsubscribe, app.Options{})
 	require.NoError(t, err)
 	return s
 }
