@@ -103,7 +103,7 @@ func (n *night) addFlows() {
 	}
 	n.sometimes(func(id string) { n.books.Add(start(id, "panic"), stuck, "", "waiting", "held") })
 	n.sometimes(func(id string) {
-		n.books.Add(start(id, "call"), Numbers{}, "waiting", "in_doubt")
+		n.books.Add(start(id, "call"), Numbers{}, "", "waiting", "in_doubt")
 		n.books.Add(Account{Kind: ops.GatePlace, Name: "countersign.call"}, stuck, "", "effect_indeterminate")
 	})
 	worker := occurrence.NewWorker(n.db, countersign.Scope{EventStore: "shop"}, occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
@@ -291,7 +291,7 @@ func (n *night) addNewMessages() {
 		n.books.Add(n.admit(id, evidenced, giveBack), backlogged, "", "waiting", "effect_confirmed")
 	})
 	n.sometimes(func(id string) {
-		n.books.Add(n.admit(id, ack.Step{Event: ack.GiveUp, Value: "no"}), Numbers{}, "", "terminal_failure")
+		n.books.Add(n.admit(id, ack.Step{Event: ack.GiveUp, Value: "no"}), Numbers{}, "terminal_failure")
 	})
 	n.sometimes(func(id string) { n.books.Add(n.failMessage(id, 9), failing, "waiting", "failing") })
 	n.sometimes(func(id string) { n.books.Add(n.failMessage(id, 10), Numbers{Failing: 1, Stuck: 1}, "", "failing") })
@@ -324,7 +324,7 @@ func (n *night) addRefusals() {
 		n.books.Replayable = append(n.books.Replayable, account)
 	})
 	n.sometimes(func(id string) {
-		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "", "refused", "dead_letter")
+		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "refused", "dead_letter")
 	})
 	n.sometimes(func(id string) { answer(keepLetter(id), id, payload) })
 	n.sometimes(func(id string) { answer(refuse("urn:"+id), "urn:"+id, payload) })
