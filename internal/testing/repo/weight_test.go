@@ -66,5 +66,5 @@ func TestUsersCompileNoGenericsOfTheEngine(t *testing.T) {
 func TestCommandLinksNoDriver(t *testing.T) {
 	modules := goList(t, "-deps", "-f", "{{with .Module}}{{if not .Main}}{{.Path}}{{end}}{{end}}", libraryPath+"ops/command")
 	slices.Sort(modules)
-	assert.Equal(t, []string{"github.com/robfig/cron/v3", "golang.org/x/text"}, slices.Compact(modules))
+	assert.Equal(t, []string{"github.com/robfig/cron/v3", "golang.org/x/sys", "golang.org/x/text"}, slices.Compact(modules))
 }
