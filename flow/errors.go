@@ -110,8 +110,17 @@ func (suspendedError) Error() string {
 
 // Is reports whether target is the error's kind, or the mark of a handler that only waits.
 func (suspendedError) Is(target error) bool {
-	return target == countersign.ErrRetryable || target == jobstep.ErrWaiting
+	return target == countersign.ErrRetryable || target == jobstep.ErrRoutine
 }
+
+// A cancelledRun is what middleware gets from the last run of a cancelled flow.
+type cancelledRun struct{ end error }
+
+func (e cancelledRun) Error() string { return e.end.Error() }
+func (e cancelledRun) Unwrap() error { return e.end }
+
+// Is reports whether target is the mark of a result that is no failure.
+func (cancelledRun) Is(target error) bool { return target == jobstep.ErrRoutine }
 
 // errHandlerReturned is what a goroutine gets from each step once its handler has finished.
 var errHandlerReturned = fmt.Errorf("flow: the step was not made, because its handler has returned: %w", countersign.ErrRefused)

@@ -99,3 +99,23 @@ func TestMiddlewareTellsAWaitingFlowFromAFailure(t *testing.T) {
 		})
 	}
 }
+
+func TestCancelledFlowIsNoFailure(t *testing.T) {
+	w := newWorld(t)
+	var results []error
+	worker := w.newWorker(func(next occurrence.Handler) occurrence.Handler {
+		return func(ctx context.Context, job occurrence.Claimed) error {
+			err := next(ctx, job)
+			results = append(results, err)
+			return err
+		}
+	})
+	checkout.Handle(worker, func(f *flow.Run, _ string) (string, error) { return "", flow.Sleep(f, "pause", day) })
+	ref := w.start()
+	w.work(worker)
+	require.NoError(t, ref.Cancel(t.Context(), w.db, "the customer has left"))
+	w.work(worker)
+	require.Len(t, results, 2)
+	assert.ErrorIs(t, results[1], flow.ErrCancelled)
+	assert.False(t, occurrence.IsFailure(results[1]))
+}

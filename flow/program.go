@@ -3,6 +3,7 @@ package flow
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"sync"
 
@@ -136,7 +137,11 @@ func (f *Run) settle() error {
 
 	switch {
 	case v.End != nil && v.End.Failure != nil:
-		return fmt.Errorf("%w: %w", countersign.ErrRefused, &finalError{*v.End.Failure}) // an answer, and no fault for metrics
+		end := fmt.Errorf("%w: %w", countersign.ErrRefused, &finalError{*v.End.Failure}) // an answer, and no fault for metrics
+		if f.sawCancel && errors.Is(end, ErrCancelled) {
+			return cancelledRun{end}
+		}
+		return end
 	case v.End != nil, v.Continue != nil:
 		return nil
 	case v.Error != "" && v.doubt == nil:

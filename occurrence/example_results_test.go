@@ -54,7 +54,8 @@ func ExampleIsFailure() {
 	reportFailures := func(next occurrence.Handler) occurrence.Handler {
 		return func(ctx context.Context, job occurrence.Claimed) error {
 			err := next(ctx, job)
-			if occurrence.IsFailure(err) {
+			isStopped := errors.Is(ctx.Err(), context.Canceled) // by a shutdown or a cancellation
+			if occurrence.IsFailure(err) && !isStopped {
 				report(job.Trigger, err)
 			}
 			return err

@@ -23,7 +23,7 @@ func (e *notYet) Unwrap() error { return countersign.WithoutKind(e.err) }
 
 // Is reports whether target is the error's kind: so metrics don't count a postponed occurrence as failed.
 func (e *notYet) Is(target error) bool {
-	return target == countersign.ErrRetryable || target == jobstep.ErrWaiting
+	return target == countersign.ErrRetryable || target == jobstep.ErrRoutine
 }
 
 // NotYet returns an error with which a handler postpones the occurrence. The attempt does not count. After [MaxPostponements], each
@@ -72,7 +72,11 @@ func isDiscard(err error) bool {
 }
 
 // IsFailure reports whether the result of a handler is worth reporting, as a middleware does to an error tracker. It is false for nil,
-// for the errors of [NotYet], [Snooze], [Limit.Throttled] and [Discard], and for a flow that only sleeps or waits.
+// for the errors of [NotYet], [Snooze], [Limit.Throttled] and [Discard], and for a flow that only sleeps, waits or was cancelled. A
+// flow that ends with any other final error has failed.
+//
+// It sees only the error. To leave out a job that a shutdown or a cancellation has stopped, also check whether the handler's context has
+// ended with [context.Canceled].
 func IsFailure(err error) bool {
-	return err != nil && !errors.Is(err, jobstep.ErrWaiting) && !isDiscard(err)
+	return err != nil && !errors.Is(err, jobstep.ErrRoutine) && !isDiscard(err)
 }

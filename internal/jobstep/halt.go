@@ -108,5 +108,5 @@ func (a *Attempt) FailIfUnread() {
 	}
 }
 
-// ErrWaiting matches the errors of a handler whose job or flow only waits.
-var ErrWaiting = errors.New("it waits")
+// ErrRoutine matches the errors of a handler whose job or flow only waits, or whose flow was cancelled.
+var ErrRoutine = errors.New("it is no failure")
