@@ -13,7 +13,8 @@ import (
 	"github.com/countersign/countersign/internal/telemetry"
 )
 
-// attempt calls the handler. Before it repeats an open call, it looks that up. If the ledger has not begun an attempt, it records [ResponseLost] or [GiveUp] instead.
+// attempt calls the handler. Before it repeats an open call, it looks that up. If the ledger has not begun an attempt, it records
+// [ResponseLost] or [GiveUp] instead.
 func (t *task) attempt() bool {
 	if t.record.Attempt != t.owner {
 		if t.record.hasOpenCall() {
