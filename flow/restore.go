@@ -32,11 +32,14 @@ func (s *step) findLostCall(lookUp lookUpFunc) (stepFunc, error) {
 		return nil, f.suspend(verdict{})
 	}
 	delay, _ := host.Postponement(err)
+	failsAgain := s.LastError != ""
 	s.LastError = textOf(err)
 	wait := verdict{Release: flowstore.Release{
 		Delay: max(delay, lookUpAgainAfter),
 		For:   "the look-up of " + s.String() + " after a restore",
 		Error: fmt.Sprintf("the look-up of %s has failed, so its call waits: %s", s, s.LastError),
+
+		FailsAgain: failsAgain, // so the flow becomes late, and raises an alert
 	}}
 	return nil, s.suspend(f.withThrottle(wait, err))
 }

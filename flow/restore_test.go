@@ -1,11 +1,13 @@
 package flow_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
@@ -96,6 +98,7 @@ func TestRunbookOfARestoreChargesAndRefundsOnce(t *testing.T) {
 	for _, order := range orders {
 		place(db, order)
 	}
+	failingSince := map[string]time.Time{}
 	for _, bank.isDown = range []bool{true, true, false} { // more failures than a step has attempts
 		work(db, true)
 		if !bank.isDown {
@@ -107,6 +110,9 @@ func TestRunbookOfARestoreChargesAndRefundsOnce(t *testing.T) {
 			job, err := db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{ID: id})
 			require.NoError(t, err)
 			require.Zero(t, job.HeldSince)
+			require.NotZero(t, job.FailingSince)
+			failingSince[order] = cmp.Or(failingSince[order], job.FailingSince)
+			require.Equal(t, failingSince[order], job.FailingSince, "alerts count from the first failure")
 			_, err = db.WakeOccurrence(t.Context(), occurrence.WakeOccurrence{ID: id, Operator: "ann"})
 			require.NoError(t, err)
 		}

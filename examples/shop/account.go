@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"time"
 
@@ -40,15 +41,16 @@ func (s *shop) handleDeleteAccount(ctx context.Context, customer string, job occ
 	if err != nil {
 		return err
 	}
-	if preview.Erased.UnfinishedJobs+preview.Erased.UnsentMessages > 0 { // let charges end, and their messages be published
-		return occurrence.Snooze(time.Minute)
+	mayWait := job.LeaseUntil.Sub(job.RecordedAt) < 24*time.Hour // after that, the erasure cancels the rest, such as a reminder
+	if mayWait && preview.Erased.UnfinishedJobs+preview.Erased.UnsentMessages > 0 {
+		return occurrence.Snooze(time.Minute) // let charges end, and their messages be published
 	}
 	erasure, err := ops.EraseDataSubject(ctx, s.db, ops.Decision{Operator: "shop", Reason: "the account was deleted"}, customer, nil)
 	if err != nil {
 		return err
 	}
 	if !erasure.IsComplete {
-		return occurrence.Snooze(time.Minute)
+		return occurrence.NotYet(time.Minute, errors.New("a handler still works for the customer"))
 	}
 	return s.db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
 		for _, statement := range []string{"DELETE FROM orders WHERE customer = ?", "DELETE FROM closing WHERE customer = ?"} {

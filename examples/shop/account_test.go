@@ -8,8 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
@@ -69,4 +71,21 @@ func TestDeletedAccountEndsItsSubscriptionAndItsWorkBeforeTheErasure(t *testing.
 	var customers string
 	require.NoError(t, s.db.DB().QueryRowContext(t.Context(), "SELECT group_concat(customer) FROM orders").Scan(&customers))
 	assert.Equal(t, "bob", customers)
+}
+
+func TestDeletionWaitsADayAtMostForOtherJobs(t *testing.T) {
+	test := sqlitetest.New(t)
+	s := open(t, test.Open(), bank(t.TempDir()))
+	s.unsubscribe = func(context.Context, string) error { return nil }
+	remind := occurrence.Define[string]("remind", occurrence.JobOptions{})
+	_, err := remind.Record(t.Context(), s.db, "ann", &occurrence.RecordOptions{ID: "1", DataSubject: "ann", Delay: 90 * 24 * time.Hour})
+	require.NoError(t, err)
+	_, err = deleteAccountJob.Record(t.Context(), s.db, "ann", &occurrence.RecordOptions{DataSubject: "ann"})
+	require.NoError(t, err)
+	require.Len(t, countersigntest.Work(t, s.service.Worker).Postponed, 1)
+	test.Advance(24 * time.Hour)
+	require.Len(t, countersigntest.Work(t, s.service.Worker).Done, 1)
+	reminder, err := s.db.ReadOccurrence(t.Context(), occurrence.ReadOccurrence{ID: occurrence.ID(countersign.DefaultScope(), remind.Trigger(), "1")})
+	require.NoError(t, err)
+	assert.Equal(t, occurrence.Cancelled, reminder.State)
 }

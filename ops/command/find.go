@@ -77,6 +77,9 @@ func (c *call) locate(ctx context.Context, id string) (ops.Location, error) {
 // findItems returns the records with an id, and their stories. If there are none, the id can be a subject, the beginning of a job's
 // id, or a key that another system knows.
 func (c *call) findItems(ctx context.Context, id string) ([]ops.Item, []ops.Story, error) {
+	if call, err := c.completeCall(ctx, countersign.Subject(id)); err == nil { // otherwise the search finds nothing, and says so
+		id = string(call)
+	}
 	var whole []ops.Item
 	var err error
 	switch {

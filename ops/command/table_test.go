@@ -1,6 +1,7 @@
 package command
 
 import (
+	"io"
 	"strings"
 	"testing"
 
@@ -27,7 +28,7 @@ func TestListFitsATerminalAndItsSubjectsAreAccepted(t *testing.T) {
 	}
 	for _, width := range []int{60, 80, 120, 500} {
 		var out strings.Builder
-		c := &call{db: db, out: &out, width: width}
+		c := &call{db: db, out: &out, errs: io.Discard, width: width}
 		require.NoError(t, c.printItems(items))
 		var accepted []countersign.Subject
 		for line := range strings.Lines(out.String()) {
@@ -36,6 +37,9 @@ func TestListFitsATerminalAndItsSubjectsAreAccepted(t *testing.T) {
 				s, err := c.subject(t.Context(), first)
 				require.NoError(t, err)
 				accepted = append(accepted, s)
+				found, _, err := c.findItems(t.Context(), first)
+				require.NoError(t, err)
+				assert.NotEmpty(t, found, "find %s", first)
 			}
 		}
 		require.Len(t, accepted, len(items), out.String())

@@ -148,7 +148,8 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		faults:  faults,
 		slots:   newSlots(opts.Connections),
 	}
-	base.reporter = presence.NewReporter(base.forInTx) // the faults of a test are meant for the commits of the user's code
+	writeWatcher, _ := withoutFaults.(presence.WriteWatcher)
+	base.reporter = presence.NewReporter(base.forInTx, writeWatcher) // the faults of a test are meant for the commits of the user's code
 	base.sizer, _ = withoutFaults.(driver.Sizer)
 	base.snapshotFinder, _ = withoutFaults.(inspect.OldSnapshotFinder)
 	base.checker, _ = withoutFaults.(integrityChecker)

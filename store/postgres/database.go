@@ -153,6 +153,7 @@ func (s *Store) repeat(ctx context.Context, f func(started time.Time) error) err
 	started := time.Now()
 	for n := 1; ; n++ {
 		err := f(started)
+		s.noteFullDisk(err)
 		if isUnknown(err) || !isConnectionLost(err) && !isConflict(err) || n == attempts || ctx.Err() != nil || s.calls.Closed() {
 			return err
 		}

@@ -33,6 +33,7 @@ const (
 	serializationFailure = "40001"
 	completionUnknown    = "40003"
 	deadlockDetected     = "40P01"
+	diskFull             = "53100"
 	lockNotAvailable     = "55P03"
 	idleSession          = "57P05"
 )

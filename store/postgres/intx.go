@@ -163,6 +163,7 @@ func (s *Store) repeatBody(ctx context.Context, attempt func(*retryState) (repea
 		}
 		conflictsBefore := runs.conflicts
 		repeat, err := attempt(runs)
+		s.noteFullDisk(err)
 		waited := time.Since(started)
 		isOverdue := waited >= s.options.BusyTimeout
 		hasLostConflict := runs.conflicts > conflictsBefore

@@ -111,6 +111,7 @@ type Store struct {
 
 	needsPrimary atomic.Bool // false for a store that only reads from a replica
 	confirmed    confirmedResults
+	lastFullDisk atomic.Pointer[fullDisk] // or nil
 
 	// What the last [sessionState] has said. A wrong expectation only costs round trips.
 	expectsStandby, expectsSnapshot atomic.Bool

@@ -209,6 +209,9 @@ type Release struct {
 	For   string // what the flow waits for, for operators
 	Error string // becomes the job's LastError
 
+	// FailsAgain says that the update's step has failed before, although its count of attempts may not show that.
+	FailsAgain bool
+
 	// KeepsCrashes leaves the job's count of attempts as it is. Other releases reset it, because the run has survived.
 	KeepsCrashes bool
 }

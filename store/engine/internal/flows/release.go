@@ -20,7 +20,7 @@ func (b *batch) release(f *openFlow, r flowstore.Release, step *flowstore.Step) 
 	hasMissedCancel := f.head.Cancel != nil && !r.SawCancel
 	hasMissedSignal := r.Signal != "" && f.head.Signals != r.Signals
 	isGoingForward := f.head.Cancel == nil && f.head.Undoing == nil
-	if step != nil && step.Attempts <= 1 { // earlier failures were those of another step
+	if step != nil && step.Attempts <= 1 && !r.FailsAgain { // earlier failures were those of another step
 		f.job.FailingSince = time.Time{}
 	}
 	switch {

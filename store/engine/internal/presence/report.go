@@ -28,9 +28,15 @@ const (
 	lastMoment   = time.Second // how long the database can hold up a runner that stops
 )
 
+// A WriteWatcher is a driver on which a small write can succeed while others fail. It knows the errors of those.
+type WriteWatcher interface {
+	RecentWriteError() error
+}
+
 // A Reporter implements [port.Processes] for the runners of one store. Make it with [NewReporter].
 type Reporter struct {
 	db      driver.Driver
+	watcher WriteWatcher  // can be nil
 	changed chan struct{} // has a value if the row is out of date
 	turn    chan struct{} // has a value while a call may write
 
@@ -51,9 +57,9 @@ type entry struct {
 	worker string
 }
 
-// NewReporter returns a reporter without runners.
-func NewReporter(db driver.Driver) *Reporter {
-	return &Reporter{db: db, changed: make(chan struct{}, 1), turn: make(chan struct{}, 1), entries: map[*entry]bool{}}
+// NewReporter returns a reporter without runners. watcher can be nil.
+func NewReporter(db driver.Driver, watcher WriteWatcher) *Reporter {
+	return &Reporter{db: db, watcher: watcher, changed: make(chan struct{}, 1), turn: make(chan struct{}, 1), entries: map[*entry]bool{}}
 }
 
 // SetName implements [port.Processes].
@@ -121,6 +127,9 @@ func (r *Reporter) keepWriting(ctx, writing context.Context) {
 func (r *Reporter) WriteError() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.writeErr == nil && r.watcher != nil {
+		return r.watcher.RecentWriteError()
+	}
 	return r.writeErr
 }
 

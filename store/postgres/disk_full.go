@@ -1,0 +1,35 @@
+package postgres
+
+import (
+	"time"
+
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/store"
+)
+
+// On a full disk, the server still takes a row that fits a page that it has, such as the regular report of a process. So that report
+// can't tell alerts that other writes fail, and the store remembers their last such error.
+
+// A fullDisk is an error that says so, and its time.
+type fullDisk struct {
+	err error
+	at  time.Time
+}
+
+// noteFullDisk follows each transaction, also one that a statement of the user's has ended. err can be nil.
+func (s *Store) noteFullDisk(err error) {
+	if err == nil {
+		return
+	}
+	if e := serverError(err); e != nil && e.Code == diskFull {
+		s.lastFullDisk.Store(&fullDisk{err: &store.UnavailableError{Reason: passing[diskFull], Err: e}, at: time.Now()})
+	}
+}
+
+// RecentWriteError returns the error of a transaction that has met a full disk within the interval of reports, or nil.
+func (d database) RecentWriteError() error {
+	if last := d.s.lastFullDisk.Load(); last != nil && time.Since(last.at) < port.ReportInterval {
+		return last.err
+	}
+	return nil
+}
