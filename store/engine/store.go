@@ -148,7 +148,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 		faults:  faults,
 		slots:   newSlots(opts.Connections),
 	}
-	writeWatcher, _ := withoutFaults.(presence.WriteWatcher)
+	writeWatcher, _ := withoutFaults.(driver.WriteWatcher)
 	base.reporter = presence.NewReporter(base.forInTx, writeWatcher) // the faults of a test are meant for the commits of the user's code
 	base.sizer, _ = withoutFaults.(driver.Sizer)
 	base.snapshotFinder, _ = withoutFaults.(inspect.OldSnapshotFinder)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/driver"
 )
 
 // On a full disk, the server still takes a row that fits a page that it has, such as the regular report of a process. So that report
@@ -26,7 +27,9 @@ func (s *Store) noteFullDisk(err error) {
 	}
 }
 
-// RecentWriteError returns the error of a transaction that has met a full disk within the interval of reports, or nil.
+var _ driver.WriteWatcher = database{}
+
+// RecentWriteError implements [driver.WriteWatcher].
 func (d database) RecentWriteError() error {
 	if last := d.s.lastFullDisk.Load(); last != nil && time.Since(last.at) < port.ReportInterval {
 		return last.err

@@ -28,17 +28,12 @@ const (
 	lastMoment   = time.Second // how long the database can hold up a runner that stops
 )
 
-// A WriteWatcher is a driver on which a small write can succeed while others fail. It knows the errors of those.
-type WriteWatcher interface {
-	RecentWriteError() error
-}
-
 // A Reporter implements [port.Processes] for the runners of one store. Make it with [NewReporter].
 type Reporter struct {
 	db      driver.Driver
-	watcher WriteWatcher  // can be nil
-	changed chan struct{} // has a value if the row is out of date
-	turn    chan struct{} // has a value while a call may write
+	watcher driver.WriteWatcher // can be nil
+	changed chan struct{}       // has a value if the row is out of date
+	turn    chan struct{}       // has a value while a call may write
 
 	mu            sync.Mutex
 	entries       map[*entry]bool
@@ -58,7 +53,7 @@ type entry struct {
 }
 
 // NewReporter returns a reporter without runners. watcher can be nil.
-func NewReporter(db driver.Driver, watcher WriteWatcher) *Reporter {
+func NewReporter(db driver.Driver, watcher driver.WriteWatcher) *Reporter {
 	return &Reporter{db: db, watcher: watcher, changed: make(chan struct{}, 1), turn: make(chan struct{}, 1), entries: map[*entry]bool{}}
 }
 
