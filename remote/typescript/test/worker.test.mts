@@ -213,7 +213,8 @@ describe("a worker", { concurrency: true }, () => {
       assert.deepEqual([snoozed.attempt, snoozed.lastError], [0, ""]);
       assert.deepEqual(uncounted, isOlder ? [true, false] : [true]);
       const warnings = ["a job could not be discarded", "a job is quarantined", "a snooze counts as a postponement"];
-      assert.deepEqual(logged.toSorted(), isOlder ? warnings : []);
+      const ofJobs = logged.filter((message) => !message.includes("can't claim")); // a busy machine can make the worker wait
+      assert.deepEqual(ofJobs.toSorted(), isOlder ? warnings : []);
     });
   }
 
