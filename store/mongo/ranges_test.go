@@ -55,3 +55,19 @@ func TestManyRangesFindTheRowsOfEach(t *testing.T) {
 		require.Equal(t, found[0], found[1], "round %d", round)
 	}
 }
+
+// The server limits the stages of a pipeline, and each range of a united read takes one.
+func TestReadsAroundTheLimitOfOneCommand(t *testing.T) {
+	t.Parallel()
+	tables := engine.Tables()
+	table := tables[slices.IndexFunc(tables, func(t *rowdriver.Table) bool { return t.Name == "history" })]
+	db := engine.DriverOf(mongotest.New(t, "").Open().Store)
+	for _, ranges := range []int64{189, 190, 191, 197, 200, 201} {
+		read := rowdriver.Read{Query: &rowdriver.Query{Table: table, Equal: 1, Columns: table.PrimaryKey()}, LookUps: rowdriver.Rows{Width: 1}, Limit: 1}
+		for key := range ranges {
+			read.LookUps.Add()[0] = key
+		}
+		require.NoError(t, db.Read(t.Context(), &read), ranges)
+		require.NoError(t, db.Transact(t.Context(), func(ctx context.Context, tx rowdriver.Tx) error { return tx.Read(ctx, &read) }), ranges)
+	}
+}

@@ -20,8 +20,10 @@ import (
 //     by itself.
 //
 // A part takes no hint. Its filter and its order are on one field, so the server has the index of that field as a plan.
+//
+// Some builds of the server refuse a pipeline of more than 200 stages. Each part takes one, and the beginning takes several.
 const (
-	mostUnited        = 200   // queries
+	mostUnited        = 190   // queries
 	mostUnitedLookUps = 2_000 // in all of them, which bounds the size of the command
 
 	mostGatheredBytes = 15 << 20
