@@ -62,7 +62,7 @@ type storeBase struct {
 	// These are nil unless the driver is one.
 	sizer          driver.Sizer
 	snapshotFinder inspect.OldSnapshotFinder
-	checker        integrityChecker
+	checker        driver.IntegrityChecker
 }
 
 // processState is common to the stores of a process on one database: see [Beside].
@@ -152,7 +152,7 @@ func newStore(db driver.Driver, opts Options, process *processState) Store {
 	base.reporter = presence.NewReporter(base.forInTx, writeWatcher) // the faults of a test are meant for the commits of the user's code
 	base.sizer, _ = withoutFaults.(driver.Sizer)
 	base.snapshotFinder, _ = withoutFaults.(inspect.OldSnapshotFinder)
-	base.checker, _ = withoutFaults.(integrityChecker)
+	base.checker, _ = withoutFaults.(driver.IntegrityChecker)
 	base.handle = txn.Handle{
 		DB:          base.target.Guard(),
 		Rows:        &txn.RowCache{},

@@ -41,17 +41,12 @@ type Violation struct {
 	Detail string `json:"detail"`
 }
 
-// An integrityChecker is a driver whose database can check its own file. It returns one line for each problem.
-type integrityChecker interface {
-	CheckIntegrity(ctx context.Context) (problems []string, err error)
-}
-
 // Verify looks at every record of a store, and returns those that break a rule. It writes nothing, and the store can be in
 // use: what looks wrong because others write meanwhile is looked at again. progress gets the number of records that were
 // looked at, now and then; it can be nil.
 //
-// On SQLite, it first runs PRAGMA integrity_check on the whole file. If that finds damage, Verify returns only that, with the rule
-// "file_damaged", because the records of such a file can't be trusted.
+// It first asks a [driver.IntegrityChecker], which on SQLite runs PRAGMA integrity_check on the whole file. If that finds damage,
+// Verify returns only that, with the rule "file_damaged", because the records of such a file can't be trusted.
 func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Violation, error) {
 	if damage, err := findDamage(ctx, s.base.checker); err != nil || len(damage) > 0 {
 		return damage, err
@@ -65,7 +60,7 @@ func Verify(ctx context.Context, s Store, progress func(records int64)) ([]Viola
 	return violations, err
 }
 
-func findDamage(ctx context.Context, checker integrityChecker) (damage []Violation, err error) {
+func findDamage(ctx context.Context, checker driver.IntegrityChecker) (damage []Violation, err error) {
 	if checker == nil {
 		return nil, nil
 	}

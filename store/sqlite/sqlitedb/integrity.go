@@ -2,15 +2,18 @@ package sqlitedb
 
 import (
 	"context"
-	"database/sql/driver"
+	sqldriver "database/sql/driver"
 	"fmt"
 	"strings"
 
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 	lib "modernc.org/sqlite/lib"
 )
 
-// CheckIntegrity returns what SQLite's own check finds in the file, for [engine.Verify].
+var _ driver.IntegrityChecker = database{}
+
+// CheckIntegrity implements [driver.IntegrityChecker] with SQLite's own check.
 //
 // It reads the whole file. So it does not use [Store.read], for whose short transactions the writer waits before it restarts the log.
 func (d database) CheckIntegrity(ctx context.Context) (problems []string, err error) {
@@ -42,7 +45,7 @@ func (d database) CheckIntegrity(ctx context.Context) (problems []string, err er
 
 // checkIntegrity runs the pragma with an argument in brackets, or with none.
 func checkIntegrity(ctx context.Context, s session, argument string) (problems []string, err error) {
-	err = s.query(ctx, "PRAGMA main.integrity_check"+argument, nil, func(row []driver.Value) error {
+	err = s.query(ctx, "PRAGMA main.integrity_check"+argument, nil, func(row []sqldriver.Value) error {
 		for line := range strings.SplitSeq(fmt.Sprintf("%s", row[0]), "\n") {
 			if line != "ok" && line != "*** in database main ***" {
 				problems = append(problems, line)
