@@ -23,7 +23,8 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
-// A pod is a store on a client of its own, which calls a function before each command.
+// A pod is a store on a client of its own, which calls a function before each command. Its test fails if it sends a retryable write
+// without waiting for a majority, because the next transaction of that session could conflict with it.
 type pod struct {
 	*mongo.Store
 	before atomic.Pointer[func(*event.CommandStartedEvent)]
@@ -35,7 +36,14 @@ func newPod(t *testing.T, uri string, o mongo.Options, with ...func(*options.Cli
 	t.Helper()
 	p := &pod{}
 	p.onCommand(func(*event.CommandStartedEvent) {})
-	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) { (*p.before.Load())(e) }}
+	var weakWrite atomic.Value
+	t.Cleanup(func() { assert.Nil(t, weakWrite.Load(), "a retryable write with w: 1") })
+	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+		if isWeakRetryableWrite(e.Command) {
+			weakWrite.Store(e.Command.String())
+		}
+		(*p.before.Load())(e)
+	}}
 	client := callersClient(t, uri, append(with, func(o *options.ClientOptions) { o.SetMonitor(monitor) })...)
 	require.NoError(t, mongo.Migrate(t.Context(), client, &o))
 	var err error
@@ -43,6 +51,12 @@ func newPod(t *testing.T, uri string, o mongo.Options, with ...func(*options.Cli
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, p.Close()) })
 	return p
+}
+
+func isWeakRetryableWrite(command bson.Raw) bool {
+	isRetryable := !command.Lookup("txnNumber").IsZero() && command.Lookup("autocommit").IsZero()
+	nodes, _ := command.Lookup("writeConcern", "w").AsInt64OK()
+	return isRetryable && nodes == 1
 }
 
 // podOptions returns those of a new database. Its requests wait for a lock for less time than the server keeps a transaction.

@@ -33,6 +33,10 @@ type sessionList struct {
 
 // coordinationOn returns the collection of the lists of sessions, and of the tickets. It has no part of the stored data: a failover
 // can lose its writes, and the first write creates it.
+//
+// Write to it with UpdateMany and DeleteMany, also for one document, because those are no retryable writes. The server notes a retryable
+// write in the record of its session, which the driver then gives to a transaction. Nobody has waited for a majority, so on a busy server
+// that transaction's snapshot can be older than the note. Its commit then has a write conflict, and the user's handler runs again.
 func (s *Store) coordinationOn(client *mongo.Client) *mongo.Collection {
 	o := options.Collection().SetWriteConcern(writeconcern.W1()).SetReadConcern(readconcern.Local()).SetReadPreference(readpref.Primary())
 	return client.Database(s.options.Database).Collection(s.options.Prefix+"coordination", o)
@@ -100,7 +104,7 @@ func (b *beater) write(client *mongo.Client) (err error) {
 	}
 	if err == nil {
 		update := bson.D{{Key: "$currentDate", Value: bson.M{"at": true}}, {Key: "$set", Value: bson.M{"user": *b.user, "sessions": ids}}}
-		_, err = b.store.coordinationOn(client).UpdateByID(ctx, b.id, update, options.UpdateOne().SetUpsert(true))
+		_, err = b.store.coordinationOn(client).UpdateMany(ctx, byID(b.id), update, options.UpdateMany().SetUpsert(true))
 	}
 	if b.isRefusal(err) {
 		b.writeAt = time.Now().Add(refusalPause)
@@ -125,7 +129,7 @@ func (b *beater) deleteOwnList() {
 	if b.user != nil {
 		ctx, cancel := context.WithTimeout(b.ctx, beatTimeout)
 		defer cancel()
-		_, _ = b.store.coordination.DeleteOne(ctx, byID(b.id)) // otherwise another store ends its idle sessions
+		_, _ = b.store.coordination.DeleteMany(ctx, byID(b.id)) // otherwise another store ends its idle sessions
 	}
 }
 
@@ -149,7 +153,7 @@ func (b *beater) endSilentSessions(client *mongo.Client) error {
 				return err
 			}
 		}
-		if _, err := lists.DeleteOne(ctx, bson.M{"_id": list.ID, "at": list.At}); err != nil {
+		if _, err := lists.DeleteMany(ctx, bson.M{"_id": list.ID, "at": list.At}); err != nil {
 			return err
 		}
 	}

@@ -264,6 +264,6 @@ func (s *Store) endDraw(d *draw, hasCommitted bool) {
 		defer s.calls.Leave()
 		ctx, cancel := context.WithTimeout(open, ticketLifetime)
 		defer cancel()
-		_, _ = s.coordination.UpdateByID(ctx, d.document, doc("$pull", doc("draws", doc("id", d.id)))) // otherwise they expire
+		_, _ = s.coordination.UpdateMany(ctx, doc("_id", d.document), doc("$pull", doc("draws", doc("id", d.id)))) // otherwise they expire
 	}()
 }
