@@ -14,11 +14,13 @@ import (
 
 // A batch is events that one goroutine delivers in order, until one fails or the lease ends. The
 // fields that are not atomic belong to the goroutine of the hold. The batch's own sets err, took,
-// and what a retry has read, before it sends the batch to run.ended.
+// tried, saved and what a retry has read, before it sends the batch to run.ended.
 type batch struct {
 	hold   *hold
 	events []Recorded
 	replay uint64 // events with a lower number were handled before
+
+	singlyBefore uint64 // events with a lower number are delivered in pages of one
 
 	retry  *Partition // whose events are delivered, or nil if they are new
 	missed ReadEvents // finds the events of retry
@@ -32,6 +34,9 @@ type batch struct {
 	handled atomic.Int64 // how many events were handled
 	err     error        // why the next one failed
 	took    time.Duration
+
+	tried int           // how many events the last call of the handler got
+	saved ObserverState // what the last committed transaction of the handler has stored
 
 	seen    int64 // see stalled
 	seenAt  time.Time
@@ -58,14 +63,19 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 	ctx = tenant.NewContext(ctx, b.hold.key().tenant())
 	label := tenant.LabelToPassOn("", b.hold.key().Sequence.Namespace.EventStore, b.hold.key().tenant())
 	partitionOf := b.hold.key().partitionSubjects()
-	for i, e := range events {
-		if b.hold.lease.Ready(ctx) != nil || !b.claimed.CompareAndSwap(int64(i), int64(i+1)) {
+	for i := 0; i < len(events); i += b.tried {
+		b.tried = b.pageLength(events[i:])
+		if b.hold.lease.Ready(ctx) != nil || !b.claimed.CompareAndSwap(int64(i), int64(i+b.tried)) {
 			return
 		}
-		d := Delivery{Recorded: e, Replay: e.Number < b.replay, Attempt: b.attempt(e)}
+		page := events[i : i+b.tried]
+		source := page[0].Source
+		if b.hold.pages != nil {
+			source = "" // also in a page of one, so that a job's cause does not depend on the load
+		}
 		runner.Call(ctx, b.hold.o.DeliveryTimeout, &b.err, func(ctx context.Context) error {
 			ctx = datasubject.WithSlot(ctx, label, new(datasubject.Slot))
-			return b.hold.handler(countersign.WithCause(ctx, partitionOf(e.Source)), d, b.progress)
+			return b.hold.handler(countersign.WithCause(ctx, partitionOf(source)), b, page)
 		})
 		if b.err != nil {
 			if ctx.Err() != nil {
@@ -73,8 +83,13 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 			}
 			return
 		}
-		b.handled.Add(1)
+		b.handled.Add(int64(len(page)))
 	}
+}
+
+// delivery returns an event of the batch as a handler gets it.
+func (b *batch) delivery(e Recorded) Delivery {
+	return Delivery{Recorded: e, Replay: e.Number < b.replay, Attempt: b.attempt(e)}
 }
 
 // progress returns the request that saves in the handler's transaction that an event was handled.

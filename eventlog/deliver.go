@@ -61,6 +61,9 @@ func (r *run) hasPlaceBeside() bool {
 // divide divides new events into batches. All events of a source are in one, and each has its
 // events in order.
 func (h *hold) divide(events []Recorded) [][]Recorded {
+	if h.pages != nil && len(events) > 0 {
+		return [][]Recorded{events} // the batch cuts its pages as it goes
+	}
 	size := max(1, int(batchTime/max(h.usual, 1)))
 	if h.alone() {
 		size = len(events)
@@ -118,8 +121,12 @@ func (h *hold) start(events []Recorded) {
 		}
 		return true
 	})
-	if len(events) > 0 {
-		h.launch(&batch{events: events, replay: h.state.ReplayBefore, since: h.started})
+	switch {
+	case len(events) == 0:
+	case h.inTx && len(h.changed) > 0: // a page must not move the cursor past a partition that is not saved yet
+		h.pending = slices.Insert(h.pending, 0, events)
+	default:
+		h.launch(&batch{events: events, replay: h.state.ReplayBefore, singlyBefore: h.singlyBefore, since: h.started})
 	}
 }
 
@@ -242,6 +249,14 @@ func (h *hold) putBack(batch, rest []Recorded) {
 	}
 }
 
+// needsNewClaim reports whether a handler's transaction has ended in a way that says nothing about its events. After
+// an unknown outcome, a replay or a takeover, only a new claim shows where the cursor is.
+func needsNewClaim(err error) bool {
+	_, isStale := errors.AsType[*StaleObserverError](err)
+	isFromStore := errors.Is(err, countersign.ErrRefused) // a handler's own error has no kind
+	return isStale && isFromStore || errors.Is(err, countersign.ErrUnknownOutcome)
+}
+
 // finish notes what a batch has done.
 func (h *hold) finish(b *batch) {
 	h.remove(b)
@@ -253,11 +268,16 @@ func (h *hold) finish(b *batch) {
 		h.usual += (b.took/time.Duration(handled) - h.usual) / 8
 	}
 	rest := b.events[handled:]
-	if h.inTx && errors.Is(b.err, countersign.ErrUnknownOutcome) {
-		h.stop(b.err) // claiming the observer again shows whether the event was handled
+	if h.inTx && b.retry == nil && handled > 0 {
+		h.state = b.saved // so the cursor needs no second commit
+	}
+	if h.inTx && needsNewClaim(b.err) {
+		h.stop(b.err)
 		b.err = nil
 	}
 	switch {
+	case b.err != nil && b.tried > 1:
+		h.repeatSingly(b, rest)
 	case b.retry != nil:
 		h.finishRetry(b, rest)
 	case b.err != nil:

@@ -66,6 +66,8 @@ type hold struct {
 	pending [][]Recorded          // batches that have no place yet
 	waiting map[string][]Recorded // events of sources that a running batch has, too
 
+	singlyBefore uint64 // follows the last page of new events that has failed
+
 	atEnd   bool          // the last page was the last one of the sequence
 	started int           // how many new events were started
 	usual   time.Duration // how long an event takes, as a moving average

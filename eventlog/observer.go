@@ -37,6 +37,8 @@ type ObserverOptions struct {
 	// PageSize is how many events are read at once, and about how many are handled before
 	// the cursor is saved. After a crash, up to twice as many are delivered again. The
 	// default is DefaultPageLimit, the maximum is MaxPageLimit.
+	//
+	// No page of a [NewTxPageObserver] has more events than PageSize.
 	PageSize int
 	// Concurrency is how many partitions are handled at the same time. The default is
 	// DefaultConcurrency. Partitions that are set aside are handled beside them, at most
@@ -45,10 +47,13 @@ type ObserverOptions struct {
 	// With 1, the handler never runs concurrently, and gets the events in the order of the
 	// sequence, except for partitions that are set aside. A delivery that hangs then holds up
 	// all others until DeliveryTimeout.
+	//
+	// The default of a [NewTxPageObserver] is 1. A higher value only lets it retry failed partitions alongside its
+	// other pages.
 	Concurrency int
 	// DeliveryTimeout is when the context of a delivery ends. The delivery has then failed,
 	// unless the handler returns nil. The default is DefaultDeliveryTimeout. For a
-	// [NewTxObserver] it is at most half of the lease.
+	// [NewTxObserver] or a [NewTxPageObserver] it is at most half of the lease.
 	DeliveryTimeout time.Duration
 
 	// Logger logs failures that are retried. Nil is [slog.Default].
@@ -108,8 +113,9 @@ type TxLog[T Observers] interface {
 // polls.
 type Observer struct {
 	store   ObserverLog
-	handler func(ctx context.Context, d Delivery, progress func(Recorded) SaveObserver) error
-	inTx    bool // the handler saves the progress
+	handler func(ctx context.Context, b *batch, page []Recorded) error
+	pages   *runner.PageSizer // nil if the handler gets one event at a time
+	inTx    bool              // the handler saves the progress
 	o       ObserverOptions
 	inUse   atomic.Bool // Run or CatchUp has not returned
 }
@@ -123,7 +129,8 @@ func NewObserver(s ObserverLog, handler Handler, o ObserverOptions) (*Observer, 
 	if handler == nil {
 		return nil, errNoHandler
 	}
-	return newObserver(&Observer{store: s, o: o, handler: func(ctx context.Context, d Delivery, _ func(Recorded) SaveObserver) error { return handler(ctx, d) }})
+	handle := func(ctx context.Context, b *batch, page []Recorded) error { return handler(ctx, b.delivery(page[0])) }
+	return newObserver(&Observer{store: s, o: o, handler: handle})
 }
 
 // NewTxObserver returns an observer whose handler gets a transaction of the backend. What the
@@ -135,6 +142,8 @@ func NewObserver(s ObserverLog, handler Handler, o ObserverOptions) (*Observer, 
 // are handled one after another, each in a transaction of its own; only partitions that have
 // failed are handled beside them. So a handler that hangs holds up the others until its
 // [ObserverOptions].DeliveryTimeout. Keep it short, and call no other services.
+//
+// [NewTxPageObserver] catches up much faster, because it commits many events at once.
 func NewTxObserver[T Observers](s TxLog[T], handler func(ctx context.Context, tx T, d Delivery) error, o ObserverOptions) (*Observer, error) {
 	if s == nil {
 		return nil, errNoStore
@@ -142,20 +151,32 @@ func NewTxObserver[T Observers](s TxLog[T], handler func(ctx context.Context, tx
 	if handler == nil {
 		return nil, errNoHandler
 	}
-	return newObserver(&Observer{store: s, o: o, inTx: true, handler: func(ctx context.Context, d Delivery, progress func(Recorded) SaveObserver) error {
-		var failure error
-		err := s.InTx(ctx, func(ctx context.Context, tx T) error {
-			if failure = handler(ctx, tx, d); failure != nil {
-				return failure
-			}
-			_, err := tx.SaveObserver(ctx, progress(d.Recorded))
-			return err
+	handle := func(ctx context.Context, b *batch, page []Recorded) error {
+		return commitWithProgress(ctx, s, b, page[0], func(ctx context.Context, tx T) error {
+			return handler(ctx, tx, b.delivery(page[0]))
 		})
-		if failure != nil {
-			return countersign.WithoutKind(failure) // whatever it is, nothing was committed
+	}
+	return newObserver(&Observer{store: s, o: o, inTx: true, handler: handle})
+}
+
+// commitWithProgress calls body in a transaction, which also saves that a batch has handled its events up to last.
+func commitWithProgress[T Observers](ctx context.Context, s TxLog[T], b *batch, last Recorded, body func(context.Context, T) error) error {
+	var failure error
+	var saved ObserverState
+	err := s.InTx(ctx, func(ctx context.Context, tx T) (err error) {
+		if failure = body(ctx, tx); failure != nil {
+			return failure
 		}
+		saved, err = tx.SaveObserver(ctx, b.progress(last))
 		return err
-	}})
+	})
+	if failure != nil {
+		return countersign.WithoutKind(failure) // whatever it is, nothing was committed
+	}
+	if err == nil {
+		b.saved = saved
+	}
+	return err
 }
 
 var errNoHandler = &countersign.MalformedError{Field: "handler", Reason: "is nil"}

@@ -81,6 +81,22 @@ func (e *ObserverRunningError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *ObserverRunningError) Is(target error) bool { return target == countersign.ErrRetryable }
 
+// QuarantinedError says that an observer or a projection can't catch up, because one of its partitions is quarantined.
+// Fix the cause, call [Observers.RetryPartition], and wait again. The error matches [countersign.ErrRefused].
+type QuarantinedError struct {
+	Observer  ObserverKey
+	Source    string // the partition; for a projection, the owner
+	LastError string // why its last delivery failed
+}
+
+func (e *QuarantinedError) Error() string {
+	return fmt.Sprintf("eventlog: %q can't catch up, because its partition %q is quarantined: %s; fix the cause and run countersign retry",
+		e.Observer.Name, e.Source, e.LastError)
+}
+
+// Is reports whether target is the error's kind.
+func (e *QuarantinedError) Is(target error) bool { return target == countersign.ErrRefused }
+
 // NotFailedError says that an operator can't retry the partition, because it is not set
 // aside, or can't skip the event, because the partition does not fail at it. It matches
 // [countersign.ErrRefused].

@@ -116,6 +116,9 @@ type Observers interface {
 	// can. An idle runner notices that within a second. Events that it delivers until
 	// then may be delivered again.
 	//
+	// To rebuild a table, empty it and call ReplayObserver in the same transaction, as docs/core/events.md shows.
+	// Otherwise an event that is handled between the two steps counts twice.
+	//
 	// A replay of a projection's observer applies no record again, because the projection
 	// remembers how far it has followed each owner. To rebuild it, run it under a new name.
 	ReplayObserver(ctx context.Context, req ReplayObserver) (ObserverState, error)

@@ -15,6 +15,8 @@ import (
 type position struct {
 	from  uint64 // the first event that was not handled
 	until uint64 // follows the last event that was passed over
+
+	singlyBefore uint64 // follows the last page of the partition's own that has failed
 }
 
 // finishRetry notes what a batch has done that has delivered what a partition had missed.
@@ -129,7 +131,8 @@ func (h *hold) startDue() {
 			filter.Source = p.Source
 			h.launch(&batch{
 				retry: &p, replay: p.ReplayBefore, aside: true, beside: true,
-				missed: ReadEvents{Sequence: h.o.Sequence, Filter: filter, From: p.From, Before: h.state.Next, Limit: h.o.PageSize, Incarnation: h.incarnation},
+				singlyBefore: max(here.singlyBefore, p.From+1), // the event that has failed is likely to fail again
+				missed:       ReadEvents{Sequence: h.o.Sequence, Filter: filter, From: p.From, Before: h.state.Next, Limit: h.o.PageSize, Incarnation: h.incarnation},
 			})
 		case h.hasCaughtUp(here):
 			h.advance(p.Source, p.From)
@@ -158,7 +161,7 @@ func (h *hold) cursor() uint64 {
 // save stores the progress if there is any, also if the context has just ended: otherwise
 // handled events would be delivered again. What it can't store, it keeps for the next time.
 func (h *hold) save(release bool) error {
-	if h.inTx && !release && !h.hasPlace() {
+	if h.inTx && !release && len(h.running) > h.beside {
 		return nil // a transaction may move the cursor at this moment: save when it has ended
 	}
 	next := h.cursor()

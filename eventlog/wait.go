@@ -15,7 +15,8 @@ import (
 //
 // If the event fails, or an earlier one of the same source, WaitObserved waits until it was
 // retried or skipped. That can take long, so use a context with a time limit. Events that the
-// observer's filter leaves out, and those below its StartAt, count as handled.
+// observer's filter leaves out, and those below its StartAt, count as handled. So do events that a
+// replay has yet to deliver again: to wait for a rebuild, use [WaitCaughtUp].
 //
 // It also waits for an observer that was never started. If there is no such event, the error is an
 // [*AheadError], and if the namespace was dropped, an [*IncarnationError].

@@ -1,0 +1,100 @@
+package runner
+
+import (
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign/internal/port"
+)
+
+// Limits of a page, which is the events or the owners that a read model handles in one transaction.
+const (
+	MaxPageItems = 1_000
+	MaxPageBytes = 1 << 20 // a larger item is a page by itself
+)
+
+const (
+	firstPageItems = 32 // small, because the speed of the function is still unknown
+	maxPageGrowth  = 8  // the factor between the sizes of two consecutive pages
+)
+
+// A PageSizer bounds the pages of one read model by count, bytes and time. It is safe for concurrent use.
+//
+// A user's function can't be stopped halfway through a page without losing its work. So the sizer predicts from each
+// page how many items fit into a target time, and [PageSizer.Timeout] ends a page whose prediction was far off.
+//
+// A function can also have a fixed cost above the target, such as one slow statement for each call. Smaller pages would
+// only multiply that cost. So twice the time of the fastest page of one item is added to the target.
+type PageSizer struct {
+	target  time.Duration
+	timeout time.Duration
+
+	mu            sync.Mutex
+	limit         int
+	fastestSingle time.Duration // 0 until a page of one item was recorded
+}
+
+// NewPageSizer returns the sizer for a store, or for a user's wrapper of one. deliveryTimeout is the time limit of a
+// whole transaction, which pages stay well below.
+func NewPageSizer(db any, deliveryTimeout time.Duration) *PageSizer {
+	s := &PageSizer{limit: firstPageItems, timeout: time.Second}
+	switch engine, isKnown := port.Of(db).(interface{ IsRemote() bool }); {
+	case !isKnown: // a wrapper hides the store, so the target must be tolerable for both kinds
+		s.target = 50 * time.Millisecond
+	case engine.IsRemote(): // a page locks only its own rows, and MongoDB allows a transaction a minute
+		s.target, s.timeout = 500*time.Millisecond, 5*time.Second
+	default: // an embedded database has one writer, so every other write waits for the page
+		s.target = 4 * time.Millisecond
+	}
+	s.timeout = min(s.timeout, deliveryTimeout)
+	return s
+}
+
+// Timeout returns the time limit of the function for a page of several items. The wait for the transaction to begin
+// does not count.
+func (s *PageSizer) Timeout() time.Duration { return s.timeout }
+
+// Limit returns the maximum number of items in the next page, which is at least 1.
+func (s *PageSizer) Limit() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.limit
+}
+
+// Fit returns how many of the waiting items make the next page, which always includes the first one.
+func (s *PageSizer) Fit(waiting int, bytesOf func(item int) int) int {
+	count := min(waiting, s.Limit())
+	bytes := 0
+	for i := range count {
+		bytes += bytesOf(i)
+		if bytes > MaxPageBytes {
+			return max(i, 1)
+		}
+	}
+	return count
+}
+
+// Record adapts the limit to the time that the function took for a successful page, without the begin and the commit of
+// its transaction.
+func (s *PageSizer) Record(items int, took time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	took = max(took, 1)
+	if items == 1 && (s.fastestSingle == 0 || took < s.fastestSingle) {
+		s.fastestSingle = took
+	}
+	target := min(s.target+2*s.fastestSingle, s.timeout/4)
+	fitting := int(min(time.Duration(items)*target/took, MaxPageItems))
+	if took > target {
+		s.limit = max(fitting, 1)
+		return
+	}
+	s.limit = max(s.limit, min(fitting, items*maxPageGrowth))
+}
+
+// RecordFailure lowers the limit after a failed page, which may have been too large for the function or the database.
+func (s *PageSizer) RecordFailure(items int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.limit = max(min(items/2, firstPageItems), 1)
+}
