@@ -175,7 +175,7 @@ func (p pair) handOverFlows(name string, first, second peer.Peer) {
 	assert.Equal(p, ids, p.do(second, peer.Publish))
 }
 
-// runLaterKindsOfRecords lets the release run jobs that were recorded in ways that it lacks.
+// runLaterKindsOfRecords lets the release run jobs that this version has recorded in bulk, or with a lasting key.
 func (p pair) runLaterKindsOfRecords() {
 	reindex := occurrence.Define[string]("reindex", occurrence.JobOptions{})
 	o := occurrence.RecordOptions{Scope: countersign.Application("flows")}

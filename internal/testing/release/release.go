@@ -39,17 +39,20 @@ const Fifth Commit = "6918a618cccd0176c958fdecccfc562a852cc486"
 // Sixth is the release with the sixth stored format.
 const Sixth Commit = "5553ce6614e1e7af5eae3a1546112d6bad5fdd16"
 
+// Seventh is release 0.7, which has the seventh stored format.
+const Seventh Commit = "402231e667c6f59392dd3df2e20f3c1fdea07bb3"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Sixth
+const Newest = Seventh
 
 // Stable returns the releases whose programs must keep working, the newest first.
-func Stable() []Commit { return []Commit{Sixth, Fifth, Fourth, Third, Second} }
+func Stable() []Commit { return []Commit{Seventh, Sixth, Fifth, Fourth, Third, Second} }
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
 // Give it to all builds of a release or to none, so that they share their packages.
 const NoInlining = "-gcflags=github.com/countersign/countersign/...=-dwarf=false -l"
 
-// Short returns the name under which the documentation knows the release.
+// Short returns the abbreviated hash of the release, as in docs/reference/stability.md and in the names of test data.
 func (c Commit) Short() string {
 	if slices.Contains([]Commit{First, Second, Third}, c) {
 		return string(c[:7])

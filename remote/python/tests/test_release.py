@@ -9,7 +9,11 @@ import pytest
 from support import HANG, ROOT
 
 # The newest comes first. Only make thorough runs the earlier ones against the server.
-RELEASES = ["5553ce6614e1e7af5eae3a1546112d6bad5fdd16", "6918a618cccd0176c958fdecccfc562a852cc486"]
+RELEASES = [
+    "402231e667c6f59392dd3df2e20f3c1fdea07bb3",
+    "5553ce6614e1e7af5eae3a1546112d6bad5fdd16",
+    "6918a618cccd0176c958fdecccfc562a852cc486",
+]
 RUNNING_RELEASES = RELEASES if os.environ.get("COUNTERSIGN_TEST_THOROUGH") == "1" else RELEASES[:1]
 
 # The release's own tests that use each kind of call. Most others test only the package.

@@ -9,7 +9,11 @@ import { describeApi } from "./api.mjs";
 import { temporaryFolder } from "./server.mjs";
 
 /** The newest comes first. Only make thorough runs the earlier ones against the server. */
-const releases = ["5553ce6614e1e7af5eae3a1546112d6bad5fdd16", "6918a618cccd0176c958fdecccfc562a852cc486"];
+const releases = [
+  "402231e667c6f59392dd3df2e20f3c1fdea07bb3",
+  "5553ce6614e1e7af5eae3a1546112d6bad5fdd16",
+  "6918a618cccd0176c958fdecccfc562a852cc486",
+];
 const isThorough = process.env.COUNTERSIGN_TEST_THOROUGH === "1";
 const current = dirname(import.meta.dirname);
 
