@@ -12,7 +12,9 @@ import (
 	lib "modernc.org/sqlite/lib"
 )
 
-const maxIdleReaders = 4
+// maxIdleReaders is how many readers the store keeps. Opening one parses the whole schema, which costs far more than a
+// read. They are opened on demand, and each can hold 2 MB of cached pages.
+const maxIdleReaders = 32
 
 // A reader is a connection for reading. Those of the store's own pool are kept,
 // with their prepared statements; those of a caller's are given back.
