@@ -258,6 +258,9 @@ func (h *hold) step() (end bool, err error) {
 		}
 		h.incarnation = cmp.Or(h.incarnation, page.Incarnation)
 		h.counted = h.incarnation
+		if page.Events, err = h.applyFeedPages(page.Events); err != nil {
+			return false, err
+		}
 		h.pending, h.read, end = h.divide(page.Events), page.Next, page.End
 		h.started += len(page.Events)
 		h.atEnd = page.End

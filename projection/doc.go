@@ -3,9 +3,9 @@
 //
 // Start with these:
 //
-//   - [NewTx] returns a projection into your own tables, and [New] one that the store keeps for [Read].
+//   - [NewTxPages] and [NewTx] return a projection into your own tables, and [New] one that the store keeps for [Read].
 //   - [Projection.Run] keeps it up to date.
-//   - [Wait] returns when it has caught up with a write of yours.
+//   - [Wait] returns when it has caught up with a write of yours, and [Projection.WaitCaughtUp] with all writes.
 //
 // For example:
 //

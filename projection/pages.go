@@ -2,49 +2,155 @@ package projection
 
 import (
 	"context"
+	"log/slog"
+	"strings"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/internal/repeat"
 )
 
-// maxStepBytes is the size of the facts at which a runner saves its steps.
-const maxStepBytes = 2 * MaxCheckpointBytes
+// A pager applies many owners in one transaction, which is a page.
+//
+// A projection is an observer of the feed, whose handler follows one owner. Pages are a shortcut in front of that:
+//
+//  1. The observer reads the feed, and offers the moves to [pagedLog.ApplyPages].
+//  2. The pager reads the owners' heads, checkpoints and records, outside of any transaction.
+//  3. It calls the user's function, and saves the checkpoints. The save checks that the fence is current, that no
+//     checkpoint has moved, and that no owner was erased since step 2.
+//  4. The observer delivers each owner that the pager has left over, and moves its cursor.
+//
+// The checkpoints alone make each record count once, so it is always safe to deliver an owner. That is the answer to
+// every failure of a page, also to an unknown outcome. Only a delivery counts as an attempt and can set an owner aside.
+//
+// A pager follows an owner only to the head of step 2, because a later commit lists the owner in the feed again.
+type pager interface {
+	// maxOwners returns how many owners one call of applyOwners takes.
+	maxOwners() int
 
-// projectPages is [Projection.project] for an owner that has pages.
-func (p *Projection) projectPages(ctx context.Context, progress Progress, fence uint64, facts FactFunc) error {
-	head := progress.Head
-	save := SaveCheckpoint{Projection: p.name, Owner: head.Owner, From: progress.Checkpoint.Through, Fence: fence}
-	size := 0
-	for through := save.From; through < head.Position; {
-		records, err := next(ctx, p.store, head, through)
-		if err != nil {
-			return err
+	// applyOwners returns what has become of the owners. An owner that is missing in the result needs a delivery.
+	applyOwners(ctx context.Context, owners []string, fence uint64, concurrency int) map[string]outcome
+
+	// stop waits until no call of the user's function is running, after the observer has returned.
+	stop()
+}
+
+// An outcome is what a [pager] has done with an owner.
+type outcome int
+
+const (
+	needsDelivery outcome = iota
+	applied
+	postponed // the pager has returned early, and wants the owner again
+)
+
+// A pagedLog is the [fencedLog] of a projection with a pager. The observer looks for its method ApplyPages.
+type pagedLog struct {
+	fencedLog
+	pager    pager
+	idPrefix string
+}
+
+// ApplyPages implements the interface feedPager of package eventlog.
+func (l pagedLog) ApplyPages(
+	ctx context.Context, moves []eventlog.Recorded, isFree func(owner string) bool, concurrency int,
+) (covered int, undelivered []eventlog.Recorded) {
+	var owners []string // one read of the feed has each owner once
+	for i, move := range moves {
+		if len(owners) == l.pager.maxOwners() {
+			moves = moves[:i]
+			break
 		}
-		for _, r := range records {
-			step, err := stepOf(head.Owner, r, facts)
-			if err != nil {
-				return err
-			}
-			if step.Fact != nil {
-				fact := *step.Fact // the function may return the same pointer again
-				step.Fact = &fact
-				size += len(fact.EntityID) + len(fact.Value)
-			}
-			save.Steps = append(save.Steps, step)
-			through = r.Position
+		if strings.HasPrefix(move.Source, l.idPrefix) && isFree(move.Source) {
+			owners = append(owners, move.Source)
 		}
-		if through < head.Position && len(save.Steps) < recordsPerSave && size < maxStepBytes {
-			continue
+	}
+	var outcomes map[string]outcome
+	if len(owners) > 0 {
+		outcomes = l.pager.applyOwners(ctx, owners, l.fence.Load(), concurrency)
+	}
+	for i, move := range moves {
+		if outcomes[move.Source] == postponed {
+			return i, undelivered
 		}
-		if err := p.store.SaveCheckpoint(ctx, save); err != nil {
-			return err
+		if outcomes[move.Source] == needsDelivery && strings.HasPrefix(move.Source, l.idPrefix) {
+			undelivered = append(undelivered, move)
 		}
-		save.From = through
-		save.Steps = nil
-		size = 0
+	}
+	return len(moves), undelivered
+}
+
+// logFailedPage logs below the level of a warning, because the deliveries warn if an owner is at fault.
+func logFailedPage(ctx context.Context, logger *slog.Logger, err error) {
+	if ctx.Err() == nil {
+		logger.InfoContext(ctx, "projection: a page failed, so its owners are delivered one at a time",
+			"error", repeat.WithoutURLSecrets(err))
+	}
+}
+
+// batchesOf returns the engine's operations on many owners, or nil for a user's wrapper, which must see every call.
+func batchesOf(db any) checkpoints.Store {
+	if p, ok := port.OfBackend(db).(checkpoints.Port); ok {
+		return p.Checkpoints()
 	}
 	return nil
 }
 
-// readThrough returns a position that the projection has reached. Unless exact is set, it reads no entities of a large owner.
-func readThrough(ctx context.Context, s Store, name, owner string, exact bool) (uint64, error) {
-	progress, err := s.ReadProgress(ctx, ReadProgress{Projection: name, Owner: owner, SkipPages: !exact})
-	return progress.Checkpoint.Through, err
+// singleCalls implements [checkpoints.Store] with public calls for each owner. It leaves out no owner.
+type singleCalls struct{ db Tx }
+
+// ReadBacklogs implements [checkpoints.Store].
+func (s singleCalls) ReadBacklogs(ctx context.Context, name string, owners []string, _ bool) ([]*checkpoints.Backlog, error) {
+	backlogs := make([]*checkpoints.Backlog, len(owners))
+	for i, owner := range owners {
+		progress, err := s.db.ReadProgress(ctx, ReadProgress{Projection: name, Owner: owner})
+		if err != nil {
+			return nil, err
+		}
+		backlogs[i] = &checkpoints.Backlog{Head: progress.Head, Checkpoint: progress.Checkpoint}
+	}
+	return backlogs, nil
+}
+
+// ReadRecords implements [checkpoints.Store].
+func (s singleCalls) ReadRecords(ctx context.Context, backlogs []*checkpoints.Backlog, limit int) error {
+	size := 0
+	for _, b := range backlogs {
+		count := int(min(b.CountRecords(), uint64(limit)))
+		records, err := s.db.ReadHistory(ctx, durable.ReadHistory{Owner: b.Head.Owner, After: b.Checkpoint.Through, Limit: count})
+		if err != nil {
+			return err
+		}
+		b.Records = records
+		for _, r := range records {
+			size += len(r.Payload.Bytes)
+		}
+		if size > durable.MaxPageBytes {
+			break
+		}
+	}
+	return nil
+}
+
+// SaveCheckpoints implements [checkpoints.Store], for a transaction.
+func (s singleCalls) SaveCheckpoints(ctx context.Context, name string, fence uint64, changes []checkpoints.Change) error {
+	for _, c := range changes {
+		// An erasure deletes the checkpoint, which the save notices only if there was one.
+		if c.From == 0 && !c.WasErased {
+			progress, err := s.db.ReadProgress(ctx, ReadProgress{Projection: name, Owner: c.Owner})
+			if err != nil {
+				return err
+			}
+			if progress.Head.Erased {
+				return &CheckpointConflictError{Projection: name, Owner: c.Owner, Current: progress.Checkpoint.Through}
+			}
+		}
+		save := SaveCheckpoint{Projection: name, Owner: c.Owner, From: c.From, Checkpoint: c.Checkpoint, Fence: fence}
+		if err := s.db.SaveCheckpoint(ctx, save); err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -1,6 +1,7 @@
 package projection
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -22,8 +24,8 @@ const observerPrefix = "projection/"
 // recordsAtOnce is how many records are read and applied together.
 const recordsAtOnce = 500
 
-// recordsPerSave is after how many records of a long history a checkpoint is saved.
-const recordsPerSave = 10_000
+// erasedVersionOfTx marks the checkpoint of an erased owner in a projection into the user's tables: see [forget].
+const erasedVersionOfTx = 1
 
 // Backend is the part of a backend that a [Projection] needs. Every backend is one.
 type Backend interface {
@@ -39,6 +41,7 @@ type FactFunc func(owner string, r durable.Record) (*proof.Fact, error)
 type Options struct {
 	// Concurrency is how many owners are followed at the same time; 0 is [eventlog.DefaultConcurrency]. Set it to 1 if your function
 	// reads a row that several owners share, and writes it back. Otherwise concurrent transactions overwrite each other's changes.
+	// [NewTxPages] always runs one page at a time.
 	Concurrency int
 
 	Lease  time.Duration // how long others wait before they take over; 0 is [eventlog.DefaultLease]
@@ -55,8 +58,10 @@ type Options struct {
 // It finds the owners that have moved in the [Feed]. If the records of an owner can't be applied, that owner is
 // retried and then quarantined like a partition of an observer, and the others go on: see [Key].
 //
-// To build it anew, run it under another name: it starts from nothing. Then stop the old one, and drop it with
-// [Store.DropProjection]. Owners in Snapshot mode have no history, so they are left out.
+// To build it anew, run it under another name: it starts from nothing. Switch your readers after
+// [Projection.WaitCaughtUp]. Then stop the old one, and drop it with [Store.DropProjection].
+//
+// Owners in Snapshot mode have no history, so they are left out.
 type Projection struct {
 	store    Backend
 	name     string
@@ -65,17 +70,30 @@ type Projection struct {
 	catchUp  func(ctx context.Context, owner string, fence uint64) error
 	observer *eventlog.Observer
 	err      error
+
+	pager         pager  // nil if each owner has a transaction of its own
+	erasedVersion uint64 // of the checkpoint of an erased owner
 }
 
 // New returns a projection that keeps its entities in the store: see [Read]. If anything is malformed,
 // [Projection.Run] returns the error.
+//
+// It saves many owners in one transaction, unless s is a wrapper of a store. After a failure, facts can therefore get
+// the records of other owners again, too.
 func New(s Backend, name string, facts FactFunc, o Options) *Projection {
 	p := &Projection{store: s, name: name, o: o, facts: facts}
-	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
-		return p.project(ctx, owner, fence, facts)
-	}
 	if facts == nil {
 		p.err = &countersign.MalformedError{Field: "function for facts", Reason: "is nil"}
+	}
+	if o.Concurrency == 1 {
+		facts = oneAtATime(facts)
+	}
+	pages := &entityPager{batches: batchesOf(s), name: name, facts: facts, logger: p.logger()}
+	if pages.batches != nil {
+		p.pager = pages
+	}
+	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
+		return p.project(ctx, owner, fence, facts, pages.takeOver(owner))
 	}
 	return p.prepare()
 }
@@ -98,8 +116,10 @@ type Tx interface {
 // what it makes of them with the transaction. That is committed together with the checkpoint, or not at all. So each
 // record counts exactly once. apply is called concurrently for different owners. If an owner was erased, apply gets no records, and
 // must delete what it has written about the owner.
+//
+// Each owner has a transaction of its own. [NewTxPages] shares one among many owners, which is much faster.
 func NewTx[T Tx](s TxBackend[T], name string, apply func(ctx context.Context, tx T, owner string, records []durable.Record) error, o Options) *Projection {
-	p := &Projection{store: s, name: name, o: o}
+	p := &Projection{store: s, name: name, o: o, erasedVersion: erasedVersionOfTx}
 	if s == nil {
 		p.store = nil
 	}
@@ -109,26 +129,28 @@ func NewTx[T Tx](s TxBackend[T], name string, apply func(ctx context.Context, tx
 	p.catchUp = func(ctx context.Context, owner string, fence uint64) error {
 		for more := true; more; {
 			err := s.InTx(ctx, func(ctx context.Context, tx T) error {
-				checkpoints := fencedStore{tx, fence}
+				fenced := fencedStore{tx, fence}
 				progress, err := tx.ReadProgress(ctx, ReadProgress{Projection: name, Owner: owner})
 				if err != nil {
 					return err
 				}
 				if progress.Head.Erased {
 					more = false
-					return forget(ctx, checkpoints, name, progress, 1, func() error { return apply(ctx, tx, owner, nil) })
+					return forget(ctx, fenced, name, progress, erasedVersionOfTx, func() error { return apply(ctx, tx, owner, nil) })
 				}
 				if more = progress.Head.Mode == durable.EventHistory; !more {
-					return pass(ctx, checkpoints, name, progress)
+					return pass(ctx, fenced, name, progress)
 				}
 				records, err := next(ctx, tx, progress.Head, progress.Checkpoint.Through)
 				if more = len(records) > 0; !more || err != nil {
 					return err
 				}
+				through := records[len(records)-1].Position
+				more = through < progress.Head.Position // a later commit lists the owner in the feed again
 				if err := apply(ctx, tx, owner, records); err != nil {
 					return err
 				}
-				return checkpoints.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: owner, From: progress.Checkpoint.Through, Checkpoint: proof.Checkpoint{Through: records[len(records)-1].Position}})
+				return fenced.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: owner, From: progress.Checkpoint.Through, Checkpoint: proof.Checkpoint{Through: through}})
 			})
 			if err != nil {
 				return err
@@ -188,10 +210,19 @@ func (p *Projection) prepare() *Projection {
 		}
 		return p.catchUp(ctx, d.Source, fence.Load())
 	}
-	p.observer, p.err = eventlog.NewObserver(fencedLog{p.store, fence}, handle, eventlog.ObserverOptions{
+	fenced := fencedLog{p.store, fence}
+	var log eventlog.ObserverLog = fenced
+	if p.pager != nil {
+		log = pagedLog{fenced, p.pager, p.o.IDPrefix}
+	}
+	p.observer, p.err = eventlog.NewObserver(log, handle, eventlog.ObserverOptions{
 		Name: observerPrefix + p.name, Sequence: Feed(), Concurrency: p.o.Concurrency, Lease: p.o.Lease, Logger: p.o.Logger,
 	})
 	return p
+}
+
+func (p *Projection) logger() *slog.Logger {
+	return cmp.Or(p.o.Logger, slog.Default()).With("observer", observerPrefix+p.name)
 }
 
 // Key returns the observer of the [Feed] that a projection uses, for operators: owners whose records can't be applied
@@ -214,17 +245,25 @@ func (p *Projection) Run(ctx context.Context) error {
 	if err := p.check(); err != nil {
 		return err
 	}
-	return p.observer.Run(ctx)
+	return p.endRun(p.observer.Run(ctx))
 }
 
 // CatchUp follows the owners to where they are now, and returns. Owners that fail are not in its error: see [Key]. An owner
 // that a transaction holds at this moment can be left out until the next time. If another process runs the projection, the
-// error is an [*eventlog.ObserverHeldError].
+// error is an [*eventlog.ObserverHeldError]. To know that everything is applied, use [Projection.WaitCaughtUp].
 func (p *Projection) CatchUp(ctx context.Context) error {
 	if err := p.check(); err != nil {
 		return err
 	}
-	return p.observer.CatchUp(ctx)
+	return p.endRun(p.observer.CatchUp(ctx))
+}
+
+// endRun stops the pager after the observer has returned with err, unless another call is using both.
+func (p *Projection) endRun(err error) error {
+	if _, isInUse := errors.AsType[*eventlog.ObserverRunningError](err); !isInUse && p.pager != nil {
+		p.pager.stop()
+	}
+	return err
 }
 
 func (p *Projection) check() error {
@@ -237,14 +276,24 @@ func (p *Projection) check() error {
 // forget saves that an owner was erased, as a checkpoint without entries. It does nothing if that is saved already. A slow process can
 // save a checkpoint of the old history after the erasure, at the same position. Its version differs, so apply is called again.
 func forget(ctx context.Context, s Store, name string, p Progress, version uint64, apply func() error) error {
-	erased := proof.Checkpoint{Through: p.Head.Position, ProjectionVersion: min(version, p.Head.Position)}
-	if c := p.Checkpoint; c.Through == erased.Through && c.ProjectionVersion == erased.ProjectionVersion && len(c.Entries) == 0 {
+	if isForgotten(p.Head, p.Checkpoint, version) {
 		return nil
 	}
 	if err := apply(); err != nil {
 		return err
 	}
-	return s.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: p.Head.Owner, From: p.Checkpoint.Through, Checkpoint: erased})
+	return s.SaveCheckpoint(ctx, SaveCheckpoint{Projection: name, Owner: p.Head.Owner, From: p.Checkpoint.Through, Checkpoint: erasedCheckpoint(p.Head, version)})
+}
+
+// erasedCheckpoint returns the checkpoint that [forget] saves.
+func erasedCheckpoint(head durable.Head, version uint64) proof.Checkpoint {
+	return proof.Checkpoint{Through: head.Position, ProjectionVersion: min(version, head.Position)}
+}
+
+// isForgotten reports whether c says that the projection has applied the erasure of an owner.
+func isForgotten(head durable.Head, c proof.Checkpoint, version uint64) bool {
+	erased := erasedCheckpoint(head, version)
+	return c.Through == erased.Through && c.ProjectionVersion == erased.ProjectionVersion && len(c.Entries) == 0
 }
 
 // pass saves that an owner without a history has nothing to apply, so that [Wait] ends.
@@ -262,33 +311,43 @@ func next(ctx context.Context, s durable.Store, head durable.Head, after uint64)
 	}
 	records, err := s.ReadHistory(ctx, durable.ReadHistory{Owner: head.Owner, After: after, Limit: recordsAtOnce})
 	if err == nil && len(records) == 0 {
-		err = &durable.CorruptImageError{Owner: head.Owner, Reason: durable.HistoryNotContiguous, Detail: fmt.Sprintf("no record after %d, the owner is at position %d", after, head.Position)}
+		err = missingRecordsError(head, after)
 	}
 	return records, err
 }
 
+func missingRecordsError(head durable.Head, after uint64) error {
+	detail := fmt.Sprintf("no record after %d, the owner is at position %d", after, head.Position)
+	return &durable.CorruptImageError{Owner: head.Owner, Reason: durable.HistoryNotContiguous, Detail: detail}
+}
+
 // project applies the records after an owner's checkpoint. It saves some checkpoints on the way, so that a long history
-// needn't begin anew.
-func (p *Projection) project(ctx context.Context, owner string, fence uint64, facts FactFunc) error {
-	checkpoints := fencedStore{p.store, fence}
+// needn't begin anew. computed is nil, or the unsaved result of a page.
+func (p *Projection) project(ctx context.Context, owner string, fence uint64, facts FactFunc, computed *checkpoints.Change) error {
+	fenced := fencedStore{p.store, fence}
 	progress, err := p.store.ReadProgress(ctx, ReadProgress{Projection: p.name, Owner: owner, SkipPages: true})
 	if err != nil {
 		return err
 	}
 	if progress.Paged {
-		return p.projectPages(ctx, progress, fence, facts)
+		return p.projectLarge(ctx, progress, fence, facts)
 	}
 	if progress.Head.Erased {
-		return forget(ctx, checkpoints, p.name, progress, 0, func() error { return nil })
+		return forget(ctx, fenced, p.name, progress, 0, func() error { return nil })
 	}
 	if progress.Head.Mode != durable.EventHistory {
-		return pass(ctx, checkpoints, p.name, progress)
+		return pass(ctx, fenced, p.name, progress)
 	}
-	steps, err := proof.NewProjector(progress.Checkpoint)
+	start := progress.Checkpoint
+	if computed != nil && computed.From == start.Through {
+		start = computed.Checkpoint
+	}
+	steps, err := proof.NewProjector(start)
 	if err != nil {
 		return err
 	}
-	for saved := steps.Through(); ; {
+	savedAt := time.Now()
+	for saved := progress.Checkpoint.Through; ; {
 		records, err := next(ctx, p.store, progress.Head, steps.Through())
 		if err != nil {
 			return err
@@ -296,11 +355,12 @@ func (p *Projection) project(ctx context.Context, owner string, fence uint64, fa
 		if err := apply(steps, owner, records, facts); err != nil {
 			return err
 		}
-		if through := steps.Through(); through > saved && (len(records) == 0 || through-saved >= recordsPerSave) {
-			if err := checkpoints.SaveCheckpoint(ctx, SaveCheckpoint{Projection: p.name, Owner: owner, From: saved, Checkpoint: steps.Checkpoint()}); err != nil {
+		if through := steps.Through(); through > saved && (len(records) == 0 || isSaveDue(saved, through, savedAt)) {
+			if err := fenced.SaveCheckpoint(ctx, SaveCheckpoint{Projection: p.name, Owner: owner, From: saved, Checkpoint: steps.Checkpoint()}); err != nil {
 				return err
 			}
 			saved = through
+			savedAt = time.Now()
 		}
 		if len(records) == 0 {
 			return nil

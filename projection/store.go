@@ -108,14 +108,18 @@ func (r SaveCheckpoint) Check() error {
 	if err := r.Checkpoint.Validate(); err != nil {
 		return err
 	}
-	size := 0
-	for _, e := range r.Checkpoint.Entries {
-		size += len(e.EntityID) + len(e.Value)
-	}
-	if size > MaxCheckpointBytes {
+	if size := sizeOf(r.Checkpoint); size > MaxCheckpointBytes {
 		return &countersign.LimitError{Field: "checkpoint", Unit: "bytes", Limit: MaxCheckpointBytes, Actual: int64(size)}
 	}
 	return nil
+}
+
+// sizeOf returns the bytes of all ids and values of a checkpoint.
+func sizeOf(c proof.Checkpoint) (size int) {
+	for _, e := range c.Entries {
+		size += len(e.EntityID) + len(e.Value)
+	}
+	return size
 }
 
 func (r SaveCheckpoint) checkSteps() error {

@@ -19,6 +19,7 @@ const (
 
 	ListQueues
 	CountEvidence
+	ReadFeed // ReadEvents, for the feed of owners
 )
 
 // A probe collects the ports of the stores that one call comes to. Other methods ignore it, because a wrapper can use the call's

@@ -78,7 +78,7 @@ func TestProjectionsEntities(t *testing.T) {
 
 const salesTable = "CREATE TABLE sales (owner TEXT, cents INTEGER)"
 
-func addSalesProjection(service *app.Service, db *sqlite.Store) *projection.Projection {
+func addSalesProjection(service *app.Service, db projection.TxBackend[*sqlite.Tx]) *projection.Projection {
 	sales := projection.NewTx(db, "sales", func(ctx context.Context, tx *sqlite.Tx, owner string, records []durable.Record) error {
 		if len(records) == 0 { // the owner was erased
 			_, err := tx.SQL.ExecContext(ctx, "DELETE FROM sales WHERE owner = ?", owner)

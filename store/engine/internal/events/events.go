@@ -6,6 +6,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/jobs"
 	"github.com/countersign/countersign/store/engine/internal/seal"
@@ -16,6 +17,7 @@ import (
 // behaves like a closed store.
 type Events struct {
 	db         driver.Driver
+	port       port.Port
 	rows       *txn.RowCache
 	keyMaker   txn.KeyMaker
 	batcher    txn.Executor
@@ -35,6 +37,7 @@ type Events struct {
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Events {
 	return &Events{
 		db:         h.DB,
+		port:       h.Port,
 		rows:       h.Rows,
 		keyMaker:   h.KeyMaker(),
 		batcher:    txn.NewOptimisticBatcher(h, executeAppends(h)),

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -22,6 +23,7 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 	req.Sequence = req.Sequence.Named()
 	req.Limit = cmp.Or(req.Limit, eventlog.DefaultPageLimit)
 	if req.Sequence == Feed {
+		port.Offer(ctx, port.ReadFeed, e.port)
 		if err := e.list(ctx); err != nil {
 			return eventlog.Page{}, err
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/port/checkpoints"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -15,9 +16,9 @@ import (
 )
 
 const (
-	maxUnpagedBytes = 16 << 10 // a larger checkpoint gets pages
-	pageBytes       = 2 << 10  // the average size of new pages
-	maxPageGrowth   = 4        // when a checkpoint has grown by this factor, it is spread over new pages
+	maxUnpagedBytes = checkpoints.MaxUnpagedBytes // a larger checkpoint gets pages
+	pageBytes       = 2 << 10                     // the average size of new pages
+	maxPageGrowth   = 4                           // when a checkpoint has grown by this factor, it is spread over new pages
 )
 
 var (
@@ -61,9 +62,7 @@ func (q checkpointQueries) read(ctx context.Context, r driver.Reader, name, owne
 		return nil, err
 	}
 	c := &storedCheckpoint{projection: name, ownerID: owner, observer: firstRow(observer), paged: firstRow(paged), whole: firstRow(whole), owner: firstRow(head)}
-	if pages != nil {
-		c.pages = pages.Rows()
-	}
+	c.pages = allRows(pages)
 	return c, nil
 }
 
@@ -155,9 +154,7 @@ func (c *storedCheckpoint) replace(ctx context.Context, tx driver.Tx, next proof
 	if c.whole.Projection == "" {
 		write = table.Insert[schema.CheckpointRow]
 	}
-	whole := write(schema.CheckpointTable, schema.CheckpointRow{
-		Projection: c.projection, Owner: c.ownerID, Through: next.Through, Version: next.ProjectionVersion, Entries: schema.EncodeEntries(next.Entries), SavedAt: now,
-	})
+	whole := write(schema.CheckpointTable, c.newRow(next, now))
 	size := schema.SizeOfEntries(next.Entries)
 	if size <= maxUnpagedBytes || !c.mayPage(fence) {
 		return tx.Write(ctx, whole.Write)
@@ -172,6 +169,14 @@ func (c *storedCheckpoint) replace(ctx context.Context, tx driver.Tx, next proof
 	}
 	pages := table.Put(schema.PageTable, splitIntoPages(paged, next.Entries)...)
 	return tx.Write(ctx, whole.Write, table.Put(schema.PagedTable, paged).Write, pages.Write, observer.Write)
+}
+
+// newRow returns the row of a whole checkpoint.
+func (c *storedCheckpoint) newRow(next proof.Checkpoint, now time.Time) schema.CheckpointRow {
+	return schema.CheckpointRow{
+		Projection: c.projection, Owner: c.ownerID, Through: next.Through, Version: next.ProjectionVersion,
+		Entries: schema.EncodeEntries(next.Entries), SavedAt: now,
+	}
 }
 
 // splitIntoPages returns the pages that have any of the sorted entries.

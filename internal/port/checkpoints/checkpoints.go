@@ -1,0 +1,61 @@
+// Package checkpoints declares the private operations with which a projection follows many owners at once. Start with
+// [Port]. The engine implements it in its package projections, and docs/core/projections.md describes pages to users.
+package checkpoints
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/durable/proof"
+)
+
+// MaxUnpagedBytes is the size of the entries above which the store splits a checkpoint over several rows.
+const MaxUnpagedBytes = 16 << 10
+
+// A Backlog is what a projection has not applied of one owner.
+type Backlog struct {
+	Head       durable.Head
+	Checkpoint proof.Checkpoint
+	Records    []durable.Record // those after the checkpoint that were read so far; never beyond the head
+	OwnerKey   int64            // the engine's key of the owner's rows
+}
+
+// CountRecords returns the number of records between the checkpoint and the head.
+func (b *Backlog) CountRecords() uint64 {
+	if b.Head.Erased || b.Head.Mode != durable.EventHistory || b.Checkpoint.Through >= b.Head.Position {
+		return 0
+	}
+	return b.Head.Position - b.Checkpoint.Through
+}
+
+// A Change replaces the checkpoint of one owner.
+type Change struct {
+	Owner      string
+	From       uint64 // Through of the checkpoint that was read
+	WasErased  bool   // as the head said that was read with it
+	Checkpoint proof.Checkpoint
+}
+
+// Store reads and saves the progress of many owners.
+type Store interface {
+	// ReadBacklogs returns the backlogs without their records, in the order of owners. It can leave out unusual owners,
+	// such as those whose checkpoint is split, and the entries of the checkpoints unless withEntries is set.
+	ReadBacklogs(ctx context.Context, projection string, owners []string, withEntries bool) ([]*Backlog, error)
+
+	// ReadRecords gives each backlog its next records, up to limit. The backlogs must lack records and have none yet.
+	// The read ends at about [durable.MaxPageBytes] in all, so any of several backlogs can get fewer, or none.
+	ReadRecords(ctx context.Context, backlogs []*Backlog, limit int) error
+
+	// SaveCheckpoints saves checkpoints of at most [MaxUnpagedBytes]. It fails if the fence is not the projection's
+	// current one, or if a checkpoint was saved or an owner erased since it was read.
+	SaveCheckpoints(ctx context.Context, projection string, fence uint64, changes []Change) error
+}
+
+// Port is implemented by the engine's ports of stores and transactions.
+type Port interface {
+	// Checkpoints returns a store whose number of round trips does not grow with the number of owners.
+	Checkpoints() Store
+
+	// ReadUnlistedOwners returns the owners whose latest commit has no number in the feed yet.
+	ReadUnlistedOwners(ctx context.Context) ([]string, error)
+}

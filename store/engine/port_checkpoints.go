@@ -1,0 +1,24 @@
+package engine
+
+import (
+	"context"
+
+	"github.com/countersign/countersign/internal/port/checkpoints"
+	"github.com/countersign/countersign/store/engine/internal/projections"
+)
+
+var (
+	_ checkpoints.Port = (*storePort)(nil)
+	_ checkpoints.Port = (*txPort)(nil)
+)
+
+// Checkpoints implements [checkpoints.Port].
+func (p *storePort) Checkpoints() checkpoints.Store { return projections.Batches(p.store.Projections) }
+
+// Checkpoints implements [checkpoints.Port].
+func (p *txPort) Checkpoints() checkpoints.Store { return projections.Batches(p.tx.Projections) }
+
+// ReadUnlistedOwners implements [checkpoints.Port].
+func (o *operations) ReadUnlistedOwners(ctx context.Context) ([]string, error) {
+	return projections.ReadUnlistedOwners(ctx, o.db)
+}
