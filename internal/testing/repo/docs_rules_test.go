@@ -6,20 +6,51 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/testing/release"
 	"github.com/stretchr/testify/assert"
+)
+
+const stabilityPage = "docs/reference/stability.md"
+
+var (
+	// releaseRow matches a row in the table of releases, and captures the commit.
+	releaseRow = regexp.MustCompile(`(?m)^\| 0\.\d+ \| ([0-9a-f]{7,}) \|`)
+
+	// releaseNumber matches a number that names a release. A bare 0.7 can be a ratio, and 0.5.18 is another program's.
+	releaseNumber = regexp.MustCompile(
+		`(?i)\b(releases?|version|countersign|since|before|(process|processes|workers?) of) v?0\.[1-9]\d*\.?([^.\d]|$)`)
 )
 
 func TestGuidesNameNoRelease(t *testing.T) {
 	t.Chdir(root)
+	aboutReleases := []string{
+		"ARCHITECTURE.md", "MAINTAINING.md", "CHANGELOG.md", "docs/run/upgrading.md", "docs/run/upgrading-older.md", stabilityPage,
+	}
 	all := pages(t)
-	releases := regexp.MustCompile(`\b[0-9a-f]{7}\b`).FindAllString(all["docs/reference/stability.md"], -1)
-	assert.NotEmpty(t, releases)
+	assert.Regexp(t, releaseNumber, all["CHANGELOG.md"])
 	for name, text := range all {
-		if slices.Contains([]string{"ARCHITECTURE.md", "MAINTAINING.md", "CHANGELOG.md", "docs/run/upgrading.md", "docs/reference/stability.md"}, name) {
-			continue
+		if !slices.Contains(aboutReleases, name) {
+			assert.Empty(t, releaseNumber.FindAllString(text, -1), "%s names a release: move that to docs/run/upgrading.md", name)
 		}
-		for _, release := range releases {
-			assert.False(t, strings.Contains(text, release), "%s names the release %s: move that to docs/run/upgrading.md", name, release)
+	}
+}
+
+func TestOnlyTheTableOfReleasesNamesTheirCommits(t *testing.T) {
+	t.Chdir(root)
+	all := pages(t)
+	var listed, released []string
+	for _, row := range releaseRow.FindAllStringSubmatch(all[stabilityPage], -1) {
+		listed = append(listed, row[1])
+	}
+	for _, commit := range append(release.Stable(), release.First) {
+		released = append(released, commit.Short())
+	}
+	assert.Equal(t, released, listed)
+
+	delete(all, stabilityPage)
+	for name, text := range all {
+		for _, commit := range released {
+			assert.False(t, strings.Contains(text, commit), "%s names the commit %s: use the number of that release", name, commit)
 		}
 	}
 }
