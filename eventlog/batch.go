@@ -69,13 +69,13 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 			return
 		}
 		page := events[i : i+b.tried]
-		source := page[0].Source
-		if b.hold.pages != nil {
-			source = "" // also in a page of one, so that a job's cause does not depend on the load
+		var cause countersign.Subject
+		if b.hold.pages == nil { // even a page of one has no cause, so that a job's cause does not depend on the load
+			cause = partitionOf(page[0].Source)
 		}
 		runner.Call(ctx, b.hold.o.DeliveryTimeout, &b.err, func(ctx context.Context) error {
 			ctx = datasubject.WithSlot(ctx, label, new(datasubject.Slot))
-			return b.hold.handler(countersign.WithCause(ctx, partitionOf(source)), b, page)
+			return b.hold.handler(countersign.WithCause(ctx, cause), b, page)
 		})
 		if b.err != nil {
 			if ctx.Err() != nil {

@@ -323,6 +323,31 @@ func TestObserverInRandomHistories(t *testing.T) {
 
 // A handler that writes in the observer's transaction writes for each event exactly once.
 func TestTxObserverInRandomHistories(t *testing.T) {
+	writeInRandomHistories(t, func(l *link, handle txHandler, o eventlog.ObserverOptions) (*eventlog.Observer, error) {
+		return eventlog.NewTxObserver(l, handle, o)
+	})
+}
+
+// The same holds for pages, also if a runner without pages takes over in between.
+func TestPagesInRandomHistories(t *testing.T) {
+	writeInRandomHistories(t, func(l *link, handle txHandler, o eventlog.ObserverOptions) (*eventlog.Observer, error) {
+		if o.Holder == "runner 0" {
+			return eventlog.NewTxObserver(l, handle, o)
+		}
+		return eventlog.NewTxPageObserver(l, func(ctx context.Context, tx *memory.Tx, page []eventlog.Delivery) error {
+			for _, d := range page {
+				if err := handle(ctx, tx, d); err != nil {
+					return err
+				}
+			}
+			return nil
+		}, o)
+	})
+}
+
+type txHandler = func(context.Context, *memory.Tx, eventlog.Delivery) error
+
+func writeInRandomHistories(t *testing.T, observe func(*link, txHandler, eventlog.ObserverOptions) (*eventlog.Observer, error)) {
 	tier.Slow(t)
 	copies := eventlog.Sequence{Namespace: shop.Namespace, Name: "copies"}
 	for seed := range *seeds {
@@ -338,8 +363,8 @@ func TestTxObserverInRandomHistories(t *testing.T) {
 				}
 				h.end()
 			}()
-			h.run(seed, []int{1, 0}[seed%2], func(l *link, name string, o eventlog.ObserverOptions) (*eventlog.Observer, error) {
-				return eventlog.NewTxObserver(l, func(ctx context.Context, tx *memory.Tx, d eventlog.Delivery) error {
+			h.run(seed, []int{1, eventlog.DefaultConcurrency}[seed%2], func(l *link, name string, o eventlog.ObserverOptions) (*eventlog.Observer, error) {
+				return observe(l, func(ctx context.Context, tx *memory.Tx, d eventlog.Delivery) error {
 					takes, failure := h.began(name, d)
 					defer h.ended(d)
 					select {

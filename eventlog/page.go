@@ -23,8 +23,8 @@ import (
 // such a page counts as an attempt of its event, and sets its partition aside. So the handler must change nothing
 // outside of its transaction.
 //
-// Jobs and outbox messages of the handler get the observer's tenant. Their cause is the observer instead of a source,
-// and they have no data subject. To let an erasure find one, pass it a context from
+// Jobs and outbox messages of the handler get the observer's tenant, but no cause and no data subject, because a page
+// has many sources. So that an erasure finds a job, enqueue it with a context from
 // [github.com/countersign/countersign.WithDataSubject].
 func NewTxPageObserver[T Observers](s TxLog[T], handler func(ctx context.Context, tx T, page []Delivery) error, o ObserverOptions) (*Observer, error) {
 	if s == nil {

@@ -54,9 +54,9 @@ func (h *hold) passOver(e Recorded) {
 		p = &position{}
 		h.aside[e.Source] = p
 	}
-	if e.Number < p.from { // in a replay: what was read of the partition would leave out the events in between
-		h.due = slices.DeleteFunc(h.due, func(due Partition) bool { return due.Source == e.Source })
-	}
+	// What was read of the partition is outdated. After a failure it is no longer due, and in a replay its retry would
+	// leave out the events in between.
+	h.due = slices.DeleteFunc(h.due, func(due Partition) bool { return due.Source == e.Source })
 	p.from, p.until = e.Number, max(p.until, e.Number+1)
 	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number}
 }

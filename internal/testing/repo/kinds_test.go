@@ -42,7 +42,7 @@ var errorKinds = map[error][]error{
 		&durable.StateModeMismatchError{}, &durable.PositionOverflowError{}, &durable.FenceDidNotAdvanceError{}, &durable.UnsupportedVersionError{}, &durable.RefusalError{}, durable.ErrUnchanged,
 		&durable.DecodeError{}, &durable.CorruptImageError{}, &proof.CorruptCheckpointError{}, &proof.ProjectionError{}, &proof.ReplayMismatchError{}, &proof.NoHistoryError{}, &durable.ClosedError{}, &countersign.RetentionGapError{},
 		&eventlog.SchemaError{}, &eventlog.SchemaChangedError{}, &eventlog.ViolationsError{}, &eventlog.SequenceOverflowError{},
-		&eventlog.UnknownObserverError{}, &eventlog.StaleObserverError{}, &eventlog.NotFailedError{},
+		&eventlog.UnknownObserverError{}, &eventlog.StaleObserverError{}, &eventlog.NotFailedError{}, &eventlog.QuarantinedError{},
 		&eventlog.IncarnationError{}, &eventlog.AheadError{},
 		&once.RefusedError{}, &once.IDConflictError{}, &once.UnreadableAnswerError{}, &once.UsageError{}, once.ErrErased,
 		&trigger.SchemaError{}, &trigger.ComplianceError{},

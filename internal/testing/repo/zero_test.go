@@ -53,6 +53,7 @@ var functions = []any{
 	durable.Recover, durable.History, durable.Types[any], proof.ReconcileOwner, proof.NewHistoryHasher, proof.NewProjector, proof.Project, proof.Reconcile, proof.CertifyReplay,
 	durable.RefusesDelivery, durable.NotYet, proof.RepairIntent, proof.FingerprintHistory,
 	eventlog.NewObserver, eventlog.NewTxObserver[*memory.Tx], eventlog.WaitObserved, eventlog.Events, eventlog.Follow,
+	eventlog.NewTxPageObserver[*memory.Tx], eventlog.WaitCaughtUp,
 	receipt.Append, receipt.Record, receipt.Get, receipt.List, receipt.GetOrPropose, receipt.RefusesDelivery,
 	once.Do[int, *memory.Tx], once.AckSafe, once.IsDeadLetter, once.Refuse, idempotency.Handler[*memory.Tx],
 	idempotency.Middleware[*memory.Tx], idempotency.Tx[*memory.Tx], idempotency.Rollback,

@@ -178,7 +178,7 @@ func TestEachErrorTypeOfTheCoreIsDecided(t *testing.T) {
 		"countersign.RetentionGapError", "occurrence.InDoubtError", "occurrence.LeaseExpiredError", "occurrence.NotWaitingError",
 		"occurrence.OverrunError", "occurrence.ScheduleConflictError", "occurrence.StepError", "eventlog.LeaseExpiredError",
 		"eventlog.NotFailedError", "eventlog.ObserverHeldError", "eventlog.ObserverRunningError", "eventlog.StaleObserverError",
-		"eventlog.UnknownObserverError",
+		"eventlog.UnknownObserverError", "eventlog.QuarantinedError",
 	}
 	tested := append(internalErrors(), &store.NotTakenError{})
 	for _, c := range typedErrors() {

@@ -83,6 +83,8 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 	case Lease:
 		_, err := w.DB.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: EventStore}, Worker: w.Name, Lease: occurrence.MaxLease})
 		return nil, err
+	case Observe:
+		return nil, w.observe(ctx)
 	case Verify:
 		return w.verify(ctx)
 	case PruneAll:
