@@ -1,6 +1,6 @@
-// Command readmodel builds a read model with an observer: a table with the balance of each
-// account, from the events of a log. The handler's row and the observer's progress commit
-// together, so each event counts exactly once, whatever crashes.
+// Command readmodel builds a read model with an observer: a table with the balance of each account, from the events of
+// a log. The handler's rows and the observer's progress commit together, so each event counts exactly once, whatever
+// crashes. The program then rebuilds the model in the two ways that are safe in a running service.
 package main
 
 import (
@@ -11,6 +11,8 @@ import (
 	"log"
 	"os"
 	"path/filepath"
+	"sync"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
@@ -18,6 +20,10 @@ import (
 )
 
 var accounts = eventlog.Log(countersign.Namespace{EventStore: "bank", Name: "main"})
+
+var eventTypes = eventlog.RegisterEventTypes{EventStore: "bank", Types: []eventlog.EventType{{
+	ID: "moved", Schema: []byte(`{"type":"object","properties":{"amount":{"type":"integer"}},"required":["amount"]}`),
+}}}
 
 func main() {
 	if err := run(context.Background(), os.Stdout); err != nil {
@@ -36,69 +42,137 @@ func run(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	defer func() { _ = db.Close() }()
-	_, err = db.RegisterEventTypes(ctx, eventlog.RegisterEventTypes{EventStore: "bank", Types: []eventlog.EventType{{
-		ID: "moved", Schema: []byte(`{"type":"object","properties":{"amount":{"type":"integer"}},"required":["amount"]}`),
-	}}})
-	if err != nil {
+	if _, err := db.RegisterEventTypes(ctx, eventTypes); err != nil {
 		return err
 	}
 	client := eventlog.NewClient(db, accounts)
-	move := func(account string, amount int) error {
-		_, err := client.Append(ctx, eventlog.Event{Type: "moved", Source: account, Content: fmt.Appendf(nil, `{"amount":%d}`, amount)})
-		return err
-	}
-	if _, err := db.DB().ExecContext(ctx, "CREATE TABLE balances (account TEXT PRIMARY KEY, amount INTEGER)"); err != nil {
-		return err
-	}
-	observer, err := eventlog.NewTxObserver(db, count, eventlog.ObserverOptions{Name: "balances", Sequence: accounts})
+
+	const first, second model = "balances", "balances_2"
+	stopFirst, err := first.start(ctx, db)
 	if err != nil {
 		return err
 	}
-	for _, m := range []struct {
-		account string
-		amount  int
-	}{{"ann", 100}, {"bob", 50}, {"ann", -30}} {
-		if err := move(m.account, m.amount); err != nil {
+	defer stopFirst()
+	if _, err := client.AppendMany(ctx, []eventlog.Event{moved("ann", 100), moved("bob", 50), moved("ann", -30)}); err != nil {
+		return err
+	}
+	if err := first.show(ctx, db, out, "after three events"); err != nil {
+		return err
+	}
+
+	// The usual way to rebuild is a new name with a new table. Readers keep the old table until the new one is ready.
+	stopSecond, err := second.start(ctx, db)
+	if err != nil {
+		return err
+	}
+	defer stopSecond()
+	if _, err := client.Append(ctx, moved("bob", 5)); err != nil {
+		return err
+	}
+	if err := second.show(ctx, db, out, "under a new name, after one more"); err != nil {
+		return err
+	}
+	stopFirst()
+	if err := first.drop(ctx, db); err != nil {
+		return err
+	}
+
+	// A small table can be rebuilt in place. Readers see it incomplete until the observer has caught up.
+	if err := second.replay(ctx, db); err != nil {
+		return err
+	}
+	if _, err := client.Append(ctx, moved("ann", 1)); err != nil {
+		return err
+	}
+	return second.show(ctx, db, out, "after a replay and one more")
+}
+
+func moved(account string, amount int) eventlog.Event {
+	return eventlog.Event{Type: "moved", Source: account, Content: fmt.Appendf(nil, `{"amount":%d}`, amount)}
+}
+
+// A model is one version of the read model. It is the name of both the observer and its table.
+type model string
+
+func (m model) key() eventlog.ObserverKey {
+	return eventlog.ObserverKey{Sequence: accounts, Name: string(m)}
+}
+
+// start creates the table, and runs the observer until stop is called. With package app, call service.Add(observer.Run).
+func (m model) start(ctx context.Context, db *sqlite.Store) (stop func(), err error) {
+	_, err = db.DB().ExecContext(ctx, "CREATE TABLE IF NOT EXISTS "+string(m)+" (account TEXT PRIMARY KEY, amount INTEGER)")
+	if err != nil {
+		return nil, err
+	}
+	observer, err := eventlog.NewTxPageObserver(db, m.count, eventlog.ObserverOptions{Name: string(m), Sequence: accounts})
+	if err != nil {
+		return nil, err
+	}
+	return runInBackground(ctx, observer), nil
+}
+
+func runInBackground(ctx context.Context, observer *eventlog.Observer) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() {
+		if err := observer.Run(ctx); ctx.Err() == nil {
+			log.Print("the observer has stopped: ", err)
+		}
+	})
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}
+
+// count adds a page of events to the balances of their accounts.
+func (m model) count(ctx context.Context, tx *sqlite.Tx, page []eventlog.Delivery) error {
+	add := "INSERT INTO " + string(m) + " VALUES (?, ?) ON CONFLICT DO UPDATE SET amount = amount + excluded.amount"
+	for _, d := range page {
+		if d.Type != "moved" { // the account waits for a version of this program that knows the type
+			return eventlog.Outage(fmt.Errorf("unknown type of event %q", d.Type))
+		}
+		var movement struct{ Amount int64 }
+		if err := json.Unmarshal(d.Content, &movement); err != nil {
+			return err
+		}
+		if _, err := tx.SQL.ExecContext(ctx, add, d.Source, movement.Amount); err != nil {
 			return err
 		}
 	}
-	// A service calls Run, which goes on until its context ends.
-	if err := observer.CatchUp(ctx); err != nil {
-		return err
-	}
-	if err := show(ctx, out, db, "after three events"); err != nil {
-		return err
-	}
-
-	// The model was wrong: build it anew from the first event.
-	if _, err := db.DB().ExecContext(ctx, "DELETE FROM balances"); err != nil {
-		return err
-	}
-	if _, err := db.ReplayObserver(ctx, eventlog.ReplayObserver{Key: eventlog.ObserverKey{Sequence: accounts, Name: "balances"}}); err != nil {
-		return err
-	}
-	if err := move("bob", 5); err != nil {
-		return err
-	}
-	if err := observer.CatchUp(ctx); err != nil {
-		return err
-	}
-	return show(ctx, out, db, "after a replay and one more")
+	return nil
 }
 
-// count adds an event to the balance of its account.
-func count(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
-	var moved struct{ Amount int64 }
-	if err := json.Unmarshal(d.Content, &moved); err != nil {
+// replay empties the table and rewinds the observer in one transaction. With two transactions, an event that is handled
+// between them would count twice. On Postgres, use TRUNCATE instead of DELETE, and keep it before the replay.
+func (m model) replay(ctx context.Context, db *sqlite.Store) error {
+	return db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
+		if _, err := tx.SQL.ExecContext(ctx, "DELETE FROM "+string(m)); err != nil {
+			return err
+		}
+		_, err := tx.ReplayObserver(ctx, eventlog.ReplayObserver{Key: m.key()})
+		return err
+	})
+}
+
+// drop removes a model that no process runs any more.
+func (m model) drop(ctx context.Context, db *sqlite.Store) error {
+	if err := db.DropObserver(ctx, eventlog.DropObserver{Key: m.key()}); err != nil {
 		return err
 	}
-	_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, ?) ON CONFLICT DO UPDATE SET amount = amount + excluded.amount", d.Source, moved.Amount)
+	_, err := db.DB().ExecContext(ctx, "DROP TABLE "+string(m))
 	return err
 }
 
-func show(ctx context.Context, out io.Writer, db *sqlite.Store, when string) error {
+// show waits until the model has caught up, and prints its table.
+func (m model) show(ctx context.Context, db *sqlite.Store, out io.Writer, when string) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	if err := eventlog.WaitCaughtUp(ctx, db, m.key()); err != nil {
+		return err
+	}
 	fmt.Fprintln(out, when+":")
-	rows, err := db.DB().QueryContext(ctx, "SELECT account, amount FROM balances ORDER BY account")
+	rows, err := db.DB().QueryContext(ctx, "SELECT account, amount FROM "+string(m)+" ORDER BY account")
 	if err != nil {
 		return err
 	}

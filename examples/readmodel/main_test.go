@@ -14,8 +14,11 @@ func TestReadModelIsBuiltAndReplayed(t *testing.T) {
 	assert.Equal(t, `after three events:
   ann 70
   bob 50
-after a replay and one more:
+under a new name, after one more:
   ann 70
+  bob 55
+after a replay and one more:
+  ann 71
   bob 55
 `, out.String())
 }

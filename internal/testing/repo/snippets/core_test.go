@@ -52,7 +52,8 @@ func TestCorePagesWorkTogether(t *testing.T) {
 		})})
 		addSalesProjection(service, db)
 		addStockProjection(service, db)
-		require.NoError(t, addBalancesObserver(service, db))
+		_, err := addBalancesObserver(service, db)
+		require.NoError(t, err)
 		handleInvoices(service, db, func(string) int { return 100 }, func(_ context.Context, _ string, invoice []byte) error {
 			return note(&mails, string(invoice))
 		})

@@ -195,17 +195,17 @@ func TestEventsObserver(t *testing.T) {
 
 const balancesTable = "CREATE TABLE balances (source TEXT PRIMARY KEY, amount INTEGER)"
 
-func addBalancesObserver(service *app.Service, db *sqlite.Store) error {
+func addBalancesObserver(service *app.Service, db eventlog.TxLog[*sqlite.Tx]) (*eventlog.Observer, error) {
 	ns := europe
 	balances, err := eventlog.NewTxObserver(db, func(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
-		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, 1) ON CONFLICT DO UPDATE SET amount = amount + 1", d.Source)
+		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO balances VALUES (?, 1) ON CONFLICT (source) DO UPDATE SET amount = balances.amount + 1", d.Source)
 		return err
 	}, eventlog.ObserverOptions{Name: "balances", Sequence: eventlog.Log(ns)})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	service.Add(balances.Run)
-	return nil
+	return balances, nil
 }
 
 func TestEventsTxObserver(t *testing.T) {
@@ -223,7 +223,8 @@ func TestEventsTxObserver(t *testing.T) {
 		return err
 	})
 	service := app.New(db, app.Options{})
-	require.NoError(t, addBalancesObserver(service, db))
+	_, err := addBalancesObserver(service, db)
+	require.NoError(t, err)
 	require.NoError(t, service.Run(ctx))
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT amount FROM balances"))
 }
@@ -246,7 +247,7 @@ func handleInvoices(service *app.Service, db store.Backend, currentPrice func(st
 
 func enqueueInvoice(ctx context.Context, db store.Backend, order Order) error {
 	ns := europe
-	_, err := createInvoice.Record(ctx, db, order, &occurrence.RecordOptions{Scope: ns.Scope()}) // the queue of the namespace
+	_, err := createInvoice.Record(ctx, db, order, &occurrence.RecordOptions{ID: order.ID, Scope: ns.Scope()}) // the queue of the namespace
 	return err
 }
 
