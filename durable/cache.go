@@ -17,6 +17,8 @@ type cachedState struct {
 	sum      [sha256.Size]byte // of the last record
 	size     int               // of all records, or of a checkpoint and the records after it, in bytes
 
+	mayBeChanged bool // by Decide, so the state must not be used again: see [untypedHost.decideOn]
+
 	// For hosts with checkpoints: see [untypedHost.stateAt].
 	checkpointDue uint64           // the position from which the next checkpoint is due
 	refoldedAt    uint64           // the owner's position when its whole history was applied last

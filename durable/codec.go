@@ -3,6 +3,8 @@ package durable
 import (
 	"cmp"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"reflect"
 	"slices"
@@ -153,22 +155,23 @@ func (m *untypedMachine) decode(owner string, r Record) (any, error) {
 }
 
 // encode adds the encoded decision to the commit. It doesn't check the limits and ids:
-// the store does.
-func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Commit, error) {
+// the store does. It also returns pointers to the events as readers will decode them.
+func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Commit, []any, error) {
 	if len(d.Events) == 0 {
-		return Commit{}, &countersign.MalformedError{Field: "decision", Reason: "has no event: add one that says what has happened, because each commit moves the position"}
+		return Commit{}, nil, &countersign.MalformedError{Field: "decision", Reason: "has no event: add one that says what has happened, because each commit moves the position"}
 	}
 	events := make([]Payload, len(d.Events))
+	decoded := make([]any, len(d.Events))
 	for i, event := range d.Events {
 		var err error
-		if events[i], err = h.encodeEvent(ctx, c.Owner, event); err != nil {
-			return Commit{}, &countersign.MalformedError{Field: fmt.Sprintf("event %d", i), Reason: "can't be stored and read back: " + err.Error()}
+		if events[i], decoded[i], err = h.encodeEvent(ctx, c.Owner, i, event); err != nil {
+			return Commit{}, nil, err
 		}
 	}
 	c.State = Append(events...)
 	if h.machine.mode == Snapshot {
 		if len(events) > 1 {
-			return Commit{}, &countersign.MalformedError{Field: "decision", Reason: "has several events, where one is the whole new state"}
+			return Commit{}, nil, &countersign.MalformedError{Field: "decision", Reason: "has several events, where one is the whole new state"}
 		}
 		c.State = Replace(events[0])
 	}
@@ -178,7 +181,7 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 		}
 		p, err := h.encodePayload(ctx, c.Owner, "effect", e.ID, e.Payload, e.Version)
 		if err != nil {
-			return Commit{}, err
+			return Commit{}, nil, err
 		}
 		c.Effects = append(c.Effects, Intent{ID: e.ID, Payload: p, Kind: e.Kind, NotBefore: e.NotBefore})
 	}
@@ -186,40 +189,83 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 		id := cmp.Or(r.ID, r.EffectID)
 		p, err := h.encodePayload(ctx, c.Owner, "receipt", id, r.Payload, r.Version)
 		if err != nil {
-			return Commit{}, err
+			return Commit{}, nil, err
 		}
 		c.Receipts = append(c.Receipts, TerminalReceipt{ID: id, EffectID: r.EffectID, Outcome: r.Outcome, Payload: p})
 	}
 	for _, l := range d.Latest {
 		p, err := h.encodePayload(ctx, c.Owner, "latest value", l.Name, l.Value, l.Version)
 		if err != nil {
-			return Commit{}, err
+			return Commit{}, nil, err
 		}
 		c.Latest = append(c.Latest, Latest{Name: l.Name, Payload: p})
 	}
-	return c, nil
+	return c, decoded, nil
 }
 
 // encodeEvent encodes the event behind a pointer. It decodes the result too, because a history never changes: an owner with an event
 // that can't be decoded is stuck, and what an event has lost is gone.
-func (h *untypedHost) encodeEvent(ctx context.Context, owner string, event any) (p Payload, err error) {
-	p = h.emptyEvent()
-	p.Bytes, err = h.machine.codecs[0].Encode(event)
+func (h *untypedHost) encodeEvent(ctx context.Context, owner string, index int, event any) (p Payload, decoded any, err error) {
+	p, decoded, err = h.roundTrip(event)
+	var logged []loss
+	if err == nil {
+		logged, err = h.machine.judgeLosses(reflect.ValueOf(event), reflect.ValueOf(decoded))
+	}
 	if err != nil {
-		return p, err
+		return p, nil, &countersign.MalformedError{Field: fmt.Sprintf("event %d", index), Reason: "can't be stored and read back: " + err.Error()}
 	}
-	decoded, err := h.decoders[p.Version()](p.Bytes)
-	if err != nil && h.machine.hasDefaultCodec && h.machine.eventType.Kind() == reflect.Interface {
-		return p, fmt.Errorf("%w: use the codec of durable.Types for events of several types", err)
+	for _, l := range logged {
+		warnOnce(ctx, "durable: an event is stored without some of its data", l.text, "owner", owner)
 	}
-	if err != nil || !h.machine.hasDefaultCodec {
-		return p, err
+	return p, decoded, nil
+}
+
+// roundTrip encodes an event and decodes the result. Both events are pointers.
+func (h *untypedHost) roundTrip(event any) (p Payload, decoded any, err error) {
+	p = h.emptyEvent()
+	if p.Bytes, err = h.machine.codecs[0].Encode(event); err != nil {
+		return p, nil, err
 	}
-	lost, err := findLosses(reflect.ValueOf(event), reflect.ValueOf(decoded))
-	for _, loss := range lost {
-		warnOnce(ctx, "durable: an event is stored without some of its data", loss, "owner", owner)
+	decoded, err = h.decoders[p.Version()](p.Bytes)
+	if err == nil {
+		return p, decoded, nil
 	}
-	return p, err
+	misfit, isMisfit := errors.AsType[*json.UnmarshalTypeError](err)
+	switch {
+	case h.machine.hasDefaultCodec && h.machine.eventType.Kind() == reflect.Interface:
+		err = fmt.Errorf("%w: use the codec of durable.Types for events of several types", err)
+	case isMisfit && misfit.Type != nil && misfit.Type.Kind() == reflect.Interface:
+		err = fmt.Errorf("%w: %s", err, lostTypeRemedy)
+	}
+	return p, nil, err
+}
+
+// judgeLosses compares an event with its decoded copy. It returns the losses to log, or the error that refuses the
+// event. The machine's codec decides which is which.
+func (m *untypedMachine) judgeLosses(sent, back reflect.Value) (logged []loss, err error) {
+	if m.hasDefaultCodec {
+		return findLosses(sent, back, nil)
+	}
+	if m.eventType.Kind() == reflect.Interface {
+		return nil, nil // the codec of Types has checked the event itself
+	}
+	var f lossFinder
+	whole := place{owner: m.eventType}
+	types := typeCodecOf(m.codecs[0])
+	if types == nil {
+		// The user's codec decides what is stored. But it may be a layer around Types, for example to encrypt.
+		f.findLostTypes(indirect(sent), indirect(back), whole, 0)
+		return f.lost, nil
+	}
+	// Types has stored the event as plain JSON, because it can't tell a struct from the payload of an effect.
+	f.eventNames = types.names
+	f.compare(sent, back, whole, 0)
+	for _, l := range f.lost {
+		if !l.isUnexported { // working programs have unexported fields here, such as a cache in a snapshot
+			return nil, errors.New(l.text)
+		}
+	}
+	return f.lost, nil
 }
 
 // derivedEffectID returns the id of the effect with an index in a decision. Each commit moves the position, so no other effect of the

@@ -6,8 +6,9 @@
 //   - A [Machine] describes your state, commands and events, in your own types.
 //   - [Types] stores events of several types.
 //   - [NewHost] returns a [Host] that runs the machine on a database.
-//   - [Host.Handle] applies one message to an owner.
+//   - [Host.Handle] applies one message to an owner. [Host.HandleEvents] also returns the new events.
 //   - [Host.State] and [History] read an owner.
+//   - [Host.Import] stores a history from another event store.
 //
 // For example:
 //

@@ -78,7 +78,7 @@ type untypedHost struct {
 	turns turns.Turns // of the calls for one owner
 	cache stateCache
 
-	purity purity
+	changesState atomic.Bool // this host has seen Decide change its state
 
 	checkpoints *checkpoints // or nil
 
@@ -166,7 +166,7 @@ func (h *untypedHost) ready(ctx context.Context) error {
 //     [*DecodeError]. The records can't be a valid history or snapshot of the owner:
 //     [*CorruptImageError].
 //  6. Decide returns an error: [*RefusalError], or for [NotYet] a [*NotYetError]. Its decision is empty: a
-//     [*RefusalError] that wraps [ErrUnchanged].
+//     [*RefusalError] that wraps [ErrUnchanged]. In a transaction, the owner is then locked, as after a commit.
 //  7. The decision is malformed, for example because an event can't be encoded and
 //     decoded again, or would lose data: [*countersign.MalformedError] or [*countersign.LimitError]. A history
 //     never changes, so such an event would stay wrong for ever.
@@ -184,6 +184,25 @@ func (h *untypedHost) ready(ctx context.Context) error {
 // dropped then, and the next call reads the owner from the beginning. After a refusal,
 // the state stays cached.
 func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in Inbox, command Command) (res Committed, err error) {
+	return h.untyped().handleInTurn(ctx, auth, in, h.bind(command, nil))
+}
+
+// HandleEvents is like [Host.Handle], and also returns the events that this call has committed. The last of them has
+// the position res.Through. They are decoded from the stored bytes, so they are what Apply and projections get, and
+// they belong to you. In [Snapshot] mode, the only event is the new snapshot.
+//
+// There are no events with an error or a Duplicate. A commit that was repeated after an unknown outcome can be a
+// Duplicate too. So to write a read model from the events, create the host on the transaction that writes your rows.
+func (h *Host[State, Command, Event]) HandleEvents(ctx context.Context, auth Grant, in Inbox, command Command) (res Committed, events []Event, err error) {
+	res, err = h.untyped().handleInTurn(ctx, auth, in, h.bind(command, &events))
+	return res, events, err
+}
+
+// bind joins a command with the machine's Decide. committed is nil or a *[]Event. Inlining would compile the closure
+// once for each caller.
+//
+//go:noinline
+func (h *Host[State, Command, Event]) bind(command Command, committed any) untypedCommand {
 	decide := func(state any) (Decision[any], error) {
 		d, err := h.decide(*state.(*State), command)
 		events := make([]any, len(d.Events))
@@ -192,13 +211,25 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 		}
 		return Decision[any]{Events: events, Effects: d.Effects, Receipts: d.Receipts, Latest: d.Latest}, err
 	}
-	return h.untyped().handleInTurn(ctx, auth, in, untypedCommand{decide: decide, dynamicType: reflect.TypeOf(command)})
+	return untypedCommand{decide: decide, dynamicType: reflect.TypeOf(command), committed: committed}
 }
 
 // An untypedCommand is one command, together with the machine's Decide.
 type untypedCommand struct {
 	decide      func(state any) (Decision[any], error) // the state and the events are pointers
 	dynamicType reflect.Type                           // nil for a nil interface
+	committed   any                                    // nil, or a pointer to the slice for the committed events
+}
+
+// returnEvents gives the committed events to the caller of [Host.HandleEvents]. The events are pointers.
+func (c untypedCommand) returnEvents(events []any) {
+	if c.committed == nil {
+		return
+	}
+	slice := reflect.ValueOf(c.committed).Elem()
+	for _, event := range events {
+		slice.Set(reflect.Append(slice, reflect.ValueOf(event).Elem()))
+	}
 }
 
 // handleInTurn checks the arguments, and handles the message while no other call has the owner.
@@ -257,10 +288,13 @@ func (h *untypedHost) handleDurably(ctx context.Context, auth Grant, in Inbox, c
 // wrong.
 func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, command untypedCommand, known *cachedState) (Committed, *cachedState, error) {
 	for attempt := 1; ; attempt++ {
-		img, err := h.load(ctx, auth, in, known.before())
+		if known != nil && known.mayBeChanged {
+			known = nil
+		}
+		img, exists, err := h.load(ctx, auth, in, known.before())
 		if err == nil && known != nil && !known.continues(&img) {
 			known = nil
-			img, err = h.load(ctx, auth, in, 0)
+			img, exists, err = h.load(ctx, auth, in, 0)
 		}
 		if err != nil {
 			return Committed{}, known, err
@@ -288,7 +322,7 @@ func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, command 
 		if img.Mode != h.machine.mode {
 			return Committed{}, nil, &StateModeMismatchError{Owner: auth.Owner, Mode: img.Mode}
 		}
-		known, err = h.stateAt(ctx, auth, known, img, stateRequest{mayReload: attempt < h.attempts, maySave: !h.purity.changesState.Load()})
+		known, err = h.stateAt(ctx, auth, known, img, stateRequest{mayReload: attempt < h.attempts, maySave: !h.changesState.Load()})
 		if errors.Is(err, errOwnerMoved) {
 			continue
 		}
@@ -296,25 +330,56 @@ func (h *untypedHost) handle(ctx context.Context, auth Grant, in Inbox, command 
 			return Committed{}, known, err
 		}
 		c := Commit{Owner: auth.Owner, ExpectedPosition: known.position, Fence: auth.Fence, Inbox: stamped, Create: h.creates && known.position == 0}
-		d, isIntact, err := h.decideOn(ctx, known, command)
-		if !isIntact {
-			known = nil
-		}
-		if err == nil && len(d.Events)+len(d.Effects)+len(d.Receipts)+len(d.Latest) == 0 {
-			err = ErrUnchanged
-		}
-		if err != nil {
+		d, err := h.decideOn(ctx, known, command)
+		var res Committed
+		switch {
+		case errors.Is(err, ErrUnchanged) && !is[*notYet](err): // Decide can also say so itself
+			res, err = h.refuseUnchanged(ctx, c, exists, err)
+		case err != nil:
 			return Committed{}, known, decideError(auth.Owner, in.ID, err)
+		case len(d.Events)+len(d.Effects)+len(d.Receipts)+len(d.Latest) == 0:
+			res, err = h.refuseUnchanged(ctx, c, exists, ErrUnchanged)
+		default:
+			res, err = h.commitDecision(ctx, c, d, command)
 		}
-		if c, err = h.encode(ctx, c, d); err != nil {
-			return Committed{}, known, err
-		}
-		res, err := h.commit(ctx, c)
 		isOutdated := errors.Is(err, countersign.ErrConflict) || isStampOutdated(in, err)
 		if attempt >= h.attempts || !isOutdated || errors.Is(err, countersign.ErrUnknownOutcome) {
 			return res, known, err
 		}
 	}
+}
+
+// commitDecision adds a decision to a commit, and sends the commit.
+func (h *untypedHost) commitDecision(ctx context.Context, c Commit, d Decision[any], command untypedCommand) (Committed, error) {
+	c, events, err := h.encode(ctx, c, d)
+	if err != nil {
+		return Committed{}, err
+	}
+	res, err := h.commit(ctx, c)
+	if err == nil && !res.Duplicate {
+		command.returnEvents(events)
+	}
+	return res, err
+}
+
+// refuseUnchanged returns the result of a command that changes nothing in the state at c.ExpectedPosition.
+//
+// The rest of a transaction relies on that state, but the read has taken no lock. So if the store may be a transaction,
+// a probe locks the owner. If the owner has moved by then, the error is a [*PositionConflictError].
+func (h *untypedHost) refuseUnchanged(ctx context.Context, c Commit, ownerExists bool, reason error) (Committed, error) {
+	refusal := decideError(c.Owner, c.Inbox.ID, reason)
+	if h.isDurable() || !ownerExists {
+		return Committed{}, refusal
+	}
+	res, err := h.probe(ctx, Grant{Owner: c.Owner, Fence: c.Fence}, c.Inbox)
+	locked, isLocked := errors.AsType[*PositionConflictError](err)
+	switch {
+	case isLocked && locked.Actual != c.ExpectedPosition:
+		return Committed{}, &PositionConflictError{Owner: c.Owner, Expected: c.ExpectedPosition, Actual: locked.Actual}
+	case isLocked, errors.Is(err, port.ErrReadOnly): // on a read-only store, no write can rely on the state
+		return Committed{}, refusal
+	}
+	return res, err // a duplicate, if a rival has committed the same message
 }
 
 // stamped returns the inbox of a commit, in which PublishedNow has become a time. That is later than the owner's pruned records, also if
@@ -336,15 +401,16 @@ func isStampOutdated(in Inbox, err error) bool {
 	return in.PublishedNow && is[*countersign.RetentionGapError](err)
 }
 
-func (h *untypedHost) load(ctx context.Context, auth Grant, in Inbox, after uint64) (Image, error) {
-	img, err := h.store.LoadOwner(ctx, LoadOwner{
+// load reads what a command needs. If the first commit will create the owner, the image is empty and exists is false.
+func (h *untypedHost) load(ctx context.Context, auth Grant, in Inbox, after uint64) (img Image, exists bool, err error) {
+	img, err = h.store.LoadOwner(ctx, LoadOwner{
 		Owner: auth.Owner,
 		Parts: &Parts{Inbox: []string{in.ID}, State: true, StateAfter: after},
 	})
 	if _, unknown := errors.AsType[*UnknownOwnerError](err); unknown && h.creates {
-		return Image{Head: Head{Owner: auth.Owner, Mode: h.machine.mode, Fence: auth.Fence}, Partial: true}, nil
+		return Image{Head: Head{Owner: auth.Owner, Mode: h.machine.mode, Fence: auth.Fence}, Partial: true}, false, nil
 	}
-	return img, err
+	return img, err == nil, err
 }
 
 // completed returns the position after the commit that handled the message, if there is
@@ -416,7 +482,7 @@ func (h *untypedHost) isDurable() bool {
 
 // caches reports whether a state can be used in a later call.
 func (h *untypedHost) caches() bool {
-	return h.isDurable() && !h.purity.changesState.Load()
+	return h.isDurable() && !h.changesState.Load()
 }
 
 // takeCached removes the owner's state from the cache and returns it, or returns nil.
@@ -430,7 +496,7 @@ func (h *untypedHost) takeCached(auth Grant) *cachedState {
 // putCached adds the state to the cache. It ignores a state that may come from a
 // transaction, or that Decide may have changed.
 func (h *untypedHost) putCached(f *cachedState) {
-	if f != nil && h.caches() {
+	if f != nil && !f.mayBeChanged && h.caches() {
 		h.cache.put(f)
 	}
 }

@@ -5,36 +5,51 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"iter"
-	"math/big"
 	"reflect"
 	"slices"
+	"strconv"
 )
 
 // This file finds what package json drops from an event without an error. A state is computed from the decoded events, so such data
 // is gone for good.
 //
-// The check is not for equality: a time loses its monotonic clock, an empty slice can become nil, and that is harmless. It asks
-// whether something that was there is missing or has another type. It leaves out what the user has decided on: fields with the tag
-// `json:"-"`, and the insides of protobuf messages and of types that encode themselves.
+// An event counts as equal to its decoded copy unless one of these has happened:
+//
+//   - A value comes back missing or empty.
+//   - A struct or an event inside an interface comes back as another type.
+//   - A number inside an interface comes back rounded.
+//
+// Other differences are harmless: a time loses its monotonic clock, an empty slice can become nil, an int in an
+// interface becomes a float64, and a type's own decoder may normalise its value. The check leaves out what the user has
+// decided on: fields with the tag `json:"-"`, fields that a type's own encoder omits, and the insides of protobuf
+// messages.
 
 // maxLossDepth ends a cycle through fields that package json ignores, such as a struct that embeds a pointer to itself.
 const maxLossDepth = 100
 
+const lostTypeRemedy = "give it a concrete type; to add metadata to events, let the machine's Event be the interface " +
+	"of durable.Types, and embed a struct with the metadata in each event"
+
+// A loss is something that an event has and its decoded copy lacks.
+type loss struct {
+	text         string
+	isUnexported bool // the loss is that of an unexported field
+}
+
 // findLosses compares an event with its decoded copy. The error is for the losses that nobody can have meant: the event's own type,
 // and a struct of which nothing is stored. lost describes each other one. The texts have types and fields, but no values.
-func findLosses(sent, back reflect.Value) (lost []string, err error) {
+func findLosses(sent, back reflect.Value, eventNames map[reflect.Type]string) (lost []loss, err error) {
 	event, decoded := indirect(sent), indirect(back)
 	if !event.IsValid() {
 		return nil, nil
 	}
-	var f lossFinder
+	f := lossFinder{eventNames: eventNames}
 	if decoded.IsValid() && decoded.Type() != event.Type() {
 		text := fmt.Sprintf("the event's type %v comes back as %v: use the codec of durable.Types for events of several types", event.Type(), decoded.Type())
 		if event.Kind() == reflect.Struct {
 			return nil, errors.New(text)
 		}
-		f.lost = append(f.lost, text)
+		f.lost = append(f.lost, loss{text: text})
 	}
 	if err := checkNotOpaque(event); err != nil {
 		return nil, err
@@ -54,7 +69,8 @@ func indirect(v reflect.Value) reflect.Value {
 // checkNotOpaque returns an error if v has a struct of which package json would store nothing.
 func checkNotOpaque(v reflect.Value) error {
 	if t := findOpaque(v, 0); t != nil {
-		return fmt.Errorf("%v has no exported field, so its data would be lost: export its fields, or give it MarshalJSON and UnmarshalJSON", t)
+		return fmt.Errorf("%v has no exported field, so its data would be lost: export its fields, give it MarshalJSON and UnmarshalJSON, "+
+			"or tag the field that has or embeds it with `json:\"-\"`", t)
 	}
 	return nil
 }
@@ -69,8 +85,9 @@ func findOpaque(v reflect.Value, depth int) reflect.Type {
 	hasData := false
 	switch v.Kind() {
 	case reflect.Struct:
-		for field, value := range taggedFields(v) {
-			if !isEncoded(field) {
+		for _, field := range factsOf(v.Type()).fields {
+			value := v.Field(field.index)
+			if !field.isEncoded {
 				hasData = hasData || !isEmpty(value)
 				continue
 			}
@@ -105,108 +122,182 @@ func (p place) String() string {
 	return fmt.Sprintf("the field %s of %v", p.field, p.owner)
 }
 
-// A lossFinder collects the descriptions of losses, each once.
-type lossFinder struct{ lost []string }
+// A lossFinder collects losses, each once.
+type lossFinder struct {
+	lost         []loss
+	eventNames   map[reflect.Type]string // of the codec of Types, or nil
+	isNormalised bool                    // the walk is inside a value that its own decoder has rearranged without a loss
+}
 
-func (f *lossFinder) note(at place, format string, args ...any) {
-	if text := at.String() + " " + fmt.Sprintf(format, args...); !slices.Contains(f.lost, text) {
-		f.lost = append(f.lost, text)
+func (f *lossFinder) add(l loss) {
+	if !slices.Contains(f.lost, l) {
+		f.lost = append(f.lost, l)
 	}
 }
 
+func (f *lossFinder) note(at place, format string, args ...any) {
+	f.add(loss{text: at.String() + " " + fmt.Sprintf(format, args...)})
+}
+
+func (f *lossFinder) noteEmpty(at place) {
+	if !f.isNormalised {
+		f.note(at, "comes back empty: check its JSON name and its methods")
+	}
+}
+
+func (f *lossFinder) noteLostType(at place, sent, back reflect.Type) {
+	f.note(at, "has a %v, which comes back as %v: %s", sent, back, lostTypeRemedy)
+}
+
+// compare notes what back lacks of sent.
 func (f *lossFinder) compare(sent, back reflect.Value, at place, depth int) {
+	holder := sent
 	sent, back = indirect(sent), indirect(back)
 	if !sent.IsValid() || depth > maxLossDepth {
 		return
 	}
+	hasOtherType := back.IsValid() && back.Type() != sent.Type()
 	switch {
-	case back.IsValid() && back.Type() != sent.Type() && sent.Kind() == reflect.Struct:
-		f.note(at, "has a %v, which comes back as %v: give it a concrete type", sent.Type(), back.Type())
-	case back.Kind() == reflect.Float64 && isRounded(sent, back.Float()):
-		f.note(at, "has an integer that comes back rounded: give it a concrete type")
+	case hasOtherType && (sent.Kind() == reflect.Struct || f.holdsEvent(holder)):
+		f.noteLostType(at, sent.Type(), back.Type())
+	case hasOtherType:
+		f.compareUntyped(sent, back, at, depth)
 	case isEmpty(sent):
+	case !sent.CanInterface(): // an embedded struct of an unexported type, of which package json takes the fields
+		f.compareParts(sent, back, at, depth)
 	case encodesItself(sent):
-		f.compareMarshaler(sent, back, at)
+		f.compareMarshaler(sent, back, at, depth)
+	case factsOf(sent.Type()).hasDecoder:
+		f.compareUnmarshaler(sent, back, at, depth)
+	default:
+		f.compareParts(sent, back, at, depth)
+	}
+}
+
+// holdsEvent reports whether v is an interface with an event of a declared type, which need not be a struct. Without
+// the names of Types, the sign of an event is that the interface is a declared type too.
+func (f *lossFinder) holdsEvent(v reflect.Value) bool {
+	if v.Kind() != reflect.Interface {
+		return false
+	}
+	if declaredIn := indirect(v).Type().PkgPath(); declaredIn == "" || declaredIn == "encoding/json" {
+		return false
+	}
+	if f.eventNames == nil {
+		return v.Type().Name() != ""
+	}
+	return f.eventNames[v.Elem().Type()] != ""
+}
+
+// compareUntyped compares a value in an interface with the float, string, slice or map that package json makes of it.
+func (f *lossFinder) compareUntyped(sent, back reflect.Value, at place, depth int) {
+	switch {
+	case isEmpty(sent) && sent.Kind() != reflect.Array: // the structs in a zero array still have a type to lose
+	case encodesItself(sent):
+		if data, err := marshalValue(sent); err == nil {
+			f.compare(reflect.ValueOf(parseJSON(data)), back, at, depth+1)
+		}
+	case back.Kind() == reflect.Float64 && isRounded(sent):
+		f.note(at, "has a number that comes back rounded: give it a concrete type, or keep a whole document as json.RawMessage")
+	case back.Kind() == reflect.Float64 && sent.Type() == reflect.TypeFor[json.Number](): // "0" is no empty string
+	default:
+		f.compareParts(sent, back, at, depth)
+	}
+}
+
+// compareParts compares the fields or elements of a value that is not empty.
+func (f *lossFinder) compareParts(sent, back reflect.Value, at place, depth int) {
+	switch {
 	case sent.Kind() == reflect.Struct && back.IsValid():
 		f.compareFields(sent, back, depth)
-	case isEmpty(back):
-		f.note(at, "comes back empty: check its JSON name and its methods")
-	case isComposite(sent.Type()):
-		f.compareElements(sent, back, at, depth)
+	case isEmpty(back) && back.Kind() != reflect.Array: // an array can have nothing but empty elements
+		f.noteEmpty(at)
+	case sent.Kind() == reflect.Map && back.Kind() == reflect.Map:
+		f.compareEntries(sent, back, at, depth)
+	case isList(sent) && isList(back) && (canLoseElements(sent, back) || isEmpty(back)):
+		for i := range min(sent.Len(), back.Len()) {
+			f.compare(sent.Index(i), back.Index(i), at, depth+1)
+		}
 	}
 }
 
 func (f *lossFinder) compareFields(sent, back reflect.Value, depth int) {
-	for field, value := range taggedFields(sent) {
-		at := place{sent.Type(), field.Name}
-		decoded := back.Field(field.Index[0])
-		if isEncoded(field) {
+	for _, field := range factsOf(sent.Type()).fields {
+		at := place{sent.Type(), field.name}
+		value, decoded := sent.Field(field.index), back.Field(field.index)
+		if field.isEncoded {
 			f.compare(value, decoded, at, depth+1)
 		} else if !isEmpty(value) && isEmpty(decoded) { // UnmarshalJSON may have computed it
-			f.note(at, "is not exported, so it is not stored: export it, or tag it with `json:\"-\"`")
+			text := at.String() + " is not exported, so it is not stored: export it, or tag it with `json:\"-\"`"
+			f.add(loss{text: text, isUnexported: true})
 		}
 	}
 }
 
-// compareElements compares two slices, arrays or maps. In an interface, back has another type than sent.
-func (f *lossFinder) compareElements(sent, back reflect.Value, at place, depth int) {
-	isList := back.Kind() == reflect.Slice || back.Kind() == reflect.Array
-	for key, element := range sent.Seq2() {
-		switch {
-		case sent.Kind() != reflect.Map && isList && int(key.Int()) < back.Len():
-			f.compare(element, back.Index(int(key.Int())), at, depth+1)
-		case back.Kind() == reflect.Map && key.Type() == back.Type().Key():
-			if decoded := back.MapIndex(key); decoded.IsValid() { // a key such as a time need not come back equal
-				f.compare(element, decoded, at, depth+1)
-			}
+// compareEntries compares two maps. In an interface, back has another type than sent.
+func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth int) {
+	keyType := sent.Type().Key()
+	hasSameKeyType := keyType == back.Type().Key()
+	if hasSameKeyType && factsOf(keyType).hasDecoder {
+		if zero := reflect.Zero(keyType); back.MapIndex(zero).IsValid() && !sent.MapIndex(zero).IsValid() {
+			f.note(at, "has a key that comes back empty: check the methods of %v", keyType)
 		}
 	}
-}
-
-// compareMarshaler trusts a type that encodes itself, but for two usual slips. One is a struct that has the method only because it
-// embeds a type such as time.Time, so that its other fields are left out. The other is a missing method to decode.
-func (f *lossFinder) compareMarshaler(sent, back reflect.Value, at place) {
-	if !back.IsValid() || sent.Type() != back.Type() || sent.Kind() != reflect.Struct || isProtobuf(sent.Type()) {
+	if !canLoseElements(sent, back) {
 		return
 	}
-	pointer := reflect.PointerTo(sent.Type())
-	if back.IsZero() && !pointer.Implements(jsonUnmarshaler) && !pointer.Implements(textUnmarshaler) {
-		f.note(at, "comes back empty, because %v has no UnmarshalJSON", sent.Type())
-	}
-	embedsMarshaler := false
-	for field, value := range taggedFields(sent) {
-		embedsMarshaler = embedsMarshaler || field.Anonymous && encodesItself(value)
-	}
-	if !embedsMarshaler {
-		return
-	}
-	for field, value := range taggedFields(sent) {
-		if field.IsExported() && !field.Anonymous && !isEmpty(value) && isEmpty(back.Field(field.Index[0])) {
-			f.note(place{sent.Type(), field.Name}, "is not stored, because an embedded type encodes the whole struct: give that type a field name")
+	var byName map[string]reflect.Value // for keys that don't come back equal, such as times
+	for entry := sent.MapRange(); entry.Next(); {
+		var decoded reflect.Value
+		if hasSameKeyType {
+			decoded = back.MapIndex(entry.Key())
 		}
-	}
-}
-
-// taggedFields returns the fields of a struct that are meant to be stored.
-func taggedFields(v reflect.Value) iter.Seq2[reflect.StructField, reflect.Value] {
-	return func(yield func(reflect.StructField, reflect.Value) bool) {
-		for i := range v.NumField() {
-			field := v.Type().Field(i)
-			if field.Name != "_" && field.Tag.Get("json") != "-" && !yield(field, v.Field(i)) {
-				return
+		if !decoded.IsValid() {
+			if byName == nil {
+				byName = entriesByName(back)
 			}
+			decoded = byName[nameOfKey(entry.Key())]
+		}
+		if decoded.IsValid() { // otherwise a decoder has normalised the key
+			f.compare(entry.Value(), decoded, at, depth+1)
 		}
 	}
 }
 
-// isEncoded reports whether package json looks at a field. It also takes the fields of an embedded struct of an unexported type.
-func isEncoded(field reflect.StructField) bool {
-	t := field.Type
-	if t.Kind() == reflect.Pointer {
-		t = t.Elem()
+func entriesByName(m reflect.Value) map[string]reflect.Value {
+	entries := make(map[string]reflect.Value, m.Len())
+	for key, value := range m.Seq2() {
+		entries[nameOfKey(key)] = value
 	}
-	return field.IsExported() || field.Anonymous && t.Kind() == reflect.Struct
+	return entries
 }
+
+// nameOfKey returns the name that package json gives to the key of a map, or "" if the key can't be encoded.
+func nameOfKey(key reflect.Value) string {
+	if key.Kind() == reflect.String {
+		return key.String()
+	}
+	marshaler, hasMethod := reflect.TypeAssert[encoding.TextMarshaler](key)
+	switch {
+	case hasMethod:
+		text, _ := encodeSafely(marshaler.MarshalText)
+		return string(text)
+	case key.CanInt():
+		return strconv.FormatInt(key.Int(), 10)
+	case key.CanUint():
+		return strconv.FormatUint(key.Uint(), 10)
+	}
+	return ""
+}
+
+// canLoseElements reports whether two lists or maps need a comparison of their elements. Plain numbers and strings
+// that keep their type need none.
+func canLoseElements(sent, back reflect.Value) bool {
+	element := factsOf(sent.Type().Elem())
+	return sent.Type() != back.Type() || isComposite(sent.Type()) || element.pointerHasEncoder || element.hasDecoder
+}
+
+func isList(v reflect.Value) bool { return v.Kind() == reflect.Slice || v.Kind() == reflect.Array }
 
 // isComposite reports whether a value of a type can be a struct or an interface, or have one among its elements.
 func isComposite(t reflect.Type) bool {
@@ -230,41 +321,4 @@ func isEmpty(v reflect.Value) bool {
 	default:
 		return v.IsZero()
 	}
-}
-
-// isRounded reports whether v is an integer that differs from a float. Package json decodes each number in an interface as a float.
-func isRounded(v reflect.Value, decoded float64) bool {
-	switch {
-	case v.CanInt():
-		return new(big.Float).SetInt64(v.Int()).Cmp(big.NewFloat(decoded)) != 0
-	case v.CanUint():
-		return new(big.Float).SetUint64(v.Uint()).Cmp(big.NewFloat(decoded)) != 0
-	}
-	return false
-}
-
-var (
-	jsonMarshaler   = reflect.TypeFor[json.Marshaler]()
-	textMarshaler   = reflect.TypeFor[encoding.TextMarshaler]()
-	jsonUnmarshaler = reflect.TypeFor[json.Unmarshaler]()
-	textUnmarshaler = reflect.TypeFor[encoding.TextUnmarshaler]()
-	protoMessage    = reflect.TypeFor[interface{ ProtoMessage() }]()
-)
-
-// encodesItself reports whether v is a protobuf message, or package json calls a method of it. For a method with a pointer receiver,
-// that needs the address, which a value in a map or an interface lacks.
-func encodesItself(v reflect.Value) bool {
-	t := v.Type()
-	if isProtobuf(t) {
-		return true
-	}
-	if v.CanAddr() && t.Kind() != reflect.Pointer {
-		t = reflect.PointerTo(t)
-	}
-	return t.Implements(jsonMarshaler) || t.Implements(textMarshaler)
-}
-
-// isProtobuf reports whether t is a generated message, whose unexported fields are only caches.
-func isProtobuf(t reflect.Type) bool {
-	return t.Kind() == reflect.Struct && reflect.PointerTo(t).Implements(protoMessage)
 }

@@ -54,9 +54,10 @@ type Machine[State, Command, Event any] struct {
 	// [*RefusalError], or a [*NotYetError] if the error is from [NotYet].
 	//
 	// Apply may change its argument, so copy the state before you pass it to Apply. A
-	// host compares the state around its first 1,000 decisions for each type of command,
-	// or fewer for large states. After a change it logs a warning, and stops caching states
-	// and saving checkpoints. It skips the parts of a state that have a lock.
+	// process compares the state around its first 1,000 decisions for each type of command,
+	// or fewer if the state is large or points to much data. A host that sees a change logs a
+	// warning, and stops caching states and saving checkpoints. The comparison skips the parts
+	// of a state that have a lock.
 	Decide func(State, Command) (Decision[Event], error)
 
 	// Mode says what an owner stores. [EventHistory], the default, keeps every event.
@@ -74,6 +75,7 @@ type Machine[State, Command, Event any] struct {
 	// The default refuses an event that is a struct and would come back as another type,
 	// or that has data in a struct without exported fields. For any other field that JSON
 	// loses, it logs a warning once. The tag `json:"-"` says that a field need not be stored.
+	// With a codec of your own, an event is refused only if it can't be encoded and decoded.
 	Codecs []Codec
 }
 
@@ -144,17 +146,19 @@ type untypedMachine struct {
 	stateType, eventType reflect.Type
 
 	// Each of these functions is nil if that of the Machine is.
-	upcasts   map[uint32]func(decode func(into any) error) (event any, err error)
-	initial   func() (state any)
-	apply     func(state, event any) // it replaces the value that state points to
-	hasDecide bool                   // the function comes with each command: see [untypedCommand]
+	upcasts map[uint32]func(decode func(into any) error) (event any, err error)
+	initial func() (state any)
+	apply   func(state, event any) // it replaces the value that state points to
+
+	// decideCode is the address of Decide's code, or 0. The function comes with each command: see [untypedCommand].
+	decideCode uintptr
 }
 
 // untyped returns the machine without its defaults.
 func (m Machine[State, Command, Event]) untyped() *untypedMachine {
 	u := &untypedMachine{
 		idPrefix: m.IDPrefix, version: m.Version, mode: m.Mode, codecs: m.Codecs,
-		stateType: reflect.TypeFor[State](), eventType: reflect.TypeFor[Event](), hasDecide: m.Decide != nil,
+		stateType: reflect.TypeFor[State](), eventType: reflect.TypeFor[Event](), decideCode: codeOf(m.Decide),
 	}
 	for version, upcast := range m.Upcast {
 		if upcast == nil {
@@ -178,6 +182,9 @@ func (m Machine[State, Command, Event]) untyped() *untypedMachine {
 	return u
 }
 
+// codeOf returns the address of a function's code, or 0 for a nil function. Different closures can share their code.
+func codeOf(function any) uintptr { return reflect.ValueOf(function).Pointer() }
+
 func (m *untypedMachine) addUpcast(version uint32, upcast func(decode func(into any) error) (any, error)) {
 	if m.upcasts == nil {
 		m.upcasts = map[uint32]func(decode func(into any) error) (any, error){}
@@ -199,7 +206,7 @@ func (m *untypedMachine) check() error {
 		return malformed("has Version %d, outside 1 to 2^31-1", m.version)
 	case m.apply == nil:
 		return malformed("has no Apply")
-	case !m.hasDecide:
+	case m.decideCode == 0:
 		return malformed("has no Decide")
 	}
 	for version := range m.upcasts {

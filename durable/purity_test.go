@@ -1,6 +1,8 @@
 package durable_test
 
 import (
+	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"maps"
@@ -170,4 +172,114 @@ func TestGraphInAMapIsNoChange(t *testing.T) {
 		require.NoError(t, tell(t, host, fmt.Sprint(i), i))
 	}
 	assert.Empty(t, log.String())
+}
+
+// A cart points to the prices of its shop.
+type cart struct {
+	prices map[int]int
+	total  *int
+}
+
+// cartMachine has a budget of its own for each type of command.
+func cartMachine[C ~int](articles int, onDecide func(cart, C)) durable.Machine[cart, C, int] {
+	prices := map[int]int{}
+	for i := range articles {
+		prices[i] = i
+	}
+	return durable.Machine[cart, C, int]{
+		Version: 1,
+		Initial: func() cart { return cart{prices, new(0)} },
+		Apply: func(c cart, cents int) cart {
+			*c.total += cents
+			return c
+		},
+		Decide: func(c cart, cents C) (durable.Decision[int], error) {
+			onDecide(c, cents)
+			return durable.Decision[int]{Events: []int{int(cents)}}, nil
+		},
+	}
+}
+
+func tellInTx[S, C, E any](t *testing.T, db *memory.Store, m durable.Machine[S, C, E], command C) {
+	require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
+		_, err := durable.NewHost(tx, m, creating).Handle(ctx, durable.Grant{Owner: rand.Text()}, delivery("1"), command)
+		return err
+	}))
+}
+
+// A comparison allocates for each article, so the allocations show whether there was one.
+func TestComparisonOfSharedDataEnds(t *testing.T) {
+	type command int
+	const articles = 10_000
+	db := memory.New()
+	m := cartMachine(articles, func(cart, command) {})
+	assert.Less(t, int(testing.AllocsPerRun(1, func() { tellInTx(t, db, m, 1) })), articles, "after one transaction")
+
+	twoCommands := func() {
+		host := durable.NewHost(memory.New(), m, creating)
+		require.NoError(t, tell(t, host, "1", 1))
+		require.NoError(t, tell(t, host, "2", 1))
+	}
+	for range 200 {
+		twoCommands()
+	}
+	assert.Less(t, int(testing.AllocsPerRun(1, twoCommands)), articles, "after many hosts with a cache")
+}
+
+func TestTransactionsLeaveTheBudgetOfAHostWithACache(t *testing.T) {
+	type command int
+	log := captureWarnings(t)
+	db := memory.New()
+	m := cartMachine(1, func(c cart, cents command) { *c.total += int(cents) })
+	for range 1000 {
+		tellInTx(t, db, m, 0)
+	}
+	tellInTx(t, db, m, 1)
+	assert.Empty(t, log.String(), "the comparisons in transactions have ended")
+	require.NoError(t, tell(t, durable.NewHost(db, m, creating), "1", 1))
+	assert.Contains(t, log.String(), "Decide has changed its state")
+}
+
+func TestChangeThatOneHostHasSeenProtectsLaterOnes(t *testing.T) {
+	type command int
+	captureWarnings(t)
+	var seen int
+	m := cartMachine(1, func(c cart, cents command) {
+		seen = *c.total
+		*c.total += int(cents)
+	})
+	for range 1010 {
+		host := durable.NewHost(memory.New(), m, creating)
+		require.NoError(t, tell(t, host, "1", 5))
+		require.NoError(t, tell(t, host, "2", 5))
+		require.Equal(t, 5, seen)
+	}
+}
+
+func TestLargeStateThatWasNotComparedIsSavedButNotUsedAgain(t *testing.T) {
+	type command int
+	db := memory.New()
+	var seen []int
+	m := durable.Machine[[]int, command, int]{
+		Version: 1,
+		Initial: func() []int { return make([]int, 20_000) },
+		Apply: func(w []int, cents int) []int {
+			w[0] += cents
+			return w
+		},
+		Decide: func(w []int, cents command) (durable.Decision[int], error) {
+			if seen = append(seen, w[0]); len(seen) == 2 {
+				w[0] += int(cents)
+				appendOnes(t, db, 1, 1)
+			}
+			return durable.Decision[int]{Events: []int{int(cents)}}, nil
+		},
+	}
+	options := &durable.HostOptions{Create: true, Checkpoints: &durable.CheckpointOptions{Every: 1}}
+	require.NoError(t, tell(t, durable.NewHost(db, m, options), "a", 10))
+	require.NoError(t, tell(t, durable.NewHost(db, m, options), "b", 100))
+	assert.Equal(t, []int{0, 10, 11}, seen)
+	saved, err := db.ReadStateCheckpoint(t.Context(), "o")
+	require.NoError(t, err)
+	assert.EqualValues(t, 2, saved.Position)
 }

@@ -13,6 +13,9 @@ import (
 // Nothing is stored, so the result is not AckSafe: after other commands, a redelivery is decided again and can have an effect. Treat
 // it as success where something else remembers the message, as inside once.Do or an idempotent HTTP handler. Elsewhere, reject the
 // message like any other refusal, or let Decide return an event that says that nothing has changed.
+//
+// In a transaction, the owner stays locked until the transaction ends, so later commands and your own rows can rely on
+// the state that Decide has seen. An owner that does not exist yet is not locked.
 var ErrUnchanged error = unchangedError{}
 
 type unchangedError struct{}

@@ -30,7 +30,9 @@ func digestState(state any) ([sha256.Size]byte, error) {
 //
 // It leaves out the parts that have a lock. Other goroutines can be writing to those, and to read a map meanwhile would crash the
 // process. A lock in the state's own struct guards nothing from its host, so that struct is read.
-func digestOwnState(state any) [sha256.Size]byte {
+//
+// size is the number of bytes that were hashed.
+func digestOwnState(state any) (sum [sha256.Size]byte, size int) {
 	w := stateWalker{skipsLocked: true, targets: map[target]bool{}}
 	var own []byte
 	switch root := indirect(reflect.ValueOf(state)); root.Kind() {
@@ -41,7 +43,8 @@ func digestOwnState(state any) [sha256.Size]byte {
 		own = w.appendValue(nil, root)
 	}
 	slices.SortFunc(w.contents, bytes.Compare)
-	return sha256.Sum256(bytes.Join(append(w.contents, own), nil))
+	all := bytes.Join(append(w.contents, own), nil)
+	return sha256.Sum256(all), len(all)
 }
 
 // A target is what a pointer, a map or a slice refers to.

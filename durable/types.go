@@ -28,7 +28,13 @@ import (
 // not in the map is a [*DecodeError]. So all processes must know a new type before the first one writes it.
 //
 // Values come back as package json decodes them: an int in an interface becomes a float64, and invalid UTF-8 in a string is replaced.
+// A number that the float64 would round is refused. A type with its own methods for JSON or text may normalise its
+// value, but is refused if a part comes back missing or empty. A field that both methods leave out is not noticed.
 // If a field of a stored event seems renamed, the codec logs that once.
+//
+// Only the machine's Event itself gets a name. So an event that is wrapped in a struct, for example with its time and
+// author, would lose its type and is refused. Embed a struct with such metadata in each event instead. If the machine's
+// Event is no interface, it is stored as plain JSON with the same checks, but a lost unexported field is only logged.
 //
 // The payloads of effects and receipts, latest values and checkpoints are plain JSON, and are refused if they have data in a struct
 // without exported fields. If the arguments are malformed, the codec returns a [*countersign.MalformedError] for each event.
@@ -60,6 +66,20 @@ func newTypeCodec(version uint32, event reflect.Type, examples map[string]any) C
 	}
 	return Codec{Version: version, Encode: c.encode, Decode: c.decode}
 }
+
+// typeCodecOf returns what is behind a result of [Types], and nil for any other codec. A [Codec] can't get a field for
+// that, because users write it as a literal. Comparing the code first keeps the question away from users' functions.
+func typeCodecOf(codec Codec) *typeCodec {
+	if codeOf(codec.Encode) != typeCodecCode {
+		return nil
+	}
+	var c *typeCodec
+	_, _ = codec.Encode(&c) // this call can't fail
+	return c
+}
+
+// typeCodecCode is the code of Encode in every result of [Types].
+var typeCodecCode = codeOf(new(typeCodec).encode)
 
 func (c *typeCodec) register(version uint32, event reflect.Type, examples map[string]any) error {
 	if version == defaultCodecVersion {
@@ -94,6 +114,10 @@ func eventOf(v any) (event reflect.Value, isEvent bool) {
 }
 
 func (c *typeCodec) encode(v any) ([]byte, error) {
+	if self, isAsked := v.(**typeCodec); isAsked { // by typeCodecOf
+		*self = c
+		return nil, nil
+	}
 	if c.err != nil {
 		return nil, c.err
 	}
@@ -122,12 +146,12 @@ func (c *typeCodec) encode(v any) ([]byte, error) {
 	if err := json.Unmarshal(data, back.Interface()); err != nil {
 		return nil, err
 	}
-	lost, err := findLosses(sent.Elem(), back.Elem())
+	lost, err := findLosses(sent.Elem(), back.Elem(), c.names)
 	if err != nil {
 		return nil, err
 	}
 	if len(lost) > 0 {
-		return nil, errors.New(lost[0])
+		return nil, errors.New(lost[0].text)
 	}
 	return json.Marshal(envelope{Type: name, Data: data})
 }

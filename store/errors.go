@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/remedy"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -159,7 +160,9 @@ func (e *ReadOnlyError) Error() string {
 }
 
 // Is reports whether target is the error's kind.
-func (e *ReadOnlyError) Is(target error) bool { return target == countersign.ErrRetryable }
+func (e *ReadOnlyError) Is(target error) bool {
+	return target == countersign.ErrRetryable || target == port.ErrReadOnly
+}
 
 // Unwrap returns the driver's error.
 func (e *ReadOnlyError) Unwrap() error { return countersign.WithoutKind(e.Err) }

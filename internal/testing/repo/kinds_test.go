@@ -52,7 +52,7 @@ var errorKinds = map[error][]error{
 		&relay.LeaseLostError{}, &relay.NotParkedError{}, &ack.RefusedError{}, ack.ErrNoEvidence,
 		&ops.UnknownSubjectError{}, &ops.ReplayError{}, &receipt.UnknownReceiptError{}, &store.StatementError{}, &store.UnsupportedError{}, store.ErrNestedTransaction,
 	},
-	countersign.ErrConflict: {&ops.ChangedError{}, &durable.PositionConflictError{}, &projection.CheckpointConflictError{}, &eventlog.ScopesViolatedError{}},
+	countersign.ErrConflict: {&ops.ChangedError{}, &durable.PositionConflictError{}, &durable.ImportConflictError{}, &projection.CheckpointConflictError{}, &eventlog.ScopesViolatedError{}},
 	countersign.ErrRetryable: {
 		&durable.NotYetError{}, &durable.PendingEffectsError{}, &durable.TurnError{}, &eventlog.ObserverHeldError{}, &eventlog.LeaseExpiredError{}, &eventlog.ObserverRunningError{}, &once.HandlerError{}, &receipt.UnsettledError{}, &occurrence.LeaseExpiredError{}, &relay.LeaseExpiredError{}, &ack.LeaseExpiredError{}, &ack.ReservedError{}, &projection.StoppedError{}, &occurrence.OverrunError{}, &app.OverrunError{}, &occurrence.InDoubtError{},
 		&store.NotTakenError{}, &store.BusyError{}, &store.UnavailableError{}, &store.UnusableError{}, &store.ReadOnlyError{}, &store.SchemaVersionError{},

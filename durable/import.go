@@ -1,0 +1,204 @@
+package durable
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"reflect"
+
+	"github.com/countersign/countersign"
+)
+
+// Import stores the events that an owner has had in another event store. Pass the whole stream, from its first event.
+// It can have any length. Import creates the owner with its first event, also without [HostOptions].Create. It does not
+// call Decide, so there are no effects, but projections get the events. The ids of old commands are not imported.
+//
+// You can repeat the call, after any error and after the stream has grown. Import compares the decoded events with the
+// owner's history:
+//
+//   - If the history begins with the whole stream, nothing changes.
+//   - If the stream begins with the whole history, the rest of the stream is appended.
+//   - Otherwise the error is an [*ImportConflictError].
+//
+// A stream beyond [MaxCommitItems] or [MaxCommitBytes] takes several commits. A command between them would see a part
+// of the history, and an error leaves the earlier commits in place. So import an owner before it takes commands, or
+// create the host on a transaction, which makes the import atomic.
+//
+// Before Import writes anything, it checks all events as [Host.Handle] does: the error is a
+// [*countersign.MalformedError] or a [*countersign.LimitError]. It refuses a closed or erased owner with a
+// [*ClosedError], an acquired one with a [*StaleFenceError], and an owner or machine in [Snapshot] mode with a
+// [*StateModeMismatchError]. The errors for an unreadable history, and those of the store, are the same as in Handle.
+func (h *Host[State, Command, Event]) Import(ctx context.Context, owner string, events []Event) error {
+	return h.untyped().importEvents(ctx, owner, events)
+}
+
+// ImportConflictError says that the owner's history has another event than the imported stream. The history stays as it
+// is. Check the owner's id, and whether the owner has taken commands before its import was complete. The error matches
+// [countersign.ErrConflict].
+type ImportConflictError struct {
+	Owner    string
+	Position uint64 // of the first event that differs, counted from 1
+}
+
+func (e *ImportConflictError) Error() string {
+	return fmt.Sprintf("durable: owner %q: the history has another event at position %d than the imported stream; "+
+		"check the id, and import an owner before it takes commands", e.Owner, e.Position)
+}
+
+// Is reports whether target is the error's kind.
+func (e *ImportConflictError) Is(target error) bool { return target == countersign.ErrConflict }
+
+// importEvents implements [Host.Import]. events is a slice of the machine's events.
+func (h *untypedHost) importEvents(ctx context.Context, owner string, events any) error {
+	if err := h.ready(ctx); err != nil {
+		return err
+	}
+	if err := CheckOwner(owner); err != nil {
+		return err
+	}
+	if err := h.machine.checkOwner(owner); err != nil {
+		return err
+	}
+	if h.machine.mode == Snapshot {
+		return &StateModeMismatchError{Owner: owner, Mode: Snapshot}
+	}
+	stream, err := h.encodeStream(ctx, owner, reflect.ValueOf(events))
+	if err != nil {
+		return err
+	}
+	unlock, err := h.turns.Lock(ctx, owner, longestTurn)
+	if err != nil {
+		return &TurnError{Owner: owner, Err: err}
+	}
+	defer unlock()
+	return (&importer{host: h, owner: owner, rest: stream}).run(ctx)
+}
+
+func (h *untypedHost) encodeStream(ctx context.Context, owner string, events reflect.Value) ([]Payload, error) {
+	stream := make([]Payload, events.Len())
+	for i := range stream {
+		p, _, err := h.encodeEvent(ctx, owner, i, events.Index(i).Addr().Interface())
+		if err != nil {
+			return nil, err
+		}
+		if err := p.Check("payload"); err != nil {
+			return nil, fmt.Errorf("event %d: %w", i, err)
+		}
+		stream[i] = p
+	}
+	return stream, nil
+}
+
+// An importer is one call of [Host.Import].
+//
+// Its invariant is that the history equals the stream up to position. The position advances only over events that the
+// importer has compared or has written itself, and each commit expects that position. So the history is the only record
+// of progress, and an import depends neither on inbox records nor on how an earlier one has divided the stream.
+type importer struct {
+	host     *untypedHost
+	owner    string
+	position uint64
+	rest     []Payload // the stream after position
+}
+
+// run compares and appends in turn, until the history has the whole stream.
+func (im *importer) run(ctx context.Context) error {
+	for stalled := 0; ; {
+		start := im.position
+		head, err := im.loadHead(ctx)
+		if err != nil {
+			return err
+		}
+		if err := im.skipStored(ctx, head); err != nil {
+			return err
+		}
+		err = im.appendRest(ctx, head)
+		if im.position == start { // losing against a rival with the same stream is progress, and uses up no attempt
+			stalled++
+		}
+		isOutdated := errors.Is(err, countersign.ErrConflict) || is[*countersign.RetentionGapError](err)
+		if !isOutdated || stalled > im.host.attempts {
+			return err
+		}
+	}
+}
+
+// loadHead refuses an owner that takes no import. For an owner that does not exist, it returns the zero Head.
+func (im *importer) loadHead(ctx context.Context) (Head, error) {
+	img, err := im.host.store.LoadOwner(ctx, LoadOwner{Owner: im.owner, Parts: &Parts{}})
+	switch {
+	case is[*UnknownOwnerError](err):
+		return Head{}, nil
+	case err != nil:
+	case img.Closed:
+		_, err = im.host.probe(ctx, Grant{Owner: im.owner}, newImportInbox(img.Head)) // its error says who has closed it
+	case img.Mode != EventHistory:
+		err = &StateModeMismatchError{Owner: im.owner, Mode: img.Mode}
+	case img.Fence != 0:
+		err = &StaleFenceError{Owner: im.owner, Current: img.Fence}
+	}
+	return img.Head, err
+}
+
+// skipStored advances over the events that the history has already.
+func (im *importer) skipStored(ctx context.Context, head Head) error {
+	if head.Position <= im.position || len(im.rest) == 0 {
+		return nil
+	}
+	for stored, err := range History(ctx, im.host.store, im.owner, im.position) {
+		if err != nil {
+			return err
+		}
+		isSame, err := im.host.isSameEvent(im.owner, stored, im.rest[0])
+		if err != nil {
+			return err
+		}
+		if !isSame {
+			return &ImportConflictError{Owner: im.owner, Position: stored.Position}
+		}
+		im.advance(1)
+		if len(im.rest) == 0 {
+			break
+		}
+	}
+	return nil
+}
+
+// appendRest commits the rest of the stream. After a [*PositionConflictError], the history must be compared again.
+func (im *importer) appendRest(ctx context.Context, head Head) error {
+	for len(im.rest) > 0 {
+		c := im.nextCommit(head)
+		res, err := im.host.commit(ctx, c)
+		if err != nil {
+			return err
+		}
+		if res.Duplicate { // this request has written nothing, and only the history shows what the first one wrote
+			return &PositionConflictError{Owner: im.owner, Expected: im.position, Actual: res.Through}
+		}
+		im.advance(len(c.State.AppendEvents))
+	}
+	return nil
+}
+
+// nextCommit returns a commit with as many events as fit. The largest payload fits alone.
+func (im *importer) nextCommit(head Head) Commit {
+	c := Commit{Owner: im.owner, ExpectedPosition: im.position, Create: im.position == 0, Inbox: newImportInbox(head)}
+	count, room := 0, MaxCommitBytes-c.Size()
+	for count < min(len(im.rest), MaxCommitItems) && len(im.rest[count].Bytes) <= room {
+		room -= len(im.rest[count].Bytes)
+		count++
+	}
+	c.State = Append(im.rest[:count:count]...)
+	return c
+}
+
+func (im *importer) advance(events int) {
+	im.position += uint64(events)
+	im.rest = im.rest[events:]
+}
+
+// newImportInbox returns an id that no command and no other import has, with a time so that retention can delete it.
+func newImportInbox(head Head) Inbox {
+	return Inbox{ID: "import/" + rand.Text(), PublishedNow: true}.stamped(head.PrunedThrough)
+}

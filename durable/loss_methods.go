@@ -1,0 +1,168 @@
+package durable
+
+import (
+	"bytes"
+	"encoding/json"
+	"reflect"
+	"time"
+)
+
+// This file finds the losses of types that have their own methods for JSON or text. Only those methods know which
+// fields are data. So the decoded value is encoded again, and [lacksValues] compares the two encodings.
+
+// compareMarshaler compares a value that encodes itself. back has the same type, or is invalid.
+func (f *lossFinder) compareMarshaler(sent, back reflect.Value, at place, depth int) {
+	facts := factsOf(sent.Type())
+	if sentTime, isTime := asTime(sent); isTime { // the commonest such type, whose methods need no check
+		if isEmpty(back) && !sentTime.IsZero() {
+			f.noteEmpty(at)
+		}
+		return
+	}
+	if facts.isProtobuf || isIdentical(sent, back) {
+		return
+	}
+	if sent.Kind() == reflect.Struct && back.IsValid() && back.IsZero() && !facts.hasDecoder {
+		f.note(at, "comes back empty, because %v has no UnmarshalJSON", sent.Type())
+		return
+	}
+	f.compareEmbedding(sent, back, depth)
+	f.findLostTypes(sent, back, at, depth)
+	if !f.isNormalised && compareEncodings(sent, back) == valuesLost {
+		f.noteFaultyMethods(at, sent.Type())
+	}
+}
+
+// compareUnmarshaler compares a value that package json encodes, and that decodes itself.
+func (f *lossFinder) compareUnmarshaler(sent, back reflect.Value, at place, depth int) {
+	if isIdentical(sent, back) {
+		return
+	}
+	change := compareEncodings(sent, back)
+	parts := lossFinder{eventNames: f.eventNames, isNormalised: f.isNormalised || change == valuesNormalised}
+	parts.compareParts(sent, back, at, depth)
+	isExplained := false
+	for _, l := range parts.lost {
+		f.add(l)
+		isExplained = isExplained || !l.isUnexported
+	}
+	if change == valuesLost && !isExplained && !f.isNormalised {
+		f.noteFaultyMethods(at, sent.Type())
+	}
+}
+
+func (f *lossFinder) noteFaultyMethods(at place, t reflect.Type) {
+	f.note(at, "comes back with a value missing or empty: check its JSON name, and that UnmarshalJSON or UnmarshalText of %v "+
+		"has a pointer receiver and reads all that is encoded", t)
+}
+
+// compareEmbedding finds a usual slip: a struct has its encoder only because it embeds a type such as time.Time, so
+// that its other fields are left out.
+func (f *lossFinder) compareEmbedding(sent, back reflect.Value, depth int) {
+	if !haveSameType(sent, back) || depth > maxLossDepth || !factsOf(sent.Type()).embedsEncoder {
+		return
+	}
+	for _, field := range factsOf(sent.Type()).fields {
+		at := place{sent.Type(), field.name}
+		value, decoded := sent.Field(field.index), back.Field(field.index)
+		switch {
+		case field.isEmbeddedEncoder && (!isEmpty(decoded) || !value.CanInterface()):
+			f.compareEmbedding(indirect(value), indirect(decoded), depth+1)
+		case field.isEncoded && isEmpty(decoded):
+			var inner lossFinder
+			inner.compare(value, decoded, at, depth+1)
+			if len(inner.lost) > 0 {
+				f.note(at, "is not stored, because an embedded type encodes the whole struct: give that type a field name")
+			}
+		}
+	}
+}
+
+// findLostTypes looks into a value whose encoding is up to the user, only for a struct in an interface that comes back
+// as a map. It follows no pointers, because those of unexported fields can lead to shared data.
+func (f *lossFinder) findLostTypes(sent, back reflect.Value, at place, depth int) {
+	if !haveSameType(sent, back) || depth > maxLossDepth {
+		return
+	}
+	switch {
+	case sent.Kind() == reflect.Interface:
+		if value := indirect(sent); value.Kind() == reflect.Struct && back.Elem().Kind() == reflect.Map {
+			f.noteLostType(at, value.Type(), back.Elem().Type())
+		}
+	case sent.Kind() == reflect.Struct:
+		for _, field := range factsOf(sent.Type()).fields {
+			f.findLostTypes(sent.Field(field.index), back.Field(field.index), place{sent.Type(), field.name}, depth+1)
+		}
+	case isList(sent) && sent.Type().Elem().Kind() == reflect.Interface:
+		for i := range min(sent.Len(), back.Len()) {
+			f.findLostTypes(sent.Index(i), back.Index(i), at, depth+1)
+		}
+	}
+}
+
+// An encodingChange says how the encoding of a decoded value differs from that of the original.
+type encodingChange int
+
+const (
+	valuesKept encodingChange = iota
+	valuesNormalised
+	valuesLost
+)
+
+func compareEncodings(sent, back reflect.Value) encodingChange {
+	first, err := marshalValue(sent)
+	if err != nil {
+		return valuesLost // the event was encoded, so package json has left this value out
+	}
+	second, err := marshalValue(back)
+	if err != nil {
+		return valuesLost // the encoder misses something that the original has
+	}
+	if bytes.Equal(first, second) {
+		return valuesKept
+	}
+	before, after := parseJSON(first), parseJSON(second)
+	zero := after
+	if back.IsValid() && !back.IsZero() {
+		data, _ := marshalValue(reflect.New(sent.Type()).Elem()) // a zero value need not have an encoding
+		zero = parseJSON(data)
+	} else if isBlank(after) && !isBlank(before) {
+		return valuesLost // nothing was decoded, so even a 0 or the keys of a set are a loss
+	}
+	if lacksValues(before, after, zero) {
+		return valuesLost
+	}
+	return valuesNormalised
+}
+
+// marshalValue encodes a part of an event with the methods that package json finds there. An invalid value is null.
+func marshalValue(v reflect.Value) ([]byte, error) {
+	if !v.IsValid() {
+		return []byte("null"), nil
+	}
+	if v.CanAddr() {
+		v = v.Addr()
+	}
+	return encodeSafely(func() ([]byte, error) { return json.Marshal(v.Interface()) })
+}
+
+// encodeSafely makes an error of a panic, because the user's encoder need not expect a value that was decoded wrongly.
+func encodeSafely(encode func() ([]byte, error)) (data []byte, err error) {
+	defer recoverAs(&err)
+	return encode()
+}
+
+func haveSameType(a, b reflect.Value) bool { return a.IsValid() && b.IsValid() && a.Type() == b.Type() }
+
+// isIdentical reports whether a value has come back exactly, which saves encoding it again.
+func isIdentical(sent, back reflect.Value) bool {
+	return back.IsValid() && reflect.DeepEqual(sent.Interface(), back.Interface())
+}
+
+// asTime returns the time in v, unless v is something else or an unexported field.
+func asTime(v reflect.Value) (t time.Time, isTime bool) {
+	if v.Kind() != reflect.Struct || !v.CanInterface() {
+		return t, false
+	}
+	return reflect.TypeAssert[time.Time](v)
+}
