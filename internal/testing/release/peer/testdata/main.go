@@ -51,6 +51,8 @@ func main() {
 			answer(nil, err)
 		case string(peer.StartTraffic), string(peer.AwaitTraffic), string(peer.StopTraffic):
 			answer(traffic.Do(ctx, peer.Verb(words[0])))
+		case string(peer.AddToLedger):
+			answer(worker.AddToLedger(ctx, words[1], words[2]))
 		default:
 			answer(worker.Do(ctx, peer.Verb(words[0]), words[1:]...))
 		}
