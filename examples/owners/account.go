@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"time"
 
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/relay"
@@ -20,12 +21,18 @@ type (
 	Spend struct{ Points int }
 
 	// Earned follows Earn.
-	Earned struct{ Points int }
+	Earned struct {
+		Meta
+		Points int
+	}
 	// Spent follows Spend.
-	Spent struct{ Points int }
+	Spent struct {
+		Meta
+		Points int
+	}
 )
 
-var accountMachine = durable.Machine[Account, Command, Event]{
+var accountMachine = durable.Machine[Account, Request, Event]{
 	IDPrefix: "account-",
 	Version:  1,
 	Codecs:   []durable.Codec{durable.Types(2, map[string]Event{"earned": Earned{}, "spent": Spent{}})},
@@ -38,17 +45,17 @@ var accountMachine = durable.Machine[Account, Command, Event]{
 		}
 		return a
 	},
-	Decide: func(a Account, command Command) (d durable.Decision[Event], err error) {
-		switch c := command.(type) {
+	Decide: func(a Account, r Request) (d durable.Decision[Event], err error) {
+		switch c := r.Command.(type) {
 		case Earn:
-			d.Events = []Event{Earned{Points: c.Cents / 100}}
+			d.Events = []Event{Earned{r.Meta, c.Cents / 100}}
 		case Spend:
 			if c.Points <= 0 || c.Points > a.Points {
 				return d, fmt.Errorf("the account has %d points", a.Points)
 			}
-			d.Events = []Event{Spent(c)}
+			d.Events = []Event{Spent{r.Meta, c.Points}}
 		default:
-			return d, unknownCommand(command)
+			return d, unknownCommand(r.Command)
 		}
 		return d, nil
 	},
@@ -56,7 +63,7 @@ var accountMachine = durable.Machine[Account, Command, Event]{
 
 // rewardCustomers returns the publisher of the outbox. It gives each paid order to its customer's account. The relay can repeat a
 // publication, and the account recognises that by its id.
-func rewardCustomers(accounts *durable.Host[Account, Command, Event]) relay.PublisherFunc {
+func rewardCustomers(accounts *durable.Host[Account, Request, Event]) relay.PublisherFunc {
 	return func(ctx context.Context, p relay.Publication) error {
 		if p.Effect.Kind != orderPaid {
 			return fmt.Errorf("unknown kind %q", p.Effect.Kind)
@@ -67,7 +74,8 @@ func rewardCustomers(accounts *durable.Host[Account, Command, Event]) relay.Publ
 		}
 		// The time of the order's commit could be older than the account's retention, if the message has waited for long.
 		inbox := durable.Inbox{ID: p.ID, Fingerprint: durable.FingerprintPayload(p.Effect.Payload), PublishedNow: true}
-		_, err := accounts.Handle(ctx, durable.Grant{Owner: accountMachine.IDPrefix + paid.Customer}, inbox, Earn{Cents: paid.Cents})
+		earn := Request{Meta{At: time.Now().UTC(), By: "shop"}, Earn{Cents: paid.Cents}}
+		_, err := accounts.Handle(ctx, durable.Grant{Owner: accountMachine.IDPrefix + paid.Customer}, inbox, earn)
 		if durable.RefusesDelivery(err) {
 			return relay.Rejected(err)
 		}

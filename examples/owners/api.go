@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"log"
 	"net/http"
 	"reflect"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
@@ -16,7 +18,8 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-// newAPI returns the routes. It authenticates nobody: a real service does, and sets idempotency.Options.Caller.
+// newAPI returns the routes. It believes the header X-User: a real service authenticates its callers, and sets
+// idempotency.Options.Caller.
 func newAPI(db *sqlite.Store) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("POST /orders/{id}/add", handleCommand[AddItem](db, orderMachine))
@@ -24,6 +27,7 @@ func newAPI(db *sqlite.Store) http.Handler {
 	mux.Handle("POST /orders/{id}/place", handleCommand[Place](db, orderMachine))
 	mux.Handle("POST /orders/{id}/pay", handleCommand[Pay](db, orderMachine))
 	mux.Handle("POST /orders/{id}/cancel", handleCommand[Cancel](db, orderMachine))
+	mux.Handle("GET /orders", showPlacedOrders(db))
 	mux.Handle("GET /orders/{id}", showState(db, orderMachine))
 	mux.Handle("GET /orders/{id}/history", showHistory(db, orderMachine))
 	mux.Handle("POST /accounts/{id}/spend", handleCommand[Spend](db, accountMachine))
@@ -35,7 +39,7 @@ func newAPI(db *sqlite.Store) http.Handler {
 
 // handleCommand gives the body of a request to an owner, as a command of the type C. A retry with the same Idempotency-Key gets the
 // first response.
-func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State, Command, Event]) http.Handler {
+func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State, Request, Event]) http.Handler {
 	return idempotency.Handler(db, func(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 		owner := machine.IDPrefix + r.PathValue("id")
 		var command C
@@ -45,19 +49,32 @@ func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State
 		}
 		host := durable.NewHost(tx, machine, &durable.HostOptions{Create: true})
 		inbox := durable.Inbox{ID: rand.Text(), PublishedNow: true} // package idempotency has recognised the retries
-		_, err := host.Handle(r.Context(), durable.Grant{Owner: owner}, inbox, command)
+		meta := Meta{At: time.Now().UTC(), By: cmp.Or(r.Header.Get("X-User"), "guest")}
+		_, events, err := host.HandleEvents(r.Context(), durable.Grant{Owner: owner}, inbox, Request{meta, command})
 		switch {
-		case err == nil, errors.Is(err, durable.ErrUnchanged):
-			w.WriteHeader(http.StatusNoContent)
-			return nil
+		case errors.Is(err, durable.ErrUnchanged):
 		case durable.RefusesDelivery(err):
-			return once.Refuse(err) // status 409
+			return once.Refuse(reasonForClient(err)) // status 409
+		case err != nil:
+			return err // the client gets a status of 500 or more, and only the log has the text
 		}
-		return err // status 503
+		if err := updatePlacedOrders(r.Context(), tx, owner, events); err != nil {
+			return err
+		}
+		w.WriteHeader(http.StatusNoContent)
+		return nil
 	}, idempotency.Options{})
 }
 
-func showState[State any](db *sqlite.Store, machine durable.Machine[State, Command, Event]) http.Handler {
+// reasonForClient returns the error of Decide. The library's own texts have internal ids, and the notes of operators.
+func reasonForClient(err error) error {
+	if refusal, isOfDecide := errors.AsType[*durable.RefusalError](err); isOfDecide {
+		return refusal.Err
+	}
+	return errors.New("no more changes are possible")
+}
+
+func showState[State any](db *sqlite.Store, machine durable.Machine[State, Request, Event]) http.Handler {
 	host := durable.NewHost(db, machine, nil)
 	return show(func(r *http.Request) (any, error) {
 		state, _, err := host.State(r.Context(), machine.IDPrefix+r.PathValue("id"))
@@ -72,7 +89,7 @@ type change struct {
 	Event    Event
 }
 
-func showHistory[State any](db *sqlite.Store, machine durable.Machine[State, Command, Event]) http.Handler {
+func showHistory[State any](db *sqlite.Store, machine durable.Machine[State, Request, Event]) http.Handler {
 	return show(func(r *http.Request) (any, error) {
 		owner := machine.IDPrefix + r.PathValue("id")
 		var changes []change

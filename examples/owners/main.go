@@ -1,11 +1,13 @@
 // Command owners is a small shop with event sourcing. Orders and loyalty accounts are durable owners. A paid order sends an outbox
-// message, which gives points to the customer's account, and a projection keeps a table of sales. The guides are
+// message, which gives points to the customer's account, and a projection keeps a table of sales. Each event has its time
+// and author, and each command updates the list of placed orders in its own transaction. The guides are
 // docs/core/owners.md and docs/core/projections.md.
 //
-//	go run ./examples/owners
+//	go run ./examples/owners -import examples/owners/old-orders.json
 //
 //	curl -H 'Idempotency-Key: 1' -d '{"Item":"book","Cents":1999}' localhost:8080/orders/42/add
-//	curl -H 'Idempotency-Key: 2' -d '{"Customer":"ann"}' localhost:8080/orders/42/place
+//	curl -H 'Idempotency-Key: 2' -H 'X-User: ann' -d '{"Customer":"ann"}' localhost:8080/orders/42/place
+//	curl localhost:8080/orders
 //	curl -H 'Idempotency-Key: 3' -X POST localhost:8080/orders/42/pay
 //	curl localhost:8080/orders/42 localhost:8080/orders/42/history localhost:8080/accounts/ann localhost:8080/sales
 package main
@@ -15,6 +17,9 @@ import (
 	"flag"
 	"log"
 	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
 	"time"
 
 	"github.com/countersign/countersign/app"
@@ -26,13 +31,16 @@ import (
 func main() {
 	file := flag.String("file", "owners.db", "the SQLite file")
 	address := flag.String("listen", "localhost:8080", "the address of the API")
+	oldOrders := flag.String("import", "", "a file with the orders of the old shop, to import before the API starts")
 	flag.Parse()
-	if err := run(context.Background(), *file, *address); err != nil {
+	if err := run(context.Background(), *file, *address, *oldOrders); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context, file, address string) error {
+func run(ctx context.Context, file, address, oldOrders string) error {
+	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM) // Run then finishes what it has begun
+	defer stop()
 	db, err := sqlite.Open(ctx, file, nil)
 	if err != nil {
 		return err
@@ -42,6 +50,11 @@ func run(ctx context.Context, file, address string) error {
 	if err != nil {
 		return err
 	}
+	if oldOrders != "" {
+		if err := importOrders(ctx, db, oldOrders); err != nil {
+			return err
+		}
+	}
 	service.Serve(&http.Server{Addr: address, Handler: newAPI(db)})
 	log.Print("the shop listens on ", address)
 	return service.Run(ctx)
@@ -49,8 +62,10 @@ func run(ctx context.Context, file, address string) error {
 
 // newService returns the background work: the relay of the outbox, the projection and retention.
 func newService(ctx context.Context, db *sqlite.Store) (*app.Service, error) {
-	if _, err := db.DB().ExecContext(ctx, salesTable); err != nil {
-		return nil, err
+	for _, table := range []string{salesTable, placedOrdersTable} {
+		if _, err := db.DB().ExecContext(ctx, table); err != nil {
+			return nil, err
+		}
 	}
 	accounts := durable.NewHost(db, accountMachine, &durable.HostOptions{Create: true})
 	service := app.New(db, app.Options{Publisher: rewardCustomers(accounts), Keep: 30 * 24 * time.Hour})

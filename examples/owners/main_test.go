@@ -4,12 +4,14 @@ import (
 	"context"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -21,7 +23,7 @@ func TestRulesOfAnOrder(t *testing.T) {
 		for _, event := range given {
 			order = orderMachine.Apply(order, event)
 		}
-		return orderMachine.Decide(order, command)
+		return orderMachine.Decide(order, Request{Command: command})
 	}
 	book := ItemAdded{Item: "book", Cents: 1999}
 
@@ -40,6 +42,7 @@ func TestRulesOfAnOrder(t *testing.T) {
 // A shop is the running service, as its clients see it.
 type shop struct {
 	t   *testing.T
+	db  *sqlite.Store
 	api http.Handler
 }
 
@@ -54,12 +57,13 @@ func startShop(t *testing.T) shop {
 		stop()
 		assert.NoError(t, <-ended)
 	})
-	return shop{t, newAPI(db)}
+	return shop{t, db, newAPI(db)}
 }
 
 func (s shop) send(method, path, key, body string) *httptest.ResponseRecorder {
 	r := httptest.NewRequestWithContext(s.t.Context(), method, path, strings.NewReader(body))
 	r.Header.Set("Idempotency-Key", key)
+	r.Header.Set("X-User", "ann")
 	w := httptest.NewRecorder()
 	s.api.ServeHTTP(w, r)
 	return w
@@ -71,11 +75,14 @@ func (s shop) post(status int, path, key, body string) {
 	require.Equal(s.t, status, w.Code, w.Body.String())
 }
 
+// times matches the times that are set, which differ in each run.
+var times = regexp.MustCompile(`"At":"2[^"]*",`)
+
 // await waits until a page has its content, because the outbox and the projection work in the background.
 func (s shop) await(path, want string) {
 	s.t.Helper()
 	require.EventuallyWithT(s.t, func(t *assert.CollectT) {
-		assert.JSONEq(t, want, s.send(http.MethodGet, path, "", "").Body.String())
+		assert.JSONEq(t, want, times.ReplaceAllString(s.send(http.MethodGet, path, "", "").Body.String(), ""))
 	}, time.Minute, 10*time.Millisecond)
 }
 
@@ -89,17 +96,18 @@ func TestPaidOrderIsShownRewardedAndCountedOnce(t *testing.T) {
 	s.post(http.StatusNoContent, "/orders/42/remove", "4", `{"Item":"pen"}`) // it changes nothing
 	s.post(http.StatusConflict, "/orders/42/pay", "5", "")
 	s.post(http.StatusNoContent, "/orders/42/place", "6", `{"Customer":"ann"}`)
+	assert.JSONEq(t, `{"order-42":"ann"}`, s.send(http.MethodGet, "/orders", "", "").Body.String(), "without a lag")
 	s.post(http.StatusNoContent, "/orders/42/pay", "7", "")
 	s.post(http.StatusNoContent, "/orders/42/pay", "7", "") // a retry
 	s.post(http.StatusConflict, "/orders/42/pay", "8", "")  // a second payment
 
 	s.await("/orders/42", `{"Status":"paid","Customer":"ann","Items":{"book":1999}}`)
 	s.await("/orders/42/history", `[
-		{"Position":1,"Type":"ItemAdded","Event":{"Item":"book","Cents":1999}},
-		{"Position":2,"Type":"ItemAdded","Event":{"Item":"pen","Cents":250}},
-		{"Position":3,"Type":"ItemRemoved","Event":{"Item":"pen"}},
-		{"Position":4,"Type":"Placed","Event":{"Customer":"ann"}},
-		{"Position":5,"Type":"Paid","Event":{"Items":{"book":1999}}}
+		{"Position":1,"Type":"ItemAdded","Event":{"By":"ann","Item":"book","Cents":1999}},
+		{"Position":2,"Type":"ItemAdded","Event":{"By":"ann","Item":"pen","Cents":250}},
+		{"Position":3,"Type":"ItemRemoved","Event":{"By":"ann","Item":"pen"}},
+		{"Position":4,"Type":"Placed","Event":{"By":"ann","Customer":"ann"}},
+		{"Position":5,"Type":"Paid","Event":{"By":"ann","Items":{"book":1999}}}
 	]`)
 	s.await("/sales", `{"book":1999}`)
 	s.await("/accounts/ann", `{"Points":19}`)
@@ -107,4 +115,36 @@ func TestPaidOrderIsShownRewardedAndCountedOnce(t *testing.T) {
 	s.post(http.StatusConflict, "/accounts/ann/spend", "9", `{"Points":20}`)
 	s.post(http.StatusNoContent, "/accounts/ann/spend", "10", `{"Points":15}`)
 	s.await("/accounts/ann", `{"Points":4}`)
+}
+
+func TestImportedOrderTakesCommands(t *testing.T) {
+	s := startShop(t)
+	for range 2 {
+		require.NoError(t, importOrders(t.Context(), s.db, "old-orders.json"))
+	}
+	s.await("/orders", `{"order-2":"eve"}`)
+	s.await("/sales", `{"lamp":4500}`)
+
+	s.post(http.StatusNoContent, "/orders/2/pay", "1", "")
+	require.NoError(t, importOrders(t.Context(), s.db, "old-orders.json"), "the next start")
+	s.await("/orders", `{}`)
+	s.await("/sales", `{"lamp":4500,"pen":250}`)
+}
+
+func TestErasedOrderStaysErased(t *testing.T) {
+	s := startShop(t)
+	require.NoError(t, importOrders(t.Context(), s.db, "old-orders.json"))
+	_, err := s.db.EraseOwner(t.Context(), durable.EndOwner{Owner: "order-2", Operator: "bob"})
+	require.NoError(t, err)
+	require.NoError(t, importOrders(t.Context(), s.db, "old-orders.json"))
+	s.await("/orders", `{}`)
+}
+
+func TestClientsGetNoInternalTexts(t *testing.T) {
+	s := startShop(t)
+	s.post(http.StatusNoContent, "/orders/42/add", "1", `{"Item":"book","Cents":1999}`)
+	assert.Contains(t, s.send(http.MethodPost, "/orders/42/pay", "2", "").Body.String(), `"detail":"the order is open"`)
+	_, err := s.db.CloseOwner(t.Context(), durable.EndOwner{Owner: "order-42", Operator: "bob", Reason: "fraud"})
+	require.NoError(t, err)
+	assert.Contains(t, s.send(http.MethodPost, "/orders/42/pay", "3", "").Body.String(), `"detail":"no more changes are possible"`)
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"time"
 
 	"github.com/countersign/countersign/durable"
 )
@@ -13,6 +14,18 @@ type (
 	Command any
 	Event   any
 )
+
+// Meta says when something was done, and by whom. Each event embeds it.
+type Meta struct {
+	At time.Time
+	By string
+}
+
+// A Request is a command with the metadata for its events. Decide is pure, so it can't read the clock itself.
+type Request struct {
+	Meta
+	Command Command
+}
 
 // An Order is the state of an owner.
 type Order struct {
@@ -42,17 +55,27 @@ type (
 type (
 	// ItemAdded follows AddItem.
 	ItemAdded struct {
+		Meta
 		Item  string
 		Cents int
 	}
 	// ItemRemoved follows RemoveItem.
-	ItemRemoved struct{ Item string }
+	ItemRemoved struct {
+		Meta
+		Item string
+	}
 	// Placed follows Place.
-	Placed struct{ Customer string }
+	Placed struct {
+		Meta
+		Customer string
+	}
 	// Paid has the items, so that a read model needs no earlier event.
-	Paid struct{ Items map[string]int }
+	Paid struct {
+		Meta
+		Items map[string]int
+	}
 	// Cancelled follows Cancel.
-	Cancelled struct{}
+	Cancelled struct{ Meta }
 )
 
 // An OrderPaid is the payload of the outbox message of the kind orderPaid.
@@ -63,7 +86,7 @@ type OrderPaid struct {
 
 const orderPaid = "order.paid"
 
-var orderMachine = durable.Machine[Order, Command, Event]{
+var orderMachine = durable.Machine[Order, Request, Event]{
 	IDPrefix: "order-",
 	Version:  1,
 	Codecs: []durable.Codec{durable.Types(2, map[string]Event{
@@ -92,9 +115,9 @@ func applyToOrder(o Order, event Event) Order {
 }
 
 // decideOnOrder returns the empty decision for a command that asks for what is so already.
-func decideOnOrder(o Order, command Command) (d durable.Decision[Event], err error) {
+func decideOnOrder(o Order, r Request) (d durable.Decision[Event], err error) {
 	wrongStatus := fmt.Errorf("the order is %s", o.Status)
-	switch c := command.(type) {
+	switch c := r.Command.(type) {
 	case AddItem:
 		switch {
 		case o.Status != "open":
@@ -102,14 +125,14 @@ func decideOnOrder(o Order, command Command) (d durable.Decision[Event], err err
 		case c.Item == "" || c.Cents <= 0:
 			return d, errors.New("an item needs a name and a price")
 		case o.Items[c.Item] != c.Cents:
-			d.Events = []Event{ItemAdded(c)}
+			d.Events = []Event{ItemAdded{r.Meta, c.Item, c.Cents}}
 		}
 	case RemoveItem:
 		switch {
 		case o.Status != "open":
 			return d, wrongStatus
 		case o.Items[c.Item] > 0:
-			d.Events = []Event{ItemRemoved(c)}
+			d.Events = []Event{ItemRemoved{r.Meta, c.Item}}
 		}
 	case Place:
 		switch {
@@ -118,22 +141,22 @@ func decideOnOrder(o Order, command Command) (d durable.Decision[Event], err err
 		case len(o.Items) == 0 || durable.CheckOwner(accountMachine.IDPrefix+c.Customer) != nil || c.Customer == "":
 			return d, errors.New("an order needs an item and a customer")
 		}
-		d.Events = []Event{Placed(c)}
+		d.Events = []Event{Placed{r.Meta, c.Customer}}
 	case Pay:
 		if o.Status != "placed" {
 			return d, wrongStatus
 		}
-		d.Events = []Event{Paid{Items: maps.Clone(o.Items)}}
+		d.Events = []Event{Paid{r.Meta, maps.Clone(o.Items)}}
 		d.Effects = []durable.EffectRequest{{Kind: orderPaid, Payload: OrderPaid{Customer: o.Customer, Cents: o.total()}}}
 	case Cancel:
 		switch {
 		case o.Status == "paid":
 			return d, wrongStatus
 		case o.Status != "cancelled":
-			d.Events = []Event{Cancelled{}}
+			d.Events = []Event{Cancelled{r.Meta}}
 		}
 	default:
-		return d, unknownCommand(command)
+		return d, unknownCommand(r.Command)
 	}
 	return d, nil
 }

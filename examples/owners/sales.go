@@ -13,6 +13,9 @@ const salesTable = "CREATE TABLE IF NOT EXISTS sales (order_id TEXT, item TEXT, 
 // projectSales keeps the read model. It gets each event once, and its rows commit together with its progress.
 func projectSales(ctx context.Context, tx *sqlite.Tx, order string, records []durable.Record) error {
 	if len(records) == 0 { // the order was erased
+		if err := deletePlacedOrder(ctx, tx, order); err != nil { // no command tells the inline read model
+			return err
+		}
 		_, err := tx.SQL.ExecContext(ctx, "DELETE FROM sales WHERE order_id = ?", order)
 		return err
 	}

@@ -153,25 +153,30 @@ func showOrder(ctx context.Context, db durable.Store, orders *orderHost) (page [
 	return page, err
 }
 
-const changesTable = "CREATE TABLE changes (order_id TEXT, position INTEGER)"
+const changesTable = "CREATE TABLE changes (order_id TEXT, position INTEGER, description TEXT)"
 
-func changeOrderWithRows(ctx context.Context, db *sqlite.Store, msg *commandMessage) error {
+func describeChange(event Event) string { return fmt.Sprintf("%T%+v", event, event) }
+
+func changeOrderWithRows(ctx context.Context, db once.Database[*sqlite.Tx], msg *commandMessage) error {
 	message := once.Message{Handler: "change-order", ID: msg.ID, Body: msg.Body, PublishedAt: msg.PublishedAt}
 	_, err := once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
 		orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true})
 		for i, command := range msg.Commands {
 			id := fmt.Sprintf("%s/%s/%d", message.Handler, msg.ID, i) // each command needs an id of its own
-			res, err := orders.Handle(ctx, durable.Grant{Owner: msg.OrderID}, durable.Inbox{ID: id, PublishedNow: true}, command)
+			res, events, err := orders.HandleEvents(ctx, durable.Grant{Owner: msg.OrderID}, durable.Inbox{ID: id, PublishedNow: true}, command)
 			switch {
-			case errors.Is(err, durable.ErrUnchanged), res.Duplicate: // the owner has not changed, so your rows must not
-				continue
+			case errors.Is(err, durable.ErrUnchanged): // a success without events, like a duplicate
 			case durable.RefusesDelivery(err):
 				return false, once.Refuse(err) // rolls back all commands of the message
 			case err != nil:
 				return false, err
 			}
-			if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO changes VALUES (?, ?)", msg.OrderID, res.Through); err != nil {
-				return false, err
+			position := res.Through - uint64(len(events))
+			for _, event := range events {
+				position++
+				if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO changes VALUES (?, ?, ?)", msg.OrderID, position, describeChange(event)); err != nil {
+					return false, err
+				}
 			}
 		}
 		return true, nil

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -16,7 +17,7 @@ import (
 func consumeAsInReadme(t *testing.T, msg *brokerMessage, order Order) {
 	ctx := t.Context()
 
-	// import "github.com/countersign/countersign/once" and ".../countersign/store/sqlite"
+	// import "github.com/countersign/countersign/once", ".../countersign/occurrence" and ".../countersign/store/sqlite"
 	db, err := sqlite.Open(ctx, "shop.db", nil) // or postgres.Open, mongo.Open
 	if err != nil {
 		log.Fatal(err)
@@ -29,8 +30,9 @@ func consumeAsInReadme(t *testing.T, msg *brokerMessage, order Order) {
 			if _, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = ?", order.Item); err != nil {
 				return Confirmation{}, err
 			}
-			_, err := SendInvoice.Record(ctx, tx, Invoice{Order: order.ID}, nil) // a job for a worker, after the commit
-			return Confirmation{Order: order.ID}, err                            // the answer to this delivery and to every later one
+			// a job for a worker, after the commit
+			_, err := SendInvoice.Record(ctx, tx, Invoice{Order: order.ID}, &occurrence.RecordOptions{ID: order.ID})
+			return Confirmation{Order: order.ID}, err // the answer to this delivery and to every later one
 		})
 	switch {
 	case once.AckSafe(err): // handled now or before, or refused for good

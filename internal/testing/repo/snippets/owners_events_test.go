@@ -1,0 +1,107 @@
+package snippets_test
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+func copyToLog(ctx context.Context, log *eventlog.Client, owner string, events []Event) error {
+	for _, event := range events {
+		content, err := orderMachine.Codecs[0].Encode(&event) // {"type":"paid","data":{"Cents":1999}}
+		if err != nil {
+			return err
+		}
+		copied := eventlog.Event{Type: "order-changed", Generation: orderMachine.Version, Source: owner, Content: content}
+		if _, err := log.Append(ctx, copied); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func TestOwnersCopyToTheLog(t *testing.T) {
+	db := openShop(t, changesTable)
+	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: []eventlog.EventType{{ID: "order-changed", Schema: []byte("true")}}})
+	require.NoError(t, err)
+	log := eventlog.NewClient(db, eventlog.Log(europe))
+	for _, owner := range []string{"order-2", "order-2", "order-1"} {
+		require.NoError(t, db.InTx(t.Context(), func(ctx context.Context, tx *sqlite.Tx) error {
+			_, events, err := newOrderHost(tx).HandleEvents(ctx, durable.Grant{Owner: owner}, durable.Inbox{ID: "1"}, Pay{Cents: 1999})
+			require.NoError(t, err)
+			return copyToLog(ctx, log.In(tx), owner, events)
+		}))
+	}
+	var sources []string
+	for e, err := range log.Events(t.Context(), 0, eventlog.Filter{}) {
+		require.NoError(t, err)
+		var event Event
+		require.NoError(t, orderMachine.Codecs[0].Decode(e.Content, &event))
+		assert.Equal(t, Paid{Cents: 1999}, event)
+		sources = append(sources, e.Source)
+	}
+	assert.Equal(t, []string{"order-2", "order-1"}, sources)
+}
+
+func TestOwnersImport(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	orders := newOrderHost(db)
+	for range 2 {
+		history := []Event{Added{Item: "book"}, Paid{Cents: 1999}} // the whole stream, read from your old store
+		err := orders.Import(ctx, "order-42", history)
+		require.NoError(t, err)
+	}
+	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
+	assert.Equal(t, "reject", deliverCommand(ctx, orders, newCommandMessage("message-1", time.Now(), Pay{})))
+}
+
+func TestOwnersWithACodecOfTheirOwn(t *testing.T) {
+	type refunded struct{ cents int } // in your domain
+	type storedRefund struct{ Cents int }
+
+	stored := durable.Types(2, map[string]Event{"paid": Paid{}, "refunded": storedRefund{}})
+	codec := durable.Codec{
+		Version: stored.Version,
+		Encode: func(v any) ([]byte, error) {
+			if event, isEvent := v.(*Event); isEvent { // otherwise v is a payload or a checkpoint
+				if e, ok := (*event).(refunded); ok {
+					v = new(Event(storedRefund{Cents: e.cents}))
+				}
+			}
+			return stored.Encode(v)
+		},
+		Decode: func(data []byte, into any) error {
+			err := stored.Decode(data, into)
+			if event, isEvent := into.(*Event); isEvent {
+				if e, ok := (*event).(storedRefund); ok {
+					*event = refunded{cents: e.Cents}
+				}
+			}
+			return err
+		},
+	}
+
+	machine := orderMachine
+	machine.Codecs = []durable.Codec{codec}
+	machine.Decide = func(_ OrderState, c Command) (durable.Decision[Event], error) {
+		return durable.Decision[Event]{Events: []Event{c}, Effects: []durable.EffectRequest{{Kind: "mail", Payload: Pay{}}}}, nil
+	}
+	db := countersigntest.Memory(t).Open()
+	host := durable.NewHost(db, machine, &durable.HostOptions{Create: true})
+	for i, event := range []Event{Paid{Cents: 7}, refunded{cents: 5}} {
+		_, events, err := host.HandleEvents(t.Context(), durable.Grant{Owner: "order-42"}, durable.Inbox{ID: fmt.Sprint(i)}, event)
+		require.NoError(t, err)
+		assert.Equal(t, []Event{event}, events)
+	}
+	countersigntest.Effects[json.RawMessage](t, db, "order-42", "mail", 2)
+}
