@@ -156,7 +156,13 @@ func haveSameType(a, b reflect.Value) bool { return a.IsValid() && b.IsValid() &
 
 // isIdentical reports whether a value has come back exactly, which saves encoding it again.
 func isIdentical(sent, back reflect.Value) bool {
-	return back.IsValid() && reflect.DeepEqual(sent.Interface(), back.Interface())
+	if !back.IsValid() {
+		return false
+	}
+	if sent.CanAddr() && back.CanAddr() { // Interface would copy the values
+		sent, back = sent.Addr(), back.Addr()
+	}
+	return reflect.DeepEqual(sent.Interface(), back.Interface())
 }
 
 // asTime returns the time in v, unless v is something else or an unexported field.
