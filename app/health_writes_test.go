@@ -64,6 +64,7 @@ func TestAlertsWhileWritesFail(t *testing.T) {
 				assert.NotContains(t, response.Body.String(), secret.Error())
 				assert.Equal(t, c.problems == `[]`, response.Code == http.StatusOK)
 				assert.Equal(t, http.StatusOK, statusOf(t, service.Health()))
+				assert.Equal(t, http.StatusOK, statusOf(t, service.Monitor.Handler(observe.Limits{})), "the probe without app")
 
 				failing.err.Store(nil)
 				time.Sleep(untilNextWrite)

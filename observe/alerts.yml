@@ -192,7 +192,16 @@ groups:
             It has not come again, or nobody has found out whether its effect has happened. Look whether the gate runs, and whether the
             broker still has the message. `countersign status` shows how many there are.
 
-      # A final refusal, such as a declined card, has no alert, because nobody can do anything about it. The gauge is missing while
+      - alert: CountersignDeliveriesRefused
+        expr: min by (job, gate, reason) (countersign_messages_refused_age_seconds) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.gate }} has refused messages in the last hour, the latest as {{ $labels.reason }}"
+          description: >-
+            They had the key of another message, were too old, or were malformed, so no handler has seen them. `countersign list` has
+            them with their reasons. Correct the sender, and let it send them again. The alert ends an hour after the last refusal.
+
+      # A handler's own refusal, such as a declined card, has no alert, because nobody has to act. The gauge is missing while
       # it is 0, so delta() would not see its first rise.
       - alert: CountersignMessagesGivenUp
         expr: >-

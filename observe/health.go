@@ -17,7 +17,9 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// Limits say when a store that answers is unhealthy all the same. The zero Limits ask only whether it answers and can write.
+// Limits say when a store that answers is unhealthy all the same. The zero Limits ask only whether it answers,
+// which suits a readiness probe. Any other Limits also ask whether it can write.
+//
 // An age counts from the moment when the work could first have run, by the store's clock. That of a job that keeps failing counts
 // from its first failure. A job that waits for a rate limit ages like any other, unless it waits only for its own key of a named limit.
 type Limits struct {
@@ -31,13 +33,11 @@ type Limits struct {
 	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
 	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of new_jobs, a dead letter that can be
 	// replayed, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a gate has given up a message
-	// that can be reopened. A final refusal, such as a declined card, does not count.
+	// that can be reopened, and after a message was refused for its key, its age or its form, so that it has reached no
+	// handler. A handler's own refusal, such as a declined card, does not count.
 	// Flows with unread signals or a warning are only counted.
 	Stuck bool
 }
-
-// failureShownFor is how long a message that can be reopened makes a store unhealthy. The operator may choose to leave it.
-const failureShownFor = time.Hour
 
 func (l Limits) withDefaults() Limits {
 	if l.Age == 0 && l.JobAge > 0 && l.EffectAge > 0 {
@@ -48,7 +48,7 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// health is the body of a response. It has no names and no texts of errors, because they could have personal data.
+// health is the body of a response. It has no ids and no texts of errors, because they could have personal data.
 type health struct {
 	Healthy  bool       `json:"healthy"`
 	Problems []string   `json:"problems"`
@@ -116,14 +116,16 @@ type waiting struct {
 	} `json:"new_jobs,omitzero"`
 
 	jobAges    map[string]float64 // the seconds of the oldest job for each cause of a wait
-	hasFailure bool               // within failureShownFor
+	hasFailure bool               // within backlog.AlarmPeriod
+	refusals   []string           // a problem for each consumer
 }
 
-// Handler returns a handler for health checks. It answers 200 if the store answers, has no [Status].WriteError, and everything is within
-// the limits. Otherwise it answers 503. The body is JSON with the problems, and with how much waits.
+// Handler returns a handler for health checks. It answers 200 if the store answers, and everything is within the
+// limits. Otherwise it answers 503. Unless the limits are zero, a [Status].WriteError is a problem too. The body is JSON
+// with the problems, and with how much waits.
 //
 // It reads the store no more often than the monitor's interval allows, and answers after a second at the latest. The body has
-// only numbers, but show it to your own network only.
+// only numbers and the names of consumers, but show it to your own network only.
 func (m *Monitor) Handler(l Limits) http.Handler {
 	l = l.withDefaults()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -134,7 +136,9 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 		} else {
 			h.ReadAt = &status.ReadAt
 			h.waiting = status.sum(status.Now())
-			h.checkWrites(status.WriteError)
+			if l != (Limits{}) { // a readiness probe must leave the processes in service, because they can still read
+				h.checkWrites(status.WriteError)
+			}
 			h.check(l)
 		}
 		h.Healthy = len(h.Problems) == 0
@@ -176,6 +180,9 @@ func (h *health) check(l Limits) {
 	}
 	if l.Stuck && h.hasFailure {
 		h.Problems = append(h.Problems, "a delivery was given up in the last hour, and can be reopened")
+	}
+	if l.Stuck {
+		h.Problems = append(h.Problems, h.refusals...)
 	}
 }
 
@@ -237,7 +244,10 @@ func (s Status) sum(now time.Time) *waiting {
 
 func (w *waiting) add(p backlog.Place, now time.Time) {
 	age := Age(now, p.Since)
-	w.hasFailure = w.hasFailure || !p.FailedAt.IsZero() && now.Sub(p.FailedAt) < failureShownFor
+	w.hasFailure = w.hasFailure || !p.GivenUpAt.IsZero() && now.Sub(p.GivenUpAt) < backlog.AlarmPeriod
+	if alarm := p.RefusalAlarm(now); alarm != "" {
+		w.refusals = append(w.refusals, alarm)
+	}
 	switch p.Kind {
 	case ops.TriggerPlace:
 		w.addJobs(p, age)

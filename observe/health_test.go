@@ -3,6 +3,7 @@ package observe_test
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -48,7 +49,7 @@ func TestEachLimitCoversItsKinds(t *testing.T) {
 			{JobAge: time.Hour, EffectAge: long}:               "job tick",
 			{JobAge: time.Hour, EffectAge: time.Hour, Age: -1}: "job tick effect",
 			{JobAge: -1, EffectAge: long, Age: time.Hour}:      "event message erasure",
-			{Stuck: true}: "need",
+			{Stuck: true}: "need was",
 		} {
 			code, body := get(t, m.Handler(limits))
 			var h struct{ Problems []string }
@@ -64,16 +65,39 @@ func TestEachLimitCoversItsKinds(t *testing.T) {
 	})
 }
 
-func TestFinalRefusalIsHealthy(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		database := countersigntest.Memory(t)
-		db := database.Open()
-		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:1", Delivery: "d", Malformed: "no amount"})
-		require.NoError(t, err)
-		code, body := get(t, observe.New(db, observe.Options{}).Handler(observe.Limits{Stuck: true}))
-		assert.Equal(t, http.StatusOK, code)
-		assert.Contains(t, body, `"refused":1`)
-	})
+func TestOnlyARefusalBeforeTheHandlerIsUnhealthy(t *testing.T) {
+	for _, why := range []ack.Refusal{ack.Conflict, ack.RetentionGap, ack.Malformed} {
+		for _, old := range []int{0, 5_000} {
+			synctest.Test(t, func(t *testing.T) {
+				database := countersigntest.Memory(t)
+				db := database.Open()
+				refuse := func(key string, why ack.Refusal) {
+					_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: key, Delivery: "d", Malformed: "of ann", Refusal: why})
+					require.NoError(t, err)
+				}
+				expect := func(want int) string {
+					code, body := get(t, observe.New(database.Open(), observe.Options{}).Handler(observe.Limits{Stuck: true}))
+					assert.Equal(t, want, code, "%s after %d old refusals: %s", why, old, body)
+					return body
+				}
+				for n := range old {
+					refuse(fmt.Sprint("orders:", n), why)
+				}
+				database.Advance(time.Hour)
+				incident.GiveUp(t, db, "pay:declined", incident.Declined)
+				refuse("pay:failed", ack.Exhausted)
+				expect(http.StatusOK)
+
+				refuse("orders:ann", why)
+				database.Advance(59 * time.Minute)
+				body := expect(http.StatusServiceUnavailable)
+				assert.Regexp(t, "the consumer orders: .*"+string(why), body)
+				assert.NotContains(t, body, "ann")
+				database.Advance(time.Minute)
+				expect(http.StatusOK)
+			})
+		}
+	}
 }
 
 // The operator may choose not to reopen it, so it must not keep the store unhealthy until it is pruned.

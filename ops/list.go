@@ -39,8 +39,9 @@ func States(kind string) []string { return list.States(kind) }
 //   - with the Kind "job", also the jobs and flows that wait for a decision about a call. Without a Kind, the list has those calls;
 //   - deliveries whose outcome is unknown, that have had their effect but must come again to be acknowledged, and unfinished ones whose
 //     messages have stopped coming;
-//   - deliveries that were given up or refused, if they can be reopened or replayed. The states "terminal_failure" and "refused" also
-//     have the final ones;
+//   - deliveries that were refused before they reached a handler, for their key, their age or their form;
+//   - other deliveries that were given up or refused, if they can be reopened or replayed. The states
+//     "terminal_failure" and "refused" also have the final ones;
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;
 //   - schedules that record no jobs because of an error.
 //

@@ -212,7 +212,7 @@ func TestListsOfOtherKinds(t *testing.T) {
 			{Kind: "partition", Name: "observer 1"}:           {"partition/shop/eu/log/observer%201/a%20b%2F1"},
 			{Kind: "partition", State: "quarantined"}:         nil,
 			{Kind: "delivery", State: "refused"}:              {"delivery/pay:bad", "delivery/ship:bad"},
-			{Kind: "delivery", Name: "pay"}:                   nil, // its refusal is final
+			{Kind: "delivery", Name: "pay"}:                   {"delivery/pay:bad"},
 			{Kind: "delivery", State: "refused", Name: "pay"}: {"delivery/pay:bad"},
 			{Kind: "delivery", State: "waiting"}:              nil,
 			{Kind: "delivery", State: "running"}:              {"delivery/pay:slow"},

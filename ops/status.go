@@ -55,6 +55,9 @@ type Backlog struct {
 
 	Abandoned   int `json:"abandoned,omitzero"`
 	DeadLetters int `json:"dead_letters,omitzero"`
+
+	// Refusals has a line for each consumer whose [Place].RefusedAt is in the last hour, with its name and the reason.
+	Refusals string `json:"refusals,omitzero"`
 }
 
 // Status returns what waits, since when, and what needs somebody. It needs no runner, and writes nothing. [ReadProcesses] tells who
@@ -76,7 +79,11 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 	slices.SortStableFunc(places, func(a, b backlog.Place) int { return cmp.Compare(statusOrder[a.Kind], statusOrder[b.Kind]) })
 	all := []Backlog{}
 	for _, p := range places {
-		if b := backlogOf(Place(p)); !b.isIdle() {
+		b := backlogOf(Place(p))
+		if p.Kind == GatePlace {
+			b.Refusals = strings.Join(report.RefusalAlarms, "\n")
+		}
+		if !b.isIdle() {
 			all = append(all, b)
 		}
 	}
@@ -152,5 +159,5 @@ func backlogOf(p Place) Backlog {
 }
 
 func (b Backlog) isIdle() bool {
-	return b.Waiting+b.Backlog+b.Running+b.Stuck == 0 && b.Since.IsZero() && b.Note == ""
+	return b.Waiting+b.Backlog+b.Running+b.Stuck == 0 && b.Since.IsZero() && b.Note == "" && b.Refusals == ""
 }

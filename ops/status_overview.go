@@ -7,8 +7,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/store"
 )
 
@@ -26,7 +28,7 @@ const (
 
 const (
 	defaultMaxAge = 10 * time.Minute
-	recentFailure = 24 * time.Hour
+	recentFailure = deadletter.RefusalShownFor
 )
 
 // An Overview has the places where work can wait.
@@ -56,7 +58,7 @@ type Place struct {
 
 	Since    time.Time           `json:"since,omitzero"`     // when the oldest work could first have run; zero if none could
 	Oldest   countersign.Subject `json:"oldest,omitzero"`    // that work, if it has a subject
-	FailedAt time.Time           `json:"failed_at,omitzero"` // of the latest of Reopenable
+	FailedAt time.Time           `json:"failed_at,omitzero"` // the later of GivenUpAt and RefusedAt
 	Next     time.Time           `json:"next,omitzero"`      // when the first of Later is due, or the first tick that is not recorded
 	Paused   bool                `json:"paused,omitzero"`
 	Note     string              `json:"note,omitzero"`  // what is wrong, as far as the store knows
@@ -108,6 +110,14 @@ type Place struct {
 	Replayable  int `json:"replayable,omitzero"`   // of a gate's Stuck, the messages whose dead letters await a replay. They are also among Refused
 	Reopenable  int `json:"reopenable,omitzero"`   // of Failed, the messages that have used up their attempts, and that [Retry] can reopen
 
+	GivenUpAt time.Time `json:"given_up_at,omitzero"` // of the latest of Reopenable
+
+	// RefusedAt is when a gate or a consumer last refused a message that has reached no handler, and Refusal is why:
+	// [ack.Conflict], [ack.RetentionGap] or [ack.Malformed]. A handler's own refusal does not count. With AtLeast, the
+	// time can be a minute too early, and the message can have been handled or erased since.
+	RefusedAt time.Time   `json:"refused_at,omitzero"`
+	Refusal   ack.Refusal `json:"refusal,omitzero"`
+
 	// NoteWithoutCounts has the clauses of Note that still hold for a sum of several places.
 	NoteWithoutCounts string `json:"-"`
 }
@@ -153,9 +163,9 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 }
 
 // NeedsAttention returns the places that need somebody, in this order: those with work that is stuck, with work that has waited longer
-// than maxAge, with work that fails and is tried again, with flows that have unread signals or a warning or with a message that was given up
-// in the last 24 hours and can be reopened, and those that are paused. Within each group, the oldest work is first. A maxAge of 0 is 10
-// minutes. A final refusal, with nothing to replay or reopen, needs nobody.
+// than maxAge, with work that fails and is tried again, with flows that have unread signals or a warning or with a
+// [Place].FailedAt in the last 24 hours, and those that are paused. Within each group, the oldest work is first. A
+// maxAge of 0 is 10 minutes. A handler's own refusal, such as a declined card, needs nobody.
 func (o Overview) NeedsAttention(maxAge time.Duration) []Place {
 	maxAge = cmp.Or(maxAge, defaultMaxAge)
 	var stuck, late, failing, failed, paused []Place

@@ -37,7 +37,7 @@ func TestNeedsAttentionPutsTheMostUrgentFirst(t *testing.T) {
 	assert.Len(t, o.NeedsAttention(2*time.Hour), 3)
 }
 
-// List finds what status counts as stuck or as to be reopened, and Show knows the oldest item of each place.
+// List finds what status counts as stuck, refused or to be reopened, and Show knows the oldest item of each place.
 func TestListFindsWhatStatusCounts(t *testing.T) {
 	database := countersigntest.Memory(t)
 	db := database.Open()
@@ -45,7 +45,7 @@ func TestListFindsWhatStatusCounts(t *testing.T) {
 	require.NoError(t, err)
 	want := map[string]int{}
 	for _, p := range places {
-		if n := p.Stuck + p.Reopenable; n > 0 {
+		if n := p.Stuck + p.Reopenable + p.Refused; n > 0 {
 			want[p.Name] += n
 		}
 		if p.Oldest != "" {

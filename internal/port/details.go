@@ -26,6 +26,8 @@ type Detail struct {
 	HasRunner bool                // of an observer: a runner has a lease that has not ended
 	IsCut     bool                // there is more than was counted
 
+	Cursor uint64 // of an observer: the number of its next event
+
 	Held, HeldLater int // of a trigger: its held jobs, and how many of them are among Later
 
 	// ByWait has the waiting jobs of a trigger, by the reason of their wait.

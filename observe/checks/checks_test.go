@@ -156,6 +156,8 @@ func TestAlerts(t *testing.T) {
 			switch {
 			case strings.HasSuffix(metric, "_oldest_age_seconds"): // the limit of ops.Overview.NeedsAttention
 				assert.Regexp(t, `^max by \([^)]*\) \(`+metric+`\) > 600$`, alerts[metric], metric)
+			case metric == "countersign_messages_refused_age_seconds": // the period of the health check
+				assert.Contains(t, alerts[metric], "< 3600")
 			case metric == "countersign_messages_given_up", metric == "countersign_messages_refused": // they count final refusals too
 				assert.Empty(t, alerts[metric], metric)
 			case regexp.MustCompile("_(quarantined|held|deadlocked|unread|parked|failing|stuck|unknown_outcome|reopenable|refused)$").MatchString(metric):

@@ -111,6 +111,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 	g.messagesUnknown = count("countersign.messages.unknown_outcome", "{message}", "Messages of which nobody knows whether their effect has happened.")
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")
+	g.refusedAge = age("countersign.messages.refused_age", "How long ago a consumer last refused a message that has reached no handler.")
 	g.storage = newStorageGauges(count, age)
 	g.limits = newLimitGauges(count)
 	if err := errors.Join(failures...); err != nil {
@@ -124,6 +125,8 @@ type gauges struct {
 	monitor *observe.Monitor
 
 	up, writesFailing, total, atLeast, jobsByReason, messagesUnknown, messagesGivenUp, messagesRefused metric.Int64Observable
+
+	refusedAge metric.Float64Observable
 
 	ofPlaces map[string]placeGauges // by the kind of place
 	storage  storageGauges
@@ -286,6 +289,11 @@ func (g *gauges) observeSeries(o metric.Observer, series placeSeries, places []o
 		}
 	}
 	o.ObserveFloat64(of.age, oldest.Seconds(), with)
+	latest := slices.MaxFunc(places, func(a, b ops.Place) int { return a.RefusedAt.Compare(b.RefusedAt) })
+	if !latest.RefusedAt.IsZero() {
+		reason := metric.WithAttributes(attribute.String("reason", string(latest.Refusal)))
+		o.ObserveFloat64(g.refusedAge, observe.Age(now, latest.RefusedAt), with, reason)
+	}
 	for reason, count := range byReason {
 		if count > 0 {
 			o.ObserveInt64(g.jobsByReason, count, with, metric.WithAttributes(attribute.String("reason", reason)))

@@ -73,6 +73,7 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 		return false, err
 	}
 	c.printTotals(all)
+	c.printRefusals(all)
 	c.printReasons(all)
 	c.printWaits(all)
 	if err := c.printFlowProblems(ctx, all); err != nil {

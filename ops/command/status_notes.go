@@ -40,6 +40,20 @@ func noteCell(b ops.Backlog, now time.Time) string {
 	return strings.Join(clauses, "; ")
 }
 
+// printRefusals prints which consumers have lately refused messages that no handler has seen.
+func (c *call) printRefusals(all []ops.Backlog) {
+	for _, b := range all {
+		if b.Refusals == "" {
+			continue
+		}
+		fmt.Fprintln(c.out)
+		for line := range strings.SplitSeq(b.Refusals, "\n") {
+			fmt.Fprintln(c.out, clean(line))
+		}
+		fmt.Fprintf(c.out, "to see the new ones:\n  %s\n", c.line("list", "-state", "refused", "-since", "1h", "calls"))
+	}
+}
+
 // printReasons prints the waiting jobs by reason, under the names that list takes for -state. If all are due or held, the table has said
 // it already.
 func (c *call) printReasons(all []ops.Backlog) {

@@ -2,6 +2,7 @@ package command_test
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -91,4 +92,23 @@ func TestStatusAsksForNoAttentionAfterAFinalRefusal(t *testing.T) {
 
 	incident.GiveUp(t, db, "pay:outage", incident.Exhausted)
 	assert.Contains(t, s.run(0, "status"), "1 needs attention", "although nothing is stuck")
+}
+
+func TestStatusLeadsToANewRefusalAmongOldOnes(t *testing.T) {
+	clock := &stillClock{time.Now().Add(-2 * time.Hour)}
+	s, db := newServerAt(t, clock)
+	refuse := func(key string) {
+		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: key, Delivery: "d", Malformed: "no", Refusal: ack.Conflict})
+		require.NoError(t, err)
+	}
+	for n := range 5_000 {
+		refuse(fmt.Sprint("mails:", n))
+	}
+	*clock = stillClock{time.Now()}
+	assert.NotContains(t, s.run(0, "status"), "in the last hour")
+
+	refuse("orders:7")
+	const list = "list -state refused -since 1h calls"
+	assert.Contains(t, s.run(0, "status"), "by the consumer orders: its key belongs to another message (conflict)\nto see the new ones:\n  shopctl "+list)
+	assert.Contains(t, s.run(0, list), "delivery/orders:7")
 }

@@ -2,8 +2,10 @@ package console_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
@@ -15,7 +17,7 @@ func TestOnlyARefusalWithARemedyIsAProblem(t *testing.T) {
 	db := memory.New()
 	ann := newClient(t, db, "ann")
 	incident.GiveUp(t, db, "pay:declined", incident.Declined)
-	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:malformed", Delivery: "d", Malformed: "no amount"})
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:failed", Delivery: "d", Malformed: "no amount", Refusal: ack.Exhausted})
 	require.NoError(t, err)
 	assert.NotContains(t, ann.get("").text(), "problem needs attention")
 	assert.Contains(t, ann.get("").text(), "2 refused or given up")
@@ -30,4 +32,20 @@ func TestOnlyARefusalWithARemedyIsAProblem(t *testing.T) {
 	_, err = ops.Do(t.Context(), db, ops.Decision{Action: ops.Retry, Subject: "delivery/pay:outage", Operator: "ann", Reason: "the bank is back"})
 	require.NoError(t, err)
 	assert.NotContains(t, ann.get("").text(), "problem needs attention")
+}
+
+func TestRefusalBeforeTheHandlerIsAProblemForADay(t *testing.T) {
+	database := countersigntest.Memory(t)
+	db := database.Open()
+	ann := newClient(t, db, "ann")
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:7", Delivery: "d", Malformed: "a private text", Refusal: ack.Conflict})
+	require.NoError(t, err)
+	assert.Contains(t, ann.get("").text(), "1 problem needs attention")
+	assert.Contains(t, ann.get("").text(), "its key belongs to another message")
+	assert.Contains(t, ann.get("").click("See all refused").text(), "orders:7")
+	assert.NotContains(t, ann.as("blind").get("").html, "a private text")
+
+	database.Advance(24 * time.Hour)
+	assert.NotContains(t, ann.get("").text(), "problem needs attention")
+	assert.Contains(t, ann.get("?page=list").text(), "orders:7")
 }

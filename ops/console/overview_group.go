@@ -87,6 +87,10 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 	g.Next = earlier(g.Next, p.Next)
 	g.RetryAt = earlier(g.RetryAt, p.RetryAt)
 	g.FailingSince = earlier(g.FailingSince, p.FailingSince)
+	if p.RefusedAt.After(g.RefusedAt) {
+		g.RefusedAt = p.RefusedAt
+		g.Refusal = p.Refusal
+	}
 	if isEarlier(p.Since, g.Since) {
 		g.Since = p.Since
 		g.Oldest = p.Oldest

@@ -100,6 +100,10 @@ type Place struct {
 	Replayable  int
 	Reopenable  int
 
+	GivenUpAt time.Time
+	RefusedAt time.Time
+	Refusal   ack.Refusal
+
 	NoteWithoutCounts string
 }
 
@@ -111,6 +115,8 @@ type Report struct {
 
 	// Deliveries is the sum of all gates.
 	Deliveries Place
+	// RefusalAlarms has the [Place.RefusalAlarm] of each gate that has one.
+	RefusalAlarms []string
 
 	// What the store has returned.
 	Jobs      []Jobs

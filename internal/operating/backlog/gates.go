@@ -3,6 +3,7 @@ package backlog
 import (
 	"context"
 	"maps"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -92,8 +93,12 @@ func (r *reader) readGates(ctx context.Context) error {
 	gates.sum.addUnlisted(counts)
 	r.report.Messages = counts
 	r.report.Deliveries = gates.sum.place(gates.isCut)
-	for _, t := range gates.byScope {
-		r.add(t.place(gates.isCut))
+	for _, scope := range slices.Sorted(maps.Keys(gates.byScope)) {
+		p := gates.byScope[scope].place(gates.isCut)
+		r.add(p)
+		if alarm := p.RefusalAlarm(r.report.Now); alarm != "" {
+			r.report.RefusalAlarms = append(r.report.RefusalAlarms, alarm)
+		}
 	}
 	return nil
 }
@@ -184,7 +189,7 @@ func (t *gateTally) addRecord(r ack.Record) {
 		t.givenUp++
 		if AwaitsReopening(r) {
 			t.Reopenable++
-			t.FailedAt = latest(t.FailedAt, r.ReceivedAt, r.ReservedAt)
+			t.GivenUpAt = latest(t.GivenUpAt, r.ReceivedAt, r.ReservedAt)
 		}
 	case hasUnknownOutcome(r):
 		t.unknown++
@@ -211,6 +216,7 @@ func (t *gateTally) place(isCut bool) Place {
 	p.Stuck = t.unknown + t.silent + t.poisoned + t.replayable
 	p.Replayable = t.replayable
 	p.Failed = t.givenUp + t.Refused
+	p.FailedAt = latest(t.GivenUpAt, t.RefusedAt)
 	p.Failing = t.failing
 	p.DeadLetters = t.letters
 	p.AtLeast = isCut

@@ -115,33 +115,3 @@ func countDead(reviews deadletter.Reviews, now time.Time) (n int) {
 	}
 	return n
 }
-
-// readRefusals counts the refused deliveries whose messages are not handled.
-func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates *gateTallies) error {
-	req := ack.ListRefusedDeliveries{Limit: ack.MaxPageLimit}
-	count := 0
-	for range mostPages {
-		page, err := ask(ctx, r, func(ctx context.Context) (ack.RefusedPage, error) { return lister.ListRefusedDeliveries(ctx, req) })
-		if err != nil {
-			return err
-		}
-		for _, d := range page.Deliveries {
-			if !d.HandledAt.IsZero() {
-				if r.options.IdleGates {
-					gates.of(d.Key)
-				}
-				continue
-			}
-			count++
-			for _, t := range gates.of(d.Key) {
-				t.Refused++
-			}
-		}
-		req.After = page.Next
-		if req.After == "" || count >= ack.MaxPageLimit {
-			break
-		}
-	}
-	gates.isCut = gates.isCut || req.After != ""
-	return nil
-}

@@ -61,7 +61,21 @@ type Store interface {
 
 	// FindFailures returns failing messages by their ID.
 	FindFailures(ctx context.Context, m Match) ([]Failure, error)
+
+	// ListLatestRefusals returns a page of the consumers' latest refusals, in no useful order. The page has no Name.
+	ListLatestRefusals(ctx context.Context, p Page) (refusals []LatestRefusal, next string, err error)
 }
+
+// A LatestRefusal says when a consumer last refused a message that has reached no handler. It has nothing of the
+// message, so no erasure needs to find it. Its JSON is stored format.
+type LatestRefusal struct {
+	Consumer string    `json:"consumer"` // the part of the ledger's key before the first colon
+	Refusal  string    `json:"refusal"`  // an ack.Refusal
+	At       time.Time `json:"at"`       // up to a minute too early
+}
+
+// RefusalShownFor is how long the overview shows a consumer's latest refusal as a problem.
+const RefusalShownFor = 24 * time.Hour
 
 // ErrDamaged is the cause of an error about the content of a letter.
 var ErrDamaged = errors.New("its parts are not what was stored")

@@ -55,5 +55,5 @@ func (f *filler) addGates() {
 	f.after(Duration, func() {
 		f.check(f.db.AdmitDelivery(f.ctx, ack.AdmitDelivery{Key: "refusing:1", Delivery: "d", Malformed: "no amount"}))
 	})
-	f.expect(ops.Place{Kind: ops.GatePlace, Name: "refusing", Failed: 1, Refused: 1, Note: "1 delivery was refused"})
+	f.expect(ops.Place{Kind: ops.GatePlace, Name: "refusing", Failed: 1, Refused: 1, FailedAt: f.at(Duration), RefusedAt: f.at(Duration), Refusal: ack.Malformed, Note: "1 delivery was refused"})
 }

@@ -56,6 +56,8 @@ func Lines(places []ops.Place) []string {
 	for i, p := range places {
 		p.Since = p.Since.UTC()
 		p.FailedAt = p.FailedAt.UTC()
+		p.GivenUpAt = p.GivenUpAt.UTC()
+		p.RefusedAt = p.RefusedAt.UTC()
 		p.Next = p.Next.UTC()
 		p.FailingSince = p.FailingSince.UTC()
 		p.RetryAt = p.RetryAt.UTC()

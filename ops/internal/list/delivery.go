@@ -43,10 +43,7 @@ func deliveryParts(_ context.Context, v *record.View, f model.Filter) (all []par
 	if f.State == "" || f.State == record.StateWaiting || f.State == record.StateFailing {
 		all = append(all, failingMessages(v, f))
 	}
-	if f.State == "" {
-		all = append(all, refusedDeliveries(v, f).without(isFinalRefusal))
-	}
-	if f.State == record.StateRefused {
+	if f.State == "" || f.State == record.StateRefused {
 		all = append(all, refusedDeliveries(v, f))
 	}
 	if hasRows && (f.State == "" || f.State == record.StateWaiting) {
@@ -125,9 +122,10 @@ func waitingDeliveries(v *record.View, f model.Filter, isListed func(ack.Record)
 	}}
 }
 
-// isFinalRefusal reports whether a refused delivery has no dead letter that can be replayed, or is being replayed.
-func isFinalRefusal(i model.Item) bool {
-	return i.State == record.StateRefused && !slices.Contains(i.Actions, model.Replay)
+// needsAttention reports whether a refused delivery has reached no handler, or has a dead letter that can be replayed or
+// is being replayed.
+func needsAttention(d ack.RefusedDelivery, i model.Item) bool {
+	return backlog.IsRefusedUnseen(d.Refusal) || i.State != record.StateRefused || slices.Contains(i.Actions, model.Replay)
 }
 
 func refusedDeliveries(v *record.View, f model.Filter) part {
@@ -136,7 +134,9 @@ func refusedDeliveries(v *record.View, f model.Filter) part {
 		if err != nil {
 			return nil, "", err
 		}
-		items, err := v.RefusedItems(ctx, page.Deliveries)
+		items, err := v.RefusedItems(ctx, page.Deliveries, func(d ack.RefusedDelivery, i model.Item) bool {
+			return f.State == record.StateRefused || needsAttention(d, i)
+		})
 		return keepMatching(f, items), endOfGate(f, page.Next), err
 	}}
 }

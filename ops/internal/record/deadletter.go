@@ -101,7 +101,8 @@ func (v *View) LetterItems(ctx context.Context, keys []string) (items []model.It
 }
 
 // RefusedItems returns an item for each refusal whose message is not handled, with the letters of its key.
-func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) (items []model.Item, err error) {
+// It leaves out those that isListed rejects.
+func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery, isListed func(ack.RefusedDelivery, model.Item) bool) (items []model.Item, err error) {
 	refused = slices.DeleteFunc(slices.Clone(refused), isHandled)
 	var keys []string
 	for _, d := range refused {
@@ -113,7 +114,9 @@ func (v *View) RefusedItems(ctx context.Context, refused []ack.RefusedDelivery) 
 		if reviews := byKey[d.Key]; reviews != nil {
 			addLetter(&i, letterItem(reviews))
 		}
-		items = append(items, i)
+		if isListed(d, i) {
+			items = append(items, i)
+		}
 	}
 	return items, err
 }

@@ -93,6 +93,7 @@ func (e *Events) readBacklogs(ctx context.Context) ([]*observerBacklog, error) {
 	for i, o := range observers {
 		b := &observerBacklog{row: o, sequence: byName[o.State.Key.Sequence]}
 		b.status = eventlog.ObserverStatus{Key: o.State.Key, Holder: o.State.Holder, Lag: max(b.sequence.Next, o.Cursor()) - o.Cursor()}
+		b.detail.Cursor = o.Cursor()
 		if b.readsFeed() { // only readers give numbers to owners, so the feed does not grow while all of them are dead
 			b.status.Lag += uint64(moved.Found.Len()) //nolint:gosec // it is a length
 			b.detail.IsCut = moved.Found.Len() == countedMoves

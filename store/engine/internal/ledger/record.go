@@ -220,5 +220,5 @@ func executeBatch(ctx context.Context, tx driver.Tx, c *Cache, calls *callBatch,
 	if err != nil {
 		return err
 	}
-	return tx.Write(ctx, created.Write, changed.Write, retained.Write, labels.Put())
+	return tx.Write(ctx, slices.Concat([]driver.Write{created.Write, changed.Write}, retained, []driver.Write{labels.Put()})...)
 }

@@ -21,13 +21,13 @@ var (
 	refusedOf    = table.NewQuery(schema.RefusedTable, "message_key", "delivery")
 )
 
-// storeRefused keeps deliveries that were not admitted, and adds their labels.
-func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, labels *schema.LabelRows, now time.Time) (*table.Write[schema.RefusedRow], error) {
+// storeRefused returns the writes that keep deliveries that were not admitted, and adds their labels.
+func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, labels *schema.LabelRows, now time.Time) ([]driver.Write, error) {
+	if len(refused) == 0 {
+		return nil, nil
+	}
 	known := table.Find(refusedByID)
 	retained := table.Put(schema.RefusedTable)
-	if len(refused) == 0 {
-		return retained, nil
-	}
 	rows := map[[2]string]*schema.RefusedRow{}
 	var order [][2]string
 	for _, r := range refused {
@@ -38,7 +38,8 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, l
 			known.Add(row)
 		}
 	}
-	if err := tx.Read(ctx, &known.Read); err != nil {
+	latest := findLatestRefusals(refused, now)
+	if err := tx.Read(ctx, &known.Read, &latest.stored.Read); err != nil {
 		return nil, err
 	}
 	for row := range known.Each {
@@ -64,7 +65,7 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, l
 		retained.Add(*rows[id])
 		labels.Add(schema.RefusalLabelKey(*rows[id]), labelOf[rows[id]])
 	}
-	return retained, nil
+	return []driver.Write{retained.Write, latest.putOutdated(now)}, nil
 }
 
 // ListRefusedDeliveries implements [ack.Operations].

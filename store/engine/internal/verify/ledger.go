@@ -53,6 +53,17 @@ func (v *verifier) refusedDelivery(r schema.RefusedRow) {
 	}
 }
 
+// latestRefusal verifies a property of the store, if it has a consumer's latest refusal.
+func (v *verifier) latestRefusal(row schema.PropertyRow) {
+	if !strings.HasPrefix(row.Name, schema.LatestRefusalsPrefix) {
+		return
+	}
+	v.looked()
+	if _, isIntact := schema.DecodeLatestRefusal(row); !isIntact {
+		v.wrong(0, "evidence_record", fmt.Sprintf("property %q", row.Name), "it is not the latest refusal of a consumer")
+	}
+}
+
 // watermark verifies a property of the store, if it is a watermark.
 func (v *verifier) watermark(row schema.PropertyRow) {
 	if !strings.HasPrefix(row.Name, ledger.WatermarkPrefix) {

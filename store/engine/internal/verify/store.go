@@ -35,6 +35,7 @@ func (v *verifier) property(row schema.PropertyRow) {
 	v.watermark(row)
 	v.worker(row)
 	v.replayMark(row)
+	v.latestRefusal(row)
 }
 
 // worker verifies a property of the store, if it is the row of a remote worker or of a process.

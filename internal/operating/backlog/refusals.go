@@ -1,0 +1,111 @@
+package backlog
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/internal/port/deadletter"
+)
+
+// AlarmPeriod is how long a message that was refused, or can be reopened, raises an alarm. The alarm ends by itself,
+// because the operator may choose to leave the message.
+const AlarmPeriod = time.Hour
+
+// refusalCauses has the refusals of messages that have reached no handler.
+var refusalCauses = map[ack.Refusal]string{
+	ack.Conflict:     "its key belongs to another message",
+	ack.RetentionGap: "it is older than the records that are kept",
+	ack.Malformed:    "it has no valid key, or can't be read",
+}
+
+// IsRefusedUnseen reports whether a message with this refusal has reached no handler, so that somebody must act.
+func IsRefusedUnseen(why ack.Refusal) bool { return refusalCauses[why] != "" }
+
+// DescribeRefusal returns the reason of a place's latest refusal. The stored text is left out, because it can quote the
+// message.
+func (p Place) DescribeRefusal() string {
+	return fmt.Sprintf("%s (%s)", refusalCauses[p.Refusal], p.Refusal)
+}
+
+// RefusalAlarm returns a sentence with the consumer and the reason, or "" if no refusal is within the [AlarmPeriod].
+func (p Place) RefusalAlarm(now time.Time) string {
+	if p.RefusedAt.IsZero() || now.Sub(p.RefusedAt) >= AlarmPeriod {
+		return ""
+	}
+	consumer := "a consumer"
+	if p.Name != "" {
+		consumer = "the consumer " + p.Name
+	}
+	return fmt.Sprintf("a message was refused in the last hour by %s: %s", consumer, p.DescribeRefusal())
+}
+
+// readRefusals counts the refused deliveries whose messages are not handled.
+func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates *gateTallies) error {
+	req := ack.ListRefusedDeliveries{Limit: ack.MaxPageLimit}
+	count := 0
+	for range mostPages {
+		page, err := ask(ctx, r, func(ctx context.Context) (ack.RefusedPage, error) { return lister.ListRefusedDeliveries(ctx, req) })
+		if err != nil {
+			return err
+		}
+		for _, d := range page.Deliveries {
+			if !d.HandledAt.IsZero() {
+				if r.options.IdleGates {
+					gates.of(d.Key)
+				}
+				continue
+			}
+			count++
+			for _, t := range gates.of(d.Key) {
+				t.Refused++
+				t.noteRefusal(d.Refusal, d.LastAt, r.report.Now)
+			}
+		}
+		req.After = page.Next
+		if req.After == "" || count >= ack.MaxPageLimit {
+			break
+		}
+	}
+	if req.After == "" {
+		return nil
+	}
+	gates.isCut = true
+	return r.readLatestRefusals(ctx, gates)
+}
+
+// readLatestRefusals finds the recent refusals beyond those that were counted. Release 0.7 does not store their times.
+func (r *reader) readLatestRefusals(ctx context.Context, gates *gateTallies) error {
+	for _, p := range r.ports {
+		page := deadletter.Page{Limit: ack.MaxPageLimit}
+		for range mostPages {
+			refusals, err := ask(ctx, r, func(ctx context.Context) (refusals []deadletter.LatestRefusal, err error) {
+				refusals, page.After, err = p.Letters().ListLatestRefusals(ctx, page)
+				return refusals, err
+			})
+			if err != nil {
+				return err
+			}
+			for _, refusal := range refusals {
+				for _, t := range gates.named(refusal.Consumer) {
+					t.noteRefusal(ack.Refusal(refusal.Refusal), refusal.At, r.report.Now)
+				}
+			}
+			if page.After == "" {
+				break
+			}
+		}
+	}
+	return nil
+}
+
+// noteRefusal keeps the latest refusal that needs somebody. It ignores a time from a clock that was ahead, which would
+// keep the alarm from ending.
+func (t *gateTally) noteRefusal(why ack.Refusal, at, now time.Time) {
+	if IsRefusedUnseen(why) && at.After(t.RefusedAt) && !clockjump.IsAhead(at, now) {
+		t.RefusedAt = at
+		t.Refusal = why
+	}
+}

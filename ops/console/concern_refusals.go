@@ -1,0 +1,35 @@
+package console
+
+import (
+	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/internal/port/deadletter"
+)
+
+// checkRefused tells of the messages that a consumer has lately refused before they reached a handler.
+func (d *diagnosis) checkRefused() error {
+	g := d.group
+	since := d.now.Add(-deadletter.RefusalShownFor)
+	if !g.RefusedAt.After(since) {
+		return nil
+	}
+	f := finding{
+		Headline: "Messages were refused before they reached a handler",
+		Note:     "The latest was refused " + formatRelative(g.RefusedAt, d.now) + ", because " + backlog.Place(g.Place).DescribeRefusal() + ".",
+		Advice:   "Correct the sender, and let it send the messages again. This card goes away a day after the last refusal.",
+	}
+	all := d.filterFor("refused")
+	recent := all
+	recent.Since = since
+	if g.AtLeast || g.Refused > pageSize { // finding samples among the old refusals would take many reads
+		f.Buttons = append(f.Buttons, button{Label: "See the new ones", URL: filterLink("list", recent)})
+	} else if len(d.findings) == 0 { // otherwise checkStuck has shown samples
+		items, err := d.firstItems(recent, maxCardSamples)
+		if err != nil {
+			return err
+		}
+		f.Samples = d.rows(items)
+	}
+	f.Buttons = append(f.Buttons, button{Label: "See all refused", URL: filterLink("list", all)})
+	d.add(f)
+	return nil
+}
