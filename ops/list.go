@@ -51,6 +51,7 @@ func States(kind string) []string { return list.States(kind) }
 // before the other waiting ones.
 //
 // Owners are in the order of their ids. Those that carry the messages of relay.Send are left out.
+// So are those that a wrapper's LoadOwner calls unknown, and all owners if a wrapper's ListQueues hides a queue.
 //
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
 // State "failed" or "running", the reason of a wait, or a State of another kind than job. So can those of the default list.

@@ -31,6 +31,9 @@ var counters = []struct {
 // mostListed is how many records of one state are counted, if they must be read for that.
 const mostListed = 1_000
 
+// maxWrappedOwners replaces mostListed for owners behind a wrapper, which is asked about each owner.
+const maxWrappedOwners = 100
+
 // ByState counts the records of a filter in each state: see ops.Count.
 func ByState(ctx context.Context, s record.Store, f model.Filter) ([]model.StateCount, error) {
 	ctx, v, err := list.Begin(ctx, s, &f)
@@ -230,7 +233,11 @@ func countDeliveries(ctx context.Context, v *record.View, f model.Filter, t tall
 // countItems counts a kind whose list has all its records by default, each in one state.
 func countItems(kind string) counter {
 	return func(ctx context.Context, v *record.View, f model.Filter, t tally) error {
-		isCut, err := list.Visit(ctx, v, kind, f, mostListed, func(i model.Item) {
+		limit := mostListed
+		if kind == countersign.OwnerSubject && !port.IsUnwrapped(v.DB) {
+			limit = maxWrappedOwners
+		}
+		isCut, err := list.Visit(ctx, v, kind, f, limit, func(i model.Item) {
 			t.add("", 1, false)
 			t.add(i.State, 1, false)
 		})

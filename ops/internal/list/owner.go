@@ -12,9 +12,12 @@ import (
 )
 
 // ownerParts has the subject of the last owner as its cursor. No owner needs attention, so a list of all kinds has none.
-func ownerParts(_ context.Context, v *record.View, f model.Filter) ([]part, error) {
+func ownerParts(ctx context.Context, v *record.View, f model.Filter) ([]part, error) {
 	if f.Kind == "" || f.Tenant != "" || !matchesTime(f, time.Time{}) { // an owner has neither a tenant nor a time
 		return nil, nil
+	}
+	if isLimited, err := v.IsLimited(ctx); err != nil || isLimited { // any owner can belong to a hidden tenant
+		return nil, err
 	}
 	owners := part{countersign.OwnerSubject, func(ctx context.Context, after string, limit int) (items []model.Item, next string, err error) {
 		req := inspect.ListOwners{Prefix: f.Name, Limit: limit}
@@ -25,12 +28,9 @@ func ownerParts(_ context.Context, v *record.View, f model.Filter) ([]part, erro
 			}
 			req.After = names[0]
 		}
-		heads, err := v.Reader.ListOwners(ctx, req)
+		items, err = listShownOwners(ctx, v, req)
 		if err != nil {
 			return nil, "", err
-		}
-		for _, head := range heads {
-			items = append(items, record.OwnerItem(head, durable.Closing{}))
 		}
 		if len(items) == limit {
 			next = string(items[limit-1].Subject)
@@ -38,4 +38,33 @@ func ownerParts(_ context.Context, v *record.View, f model.Filter) ([]part, erro
 		return items, next, nil
 	}}
 	return []part{owners.onlyIn(string(f.State))}, nil
+}
+
+// listShownOwners returns the first owners that no wrapper hides. It reads on until the page is full, because the cursor
+// of a shorter page would give away the id of a hidden owner.
+func listShownOwners(ctx context.Context, v *record.View, req inspect.ListOwners) (items []model.Item, _ error) {
+	wanted := req.Limit
+	for {
+		heads, err := v.Reader.ListOwners(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		for _, head := range heads {
+			isHidden, err := v.HidesOwner(ctx, head.Owner)
+			if err != nil {
+				return nil, err
+			}
+			if !isHidden {
+				items = append(items, record.OwnerItem(head, durable.Closing{}))
+			}
+			if len(items) == wanted {
+				return items, nil
+			}
+			req.After = head.Owner
+		}
+		if len(heads) < req.Limit {
+			return items, nil
+		}
+		req.Limit = record.MostOfOneRead
+	}
 }

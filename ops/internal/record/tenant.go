@@ -2,9 +2,11 @@ package record
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/model"
@@ -80,4 +82,17 @@ func KeepShown[R any](ctx context.Context, v *View, records []R, tenantOf func(R
 // ShownItems is [KeepShown] for items.
 func (v *View) ShownItems(ctx context.Context, items []model.Item) ([]model.Item, error) {
 	return KeepShown(ctx, v, items, func(i model.Item) string { return i.Tenant })
+}
+
+// HidesOwner reports whether a wrapper says that an owner is unknown. An owner has no tenant, so only the wrapper knows
+// whose it is. Behind a wrapper, each call takes a request.
+func (v *View) HidesOwner(ctx context.Context, id string) (bool, error) {
+	if port.IsUnwrapped(v.DB) {
+		return false, nil
+	}
+	_, err := v.DB.LoadOwner(ctx, durable.LoadOwner{Owner: id, Parts: &durable.Parts{}})
+	if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown {
+		return true, nil
+	}
+	return false, err
 }

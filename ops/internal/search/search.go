@@ -168,7 +168,13 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 		byKind[countersign.MessageSubject] = append(byKind[countersign.MessageSubject], record.MessageItem(a))
 	}
 	for _, head := range found.Owners {
-		byKind[countersign.OwnerSubject] = append(byKind[countersign.OwnerSubject], record.OwnerItem(head, durable.Closing{}))
+		isHidden, err := s.HidesOwner(ctx, head.Owner)
+		if err != nil {
+			return err
+		}
+		if !isHidden {
+			byKind[countersign.OwnerSubject] = append(byKind[countersign.OwnerSubject], record.OwnerItem(head, durable.Closing{}))
+		}
 	}
 	for _, r := range found.Deliveries {
 		i := record.DeliveryItem(r)
