@@ -121,7 +121,7 @@ func do(ctx context.Context, v *record.View, d model.Decision, after func(contex
 	}
 	if !d.DryRun {
 		err = body(ctx, v)
-		return isDuplicate, err
+		return isDuplicate, explainInterruption(ctx, v, d, err)
 	}
 	err = store.Atomically(ctx, v.DB, func(ctx context.Context, tx store.Backend) error {
 		inTx, err := v.ViewWithin(ctx, tx)

@@ -3,6 +3,7 @@ package owners
 import (
 	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/countersign/countersign/durable"
@@ -41,6 +42,20 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if closing.ErasedBy != "" {
 		return o.finishErasure(ctx, req, closing)
 	}
+	closing, err = o.eraseClosed(ctx, req)
+	if notTaken, ok := errors.AsType[*store.NotTakenError](err); ok && o.settlement == nil {
+		// That error would promise that nothing was written, but the owner is closed for good.
+		err = &durable.UnknownOutcomeError{Op: durable.OpEraseOwner, Owner: req.Owner, Err: notTaken.Err}
+	}
+	if err != nil {
+		return closing, err
+	}
+	events.WakeFeed(o.changed)
+	return o.finishErasure(ctx, req, closing)
+}
+
+// eraseClosed marks a closed owner as erased, and begins to delete its records.
+func (o *Owners) eraseClosed(ctx context.Context, req durable.EndOwner) (durable.Closing, error) {
 	if err := o.settleHandoffs(ctx, req.Owner); err != nil {
 		return durable.Closing{}, err
 	}
@@ -48,7 +63,7 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 	if err != nil {
 		return durable.Closing{}, err
 	}
-	closing, err = o.end(ctx, durable.OpEraseOwner, req.Owner, func(ctx context.Context, tx driver.Tx, before lifecycle, now time.Time) (lifecycle, error) {
+	return o.end(ctx, durable.OpEraseOwner, req.Owner, func(ctx context.Context, tx driver.Tx, before lifecycle, now time.Time) (lifecycle, error) {
 		next, writes := decideErase(before, req, digest, eventrules.Microseconds(now))
 		if !writes {
 			return next, nil
@@ -58,11 +73,6 @@ func (o *Owners) EraseOwner(ctx context.Context, req durable.EndOwner) (durable.
 		}
 		return next, writeLifecycle(ctx, tx, next, "erase", req, now)
 	})
-	if err != nil {
-		return closing, err
-	}
-	events.WakeFeed(o.changed)
-	return o.finishErasure(ctx, req, closing)
 }
 
 // eraseRecords begins to delete the records of a locked owner, and lets projections know.
