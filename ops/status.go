@@ -26,6 +26,10 @@ type Backlog struct {
 	Flow     string `json:"flow,omitzero"`      // if the jobs are flows, their name
 	WaitsFor string `json:"waits_for,omitzero"` // see [Place].WaitsFor
 
+	// A read model has the Kind "partition", and its own name in one of these.
+	Projection string `json:"projection,omitzero"`
+	Observer   string `json:"observer,omitzero"`
+
 	// [Place] explains these.
 	Backlog      int        `json:"backlog,omitzero"`
 	Waits        WaitCounts `json:"waits,omitzero"`
@@ -56,6 +60,9 @@ type Backlog struct {
 	Abandoned   int `json:"abandoned,omitzero"`
 	DeadLetters int `json:"dead_letters,omitzero"`
 
+	CatchingUp bool `json:"catching_up,omitzero"`
+	Progress   int  `json:"progress,omitzero"`
+
 	// Refusals has a line for each consumer whose [Place].RefusedAt is in the last hour, with its name and the reason.
 	Refusals string `json:"refusals,omitzero"`
 }
@@ -72,6 +79,9 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 	}
 	report, err := backlog.Read(ctx, db, backlog.Options{Workers: true})
 	if err != nil {
+		return nil, err
+	}
+	if err := hideProgress(ctx, db, report.Places); err != nil {
 		return nil, err
 	}
 	places := slices.DeleteFunc(report.Places, func(p backlog.Place) bool { return p.Kind == GatePlace })
@@ -130,6 +140,9 @@ func backlogOf(p Place) Backlog {
 
 		Abandoned:   p.Abandoned,
 		DeadLetters: p.DeadLetters,
+
+		CatchingUp: p.CatchingUp,
+		Progress:   p.Progress,
 	}
 	if p.Error != "" {
 		b.Note += ": " + p.Error
@@ -147,7 +160,10 @@ func backlogOf(p Place) Backlog {
 		b.Kind = countersign.EffectSubject
 	case ProjectionPlace, ObserverPlace:
 		if p.Kind == ProjectionPlace {
+			b.Projection = p.Name
 			b.Name = backlog.ProjectionPrefix + p.Name
+		} else {
+			b.Observer = p.Name
 		}
 		b.Kind = countersign.PartitionSubject
 		b.Name = strings.Join([]string{p.Scope.EventStore, p.Scope.Namespace, p.Sequence, b.Name}, "/")

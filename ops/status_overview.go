@@ -118,6 +118,12 @@ type Place struct {
 	RefusedAt time.Time   `json:"refused_at,omitzero"`
 	Refusal   ack.Refusal `json:"refusal,omitzero"`
 
+	// CatchingUp says that an observer or a projection lags, and that Progress has the percentage of its sequence that it
+	// has passed, from 0 to 99. The lag is Waiting. For a projection both numbers are estimates, because its feed has
+	// gaps. If a wrapper's ListQueues hides tenants, only the observers of the remaining tenants have these fields.
+	CatchingUp bool `json:"catching_up,omitzero"`
+	Progress   int  `json:"progress,omitzero"`
+
 	// NoteWithoutCounts has the clauses of Note that still hold for a sum of several places.
 	NoteWithoutCounts string `json:"-"`
 }
@@ -152,6 +158,9 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true })
 	report, err := backlog.Read(ctx, db, backlog.Options{IdleGates: true, Workers: true})
 	if err != nil {
+		return Overview{}, err
+	}
+	if err := hideProgress(ctx, db, report.Places); err != nil {
 		return Overview{}, err
 	}
 	slices.SortFunc(report.Places, backlog.Compare)

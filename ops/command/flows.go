@@ -123,6 +123,9 @@ func (c *call) printOutcomeCommands(flow countersign.Subject, open []ops.OpenSte
 
 // namesOf returns the kind and the name under which status prints a backlog.
 func namesOf(b ops.Backlog) (kind, name string) {
+	if isReadModel(b) {
+		return readModelNames(b)
+	}
 	_, names, err := countersign.Subject(b.Name).Parse()
 	if b.Flow == "" || err != nil {
 		return b.Kind, b.Name

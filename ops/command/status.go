@@ -60,17 +60,11 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 		}
 		return found, c.printProcessesJSON(processes)
 	}
-	if len(all) == 0 {
-		fmt.Fprintln(c.out, "nothing waits")
-		return false, c.printProcesses(processes, all)
-	}
-	t := c.table("KIND", "NAME", "WAITING", "SINCE", "RUNNING", "STUCK", "NOTE")
-	for _, b := range all {
-		kind, name := namesOf(b)
-		t.row(kind, name, waitingCell(b), ageAt(now, b.Since), backlog.Number(b.Running, b.AtLeast), backlog.Number(b.Stuck, b.AtLeast), noteCell(b, now))
-	}
-	if err := t.Flush(); err != nil {
+	if err := c.printBacklogs(ctx, all, now); err != nil {
 		return false, err
+	}
+	if len(all) == 0 {
+		return false, c.printProcesses(processes, all)
 	}
 	c.printTotals(all)
 	c.printRefusals(all)
@@ -95,6 +89,35 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 		}
 	}
 	return found, nil
+}
+
+// printBacklogs prints a table of the waiting work, and one of the read models.
+func (c *call) printBacklogs(ctx context.Context, all []ops.Backlog, now time.Time) error {
+	models, err := c.listReadModels(ctx, all)
+	if err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(slices.Clone(all), isReadModel)
+	switch {
+	case len(all) == 0:
+		fmt.Fprintln(c.out, "nothing waits")
+	case len(others) == 0:
+		return c.printReadModels(models, now)
+	default:
+		t := c.table("KIND", "NAME", "WAITING", "SINCE", "RUNNING", "STUCK", "NOTE")
+		for _, b := range others {
+			kind, name := namesOf(b)
+			t.row(kind, name, waitingCell(b), ageAt(now, b.Since), backlog.Number(b.Running, b.AtLeast), backlog.Number(b.Stuck, b.AtLeast), noteCell(b, now))
+		}
+		if err := t.Flush(); err != nil {
+			return err
+		}
+	}
+	if len(models) == 0 {
+		return nil
+	}
+	fmt.Fprintln(c.out)
+	return c.printReadModels(models, now)
 }
 
 // alertSince is [backlog.Place.AlertSince] for a backlog.

@@ -58,7 +58,7 @@ var listKinds = []listKind{
 	},
 	{
 		kind: countersign.PartitionSubject, title: "Partitions", one: "partition", key: "p", nameLabel: "Observer", allLabel: needsAttention, hasTenant: true,
-		about:  "Sources of events at which a projection or an observer fails.",
+		about:  "The owners or sources of events at which a read model fails. Its lag and its progress are under Read models.",
 		isUsed: func(u inspect.Usage) bool { return u.Observers },
 	},
 	{

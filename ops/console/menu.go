@@ -50,6 +50,9 @@ func menuItems(usage inspect.Usage, section string) []menuItem {
 		{Icon: "process", Label: "Processes", Key: "w", URL: processesLink},
 		{Icon: "database", Label: "Storage", Key: "b", URL: storageLink},
 	}
+	if usage.Observers || section == readModelsLink {
+		items = append(items, menuItem{Icon: "read-model", Label: readModelsTitle, Key: "r", URL: readModelsLink})
+	}
 	heading := "Records"
 	for _, k := range menuLists() {
 		if k.isUsed(usage) || k.link() == section {

@@ -18,7 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-const wholeMenu = "Overview Needs attention Processes Storage Records Jobs Flows Outbox Calls Dead letters Partitions Job kinds Schedules Owners Operators Audit log"
+const wholeMenu = "Overview Needs attention Processes Storage Read models Records Jobs Flows Outbox Calls Dead letters Partitions Job kinds Schedules Owners Operators Audit log"
 
 func (p page) menu() string { return p.part("nav", `id="menu"`) }
 

@@ -71,7 +71,7 @@ func showOverview(r *request) (response, error) {
 	byTenant := r.query.Has("name")
 	data := overviewPage{Title: "Overview", IsPart: kind != "", Now: overview.Now, MaxAge: r.maxAge}
 	overview.Places = slices.DeleteFunc(overview.Places, func(p ops.Place) bool {
-		return (kind != "" && p.Kind != kind) || (byTenant && p.Name != name)
+		return !isOfKind(p, kind) || (byTenant && p.Name != name)
 	})
 	urgent := map[ops.Place]bool{}
 	for _, p := range overview.NeedsAttention(r.maxAge) {
@@ -101,6 +101,12 @@ func showOverview(r *request) (response, error) {
 		data.Total.add(p, overview.Now, r.maxAge, urgent[p])
 		data.Totals.Add(backlog.Place(p))
 	}
+	menuLink := overviewLink
+	if kind == readModelsKind {
+		data.Title = readModelsTitle
+		data.Part = readModelsTitle
+		menuLink = readModelsLink
+	}
 	if byTenant {
 		data.Title = data.Total.Label()
 	}
@@ -121,7 +127,7 @@ func showOverview(r *request) (response, error) {
 		}
 		data.HasConsumer = slices.ContainsFunc(list.Processes, isConsuming)
 	}
-	return response{template: "overview", title: data.Title, section: overviewLink, data: &data}, nil
+	return response{template: "overview", title: data.Title, section: menuLink, data: &data}, nil
 }
 
 // Problems returns the number in the page's verdict.
@@ -146,7 +152,7 @@ func (p *overviewPage) addSection(r *request, words placeKind, groups []*group) 
 		here = groups[0].URL()
 	}
 	switch {
-	case p.IsPart:
+	case r.query.Get("kind") == words.kind:
 		s.Groups, p.Pager = pageOf(groups, r.query.Get("from"), here)
 	case len(groups) > maxSectionRows:
 		s.Groups = groups[:maxSectionRows]

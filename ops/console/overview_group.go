@@ -76,6 +76,7 @@ func severity(t tone) int { return slices.Index([]tone{good, warning, bad}, t) }
 
 func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent bool) {
 	g.addCounts(p)
+	g.addProgress(p)
 	g.Note = cmp.Or(g.Note, p.Note)
 	g.NoListedProcess = g.NoListedProcess || p.NoListedProcess
 	if g.noted.Note == "" && p.NoteWithoutCounts != "" {

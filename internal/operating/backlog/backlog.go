@@ -104,6 +104,9 @@ type Place struct {
 	RefusedAt time.Time
 	Refusal   ack.Refusal
 
+	CatchingUp bool
+	Progress   int
+
 	NoteWithoutCounts string
 }
 

@@ -2,6 +2,7 @@ package backlog
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"strings"
 
@@ -25,7 +26,12 @@ func (r *reader) readObservers(ctx context.Context) error {
 		if !ok {
 			detail.HasRunner = o.Holder != ""
 		}
-		r.add(observerPlace(o, detail))
+		p := observerPlace(o, detail)
+		if ok && o.Lag > 0 {
+			p.CatchingUp = true
+			p.Progress = int(100 * detail.Cursor / (detail.Cursor + o.Lag)) // rounded down, so never 100
+		}
+		r.add(p)
 	}
 	return nil
 }
@@ -54,4 +60,29 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 		p.addCountToNote("%s tried again", p.counted(o.Retrying, "partition is", "partitions are"))
 	}
 	return p
+}
+
+// IsReadModel reports whether the place is a projection or an observer.
+func (p Place) IsReadModel() bool { return p.Kind == Projection || p.Kind == Observer }
+
+// HasCaughtUp reports whether the place is a read model for which nothing waits, also in no partition that is set aside.
+func (p Place) HasCaughtUp() bool {
+	return p.IsReadModel() && p.Waiting+p.Stuck+p.Failing == 0 && p.Since.IsZero()
+}
+
+// MarkEstimate puts a tilde before a number that rests on a projection's lag, which also counts the gaps of the feed.
+func (p Place) MarkEstimate(number string) string {
+	if p.Kind == Projection && p.Waiting > 0 {
+		return "~" + number
+	}
+	return number
+}
+
+// DescribeProgress returns the percentage of a read model that is catching up.
+func (p Place) DescribeProgress() string {
+	percent := fmt.Sprint(p.Progress, "%")
+	if p.AtLeast && p.Progress > 0 { // more waits than was counted
+		return "at most " + percent
+	}
+	return p.MarkEstimate(percent)
 }

@@ -21,6 +21,7 @@ func (f *filler) addObserver(name string, after time.Duration, save eventlog.Sav
 	})
 	want.Kind = ops.ObserverPlace
 	want.Name = name
+	want.CatchingUp = want.Waiting > 0
 	want.Scope = shop.Scope()
 	want.Sequence = log.Name
 	f.expect(want)
