@@ -121,8 +121,8 @@ type waiting struct {
 }
 
 // Handler returns a handler for health checks. It answers 200 if the store answers, and everything is within the
-// limits. Otherwise it answers 503. Unless the limits are zero, a [Status].WriteError is a problem too. The body is JSON
-// with the problems, and with how much waits.
+// limits. Otherwise it answers 503. Unless the limits are zero, a [Status].WriteError is a problem too. The body is
+// JSON with the problems, and with how much waits.
 //
 // It reads the store no more often than the monitor's interval allows, and answers after a second at the latest. The body has
 // only numbers and the names of consumers, but show it to your own network only.

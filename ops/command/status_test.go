@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/command"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/memory"
@@ -111,4 +112,14 @@ func TestStatusLeadsToANewRefusalAmongOldOnes(t *testing.T) {
 	const list = "list -state refused -since 1h calls"
 	assert.Contains(t, s.run(0, "status"), "by the consumer orders: its key belongs to another message (conflict)\nto see the new ones:\n  shopctl "+list)
 	assert.Contains(t, s.run(0, list), "delivery/orders:7")
+
+	refuse("orders:8")
+	filter := ops.Filter{Kind: "delivery", Since: time.Now().Add(-time.Hour), Limit: 1}
+	for _, want := range []string{"delivery/orders:7", "delivery/orders:8"} {
+		page, err := ops.List(t.Context(), db, filter)
+		require.NoError(t, err)
+		require.Len(t, page.Items, 1)
+		assert.EqualValues(t, want, page.Items[0].Subject)
+		filter.After = page.Next
+	}
 }

@@ -122,15 +122,15 @@ func waitingDeliveries(v *record.View, f model.Filter, isListed func(ack.Record)
 	}}
 }
 
-// needsAttention reports whether a refused delivery has reached no handler, or has a dead letter that can be replayed or
-// is being replayed.
+// needsAttention reports whether a refused delivery has reached no handler, or has a dead letter that can be replayed
+// or is being replayed.
 func needsAttention(d ack.RefusedDelivery, i model.Item) bool {
 	return backlog.IsRefusedUnseen(d.Refusal) || i.State != record.StateRefused || slices.Contains(i.Actions, model.Replay)
 }
 
 func refusedDeliveries(v *record.View, f model.Filter) part {
 	return part{"delivery/refused", func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
-		page, err := v.DB.ListRefusedDeliveries(ctx, ack.ListRefusedDeliveries{After: startOfGate(f, after), Limit: limit})
+		page, err := readRefused(ctx, v, f, startOfGate(f, after), limit)
 		if err != nil {
 			return nil, "", err
 		}
@@ -139,6 +139,32 @@ func refusedDeliveries(v *record.View, f model.Filter) part {
 		})
 		return keepMatching(f, items), endOfGate(f, page.Next), err
 	}}
+}
+
+// readRefused returns at most limit refusals. With a Since it reads more and drops the older ones, so that the first
+// page finds a new refusal behind thousands of old ones.
+func readRefused(ctx context.Context, v *record.View, f model.Filter, after string, limit int) (ack.RefusedPage, error) {
+	req := ack.ListRefusedDeliveries{After: after, Limit: limit}
+	if !f.Since.IsZero() {
+		req.Limit = record.MostOfOneRead
+	}
+	for {
+		page, err := v.DB.ListRefusedDeliveries(ctx, req)
+		if err != nil || req.Limit == limit {
+			return page, err
+		}
+		var recent []ack.RefusedDelivery
+		end := slices.IndexFunc(page.Deliveries, func(d ack.RefusedDelivery) bool {
+			if !d.FirstAt.Before(f.Since) {
+				recent = append(recent, d)
+			}
+			return len(recent) > limit
+		})
+		if end < 0 {
+			return ack.RefusedPage{Deliveries: recent, Next: page.Next}, nil
+		}
+		req.Limit = end // only the end of a read has a cursor, so read again up to the last refusal that fits
+	}
 }
 
 func deadLetters(v *record.View, f model.Filter) part {

@@ -40,8 +40,8 @@ func ownerParts(ctx context.Context, v *record.View, f model.Filter) ([]part, er
 	return []part{owners.onlyIn(string(f.State))}, nil
 }
 
-// listShownOwners returns the first owners that no wrapper hides. It reads on until the page is full, because the cursor
-// of a shorter page would give away the id of a hidden owner.
+// listShownOwners returns the first owners that no wrapper hides. It reads on until the page is full, because the
+// cursor of a shorter page would give away the id of a hidden owner.
 func listShownOwners(ctx context.Context, v *record.View, req inspect.ListOwners) (items []model.Item, _ error) {
 	wanted := req.Limit
 	for {

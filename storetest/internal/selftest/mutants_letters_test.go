@@ -20,8 +20,8 @@ const (
 // brokenLetters has the faults whose fields are set.
 type brokenLetters struct {
 	deadletter.Store
-	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures bool
-	ignoresLeases, ignoresAnswers, dropsErrors                 bool
+	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures  bool
+	ignoresLeases, ignoresAnswers, dropsErrors, forgetsRefusals bool
 }
 
 // A brokenPort hands out broken letters.
@@ -100,7 +100,15 @@ func (l brokenLetters) ReviewLetters(ctx context.Context, keys []string) (map[st
 	return byKey, err
 }
 
+func (l brokenLetters) ListLatestRefusals(ctx context.Context, p deadletter.Page) ([]deadletter.LatestRefusal, string, error) {
+	if l.forgetsRefusals {
+		return nil, "", nil
+	}
+	return l.Store.ListLatestRefusals(ctx, p)
+}
+
 var letterMutants = []mutant{
+	{"forgets a consumer's latest refusal", "evidence/latest_refusal_is_kept_for_a_day", brokenLetters{forgetsRefusals: true}.asFault()},
 	{"drops the error of a dead letter", "evidence/dead_letter_has_its_latest_error", brokenLetters{dropsErrors: true}.asFault()},
 	{"a dead letter has no headers", inLetterBytes, brokenLetters{dropsHeaders: true}.asFault()},
 	{"no dead letter is provisional", inProvisional, brokenLetters{keepsForGood: true}.asFault()},
