@@ -74,7 +74,7 @@ func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
 		return false, c.misused("-tenant, -whole, -scan and -limit need -id")
 	}
 	isIncomplete, err = act(ops.Erase)(ctx, c)
-	if err != nil && ctx.Err() == nil && len(c.args) == 1 && !isSubject(c.args[0]) {
+	if err != nil && len(c.args) == 1 && !isSubject(c.args[0]) {
 		err = fmt.Errorf("%w\nto erase all records that have an id of yours, write -id before it", err)
 	}
 	return isIncomplete, err

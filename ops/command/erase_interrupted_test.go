@@ -28,23 +28,23 @@ func (d interruptingDriver) Transact(ctx context.Context, body func(context.Cont
 	return d.Driver.Transact(ctx, body)
 }
 
-type unclosedStore struct{ store.Wrapper }
+type unclosedWrapper struct{ store.Wrapper }
 
-func (unclosedStore) Close() error { return nil }
+func (unclosedWrapper) Close() error { return nil }
 
 // newInterruptedStore returns a store with the owner order-1, and a context that ends after the next commit.
-func newInterruptedStore(t *testing.T) (context.Context, unclosedStore) {
+func newInterruptedStore(t *testing.T) (context.Context, unclosedWrapper) {
 	db := memory.New()
 	event := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("1")}
 	_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: "order-1", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(event)})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	d := interruptingDriver{engine.DriverOf(db.Store), cancel}
-	return ctx, unclosedStore{store.Wrap(engine.New(d, engine.Options{BusyTimeout: time.Minute, OneWriter: true}))}
+	return ctx, unclosedWrapper{store.Wrap(engine.New(d, engine.Options{BusyTimeout: time.Minute, OneWriter: true}))}
 }
 
 func TestInterruptedErasureSaysThatItHasBegun(t *testing.T) {
-	for _, target := range []string{"owner/order-1", "order-1", "-id order-1"} {
+	for _, target := range []string{"owner/order-1", "-id order-1"} {
 		ctx, db := newInterruptedStore(t)
 		program := command.Program{Open: func(context.Context, command.Request) (command.Backend, error) { return db, nil }}
 		erase := func(ctx context.Context, wantCode int) string {

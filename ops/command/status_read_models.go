@@ -26,12 +26,12 @@ const (
 
 func isReadModel(b ops.Backlog) bool { return b.Projection != "" || b.Observer != "" }
 
-// readModelNames is [namesOf] for a read model. Observers of different sequences can have the same name.
+// readModelNames is [namesOf] for a read model. An observer's name is unique only together with its sequence.
 func readModelNames(b ops.Backlog) (kind, name string) {
 	if b.Projection != "" {
 		return ops.ProjectionPlace, b.Projection
 	}
-	return ops.ObserverPlace, b.Observer + " in " + strings.TrimSuffix(b.Name, "/"+b.Observer)
+	return ops.ObserverPlace, b.Name
 }
 
 // listReadModels returns the read models among the backlogs, and then those that have caught up, which [ops.Status]

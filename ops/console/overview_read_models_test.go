@@ -14,7 +14,7 @@ func TestReadModelsHaveTheirLagAndProgress(t *testing.T) {
 	incident.Rebuild(t, db)
 	enqueueFor(t, db, "globex")
 	enqueueFor(t, db, "acme")
-	models := newClient(t, db, "ann").get("").click("Read models")
+	models := newClient(t, db, "ann").get("?page=overview&kind=read_models")
 	assert.Regexp(t, `sales ~0% the lag is an estimate.* ~3 .*balances globex caught up 0 .*balances-2 globex 40%.* 6 `, models.text())
 	assert.NotContains(t, models.text(), "invoice")
 

@@ -65,7 +65,7 @@ func observerPlace(o eventlog.ObserverStatus, detail port.Detail) Place {
 // IsReadModel reports whether the place is a projection or an observer.
 func (p Place) IsReadModel() bool { return p.Kind == Projection || p.Kind == Observer }
 
-// HasCaughtUp reports whether the place is a read model for which nothing waits, also in no partition that is set aside.
+// HasCaughtUp reports whether the place is a read model for which nothing waits, not even a single partition.
 func (p Place) HasCaughtUp() bool {
 	return p.IsReadModel() && p.Waiting+p.Stuck+p.Failing == 0 && p.Since.IsZero()
 }

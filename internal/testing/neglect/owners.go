@@ -65,11 +65,12 @@ func (f *filler) catchUp(name string) {
 
 // addProjections has an owner that keeps moving. Since the second projection has died, nobody has read the feed.
 func (f *filler) addProjections() {
-	expect := func(name string, lag int, since time.Duration) {
+	expect := func(name string, lag, progress int, since time.Duration) {
 		feed := projection.Feed()
 		f.expect(ops.Place{
 			Kind: ops.ProjectionPlace, Name: name, Scope: feed.Namespace.Scope(), Sequence: feed.Name,
-			Waiting: lag, Since: f.at(since), Oldest: "owner/busy", Note: "no runner holds it",
+			Waiting: lag, CatchingUp: true, Progress: progress,
+			Since: f.at(since), Oldest: "owner/busy", Note: "no runner holds it",
 		})
 	}
 	f.commit("busy", 0)
@@ -78,6 +79,7 @@ func (f *filler) addProjections() {
 	f.after(7*time.Hour, func() { f.catchUp("second") })
 	f.after(8*time.Hour, func() { f.commit("busy", 2) })
 	f.after(Duration, func() { f.commit("busy", 3) })
-	expect("first", 2, 6*time.Hour)
-	expect("second", 1, 8*time.Hour)
+	// The feed has ten moves: one for each of the seven effects, and three of this owner.
+	expect("first", 2, 80, 6*time.Hour)
+	expect("second", 1, 90, 8*time.Hour)
 }
