@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/observe"
@@ -48,6 +49,8 @@ func neglectedStore(t *testing.T) observe.Store {
 	flows.Spin(t, "ann", 0, database.Advance)
 	incident.FillLimits(t, db)
 	incident.GiveUp(t, db, "pay:1", incident.Exhausted)
+	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:2", Delivery: "d", Malformed: "no amount"})
+	require.NoError(t, err)
 	incident.InsertRows(t, db.Store, 0, incident.Row{})
 	incident.RunRetention(t, db, retention.Policy{Answers: 1000 * time.Hour})
 	return erasingStore{db}
