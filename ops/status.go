@@ -74,20 +74,28 @@ type Backlog struct {
 // [github.com/countersign/countersign/occurrence.MaxCount], [github.com/countersign/countersign/ack.MaxCount] and
 // [github.com/countersign/countersign/relay.MaxBacklog].
 func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
+	all, _, err := StatusWithReadModels(ctx, db)
+	return all, err
+}
+
+// StatusWithReadModels returns what [Status] does, and from the same read the projections and observers that have
+// caught up. If a wrapper's ListQueues hides tenants, caughtUp has only the observers of the remaining tenants.
+func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp []Backlog, _ error) {
 	if err := check(ctx, db); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	report, err := backlog.Read(ctx, db, backlog.Options{Workers: true})
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
-	if err := hideProgress(ctx, db, report.Places); err != nil {
-		return nil, err
+	isHidden, err := hideProgress(ctx, db, report.Places)
+	if err != nil {
+		return nil, nil, err
 	}
 	places := slices.DeleteFunc(report.Places, func(p backlog.Place) bool { return p.Kind == GatePlace })
 	places = append(places, report.Deliveries)
 	slices.SortStableFunc(places, func(a, b backlog.Place) int { return cmp.Compare(statusOrder[a.Kind], statusOrder[b.Kind]) })
-	all := []Backlog{}
+	all = []Backlog{}
 	for _, p := range places {
 		b := backlogOf(Place(p))
 		if p.Kind == GatePlace {
@@ -95,9 +103,11 @@ func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 		}
 		if !b.isIdle() {
 			all = append(all, b)
+		} else if p.IsReadModel() && !isHidden[p.Scope] {
+			caughtUp = append(caughtUp, b)
 		}
 	}
-	return all, nil
+	return all, caughtUp, nil
 }
 
 // statusOrder keeps the triggers and schedules of a queue together.

@@ -160,7 +160,7 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 	if err != nil {
 		return Overview{}, err
 	}
-	if err := hideProgress(ctx, db, report.Places); err != nil {
+	if _, err := hideProgress(ctx, db, report.Places); err != nil {
 		return Overview{}, err
 	}
 	slices.SortFunc(report.Places, backlog.Compare)

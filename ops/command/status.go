@@ -34,7 +34,7 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	all, err := ops.Status(ctx, c.db)
+	all, caughtUp, err := ops.StatusWithReadModels(ctx, c.db)
 	if err != nil {
 		return false, err
 	}
@@ -60,7 +60,7 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 		}
 		return found, c.printProcessesJSON(processes)
 	}
-	if err := c.printBacklogs(ctx, all, now); err != nil {
+	if err := c.printBacklogs(all, caughtUp, now); err != nil {
 		return false, err
 	}
 	if len(all) == 0 {
@@ -92,12 +92,15 @@ func printWork(ctx context.Context, c *call) (found bool, err error) {
 }
 
 // printBacklogs prints a table of the waiting work, and one of the read models.
-func (c *call) printBacklogs(ctx context.Context, all []ops.Backlog, now time.Time) error {
-	models, err := c.listReadModels(ctx, all)
-	if err != nil {
-		return err
+func (c *call) printBacklogs(all, caughtUp []ops.Backlog, now time.Time) error {
+	var models, others []ops.Backlog
+	for _, b := range slices.Concat(all, caughtUp) {
+		if isReadModel(b) {
+			models = append(models, b)
+		} else {
+			others = append(others, b)
+		}
 	}
-	others := slices.DeleteFunc(slices.Clone(all), isReadModel)
 	switch {
 	case len(all) == 0:
 		fmt.Fprintln(c.out, "nothing waits")

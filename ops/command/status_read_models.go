@@ -1,20 +1,12 @@
 package command
 
 import (
-	"cmp"
-	"context"
 	"fmt"
-	"math"
-	"slices"
 	"strings"
 	"time"
 
-	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/ops/internal/record"
-	"github.com/countersign/countersign/projection"
 )
 
 const (
@@ -32,55 +24,6 @@ func readModelNames(b ops.Backlog) (kind, name string) {
 		return ops.ProjectionPlace, b.Projection
 	}
 	return ops.ObserverPlace, b.Name
-}
-
-// listReadModels returns the read models among the backlogs, and then those that have caught up, which [ops.Status]
-// leaves out.
-func (c *call) listReadModels(ctx context.Context, all []ops.Backlog) (models []ops.Backlog, _ error) {
-	isListed := map[string]bool{}
-	for _, b := range all {
-		if isReadModel(b) {
-			isListed[b.Name] = true
-			models = append(models, b)
-		}
-	}
-	observers, err := c.listShownObservers(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var caughtUp []ops.Backlog
-	for _, o := range observers {
-		sequence := o.Key.Sequence
-		b := ops.Backlog{Name: strings.Join([]string{sequence.Namespace.EventStore, sequence.Namespace.Name, sequence.Name, o.Key.Name}, "/")}
-		if projection.IsKey(o.Key) {
-			b.Projection = strings.TrimPrefix(o.Key.Name, backlog.ProjectionPrefix)
-		} else {
-			b.Observer = o.Key.Name
-		}
-		if !isListed[b.Name] {
-			// It can have been created or replayed since the backlogs were read.
-			b.Waiting = int(min(o.Lag, math.MaxInt32))
-			caughtUp = append(caughtUp, b)
-		}
-	}
-	slices.SortFunc(caughtUp, func(a, b ops.Backlog) int { // projections come first
-		return cmp.Or(cmp.Compare(a.Observer, b.Observer), cmp.Compare(a.Name, b.Name))
-	})
-	return append(models, caughtUp...), nil
-}
-
-// listShownObservers leaves out the observers of hidden tenants. If there are such tenants, it also leaves out the
-// projections, whose feed has a namespace that is no tenant's.
-func (c *call) listShownObservers(ctx context.Context) ([]eventlog.ObserverStatus, error) {
-	observers, err := c.db.ListObservers(ctx)
-	if err != nil || len(observers) == 0 || port.IsUnwrapped(c.db) {
-		return observers, err
-	}
-	v, err := record.NewView(ctx, record.Store{DB: c.db})
-	if err != nil {
-		return nil, err
-	}
-	return record.KeepShown(ctx, v, observers, func(o eventlog.ObserverStatus) string { return o.Key.Sequence.Namespace.Name })
 }
 
 func (c *call) printReadModels(models []ops.Backlog, now time.Time) error {
