@@ -24,7 +24,7 @@ var floors = [][]string{
 	{"durable", "eventlog", "once", "trigger", "retention"},
 	{"receipt", "relay", "idempotency", "durable/proof", "durable/rules", "eventlog/rules", "trigger/rules"},
 	{"internal/redact", "ack/internal/keys", "ack/internal/order"},
-	{"internal/jobstep"},
+	{"internal/jobstep", "internal/port/checkpoints"},
 	{"receipt/rules", "relay/rules", "projection", "occurrence"},
 	{"internal/jobcall", "ack/internal/position", "ack/internal/letters", "ack/internal/receiver"},
 	{"ack", "internal/port/flowstore", "internal/operating/ratetext"},
@@ -76,8 +76,8 @@ var floors = [][]string{
 	{"storetest/internal/cases/jobs", "storetest/internal/cases/limits", "storetest/internal/cases/results", "storetest/internal/cases/rows"},
 	{"storetest/internal/catalogue", "storetest/internal/selftest"},
 	{"storetest", "internal/testing/release/peer", "internal/testing/release/stored", "internal/testing/harness/incident", "internal/testing/harness/flowshop", "countersigntest/sqlitetest", "countersigntest/postgrestest", "countersigntest/mongotest"},
-	{"internal/testing/backendtest", "internal/testing/brokerrun"},
-	{"examples/quickstart", "examples/agent", "examples/checkout", "examples/core", "examples/mapstore", "examples/orders", "examples/owners", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/figures", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/suites/simulation/flows", "internal/testing/tools/sizes", "internal/testing/tools/skipped", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/release/traffic", "internal/testing/suites/shards", "internal/testing/suites/outside", "internal/testing/suites/wrongclock", "internal/testing/harness/sqlitesuite"},
+	{"internal/testing/backendtest", "internal/testing/brokerrun", "internal/testing/harness/recipe"},
+	{"examples/quickstart", "examples/agent", "examples/checkout", "examples/core", "examples/mapstore", "examples/orders", "examples/owners", "examples/readmodel", "examples/shop", "examples/tenants", "examples/worker", "cmd/countersign", "internal/testing/tools/figures", "internal/testing/suites/differential", "internal/testing/suites/simulation", "internal/testing/suites/simulation/flows", "internal/testing/tools/sizes", "internal/testing/tools/skipped", "internal/testing/repo", "internal/testing/repo/snippets", "internal/testing/repo/snippets/tutorial", "internal/testservers", "internal/upgrade", "internal/testing/release/install", "internal/testing/suites/chaos", "internal/testing/release/conversion", "internal/testing/release/traffic", "internal/testing/suites/shards", "internal/testing/suites/outside", "internal/testing/suites/wrongclock", "internal/testing/harness/sqlitesuite"},
 	{"internal/testing/routers"},
 }
 

@@ -1,0 +1,119 @@
+// Package recipe runs a snippet of the manual under the conditions of production, and checks the books of the other
+// systems, such as a bank's.
+//
+// A [Recipe] deploys the code that a page quotes, and tells a story in steps. Each [Condition] plays that story several
+// times on new databases, and the books must be the same after each run. In every run, each message and each job is
+// delivered twice. The clock is the test's, and no runner works in the background, so a month passes at once.
+//
+// The recipes are the tests named TestRecipe…, in the packages that have their snippets.
+package recipe
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/stretchr/testify/assert"
+)
+
+// Day is a unit for [Step].At.
+const Day = 24 * time.Hour
+
+// Start is the time at which each story begins.
+var Start = time.Date(2030, time.January, 1, 12, 0, 0, 0, time.UTC)
+
+// A Recipe is a snippet with a story, and the books that the story must leave.
+type Recipe struct {
+	Tables         string            // creates the snippet's tables; a recipe with tables skips MongoDB
+	PostgresTables string            // replaces Tables if Postgres needs other SQL
+	Scope          countersign.Scope // of the service; zero is the default
+
+	Deploy func(*Process) error // sets up a process that starts; can be nil
+	Old    func(*Process) error // is Deploy of the previous version; nil skips [Rollout]
+	Steps  []Step
+
+	// KeysExpire says that no sender repeats a message after the retention period, as with HTTP requests.
+	KeysExpire bool
+
+	Rows string                           // a query whose one column is added to the books at the end
+	Read func(*Process) ([]string, error) // the same for state that is in no table
+	Want []string                         // the entries of the books, in any order
+}
+
+// A Step is a moment of the story: its messages arrive, and then the processes do all work that is due. No worker runs
+// between two steps, so a deadline can pass unseen.
+type Step struct {
+	At       time.Duration // since [Start]; leave three hours between steps, for retries and restores
+	Messages []Message     // their order must not matter
+}
+
+// At returns a step.
+func At(sinceStart time.Duration, messages ...Message) Step { return Step{sinceStart, messages} }
+
+// A Message hands a message or a request to the snippet. It returns an error if the sender has to try again. sentAt is
+// the same in each delivery.
+type Message func(ctx context.Context, p *Process, sentAt time.Time) error
+
+// Check fails the test unless the books are right under every condition that applies.
+func (r Recipe) Check(t *testing.T) {
+	t.Helper()
+	conditions := []Condition{Failures, Restores, Retention, PostgresRace}
+	if r.Tables == "" {
+		conditions = append(conditions, MongoRace)
+	}
+	if r.Old != nil {
+		conditions = append(conditions, Rollout)
+	}
+	for _, c := range conditions {
+		r.Expect(t, c)
+	}
+}
+
+// Expect fails the test unless the runs of one condition, taken together, have exactly these differences from Want:
+// "extra: " or "missing: ", followed by an entry. It pins a wrong form of a recipe, or a limit that its page names.
+func (r Recipe) Expect(t *testing.T, c Condition, differences ...string) {
+	t.Helper()
+	t.Run(c.name, func(t *testing.T) {
+		tr := &trial{Recipe: r, t: t, differences: map[string]string{}}
+		c.play(tr)
+		t.Logf("%d runs", tr.runs)
+		found := slices.Sorted(maps.Keys(tr.differences))
+		for _, difference := range found {
+			t.Logf("%s (%s)", difference, tr.differences[difference])
+		}
+		assert.ElementsMatch(t, differences, found)
+	})
+}
+
+// A trial collects the runs of a recipe under one condition.
+type trial struct {
+	Recipe
+	t           *testing.T
+	runs        int
+	emptyFile   []byte            // a SQLite database with all tables, so that no run has to migrate
+	differences map[string]string // each with the name of the first run that had it
+}
+
+// compare notes how the books of a run differ from Want.
+func (tr *trial) compare(runName string, books []string) {
+	tr.runs++
+	surplus := map[string]int{}
+	for _, entry := range books {
+		surplus[entry]++
+	}
+	for _, entry := range tr.Want {
+		surplus[entry]--
+	}
+	for entry, count := range surplus {
+		difference := "extra: " + entry
+		if count < 0 {
+			difference = "missing: " + entry
+		}
+		if count != 0 && tr.differences[difference] == "" {
+			tr.differences[difference] = runName
+		}
+	}
+}
