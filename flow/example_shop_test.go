@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
@@ -17,10 +18,26 @@ import (
 
 type (
 	Order      struct{ ID, Item, Card, Backup string }
-	Payment    struct{ Card string }
+	Payment    struct{ Order, Card string }
 	Settlement struct{ Reference string }
 	Label      struct{ Text string }
 )
+
+// A Database is the shop's store, such as a *sqlite.Store.
+type Database = once.Database[*sqlite.Tx]
+
+// Payments is the API of a bank. Its look-ups search by order, so they find a payment with any card.
+type Payments interface {
+	charge(order, card string) func(ctx context.Context, key string) (Payment, error)
+	findCharge(order string) func(ctx context.Context, key string) (Payment, bool, error)
+	refund(ctx context.Context, key string, payment Payment) error
+	findRefund(order string) func(ctx context.Context, key string) (bool, error)
+}
+
+// Shipper is the API of a carrier.
+type Shipper interface {
+	ship(item string, payment Payment) func(ctx context.Context, key string) (Label, error)
+}
 
 // openShop returns a database with a stock of books, and a function that deletes it.
 func openShop(ctx context.Context) (db *sqlite.Store, remove func()) {
@@ -65,17 +82,17 @@ func printStock(ctx context.Context, db *sqlite.Store) {
 	fmt.Println(quantity, "in stock")
 }
 
-// A Bank has its bookings by the key that came with them. It would book a repeated request again.
+// A Bank has its bookings by the reference that came with them. It would book a repeated request again.
 type Bank map[string]Payment
 
-func (b Bank) charge(card string) func(ctx context.Context, key string) (Payment, error) {
-	return func(_ context.Context, key string) (Payment, error) {
+func (b Bank) charge(order, card string) func(ctx context.Context, key string) (Payment, error) {
+	return func(context.Context, string) (Payment, error) {
 		if card == "expired" {
 			return Payment{}, fmt.Errorf("the card has expired: %w", ErrDeclined)
 		}
 		fmt.Println("charged", card)
-		b[key] = Payment{Card: card}
-		return b[key], nil
+		b[order] = Payment{Order: order, Card: card}
+		return b[order], nil
 	}
 }
 
@@ -84,15 +101,21 @@ func (b Bank) find(_ context.Context, key string) (Payment, bool, error) {
 	return payment, found, nil
 }
 
-func (b Bank) refund(_ context.Context, key string, payment Payment) error {
+func (b Bank) findCharge(order string) func(ctx context.Context, key string) (Payment, bool, error) {
+	return func(ctx context.Context, _ string) (Payment, bool, error) { return b.find(ctx, order) }
+}
+
+func (b Bank) refund(_ context.Context, _ string, payment Payment) error {
 	fmt.Println("refunded", payment.Card)
-	b[key] = payment
+	b["refund/"+payment.Order] = payment
 	return nil
 }
 
-func (b Bank) findRefund(_ context.Context, key string) (bool, error) {
-	_, found := b[key]
-	return found, nil
+func (b Bank) findRefund(order string) func(ctx context.Context, key string) (bool, error) {
+	return func(context.Context, string) (bool, error) {
+		_, found := b["refund/"+order]
+		return found, nil
+	}
 }
 
 type Carrier struct{}

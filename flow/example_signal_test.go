@@ -14,7 +14,23 @@ import (
 
 var Refund = occurrence.Define[Settlement]("refund", occurrence.JobOptions{})
 
-type Event struct{ ID string }
+type Event struct {
+	ID        string
+	CreatedAt time.Time // by the bank's clock
+}
+
+func receiveSettlement(ctx context.Context, db Database, event Event, order Order, settlement Settlement) (string, error) {
+	message := once.Message{Handler: "bank-webhook", ID: event.ID, PublishedAt: event.CreatedAt}
+	answer, err := once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
+		_, err := Settled.SendOnce(ctx, tx, Checkout.Ref(order.ID), event.ID, settlement)
+		if _, isLate := errors.AsType[*flow.TooLateError](err); isLate {
+			_, err = Refund.Record(ctx, tx, settlement, &occurrence.RecordOptions{ID: event.ID})
+			return "too late", err
+		}
+		return "accepted", err
+	})
+	return answer, err
+}
 
 // The bank delivers its first event twice, and then reports a second payment for the same order. That one is refunded.
 func ExampleSignal_AwaitOnly() {
@@ -35,15 +51,10 @@ func ExampleSignal_AwaitOnly() {
 	panicOn(err)
 	runDueFlows(ctx, worker)
 
+	createdAt := time.Now()
 	webhook := func(event Event, settlement Settlement) {
-		answer, err := once.Do(ctx, db, once.Message{Handler: "bank-webhook", ID: event.ID, PublishedNow: true}, func(ctx context.Context, tx *sqlite.Tx) (string, error) {
-			_, err := Settled.SendOnce(ctx, tx, Checkout.Ref(order.ID), event.ID, settlement)
-			if _, isLate := errors.AsType[*flow.TooLateError](err); isLate {
-				_, err = Refund.Record(ctx, tx, settlement, &occurrence.RecordOptions{ID: event.ID})
-				return "too late", err
-			}
-			return "accepted", err
-		})
+		event.CreatedAt = createdAt
+		answer, err := receiveSettlement(ctx, db, event, order, settlement)
 		fmt.Println(event.ID, answer, err)
 	}
 	webhook(Event{ID: "event-1"}, Settlement{Reference: "s-1"})

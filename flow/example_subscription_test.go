@@ -32,47 +32,7 @@ var (
 	Progress     = flow.NewStatus[Paid]()
 )
 
-// InvoicePaid says that a customer has paid an invoice by hand. AwaitOnly closes a signal for good, so each invoice has its own.
-func InvoicePaid(invoice int) flow.Signal[struct{}] {
-	return flow.NewSignal[struct{}](fmt.Sprint("invoice-paid-", invoice))
-}
-
-func renew(f *flow.Run, s State) (State, error) {
-	s.Months++
-	_, err := flow.Step(f, "charge", chargeCard(s))
-	if errors.Is(err, ErrDeclined) { // without a payment within a week, the flow fails
-		_, err = InvoicePaid(s.Months).AwaitOnly(f, "payment", 7*24*time.Hour)
-	}
-	s.Renews = s.Renews.AddDate(0, 1, 0)
-	return s, err
-}
-
-// chargeCard stands for a payment provider, which declines the card in March.
-func chargeCard(s State) func(context.Context, string) (struct{}, error) {
-	return func(context.Context, string) (struct{}, error) {
-		if s.Renews.Month() == time.March {
-			fmt.Println("declined for", s.Plan, "in", s.Renews.Month())
-			return struct{}{}, ErrDeclined
-		}
-		fmt.Println("charged for", s.Plan, "in", s.Renews.Month())
-		return struct{}{}, nil
-	}
-}
-
-// A calendar is a clock that the example moves by hand.
-type calendar struct{ days atomic.Int32 }
-
-func (c *calendar) Now() time.Time {
-	return time.Date(2030, time.January, 1+int(c.days.Load()), 0, 0, 0, 0, time.UTC)
-}
-
-// A subscription waits for its renewal or for a change, and then begins its next round.
-func ExampleFlow_Continue() {
-	ctx := context.Background()
-	clock := &calendar{}
-	db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock})
-	worker := newQuietWorker(db)
-
+func handleSubscriptions(worker *occurrence.Worker, renew func(*flow.Run, State) (State, error)) {
 	Subscription.Handle(worker, func(f *flow.Run, s State) (Summary, error) {
 		Progress.Set(f, Paid{Until: s.Renews})
 
@@ -91,6 +51,69 @@ func ExampleFlow_Continue() {
 		}
 		return Subscription.Continue(f, s)
 	})
+}
+
+// InvoicePaid says that a customer has paid an invoice by hand. AwaitOnly closes a signal for good, so each invoice has its own.
+func InvoicePaid(invoice int) flow.Signal[struct{}] {
+	return flow.NewSignal[struct{}](fmt.Sprint("invoice-paid-", invoice))
+}
+
+func (b Billing) renew(f *flow.Run, s State) (State, error) {
+	s.Months++
+	invoice := f.ID() + "/" + s.Renews.Format(time.DateOnly) // the same in whichever round
+	_, err := flow.Call(f, "charge", b.chargeCard(invoice, s), b.findPayment(invoice))
+	if errors.Is(err, ErrDeclined) { // without a payment within a week, the flow fails
+		_, err = InvoicePaid(s.Months).AwaitOnly(f, "payment", 7*24*time.Hour)
+	}
+	s.Renews = s.Renews.AddDate(0, 1, 0)
+	return s, err
+}
+
+// Billing renews subscriptions.
+type Billing struct{ Invoices }
+
+// Invoices is the API of a payment provider.
+type Invoices interface {
+	// chargeCard sends the invoice as its idempotency key, instead of the step's key.
+	chargeCard(invoice string, s State) func(context.Context, string) (struct{}, error)
+	// findPayment reports whether the invoice is paid, by card or by hand.
+	findPayment(invoice string) func(context.Context, string) (struct{}, bool, error)
+}
+
+// A Provider has the invoices that are paid. It declines the card in March.
+type Provider map[string]bool
+
+func (p Provider) chargeCard(invoice string, s State) func(context.Context, string) (struct{}, error) {
+	return func(context.Context, string) (struct{}, error) {
+		if s.Renews.Month() == time.March {
+			fmt.Println("declined for", s.Plan, "in", s.Renews.Month())
+			return struct{}{}, ErrDeclined
+		}
+		fmt.Println("charged for", s.Plan, "in", s.Renews.Month())
+		p[invoice] = true
+		return struct{}{}, nil
+	}
+}
+
+func (p Provider) findPayment(invoice string) func(context.Context, string) (struct{}, bool, error) {
+	return func(context.Context, string) (struct{}, bool, error) { return struct{}{}, p[invoice], nil }
+}
+
+// A calendar is a clock that the example moves by hand.
+type calendar struct{ days atomic.Int32 }
+
+func (c *calendar) Now() time.Time {
+	return time.Date(2030, time.January, 1+int(c.days.Load()), 0, 0, 0, 0, time.UTC)
+}
+
+// A subscription waits for its renewal or for a change, and then begins its next round.
+func ExampleFlow_Continue() {
+	ctx := context.Background()
+	clock := &calendar{}
+	db := memory.OpenWith(memory.NewMedium(), &memory.Options{Clock: clock})
+	worker := newQuietWorker(db)
+
+	handleSubscriptions(worker, Billing{Provider{}}.renew)
 	passDays := func(days int) {
 		for range days {
 			clock.days.Add(1)

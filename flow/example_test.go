@@ -8,7 +8,6 @@ import (
 
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
-	"github.com/countersign/countersign/store/sqlite"
 )
 
 var (
@@ -17,15 +16,16 @@ var (
 	ErrDeclined = flow.NewError("declined")
 )
 
-func handleCheckouts(worker *occurrence.Worker, db *sqlite.Store, bank Bank, carrier Carrier) {
+func handleCheckouts(worker *occurrence.Worker, db Database, bank Payments, carrier Shipper) {
 	Checkout.Handle(worker, func(f *flow.Run, order Order) (Label, error) {
 		item, err := flow.Tx(f, db, "reserve", order.reserve, flow.UndoTx(order.release))
 		if err != nil {
 			return Label{}, err
 		}
-		payment, err := flow.Call(f, "charge", bank.charge(order.Card), bank.find, flow.Undo(bank.refund, bank.findRefund))
+		refund := flow.Undo(bank.refund, bank.findRefund(order.ID))
+		payment, err := flow.Call(f, "charge", bank.charge(order.ID, order.Card), bank.findCharge(order.ID), refund)
 		if errors.Is(err, ErrDeclined) { // stored, so the same in every run
-			payment, err = flow.Call(f, "charge-backup", bank.charge(order.Backup), bank.find, flow.Undo(bank.refund, bank.findRefund))
+			payment, err = flow.Call(f, "charge-backup", bank.charge(order.ID, order.Backup), bank.findCharge(order.ID), refund)
 		}
 		if err != nil {
 			return Label{}, err // the stock is released
@@ -37,6 +37,11 @@ func handleCheckouts(worker *occurrence.Worker, db *sqlite.Store, bank Bank, car
 	})
 }
 
+func startCheckout(ctx context.Context, db occurrence.Recorder, order Order) error {
+	_, err := Checkout.Start(ctx, db, order, &occurrence.RecordOptions{ID: order.ID}) // or with tx, beside your own rows
+	return err
+}
+
 // The first card is declined. The handler runs twice, and the backup card is charged once.
 func Example() {
 	ctx := context.Background()
@@ -46,11 +51,10 @@ func Example() {
 	handleCheckouts(worker, db, Bank{}, Carrier{})
 
 	order := Order{ID: "order-42", Item: "book", Card: "expired", Backup: "visa"}
-	_, err := Checkout.Start(ctx, db, order, &occurrence.RecordOptions{ID: order.ID}) // or with tx, beside your own rows
-	panicOn(err)
+	panicOn(startCheckout(ctx, db, order))
 	runDueFlows(ctx, worker)
 
-	_, err = Settled.SendOnce(ctx, db, Checkout.Ref(order.ID), "event-1", Settlement{Reference: "s-1"}) // when the bank's webhook comes
+	_, err := Settled.SendOnce(ctx, db, Checkout.Ref(order.ID), "event-1", Settlement{Reference: "s-1"}) // when the bank's webhook comes
 	panicOn(err)
 	runDueFlows(ctx, worker)
 

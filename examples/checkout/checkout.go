@@ -33,10 +33,10 @@ func handleCheckouts(worker *occurrence.Worker, db *sqlite.Store, bank *bank, ca
 		if err != nil {
 			return Label{}, err
 		}
-		refund := flow.Undo(bank.refund, bank.findRefund)
-		payment, err := flow.Call(f, "charge", bank.charge(order, order.Card), bank.find, refund)
+		refund := flow.Undo(bank.refund, bank.findRefund(order))
+		payment, err := flow.Call(f, "charge", bank.charge(order, order.Card), bank.findCharge(order), refund)
 		if errors.Is(err, errDeclined) { // stored, so the same in every run
-			payment, err = flow.Call(f, "charge-backup", bank.charge(order, order.Backup), bank.find, refund)
+			payment, err = flow.Call(f, "charge-backup", bank.charge(order, order.Backup), bank.findCharge(order), refund)
 		}
 		if err != nil {
 			return Label{}, err // the stock is released

@@ -21,44 +21,47 @@ type Payment struct {
 	Cents int
 }
 
-// A bank books each request that it gets, also one with a key that it knows. It loses each answer, and can be asked afterwards.
+// A bank books each request that it gets, also a repeated one. It loses each answer, and can be asked afterwards.
 type bank struct {
 	payments []Payment
-	keys     []string // of the payments
 }
 
 func (b *bank) charge(o Order, card string) func(context.Context, string) (Payment, error) {
-	return func(_ context.Context, key string) (Payment, error) {
+	return func(context.Context, string) (Payment, error) {
 		if card == expiredCard {
 			return Payment{}, fmt.Errorf("%w: the card has expired", errDeclined)
 		}
-		return Payment{}, b.book(key, Payment{Order: o.ID, Card: card, Cents: o.Cents})
+		return Payment{}, b.book(Payment{Order: o.ID, Card: card, Cents: o.Cents})
 	}
 }
 
-func (b *bank) refund(_ context.Context, key string, p Payment) error {
+func (b *bank) refund(_ context.Context, _ string, p Payment) error {
 	p.Cents = -p.Cents
-	return b.book(key, p)
+	return b.book(p)
 }
 
-func (b *bank) book(key string, p Payment) error {
+func (b *bank) book(p Payment) error {
 	p.ID = fmt.Sprint("payment-", len(b.payments)+1)
 	b.payments = append(b.payments, p)
-	b.keys = append(b.keys, key)
 	return errNoAnswer
 }
 
-func (b *bank) find(_ context.Context, key string) (_ Payment, found bool, _ error) {
-	i := slices.Index(b.keys, key)
-	if i < 0 {
-		return Payment{}, false, nil
+// findCharge searches by order, and not by the step's key. After a restore, the first card's look-up must also find a
+// payment with the backup card.
+func (b *bank) findCharge(o Order) func(context.Context, string) (Payment, bool, error) {
+	return func(context.Context, string) (Payment, bool, error) {
+		i := slices.IndexFunc(b.payments, func(p Payment) bool { return p.Order == o.ID && p.Cents >= 0 })
+		if i < 0 {
+			return Payment{}, false, nil
+		}
+		return b.payments[i], true, nil
 	}
-	return b.payments[i], true, nil
 }
 
-func (b *bank) findRefund(ctx context.Context, key string) (found bool, err error) {
-	_, found, err = b.find(ctx, key)
-	return found, err
+func (b *bank) findRefund(o Order) func(context.Context, string) (bool, error) {
+	return func(context.Context, string) (bool, error) {
+		return slices.ContainsFunc(b.payments, func(p Payment) bool { return p.Order == o.ID && p.Cents < 0 }), nil
+	}
 }
 
 // A Label is the result of a checkout.

@@ -55,7 +55,17 @@ func (p *fakeProvider) Find(context.Context, string) (providerCharge, error) {
 	return providerCharge{}, nil
 }
 
-func addPaymentGate(service *app.Service, db store.Backend, source ack.Source, provider *fakeProvider) error {
+type paymentProvider interface {
+	Charge(ctx context.Context, payload []byte, key string) (providerCharge, error)
+	Find(ctx context.Context, key string) (providerCharge, error)
+}
+
+// A runnerList is the part of an [app.Service] that takes runners.
+type runnerList interface {
+	Add(run func(context.Context) error)
+}
+
+func addPaymentGate(service runnerList, db store.Backend, source ack.Source, provider paymentProvider) error {
 	findCharge := func(ctx context.Context, r ack.Record) (ack.Finding, error) {
 		charge, err := provider.Find(ctx, r.ProviderKey)
 		return ack.Finding{Evidence: charge.ID}, err // without an id, the gate asks again later

@@ -3,6 +3,7 @@ package snippets_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"testing"
 	"time"
@@ -11,12 +12,25 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
+
+func trackOrder(ctx context.Context, tx *sqlite.Tx, d eventlog.Delivery) error {
+	switch d.Type {
+	case "order-placed":
+		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO open_orders VALUES (?)", d.Source)
+		return err
+	case "invoice-created": // known, and of no interest here
+		return nil
+	default: // a newer process may know it
+		return eventlog.Outage(fmt.Errorf("unknown type of event %q", d.Type))
+	}
+}
 
 var (
 	checkoutJob  = occurrence.Define[Order]("checkout", occurrence.JobOptions{})

@@ -12,9 +12,9 @@ import (
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
+	sqlite "github.com/countersign/countersign/internal/testing/harness/recipe" // so that Postgres can run it too
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -31,14 +31,14 @@ func saveAndAnnounce(ctx context.Context, db *sqlite.Store, order Purchase) erro
 		if err != nil {
 			return err
 		}
-		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: order.ID, Payload: payload})
+		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: order.ID, ID: "placed", Payload: payload})
 	})
 }
 
 func TestEgressSendToAnHTTPService(t *testing.T) {
 	ctx, stop := newRunContext(t)
 	db := openShop(t, "CREATE TABLE orders (id TEXT PRIMARY KEY, item TEXT)")
-	require.NoError(t, saveAndAnnounce(ctx, db, Purchase{ID: "order-42", Item: "book"}))
+	require.NoError(t, saveAndAnnounce(ctx, sqlite.StoreOf(db), Purchase{ID: "order-42", Item: "book"}))
 	received := make(chan http.Header, 1)
 	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		select {

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -25,25 +26,38 @@ var Remind = occurrence.Define[Order]("remind", occurrence.JobOptions{})
 
 var Reindex = occurrence.Define[string]("reindex", occurrence.JobOptions{})
 
+func saveAndInvoice(ctx context.Context, db once.Database[*sqlite.Tx], order Order) error {
+	err := db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
+		if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders (id) VALUES (?)", order.ID); err != nil {
+			return err
+		}
+		_, err := SendInvoice.Record(ctx, tx, Invoice{Order: order.ID, Cents: 1999}, &occurrence.RecordOptions{ID: order.ID})
+		return err
+	})
+	return err
+}
+
+type mailSender interface {
+	Send(ctx context.Context, key string, mail any) error
+}
+
+func mailInvoices(service *app.Service, mailer mailSender) {
+	SendInvoice.Handle(service.Worker, func(ctx context.Context, i Invoice, job occurrence.Claimed) error {
+		return mailer.Send(ctx, job.GlobalID, i)
+	})
+}
+
 func TestJobsRecordAndHandle(t *testing.T) {
 	db := openShop(t, "CREATE TABLE orders (id TEXT)")
 	ctx, stop := newRunContext(t)
 	mailer := &fakeMailer{stop: stop}
 	order := Order{ID: "order-42", Item: "book"}
 
-	err := db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
-		if _, err := tx.SQL.ExecContext(ctx, "INSERT INTO orders (id) VALUES (?)", order.ID); err != nil {
-			return err
-		}
-		_, err := SendInvoice.Record(ctx, tx, Invoice{Order: order.ID, Cents: 1999}, nil)
-		return err
-	})
+	err := saveAndInvoice(ctx, db, order)
 	require.NoError(t, err)
 
 	service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
-	SendInvoice.Handle(service.Worker, func(ctx context.Context, i Invoice, job occurrence.Claimed) error {
-		return mailer.Send(ctx, job.GlobalID, i)
-	})
+	mailInvoices(service, mailer)
 	err = service.Run(ctx)
 	require.NoError(t, err)
 	assert.Equal(t, Invoice{Order: "order-42", Cents: 1999}, mailer.mail)
@@ -107,14 +121,18 @@ func TestJobsLiveLeases(t *testing.T) {
 	assert.Equal(t, 50, triggers[0].Settings.LiveLeases)
 }
 
-func TestJobsCompleteWithOwnRows(t *testing.T) {
-	db := openShop(t, "CREATE TABLE invoices (id TEXT)")
-	require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "send-invoice", "order-42", Invoice{Order: "order-42"}))
-	service := app.New(db, app.Options{})
+func storeInvoices(service *app.Service, db once.Database[*sqlite.Tx]) {
 	occurrence.HandleTx(SendInvoice, service.Worker, db, func(ctx context.Context, tx *sqlite.Tx, i Invoice, _ occurrence.Claimed) error {
 		_, err := tx.SQL.ExecContext(ctx, "INSERT INTO invoices (id) VALUES (?)", i.Order)
 		return err
 	})
+}
+
+func TestJobsCompleteWithOwnRows(t *testing.T) {
+	db := openShop(t, "CREATE TABLE invoices (id TEXT)")
+	require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "send-invoice", "order-42", Invoice{Order: "order-42"}))
+	service := app.New(db, app.Options{})
+	storeInvoices(service, db)
 	assert.Len(t, countersigntest.Work(t, service.Worker).Done, 1)
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM invoices"))
 }

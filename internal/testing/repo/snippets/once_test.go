@@ -50,22 +50,27 @@ func TestOnceSQLite(t *testing.T) {
 	assert.Equal(t, 9, queryNumber(t, db.DB(), "SELECT quantity FROM stock"))
 }
 
+// consume returns what the broker was told.
+func consume(ctx context.Context, shop *Shop, delivery *brokerMessage, sentAt time.Time) string {
+	_, err := shop.Reserve(ctx, delivery.ID, delivery.Body, sentAt)
+	switch {
+	case once.AckSafe(err): // handled or refused, now or earlier
+		delivery.Ack()
+	case once.IsDeadLetter(err): // can never be handled
+		delivery.Reject()
+	default: // the handler or the database failed
+		delivery.Retry()
+	}
+	return delivery.told
+}
+
 func TestOnceTellsTheBroker(t *testing.T) {
 	ctx := t.Context()
 	shop := &Shop{db: openShop(t, stockTable)}
 	sentAt := time.Now()
 	deliver := func(id, body string) string {
 		delivery := &brokerMessage{ID: id, Body: []byte(body)}
-		_, err := shop.Reserve(ctx, delivery.ID, delivery.Body, sentAt)
-		switch {
-		case once.AckSafe(err): // handled or refused, now or earlier
-			delivery.Ack()
-		case once.IsDeadLetter(err): // can never be handled
-			delivery.Reject()
-		default: // the handler or the database failed
-			delivery.Retry()
-		}
-		return delivery.told
+		return consume(ctx, shop, delivery, sentAt)
 	}
 	assert.Equal(t, "ack", deliver("message-1", `{"Item":"book"}`))
 	assert.Equal(t, "reject", deliver("message-1", `{"Item":"pen"}`))
@@ -74,6 +79,14 @@ func TestOnceTellsTheBroker(t *testing.T) {
 	_, err := shop.db.DB().ExecContext(ctx, "DROP TABLE stock")
 	require.NoError(t, err)
 	assert.Equal(t, "retry", deliver("message-3", `{"Item":"book"}`))
+}
+
+func reserveOnPostgres(ctx context.Context, db *postgres.Store, message once.Message, order Order) (Confirmation, error) {
+	answer, err := once.Do(ctx, db, message, func(ctx context.Context, tx *postgres.Tx) (Confirmation, error) {
+		_, err := tx.PGX.Exec(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = $1", order.Item)
+		return Confirmation{Order: order.ID}, err
+	})
+	return answer, err
 }
 
 func TestOncePostgres(t *testing.T) {
@@ -87,10 +100,7 @@ func TestOncePostgres(t *testing.T) {
 
 	message := once.Message{Handler: "reserve-stock", ID: "with pgx"}
 	for range 2 {
-		answer, err := once.Do(ctx, db, message, func(ctx context.Context, tx *postgres.Tx) (Confirmation, error) {
-			_, err := tx.PGX.Exec(ctx, "UPDATE stock SET quantity = quantity - 1 WHERE item = $1", order.Item)
-			return Confirmation{Order: order.ID}, err
-		})
+		answer, err := reserveOnPostgres(ctx, db, message, order)
 		require.NoError(t, err)
 		assert.Equal(t, order.ID, answer.Order)
 	}
@@ -108,6 +118,16 @@ func TestOncePostgres(t *testing.T) {
 	assert.Equal(t, 8, queryNumber(t, appDB, "SELECT quantity FROM stock"))
 }
 
+func reserveOnMongo(ctx context.Context, db *mongo.Store, message once.Message, order Order) (Confirmation, error) {
+	stock := db.Database().Collection("stock")
+
+	answer, err := once.Do(ctx, db, message, func(ctx context.Context, _ *mongo.Tx) (Confirmation, error) {
+		_, err := stock.UpdateOne(ctx, bson.M{"_id": order.Item}, bson.M{"$inc": bson.M{"quantity": -1}})
+		return Confirmation{Order: order.ID}, err
+	})
+	return answer, err
+}
+
 func TestOnceMongo(t *testing.T) {
 	ctx := t.Context()
 	db := mongotest.New(t, "").Open()
@@ -117,15 +137,10 @@ func TestOnceMongo(t *testing.T) {
 	message := once.Message{Handler: "reserve-stock", ID: "message-1"}
 
 	for range 2 {
-		stock := db.Database().Collection("stock")
-
-		answer, err := once.Do(ctx, db, message, func(ctx context.Context, _ *mongo.Tx) (Confirmation, error) {
-			_, err := stock.UpdateOne(ctx, bson.M{"_id": order.Item}, bson.M{"$inc": bson.M{"quantity": -1}})
-			return Confirmation{Order: order.ID}, err
-		})
+		answer, err := reserveOnMongo(ctx, db, message, order)
 		require.NoError(t, err)
 		assert.Equal(t, order.ID, answer.Order)
-		assert.NoError(t, stock.FindOne(ctx, bson.M{"quantity": 9}).Err())
+		assert.NoError(t, db.Database().Collection("stock").FindOne(ctx, bson.M{"quantity": 9}).Err())
 	}
 }
 

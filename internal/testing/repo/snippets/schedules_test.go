@@ -7,9 +7,9 @@ import (
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
@@ -41,29 +41,14 @@ func TestScheduleRunsAJob(t *testing.T) {
 	require.Equal(t, []string{"north 2127-01-06 07:00:00"}, reports)
 }
 
-func TestEachTickStartsAFlow(t *testing.T) {
-	test := sqlitetest.New(t)
-	db := test.Open()
-	service := app.New(db, app.Options{})
-	monthly := occurrence.Define[struct{}]("monthly", occurrence.JobOptions{})
-	billing := flow.Define[time.Time, bool]("billing", flow.Options{Strict: true})
-	var billed []time.Time
-	billing.Handle(service.Worker, func(f *flow.Run, tick time.Time) (bool, error) {
-		return flow.Step(f, "bill", func(context.Context, string) (bool, error) {
-			billed = append(billed, tick)
-			return true, nil
-		})
-	})
+var (
+	monthly = occurrence.Define[struct{}]("monthly", occurrence.JobOptions{})
+	billing = flow.Define[time.Time, bool]("billing", flow.Options{Strict: true})
+)
+
+func startBillingAtEachTick(service *app.Service, db once.Database[*sqlite.Tx]) {
 	occurrence.HandleTx(monthly, service.Worker, db, func(ctx context.Context, tx *sqlite.Tx, _ struct{}, job occurrence.Claimed) error {
-		_, err := billing.Start(ctx, tx, job.ScheduledAt(), nil)
+		_, err := billing.Start(ctx, tx, job.ScheduledAt(), &occurrence.RecordOptions{ID: job.ID})
 		return err
 	})
-	require.NoError(t, monthly.Schedule(t.Context(), db, "@monthly", struct{}{}))
-
-	year, month, _ := test.Now().UTC().Date()
-	tick := time.Date(year, month+1, 1, 0, 0, 0, 0, time.UTC)
-	test.Set(tick)
-	countersigntest.Work(t, service.Worker)
-	countersigntest.Work(t, service.Worker)
-	require.Equal(t, []time.Time{tick}, billed)
 }

@@ -1,0 +1,81 @@
+package snippets_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/testing/harness/recipe"
+	"github.com/countersign/countersign/relay"
+)
+
+func bookStockMessages(p *recipe.Process) {
+	p.Publish = func(publication relay.Publication) {
+		p.Books.AddOnce(fmt.Sprintf("%s %s", publication.Effect.Kind, publication.Effect.Payload.Bytes), publication.ID)
+	}
+}
+
+// deployOrdersWithoutPay is the first of two deployments: it can read the event Paid, but doesn't know the command Pay.
+func deployOrdersWithoutPay(p *recipe.Process) error {
+	machine := orderMachine
+	machine.Decide = func(o OrderState, command Command) (durable.Decision[Event], error) {
+		if _, isNew := command.(Pay); isNew {
+			command = "unknown"
+		}
+		return decide(o, command)
+	}
+	p.State = durable.NewHost(p.DB, machine, &durable.HostOptions{Create: true})
+	bookStockMessages(p)
+	return nil
+}
+
+func TestRecipeOwner(t *testing.T) {
+	command := func(id string, c Command) recipe.Message {
+		return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+			return retryIfTold(deliverCommand(ctx, p.State.(*orderHost), newCommandMessage(id, sentAt, c)))
+		}
+	}
+	t.Run("host", recipe.Recipe{
+		Deploy: func(p *recipe.Process) error {
+			p.State = newOrderHost(p.DB)
+			bookStockMessages(p)
+			return nil
+		},
+		Old: deployOrdersWithoutPay,
+		Steps: []recipe.Step{
+			recipe.At(0, command("1", Add{Item: "book"}), command("2", Add{Item: "pen"})),
+			recipe.At(3*time.Hour, command("3", Remove{Item: "book"})),
+			recipe.At(6*time.Hour, command("4", Pay{Cents: 250})),
+		},
+		Read: func(p *recipe.Process) ([]string, error) {
+			order, position, err := p.State.(*orderHost).State(context.Background(), "order-42")
+			return []string{fmt.Sprintf("%v paid: %t at %d", order.Items, order.IsPaid, position)}, err
+		},
+		Want: []string{
+			`stock.reserve {"Item":"book"}`, `stock.reserve {"Item":"pen"}`, `stock.release {"Item":"book"}`,
+			"[pen] paid: true at 4",
+		},
+	}.Check)
+
+	change := func(id string, commands ...Command) recipe.Message {
+		return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+			return retryUnlessSettled(changeOrderWithRows(ctx, p.DB, newCommandMessage(id, sentAt, commands...)))
+		}
+	}
+	t.Run("rows and projection", recipe.Recipe{
+		Tables: changesTable + ";" + salesTable,
+		Deploy: func(p *recipe.Process) error {
+			p.CatchUp = addSalesProjection(p.Service, p.DB).CatchUp
+			return nil
+		},
+		Old: func(*recipe.Process) error { return nil }, // has no projection yet
+		Steps: []recipe.Step{
+			recipe.At(0, change("1", Add{Item: "book"}, Add{Item: "pen"}), change("2", Add{Item: "pen"})),
+			recipe.At(3*time.Hour, change("3", Pay{Cents: 250}), change("4", Pay{Cents: 250})),
+		},
+		Rows: "SELECT 'change ' || position FROM changes UNION ALL SELECT 'sold for ' || cents FROM sales",
+		Want: []string{"change 1", "change 2", "change 3", "sold for 250"},
+	}.Check)
+}

@@ -1,0 +1,130 @@
+package tutorial
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/testing/harness/recipe"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/relay"
+	"github.com/stretchr/testify/assert"
+)
+
+// post sends a request to the routes of the page's main.go.
+func post(ctx context.Context, p *recipe.Process, name, path string) error {
+	api := http.NewServeMux()
+	api.Handle("POST /orders", idempotency.Handler(p.DB, placeOrder, idempotency.Options{Caller: customer, DataSubject: customer}))
+	api.Handle("POST /payments/{order}", idempotency.Handler(p.DB, receivePayment, idempotency.Options{}))
+
+	request := httptest.NewRequestWithContext(ctx, http.MethodPost, path, nil)
+	request.SetBasicAuth(name, "")
+	request.Header.Set("Idempotency-Key", name)
+	response := httptest.NewRecorder()
+	api.ServeHTTP(response, request)
+	switch {
+	case response.Header().Get("Retry-After") != "":
+		return errors.New(response.Body.String())
+	case response.Code != http.StatusOK:
+		p.Books.AddOnce("refused "+name, path)
+	}
+	return nil
+}
+
+func orders(name string) recipe.Message {
+	return func(ctx context.Context, p *recipe.Process, _ time.Time) error { return post(ctx, p, name, "/orders") }
+}
+
+func pays(name string) recipe.Message {
+	return func(ctx context.Context, p *recipe.Process, _ time.Time) error {
+		var id string
+		if err := p.SQL.QueryRowContext(ctx, "SELECT id FROM orders WHERE customer = ?", name).Scan(&id); err != nil {
+			return err
+		}
+		return post(ctx, p, name, "/payments/"+id)
+	}
+}
+
+// newShop has a mail provider and a broker that recognise idempotency keys.
+func newShop(t *testing.T) recipe.Recipe {
+	output := log.Writer()
+	log.SetOutput(io.Discard)
+	t.Cleanup(func() { log.SetOutput(output) })
+
+	deployMail := func(p *recipe.Process) error {
+		Confirm.Handle(p.Service.Worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
+			p.Books.AddOnce("mail to "+order.Customer, job.GlobalID)
+			return sendConfirmation(ctx, order, job)
+		})
+		return nil
+	}
+	return recipe.Recipe{
+		Tables:         schema,
+		PostgresTables: strings.NewReplacer("id INTEGER", "id SERIAL", "OR IGNORE ", "").Replace(schema),
+		Old:            deployMail,
+		Deploy: func(p *recipe.Process) error {
+			Checkout.Handle(p.Service.Worker, checkout(p.DB))
+			p.Publish = func(publication relay.Publication) {
+				var order Order
+				assert.NoError(t, json.Unmarshal(publication.Effect.Payload.Bytes, &order))
+				p.Books.AddOnce("shipped to "+order.Customer, publication.ID)
+			}
+			return deployMail(p)
+		},
+	}
+}
+
+// Ann pays in time, and Bob too late.
+func TestRecipeTutorial(t *testing.T) {
+	r := newShop(t)
+	r.KeysExpire = true
+	r.Steps = []recipe.Step{
+		recipe.At(0, orders("ann"), orders("bob")),
+		recipe.At(3*time.Hour, pays("ann")),
+		recipe.At(2*recipe.Day, pays("bob")),
+	}
+	r.Rows = "SELECT 'order of ' || customer FROM orders UNION ALL SELECT quantity || ' in stock' FROM stock"
+	r.Want = []string{
+		"order of ann", "mail to ann", "shipped to ann",
+		"order of bob", "mail to bob", "refused bob",
+		"99 in stock",
+	}
+	r.Check(t)
+}
+
+// docs/guides/http.md says so.
+func TestRecipeLimitRequestAfterRetentionIsNew(t *testing.T) {
+	r := newShop(t)
+	r.Steps = []recipe.Step{recipe.At(0, orders("ann"))}
+	r.Want = []string{"mail to ann"}
+	r.Expect(t, recipe.Retention, "extra: mail to ann")
+}
+
+// Ann's order is lost for good, so Bob's gets its number and its keys, unless the runbook's step about ids is followed.
+func TestRecipeLimitRestoreReusesOrderNumbers(t *testing.T) {
+	neverAgain := func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+		if p.Now().After(sentAt) {
+			return nil
+		}
+		return orders("ann")(ctx, p, sentAt)
+	}
+	r := newShop(t)
+	r.Steps = []recipe.Step{recipe.At(0, neverAgain), recipe.At(2*recipe.Day, orders("bob"))}
+	r.Want = []string{"mail to ann", "mail to bob"}
+	r.Expect(t, recipe.Restores, "missing: mail to bob")
+
+	skipNumbers := func(ctx context.Context, p *recipe.Process, _ time.Time) error {
+		_, err := p.SQL.ExecContext(ctx, "INSERT OR IGNORE INTO orders (id) VALUES (1000)")
+		return err
+	}
+	r.Steps = []recipe.Step{r.Steps[0], recipe.At(recipe.Day, skipNumbers), r.Steps[1]}
+	r.Expect(t, recipe.Restores)
+}

@@ -1,0 +1,125 @@
+package tutorial
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log"
+	"net/http"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/flow"
+	sqlite "github.com/countersign/countersign/internal/testing/harness/recipe" // so that Postgres can run it too
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
+)
+
+const schema = `
+CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, customer TEXT);
+CREATE TABLE IF NOT EXISTS points (customer TEXT PRIMARY KEY, points INTEGER);
+CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, quantity INTEGER);
+INSERT OR IGNORE INTO stock VALUES ('book', 100);`
+
+type Order struct{ ID, Customer string }
+
+// customer stands for your authentication.
+func customer(r *http.Request) string {
+	name, _, _ := r.BasicAuth()
+	return name
+}
+
+func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
+	ctx := r.Context()
+	order := Order{Customer: customer(r)}
+	err := tx.SQL.QueryRowContext(ctx, "INSERT INTO orders (customer) VALUES (?) RETURNING id", order.Customer).Scan(&order.ID)
+	if err != nil {
+		return err // everything is rolled back, and the client gets 503
+	}
+	if _, err := Confirm.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}); err != nil {
+		return err
+	}
+	if _, err := Checkout.Start(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}); err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(w, "placed order", order.ID)
+	return err
+}
+
+var Confirm = occurrence.Define[Order]("confirm", occurrence.JobOptions{})
+
+var addresses = map[string]string{"ann": "ann@example.com", "bob": "bob@example.com"}
+
+func sendConfirmation(ctx context.Context, order Order, job occurrence.Claimed) error {
+	address := addresses[order.Customer]
+	if address == "" {
+		return occurrence.Never(errors.New("the customer has no mail address")) // a retry can't help
+	}
+	// A job can run again after a crash. Give your mail provider job.GlobalID as
+	// its idempotency key, and it sends the mail only once.
+	log.Println("mail to", address, "about order", order.ID)
+	return nil
+}
+
+var (
+	Checkout   = flow.Define[Order, string]("checkout", flow.Options{Strict: true})
+	Paid       = flow.NewSignal[string]("paid")
+	ErrSoldOut = flow.NewError("sold out") // ends the flow; other errors are retried
+)
+
+func checkout(db *sqlite.Store) func(*flow.Run, Order) (string, error) {
+	return func(f *flow.Run, order Order) (string, error) {
+		if _, err := flow.Tx(f, db, "reserve", reserve, flow.UndoTx(release)); err != nil {
+			return "", err
+		}
+		if _, err := Paid.AwaitOnly(f, "payment", 24*time.Hour); err != nil {
+			return "", err // the flow fails, so release runs
+		}
+		parcel, err := flow.Step(f, "ship", func(ctx context.Context, key string) (string, error) {
+			log.Println("shipping order", order.ID) // call your carrier, with key as the idempotency key
+			return "parcel-" + order.ID, nil
+		}, flow.Irreversible)
+		if err != nil {
+			return "", err
+		}
+		_, err = flow.Tx(f, db, "announce", order.announce)
+		return parcel, err
+	}
+}
+
+func reserve(ctx context.Context, tx *sqlite.Tx) (left int, err error) {
+	err = tx.SQL.QueryRowContext(ctx, "UPDATE stock SET quantity = quantity - 1 RETURNING quantity").Scan(&left)
+	if err == nil && left < 0 {
+		return 0, ErrSoldOut // the update is rolled back
+	}
+	return left, err
+}
+
+func release(ctx context.Context, tx *sqlite.Tx, _ int) error {
+	_, err := tx.SQL.ExecContext(ctx, "UPDATE stock SET quantity = quantity + 1")
+	return err
+}
+
+// receivePayment is the bank's webhook. A real one checks the bank's signature first.
+func receivePayment(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
+	err := Paid.Send(r.Context(), tx, Checkout.Ref(r.PathValue("order")), r.FormValue("reference"))
+	if errors.Is(err, countersign.ErrRefused) { // the order has ended, or does not exist
+		return once.Refuse(errors.New("no order waits for this payment")) // 409, also for each retry
+	}
+	if err != nil {
+		return err
+	}
+	_, err = fmt.Fprintln(w, "thank you")
+	return err
+}
+
+// announce is a step of the flow. Messages with the same Key are published in order.
+func (o Order) announce(ctx context.Context, tx *sqlite.Tx) (struct{}, error) {
+	payload, err := json.Marshal(o)
+	if err != nil {
+		return struct{}{}, err
+	}
+	return struct{}{}, relay.Send(ctx, tx, relay.Message{Kind: "orders.shipped", Key: o.ID, ID: "shipped", Payload: payload})
+}
