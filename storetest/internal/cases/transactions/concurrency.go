@@ -3,6 +3,7 @@ package transactions
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -261,7 +262,7 @@ func race(t suite.T, h suite.Harness, rivals rivals) {
 		for _, some := range operations {
 			ops = append(ops, some...)
 		}
-		if !porcupine.CheckOperations(linearModel(one.Model), ops) {
+		if !isLinearizable(one.Model, ops) {
 			t.Fatalf("round %d: the answers are not linearizable:%s", round, showOperations(ops))
 		}
 	}
@@ -290,6 +291,27 @@ func operate(t suite.T, hd *session.Handle, client int, req any, begin time.Time
 	return op
 }
 
+// A rivalClaim is a claim that has overlapped another claim in time, so that it may take jobs out of order.
+type rivalClaim struct{ request occurrence.ClaimOccurrences }
+
+// isLinearizable reports whether the model gives the answers of the operations in some order that their times allow.
+func isLinearizable(start *model.Model, ops []porcupine.Operation) bool {
+	marked := slices.Clone(ops)
+	for i, op := range ops {
+		claim, isClaim := op.Input.(occurrence.ClaimOccurrences)
+		if !isClaim {
+			continue
+		}
+		for k, other := range ops {
+			_, isRival := other.Input.(occurrence.ClaimOccurrences)
+			if isRival && k != i && other.Call <= op.Return && op.Call <= other.Return {
+				marked[i].Input = rivalClaim{claim}
+			}
+		}
+	}
+	return porcupine.CheckOperations(linearModel(start), marked)
+}
+
 // linearModel describes the store for porcupine. The state is a model.
 func linearModel(start *model.Model) porcupine.Model {
 	texts := map[*model.Model]string{}
@@ -303,8 +325,12 @@ func linearModel(start *model.Model) porcupine.Model {
 		Init: func() any { return start },
 		Step: func(state, input, output any) (bool, any) {
 			after := state.(*model.Model).Clone()
-			want := after.Ask(input)
-			return output.(model.Answer).Differs(want) == "", after
+			got := output.(model.Answer)
+			if claim, isRival := input.(rivalClaim); isRival {
+				taken, _ := got.Value.([]occurrence.Claimed)
+				return got.Differs(after.AskRivalClaim(claim.request, taken)) == "", after
+			}
+			return got.Differs(after.Ask(input)) == "", after
 		},
 		Equal: func(a, b any) bool { return shown(a.(*model.Model)) == shown(b.(*model.Model)) },
 	}
