@@ -3,7 +3,6 @@ package mongo
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -47,7 +46,7 @@ func (s *Store) readAside(ctx context.Context, reads []*driver.Read) error {
 		return store.CheckContext(ctx)
 	}
 	if err != nil {
-		return s.readAlone(ctx, reads)
+		return s.readSnapshot(ctx, reads)
 	}
 	defer unlock()
 	if shared.found != nil {
@@ -56,21 +55,13 @@ func (s *Store) readAside(ctx context.Context, reads []*driver.Read) error {
 		}
 		return nil
 	}
-	if err := s.readAlone(ctx, reads); err != nil {
+	if err := s.readSnapshot(ctx, reads); err != nil {
 		return err
 	}
 	for _, r := range reads {
 		shared.found = append(shared.found, cloneRows(r.Found))
 	}
 	return nil
-}
-
-func (s *Store) readAlone(ctx context.Context, reads []*driver.Read) error {
-	err := s.readSnapshot(ctx, reads)
-	if unknown, ok := errors.AsType[*unknownCommit](err); ok {
-		return unknown.err // that commit has written nothing
-	}
-	return err
 }
 
 // join returns the next read with a name.

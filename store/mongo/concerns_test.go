@@ -112,7 +112,7 @@ func TestConcernsAreTheStoresOwn(t *testing.T) {
 		switch name {
 		case "commitTransaction":
 			assert.Equal(t, "majority", level(c, "writeConcern", "w"))
-		case "find":
+		case "find", "aggregate":
 			if !inTransaction[transaction] || transaction == "" {
 				assert.Equal(t, "snapshot", level(c, "readConcern", "level"), "%s", c)
 			}

@@ -56,17 +56,13 @@ func (d database) Now(ctx context.Context) (time.Time, error) {
 	return d.s.time.Learn(answer.LocalTime, sent), nil
 }
 
-// Read implements [driver.Reader]. One command is a snapshot of its own. Several are a transaction.
+// Read implements [driver.Reader]. All its commands read one snapshot, which a majority of the nodes has.
 func (d database) Read(ctx context.Context, reads ...*driver.Read) error {
 	if err := d.s.enter(ctx); err != nil {
 		return err
 	}
 	defer d.s.calls.Leave()
-	err := d.s.repeat(ctx, func() error { return d.s.readSnapshot(ctx, reads) })
-	if unknown, ok := errors.AsType[*unknownCommit](err); ok {
-		return wrap(ctx, unknown.err, 0)
-	}
-	return err
+	return d.s.repeat(ctx, func() error { return d.s.readSnapshot(ctx, reads) })
 }
 
 // readSnapshot is one attempt of Read.
@@ -81,10 +77,16 @@ func (s *Store) readSnapshot(ctx context.Context, reads []*driver.Read) error {
 	if err := s.syncOwnShards(ctx, s.directory.partitionsOf(reads...)); err != nil {
 		return err
 	}
-	if len(finds) == 1 || fitOneCommand(finds, reads) {
+	if len(finds) == 1 {
 		return s.find(mongo.NewSessionContext(ctx, nil), finds, reads)
 	}
-	return s.once(ctx, TransactionOptions(), func(ctx context.Context) error { return s.find(ctx, finds, reads) })
+	// The later commands of such a session read at the time of the first. Unlike a transaction, it needs no commit.
+	session, err := s.client.StartSession(options.Session().SetSnapshot(true))
+	if err != nil {
+		return err
+	}
+	defer session.EndSession(ctx)
+	return s.find(mongo.NewSessionContext(ctx, session), finds, reads)
 }
 
 // briefAttempts is how often a transaction begins again that others wait for.
@@ -100,8 +102,6 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 		return err
 	}
 	defer d.s.calls.Leave()
-	d.s.heartbeat.enter()
-	defer d.s.heartbeat.leave()
 	conflicts := 0
 	learnt := skipper{busy: map[string]bool{}}
 	isWide := false
@@ -136,7 +136,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 func (d database) attempt(ctx context.Context, t *transaction, body func(context.Context, driver.Tx) error) error {
 	defer func() {
 		if t.session != nil && !t.committing { // the body failed or panicked
-			abort(ctx, t.session)
+			t.store.abort(ctx, t.session)
 		}
 	}()
 	if err := t.relock(ctx); err != nil {
@@ -255,7 +255,7 @@ func (t *transaction) begin(ctx context.Context, o *options.TransactionOptionsBu
 			return nil, err
 		}
 		if err := session.StartTransaction(o); err != nil {
-			session.EndSession(ctx)
+			t.store.endSession(ctx, session)
 			return nil, err
 		}
 		t.session = session
@@ -622,7 +622,7 @@ func (t *transaction) unchanged(ctx context.Context, s driver.Same) (bool, error
 // beginAgain aborts the transaction. The next command begins another one.
 func (t *transaction) beginAgain(ctx context.Context) {
 	if t.session != nil { // else it has only read aside
-		abort(ctx, t.session)
+		t.store.abort(ctx, t.session)
 	}
 	t.session, t.failed = nil, nil
 	t.hasSent = false

@@ -21,8 +21,10 @@ const (
 	codeIllegalOperation     = 20
 	codeNamespaceExists      = 48
 	codeMaxTimeMSExpired     = 50
+	codeCommandNotFound      = 59
 	codeImmutableField       = 66
 	codeWriteConflict        = 112
+	codeCommandNotSupported  = 115
 	codeShardHasArbiter      = 148 // ReadConcernMajorityNotEnabled, in answer to a two-phase commit
 	codeLockTimeout          = 24
 	codeSnapshotTooOld       = 239
@@ -31,6 +33,8 @@ const (
 	codeNoSuchTransaction    = 251
 	codeMigrationConflict    = 272
 	codeNotInTransaction     = 263
+	codeAPIStrictError       = 323
+	codeAtlasError           = 8000
 	codeDuplicateKey         = 11000
 	codeOutOfDiskSpace       = 14031
 )

@@ -46,3 +46,10 @@ func SetRivals(s *Store, hasRivals bool) {
 		}
 	}
 }
+
+// OpenTransactions counts the listed sessions whose transaction is not over.
+func OpenTransactions(s *Store) int {
+	s.heartbeat.mu.Lock()
+	defer s.heartbeat.mu.Unlock()
+	return s.heartbeat.open
+}

@@ -53,7 +53,7 @@ func TestFailoverIsWaitedFor(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fail(t, s, times(3), bson.D{{Key: "failCommands", Value: bson.A{send.command}}, {Key: "errorCode", Value: 189}})
+			fail(t, s, times(3), bson.D{{Key: "failCommands", Value: bson.A{send.command, "aggregate"}}, {Key: "errorCode", Value: 189}})
 			require.NoError(t, send.request(t.Context()))
 		})
 	}
@@ -62,7 +62,7 @@ func TestFailoverIsWaitedFor(t *testing.T) {
 // If it lasts, the request may be repeated later: nothing is wrong with the store.
 func TestFailoverThatLastsIsRetryable(t *testing.T) {
 	s := impatient(t, made(t, nil, watchful, "a"))
-	fail(t, s, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"find", "bulkWrite"}}, {Key: "errorCode", Value: 262}})
+	fail(t, s, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"find", "aggregate", "bulkWrite"}}, {Key: "errorCode", Value: 262}})
 	_, read := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
 	write := backendtest.WhileBusy(func() error { return errorOf(s.CommitOwner(t.Context(), commitTo("a", 0))) })
 	for _, err := range []error{read, write} {
@@ -82,7 +82,7 @@ func TestFailoverThatLastsIsRetryable(t *testing.T) {
 // A read is not repeated for longer than its caller waits.
 func TestReadDuringAFailoverEndsWithItsContext(t *testing.T) {
 	s := made(t, &mongo.Options{BusyTimeout: patience}, watchful, "a")
-	fail(t, s, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"find"}}, {Key: "errorCode", Value: 11602}})
+	fail(t, s, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"find", "aggregate"}}, {Key: "errorCode", Value: 11602}})
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	_, err := s.LoadOwner(ctx, durable.LoadOwner{Owner: "a"})

@@ -151,7 +151,7 @@ func withUnknownCommits(t *testing.T, s *mongo.Store, call func() error) error {
 	fail(t, s, "alwaysOn", unanswered)
 	err := call()
 	fail(t, s, "off", unanswered)
-	backendtest.Await(t, "the end of all sessions", func() bool { return s.Client().NumberSessionsInProgress() == 0 })
+	backendtest.Await(t, "the end of all sessions", func() bool { return mongo.OpenTransactions(s) == 0 })
 	return err
 }
 
@@ -159,14 +159,13 @@ func withUnknownCommits(t *testing.T, s *mongo.Store, call func() error) error {
 // so the owner is not locked against the repetition of the request.
 func TestUnknownCommitIsSettledLater(t *testing.T) {
 	s := made(t, withoutNotices, nil, "a")
-	before := s.Client().NumberSessionsInProgress()
 	fail(t, s, times(8), unanswered)
 	_, err := s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.ErrorIs(t, err, countersign.ErrUnknownOutcome)
 	res, err := s.CommitOwner(t.Context(), commitTo("a", 0))
 	require.NoError(t, err)
 	assert.Equal(t, durable.Committed{Through: 1, Duplicate: true}, res)
-	assert.Eventually(t, func() bool { return s.Client().NumberSessionsInProgress() == before }, patience, time.Millisecond)
+	assert.Eventually(t, func() bool { return mongo.OpenTransactions(s) == 0 }, patience, time.Millisecond)
 }
 
 // Close does not wait for a server that never says what became of a commit.

@@ -166,18 +166,12 @@ type found struct {
 // find carries the queries out, and gives each read its rows.
 func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) error {
 	rows := make([][]found, len(reads))
-	finds, err := s.findUnited(ctx, finds, reads, rows)
+	finds, err := s.findManyRanges(ctx, finds, reads, rows)
 	if err != nil {
 		return err
 	}
-	if finds, err = s.findManyRanges(ctx, finds, reads, rows); err != nil {
+	if err := s.findAll(ctx, finds, reads, rows); err != nil {
 		return err
-	}
-	sizes := make([]int, len(reads))
-	for _, f := range finds {
-		if err := s.findUnlessCut(ctx, f, reads, rows, sizes); err != nil {
-			return err
-		}
 	}
 	for n, r := range reads {
 		shown := r.Shown()
@@ -211,21 +205,49 @@ func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) e
 	return nil
 }
 
-// findUnlessCut leaves out a query if earlier ones have found all that the MaxBytes of its read allows. sizes counts that for each read.
-func (s *Store) findUnlessCut(ctx context.Context, f *find, reads []*driver.Read, rows [][]found, sizes []int) error {
+// findAll carries queries out with as few commands as it can. It leaves out a query if earlier ones have found all
+// that the MaxBytes of its read allows.
+func (s *Store) findAll(ctx context.Context, finds []*find, reads []*driver.Read, rows [][]found) error {
+	sizes := make([]int, len(reads))
+	isCut := func(f *find) bool {
+		most := f.maxBytes(reads)
+		return most > 0 && !reads[f.spans[0].read].Merged && sizes[f.spans[0].read] > most
+	}
+	for _, batch := range s.batchesOf(finds, reads, isInTransaction(ctx)) {
+		batch = slices.DeleteFunc(batch, isCut)
+		results, err := s.findUnited(ctx, batch, reads)
+		if err != nil {
+			return err
+		}
+		for i, f := range batch {
+			if results[i] == nil && !isCut(f) {
+				results[i] = make([][]found, len(reads))
+				if err := s.findSome(ctx, f, reads, results[i]); err != nil {
+					return err
+				}
+			}
+			for n, more := range results[i] {
+				rows[n] = append(rows[n], more...)
+				for _, row := range more {
+					sizes[n] += row.size
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func isInTransaction(ctx context.Context) bool {
+	session := mongo.SessionFromContext(ctx)
+	return session != nil && session.TransactionRunning()
+}
+
+// maxBytes returns the size after which a query stops reading its cursor, or 0.
+func (f *find) maxBytes(reads []*driver.Read) int {
 	if f.order == 0 {
-		return s.findSome(ctx, f, reads, rows)
+		return 0
 	}
-	n := f.spans[0].read
-	if r := reads[n]; r.MaxBytes > 0 && !r.Merged && sizes[n] > r.MaxBytes {
-		return nil
-	}
-	before := len(rows[n])
-	err := s.findSome(ctx, f, reads, rows)
-	for _, row := range rows[n][before:] {
-		sizes[n] += row.size
-	}
-	return err
+	return reads[f.spans[0].read].MaxBytes
 }
 
 // afterEqual returns the place of a row behind the columns that its look-up gives.
@@ -234,7 +256,7 @@ func afterEqual(r *driver.Read, f found) string {
 }
 
 func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, rows [][]found) error {
-	if mongo.SessionFromContext(ctx) != nil { // in a transaction, a command that is under way is waited for
+	if mongo.SessionFromContext(ctx) != nil { // in a session, a command that is under way is waited for
 		late, cancel := patient(ctx)
 		defer cancel()
 		ctx = late
@@ -261,10 +283,8 @@ func (s *Store) findSome(ctx context.Context, f *find, reads []*driver.Read, row
 			return err
 		}
 		size += bytes
-		if f.order != 0 {
-			if most := reads[f.spans[0].read].MaxBytes; most > 0 && size > most {
-				return nil
-			}
+		if most := f.maxBytes(reads); most > 0 && size > most {
+			return nil
 		}
 	}
 	return cursor.Err()

@@ -25,6 +25,7 @@ import (
 
 // A pod is a store on a client of its own, which calls a function before each command. Its test fails if it sends a retryable write
 // without waiting for a majority, because the next transaction of that session could conflict with it.
+// It also fails for a pipeline of more than 50 stages.
 type pod struct {
 	*mongo.Store
 	before atomic.Pointer[func(*event.CommandStartedEvent)]
@@ -36,11 +37,15 @@ func newPod(t *testing.T, uri string, o mongo.Options, with ...func(*options.Cli
 	t.Helper()
 	p := &pod{}
 	p.onCommand(func(*event.CommandStartedEvent) {})
-	var weakWrite atomic.Value
+	var weakWrite, longPipeline atomic.Value
+	t.Cleanup(func() { assert.Nil(t, longPipeline.Load(), "a pipeline that small Atlas clusters refuse") })
 	t.Cleanup(func() { assert.Nil(t, weakWrite.Load(), "a retryable write with w: 1") })
 	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
 		if isWeakRetryableWrite(e.Command) {
 			weakWrite.Store(e.Command.String())
+		}
+		if !e.Command.Lookup("pipeline", "50").IsZero() {
+			longPipeline.Store(e.Command.String())
 		}
 		(*p.before.Load())(e)
 	}}
@@ -186,14 +191,34 @@ func TestRefusedHeartbeatIsLoggedOnce(t *testing.T) {
 	var log strings.Builder
 	defer slog.SetDefault(slog.Default())
 	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
-	p := newPod(t, server(t), podOptions(t), func(o *options.ClientOptions) { o.SetAppName(t.Name()) })
+	p := newNamedPod(t)
 	const lacksRight = 13
-	fail(t, p.Store, "alwaysOn", bson.D{{Key: "failCommands", Value: bson.A{"update"}}, {Key: "errorCode", Value: lacksRight}, {Key: "appName", Value: t.Name()}})
-	for range 3 {
-		require.NoError(t, errorOf(handleOrder(t.Context(), p.Store, "", func() {})))
-		_, _ = session(t, p.Store) // so the next call gets a new one
-	}
+	p.failHeartbeats(t, "alwaysOn", lacksRight)
+	var beats atomic.Int64
+	p.onCommand(func(e *event.CommandStartedEvent) {
+		if e.CommandName == "update" {
+			beats.Add(1)
+		}
+	})
+	require.NoError(t, errorOf(handleOrder(t.Context(), p.Store, "", func() {})))
+	backendtest.Await(t, "two refused beats", func() bool { return beats.Load() > 2 })
+	assert.Contains(t, log.String(), "role readWrite")
 	assert.Equal(t, 1, strings.Count(log.String(), "refuses to list or end sessions"), log.String())
+}
+
+func TestStrictStableAPIIsNamedInTheWarning(t *testing.T) {
+	var log strings.Builder
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
+	var attempts atomic.Int64
+	s := made(t, withoutNotices, func(o *options.ClientOptions) {
+		o.SetServerAPIOptions(options.ServerAPI(options.ServerAPIVersion1).SetStrict(true))
+		o.SetMonitor(&event.CommandMonitor{Failed: func(context.Context, *event.CommandFailedEvent) { attempts.Add(1) }})
+	})
+	require.NoError(t, errorOf(handleOrder(t.Context(), s, "", func() {})))
+	backendtest.Await(t, "a second beat", func() bool { return attempts.Load() > 1 })
+	assert.Contains(t, log.String(), "strict Stable API")
+	assert.NotContains(t, log.String(), "role")
 }
 
 // The lists get old while there is no primary. That ends no transaction on the new one, and a pod that freezes there is still noticed.

@@ -198,6 +198,9 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 // [Migrate] before. If they are missing, too old or too new, the error is a
 // [*store.SchemaVersionError]. The store uses its own read and write concerns, whatever the
 // client's are. Close does not disconnect your client.
+//
+// The store keeps some sessions of the client to itself, which its NumberSessionsInProgress counts. So close the store
+// before you check that number.
 func New(ctx context.Context, client *mongo.Client, opts *Options) (*Store, error) {
 	s, err := onClient(ctx, client, opts)
 	if err != nil {

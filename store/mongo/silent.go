@@ -1,6 +1,7 @@
 package mongo
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,36 +50,37 @@ type beater struct {
 	// user is who the client is logged in as, or nil before the first write. The server ends only the sessions of the same user.
 	user *string
 
-	lastBeat    time.Time
-	timelyBeats int
-	// Nothing is written before writeAt, and no session is ended before endAt, because the server has refused that.
-	writeAt, endAt time.Time
+	// listedAt is when the last successful write was sent, or zero if the store has no list.
+	listedAt time.Time
+
+	lastBeat      time.Time
+	timelyBeats   int
+	writes, kills refusals
 }
 
 // tick writes the list, and ends the sessions of silent stores.
 func (b *beater) tick() {
-	client := b.connect()
-	err := b.write(client)
+	b.connect()
+	err := b.write()
 	b.timelyBeats++
 	if err != nil || !b.lastBeat.IsZero() && time.Since(b.lastBeat) > lateBeat {
 		b.timelyBeats = 0
 	}
 	b.lastBeat = time.Now()
-	if b.timelyBeats >= silentBeats && time.Now().After(b.endAt) && b.isRefusal(b.endSilentSessions(client)) {
-		b.endAt = time.Now().Add(refusalPause)
+	if b.timelyBeats >= silentBeats && !b.kills.isPaused() {
+		b.noteResult(&b.kills, b.endSilentSessions(b.client()))
 	}
 }
 
-// connect returns the client for the beats. A process that ends within a second never needs the spare one.
-func (b *beater) connect() *mongo.Client {
+// connect makes the spare client. A process that ends within a second never needs it.
+func (b *beater) connect() {
 	if b.spare == nil && b.spareOptions != nil {
 		b.spare, _ = mongo.Connect(b.spareOptions) // the store's client has had the same options
 	}
-	if b.spare == nil {
-		return b.store.client
-	}
-	return b.spare
 }
+
+// client returns the client for the beats.
+func (b *beater) client() *mongo.Client { return cmp.Or(b.spare, b.store.client) }
 
 func (b *beater) disconnect() {
 	if b.spare != nil {
@@ -91,25 +93,56 @@ func (b *beater) disconnect() {
 var errRefusedBefore = errors.New("mongo: the server has refused the list of sessions")
 
 // write replaces the store's list, and lets the transactions begin that wait for that.
-func (b *beater) write(client *mongo.Client) (err error) {
-	ids, written := b.takeSessions()
-	defer close(written)
-	if time.Now().Before(b.writeAt) {
-		return errRefusedBefore
+func (b *beater) write() error {
+	change := b.nextChange()
+	defer close(change.written)
+	err := errRefusedBefore
+	if !b.writes.isPaused() {
+		err = b.sendList(change)
+		b.noteResult(&b.writes, err)
 	}
+	b.mu.Lock()
+	b.hasWriteFailed = err != nil
+	b.mu.Unlock()
+	if err == nil {
+		b.releaseSessions(change.unlisted)
+	}
+	return err
+}
+
+func (b *beater) sendList(change listChange) (err error) {
 	ctx, cancel := context.WithTimeout(b.ctx, beatTimeout)
 	defer cancel()
 	if b.user == nil {
-		b.user, err = userOf(ctx, client)
+		if b.user, err = userOf(ctx, b.client()); err != nil {
+			return err
+		}
+	}
+	update := bson.D{{Key: "$currentDate", Value: bson.M{"at": true}}, {Key: "$set", Value: bson.M{"user": *b.user, "sessions": change.ids}}}
+	sentAt := time.Now()
+	_, err = b.listsFor(change.unlisted).UpdateMany(ctx, byID(b.id), update, options.UpdateMany().SetUpsert(true))
+	if err != nil || b.mayHaveBeenSilent() { // a failed write can still arrive, and replace a later list
+		b.expectKill()
 	}
 	if err == nil {
-		update := bson.D{{Key: "$currentDate", Value: bson.M{"at": true}}, {Key: "$set", Value: bson.M{"user": *b.user, "sessions": ids}}}
-		_, err = b.store.coordinationOn(client).UpdateMany(ctx, byID(b.id), update, options.UpdateMany().SetUpsert(true))
-	}
-	if b.isRefusal(err) {
-		b.writeAt = time.Now().Add(refusalPause)
+		b.listedAt = sentAt
 	}
 	return err
+}
+
+// listsFor returns the collection for a write that takes some sessions off the list, which no failover may undo.
+func (b *beater) listsFor(unlisted []*listedSession) *mongo.Collection {
+	lists := b.store.coordinationOn(b.client())
+	if len(unlisted) == 0 {
+		return lists
+	}
+	return lists.Clone(options.Collection().SetWriteConcern(writeconcern.Majority()))
+}
+
+// mayHaveBeenSilent reports whether another store can have found the list silent since its last write. One beat is
+// the margin for the server's clock.
+func (b *beater) mayHaveBeenSilent() bool {
+	return !b.listedAt.IsZero() && time.Since(b.listedAt) >= (silentBeats-1)*beatInterval
 }
 
 // userOf returns a text for the user of a client, also on a server without users.
@@ -125,12 +158,21 @@ func userOf(ctx context.Context, client *mongo.Client) (*string, error) {
 	return new(fmt.Sprint(status.AuthInfo.Users)), nil
 }
 
-func (b *beater) deleteOwnList() {
-	if b.user != nil {
+// deleteOwnList deletes the list, and then releases its sessions.
+func (b *beater) deleteOwnList(sessions []*listedSession) {
+	if b.user != nil { // otherwise no list was ever sent
 		ctx, cancel := context.WithTimeout(b.ctx, beatTimeout)
 		defer cancel()
-		_, _ = b.store.coordination.DeleteMany(ctx, byID(b.id)) // otherwise another store ends its idle sessions
+		if _, err := b.listsFor(sessions).DeleteMany(ctx, byID(b.id)); err != nil {
+			b.forgetSessions(sessions) // another store can kill them at any later time
+			return
+		}
 	}
+	if b.mayHaveBeenSilent() {
+		b.expectKill()
+	}
+	b.listedAt = time.Time{}
+	b.releaseSessions(sessions)
 }
 
 // endSilentSessions deletes a list only after its sessions have ended, and only if its store has not come back meanwhile.

@@ -174,6 +174,19 @@ func (d *draw) keep(o offer, tickets []int32) (passed int) {
 
 // readOffers reads only the index, and no snapshot. It leaves out the windows that are empty.
 func (s *Store) readOffers(ctx context.Context, windows []*find, reads []*driver.Read, extra int) ([]offer, error) {
+	var offers []offer
+	for batch := range slices.Chunk(windows, mostUnited) {
+		more, err := readUnitedOffers(ctx, batch, reads, extra)
+		if err != nil {
+			return nil, err
+		}
+		offers = append(offers, more...)
+	}
+	return offers, nil
+}
+
+// readUnitedOffers is one command of readOffers.
+func readUnitedOffers(ctx context.Context, windows []*find, reads []*driver.Read, extra int) ([]offer, error) {
 	pipelines := make([]bson.A, len(windows))
 	for i, f := range windows {
 		due := f.spans[0]

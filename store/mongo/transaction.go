@@ -90,20 +90,18 @@ func wrapUnlessUnknown(ctx context.Context, err error, waited time.Duration) err
 // once carries body out in a transaction and commits it. After an error nothing was
 // written, except after an [*unknownCommit].
 func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) error {
-	s.heartbeat.enter()
-	defer s.heartbeat.leave()
 	session, err := s.startSession(ctx)
 	if err != nil {
 		return err
 	}
 	if err := session.StartTransaction(opts); err != nil {
-		session.EndSession(ctx)
+		s.endSession(ctx, session)
 		return err
 	}
 	committing := false
 	defer func() {
 		if !committing { // the body failed or panicked
-			abort(ctx, session)
+			s.abort(ctx, session)
 		}
 	}()
 	if err := body(mongo.NewSessionContext(ctx, session)); err != nil {
@@ -118,10 +116,33 @@ func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilde
 
 // abort rolls back and gives the session back, also when the caller's context
 // has ended: the server would keep the owner's record locked for a minute.
-func abort(ctx context.Context, session *mongo.Session) {
+func (s *Store) abort(ctx context.Context, session *mongo.Session) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastPatience)
 	defer cancel()
-	session.EndSession(ctx)
+	if s.heartbeat != nil && session.TransactionRunning() {
+		_ = session.AbortTransaction(ctx) // it does not report whether the server has got the command
+		if ctx.Err() != nil && !hasLostConnection(session) {
+			s.abortLater(session)
+			return
+		}
+	}
+	s.endSession(ctx, session)
+}
+
+// abortLater rolls back a transaction whose abort has found no connection in time. The driver sends no second abort,
+// but the server also rolls back when the session begins its next transaction. Without a heartbeat, the driver's pool
+// soon causes that by itself.
+func (s *Store) abortLater(session *mongo.Session) {
+	open := s.calls.EnterAgain() // the call that it comes from is not over
+	go func() {
+		defer s.calls.Leave()
+		ctx, cancel := context.WithTimeout(open, settlingTime)
+		defer cancel()
+		if session.StartTransaction(TransactionOptions()) == nil {
+			_ = s.readNothing(mongo.NewSessionContext(ctx, session), nil)
+		}
+		s.endSession(ctx, session)
+	}()
 }
 
 // patient is the context of a command in a transaction. One that is cut off while it is under way
@@ -147,7 +168,7 @@ func (s *Store) commit(ctx context.Context, session *mongo.Session) error {
 		}
 		err = session.CommitTransaction(late)
 		if err == nil || rolledBack(err) && !hasCode(err, codeNoSuchTransaction) {
-			session.EndSession(late)
+			s.endSession(late, session)
 			return err
 		}
 		if late.Err() != nil || !hasLabel(err, labelUnknownCommit) && !lostConnection(err) && !mongo.IsTimeout(err) {
@@ -181,12 +202,13 @@ func (s *Store) settleLater(session *mongo.Session) {
 		defer cancel()
 		for wait := commitPause; pause(ctx, wait); wait = min(2*wait, settlingPause) {
 			if settled(ctx, session) {
-				session.EndSession(ctx)
+				s.endSession(ctx, session)
 				return
 			}
 		}
 		// The session is not ended: that would abort the transaction while its commit
 		// may be under way on another router. The server forgets it by itself.
+		s.abandonSession(session)
 	}()
 }
 

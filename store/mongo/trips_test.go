@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
@@ -103,4 +104,29 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 			assert.Equal(t, tt.want, seen.ofUsual(t, handle))
 		})
 	}
+}
+
+// docs/run/mongodb.md lists these numbers.
+func TestRoundTripsOfAnOwner(t *testing.T) {
+	t.Parallel()
+	var seen commands
+	host := durable.NewHost(made(t, withoutNotices, seen.monitor, "a"), durable.Machine[int, int, int]{
+		Version: 1,
+		Apply:   func(sum, n int) int { return sum + n },
+		Decide:  func(_, n int) (durable.Decision[int], error) { return durable.Decision[int]{Events: []int{n}}, nil },
+	}, nil)
+	sent := 0
+	command := func() {
+		sent++
+		require.NoError(t, errorOf(host.Handle(t.Context(), durable.Grant{Owner: "a"}, durable.Inbox{ID: strconv.Itoa(sent)}, 1)))
+	}
+	for range warmUps {
+		command()
+	}
+	assert.Equal(t, []string{"aggregate", "bulkWrite", "commitTransaction"}, seen.ofUsual(t, command))
+	assert.Equal(t, []string{"aggregate"}, seen.ofUsual(t, func() {
+		sum, _, err := host.State(t.Context(), "a")
+		require.NoError(t, err)
+		assert.Equal(t, sent, sum)
+	}))
 }

@@ -1,6 +1,7 @@
 package mongo_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/occurrence"
@@ -64,8 +66,63 @@ func TestRoundTripsOfAJobDoNotGrowWithKindsAndTenants(t *testing.T) {
 		})
 	}
 	assert.LessOrEqual(t, len(record), 3, record)
-	assert.LessOrEqual(t, len(claim), 5, claim)
+	assert.LessOrEqual(t, len(claim), 6, claim)
 	assert.LessOrEqual(t, len(complete), 3, complete)
+}
+
+// recordInKinds records so many jobs of each of some kinds in the first tenant's queue, and returns their definitions.
+func recordInKinds(t *testing.T, s *mongo.Store, kinds, each int, delay time.Duration) map[string]occurrence.Definition {
+	t.Helper()
+	definitions := map[string]occurrence.Definition{}
+	for n := range kinds {
+		kind := fmt.Sprint("kind ", n)
+		recordMany(t, s, tenantQueue(0), kind, each, func(r *occurrence.Record) { r.Delay = delay })
+		definitions[kind] = occurrence.Definition{}
+	}
+	return definitions
+}
+
+// The server plans each query and each part of a union by itself, so their number decides what a poll costs it.
+func TestPollOfManyKindsHasFewQueries(t *testing.T) {
+	t.Parallel()
+	var seen commands
+	s := made(t, withoutNotices, seen.monitor)
+	for _, tt := range []struct{ delayedJobs, maxCommands, maxQueries int }{{1, 2, 3}, {20, 8, 36}} {
+		recordInKinds(t, s, 24, tt.delayedJobs, time.Hour)
+		backendtest.Await(t, "a cheap poll, without maintenance", func() bool {
+			before := len(seen.names())
+			require.NoError(t, errorOf(s.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Scope: tenantQueue(0), Worker: "w"})))
+			seen.mu.Lock()
+			defer seen.mu.Unlock()
+			queries := 0
+			for _, command := range seen.all[before:] {
+				queries += 1 + bytes.Count(command, []byte("$unionWith"))
+			}
+			return len(seen.all)-before <= tt.maxCommands && queries <= tt.maxQueries
+		})
+	}
+}
+
+// The pod checks the length of each pipeline.
+func TestClaimOfManyKindsStaysWithinFiftyStages(t *testing.T) {
+	t.Parallel()
+	const kinds = 60
+	p := newPod(t, server(t), podOptions(t))
+	for _, hasRivals := range []bool{false, true} {
+		req := occurrence.ClaimOccurrences{Scope: tenantQueue(0), Worker: "w", Max: kinds, Wait: time.Second}
+		req.Definitions = recordInKinds(t, p.Store, kinds, 1, 0)
+		for kind := range req.Definitions {
+			req.Definitions[kind] = occurrence.Definition{LiveLeases: occurrence.Unlimited}
+		}
+		taken := 0
+		backendtest.Await(t, "all jobs", func() bool {
+			mongo.SetRivals(p.Store, hasRivals)
+			claimed, err := p.ClaimOccurrences(t.Context(), req)
+			require.NoError(t, err)
+			taken += len(claimed)
+			return taken == kinds
+		})
+	}
 }
 
 // Together, the jobs are larger than the document in which a transaction gathers its rows.
