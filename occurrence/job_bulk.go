@@ -80,7 +80,7 @@ func (r Record) checkAgainst(schema *jsonschema.Schema) error {
 	if err := r.Check(); err != nil || schema == nil {
 		return err
 	}
-	problems, err := schema.Validate(r.Payload)
+	problems, err := schema.ValidatePayload(r.Payload)
 	var violations []Violation
 	if err != nil {
 		violations = []Violation{{Message: "the schema can't be applied to it: " + err.Error()}}

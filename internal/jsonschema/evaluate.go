@@ -15,6 +15,19 @@ import (
 // [*jsonvalue.DepthError] or [*jsonvalue.ValuesError], a [*NumberError], a
 // [*WorkError], or a [*PanicError].
 func (s *Schema) Validate(doc []byte) (problems []Problem, err error) {
+	return s.validate(doc, boundedNumber)
+}
+
+// ValidatePayload is [Schema.Validate] for the payload of a job, in which a number can have any length and any
+// exponent unless it overflows a float64.
+//
+// Such a number is cheap to check. Only multipleOf does more than compare digits, and it divides only a number that
+// has no more decimal places than the schema's divisor.
+func (s *Schema) ValidatePayload(doc []byte) (problems []Problem, err error) {
+	return s.validate(doc, func(raw []byte) bool { return boundedNumber(raw) || !jsonvalue.OverflowsFloat(raw) })
+}
+
+func (s *Schema) validate(doc []byte, allowsNumber func(raw []byte) bool) (problems []Problem, err error) {
 	e := evaluators.Get().(*evaluator)
 	defer func() {
 		if r := recover(); r != nil {
@@ -26,7 +39,7 @@ func (s *Schema) Validate(doc []byte) (problems []Problem, err error) {
 	if err := e.tree.Parse(doc, jsonvalue.Limits{Depth: MaxDepth, Values: MaxValues}); err != nil {
 		return nil, err
 	}
-	if err := checkNumbers(&e.tree); err != nil {
+	if err := checkNumbers(&e.tree, allowsNumber); err != nil {
 		return nil, err
 	}
 	if s.batch != nil {

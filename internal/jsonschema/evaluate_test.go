@@ -135,6 +135,30 @@ func TestNumbersThatWouldBlowUpAreTypedErrors(t *testing.T) {
 	problems(t, s, `{"a":1e1000,"b":1e-1000}`, "/a maximum")
 }
 
+func TestNumbersOfPayloadsHaveAnyLength(t *testing.T) {
+	zeros := strings.Repeat("0", 100_000)
+	const tiny = "1e-18446744073709551616"
+	for _, c := range []struct {
+		schema, number string
+		isValid        bool
+	}{
+		{`{"maximum":5}`, "5." + zeros, true},
+		{`{"maximum":5}`, "5." + zeros + "1", false},
+		{`{"const":1,"type":"integer"}`, "0." + zeros + "1e100001", true},
+		{`{"exclusiveMinimum":0,"exclusiveMaximum":1e-1000}`, tiny, true},
+		{`{"type":"integer"}`, tiny, false},
+		{`{"type":"integer"}`, "0e5000", true},
+		{`{"multipleOf":0.11111111111111111111}`, "0.22222222222222222222" + zeros, true},
+		{`{"multipleOf":0.11111111111111111111}`, "2." + zeros + "2", false},
+	} {
+		found, err := compile(t, c.schema).ValidatePayload([]byte(c.number))
+		assert.NoError(t, err)
+		assert.Equal(t, c.isValid, len(found) == 0, "%s: %s", c.schema, shorten(c.number))
+	}
+	_, err := compile(t, `true`).ValidatePayload([]byte("1" + zeros))
+	assert.ErrorAs(t, err, new(*jsonschema.NumberError))
+}
+
 func TestValidateDoesNotJudgeMalformedDocuments(t *testing.T) {
 	s := compile(t, `{}`)
 	_, err := s.Validate([]byte(`{"a":}`))

@@ -58,6 +58,10 @@ func parseNumber(raw []byte) number {
 	return n
 }
 
+// exponentCap keeps a payload's exponent from overflowing an int. It is far beyond the length of a payload and the
+// numbers of a schema, so a capped number still compares correctly with those.
+const exponentCap = 100_000_000
+
 // parseExponent parses the end of a number, such as "e-07" or "".
 func parseExponent(text []byte) int {
 	sign := 1
@@ -66,7 +70,7 @@ func parseExponent(text []byte) int {
 		if b == '-' {
 			sign = -1
 		} else if isDigit(b) {
-			value = value*10 + int(b-'0')
+			value = min(value*10+int(b-'0'), exponentCap)
 		}
 	}
 	return sign * value
@@ -118,10 +122,10 @@ const shortNumber = 5
 
 // checkNumbers refuses numbers that are too large for exact arithmetic: 1e999999999 has
 // a billion digits.
-func checkNumbers(tree *jsonvalue.Tree) *NumberError {
+func checkNumbers(tree *jsonvalue.Tree, allows func(raw []byte) bool) *NumberError {
 	for i := range tree.Nodes {
 		n := &tree.Nodes[i]
-		if n.Kind == jsonvalue.Number && n.End-n.Start > shortNumber && !boundedNumber(tree.Doc[n.Start:n.End]) {
+		if n.Kind == jsonvalue.Number && n.End-n.Start > shortNumber && !allows(tree.Doc[n.Start:n.End]) {
 			return &NumberError{Pointer: tree.Pointer(int32(i)), Offset: int(n.Start)}
 		}
 	}

@@ -101,7 +101,7 @@ func (p *parser) checkDocument() error {
 			return p.errorAt(int32(i), "a member name is repeated")
 		}
 	}
-	if err := checkNumbers(t); err != nil {
+	if err := checkNumbers(t, boundedNumber); err != nil {
 		return &SchemaError{Pointer: err.Pointer, Reason: "a number is beyond the limits", Err: err}
 	}
 	if !p.isSchema(0) {

@@ -2,15 +2,14 @@ package jsonvalue
 
 import "unicode/utf8"
 
-// An Ambiguity is a value that the canonical form of RFC 8785 would change, so that parsers can
-// read different values from it.
+// An Ambiguity is a value that parsers disagree about, or that many of them refuse.
 type Ambiguity struct {
 	Pointer string
 	Reason  string
 }
 
 // Ambiguities returns the first ambiguities of a document, at most so many: repeated member
-// names, halves of surrogate pairs, and numbers that no float64, int64 or uint64 is written like. It stops
+// names, halves of surrogate pairs, and numbers that overflow a float64. It stops
 // early if the pointers get much longer than the document: each of them can repeat most of it.
 func (t *Tree) Ambiguities(most int) (all []Ambiguity) {
 	var scratch []byte
@@ -23,8 +22,8 @@ func (t *Tree) Ambiguities(most int) (all []Ambiguity) {
 			reason = "the member name is repeated"
 		case n.NameEscaped && !utf8.Valid(t.Name(i, scratch)), n.Escaped && !utf8.Valid(t.Text(i, scratch)):
 			reason = "it has half a surrogate pair"
-		case n.Kind == Number && !isFloat(t.Raw(i)) && !isInteger(t.Raw(i)):
-			reason = "parsers that use float64 read another number"
+		case n.Kind == Number && OverflowsFloat(t.Raw(i)):
+			reason = "the number overflows a float64: send it as a string"
 		}
 		if reason != "" {
 			pointer := t.Pointer(i)

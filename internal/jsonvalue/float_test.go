@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math"
+	"math/big"
 	"math/rand/v2"
 	"strconv"
 	"strings"
@@ -20,6 +21,9 @@ func TestAmbiguousNumbersAgreeWithStrconv(t *testing.T) {
 		"2.2250738585072014e-308", "2.2250738585072011e-308", "2.225073858507201e-308",
 		"2.4703282292062327e-324", "2.4703282292062328e-324", "0." + strings.Repeat("0", 323) + "5",
 	}
+	halfway := new(big.Int).Lsh(big.NewInt(1<<54-1), 970) // between the greatest float64 and 2^1024
+	below := new(big.Int).Sub(halfway, big.NewInt(1)).String()
+	numbers = append(numbers, halfway.String(), "-"+halfway.String()+".1", below, below+".999", "0."+below+"e309", below+"0")
 	for zeros := 790; zeros < 810; zeros++ {
 		numbers = append(numbers, fmt.Sprintf("5%se-%d", strings.Repeat("0", zeros), 324+zeros))
 	}
@@ -43,12 +47,16 @@ func TestAmbiguousNumbersAgreeWithStrconv(t *testing.T) {
 		want := err == nil && bytes.Equal(jsonvalue.AppendNumber(nil, []byte(number)), jsonvalue.AppendNumber(nil, shortest))
 		var tree jsonvalue.Tree
 		require.NoError(t, tree.Parse([]byte(number), jsonvalue.Limits{}))
-		require.Equal(t, want, len(tree.Ambiguities(1)) == 0, number)
+		require.Equal(t, err == nil, len(tree.Ambiguities(1)) == 0, number)
+		require.Equal(t, want, jsonvalue.Fits64Bits([]byte(number)), number)
 	}
 }
 
 func TestCostOfExtremeNumbers(t *testing.T) {
 	for _, number := range []string{"5e-324", "1e99"} {
 		checkCost(t, []byte("["+strings.Repeat(number+",", 20_000)+"0]"))
+	}
+	for _, start := range []string{"", "0.", "1e", "1e-"} {
+		checkCost(t, []byte(start+strings.Repeat("7", 200_000)))
 	}
 }

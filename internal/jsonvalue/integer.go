@@ -1,9 +1,19 @@
 package jsonvalue
 
-import "strconv"
+import (
+	"bytes"
+	"strconv"
+)
 
 // wideDigits is how many digits an integer has at least if a float64 rounds it.
 const wideDigits = 16
+
+// maxPlainDigits is the length up to which Go and JavaScript write a float64 as an integer, without an exponent.
+const maxPlainDigits = 21
+
+// Fits64Bits reports whether a number is an int64, a uint64, or equal to the shortest text of a float64. The table
+// new_jobs takes only such numbers. raw must be a number from a valid document.
+func Fits64Bits(raw []byte) bool { return isFloat(raw) || isInteger(raw) }
 
 // isInteger reports whether a number is an integer literal in the range of int64 or uint64.
 func isInteger(raw []byte) bool {
@@ -16,7 +26,7 @@ func isInteger(raw []byte) bool {
 	return err == nil
 }
 
-// HasWideInteger reports whether a document has an int64 or a uint64 that a float64 would round.
+// HasWideInteger reports whether a document has an integer, of any length, that a float64 would round.
 func HasWideInteger(doc []byte) bool {
 	if !hasDigits(doc, wideDigits) {
 		return false
@@ -26,19 +36,40 @@ func HasWideInteger(doc []byte) bool {
 		return false
 	}
 	for i := int32(0); int(i) < len(tree.Nodes); i++ {
-		if tree.Nodes[i].Kind == Number && !isFloat(tree.Raw(i)) && isInteger(tree.Raw(i)) {
+		if tree.Nodes[i].Kind == Number && isWideInteger(tree.Raw(i)) {
 			return true
 		}
 	}
 	return false
 }
 
-// hasDigits reports whether the text has so many digits in a row.
+// isWideInteger reports whether a number is an integer that a float64 would round. The integer can be written with a
+// point or an exponent, as in 9007199254740993.0.
+//
+// A number that is written as encoders write a float64, such as 1e+23 or 700000000000000100, stands for that float64.
+// Otherwise a program that enqueues a large float64 would get another type back.
+func isWideInteger(raw []byte) bool {
+	if !isFloat(raw) {
+		var buffer [32]byte
+		hasFraction := bytes.Contains(AppendNumber(buffer[:0], raw), []byte("e-"))
+		return !hasFraction
+	}
+	digits := bytes.TrimPrefix(raw, []byte("-"))
+	if len(digits) <= maxPlainDigits || bytes.ContainsAny(digits, ".eE") {
+		return false
+	}
+	nearest, _ := strconv.ParseFloat(string(digits), 64) // isFloat has parsed it
+	return strconv.FormatFloat(nearest, 'f', 0, 64) != string(digits)
+}
+
+// hasDigits reports whether the text has so many digits in a row, apart from decimal points.
 func hasDigits(text []byte, count int) bool {
 	run := 0
 	for _, c := range text {
-		run++
-		if c < '0' || c > '9' {
+		switch {
+		case '0' <= c && c <= '9':
+			run++
+		case c != '.':
 			run = 0
 		}
 		if run == count {

@@ -7,18 +7,18 @@ import (
 )
 
 // ShortenFloats writes each number with the shortest digits of its float64, if it is that float64 printed with more digits than it
-// needs. SQLite prints a third as 0.33333333333333332, which is ambiguous: see [Tree.Ambiguities]. Everything else stays as it is, also
-// a document that is not JSON.
+// needs. SQLite prints a third as 0.33333333333333332, which is another decimal than Go's 0.3333333333333333.
+// Everything else stays as it is, also a document that is not JSON.
 func ShortenFloats(doc []byte) []byte {
 	var tree Tree
-	if !hasDigits(doc, (exactDigits+1)/2) || tree.Parse(doc, Limits{}) != nil { // a point can divide the digits
+	if !hasDigits(doc, (exactDigits+1)/2) || tree.Parse(doc, Limits{}) != nil { // tiny floats hold fewer digits
 		return doc
 	}
 	var shortened []byte
 	copied := int32(0)
 	for _, n := range tree.Nodes {
 		raw := doc[n.Start:n.End]
-		if n.Kind != Number || isFloat(raw) || isInteger(raw) {
+		if n.Kind != Number || Fits64Bits(raw) {
 			continue
 		}
 		if f, ok := printedFloat(raw); ok {

@@ -43,7 +43,7 @@ func Prepare(scope countersign.Scope, r occurrence.Record, schema *jsonschema.Sc
 	if schema == nil {
 		return p
 	}
-	problems, err := schema.Validate(r.Payload)
+	problems, err := schema.ValidatePayload(r.Payload)
 	var violations []occurrence.Violation
 	if err != nil {
 		violations = []occurrence.Violation{{Message: "the schema can't be applied to it: " + err.Error()}}

@@ -84,10 +84,19 @@ func randomFloat(random *rand.Rand) float64 {
 	return random.NormFloat64() * math.Pow10(random.IntN(60)-30)
 }
 
-// IsPayload reports whether Go code can record a job with this payload.
+// IsPayload reports whether new_jobs takes a payload: Go code can record it, and all its numbers fit 64 bits.
 func IsPayload(payload string) bool {
 	record := occurrence.Record{Trigger: "kind", IdempotencyID: "id", Payload: []byte(payload)}
-	return record.Check() == nil && jsonvalue.Check(record.Payload, jsonvalue.Limits{Values: jsonschema.MaxValues}) == nil
+	var tree jsonvalue.Tree
+	if record.Check() != nil || tree.Parse(record.Payload, jsonvalue.Limits{Values: jsonschema.MaxValues}) != nil {
+		return false
+	}
+	for _, node := range tree.Nodes {
+		if node.Kind == jsonvalue.Number && !jsonvalue.Fits64Bits(tree.Doc[node.Start:node.End]) {
+			return false
+		}
+	}
+	return true
 }
 
 // longFraction finds the one of someScalars that Postgres rounds, outside of strings.

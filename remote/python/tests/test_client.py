@@ -80,11 +80,11 @@ def test_the_id_of_a_duplicate_start_names_the_other_flow(server: Server, kind: 
 
 
 def test_payloads_are_stored_exactly(server: Server, kind: str) -> None:
-    payload = [2**63 - 1, 0.1, "grüß 🙂", None]
+    payload = [2**63 - 1, 2**64 + 1, -(7**300), 0.1, "grüß 🙂", None]
     server.client.record(kind, payload, id="a")
     assert json.loads(server.job(kind, "a").payload) == payload
-    with pytest.raises(countersign.RefusedError, match="number"):  # other languages would read another one
-        server.client.record(kind, 2**64 + 1)
+    with pytest.raises(countersign.RefusedError, match="overflows"):
+        server.client.record(kind, 2**1024)
 
 
 @dataclass

@@ -25,6 +25,13 @@ describe("a client", { concurrency: true }, () => {
     await assert.rejects(client.record(kind, ["y"], options), { name: "RefusedError", type: "id_conflict" });
   });
 
+  it("keeps the digits of a bigint, unless it overflows a float", async () => {
+    const kind = newKind();
+    const { id } = await client.record(kind, 7n ** 300n, { tenant: "eu" });
+    assert.equal((await read(id, "eu")).payload, String(7n ** 300n));
+    await assert.rejects(client.record(kind, 2n ** 1024n), { name: "RefusedError", message: /overflows/ });
+  });
+
   it("records one job although a reply is lost, whatever a proxy answers", async (t) => {
     const kind = newKind();
     await client.record(kind, 0, { tenant: "other" });

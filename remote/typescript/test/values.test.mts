@@ -45,7 +45,7 @@ describe("a payload", () => {
   });
 
   it("has a bigint for each integer beyond the safe range", () => {
-    const unsafe = [2n ** 53n, -(2n ** 53n), 1_300_000_000_000_000_000n, 1_300_000_000_982_451_700n, 10n ** 20n];
+    const unsafe = [2n ** 53n, -(2n ** 53n), 1_300_000_000_000_000_000n, 1_300_000_000_982_451_700n, 10n ** 20n, -(7n ** 300n)];
     assert.deepEqual(decodePayload(encodePayload(unsafe)), unsafe);
   });
 

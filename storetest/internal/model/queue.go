@@ -196,7 +196,7 @@ func (m *Model) record(scope countersign.Scope, r occurrence.Record) occurrence.
 	if err != nil {
 		panic(err) // it was checked
 	}
-	problems, err := schema.Validate(r.Payload)
+	problems, err := schema.ValidatePayload(r.Payload)
 	invalid := &occurrence.PayloadInvalidError{Trigger: r.Trigger, IdempotencyID: r.IdempotencyID}
 	for _, p := range problems {
 		invalid.Violations = append(invalid.Violations, occurrence.Violation{Pointer: p.Pointer, Keyword: p.Keyword})
