@@ -130,7 +130,7 @@ var errHandlerReturned = fmt.Errorf("flow: the step was not made, because its ha
 type UnknownError struct{ Flow, ID string }
 
 func (e *UnknownError) Error() string {
-	return fmt.Sprintf("flow: %.80q has no flow with id %.120q in this queue; start it with this id in RecordOptions.ID, and use Ref.In if it has a Scope; a flow without an ID is also unknown once it was pruned", e.Flow, e.ID)
+	return fmt.Sprintf("flow: %.80q has no flow with id %.120q in this queue; start it with this id in RecordOptions.ID, and use Ref.In if it has a Scope; a flow without an ID is also unknown once it was pruned; for a UniqueKey, use Find", e.Flow, e.ID)
 }
 
 // Is reports whether target is the error's kind.

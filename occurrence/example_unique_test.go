@@ -40,3 +40,27 @@ func ExampleRecordOptions_untilEnded() {
 	// account-7 waiting duplicate: false
 	// account-7 waiting duplicate: true
 }
+
+// A booking has moved, and so has its reminder. The key finds the latest one.
+func ExampleJob_Find() {
+	ctx := context.Background()
+	db := memory.New()
+	Reminder := occurrence.Define[string]("reminder", occurrence.JobOptions{})
+	for _, day := range []string{"Monday", "Friday"} {
+		_, err := Reminder.Record(ctx, db, day, &occurrence.RecordOptions{UniqueKey: "booking-7", Replace: true, Delay: time.Hour})
+		if err != nil {
+			log.Fatal(err)
+		}
+	}
+
+	ref, err := Reminder.Find(ctx, db, "booking-7", nil) // the latest job with that unique key
+	if err != nil {
+		log.Fatal(err)
+	}
+	job, err := ref.Read(ctx, db)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(job.Payload, job.State)
+	// Output: Friday waiting
+}

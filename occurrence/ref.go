@@ -10,7 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 )
 
-// A Ref names one job by its id. Make one with [Job.Ref]. Its methods take the backend in which the
+// A Ref names one job by its id. Make one with [Job.Ref] or [Job.Find]. Its methods take the backend in which the
 // job was recorded, or a transaction of it.
 type Ref[Payload any] struct {
 	job   *Job[Payload]
@@ -178,7 +178,7 @@ func (r untypedRef) describe(err error) error {
 		return nil
 	}
 	if _, isUnknown := errors.AsType[*UnknownOccurrenceError](err); isUnknown {
-		err = fmt.Errorf("%w; a UniqueKey is no id, and a record whose UniqueKey was taken has made no job", err)
+		err = fmt.Errorf("%w; a UniqueKey is no id, and a record whose UniqueKey was taken has made no job: use Find for a key", err)
 	}
 	return fmt.Errorf("job %.80q with id %.120q: %w", r.job.trigger, r.id, err)
 }

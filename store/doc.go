@@ -28,6 +28,7 @@
 //     PruneOccurrences
 //   - [occurrence.Schedules]: SetSchedule, RemoveSchedule, ListSchedules, TickSchedules
 //   - [occurrence.Eraser]: EraseOccurrence
+//   - [occurrence.KeyFinder]: FindUniqueKey
 //   - [occurrence.Waker]: WakeOccurrence
 //   - [occurrence.LimitConfigurer]: ConfigureLimitKey
 //   - [durable.Store]: CreateOwner, LoadOwner, CommitOwner, AdvanceFence, RecordReceipt,

@@ -92,6 +92,15 @@ func (w Wrapper) WakeOccurrence(ctx context.Context, req occurrence.WakeOccurren
 	return db.WakeOccurrence(ctx, req)
 }
 
+// FindUniqueKey implements [occurrence.KeyFinder].
+func (w Wrapper) FindUniqueKey(ctx context.Context, req occurrence.FindUniqueKey) (string, error) {
+	db, err := require[occurrence.KeyFinder](w.Backend, "FindUniqueKey")
+	if err != nil {
+		return "", err
+	}
+	return db.FindUniqueKey(ctx, req)
+}
+
 // ConfigureLimitKey implements [occurrence.LimitConfigurer].
 func (w Wrapper) ConfigureLimitKey(ctx context.Context, req occurrence.ConfigureLimitKey) error {
 	db, err := require[occurrence.LimitConfigurer](w.Backend, "ConfigureLimitKey")

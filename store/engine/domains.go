@@ -40,7 +40,7 @@ type Projections = projections.Projections
 type Events = events.Events
 
 // Queues implements [trigger.Store], [occurrence.Queue], [occurrence.Operations], [occurrence.Schedules], [occurrence.Waker],
-// [occurrence.Eraser] and [occurrence.LimitConfigurer].
+// [occurrence.Eraser], [occurrence.KeyFinder] and [occurrence.LimitConfigurer].
 type Queues = jobs.Queues
 
 // Ledger implements [ack.Ledger] and [ack.Operations].
@@ -91,5 +91,6 @@ var (
 	_ retention.Store          = (*Retention)(nil)
 	_ trigger.Store            = (*Queues)(nil)
 
+	_ occurrence.KeyFinder       = (*Queues)(nil)
 	_ occurrence.LimitConfigurer = (*Queues)(nil)
 )

@@ -257,7 +257,7 @@ var excusedDamages = []string{
 	`^tx\.SendMessages$`, // group "messages"
 
 	// A backend's transactions need not have its optional interfaces.
-	`^tx\.(BuildIndex|ConfigureLimitKey|DropObserver|EraseAnswer|EraseOccurrence|WakeOccurrence)`,
+	`^tx\.(BuildIndex|ConfigureLimitKey|DropObserver|EraseAnswer|EraseOccurrence|FindUniqueKey|WakeOccurrence)`,
 	`\btx\.(Read|Save)StateCheckpoint`,
 
 	// A job that waits has no lease, and one that was given up is not observed.

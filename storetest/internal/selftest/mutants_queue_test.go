@@ -45,6 +45,10 @@ func (b *broken) WakeOccurrence(ctx context.Context, r occurrence.WakeOccurrence
 	return through(ctx, b, r, b.Backend.(occurrence.Waker).WakeOccurrence)
 }
 
+func (b *broken) FindUniqueKey(ctx context.Context, r occurrence.FindUniqueKey) (string, error) {
+	return through(ctx, b, r, b.Backend.(occurrence.KeyFinder).FindUniqueKey)
+}
+
 var queueMutants = []mutant{
 	// Triggers and records.
 	{"a name makes a revision", inQueues, returns(func(_ *broken, r trigger.RegisterTriggers, res *trigger.Registered, _ *error) {

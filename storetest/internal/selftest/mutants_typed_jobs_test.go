@@ -53,6 +53,7 @@ var typedJobMutants = []mutant{
 			r.Definitions[name] = d
 		}
 	})},
+	{"finds the unique key of another kind", "queues/unique_key_finds_its_latest_job", sends(func(_ *broken, r *occurrence.FindUniqueKey) { r.Trigger = "a" })},
 	{"rounds integers", "queues/wide_integers_are_compared_exactly", eachRecord(func(r *occurrence.Record) {
 		if number, err := strconv.ParseFloat(string(r.Payload), 64); err == nil {
 			r.Payload = strconv.AppendFloat(nil, number, 'g', -1, 64)

@@ -70,6 +70,7 @@ const (
 	NeedAnswerReads      Need = "once.Answers" + OfBackend
 	NeedSender           Need = "relay.Sender" + OfBackend
 	NeedWaker            Need = "occurrence.Waker" + OfBackend
+	NeedKeyFinder        Need = "occurrence.KeyFinder" + OfBackend
 	NeedJobEraser        Need = "occurrence.Eraser" + OfBackend
 	NeedLimitKeys        Need = "occurrence.LimitConfigurer" + OfBackend
 	NeedAnswerEraser     Need = "once.Eraser" + OfBackend
@@ -108,6 +109,7 @@ var interfaceTypes = map[Need]reflect.Type{
 	NeedQueueOperations:  reflect.TypeFor[occurrence.Operations](),
 	NeedSchedules:        reflect.TypeFor[occurrence.Schedules](),
 	NeedWaker:            reflect.TypeFor[occurrence.Waker](),
+	NeedKeyFinder:        reflect.TypeFor[occurrence.KeyFinder](),
 	NeedJobEraser:        reflect.TypeFor[occurrence.Eraser](),
 	NeedLimitKeys:        reflect.TypeFor[occurrence.LimitConfigurer](),
 	NeedOutbox:           reflect.TypeFor[relay.Store](),

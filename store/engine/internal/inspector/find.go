@@ -15,10 +15,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-var (
-	numberByKey  = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "")
-	numbersAfter = table.NewQuery(schema.IDTable, "queue_key", "occurrence_id", table.Show("queue_key occurrence_id number"))
-)
+var numbersAfter = table.NewQuery(schema.IDTable, "queue_key", "occurrence_id", table.Show("queue_key occurrence_id number"))
 
 // idDigits is the length of a job's id.
 const idDigits = 64

@@ -51,7 +51,7 @@ func startOfPhase(queue int64, trigger string, phase schema.Phase) schema.Occurr
 //   - those with either or with this limit key among the first jobs of each unfinished phase. Pruning the latest job deletes its
 //     unique key, and a limit key leads only to ready jobs.
 func (in *inspector) placesWithKey(ctx context.Context, triggers []schema.QueueTriggerRow, key string, depth inspect.Depth) (places []schema.OccurrenceRow, isPartial bool, err error) {
-	latest := table.Find(numberByKey)
+	latest := table.Find(jobqueue.NumberByUniqueKey)
 	ordered := table.Find(jobsOfOrderKey)
 	for _, t := range triggers {
 		latest.Add(schema.UniqueKeyRow{Queue: t.Queue, Trigger: t.Trigger, Key: key})

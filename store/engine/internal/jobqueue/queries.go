@@ -25,7 +25,8 @@ var (
 	NumberByID         = table.NewQuery(schema.IDTable, "queue_key occurrence_id", "")
 	LockOccurrence     = table.With(schema.OccurrenceAt, table.Locked, table.Show("queue_key number trigger_id phase at attempt priority order_key idempotency_id due_at epoch worker failed postponed last_error ended_at acts given_up_at limit_key"))
 	LockWholeJob       = table.With(schema.OccurrenceAt, table.Locked)
-	LockUniqueKey      = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "", table.Locked)
+	NumberByUniqueKey  = table.NewQuery(schema.UniqueKeyTable, "queue_key trigger_id unique_key", "")
+	LockUniqueKey      = table.With(NumberByUniqueKey, table.Locked)
 	LastOccurrence     = table.NewQuery(schema.OccurrenceTable, "queue_key", "", table.Reversed, table.Show("queue_key number"))
 	MoveOccurrence     = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at attempt order_key due_at epoch worker failed postponed last_error ended_at acts event_store wake_at")
 	CompleteOccurrence = table.Setting(&schema.OccurrenceTable.Table, "trigger_id phase at order_key ended_at acts event_store wake_at") // a completion changes no other columns

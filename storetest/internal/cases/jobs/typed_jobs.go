@@ -21,6 +21,7 @@ import (
 // typedJobCases are about what [occurrence.Job] needs of a store.
 var typedJobCases = []suite.Case{
 	{Group: "queues", Name: "unique_key_holds_until_the_first_attempt", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: holdUniqueKey},
+	{Group: "queues", Name: "unique_key_finds_its_latest_job", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys, suite.NeedKeyFinder}, Run: findByUniqueKey},
 	{Group: "queues", Name: "debounced_job_replaces_the_waiting_one", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: debounceJobs},
 	{Group: "queues", Name: "debounced_job_has_a_longest_wait", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: limitDebouncing},
 	{Group: "queues", Name: "overdue_debounced_job_passes_a_backlog", Needs: []suite.Need{suite.NeedJobs, suite.NeedUniqueKeys}, Run: debounceBehindBacklog},

@@ -157,6 +157,11 @@ func (p *Pair) readJobs(scope countersign.Scope, jobs []occurrence.Claimed) {
 		p.readPages("ListOccurrences", occurrence.ListOccurrences{Scope: scope, State: state, Trigger: scriptTrigger, Limit: 2})
 	}
 	p.read("ListOccurrences", occurrence.ListOccurrences{Scope: scope, Trigger: sample.LongName("check")})
+	if p.met[suite.NeedUniqueKeys] {
+		for _, key := range []string{sample.LongName("unique a"), sample.LongName("unknown")} {
+			p.read("FindUniqueKey", occurrence.FindUniqueKey{Scope: scope, Trigger: scriptTrigger, UniqueKey: key})
+		}
+	}
 	p.read("ReadQueue", scope)
 	p.read("FindOccurrences", occurrence.FindOccurrences{ID: jobs[0].ID})
 	for _, limit := range []int{0, 2} {
