@@ -41,10 +41,24 @@ func (s *Service) NewWorker(o occurrence.WorkerOptions) *occurrence.Worker {
 			reason := fmt.Sprintf("is %v: use a positive time with a unit, such as 10 * time.Second", o.StopTimeout)
 			s.failure.set(&countersign.MalformedError{Field: "StopTimeout of Service.NewWorker", Reason: reason})
 		}
+		s.linkSiblings(w)
 		s.further = append(s.further, pool{w, o.Concurrency})
 		s.longestStop = max(s.longestStop, o.StopTimeout)
 	})
 	return w
+}
+
+// linkSiblings lets flow.Check and package countersigntest get from any worker of the service to the others.
+func (s *Service) linkSiblings(w *occurrence.Worker) {
+	added := jobstep.WorkerOf(w)
+	for _, p := range s.pools() {
+		if p.Worker == nil { // Run returns the error
+			continue
+		}
+		earlier := jobstep.WorkerOf(p.Worker)
+		earlier.Siblings = append(earlier.Siblings, w)
+		added.Siblings = append(added.Siblings, p.Worker)
+	}
 }
 
 // pools returns all workers, beginning with Service.Worker.

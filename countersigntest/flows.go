@@ -30,6 +30,8 @@ const (
 //
 // It returns the flows that have not ended. Their WaitsFor says why. The test fails if a flow is held, has no handler, or has a call
 // that stays in doubt. To look at such a flow, use [Work]. All this concerns only the queues that the worker serves.
+//
+// If w belongs to an app.Service, the service's other workers run too, except those that handle no flow.
 func (d *Database[S]) RunFlows(w *occurrence.Worker) (unfinished []occurrence.Occurrence) {
 	d.t.Helper()
 	m := newMover(d.t, d, w)
@@ -157,27 +159,21 @@ func (m *mover) work() (isAlive bool) {
 	m.t.Helper()
 	m.flows = nil
 	m.due = dueTimes{}
-	handled, isKilled := work(m.t, m.worker)
-	m.isKilled = isKilled
-	if isKilled {
+	left := m.runWorkers()
+	if m.isKilled {
 		return false
 	}
-	for _, job := range slices.Concat(handled.Failed, handled.Postponed) {
-		if jobstep.IsFlow(job.Trigger) {
-			m.noteRun(withHistory(m.t, job))
-		}
-	}
-	for _, backlog := range handled.Left {
+	for _, backlog := range left {
 		m.noteDue(m.due.of(backlog.Trigger), backlog.NextAt)
 	}
 	store := storeOf(m.t, m.worker)
 	for _, job := range store.list(store.scope, occurrence.Waiting, occurrence.InProgress) {
 		if jobstep.IsFlow(job.Trigger) {
-			m.checkFlow(store, job, handled.Left)
+			m.checkFlow(store, job, left)
 			m.flows = append(m.flows, job)
 		}
 		m.noteJob(job)
-		if job.State == occurrence.InProgress && slices.ContainsFunc(handled.Left, isOfFlows) { // it can have their place in a named limit
+		if job.State == occurrence.InProgress && slices.ContainsFunc(left, isOfFlows) { // it can have their place in a named limit
 			m.noteDue(&m.due.flow, job.LeaseUntil)
 		}
 	}

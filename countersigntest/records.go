@@ -28,23 +28,25 @@ import (
 // continues more than 500 times in one call.
 func Work(t testing.TB, w *occurrence.Worker) occurrence.Handled {
 	t.Helper()
-	handled, _ := work(t, w)
+	handled, err := runDue(t, w)
+	checkRunError(t, err)
 	return handled
 }
 
-func work(t testing.TB, w *occurrence.Worker) (handled occurrence.Handled, isKilled bool) {
+func runDue(t testing.TB, w *occurrence.Worker) (occurrence.Handled, error) {
 	t.Helper()
-	var err error
 	if run, isInScenario := t.(*crashRun); isInScenario {
-		handled, err = run.work(w)
-	} else {
-		handled, err = guardOf(w).runDue(t, w)
+		return run.work(w)
 	}
-	isKilled = errors.Is(err, errKilled)
-	if err != nil && !isKilled {
+	return guardOf(w).runDue(t, w)
+}
+
+// checkRunError fails the test after an error of [runDue], unless the test has killed the process.
+func checkRunError(t testing.TB, err error) {
+	t.Helper()
+	if err != nil && !errors.Is(err, errKilled) {
 		t.Fatalf("countersigntest: run the jobs that are due: %v", err)
 	}
-	return handled, isKilled
 }
 
 // A Job is a recorded job with its payload as a Go value.

@@ -2,6 +2,8 @@ package flow
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -21,19 +23,29 @@ type Held struct {
 
 // Check tells before a deployment which unfinished flows the new code would hold. Call it in place of the worker's Run, on the service's
 // database. It runs no step and writes nothing.
+//
+// If w belongs to an app.Service, Check covers all workers of that service. It leaves out the kinds of flows that none
+// of them handles, so call it for each worker that you have made with [occurrence.NewWorker].
 func Check(ctx context.Context, w *occurrence.Worker) ([]Held, error) {
 	if ctx == nil || w == nil {
 		return nil, &countersign.MalformedError{Field: "context or worker", Reason: "is nil"}
 	}
 	worker := jobstep.WorkerOf(w)
+	checks := slices.Clone(worker.Flows)
+	handleErr := worker.Err
+	for _, other := range worker.Siblings {
+		sibling := jobstep.WorkerOf(other.(*occurrence.Worker))
+		checks = append(checks, sibling.Flows...)
+		handleErr = errors.Join(handleErr, sibling.Err)
+	}
 	switch {
-	case worker.Err != nil:
-		return nil, worker.Err
-	case len(worker.Flows) == 0 || worker.Queue == nil:
+	case handleErr != nil:
+		return nil, handleErr
+	case len(checks) == 0 || worker.Queue == nil:
 		return nil, &countersign.MalformedError{Field: "worker", Reason: "has no database, or no handler of a flow"}
 	}
 	var all []Held
-	for _, check := range worker.Flows {
+	for _, check := range checks {
 		err := check(ctx, func(h jobstep.HeldFlow) { all = append(all, Held(h)) })
 		if err != nil {
 			return nil, err

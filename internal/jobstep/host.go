@@ -58,6 +58,9 @@ type Worker struct {
 
 	Triggers []string // that have a handler
 
+	// Siblings are the other workers of the same app.Service. Each is an *occurrence.Worker.
+	Siblings []any
+
 	IsAfterRestore bool // see occurrence.WorkerOptions
 
 	// Claim returns an occurrence.ClaimOccurrences with the kinds that have a handler, and with their settings and limits.
