@@ -136,6 +136,8 @@ func registerForAny(ctx context.Context, s trigger.Store, eventStore, triggerID 
 //
 // If the request has no scope, it is for the queue [countersign.DefaultScope]. In that queue and in a tenant's, a trigger that is not
 // registered is registered first, with the schema `true`, as by [RecordFollowUp]. To have it refused, call [Operations.ConfigureTrigger].
+//
+// db can be a transaction, but keep that short. While it is open, it can delay the jobs of other kinds for seconds.
 func Configure(ctx context.Context, db interface {
 	Operations
 	trigger.Store

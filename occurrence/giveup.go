@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -73,6 +74,21 @@ func (j untypedJob) onGiveUp(w *Worker, h giveUpHandler) {
 		failed.attempt = job.attempt
 		return h(ctx, p, job, failed)
 	})
+}
+
+// warnOfMissingGiveUp logs each kind whose CloseAfterGiveUp has no effect. It logs a kind once for the worker, because
+// a program can call RunDue in a loop.
+func (w *Worker) warnOfMissingGiveUp(ctx context.Context, r *run) {
+	for trigger, o := range r.options {
+		isCompensation := strings.HasSuffix(trigger, jobstep.GiveUpSuffix)
+		if !o.CloseAfterGiveUp || isCompensation || r.claim.Definitions[trigger].GivesUp {
+			continue
+		}
+		if _, isLogged := w.warnedKinds.LoadOrStore(trigger, true); !isLogged {
+			r.o.Logger.WarnContext(ctx, "worker: CloseAfterGiveUp has no effect without OnGiveUp, so failed jobs stay quarantined: "+
+				"add an OnGiveUp handler, which can just return nil", "trigger", trigger)
+		}
+	}
 }
 
 // GivenUpError says that an operator can't retry the occurrence, because another job compensates for it,

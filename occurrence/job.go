@@ -78,7 +78,8 @@ type JobOptions struct {
 	StrictPayload bool
 
 	// CloseAfterGiveUp cancels a quarantined job when its handler of [Job.OnGiveUp] has succeeded, in the same commit. The job then
-	// raises no alert any more, and retention deletes it as usual.
+	// raises no alert any more, and retention deletes it as usual. Without OnGiveUp, the option has no effect, and the
+	// worker logs a warning.
 	CloseAfterGiveUp bool
 }
 
@@ -168,7 +169,7 @@ type RecordOptions struct {
 	// UniqueKey makes the job unique while it waits for its first attempt: recording another one with this
 	// key changes nothing, whatever its payload and time. The waiting job then begins only after your
 	// transaction has ended, so it sees your rows. Once it has begun, the key is free. If a waiting job
-	// stands in for yours, your ID is not stored.
+	// stands in for yours, your ID is not stored. [Job.Find] finds the latest job by this key.
 	UniqueKey string
 	// UntilEnded keeps the UniqueKey taken while the other job runs or waits for a retry, and while a flow sleeps or is held. It is free
 	// once that job is completed, quarantined or cancelled. A job that has begun may not see your rows, and one that records its own

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -57,8 +58,8 @@ type WorkerOptions struct {
 
 	// AfterRestore is for the time after you have restored the database from a backup. Each flow.Call and each of its undos then asks its
 	// look-up before every attempt, and takes a result that it finds instead of calling again. If the look-up fails, the flow waits, and
-	// no attempt counts. A look-up must find only the call with its key, and a call without one is made as usual. See
-	// docs/run/databases.md for when to remove the option.
+	// no attempt counts. A look-up must find only this effect, by its key or by an id such as the invoice's. A call
+	// without a look-up is made as usual. See docs/run/databases.md for when to remove the option.
 	AfterRestore bool
 
 	Middleware []func(Handler) Handler // the first one is called first; see [IsFailure]
@@ -94,6 +95,7 @@ type Worker struct {
 
 	options     map[string]JobOptions // of typed jobs, by trigger
 	compensated []string              // the triggers with [Job.OnGiveUp]
+	warnedKinds *sync.Map             // the triggers that [Worker.warnOfMissingGiveUp] has logged
 
 	flowWorker
 }
@@ -106,6 +108,7 @@ func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	scope = queueOf(scope)
 	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope, IsAfterRestore: o.AfterRestore})
 	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
+	w.warnedKinds = new(sync.Map)
 	jobstep.WorkerOf(w).Claim = func() (any, error) { return w.claimOfKinds() }
 	return w
 }
@@ -248,6 +251,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	r.claim.Lease = r.o.Lease
 	r.claim.Wait = claimWait
 	r.o.Logger = r.o.Logger.With("worker", id)
+	w.warnOfMissingGiveUp(ctx, r)
 	return r, r.claim.Check()
 }
 

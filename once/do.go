@@ -24,6 +24,7 @@ import (
 // connection, but only one run is committed: reset your variables in each run. The answer
 // is stored as JSON, of at most [MaxAnswerBytes]; the first delivery gets the decoded JSON
 // too. So a number in a value of type any is a float64: give integers above 2^53 a type.
+// If Do rounds one, it logs a warning, once for each handler.
 //
 // The error says what to do with the message:
 //
@@ -101,6 +102,7 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 		untyped.Clear(answer)
 		return &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Answer: record.Answer, Err: err}
 	}
+	warnOfRounding(ctx, m.Handler, record.Answer, answer)
 	return nil
 }
 
