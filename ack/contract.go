@@ -143,6 +143,8 @@ type RetryPolicy struct {
 	// RepeatLost repeats a call with the same idempotency key if its worker has died, or if its answer was lost. The Lookup
 	// comes before each repetition. If it fails, that attempt is used up without a call, and a later one looks again. After
 	// Retention.ProviderWindow or the AttemptLimit, the call is in doubt, and is never repeated unless somebody finds it absent.
+	// A refused repetition says nothing about the lost call. So a card that is declined after a lost answer is
+	// presented again under the same key, until the attempts end.
 	RepeatLost bool
 }
 
