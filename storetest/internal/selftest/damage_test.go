@@ -257,8 +257,9 @@ var excusedDamages = []string{
 	`^tx\.SendMessages$`, // group "messages"
 
 	// A backend's transactions need not have its optional interfaces.
-	`^tx\.(BuildIndex|ConfigureLimitKey|DropObserver|EraseAnswer|EraseOccurrence|FindUniqueKey|WakeOccurrence)`,
+	`^tx\.(BuildIndex|ConfigureLimitKey|DropObserver|EraseAnswer|EraseOccurrence|WakeOccurrence)`,
 	`\btx\.(Read|Save)StateCheckpoint`,
+	`\btx\.FindUniqueKey`,
 
 	// A job that waits has no lease, and one that was given up is not observed.
 	`\.WakeOccurrence\.LeaseUntil`,
