@@ -7,7 +7,7 @@ import (
 
 // OfBackend returns the port of db if no user's wrapper stands between db and the engine, and otherwise nil. Unlike
 // [IsUnwrapped], it also accepts the stores and transactions of backends from outside. Those embed a type of package
-// engine or kv directly, whereas a wrapper embeds a backend.
+// engine directly, whereas a wrapper embeds a backend.
 func OfBackend(db any) Port {
 	if !leadsStraightToEngine(db) {
 		return nil
@@ -25,7 +25,6 @@ func leadsStraightToEngine(db any) bool {
 		return slices.ContainsFunc(embeddedIn(db), leadsStraightToEngine)
 	}
 	return Carried(db) != nil && slices.ContainsFunc(embeddedIn(db), func(inner any) bool {
-		pkg := path.Base(typeOf(inner).PkgPath())
-		return IsUnwrapped(inner) && (pkg == "engine" || pkg == "kv")
+		return IsUnwrapped(inner) && path.Base(typeOf(inner).PkgPath()) == "engine"
 	})
 }
