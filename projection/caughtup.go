@@ -9,7 +9,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/checkpoints"
@@ -202,7 +201,7 @@ func (w *caughtUpWait) checkOwners(ctx context.Context) (bool, error) {
 		if target == nil {
 			w.targets[owner] = &progress.Head
 		}
-		if w.hasReached(progress.Checkpoint, *w.targets[owner]) {
+		if hasReached(progress.Checkpoint, *w.targets[owner], w.erasedVersion) {
 			delete(w.targets, owner)
 			continue
 		}
@@ -212,11 +211,4 @@ func (w *caughtUpWait) checkOwners(ctx context.Context) (bool, error) {
 		}
 	}
 	return len(w.targets) == 0, nil
-}
-
-func (w *caughtUpWait) hasReached(c proof.Checkpoint, target durable.Head) bool {
-	if target.Erased {
-		return isForgotten(target, c, w.erasedVersion)
-	}
-	return c.Through >= target.Position
 }

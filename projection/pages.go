@@ -17,7 +17,7 @@ import (
 // A projection is an observer of the feed, whose handler follows one owner. Pages are a shortcut in front of that:
 //
 //  1. The observer reads the feed, and offers the moves to [pagedLog.ApplyPages].
-//  2. The pager reads the owners' heads, checkpoints and records, outside of any transaction.
+//  2. The pager reads the owners' heads, checkpoints and records.
 //  3. It calls the user's function, and saves the checkpoints. The save checks that the fence is current, that no
 //     checkpoint has moved, and that no owner was erased since step 2.
 //  4. The observer delivers each owner that the pager has left over, and moves its cursor.

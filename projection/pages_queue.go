@@ -34,27 +34,20 @@ func (p txPage) cloneNews() []News {
 
 // A pageQueue cuts backlogs into pages, in their order, and reads their records ahead.
 type pageQueue struct {
-	reader    checkpoints.Store
+	projection string
+	unread     []string           // all owners, until their backlogs were read
+	outcomes   map[string]outcome // of the owners that were read
+
 	backlogs  []*checkpoints.Backlog // each has something to save
-	requested int                    // so many of the first backlogs were part of a read
+	requested int                    // so many of the first backlogs were part of a read of records
+	inPage    int                    // so many of the first backlogs are in the page that was cut last
 }
 
-func newPageQueue(reader checkpoints.Store, backlogs []*checkpoints.Backlog) *pageQueue {
-	backlogs = slices.DeleteFunc(slices.Clone(backlogs), func(b *checkpoints.Backlog) bool {
-		if b.Head.Erased {
-			return isForgotten(b.Head, b.Checkpoint, erasedVersionOfTx)
-		}
-		return b.Checkpoint.Through >= b.Head.Position
-	})
-	return &pageQueue{reader: reader, backlogs: backlogs}
-}
+func (q *pageQueue) isEmpty() bool { return len(q.unread) == 0 && len(q.backlogs) == 0 }
 
-// next returns a page of the first backlogs, with between 1 and maxItems items. Only its last owner can have more
-// records than the page has. The queue must not be empty.
-func (q *pageQueue) next(ctx context.Context, maxItems int) (txPage, error) {
-	if err := q.readAhead(ctx); err != nil {
-		return txPage{}, err
-	}
+// cutPage returns a page of the first backlogs, with at most maxItems items. Only its last owner can have more records
+// than the page has. After [pageQueue.readAhead], the page is empty only if the queue is.
+func (q *pageQueue) cutPage(maxItems int) txPage {
 	var page txPage
 	size := 0
 	for _, b := range q.backlogs {
@@ -73,7 +66,8 @@ func (q *pageQueue) next(ctx context.Context, maxItems int) (txPage, error) {
 			break
 		}
 	}
-	return page, nil
+	q.inPage = len(page.changes)
+	return page
 }
 
 // add adds an owner with its first records.
@@ -95,6 +89,7 @@ func (p *txPage) add(b *checkpoints.Backlog, records int) {
 
 // advance removes a page that has committed.
 func (q *pageQueue) advance(page txPage) {
+	q.inPage = 0
 	for _, change := range page.changes {
 		b := q.backlogs[0]
 		b.Checkpoint = change.Checkpoint
@@ -104,17 +99,56 @@ func (q *pageQueue) advance(page txPage) {
 			}
 			return
 		}
-		b.Records = nil
-		q.backlogs = q.backlogs[1:]
-		q.requested = max(q.requested-1, 0)
+		q.removeFirst(applied)
 	}
+}
+
+// giveUpPage leaves the owners of a failed page to deliveries. If the failure came before a page was cut, the store is
+// at fault or the first owner can't be read. Then it gives up only that owner, or all if no backlog was read.
+func (q *pageQueue) giveUpPage() {
+	for range min(max(q.inPage, 1), len(q.backlogs)) {
+		q.removeFirst(needsDelivery)
+	}
+	q.inPage = 0
+	q.unread = nil
+}
+
+func (q *pageQueue) removeFirst(result outcome) {
+	q.outcomes[q.backlogs[0].Head.Owner] = result
+	q.backlogs[0] = nil // frees its records
+	q.backlogs = q.backlogs[1:]
+	q.requested = max(q.requested-1, 0)
+}
+
+// readBacklogs reads the unread owners, and queues those that have something to save.
+func (q *pageQueue) readBacklogs(ctx context.Context, reader checkpoints.Store) error {
+	if len(q.unread) == 0 {
+		return nil
+	}
+	backlogs, err := reader.ReadBacklogs(ctx, q.projection, q.unread, false)
+	if err != nil {
+		return err
+	}
+	q.unread = nil
+	for _, b := range backlogs {
+		if hasReached(b.Checkpoint, b.Head, erasedVersionOfTx) {
+			q.outcomes[b.Head.Owner] = applied
+			continue
+		}
+		q.outcomes[b.Head.Owner] = postponed
+		q.backlogs = append(q.backlogs, b)
+	}
+	return nil
 }
 
 // readAhead makes sure that the first backlog has records if it needs any.
 //
 // Short histories share a read. A long history is read alone, and so is one that the limit of bytes has cut out of a
 // shared read. So the queue never holds more than two reads, and reads no record twice.
-func (q *pageQueue) readAhead(ctx context.Context) error {
+func (q *pageQueue) readAhead(ctx context.Context, reader checkpoints.Store) error {
+	if err := q.readBacklogs(ctx, reader); err != nil || q.isEmpty() {
+		return err
+	}
 	if q.requested == 0 {
 		var shared []*checkpoints.Backlog
 		var total uint64
@@ -128,7 +162,7 @@ func (q *pageQueue) readAhead(ctx context.Context) error {
 			}
 			q.requested++
 		}
-		if err := q.reader.ReadRecords(ctx, shared, recordsPerRead); err != nil {
+		if err := reader.ReadRecords(ctx, shared, recordsPerRead); err != nil {
 			return err
 		}
 	}
@@ -136,7 +170,7 @@ func (q *pageQueue) readAhead(ctx context.Context) error {
 	if first.CountRecords() == 0 || len(first.Records) > 0 {
 		return nil
 	}
-	if err := q.reader.ReadRecords(ctx, q.backlogs[:1], recordsPerRead); err != nil || len(first.Records) > 0 {
+	if err := reader.ReadRecords(ctx, q.backlogs[:1], recordsPerRead); err != nil || len(first.Records) > 0 {
 		return err
 	}
 	return missingRecordsError(first.Head, first.Checkpoint.Through)

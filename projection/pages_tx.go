@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// ownersBehindWrapper is how many owners are read ahead if each takes calls of its own.
-	ownersBehindWrapper = 100
+	// ownersBehindWrapper is how many owners are read ahead if that happens in a page's transaction.
+	ownersBehindWrapper = 200
 
 	// maxPagingTime is after how long pages pause, so that the observer can save its cursor and retry failed owners.
 	maxPagingTime = time.Second
@@ -45,8 +45,8 @@ type News struct {
 // owner. Only a failure there sets the owner aside. The context of the first attempt ends after a second, or after five
 // on a database server. That of the second ends after 30 seconds, or after half of the lease if that is shorter.
 //
-// Jobs and outbox messages that apply enqueues have the projection as their cause, and no owner. They inherit no data
-// subject or tenant.
+// Jobs and outbox messages that apply enqueues inherit no cause, data subject or tenant, since a page has many owners.
+// To let an erasure find one, pass it a context from [countersign.WithDataSubject].
 func NewTxPages[T Tx](
 	s TxBackend[T], name string, apply func(ctx context.Context, tx T, page []News) error, o Options,
 ) *Projection {
@@ -61,7 +61,7 @@ func NewTxPages[T Tx](
 	// On SQLite, a transaction also holds up the renewal of the lease.
 	timeout := min(eventlog.DefaultDeliveryTimeout, cmp.Or(o.Lease, eventlog.DefaultLease)/2)
 	pages := &txPager{
-		store: s, batches: batchesOf(s), name: name, logger: p.logger(),
+		batches: batchesOf(s), name: name, logger: p.logger(),
 		sizer: runner.NewPageSizer(s, timeout), timeout: timeout,
 		inTx: func(ctx context.Context, body func(context.Context, Tx) error) error {
 			return s.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, tx) })
@@ -75,7 +75,6 @@ func NewTxPages[T Tx](
 
 // A txPager is the [pager] of [NewTxPages]. The observer makes one call at a time.
 type txPager struct {
-	store   Backend
 	batches checkpoints.Store // nil behind a wrapper
 	name    string
 	sizer   *runner.PageSizer // its items are records, and owners without records
@@ -95,45 +94,30 @@ func (p *txPager) maxOwners() int {
 // stop implements [pager]. No call of the user's function outlives its page.
 func (*txPager) stop() {}
 
-// applyOwners implements [pager]. It returns after the first page that fails.
+// applyOwners implements [pager].
 func (p *txPager) applyOwners(ctx context.Context, owners []string, fence uint64, _ int) map[string]outcome {
-	reader := p.batches
-	if reader == nil {
-		reader = singleCalls{p.store}
-	}
-	var backlogs []*checkpoints.Backlog
-	if !p.try(ctx, func(ctx context.Context) (err error) {
-		backlogs, err = reader.ReadBacklogs(ctx, p.name, owners, false)
-		return err
-	}) {
-		return nil
-	}
-	queue := newPageQueue(reader, backlogs)
-	failed := 0 // owners at the front of the queue
-	for began := time.Now(); len(queue.backlogs) > 0 && failed == 0 && time.Since(began) < maxPagingTime; {
-		var page txPage
-		if p.try(ctx, func(ctx context.Context) (err error) {
-			if page, err = queue.next(ctx, p.sizer.Limit()); err != nil {
+	queue := &pageQueue{projection: p.name, unread: owners, outcomes: map[string]outcome{}}
+	attempt := func(ctx context.Context) error {
+		if p.batches != nil { // read before the transaction, which holds up all other writes on SQLite
+			if err := queue.readAhead(ctx, p.batches); err != nil || queue.isEmpty() {
 				return err
 			}
-			return p.commit(ctx, page, fence, p.batches != nil, p.sizer.Timeout())
-		}) {
-			queue.advance(page)
-		} else {
-			failed = max(len(page.changes), 1)
+		}
+		return p.commitNext(ctx, queue, fence, batchesOrSingleCalls, p.sizer.Timeout())
+	}
+	for began := time.Now(); !queue.isEmpty() && ctx.Err() == nil && time.Since(began) < maxPagingTime; {
+		if !p.try(ctx, attempt) {
+			queue.giveUpPage()
 		}
 	}
-	outcomes := make(map[string]outcome, len(backlogs))
-	for _, b := range backlogs {
-		outcomes[b.Head.Owner] = applied
+	return queue.outcomes
+}
+
+func batchesOrSingleCalls(tx Tx) checkpoints.Store {
+	if batches := batchesOf(tx); batches != nil {
+		return batches
 	}
-	for _, b := range queue.backlogs[:failed] {
-		outcomes[b.Head.Owner] = needsDelivery
-	}
-	for _, b := range queue.backlogs[failed:] {
-		outcomes[b.Head.Owner] = postponed
-	}
-	return outcomes
+	return singleCalls{tx}
 }
 
 // try reports whether a step of a page succeeds. It guards the observer as a delivery does: the step has a time limit,
@@ -161,61 +145,61 @@ func (p *txPager) try(ctx context.Context, step func(ctx context.Context) error)
 
 // deliver follows one owner to its head, in pages of its own.
 func (p *txPager) deliver(ctx context.Context, owner string, fence uint64) error {
-	reader := singleCalls{p.store}
-	backlogs, err := reader.ReadBacklogs(ctx, p.name, []string{owner}, false)
-	if err != nil {
-		return err
-	}
-	for queue := newPageQueue(reader, backlogs); len(queue.backlogs) > 0; {
-		page, err := queue.next(ctx, p.sizer.Limit())
-		if err != nil {
+	queue := &pageQueue{projection: p.name, unread: []string{owner}, outcomes: map[string]outcome{}}
+	storeOf := func(tx Tx) checkpoints.Store { return singleCalls{tx} } // batches leave out unusual owners
+	for !queue.isEmpty() {
+		if err := p.commitNext(ctx, queue, fence, storeOf, p.timeout); err != nil {
 			return err
 		}
-		if err := p.commit(ctx, page, fence, false, p.timeout); err != nil {
-			return err
-		}
-		queue.advance(page)
 	}
 	return nil
 }
 
-// cause names the projection as a whole, which is its partition without a source.
-func (p *txPager) cause() countersign.Subject {
-	feed := Feed()
-	return countersign.NewSubject(countersign.PartitionSubject,
-		feed.Namespace.EventStore, feed.Namespace.Name, feed.Name, Key(p.name).Name, "")
-}
-
-// commit calls the user's function and saves the checkpoints in one transaction, and tells the sizer how that went.
-func (p *txPager) commit(ctx context.Context, page txPage, fence uint64, mayBatch bool, timeout time.Duration) error {
-	ctx = countersign.WithCause(ctx, p.cause()) // also in a delivery, so that no job depends on the size of its page
+// commitNext applies the next page of the queue in one transaction, and tells the sizer how that went. What the queue
+// has not read yet, it reads in that transaction, so a wrapper sees the same calls as with [NewTx].
+func (p *txPager) commitNext(
+	ctx context.Context, queue *pageQueue, fence uint64, storeOf func(Tx) checkpoints.Store, timeout time.Duration,
+) error {
+	ctx = countersign.WithCause(ctx, "") // also in a delivery, so that no job depends on the size of its page
 	ctx = datasubject.WithSlot(ctx, datasubject.Label{}, new(datasubject.Slot))
+	var page txPage
 	var took time.Duration
-	err := p.inTx(ctx, func(ctx context.Context, tx Tx) (err error) {
-		began := time.Now()
-		defer func() { took = time.Since(began) }()
-		if len(page.news) > 0 {
-			runner.Call(ctx, timeout, &err, func(ctx context.Context) error {
-				if err := p.apply(ctx, tx, page.cloneNews()); err != nil {
-					return err
-				}
-				return ctx.Err() // a function that ignores errors may have left out the end of its page
-			})
-		}
-		if err != nil {
+	err := p.inTx(ctx, func(ctx context.Context, tx Tx) error {
+		store := storeOf(tx)
+		if err := queue.readAhead(ctx, store); err != nil {
 			return err
 		}
-		saver := batchesOf(tx)
-		if saver == nil || !mayBatch {
-			saver = singleCalls{tx}
+		page = queue.cutPage(p.sizer.Limit())
+		began := time.Now()
+		defer func() { took = time.Since(began) }()
+		if err := p.callApply(ctx, tx, page, timeout); err != nil {
+			return err
 		}
-		return saver.SaveCheckpoints(ctx, p.name, fence, page.changes)
+		return store.SaveCheckpoints(ctx, p.name, fence, page.changes)
 	})
-	switch {
-	case err == nil && len(page.news) > 0: // a page without a call says nothing about the function
-		p.sizer.Record(page.items, took)
-	case err != nil && page.items > 1:
-		p.sizer.RecordFailure(page.items)
+	if err != nil {
+		if page.items > 1 {
+			p.sizer.RecordFailure(page.items)
+		}
+		return err
 	}
+	if len(page.news) > 0 { // a page without a call says nothing about the function
+		p.sizer.Record(page.items, took)
+	}
+	queue.advance(page)
+	return nil
+}
+
+// callApply calls the user's function, unless the page has no news.
+func (p *txPager) callApply(ctx context.Context, tx Tx, page txPage, timeout time.Duration) (err error) {
+	if len(page.news) == 0 {
+		return nil
+	}
+	runner.Call(ctx, timeout, &err, func(ctx context.Context) error {
+		if err := p.apply(ctx, tx, page.cloneNews()); err != nil {
+			return err
+		}
+		return ctx.Err() // a function that ignores errors may have left out the end of its page
+	})
 	return err
 }

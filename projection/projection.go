@@ -276,7 +276,7 @@ func (p *Projection) check() error {
 // forget saves that an owner was erased, as a checkpoint without entries. It does nothing if that is saved already. A slow process can
 // save a checkpoint of the old history after the erasure, at the same position. Its version differs, so apply is called again.
 func forget(ctx context.Context, s Store, name string, p Progress, version uint64, apply func() error) error {
-	if isForgotten(p.Head, p.Checkpoint, version) {
+	if hasReached(p.Checkpoint, p.Head, version) {
 		return nil
 	}
 	if err := apply(); err != nil {
@@ -290,9 +290,12 @@ func erasedCheckpoint(head durable.Head, version uint64) proof.Checkpoint {
 	return proof.Checkpoint{Through: head.Position, ProjectionVersion: min(version, head.Position)}
 }
 
-// isForgotten reports whether c says that the projection has applied the erasure of an owner.
-func isForgotten(head durable.Head, c proof.Checkpoint, version uint64) bool {
-	erased := erasedCheckpoint(head, version)
+// hasReached reports whether c covers all records up to a head, or the erasure if the head is erased.
+func hasReached(c proof.Checkpoint, head durable.Head, erasedVersion uint64) bool {
+	if !head.Erased {
+		return c.Through >= head.Position
+	}
+	erased := erasedCheckpoint(head, erasedVersion)
 	return c.Through == erased.Through && c.ProjectionVersion == erased.ProjectionVersion && len(c.Entries) == 0
 }
 

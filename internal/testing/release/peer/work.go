@@ -85,6 +85,8 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return nil, err
 	case Observe:
 		return nil, w.observe(ctx)
+	case Project:
+		return nil, w.project(ctx)
 	case Verify:
 		return w.verify(ctx)
 	case PruneAll:

@@ -2,78 +2,73 @@ package snippets_test
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"strconv"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
 	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/store/sqlite"
+	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-type StockEvent struct {
-	Type, Item string
-	Left       int
-}
-
-func stock(_ string, r durable.Record) (*proof.Fact, error) { // the first argument is the owner
-	var e StockEvent
-	if err := json.Unmarshal(r.Payload.Bytes, &e); err != nil {
+func summaryFact(owner string, r durable.Record) (*proof.Fact, error) {
+	event, err := orderMachine.Decode(owner, r) // the stored bytes depend on the codec, so don't unmarshal them yourself
+	if err != nil {
 		return nil, err
 	}
-	switch e.Type {
-	case "item-added":
-		return &proof.Fact{Type: proof.Create, EntityID: e.Item, Value: strconv.Itoa(e.Left)}, nil
-	case "item-sold":
-		return &proof.Fact{Type: proof.Amend, EntityID: e.Item, Value: strconv.Itoa(e.Left)}, nil
-	case "item-dropped":
-		return &proof.Fact{Type: proof.Retract, EntityID: e.Item}, nil
+	switch e := event.(type) {
+	case Added:
+		return &proof.Fact{Type: proof.Create, EntityID: "item/" + e.Item}, nil
+	case Removed:
+		return &proof.Fact{Type: proof.Retract, EntityID: "item/" + e.Item}, nil
+	case Paid:
+		return &proof.Fact{Type: proof.Create, EntityID: "paid", Value: strconv.Itoa(e.Cents)}, nil
 	}
 	return nil, nil // the event changes nothing here
 }
 
-func addStockProjection(service *app.Service, db projection.Backend) {
-	service.Add(projection.New(db, "stock", stock, projection.Options{IDPrefix: "shelf-"}).Run)
+func addSummaryProjection(service *app.Service, db projection.Backend) {
+	service.Add(projection.New(db, "summary", summaryFact, projection.Options{IDPrefix: orderMachine.IDPrefix}).Run)
 }
 
 func TestProjectionsEntities(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
-	commit := newCommit("shelf-1", `{"Type":"item-added","Item":"cup","Left":12}`, `{"Type":"item-sold","Item":"cup","Left":11}`, `{}`)
-	ctx := newContextUntil(t, func(ctx context.Context) error {
-		done, err := db.CommitOwner(ctx, commit)
-		if err != nil {
-			return err
-		}
-		return projection.Wait(ctx, db, "stock", "shelf-1", done.Through)
-	})
-
+	for n, command := range []Command{Add{Item: "cup"}, Add{Item: "mug"}, Remove{Item: "mug"}, Pay{Cents: 500}} {
+		inbox := durable.Inbox{ID: strconv.Itoa(n), PublishedNow: true}
+		_, err := newOrderHost(db).Handle(t.Context(), durable.Grant{Owner: "order-1"}, inbox, command)
+		require.NoError(t, err)
+	}
+	ctx := newContextUntil(t, func(ctx context.Context) error { return projection.Wait(ctx, db, "summary", "order-1", 4) })
 	service := app.New(db, app.Options{})
-	addStockProjection(service, db)
+	addSummaryProjection(service, db)
 	require.NoError(t, service.Run(ctx))
 
 	ctx = t.Context()
-	shelf, err := projection.Read(ctx, db, "stock", "shelf-1") // shelf.Entries and shelf.Through
+	summary, err := projection.Read(ctx, db, "summary", "order-1")
 	require.NoError(t, err)
-	assert.Equal(t, []proof.Entry{{EntityID: "cup", Value: "11"}}, shelf.Entries)
+	assert.Equal(t, []proof.Entry{{EntityID: "item/cup"}, {EntityID: "paid", Value: "500"}}, summary.Entries)
 
 	var shown []string
 	show := func(report proof.Report, err error) {
 		require.NoError(t, err)
 		shown = append(shown, fmt.Sprintf("%s is %s", report.Owner, report.Health))
 	}
-	report, err := projection.Reconcile(ctx, db, "stock", stock, "shelf-1") // one owner
+	report, err := projection.Reconcile(ctx, db, "summary", summaryFact, "order-1") // one owner
 	show(report, err)
 
-	for report, err := range projection.ReconcileAll(ctx, db, "stock", stock) {
+	for report, err := range projection.ReconcileAll(ctx, db, "summary", summaryFact) {
 		show(report, err)
 	}
-	assert.Equal(t, []string{"shelf-1 is healthy", "shelf-1 is healthy"}, shown)
+	assert.Equal(t, []string{"order-1 is healthy", "order-1 is healthy"}, shown)
 }
 
 const salesTable = "CREATE TABLE sales (owner TEXT, cents INTEGER)"
@@ -119,6 +114,72 @@ func TestProjectionsOwnTables(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, sales.CatchUp(t.Context()))
 	assert.Zero(t, queryNumber(t, db.DB(), "SELECT count(*) FROM sales"))
+}
+
+func addSalesPages(service *app.Service, db *postgres.Store) *projection.Projection {
+	sales := projection.NewTxPages(db, "sales-2", func(ctx context.Context, tx *postgres.Tx, page []projection.News) error {
+		var batch pgx.Batch
+		for _, news := range page {
+			if len(news.Records) == 0 { // the owner was erased
+				batch.Queue("DELETE FROM sales_2 WHERE owner = $1", news.Owner)
+			}
+			for _, r := range news.Records {
+				event, err := orderMachine.Decode(news.Owner, r)
+				if err != nil {
+					return err
+				}
+				if paid, ok := event.(Paid); ok {
+					batch.Queue("INSERT INTO sales_2 (owner, cents) VALUES ($1, $2)", news.Owner, paid.Cents)
+				}
+			}
+		}
+		return tx.PGX.SendBatch(ctx, &batch).Close() // one round trip for the whole page
+	}, projection.Options{IDPrefix: orderMachine.IDPrefix})
+	service.Add(sales.Run)
+	return sales
+}
+
+func switchSalesReaders(ctx context.Context, db *postgres.Store, sales *projection.Projection) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Hour)
+	defer cancel()
+	if err := sales.WaitCaughtUp(ctx); err != nil {
+		return err // the readers stay on the old table
+	}
+	_, err := db.Pool().Exec(ctx, "CREATE OR REPLACE VIEW current_sales AS SELECT owner, cents FROM sales_2")
+	return err
+}
+
+func TestProjectionsRebuildInPages(t *testing.T) {
+	db := postgrestest.New(t, "").Open()
+	_, err := db.Pool().Exec(t.Context(), salesTable+`; CREATE TABLE sales_2 (LIKE sales);
+		CREATE VIEW current_sales AS SELECT owner, cents FROM sales`)
+	require.NoError(t, err)
+	sum := func() (cents int) {
+		require.NoError(t, db.Pool().QueryRow(t.Context(), "SELECT sum(cents) FROM current_sales").Scan(&cents))
+		return cents
+	}
+	handle := func(owner string, command Command) {
+		inbox := durable.Inbox{ID: "message-1", PublishedNow: true}
+		_, err := newOrderHost(db).Handle(t.Context(), durable.Grant{Owner: owner}, inbox, command)
+		require.NoError(t, err)
+	}
+	handle("order-1", Pay{Cents: 100})
+	handle("order-2", Pay{Cents: 5})
+	service := app.New(db, app.Options{})
+	sales := addSalesPages(service, db)
+	ctx := newContextUntil(t, func(ctx context.Context) error { return switchSalesReaders(ctx, db, sales) })
+	require.NoError(t, service.Run(ctx))
+	assert.Equal(t, 105, sum())
+
+	handle("order-3", Add{Item: "cup"}) // the batch of its page is empty
+	require.NoError(t, sales.CatchUp(t.Context()))
+	ctx, _ = newRunContext(t)
+	require.NoError(t, sales.WaitCaughtUp(ctx))
+
+	_, err = db.EraseOwner(ctx, durable.EndOwner{Owner: "order-1", Operator: "ann"})
+	require.NoError(t, err)
+	require.NoError(t, sales.CatchUp(ctx))
+	assert.Equal(t, 5, sum())
 }
 
 func TestProjectionsFeed(t *testing.T) {

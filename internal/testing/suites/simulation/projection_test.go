@@ -17,15 +17,26 @@ const (
 	entitiesName   = "entities"
 )
 
-// project keeps a row in the user's tables for each record of each owner.
+// project keeps a row in the user's tables for each record of each owner. Most processes do that in pages, and
+// take over from the others.
 func (w *world) project(ctx context.Context, p *process) error {
 	apply := func(_ context.Context, tx *userTx, owner string, records []durable.Record) error {
 		tx.write(func() { w.insertRows(owner, records) })
 		return nil
 	}
+	applyPage := func(_ context.Context, tx *userTx, page []projection.News) error {
+		for _, news := range page {
+			tx.write(func() { w.insertRows(news.Owner, news.Records) })
+		}
+		return nil
+	}
 	options := projection.Options{Concurrency: 1, Lease: lease, Logger: silent}
 	for {
-		err := projection.NewTx(p, projectionName, apply, options).Run(ctx)
+		rows := projection.NewTxPages(p, projectionName, applyPage, options)
+		if w.roll(p.name+" pages", 3) == 0 {
+			rows = projection.NewTx(p, projectionName, apply, options)
+		}
+		err := rows.Run(ctx)
 		if _, isDropped := errors.AsType[*eventlog.UnknownObserverError](err); !isDropped {
 			return err
 		}
