@@ -61,8 +61,8 @@ type HostOptions struct {
 // back. A Host can't see which of the two its store is until the first commit returns,
 // so it starts to cache after that.
 type Host[State, Command, Event any] struct {
-	host   untypedHost
-	decide func(State, Command) (Decision[Event], error) // the machine's
+	host untypedHost
+	_    [0]*Machine[State, Command, Event] // so that hosts of different types can't be converted
 }
 
 // An untypedHost does the work of a [Host], whose own methods are compiled again for each machine's types: see [untypedMachine].
@@ -91,7 +91,7 @@ type untypedHost struct {
 // options have their defaults. If the store is nil, or the machine ([Machine.Check]) or
 // the options are malformed, every call returns a [*countersign.MalformedError].
 func NewHost[State, Command, Event any](s Store, m Machine[State, Command, Event], opts *HostOptions) *Host[State, Command, Event] {
-	h := &Host[State, Command, Event]{decide: m.Decide}
+	h := &Host[State, Command, Event]{}
 	h.host.configure(s, m.untyped(), opts)
 	return h
 }
@@ -184,7 +184,7 @@ func (h *untypedHost) ready(ctx context.Context) error {
 // dropped then, and the next call reads the owner from the beginning. After a refusal,
 // the state stays cached.
 func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in Inbox, command Command) (res Committed, err error) {
-	return h.untyped().handleInTurn(ctx, auth, in, h.bind(command, nil))
+	return h.untyped().handleInTurn(ctx, auth, &in, &command, nil)
 }
 
 // HandleEvents is like [Host.Handle], and also returns the events that this call has committed. The last of them has
@@ -194,31 +194,23 @@ func (h *Host[State, Command, Event]) Handle(ctx context.Context, auth Grant, in
 // There are no events with an error or a Duplicate. A commit that was repeated after an unknown outcome can be a
 // Duplicate too. So to write a read model from the events, create the host on the transaction that writes your rows.
 func (h *Host[State, Command, Event]) HandleEvents(ctx context.Context, auth Grant, in Inbox, command Command) (res Committed, events []Event, err error) {
-	res, err = h.untyped().handleInTurn(ctx, auth, in, h.bind(command, &events))
+	res, err = h.untyped().handleInTurn(ctx, auth, &in, &command, &events)
 	return res, events, err
 }
 
-// bind joins a command with the machine's Decide. committed is nil or a *[]Event. Inlining would compile the closure
-// once for each caller.
-//
-//go:noinline
-func (h *Host[State, Command, Event]) bind(command Command, committed any) untypedCommand {
-	decide := func(state any) (Decision[any], error) {
-		d, err := h.decide(*state.(*State), command)
-		events := make([]any, len(d.Events))
-		for i := range events {
-			events[i] = &d.Events[i]
-		}
-		return Decision[any]{Events: events, Effects: d.Effects, Receipts: d.Receipts, Latest: d.Latest}, err
-	}
-	return untypedCommand{decide: decide, dynamicType: reflect.TypeOf(command), committed: committed}
+// An untypedCommand is the command of one call.
+type untypedCommand struct {
+	value     any // a pointer to it
+	committed any // nil, or a pointer to the slice for the committed events
 }
 
-// An untypedCommand is one command, together with the machine's Decide.
-type untypedCommand struct {
-	decide      func(state any) (Decision[any], error) // the state and the events are pointers
-	dynamicType reflect.Type                           // nil for a nil interface
-	committed   any                                    // nil, or a pointer to the slice for the committed events
+// dynamicType returns the type of the command, which is inside the interface if Command is one.
+func (c untypedCommand) dynamicType() reflect.Type {
+	v := reflect.ValueOf(c.value).Elem()
+	if v.Kind() == reflect.Interface && !v.IsNil() {
+		v = v.Elem()
+	}
+	return v.Type()
 }
 
 // returnEvents gives the committed events to the caller of [Host.HandleEvents]. The events are pointers.
@@ -233,7 +225,10 @@ func (c untypedCommand) returnEvents(events []any) {
 }
 
 // handleInTurn checks the arguments, and handles the message while no other call has the owner.
-func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, in Inbox, command untypedCommand) (res Committed, err error) {
+// It takes pointers, because the code that copies a struct would be compiled again for each machine's types.
+func (h *untypedHost) handleInTurn(ctx context.Context, auth Grant, inbox *Inbox, value, committed any) (res Committed, err error) {
+	in := *inbox
+	command := untypedCommand{value: value, committed: committed}
 	if err := h.ready(ctx); err != nil {
 		return Committed{}, err
 	}

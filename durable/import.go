@@ -63,7 +63,7 @@ func (h *untypedHost) importEvents(ctx context.Context, owner string, events any
 	if h.machine.mode == Snapshot {
 		return &StateModeMismatchError{Owner: owner, Mode: Snapshot}
 	}
-	stream, err := h.encodeStream(ctx, owner, reflect.ValueOf(events))
+	stream, err := h.encodeStream(ctx, owner, pointersTo(reflect.ValueOf(events)))
 	if err != nil {
 		return err
 	}
@@ -75,10 +75,10 @@ func (h *untypedHost) importEvents(ctx context.Context, owner string, events any
 	return (&importer{host: h, owner: owner, rest: stream}).run(ctx)
 }
 
-func (h *untypedHost) encodeStream(ctx context.Context, owner string, events reflect.Value) ([]Payload, error) {
-	stream := make([]Payload, events.Len())
+func (h *untypedHost) encodeStream(ctx context.Context, owner string, events []any) ([]Payload, error) {
+	stream := make([]Payload, len(events))
 	for i := range stream {
-		p, _, err := h.encodeEvent(ctx, owner, i, events.Index(i).Addr().Interface())
+		p, _, err := h.encodeEvent(ctx, owner, i, events[i])
 		if err != nil {
 			return nil, err
 		}

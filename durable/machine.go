@@ -148,10 +148,10 @@ type untypedMachine struct {
 	// Each of these functions is nil if that of the Machine is.
 	upcasts map[uint32]func(decode func(into any) error) (event any, err error)
 	initial func() (state any)
-	apply   func(state, event any) // it replaces the value that state points to
+	apply   func(state, event any)                             // it replaces the value that state points to
+	decide  func(state, command any) (decision any, err error) // it returns a pointer to a Decision
 
-	// decideCode is the address of Decide's code, or 0. The function comes with each command: see [untypedCommand].
-	decideCode uintptr
+	decideCode uintptr // the address of the code of the Machine's Decide
 }
 
 // untyped returns the machine without its defaults.
@@ -179,10 +179,39 @@ func (m Machine[State, Command, Event]) untyped() *untypedMachine {
 			*s = apply(*s, *event.(*Event))
 		}
 	}
+	if decide := m.Decide; decide != nil {
+		u.decide = func(state, command any) (any, error) {
+			d, err := decide(*state.(*State), *command.(*Command))
+			return &d, err
+		}
+	}
 	return u
 }
 
+// decisionOn calls Decide. The state, the command and the events of the result are pointers.
+func (m *untypedMachine) decisionOn(state, command any) (d Decision[any], err error) {
+	typed, err := m.decide(state, command)
+	from, to := reflect.ValueOf(typed).Elem(), reflect.ValueOf(&d).Elem()
+	d.Events = pointersTo(from.Field(0))
+	for i := 1; i < to.NumField(); i++ { // only the first field, Events, depends on the machine's types
+		to.Field(i).Set(from.Field(i))
+	}
+	return d, err
+}
+
+// pointersTo returns a pointer to each element of a slice.
+func pointersTo(elements reflect.Value) []any {
+	pointers := make([]any, elements.Len())
+	for i := range pointers {
+		pointers[i] = elements.Index(i).Addr().Interface()
+	}
+	return pointers
+}
+
 // codeOf returns the address of a function's code, or 0 for a nil function. Different closures can share their code.
+// Inlining would compile it again for each machine's types.
+//
+//go:noinline
 func codeOf(function any) uintptr { return reflect.ValueOf(function).Pointer() }
 
 func (m *untypedMachine) addUpcast(version uint32, upcast func(decode func(into any) error) (any, error)) {
@@ -206,7 +235,7 @@ func (m *untypedMachine) check() error {
 		return malformed("has Version %d, outside 1 to 2^31-1", m.version)
 	case m.apply == nil:
 		return malformed("has no Apply")
-	case m.decideCode == 0:
+	case m.decide == nil:
 		return malformed("has no Decide")
 	}
 	for version := range m.upcasts {

@@ -50,7 +50,7 @@ type purity struct {
 
 // purityOf returns the record of a command's type, and the counter that this host's comparisons are charged to.
 func (h *untypedHost) purityOf(command untypedCommand) (p *purity, spent *atomic.Int64) {
-	key := purityKey{h.machine.decideCode, h.machine.stateType, command.dynamicType}
+	key := purityKey{h.machine.decideCode, h.machine.stateType, command.dynamicType()}
 	entry, isKnown := purities.Load(key)
 	if !isKnown {
 		entry, _ = purities.LoadOrStore(key, new(purity))
@@ -69,22 +69,22 @@ func (h *untypedHost) purityOf(command untypedCommand) (p *purity, spent *atomic
 func (h *untypedHost) decideOn(ctx context.Context, known *cachedState, command untypedCommand) (Decision[any], error) {
 	if h.machine.mode == Snapshot || h.changesState.Load() { // a snapshot may be changed into the new state
 		known.mayBeChanged = true
-		return command.decide(known.state)
+		return h.machine.decisionOn(known.state, command.value)
 	}
 	p, spent := h.purityOf(command)
 	switch {
 	case spent.Load() >= comparedDecisions:
 		known.mayBeChanged = p.sawChange.Load()
-		return command.decide(known.state)
+		return h.machine.decisionOn(known.state, command.value)
 	case p.sawLargeState.Load() && !h.isDurable():
 		known.mayBeChanged = true
-		return command.decide(known.state)
+		return h.machine.decisionOn(known.state, command.value)
 	}
 	before, size := digestOwnState(known.state)
 	if size >= comparedBytes {
 		p.sawLargeState.Store(true)
 	}
-	d, err := command.decide(known.state)
+	d, err := h.machine.decisionOn(known.state, command.value)
 	if after, _ := digestOwnState(known.state); after != before {
 		p.sawChange.Store(true)
 		h.stopCaching(ctx, known)

@@ -164,8 +164,8 @@ func (c *typeCodec) decode(data []byte, into any) error {
 	if !isEvent {
 		return decodePlain(data, into)
 	}
-	var stored envelope
-	if err := json.Unmarshal(data, &stored); err != nil || stored.Data == nil {
+	stored, err := parseEnvelope(data)
+	if err != nil || stored.Data == nil {
 		return errors.New("it is not in the format of durable.Types: give each format a codec version of its own")
 	}
 	t, isKnown := c.types[stored.Type]
@@ -181,6 +181,20 @@ func (c *typeCodec) decode(data []byte, into any) error {
 	}
 	event.Set(decoded.Elem())
 	return nil
+}
+
+// parseEnvelope returns the name and the data of a stored event. An envelope in the form that the codec writes is only
+// cut apart, because package json needs as long for the envelope as for the event.
+func parseEnvelope(data []byte) (envelope, error) {
+	rest, hasStart := bytes.CutPrefix(data, []byte(`{"type":"`))
+	name, rest, hasData := bytes.Cut(rest, []byte(`","data":`))
+	inner, hasEnd := bytes.CutSuffix(rest, []byte("}"))
+	if hasStart && hasData && hasEnd && !bytes.ContainsAny(name, `"\`) && json.Valid(inner) {
+		return envelope{Type: string(name), Data: inner}, nil
+	}
+	var stored envelope
+	err := json.Unmarshal(data, &stored)
+	return stored, err
 }
 
 // decodeData returns a pointer to an event of a type. It logs a field that seems renamed, because package json leaves the new one

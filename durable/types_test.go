@@ -156,3 +156,27 @@ func TestPayloadOfAnEffectLosesNothingSilently(t *testing.T) {
 	assert.Contains(t, log.String(), "opaqueMoney")
 	assert.ErrorContains(t, send(durable.Types(2, map[string]Event{"text": ""})), "opaqueMoney")
 }
+
+func TestTypesReadsEverySpellingOfItsEnvelope(t *testing.T) {
+	for _, text := range []string{
+		`{"type":"paid","data": {"Cents":5} }`,
+		`{"data":{"Cents":5},"type":"paid"}`,
+		`{"type":"p\u0061id","data":{"Cents":5}}`,
+		`{"type":"paid","by":"ann","data":{"Cents":5}}`,
+		`{"type":"paid","data":{"Cents":1},"data":{"Cents":5}}`,
+	} {
+		var event Event
+		require.NoError(t, invoiceMachine.Codecs[0].Decode([]byte(text), &event), text)
+		assert.Equal(t, Paid{5}, event, text)
+	}
+}
+
+func BenchmarkDecodeOfTypes(b *testing.B) {
+	stored := durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte(`{"type":"paid","data":{"Cents":1999}}`)}
+	b.ReportAllocs()
+	for b.Loop() {
+		if _, err := invoiceMachine.Decode("invoice-1", durable.Record{Payload: stored}); err != nil {
+			b.Fatal(err)
+		}
+	}
+}

@@ -1,6 +1,6 @@
 // Command owners is a small shop with event sourcing. Orders and loyalty accounts are durable owners. A paid order sends an outbox
-// message, which gives points to the customer's account, and a projection keeps a table of sales. Each event has its time
-// and author, and each command updates the list of placed orders in its own transaction. The guides are
+// message, which gives points to the customer's account, and a projection keeps a table of sales. Each event has its
+// time and author, and each command updates the list of placed orders in its own transaction. The guides are
 // docs/core/owners.md and docs/core/projections.md.
 //
 //	go run ./examples/owners -import examples/owners/old-orders.json
