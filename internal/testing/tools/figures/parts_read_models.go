@@ -1,0 +1,70 @@
+package main
+
+var nearAndDistant = []string{"SQLite", "Postgres", "distant Postgres"}
+
+var readModelsPart = part{
+	name: "read-models", group: timed,
+	runs: []run{
+		bench("bench/readmodels", "(Owners|CatchUp)$", 3),
+		bench("bench/readmodels", "CommandDuringRebuild$", 300),
+	},
+	tables: []table{
+		{section: "Owners and read models", columns: nearAndDistant, rows: []row{
+			withBaselines("commands", "Owners", "command"),
+			withBaselines("reads of a state", "Owners", "state"),
+			withBaselines("events of `eventlog.NewTxPageObserver`", "CatchUp", "NewTxPageObserver"),
+			withBaselines("events of `eventlog.NewTxObserver`", "CatchUp", "NewTxObserver"),
+			withBaselines("events of `projection.NewTxPages`", "CatchUp", "NewTxPages"),
+			withBaselines("the same, with one event for each owner", "CatchUp", "NewTxPagesOfOneEvent"),
+			withBaselines("events of `projection.NewTx`", "CatchUp", "NewTx"),
+		}},
+		{section: "Commands during a rebuild", columns: bothDatabases, rows: []row{
+			duringRebuild("NewTxPageObserver"), duringRebuild("NewTxObserver"), duringRebuild("NewTxPages"), duringRebuild("NewTx"),
+		}},
+	},
+}
+
+// withBaselines returns a row for nearAndDistant, with our rate and its ratios to both baselines.
+func withBaselines(label, benchmark, variant string) row {
+	cellOf := func(database, distance string) cell {
+		name := "readmodels/" + benchmark + "/" + database + "/" + variant + "/" + distance
+		return text("%s (%s, %s)", rate(name, "ours/s"),
+			figure(formatSmallRatio, name, "x-hallgren"), figure(formatSmallRatio, name, "x-plain"))
+	}
+	return line(label, cellOf("sqlite", "near"), cellOf("postgres", "near"), cellOf("postgres", "distant"))
+}
+
+// formatSmallRatio is formatRatio for a value that it could round to zero.
+func formatSmallRatio(value float64) string {
+	if value < 0.01 {
+		return decimals(3)(value)
+	}
+	return formatRatio(value)
+}
+
+func duringRebuild(builder string) row {
+	cellOf := func(database string) cell {
+		name := "readmodels/CommandDuringRebuild/" + database + "/" + builder
+		return text("%s / %s", amount(name, "p50-ms"), amount(name, "p99-ms"))
+	}
+	return line("`"+builder+"`", cellOf("sqlite"), cellOf("postgres"))
+}
+
+var rebuildPart = part{
+	name: "rebuild", group: timed,
+	runs: []run{bench("bench/readmodels", "Rebuild$", 1)},
+	tables: []table{{section: "Rebuilding from a million events", columns: bothDatabases, rows: []row{
+		timeAndMemory("`NewTxPageObserver`, 100,000 events", "NewTxPageObserver/events=100000"),
+		timeAndMemory("`NewTxPageObserver`, 1,000,000 events", "NewTxPageObserver/events=1000000"),
+		timeAndMemory("`NewTxPages`, 100,000 events", "NewTxPages/events=100000"),
+		timeAndMemory("`NewTxPages`, 1,000,000 events", "NewTxPages/events=1000000"),
+	}}},
+}
+
+func timeAndMemory(label, variant string) row {
+	cellOf := func(database string) cell {
+		name := "readmodels/Rebuild/" + database + "/" + variant
+		return text("%s s, %s MiB", amount(name, "s"), amount(name, "MiB"))
+	}
+	return line(label, cellOf("sqlite"), cellOf("postgres"))
+}
