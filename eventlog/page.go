@@ -15,8 +15,8 @@ import (
 //
 // A page is never empty, and the observer never waits for it to fill. It has at most 1,000 events and 1 MiB, unless a
 // single event is larger. Pages also shrink until the handler needs about 4 ms for one on an embedded database such as
-// SQLite, where all other writes wait for it, and half a second on a server. Pages run one after another, so write each
-// with as few round trips as you can.
+// SQLite, and less while other writes of the process wait for it. On a server, a page may take half a second. Pages run
+// one after another, so write each with as few round trips as you can.
 //
 // A page of several events is only an attempt. If the handler returns an error, panics, or takes more than a second
 // (five on a server), the page is rolled back, and its events are delivered again in pages of one. Only the failure of
@@ -34,12 +34,15 @@ func NewTxPageObserver[T Observers](s TxLog[T], handler func(ctx context.Context
 		return nil, errNoHandler
 	}
 	handle := func(ctx context.Context, b *batch, page []Recorded) error {
-		return commitWithProgress(ctx, s, b, page[len(page)-1], func(ctx context.Context, tx T) error {
+		body := func(ctx context.Context, tx T) error {
 			deliveries := make([]Delivery, len(page))
 			for i, e := range page {
 				deliveries[i] = b.delivery(e.Clone()) // a second run must not see what the first has changed
 			}
 			return callTimed(ctx, b.hold.pages, len(page), func(ctx context.Context) error { return handler(ctx, tx, deliveries) })
+		}
+		return b.hold.pages.WatchContention(ctx, func(ctx context.Context) error {
+			return commitWithProgress(ctx, s, b, page[len(page)-1], body)
 		})
 	}
 	o.Concurrency = cmp.Or(o.Concurrency, 1)

@@ -104,6 +104,24 @@ func TestPagesAreBoundedByTime(t *testing.T) {
 	})
 }
 
+func TestPagesShrinkWhileOtherWritesWait(t *testing.T) {
+	virtually(t, func(t *testing.T, w *world) {
+		w.appendMany(slices.Repeat([]string{"a"}, 64))
+		c := w.newPageCopier(func(context.Context, eventlog.Delivery) error {
+			time.Sleep(10 * time.Microsecond)
+			return nil
+		})
+		stop := w.run(c.Observer)
+		synctest.Wait()
+		w.append("b") // waits for the first page
+		time.Sleep(2 * time.Second)
+		w.appendMany(slices.Repeat([]string{"a"}, 64))
+		time.Sleep(time.Second)
+		require.ErrorIs(t, stop(), context.Canceled)
+		assert.Equal(t, []int{32, 16, 16, 1, 64}, c.sizes)
+	})
+}
+
 // The handler ignores the end of its context, and so would commit an incomplete page.
 func TestSlowPageIsRepeatedWithoutBlame(t *testing.T) {
 	virtually(t, func(t *testing.T, w *world) {

@@ -102,6 +102,7 @@ type Lease interface{ Renewed(asked time.Time) }
 type Waits struct {
 	InVain    atomic.Bool // a request has waited in vain for a connection or the write lock
 	ForItself atomic.Bool // the handler itself held that lock
+	ByOthers  atomic.Bool // another request has waited for that lock while the handler held it
 }
 
 type marksKey struct{}

@@ -1,6 +1,7 @@
 package runner
 
 import (
+	"context"
 	"sync"
 	"time"
 
@@ -16,6 +17,11 @@ const (
 const (
 	firstPageItems = 32 // small, because the speed of the function is still unknown
 	maxPageGrowth  = 8  // the factor between the sizes of two consecutive pages
+
+	// For contentionTime after a page has made another write wait, pages are a fraction of their usual size.
+	contentionTime    = time.Second
+	contentionDivisor = 16
+	minContendedItems = 16 // with fewer, nearly all of a page's time would be its commit
 )
 
 // A PageSizer bounds the pages of one read model by count, bytes and time. It is safe for concurrent use.
@@ -29,9 +35,10 @@ type PageSizer struct {
 	target  time.Duration
 	timeout time.Duration
 
-	mu            sync.Mutex
-	limit         int
-	fastestSingle time.Duration // 0 until a page of one item was recorded
+	mu             sync.Mutex
+	limit          int
+	fastestSingle  time.Duration // 0 until a page of one item was recorded
+	contendedUntil time.Time
 }
 
 // NewPageSizer returns the sizer for a store, or for a user's wrapper of one. deliveryTimeout is the time limit of a
@@ -58,7 +65,23 @@ func (s *PageSizer) Timeout() time.Duration { return s.timeout }
 func (s *PageSizer) Limit() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if time.Now().Before(s.contendedUntil) {
+		return min(s.limit, max(s.limit/contentionDivisor, minContendedItems))
+	}
 	return s.limit
+}
+
+// WatchContention runs the transaction of a page. If another write of this process has to wait for it, the next pages
+// are so small that they hold the database's only writer little longer than a single item would.
+func (s *PageSizer) WatchContention(ctx context.Context, transact func(ctx context.Context) error) error {
+	var waits port.Waits
+	err := transact(port.Mark(ctx, func(m *port.Marks) { m.Waits = &waits }))
+	if waits.ByOthers.Load() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.contendedUntil = time.Now().Add(contentionTime)
+	}
+	return err
 }
 
 // Fit returns how many of the waiting items make the next page, which always includes the first one.

@@ -40,6 +40,13 @@ func NoteStarved(ctx context.Context) {
 	}
 }
 
+// NoteBlocking says that another request is waiting for the write lock, which the context's handler holds.
+func NoteBlocking(ctx context.Context) {
+	if waits := port.MarksOf(ctx).Waits; waits != nil {
+		waits.ByOthers.Store(true)
+	}
+}
+
 // A Holder knows which handler holds the only write lock of a database, and so finds one that waits for itself. The zero value is
 // ready to use.
 type Holder struct{ current atomic.Pointer[holding] }

@@ -3,6 +3,7 @@ package group
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign/internal/runner"
@@ -17,6 +18,8 @@ type WriteLock struct {
 	queued bool       // the holder of writer also holds queue
 	stall  runner.Stall
 	holder runner.Holder
+
+	waiting atomic.Int64 // requests that wait for the lock, without the urgent ones
 }
 
 // NewWriteLock returns a lock that nobody holds.
@@ -34,7 +37,9 @@ func (l *WriteLock) Enter(ctx context.Context, busy time.Duration) error {
 	if runner.IsUrgent(ctx) {
 		return l.writer.lock(ctx, busy)
 	}
+	l.waiting.Add(1)
 	err := l.enterQueued(ctx, busy)
+	l.waiting.Add(-1)
 	if err == nil {
 		return nil
 	}
@@ -64,7 +69,11 @@ func (l *WriteLock) BeginBody() { l.stall.Begin() }
 
 // RunBody calls that code. A job's handler that waits in it for this lock is not taken for starved: see [runner.Holder].
 func (l *WriteLock) RunBody(ctx context.Context, body func() error) error {
-	return l.holder.Run(ctx, body)
+	err := l.holder.Run(ctx, body)
+	if l.waiting.Load() > 0 {
+		runner.NoteBlocking(ctx)
+	}
+	return err
 }
 
 // IsTaken reports whether somebody holds the lock. Directly after Leave, that tells whether a request has waited for it.
