@@ -2,6 +2,8 @@ package events
 
 import (
 	"context"
+	"sync/atomic"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
@@ -31,6 +33,8 @@ type Events struct {
 	cache      *Cache
 	busy       txn.BusyOwners   // that the feed has skipped
 	leases     clockjump.Leases // of observers
+
+	contendedAt atomic.Pointer[time.Time] // when numbering the feed last failed as busy, or nil
 }
 
 // New returns the event log of a handle.

@@ -46,16 +46,17 @@ func NotifyFeed(tx driver.Tx) { tx.Notify(feedNotice) }
 // [txn.Handle].
 func WakeFeed(changed func(notice string)) { changed(feedNotice) }
 
-// list gives numbers to the owners that have moved since they were listed last. Those that a transaction has locked are
-// left for the next time, or to a goroutine that waits for them if they are busy.
-func (e *Events) list(ctx context.Context) error {
+// listInLargeBatches is the usual way of [Events.list].
+func (e *Events) listInLargeBatches(ctx context.Context) error {
 	for {
 		moved := table.Find(anyMoved, schema.OwnerRow{Moved: 1})
 		moved.Limit = listedAtOnce
 		if err := e.db.Read(ctx, &moved.Read); err != nil || moved.Found.Len() == 0 {
 			return err
 		}
-		listed, err := e.listUnlocked(ctx)
+		batch := table.Find(movedOwners, schema.OwnerRow{Moved: 1})
+		batch.Limit = listedAtOnce
+		listed, err := listUnlocked(ctx, e, batch)
 		if err != nil {
 			return err
 		}
@@ -66,8 +67,8 @@ func (e *Events) list(ctx context.Context) error {
 	}
 }
 
-// listUnlocked lists a page of the owners that have moved and are not locked, and returns them.
-func (e *Events) listUnlocked(ctx context.Context) (listed []schema.OwnerRow, err error) {
+// listUnlocked lists the owners that a locking read finds and that have moved, and returns them.
+func listUnlocked(ctx context.Context, e *Events, batch *table.Read[schema.OwnerRow]) (listed []schema.OwnerRow, err error) {
 	if e.settlement == nil { // else others of this process may wait for this transaction
 		unlock, err := e.shared.Claims.Lock(ctx, feedNotice, time.Minute)
 		switch {
@@ -79,12 +80,10 @@ func (e *Events) listUnlocked(ctx context.Context) (listed []schema.OwnerRow, er
 		defer unlock()
 	}
 	err = e.change(ctx, opListOwners, Feed, func(ctx context.Context, tx driver.Tx) error {
-		moved := table.Find(movedOwners, schema.OwnerRow{Moved: 1})
-		moved.Limit = listedAtOnce
-		if err := tx.Read(ctx, &moved.Read); err != nil {
+		if err := tx.Read(ctx, &batch.Read); err != nil {
 			return err
 		}
-		listed = moved.Rows()
+		listed = slices.DeleteFunc(batch.Rows(), func(owner schema.OwnerRow) bool { return owner.Moved != 1 })
 		return e.number(ctx, tx, listed)
 	})
 	if err != nil {
