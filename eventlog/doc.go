@@ -14,7 +14,7 @@
 //		fmt.Println(event.Number, event.Source, err)
 //	}
 //
-// The guide is docs/core/events.md, and the contract is part II, section 5, of conformance/contract.md.
+// The guide is docs/core/events.md, and the contract is part II, section 3, of conformance/contract.md.
 //
 // # Appending
 //

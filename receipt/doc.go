@@ -7,7 +7,7 @@
 //		return receipt.Proposal{Events: []eventlog.Event{created}, Response: number}, nil
 //	})
 //
-// The guide is docs/core/events.md, and the contract is part II, section 6, of conformance/contract.md.
+// The guide is docs/core/events.md, and the contract is part II, section 4, of conformance/contract.md.
 //
 // An effect is identified by its own name and by the occurrence that it belongs to, for example the id of a job or a message.
 // [Append], [Record], [Get] and [List] are the individual operations. [Store] and [Step] are for

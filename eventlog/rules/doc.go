@@ -10,7 +10,7 @@
 //
 // All rules are pure functions. The store reads records in a transaction, calls a
 // rule with them and the request, and writes the plan that the rule returns, or
-// returns its error and writes nothing. The contract is part II, section 5, of
+// returns its error and writes nothing. The contract is part II, section 3, of
 // conformance/contract.md.
 //
 // An append takes three steps:

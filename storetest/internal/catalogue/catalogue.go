@@ -47,7 +47,7 @@ func guardedCases(cases []suite.Case) []suite.Case {
 			suite.Guard(t, "", func(t suite.T) {
 				g := t.(*suite.GuardedT)
 				g.Cite(c.Section())
-				c.Run(t, suspectingDrivers(h, g, likelyCauseOf(c)).Within(g, c.Required()))
+				c.Run(t, suspecting(h, g, c).Within(g, c.Required()))
 			})
 		}
 	}

@@ -3,26 +3,33 @@ package catalogue
 import (
 	"cmp"
 	"context"
+	"slices"
+	"strings"
 	"sync"
 
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// suspectingDrivers returns a harness that gives the case its likely cause, if it opens a backend that is built on package engine.
-// There the rules are ours, so the fault is the driver's. An adapter without the engine has more likely left out a rule.
-func suspectingDrivers(h suite.Harness, g *suite.GuardedT, likelyCause string) suite.Harness {
+// suspecting returns a harness that gives the case its likely cause when it opens a backend. If that is built on
+// package engine, the rules are ours, so the fault is the driver's. An adapter has more likely left out a feature.
+func suspecting(h suite.Harness, g *suite.GuardedT, c suite.Case) suite.Harness {
 	newDatabase := h.New
 	if newDatabase == nil {
 		return h
 	}
-	suspect := sync.OnceFunc(func() { g.Suspect(likelyCause) })
+	suspectDriver := sync.OnceFunc(func() { g.Suspect(likelyCauseOf(c)) })
+	suspectAdapter := sync.OnceFunc(func() { g.Suspect(missingFeatureCauseOf(c)) })
 	h.New = func(t suite.T) suite.Opener {
 		open := newDatabase(t)
 		return func(ctx context.Context, o suite.OpenOptions) (suite.Backend, error) {
 			b, err := open(ctx, o)
-			if err == nil && port.Of(b) != nil {
-				suspect()
+			switch {
+			case err != nil:
+			case port.Of(b) != nil:
+				suspectDriver()
+			default:
+				suspectAdapter()
 			}
 			return b, err
 		}
@@ -33,6 +40,21 @@ func suspectingDrivers(h suite.Harness, g *suite.GuardedT, likelyCause string) s
 // likelyCauseOf returns what usually makes a case fail on a driver, or "".
 func likelyCauseOf(c suite.Case) string {
 	return cmp.Or(LikelyCauses[c.String()], LikelyCauses[c.Group])
+}
+
+// missingFeatureCauseOf says how an adapter can leave out the optional features of a case. It is empty without any.
+func missingFeatureCauseOf(c suite.Case) string {
+	var features []string
+	for _, feature := range suite.AssumedFeatures {
+		if slices.Contains(c.Needs, suite.NeedOfFeature(feature)) {
+			features = append(features, string(feature))
+		}
+	}
+	if len(features) == 0 {
+		return ""
+	}
+	return "the queue does not implement " + strings.Join(features, " or ") + ". To leave out such an optional feature, " +
+		"name it in Harness.Lacks, and let rules.CheckRequest refuse it."
 }
 
 // Faults that many cases meet.

@@ -155,7 +155,7 @@ func (s *summary) adviceOnFeature(need suite.Need) string {
 	if slices.Contains(suite.AssumedFeatures, feature) {
 		return fmt.Sprintf("The queue lacks %s, which leaves out all or part of %s.", feature, s.affectedBy(need))
 	}
-	return fmt.Sprintf("If the queue has %s, name that in Supports of the harness to run %s.", feature, s.affectedBy(need))
+	return fmt.Sprintf("If the queue has the feature %q, name it in Supports of the harness to run %s.", feature, s.affectedBy(need))
 }
 
 // queueWarning says if a queue has only been seen to refuse requests.

@@ -116,7 +116,7 @@ func TestLaterFeatureIsTestedOnlyIfItIsDeclared(t *testing.T) {
 	cases := []suite.Case{{Group: "queues", Name: "later", Needs: []suite.Need{suite.NeedJobs, suite.NeedOfFeature(later)}, Run: func(suite.T, suite.Harness) { runs++ }}}
 	h := narrowTo(fault{}, onlyJobs)
 	run := func() suite.Verdict { return verdictOf(t, func(t suite.T) { catalogue.RunAll(t, h, cases) }) }
-	assert.Contains(t, strings.Join(run().Log, ""), "If the queue has a later feature, name that in Supports")
+	assert.Contains(t, strings.Join(run().Log, ""), `If the queue has the feature "a later feature", name it in Supports`)
 	assert.Zero(t, runs)
 	h.Supports = []rules.Feature{later}
 	assert.Empty(t, run().Failures)
@@ -197,4 +197,14 @@ func TestSectionsAreInTheContract(t *testing.T) {
 			assert.True(t, found, section)
 		}
 	}
+}
+
+func TestFailureOfAnAdapterSaysWhatToDo(t *testing.T) {
+	failureOf := func(name string, change func(r *occurrence.Record)) string {
+		return strings.Join(caseNamed(t, name).Try(t.Context(), narrowTo(eachRecord(change), onlyJobs)).Failures, "\n")
+	}
+	ignoreOrderKey := func(r *occurrence.Record) { r.OrderKey = "" }
+	assert.Contains(t, failureOf("queues/backlog_of_an_order_key_holds_up_no_others", ignoreOrderKey), "Harness.Lacks")
+	assert.Contains(t, failureOf("fixtures/order", func(r *occurrence.Record) { r.Priority = 0 }), "rules.DecideClaimFrom")
+	assert.Contains(t, failureOf("fixtures/delivery", func(r *occurrence.Record) { r.Payload = []byte(`{"n":1}`) }), "rules.CompileTrigger")
 }

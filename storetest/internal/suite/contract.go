@@ -12,8 +12,8 @@ const ContractLabel = "The rule is in conformance/contract.md: "
 // The sections of the contract that several entries of [Sections] name.
 const (
 	sectionOwners    = "I. The durable owner"
-	sectionEvents    = "II. Event log and effect receipts > 5. Event log"
-	sectionReceipts  = "II. Event log and effect receipts > 6. Effect receipts"
+	sectionEvents    = "II. Event log and effect receipts > 3. Event log"
+	sectionReceipts  = "II. Event log and effect receipts > 4. Effect receipts"
 	sectionMessages  = "III. Messages that are handled once"
 	sectionJobs      = "IV. Triggers and occurrences"
 	sectionRecording = sectionJobs + " > Recording"
@@ -85,9 +85,20 @@ func Cite(req any) string {
 	name := fmt.Sprintf("%T", req)
 	pkg, _, _ := strings.Cut(name, ".")
 	if section := cmp.Or(Sections[name], Sections[pkg]); section != "" {
-		return "\n" + ContractLabel + section + "."
+		return citeSection(section)
 	}
 	return ""
+}
+
+// rulesToCall names the functions that implement a section, where adapters tend to write their own.
+var rulesToCall = map[string]string{
+	sectionRecording: " In an adapter, check schemas and payloads with rules.CompileTrigger and Trigger.Prepare, " +
+		"and call rules.DecideRecord.",
+	sectionClaims: " In an adapter, call rules.DecideClaimFrom for a claim, and rules.DecideRenew for a renewal.",
+}
+
+func citeSection(section string) string {
+	return "\n" + ContractLabel + section + "." + rulesToCall[section]
 }
 
 // Section returns the section of the contract that the case is about. Its last need is the most specific one.

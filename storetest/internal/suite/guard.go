@@ -116,7 +116,7 @@ func (g *GuardedT) Errorf(format string, args ...any) {
 		return
 	}
 	if g.section != "" && !strings.Contains(failure, ContractLabel) {
-		failure += "\n" + ContractLabel + g.section + "."
+		failure += citeSection(g.section)
 	}
 	g.section = ""
 	if g.likelyCause != "" && !strings.Contains(failure, CauseLabel) {
