@@ -59,7 +59,10 @@
 //   - [github.com/countersign/countersign/retention]: deletes old records
 //   - [github.com/countersign/countersign/audit]: lists what operators have done
 //
-// # Advanced packages
+// # The core
+//
+// The library rests on three systems: durable owners, occurrences with their effect receipts, and the gates of package
+// ack. docs/core/README.md shows how they fit together. Besides occurrence and ack, they have these packages:
 //
 //   - [github.com/countersign/countersign/durable]: state machines, such as an order, that survive a crash; durable/proof checks copies of them
 //   - [github.com/countersign/countersign/projection]: read models of those state machines

@@ -38,7 +38,8 @@
 // with an older epoch. So a worker that was paused can't change a job that another worker has claimed in the meantime.
 //
 // Its handler can still have effects outside the queue, such as a second mail. To write your own rows exactly once, use
-// [HandleTx]. For several effects, use package [github.com/countersign/countersign/flow]. To append events, see [Claimed.Effect].
+// [HandleTx]. For several effects, use package [github.com/countersign/countersign/flow].
+// To append events, see [Claimed.OwnEffect].
 //
 // # Names that you can skip
 //

@@ -18,21 +18,27 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
+// Store is the interface for durable owners. Its methods are CreateOwner, LoadOwner, CommitOwner, AdvanceFence,
+// RecordReceipt, ReadHistory and ReadPending, which [durable.Store] describes.
+type Store = durable.Store
+
+// ReceiptStore is the interface for effect receipts. Its methods are AppendWithReceipt, RecordEffect, ReadReceipt and
+// ListReceipts, which [receipt.Store] describes.
+type ReceiptStore = receipt.Store
+
+// OccurrenceQueue is the interface of the work queue. Its methods are RecordOccurrences, ClaimOccurrences, RenewLease,
+// CompleteOccurrence, FailOccurrence, ReleaseOccurrence and ReadOccurrence, which [occurrence.Queue] describes.
+type OccurrenceQueue = occurrence.Queue
+
 type (
-	// Store is the interface for durable owners.
-	Store = durable.Store
 	// OwnerOperations is the interface for operators of durable owners.
 	OwnerOperations = durable.Operations
 	// EventStore is the interface of the event log.
 	EventStore = eventlog.Store
 	// ObserverStore is the interface for observers.
 	ObserverStore = eventlog.Observers
-	// ReceiptStore is the interface for effect receipts.
-	ReceiptStore = receipt.Store
 	// TriggerStore is the interface for triggers.
 	TriggerStore = trigger.Store
-	// OccurrenceQueue is the interface of the work queue.
-	OccurrenceQueue = occurrence.Queue
 	// OccurrenceOperations is the interface for operators of the work queue.
 	OccurrenceOperations = occurrence.Operations
 	// OccurrenceSchedules is the interface for schedules.

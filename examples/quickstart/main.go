@@ -18,8 +18,8 @@
 // -tags servers has them. Given the address of a server, any other build makes
 // that one and runs it, for which it needs the go command and this source.
 //
-// On MongoDB a kill may cost a minute: so long the server keeps the transaction
-// of a client that was lost.
+// On MongoDB a kill may cost about five seconds, until the next process has
+// ended the transaction of the killed one.
 package main
 
 import (

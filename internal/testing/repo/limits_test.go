@@ -170,7 +170,8 @@ func TestPageOfLimitsHasTheValuesOfTheConstants(t *testing.T) {
 	t.Chdir(root)
 	page, err := os.ReadFile("docs/reference/limits.md")
 	require.NoError(t, err)
-	valueAndConstants := regexp.MustCompile("(?m)^\\|.*\\| (.+) \\| `(.+)` \\|$")
+	// A constant that users can't import stands in an HTML comment.
+	valueAndConstants := regexp.MustCompile("(?m)^\\|.*\\| (.+) \\| (?:<!-- )?`(.+)`(?: -->)? \\|$")
 	var listed []string
 	for _, row := range valueAndConstants.FindAllStringSubmatch(string(page), -1) {
 		for name := range strings.SplitSeq(row[2], "`, `") {

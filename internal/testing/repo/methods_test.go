@@ -2,11 +2,13 @@ package repo_test
 
 import (
 	"os"
+	"os/exec"
 	"reflect"
 	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -36,4 +38,18 @@ func TestPackageStoreNamesAllSharedMethods(t *testing.T) {
 	words := regexp.MustCompile(`\w+`).FindAllString(section, -1)
 	assert.Subset(t, words, methodsOf[*memory.Store]())
 	assert.Subset(t, words, methodsOf[*memory.Tx]())
+}
+
+// go doc shows no methods through an alias, so the alias's comment must name them.
+func TestGoDocNamesTheMethodsOfTheCoreInterfaces(t *testing.T) {
+	t.Chdir(root)
+	for name, methods := range map[string][]string{
+		"Store":           methodsOf[store.Store](),
+		"ReceiptStore":    methodsOf[store.ReceiptStore](),
+		"OccurrenceQueue": methodsOf[store.OccurrenceQueue](),
+	} {
+		text, err := exec.CommandContext(t.Context(), "go", "doc", "./store", name).CombinedOutput()
+		require.NoError(t, err, "%s", text)
+		assert.Subset(t, regexp.MustCompile(`\w+`).FindAllString(string(text), -1), methods, name)
+	}
 }
