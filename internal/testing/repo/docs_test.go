@@ -33,7 +33,7 @@ func repositoryPaths(t *testing.T) []string {
 		switch {
 		case err != nil || name == ".":
 			return err
-		case entry.IsDir() && name != ".ci" && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules"):
+		case entry.IsDir() && name != ".ci" && name != ".github" && (strings.HasPrefix(entry.Name(), ".") || entry.Name() == "node_modules"):
 			return filepath.SkipDir
 		}
 		paths = append(paths, filepath.ToSlash(name))

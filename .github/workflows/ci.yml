@@ -1,0 +1,49 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # As root on Debian, .ci/run installs what it needs. Tests kill processes, whose children an init must reap.
+    container:
+      image: golang:1.26-bookworm
+      options: --init --shm-size=2g
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests build earlier releases
+          persist-credentials: false
+      - name: Trust the checkout, which belongs to the runner's user
+        run: git config --system --add safe.directory '*'
+      - uses: mamba-org/setup-micromamba@v2 # for MongoDB, RabbitMQ, Node.js and the linter
+        with:
+          init-shell: none
+      - run: .ci/run
+
+  # govulncheck reads its database from the internet, so it is not a part of .ci/run.
+  vulnerabilities:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+      - run: go install golang.org/x/vuln/cmd/govulncheck@v1.11.0
+      - name: Check the modules that users import
+        run: |
+          status=0
+          for module in . brokers/*/ integrations/*/ observe/otel remote; do
+            govulncheck -C "$module" ./... || status=1
+          done
+          exit "$status"
