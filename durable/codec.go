@@ -254,7 +254,7 @@ func (m *untypedMachine) judgeLosses(sent, back reflect.Value) (logged []loss, e
 	types := typeCodecOf(m.codecs[0])
 	if types == nil {
 		// The user's codec decides what is stored. But it may be a layer around Types, for example to encrypt.
-		f.findLostTypes(indirect(sent), indirect(back), whole, 0)
+		f.compareInterfaces(indirect(sent), indirect(back), whole, 0)
 		return f.lost, nil
 	}
 	// Types has stored the event as plain JSON, because it can't tell a struct from the payload of an effect.

@@ -145,6 +145,10 @@ func (f *lossFinder) noteEmpty(at place) {
 	}
 }
 
+func (f *lossFinder) noteRounded(at place) {
+	f.note(at, "has a number that comes back rounded: give it a concrete type, or keep a whole document as json.RawMessage")
+}
+
 func (f *lossFinder) noteLostType(at place, sent, back reflect.Type) {
 	f.note(at, "has a %v, which comes back as %v: %s", sent, back, lostTypeRemedy)
 }
@@ -198,7 +202,7 @@ func (f *lossFinder) compareUntyped(sent, back reflect.Value, at place, depth in
 			f.compare(reflect.ValueOf(parseJSON(data)), back, at, depth+1)
 		}
 	case back.Kind() == reflect.Float64 && isRounded(sent):
-		f.note(at, "has a number that comes back rounded: give it a concrete type, or keep a whole document as json.RawMessage")
+		f.noteRounded(at)
 	case back.Kind() == reflect.Float64 && sent.Type() == reflect.TypeFor[json.Number](): // "0" is no empty string
 	default:
 		f.compareParts(sent, back, at, depth)

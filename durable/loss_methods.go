@@ -27,7 +27,7 @@ func (f *lossFinder) compareMarshaler(sent, back reflect.Value, at place, depth 
 		return
 	}
 	f.compareEmbedding(sent, back, depth)
-	f.findLostTypes(sent, back, at, depth)
+	f.compareInterfaces(sent, back, at, depth)
 	if !f.isNormalised && compareEncodings(sent, back) == valuesLost {
 		f.noteFaultyMethods(at, sent.Type())
 	}
@@ -78,24 +78,40 @@ func (f *lossFinder) compareEmbedding(sent, back reflect.Value, depth int) {
 	}
 }
 
-// findLostTypes looks into a value whose encoding is up to the user, only for a struct in an interface that comes back
-// as a map. It follows no pointers, because those of unexported fields can lead to shared data.
-func (f *lossFinder) findLostTypes(sent, back reflect.Value, at place, depth int) {
-	if !haveSameType(sent, back) || depth > maxLossDepth {
+// compareInterfaces looks into a value whose encoding is up to the user, only for what its interfaces lose: a struct
+// that comes back as a map, and a rounded number. It follows no pointers, because they can lead to shared data.
+func (f *lossFinder) compareInterfaces(sent, back reflect.Value, at place, depth int) {
+	if sent.Kind() == reflect.Interface {
+		sent = sent.Elem()
+	}
+	if back.Kind() == reflect.Interface {
+		back = back.Elem()
+		switch value := indirect(sent); {
+		case back.Kind() == reflect.Map && value.Kind() == reflect.Struct:
+			f.noteLostType(at, value.Type(), back.Type())
+		case back.Kind() == reflect.Float64 && value.IsValid() && !encodesItself(value) && isRounded(value):
+			f.noteRounded(at)
+		}
+	}
+	if !back.IsValid() || !isComposite(back.Type()) || depth > maxLossDepth {
 		return
 	}
 	switch {
-	case sent.Kind() == reflect.Interface:
-		if value := indirect(sent); value.Kind() == reflect.Struct && back.Elem().Kind() == reflect.Map {
-			f.noteLostType(at, value.Type(), back.Elem().Type())
-		}
-	case sent.Kind() == reflect.Struct:
+	case sent.Kind() == reflect.Struct && haveSameType(sent, back):
 		for _, field := range factsOf(sent.Type()).fields {
-			f.findLostTypes(sent.Field(field.index), back.Field(field.index), place{sent.Type(), field.name}, depth+1)
+			f.compareInterfaces(sent.Field(field.index), back.Field(field.index), place{sent.Type(), field.name}, depth+1)
 		}
-	case isList(sent) && sent.Type().Elem().Kind() == reflect.Interface:
+	case isList(sent) && isList(back):
 		for i := range min(sent.Len(), back.Len()) {
-			f.findLostTypes(sent.Index(i), back.Index(i), at, depth+1)
+			f.compareInterfaces(sent.Index(i), back.Index(i), at, depth+1)
+		}
+	case sent.Kind() == reflect.Map && back.Kind() == reflect.Map:
+		isShared := sent.Pointer() == back.Pointer() // other goroutines may be writing to such a map
+		if isShared || sent.Type().Key() != back.Type().Key() {
+			return
+		}
+		for entry := back.MapRange(); entry.Next(); {
+			f.compareInterfaces(sent.MapIndex(entry.Key()), entry.Value(), at, depth+1)
 		}
 	}
 }

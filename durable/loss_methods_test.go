@@ -138,6 +138,20 @@ func TestNumbersInAnInterface(t *testing.T) {
 	checkLoss(t, "raw zero", kept, "", having[any](json.RawMessage(`0`)))
 }
 
+// jsonColumn is a document with an encoder of its own, as database libraries have them.
+type jsonColumn map[string]any
+
+func (c jsonColumn) MarshalJSON() ([]byte, error) { return json.Marshal(map[string]any(c)) }
+
+func TestInterfacesBehindAnEncoder(t *testing.T) {
+	body := map[string]any{"id": json.Number("700000000000000123")}
+	checkLoss(t, "long id", logged, "rounded", having(jsonColumn(body)))
+	checkLoss(t, "event with an encoder", logged, "rounded", sealed{[]any{body}})
+	checkLoss(t, "typed list", logged, "rounded", having(jsonColumn{"ids": []int64{1<<53 + 1}}))
+	checkLoss(t, "struct", logged, "Paid", having(jsonColumn{"event": &Paid{5}}))
+	checkLoss(t, "whole", kept, "", having(jsonColumn{"a": json.Number("0"), "b": nil, "c": map[int]int{1: 2}, "d": 7e17}))
+}
+
 // sealed is a wrapper of events with an encoder of its own.
 type sealed struct{ Data Event }
 
