@@ -199,7 +199,9 @@ func (f *lossFinder) compareUntyped(sent, back reflect.Value, at place, depth in
 	case isEmpty(sent) && sent.Kind() != reflect.Array: // the structs in a zero array still have a type to lose
 	case encodesItself(sent):
 		if data, err := marshalValue(sent); err == nil {
-			f.compare(reflect.ValueOf(parseJSON(data)), back, at, depth+1)
+			parts := lossFinder{lost: f.lost, isNormalised: true} // a set can have another order in each encoding
+			parts.compare(reflect.ValueOf(parseJSON(data)), back, at, depth+1)
+			f.lost = parts.lost
 		}
 	case back.Kind() == reflect.Float64 && isRounded(sent):
 		f.noteRounded(at)

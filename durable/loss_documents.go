@@ -36,14 +36,21 @@ func lacksValues(before, after, zero any) bool {
 		if !slices.ContainsFunc(values, lacksAmount) {
 			kept = slices.DeleteFunc(kept, isZeroAmount) // as from "5.00 EUR" to "0.00 EUR"
 		}
-		slices.Sort(values)
-		wanted := slices.DeleteFunc(slices.Compact(values), func(value string) bool { return moved[value] })
+		wanted := map[string]bool{}
+		for _, value := range values {
+			if !moved[value] {
+				wanted[value[:1]+withoutSeparators.Replace(value[1:])] = true // the first byte can be a sign
+			}
+		}
 		if len(kept) < len(wanted) {
 			return true
 		}
 	}
 	return false
 }
+
+// withoutSeparators makes one value of the spellings of a tag, a phone number or an account number.
+var withoutSeparators = strings.NewReplacer(" ", "", "-", "", "_", "")
 
 // valuesByPath has the values of a JSON document that are not empty. Keys and values are folded with [foldText].
 type valuesByPath map[string][]string

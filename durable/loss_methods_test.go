@@ -72,7 +72,7 @@ type (
 )
 
 func (l *tags) UnmarshalJSON(data []byte) error {
-	err := json.Unmarshal([]byte(strings.ToLower(string(data))), (*[]string)(l))
+	err := json.Unmarshal([]byte(strings.ReplaceAll(strings.ToLower(string(data)), " ", "-")), (*[]string)(l))
 	slices.Sort(*l)
 	*l = slices.Compact(*l)
 	return err
@@ -100,6 +100,14 @@ func (l *payments) UnmarshalJSON(data []byte) error {
 	return err
 }
 
+// unordered has another order in each encoding, as a set in a map can.
+type unordered []string
+
+func (l unordered) MarshalJSON() ([]byte, error) {
+	slices.Reverse(l)
+	return json.Marshal([]string(l))
+}
+
 // with is an event with one field.
 type with[T any] struct{ Value T }
 
@@ -120,6 +128,8 @@ func TestTypesWithTheirOwnMethods(t *testing.T) {
 	}{commonFields{"ann"}, time.Now()})
 
 	checkLoss(t, "sorted without repetitions", kept, "", having(tags{"b", "", "A", "a"}))
+	checkLoss(t, "two spellings", kept, "", having(tags{"New York", "new-york"}))
+	checkLoss(t, "set in an interface", kept, "", having[any](&unordered{"", "a"}))
 	checkLoss(t, "set", kept, "", having(numberSet{0: true, 1: true, 2: true}))
 	checkLoss(t, "renamed keys", kept, "", having(headers{"user_agent": "curl"}))
 	checkLoss(t, "sorted structs", kept, "", having(payments{{5}, {0}}))
@@ -133,6 +143,9 @@ func TestNumbersInAnInterface(t *testing.T) {
 	for _, n := range []json.Number{"700000000000000123", "700000000000000100", "1.234567890123456789", "1e-400"} {
 		checkLoss(t, string(n), logged, "rounded", having(map[string]any{"n": n}))
 		checkLoss(t, "typed "+string(n), kept, "", having(n))
+	}
+	for _, format := range []string{"%.16g", "%.20g", "%.18E", "%.30f"} {
+		checkLoss(t, format, kept, "", having[any](json.Number(fmt.Sprintf(format, -9.2))))
 	}
 	checkLoss(t, "raw", logged, "rounded", having[any](json.RawMessage(`{"id":700000000000000123}`)))
 	checkLoss(t, "raw zero", kept, "", having[any](json.RawMessage(`0`)))

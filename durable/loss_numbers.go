@@ -10,10 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/jsonvalue"
 )
 
-const (
-	exactDigits = 15 // a float64 keeps every decimal with so many digits
-	floatDigits = 17 // so many digits identify every float64
-)
+const exactDigits = 15 // a float64 keeps every decimal with so many digits
 
 // isRounded reports whether v is a number that a float64 can't keep. Package json decodes each number in an interface
 // as a float.
@@ -30,7 +27,7 @@ func isRounded(v reflect.Value) bool {
 }
 
 // isLiteralRounded compares a JSON number with the float that it is decoded to. An integer must be exactly that float.
-// Hardly any fraction is, so a fraction only has to be a usual way to print the float: the shortest, or with 17 digits.
+// Hardly any fraction is, so a fraction only has to be a way to print the float, with any number of digits.
 func isLiteralRounded(literal string) bool {
 	if len(literal) <= exactDigits && !strings.ContainsAny(literal, "eE") {
 		return false
@@ -43,5 +40,7 @@ func isLiteralRounded(literal string) bool {
 	if !strings.ContainsAny(literal, ".eE") {
 		return !printsAs('f', 0)
 	}
-	return !printsAs('g', -1) && !printsAs('g', floatDigits)
+	mantissa, _, _ := strings.Cut(strings.ToLower(literal), "e")
+	digits := strings.Trim(strings.ReplaceAll(mantissa, ".", ""), "-0")
+	return !printsAs('g', -1) && !printsAs('g', len(digits))
 }
