@@ -204,13 +204,21 @@ type untypedCommand struct {
 	committed any // nil, or a pointer to the slice for the committed events
 }
 
-// dynamicType returns the type of the command, which is inside the interface if Command is one.
-func (c untypedCommand) dynamicType() reflect.Type {
-	v := reflect.ValueOf(c.value).Elem()
-	if v.Kind() == reflect.Interface && !v.IsNil() {
-		v = v.Elem()
+// dynamicType returns the type of the command, which is inside the interface if Command is one. If the command is a
+// struct that wraps another one, for example with metadata, wrapped is the type in its last interface that is not nil.
+func (c untypedCommand) dynamicType() (outer, wrapped reflect.Type) {
+	v := indirect(reflect.ValueOf(c.value))
+	if !v.IsValid() {
+		return nil, nil
 	}
-	return v.Type()
+	if v.Kind() == reflect.Struct {
+		for i := range v.NumField() {
+			if field := v.Field(i); field.Kind() == reflect.Interface && !field.IsNil() {
+				wrapped = field.Elem().Type()
+			}
+		}
+	}
+	return v.Type(), wrapped
 }
 
 // returnEvents gives the committed events to the caller of [Host.HandleEvents]. The events are pointers.

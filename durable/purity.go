@@ -36,8 +36,8 @@ var purities sync.Map
 
 // A purityKey identifies one type of command of one machine.
 type purityKey struct {
-	decideCode     uintptr
-	state, command reflect.Type
+	decideCode              uintptr
+	state, command, wrapped reflect.Type
 }
 
 // purity is what the process knows about the decisions on one type of command.
@@ -50,7 +50,8 @@ type purity struct {
 
 // purityOf returns the record of a command's type, and the counter that this host's comparisons are charged to.
 func (h *untypedHost) purityOf(command untypedCommand) (p *purity, spent *atomic.Int64) {
-	key := purityKey{h.machine.decideCode, h.machine.stateType, command.dynamicType()}
+	outer, wrapped := command.dynamicType()
+	key := purityKey{h.machine.decideCode, h.machine.stateType, outer, wrapped}
 	entry, isKnown := purities.Load(key)
 	if !isKnown {
 		entry, _ = purities.LoadOrStore(key, new(purity))

@@ -131,22 +131,27 @@ func TestFunctionAsStateFailsNoCommand(t *testing.T) {
 }
 
 func TestRareCommandIsComparedAfterManyOthers(t *testing.T) {
+	checkRareCommand(t, Issued{}, Paid{})
+	checkRareCommand(t, having[any](Issued{}), having[any](Paid{})) // wrapped, as with metadata
+}
+
+func checkRareCommand(t *testing.T, usual, rare any) {
 	log := captureWarnings(t)
 	host := durable.NewHost(memory.New(), durable.Machine[[]int, any, int]{
 		Version: 1,
 		Initial: func() []int { return []int{0} },
 		Apply:   func(w []int, _ int) []int { return w },
 		Decide: func(w []int, command any) (durable.Decision[int], error) {
-			if _, isRare := command.(Paid); isRare {
+			if command == rare {
 				w[0]++
 			}
 			return durable.Decision[int]{Events: []int{1}}, nil
 		},
 	}, creating)
 	for i := range 1100 {
-		require.NoError(t, tell(t, host, fmt.Sprint(i), any(Issued{})))
+		require.NoError(t, tell(t, host, fmt.Sprint(i), usual))
 	}
-	require.NoError(t, tell(t, host, "rare", any(Paid{})))
+	require.NoError(t, tell(t, host, "rare", rare))
 	assert.Contains(t, log.String(), "Decide has changed its state")
 }
 
