@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
@@ -27,7 +28,8 @@ func (t oneTenant) ListQueues(ctx context.Context) ([]countersign.Scope, error) 
 }
 
 func (t oneTenant) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.Image, error) {
-	if !strings.HasPrefix(req.Owner, t.name+"/") { // your rule for whose owner it is
+	isOwn := strings.HasPrefix(req.Owner, t.name+"/") // your rule for whose owner it is
+	if !isOwn && !strings.HasPrefix(req.Owner, "countersign:outbox:") {
 		return durable.Image{}, &durable.UnknownOwnerError{Owner: req.Owner}
 	}
 	return t.Wrapper.LoadOwner(ctx, req)
@@ -62,6 +64,20 @@ func TestConsoleOfOneTenantHidesTheOwnersOfOthers(t *testing.T) {
 
 	enqueueFor(t, db, "globex")
 	assert.NotContains(t, c.get(list).html, "order-1", "a wrapper that hides a queue may have forgotten the owners")
+}
+
+func TestOneTenantFindsItsOutboxMessagesByKey(t *testing.T) {
+	db := memory.New()
+	require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mail", Key: "order-7", Tenant: "acme", Payload: []byte("1")}))
+	enqueueFor(t, db, "acme")
+	enqueueFor(t, db, "globex")
+	acme := oneTenant{store.Wrap(db), "acme"}
+	found, err := ops.Search(t.Context(), acme, "order-7")
+	require.NoError(t, err)
+	assert.NotEmpty(t, found.Items)
+	plan, err := ops.PlanErasure(t.Context(), acme, ops.ErasureQuery{ID: "order-7"})
+	require.NoError(t, err)
+	assert.NotEmpty(t, plan.Records)
 }
 
 func enqueueFor(t *testing.T, db *memory.Store, tenant string) {
