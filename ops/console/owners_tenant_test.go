@@ -80,6 +80,22 @@ func TestOneTenantFindsItsOutboxMessagesByKey(t *testing.T) {
 	assert.NotEmpty(t, plan.Records)
 }
 
+func TestEffectOfAHiddenOwnerHasNoPage(t *testing.T) {
+	db := memory.New()
+	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(`"a private matter"`)}
+	_, err := db.CommitOwner(t.Context(), durable.Commit{
+		Owner: "globex/patient-3", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload),
+		Effects: []durable.Intent{{ID: "letter", Kind: "mail", Payload: payload}},
+	})
+	require.NoError(t, err)
+	for _, page := range []string{"?page=story&subject=", "?page=search&q="} {
+		link := page + "effect/globex%252Fpatient-3/letter"
+		assert.NotContains(t, newClient(t, oneTenant{store.Wrap(db), "acme"}, "ann").get(link).html, "a private matter")
+	}
+	own := newClient(t, oneTenant{store.Wrap(db), "globex"}, "ann")
+	assert.Contains(t, own.get("?page=story&subject=effect/globex%252Fpatient-3/letter").html, "a private matter")
+}
+
 func enqueueFor(t *testing.T, db *memory.Store, tenant string) {
 	t.Helper()
 	options := &occurrence.RecordOptions{Scope: countersign.Namespace{EventStore: "shop", Name: tenant}.Scope()}

@@ -27,6 +27,9 @@ func (t *teller) tellEffect(ctx context.Context, owner, id string) (relatives, e
 		return relatives{}, err
 	}
 	isHidden, err := t.Hides(ctx, e.Origin.Tenant)
+	if err == nil && !isHidden && !reserved.IsOwner(owner) {
+		isHidden, err = t.HidesOwner(ctx, owner)
+	}
 	if err != nil {
 		return relatives{}, err
 	}
