@@ -50,6 +50,8 @@ func States(kind string) []string { return list.States(kind) }
 // In a list by the reason of a wait, the delayed ones come first. Jobs with a limit key take turns, so they are listed key by key,
 // before the other waiting ones.
 //
+// A delivery that was refused several times passes Since if its latest refusal does.
+//
 // Owners are in the order of their ids. Those that carry the messages of relay.Send are left out.
 // So are those that a wrapper's LoadOwner calls unknown, and all owners if a wrapper's ListQueues hides a queue.
 //

@@ -48,4 +48,11 @@ func TestRefusalBeforeTheHandlerIsAProblemForADay(t *testing.T) {
 	database.Advance(24 * time.Hour)
 	assert.NotContains(t, ann.get("").text(), "problem needs attention")
 	assert.Contains(t, ann.get("?page=list").text(), "orders:7")
+
+	database.Advance(time.Hour)
+	_, err = db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:7", Delivery: "d", Malformed: "again", Refusal: ack.Conflict})
+	require.NoError(t, err)
+	recent, err := ops.List(t.Context(), db, ops.Filter{Kind: "delivery", State: "refused", Since: database.Now().Add(-time.Hour)})
+	require.NoError(t, err)
+	assert.Len(t, recent.Items, 1, "the message that has raised the alarm again")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/operating/backlog"
@@ -135,9 +136,11 @@ func refusedDeliveries(v *record.View, f model.Filter) part {
 			return nil, "", err
 		}
 		items, err := v.RefusedItems(ctx, page.Deliveries, func(d ack.RefusedDelivery, i model.Item) bool {
-			return f.State == record.StateRefused || needsAttention(d, i)
+			return !d.LastAt.Before(f.Since) && (f.State == record.StateRefused || needsAttention(d, i))
 		})
-		return keepMatching(f, items), endOfGate(f, page.Next), err
+		rest := f
+		rest.Since = time.Time{} // an item has the time of its first refusal, but the alarm goes by the latest
+		return keepMatching(rest, items), endOfGate(f, page.Next), err
 	}}
 }
 
@@ -155,7 +158,7 @@ func readRefused(ctx context.Context, v *record.View, f model.Filter, after stri
 		}
 		var recent []ack.RefusedDelivery
 		end := slices.IndexFunc(page.Deliveries, func(d ack.RefusedDelivery) bool {
-			if !d.FirstAt.Before(f.Since) {
+			if !d.LastAt.Before(f.Since) {
 				recent = append(recent, d)
 			}
 			return len(recent) > limit
