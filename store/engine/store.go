@@ -210,7 +210,7 @@ func WakeAll(s Store) {
 //
 //   - It gives the store its id, unless it has one. The keys that jobs and effects send to other systems depend on it, so every backup
 //     should have it.
-//   - It runs the backfill, which brings the rows of old releases up to date: see docs/run/upgrading.md. A store needs that once. It
+//   - It runs the backfill, which brings the rows of old releases up to date: see docs/run/upgrading-older.md. A store needs that once. It
 //     works in small transactions, only ctx limits its duration, and the next call goes on where this one has stopped. If it can't write, or
 //     meets a row that stays locked, it logs a warning and leaves the rest to claims.
 //
