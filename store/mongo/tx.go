@@ -139,7 +139,7 @@ func (t *Tx) end() {
 
 // errWentOn says that the server has ended a transaction again and again before its body
 // returned.
-var errWentOn = &store.UnavailableError{Reason: "not committed: the server has ended the transaction; does its body ignore the error of a write?", Err: runner.ErrAborted}
+var errWentOn = &store.UnavailableError{Reason: "not committed: the server has ended the transaction; does its body ignore the error of a write? Or was the process frozen, or its pool full, for five seconds?", Err: runner.ErrAborted}
 
 // Atomically implements [store.Transactor]. It is [Store.InTx] for code that works
 // on every backend.
