@@ -68,7 +68,7 @@ type Progress struct {
 
 	// Paged says that [ReadProgress].SkipPages has left out the entries. Checkpoint then has only Through, which is that of
 	// the pages. Continue it with [SaveCheckpoint].Steps. The checkpoint with its entries can be further ahead during an
-	// upgrade: see docs/run/upgrading.md.
+	// upgrade.
 	Paged bool
 }
 
