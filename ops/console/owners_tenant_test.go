@@ -2,6 +2,7 @@ package console_test
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -61,9 +62,23 @@ func TestConsoleOfOneTenantHidesTheOwnersOfOthers(t *testing.T) {
 	rest, err := ops.List(t.Context(), acme, ops.Filter{Kind: countersign.OwnerSubject, After: first.Next})
 	require.NoError(t, err)
 	assert.Len(t, rest.Items, 1)
+	allowed, err := ops.List(t.Context(), forbidding{acme}, ops.Filter{Kind: countersign.OwnerSubject})
+	require.NoError(t, err)
+	assert.Len(t, allowed.Items, 2)
 
 	enqueueFor(t, db, "globex")
 	assert.NotContains(t, c.get(list).html, "order-1", "a wrapper that hides a queue may have forgotten the owners")
+}
+
+// forbidding refuses the owners of other tenants with an error of its own.
+type forbidding struct{ oneTenant }
+
+func (f forbidding) LoadOwner(ctx context.Context, req durable.LoadOwner) (durable.Image, error) {
+	image, err := f.oneTenant.LoadOwner(ctx, req)
+	if err != nil {
+		return durable.Image{}, errors.New("forbidden")
+	}
+	return image, nil
 }
 
 func TestOneTenantFindsItsOutboxMessagesByKey(t *testing.T) {

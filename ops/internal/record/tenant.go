@@ -84,14 +84,15 @@ func (v *View) ShownItems(ctx context.Context, items []model.Item) ([]model.Item
 	return KeepShown(ctx, v, items, func(i model.Item) string { return i.Tenant })
 }
 
-// HidesOwner reports whether a wrapper says that an owner is unknown. An owner has no tenant, so only the wrapper knows
-// whose it is. Behind a wrapper, each call takes a request.
+// HidesOwner reports whether a wrapper calls an owner unknown, or refuses it with an error of its own. An owner has no
+// tenant, so only the wrapper knows whose it is. Behind a wrapper, each call takes a request.
 func (v *View) HidesOwner(ctx context.Context, id string) (bool, error) {
 	if port.IsUnwrapped(v.DB) {
 		return false, nil
 	}
 	_, err := v.DB.LoadOwner(ctx, durable.LoadOwner{Owner: id, Parts: &durable.Parts{}})
-	if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown {
+	isOfWrapper := err != nil && countersign.KindOf(err) == nil && ctx.Err() == nil // such as its own "forbidden"
+	if _, isUnknown := errors.AsType[*durable.UnknownOwnerError](err); isUnknown || isOfWrapper {
 		return true, nil
 	}
 	return false, err
