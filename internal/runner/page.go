@@ -14,9 +14,12 @@ const (
 	MaxPageBytes = 1 << 20 // a larger item is a page by itself
 )
 
+// SmallPageItems bounds the first page and the page after a failure, when it is unknown what the function can take.
+const SmallPageItems = 32
+
 const (
-	firstPageItems = 32 // small, because the speed of the function is still unknown
-	maxPageGrowth  = 8  // the factor between the sizes of two consecutive pages
+	maxPageGrowth = 8  // the factor between the sizes of two consecutive pages
+	itemsPerRaise = 32 // so many successful items raise the ceiling by one
 
 	// For contentionTime after a page has made another write wait, pages are a fraction of their usual size.
 	contentionTime    = time.Second
@@ -31,12 +34,16 @@ const (
 //
 // A function can also have a fixed cost above the target, such as one slow statement for each call. Smaller pages would
 // only multiply that cost. So twice the time of the fastest page of one item is added to the target.
+//
+// A failed page costs a commit for each of its items, and the cause often recurs: a limit on a statement's parameters,
+// or a rare bad event. So a failure sets a ceiling of half the page's size, which rises only slowly.
 type PageSizer struct {
 	target  time.Duration
 	timeout time.Duration
 
 	mu             sync.Mutex
 	limit          int
+	ceiling        float64       // of limit
 	fastestSingle  time.Duration // 0 until a page of one item was recorded
 	contendedUntil time.Time
 }
@@ -44,7 +51,7 @@ type PageSizer struct {
 // NewPageSizer returns the sizer for a store, or for a user's wrapper of one. deliveryTimeout is the time limit of a
 // whole transaction, which pages stay well below.
 func NewPageSizer(db any, deliveryTimeout time.Duration) *PageSizer {
-	s := &PageSizer{limit: firstPageItems, timeout: time.Second}
+	s := &PageSizer{limit: SmallPageItems, ceiling: MaxPageItems, timeout: time.Second}
 	switch engine, isKnown := port.Of(db).(interface{ IsRemote() bool }); {
 	case !isKnown: // a wrapper hides the store, so the target must be tolerable for both kinds
 		s.target = 50 * time.Millisecond
@@ -107,7 +114,8 @@ func (s *PageSizer) Record(items int, took time.Duration) {
 		s.fastestSingle = took
 	}
 	target := min(s.target+2*s.fastestSingle, s.timeout/4)
-	fitting := int(min(time.Duration(items)*target/took, MaxPageItems))
+	s.ceiling = min(s.ceiling+float64(items)/itemsPerRaise, MaxPageItems)
+	fitting := int(min(float64(items)*float64(target)/float64(took), s.ceiling))
 	if took > target {
 		s.limit = max(fitting, 1)
 		return
@@ -119,5 +127,8 @@ func (s *PageSizer) Record(items int, took time.Duration) {
 func (s *PageSizer) RecordFailure(items int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.limit = max(min(items/2, firstPageItems), 1)
+	if items >= min(SmallPageItems, int(s.ceiling)) { // a shorter page, as under a light load, says nothing about sizes
+		s.ceiling = float64(max(items/2, 1))
+	}
+	s.limit = max(min(items/2, SmallPageItems), 1)
 }

@@ -38,3 +38,33 @@ func TestLightLoadKeepsThePageSize(t *testing.T) {
 	sizer.RecordFailure(before)
 	assert.Equal(t, before/2, sizer.Limit())
 }
+
+func TestRecurringFailuresLeaveMostItemsInPages(t *testing.T) {
+	for name, fails := range map[string]func(first, items int) bool{
+		"above 25 items":   func(_, items int) bool { return items > 25 },
+		"above 500 items":  func(_, items int) bool { return items > 500 },
+		"one item in 1000": func(first, items int) bool { return first/1000 != (first+items)/1000 },
+	} {
+		sizer := runner.NewPageSizer(nil, time.Minute)
+		done, commits := 0, 0
+		for done < 50_000 {
+			items := sizer.Limit()
+			pages := 1
+			if fails(done, items) {
+				sizer.RecordFailure(items)
+				pages = items
+			}
+			for range pages {
+				sizer.Record(items/pages, time.Microsecond)
+			}
+			commits += pages
+			done += items
+		}
+		assert.Less(t, float64(commits)/float64(done), 0.15, name)
+
+		for range 200 {
+			sizer.Record(sizer.Limit(), time.Microsecond)
+		}
+		assert.Equal(t, runner.MaxPageItems, sizer.Limit(), "%s: after the failures have ended", name)
+	}
+}
