@@ -43,6 +43,10 @@ type pageQueue struct {
 	inPage    int                    // so many of the first backlogs are in the page that was cut last
 }
 
+func newPageQueue(projection string, owners ...string) *pageQueue {
+	return &pageQueue{projection: projection, unread: owners, outcomes: map[string]outcome{}}
+}
+
 func (q *pageQueue) isEmpty() bool { return len(q.unread) == 0 && len(q.backlogs) == 0 }
 
 // cutPage returns a page of the first backlogs, with at most maxItems items. Only its last owner can have more records

@@ -192,6 +192,21 @@ func TestFailedPageBlamesOnlyTheOwnerThatFailsAlone(t *testing.T) {
 	}
 }
 
+func TestLongHistoryIsNotBlamedForTheSizeOfItsPages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		want := seed(t, db, "a", 1, 3000, "")
+		require.NoError(t, newRows(t, db, func(_ context.Context, page []projection.News) error {
+			if len(page[0].Records) > 50 {
+				return errors.New("too many parameters")
+			}
+			return nil
+		}).CatchUp(t.Context()))
+		assert.Equal(t, want, countRows(t, db))
+		assert.Empty(t, attemptsOf(t, db, "rows"))
+	})
+}
+
 // Each fault hits each commit of a run in turn, and then a new process finishes the work.
 func TestPagesSurviveFaultsOfCommits(t *testing.T) {
 	const commits = 9 // both projections together make at least so many

@@ -96,14 +96,15 @@ func (*txPager) stop() {}
 
 // applyOwners implements [pager].
 func (p *txPager) applyOwners(ctx context.Context, owners []string, fence uint64, _ int) map[string]outcome {
-	queue := &pageQueue{projection: p.name, unread: owners, outcomes: map[string]outcome{}}
+	queue := newPageQueue(p.name, owners...)
 	attempt := func(ctx context.Context) error {
 		if p.batches != nil { // read before the transaction, which holds up all other writes on SQLite
 			if err := queue.readAhead(ctx, p.batches); err != nil || queue.isEmpty() {
 				return err
 			}
 		}
-		return p.commitNext(ctx, queue, fence, batchesOrSingleCalls, p.sizer.Timeout())
+		_, err := p.commitNext(ctx, queue, fence, batchesOrSingleCalls, p.sizer.Timeout())
+		return err
 	}
 	for began := time.Now(); !queue.isEmpty() && ctx.Err() == nil && time.Since(began) < maxPagingTime; {
 		if !p.try(ctx, attempt) {
@@ -143,28 +144,35 @@ func (p *txPager) try(ctx context.Context, step func(ctx context.Context) error)
 	return err == nil
 }
 
-// deliver follows one owner to its head, in pages of its own.
+// deliver follows one owner to its head, in pages of its own. A large page is only an attempt here too, because its
+// size may be the cause of a failure. The next page is then a small one, which either makes progress or is blamed.
 func (p *txPager) deliver(ctx context.Context, owner string, fence uint64) error {
-	queue := &pageQueue{projection: p.name, unread: []string{owner}, outcomes: map[string]outcome{}}
+	queue := newPageQueue(p.name, owner)
 	storeOf := func(tx Tx) checkpoints.Store { return singleCalls{tx} } // batches leave out unusual owners
 	for !queue.isEmpty() {
-		if err := p.commitNext(ctx, queue, fence, storeOf, p.timeout); err != nil {
+		items, err := p.commitNext(ctx, queue, fence, storeOf, p.timeout)
+		if err == nil {
+			continue
+		}
+		if items <= runner.SmallPageItems || ctx.Err() != nil {
 			return err
 		}
+		queue = newPageQueue(p.name, owner) // reads the checkpoint again, since the outcome may be unknown
 	}
 	return nil
 }
 
 // commitNext applies the next page of the queue in one transaction, and tells the sizer how that went. What the queue
-// has not read yet, it reads in that transaction, so a wrapper sees the same calls as with [NewTx].
+// has not read yet, it reads in that transaction, so a wrapper sees the same calls as with [NewTx]. It returns the
+// size of the page, also after a failure.
 func (p *txPager) commitNext(
 	ctx context.Context, queue *pageQueue, fence uint64, storeOf func(Tx) checkpoints.Store, timeout time.Duration,
-) error {
+) (items int, err error) {
 	ctx = countersign.WithCause(ctx, "") // also in a delivery, so that no job depends on the size of its page
 	ctx = datasubject.WithSlot(ctx, datasubject.Label{}, new(datasubject.Slot))
 	var page txPage
 	var took time.Duration
-	err := p.inTx(ctx, func(ctx context.Context, tx Tx) error {
+	err = p.inTx(ctx, func(ctx context.Context, tx Tx) error {
 		store := storeOf(tx)
 		if err := queue.readAhead(ctx, store); err != nil {
 			return err
@@ -181,13 +189,13 @@ func (p *txPager) commitNext(
 		if page.items > 1 {
 			p.sizer.RecordFailure(page.items)
 		}
-		return err
+		return page.items, err
 	}
 	if len(page.news) > 0 { // a page without a call says nothing about the function
 		p.sizer.Record(page.items, took)
 	}
 	queue.advance(page)
-	return nil
+	return page.items, nil
 }
 
 // callApply calls the user's function, unless the page has no news.
