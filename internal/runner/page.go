@@ -33,7 +33,9 @@ const (
 // page how many items fit into a target time, and [PageSizer.Timeout] ends a page whose prediction was far off.
 //
 // A function can also have a fixed cost above the target, such as one slow statement for each call. Smaller pages would
-// only multiply that cost. So twice the time of the fastest page of one item is added to the target.
+// only multiply that cost. So twice the time of the fastest page of one item is added to the target. That
+// time is measured anew when pages have shrunk to one item, because the cost can grow with the user's table, and the
+// fastest page may have had an event that the function ignores.
 //
 // A failed page costs a commit for each of its items, and the cause often recurs: a limit on a statement's parameters,
 // or a rare bad event. So a failure sets a ceiling of half the page's size, which rises only slowly.
@@ -110,7 +112,7 @@ func (s *PageSizer) Record(items int, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	took = max(took, 1)
-	if items == 1 && (s.fastestSingle == 0 || took < s.fastestSingle) {
+	if items == 1 && (s.fastestSingle == 0 || took < s.fastestSingle || s.limit == 1) {
 		s.fastestSingle = took
 	}
 	target := min(s.target+2*s.fastestSingle, s.timeout/4)

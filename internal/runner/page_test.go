@@ -68,3 +68,12 @@ func TestRecurringFailuresLeaveMostItemsInPages(t *testing.T) {
 		assert.Equal(t, runner.MaxPageItems, sizer.Limit(), "%s: after the failures have ended", name)
 	}
 }
+
+func TestOneFastCallDoesNotHideAFixedCost(t *testing.T) {
+	sizer := runner.NewPageSizer(nil, time.Minute)
+	sizer.Record(1, time.Microsecond)
+	for range 30 {
+		sizer.Record(sizer.Limit(), 100*time.Millisecond)
+	}
+	assert.Equal(t, runner.MaxPageItems, sizer.Limit())
+}
