@@ -19,8 +19,8 @@ const maxCaughtUpPause = 250 * time.Millisecond
 // out, those below its StartAt, and those that an operator has skipped count as handled.
 //
 // WaitCaughtUp only reads the store, so it works in any process, and some process must run the observer. It also waits
-// for an observer that has not started yet, and for partitions that are being retried. So give ctx a time limit. When
-// ctx ends, the error matches the context's error, and says what is missing.
+// for an observer that has not started yet, for partitions that are being retried, and for a busy or unavailable
+// database. So give ctx a time limit. When ctx ends, the error matches the context's, and says what is missing.
 //
 // If a quarantined partition has one of the events, the error is a [*QuarantinedError]. If the observer is dropped
 // during the wait, it is an [*UnknownObserverError], and if the namespace is dropped, an [*IncarnationError]. The key
@@ -39,15 +39,6 @@ func WaitCaughtUp(ctx context.Context, s ObserverLog, observer ObserverKey) erro
 		return err
 	}
 	goal := catchUpGoal{store: s, observer: observer.Named()}
-	end, err := goal.readEnd(ctx)
-	if _, isEmpty := errors.AsType[*AheadError](err); isEmpty {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	goal.end, goal.incarnation = end.Tail, end.Incarnation
-
 	behind := fmt.Sprintf("eventlog: observer %q has not caught up", observer.Name)
 	wait := runner.Wait{Pending: behind}
 	for pause := time.Millisecond; ; pause = min(2*pause, maxCaughtUpPause) {
@@ -56,7 +47,9 @@ func WaitCaughtUp(ctx context.Context, s ObserverLog, observer ObserverKey) erro
 			missing, err = goal.findMissing(ctx)
 			return err
 		})
-		if err != nil || missing == "" {
+		if ctx.Err() == nil && isTransient(err) {
+			missing = err.Error()
+		} else if err != nil || missing == "" {
 			return err
 		}
 		wait.Pending = behind + ": " + missing
@@ -66,11 +59,17 @@ func WaitCaughtUp(ctx context.Context, s ObserverLog, observer ObserverKey) erro
 	}
 }
 
+// isTransient reports whether a later poll can succeed without an operator's help.
+func isTransient(err error) bool {
+	_, isQuarantined := errors.AsType[*QuarantinedError](err)
+	return errors.Is(err, countersign.ErrRetryable) && !errors.Is(err, countersign.ErrClosed) && !isQuarantined
+}
+
 // A catchUpGoal is what one call of [WaitCaughtUp] waits for.
 type catchUpGoal struct {
 	store       ObserverLog
 	observer    ObserverKey
-	end         uint64 // the events with lower numbers must be handled
+	end         uint64 // the events with lower numbers must be handled; 0 until a poll has read it
 	incarnation uint64 // of these events
 	hasStarted  bool   // an earlier poll has found the observer
 }
@@ -83,6 +82,16 @@ func (g *catchUpGoal) readEnd(ctx context.Context) (Page, error) {
 
 // findMissing describes something that the observer has not handled yet, or returns "" if it has reached the goal.
 func (g *catchUpGoal) findMissing(ctx context.Context) (string, error) {
+	if g.end == 0 {
+		end, err := g.readEnd(ctx)
+		if _, isEmpty := errors.AsType[*AheadError](err); isEmpty {
+			return "", nil
+		}
+		if err != nil {
+			return "", err
+		}
+		g.end, g.incarnation = end.Tail, end.Incarnation
+	}
 	state, err := g.store.ReadObserver(ctx, g.observer)
 	_, isUnknown := errors.AsType[*UnknownObserverError](err)
 	if err != nil && !isUnknown {

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
+	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -97,5 +98,44 @@ func TestWaitCaughtUpEndsIfItCanNeverSucceed(t *testing.T) {
 		_, err := w.store.DropNamespace(t.Context(), shop.Namespace)
 		require.NoError(t, err)
 		assert.ErrorAs(t, <-result, new(*eventlog.IncarnationError))
+	})
+}
+
+// A busyLog fails the first read of events, and the first read of an observer.
+type busyLog struct {
+	eventlog.ObserverLog
+	eventReads, observerReads int
+}
+
+func (l *busyLog) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (eventlog.Page, error) {
+	if l.eventReads++; l.eventReads == 1 {
+		return eventlog.Page{}, &store.BusyError{}
+	}
+	return l.ObserverLog.ReadEvents(ctx, req)
+}
+
+func (l *busyLog) ReadObserver(ctx context.Context, key eventlog.ObserverKey) (eventlog.ObserverState, error) {
+	if l.observerReads++; l.observerReads == 1 {
+		return eventlog.ObserverState{}, &store.BusyError{}
+	}
+	return l.ObserverLog.ReadObserver(ctx, key)
+}
+
+func TestWaitCaughtUpOutlastsABusyDatabase(t *testing.T) {
+	virtually(t, func(t *testing.T, w *world) {
+		w.append("a")
+		w.catchUp("a@0")
+		busy := &busyLog{ObserverLog: w.store}
+		assert.NoError(t, eventlog.WaitCaughtUp(t.Context(), busy, w.key))
+		assert.Equal(t, 2, busy.observerReads)
+	})
+}
+
+func TestWaitCaughtUpEndsOnAClosedStore(t *testing.T) {
+	virtually(t, func(t *testing.T, w *world) {
+		w.append("a")
+		result := w.startWait()
+		require.NoError(t, w.store.Close())
+		assert.ErrorIs(t, <-result, countersign.ErrClosed)
 	})
 }

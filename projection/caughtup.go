@@ -80,7 +80,7 @@ func (w *caughtUpWait) poll(ctx context.Context, step waitStep) error {
 		switch {
 		case err == nil && isDone:
 			return nil
-		case err != nil && (isStopped || !isTransient || ctx.Err() != nil):
+		case err != nil && (isStopped || !isTransient || errors.Is(err, countersign.ErrClosed) || ctx.Err() != nil):
 			return err
 		case err != nil:
 			w.setPending("%v", err)

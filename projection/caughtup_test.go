@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
@@ -96,5 +97,13 @@ func TestWaitCaughtUpNamesAFailingOwner(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, elsewhere.WaitCaughtUp(t.Context()))
 		assert.Equal(t, want, countRows(t, db))
+	})
+}
+
+func TestWaitCaughtUpEndsOnAClosedStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		require.NoError(t, db.Close())
+		assert.ErrorIs(t, waitBriefly(t, projection.New(db, "entities", entityOf, silently)), countersign.ErrClosed)
 	})
 }
