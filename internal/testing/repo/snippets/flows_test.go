@@ -26,7 +26,8 @@ var (
 func signalWithStart(ctx context.Context, db once.Database[*sqlite.Tx], m ChatMessage) error {
 	message := once.Message{Handler: "chat", ID: m.ID, PublishedAt: m.SentAt}
 	_, err := once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
-		ref, err := Chat.Start(ctx, tx, Conversation{}, &occurrence.RecordOptions{UniqueKey: m.Customer, UntilEnded: true})
+		options := &occurrence.RecordOptions{UniqueKey: m.Customer, UntilEnded: true, DataSubject: m.Customer}
+		ref, err := Chat.Start(ctx, tx, Conversation{}, options)
 		if err != nil {
 			return false, err
 		}
