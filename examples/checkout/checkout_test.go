@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -39,7 +40,7 @@ func TestNoCrashRepeatsAnEffect(t *testing.T) {
 				test := sqlitetest.New(t)
 				s := openShop(t, test, order)
 				test.RunFlows(s.worker) // until it waits for the settlement
-				_, err := s.deliver(t.Context(), Settlement{Event: "event-1", Order: order.ID})
+				_, err := s.deliver(t.Context(), Settlement{Event: "event-1", CreatedAt: test.Now(), Order: order.ID})
 				require.NoError(t, err)
 				test.FinishFlows(s.worker)
 				return []any{readStock(t, s), s.bank, s.carrier}
@@ -69,7 +70,7 @@ func TestFailedCheckoutLeavesNothingBehind(t *testing.T) {
 			require.NoError(t, err)
 			assert.Equal(t, "stock: 30 of 30, payments: "+c.payments+", parcels: 0", books)
 
-			answer, err := s.deliver(t.Context(), Settlement{Event: "event-1", Order: c.order.ID})
+			answer, err := s.deliver(t.Context(), Settlement{Event: "event-1", CreatedAt: test.Now(), Order: c.order.ID})
 			require.NoError(t, err)
 			assert.Equal(t, "too late", answer)
 		})
@@ -90,7 +91,7 @@ func TestNoSettlementIsDropped(t *testing.T) {
 			test.RunFlows(s.worker)
 			test.Advance(c.delay)
 			for _, event := range []string{"event-1", "event-2"} { // no worker runs meanwhile
-				_, err := s.deliver(t.Context(), Settlement{Event: event, Order: orders[0].ID})
+				_, err := s.deliver(t.Context(), Settlement{Event: event, CreatedAt: test.Now(), Order: orders[0].ID})
 				require.NoError(t, err)
 			}
 			test.FinishFlows(s.worker)
@@ -113,10 +114,10 @@ func TestWebhookCommitsItsAnswerWithItsSignal(t *testing.T) {
 		webhook(s.db)(response, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/settlements", strings.NewReader(body)))
 		return response.Code
 	}
-	const settlement = `{"Event": "event-1", "Order": "order-1"}`
+	settlement := `{"Event": "event-1", "Order": "order-1", "CreatedAt": "` + test.Now().Format(time.RFC3339) + `"}`
 
 	assert.Equal(t, http.StatusBadRequest, post(`{}`))
-	assert.Equal(t, http.StatusNotFound, post(`{"Event": "event-0", "Order": "order-0"}`))
+	assert.Equal(t, http.StatusNotFound, post(strings.Replace(settlement, "order-1", "order-0", 1)))
 	test.FailCommits(countersigntest.Unavailable)
 	assert.Equal(t, http.StatusServiceUnavailable, post(settlement))
 	require.Len(t, test.RunFlows(s.worker), 1, "it still waits")
@@ -126,4 +127,23 @@ func TestWebhookCommitsItsAnswerWithItsSignal(t *testing.T) {
 	assert.Equal(t, http.StatusOK, post(settlement))
 	assert.Equal(t, "accepted", countersigntest.Answer[string](t, s.db, "settlement", "event-1"))
 	assert.Len(t, s.carrier.parcels, 1)
+}
+
+func TestSettlementRepeatedAfterRetentionIsNotBookedAsLate(t *testing.T) {
+	const keep = 30 * 24 * time.Hour
+	test := sqlitetest.New(t)
+	s := openShop(t, test, orders[0])
+	settlement := Settlement{Event: "event-1", CreatedAt: test.Now(), Order: orders[0].ID}
+	_, err := s.deliver(t.Context(), settlement)
+	require.NoError(t, err)
+	test.FinishFlows(s.worker)
+	test.Advance(2 * keep)
+	_, err = retention.PruneAll(t.Context(), s.db, retention.Policy{Answers: keep, Jobs: keep}, nil)
+	require.NoError(t, err)
+
+	_, err = s.deliver(t.Context(), settlement)
+	assert.ErrorContains(t, err, "422")
+	var late int
+	require.NoError(t, s.db.DB().QueryRowContext(t.Context(), "SELECT count(*) FROM late_settlements").Scan(&late))
+	assert.Zero(t, late)
 }

@@ -17,6 +17,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/flow"
@@ -97,8 +98,9 @@ func (s *shop) buy(ctx context.Context, order Order) (Label, error) {
 	if _, err := s.worker.RunDue(ctx); err != nil { // until the flow waits for its settlement
 		return Label{}, err
 	}
+	settlement := Settlement{Event: "settled-" + order.ID, CreatedAt: time.Now(), Order: order.ID}
 	for range 2 {
-		if _, err := s.deliver(ctx, Settlement{Event: "settled-" + order.ID, Order: order.ID}); err != nil {
+		if _, err := s.deliver(ctx, settlement); err != nil {
 			return Label{}, err
 		}
 	}
