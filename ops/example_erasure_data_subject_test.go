@@ -15,14 +15,14 @@ import (
 func ExampleEraseDataSubject() {
 	ctx := context.Background()
 	db := memory.New()
-	type Order struct{ Customer, Street string }
+	type Order struct{ ID, Customer, Street string }
 	sendInvoice := occurrence.Define[Order]("send-invoice", occurrence.JobOptions{})
-	order := Order{Customer: "customer-7", Street: "Main Street 1"}
+	order := Order{ID: "order-42", Customer: "customer-7", Street: "Main Street 1"}
 	message := once.Message{Handler: "place-order", ID: "9f2c41"}
 
 	_, err := once.Do(ctx, db, message, func(ctx context.Context, tx *memory.Tx) (Order, error) {
 		countersign.SetDataSubject(ctx, order.Customer) // the answer, the job, and all that they cause
-		_, err := sendInvoice.Record(ctx, tx, order, nil)
+		_, err := sendInvoice.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID})
 		return order, err
 	})
 	if err != nil {
@@ -44,7 +44,7 @@ func ExampleEraseDataSubject_context() {
 	sendReminder := occurrence.Define[string]("send-reminder", occurrence.JobOptions{})
 
 	ctx = countersign.WithDataSubject(ctx, "customer-7")
-	_, err := sendReminder.Record(ctx, db, "ann@example.com", nil)
+	_, err := sendReminder.Record(ctx, db, "ann@example.com", &occurrence.RecordOptions{ID: "order-42"})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -45,7 +45,7 @@ func reserve(ctx context.Context, db *sqlite.Store, id string, body []byte) (Con
 			if err := row.Scan(&answer.Left); err != nil {
 				return Confirmation{}, err
 			}
-			_, err := Invoice.Record(ctx, tx, order, nil) // for a worker, after the commit
+			_, err := Invoice.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}) // runs after the commit
 			return answer, err
 		})
 }

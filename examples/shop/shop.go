@@ -119,7 +119,7 @@ func saveOrder(ctx context.Context, tx *sqlite.Tx, o Order) error {
 	if err != nil {
 		return err
 	}
-	return relay.Send(ctx, tx, relay.Message{Kind: "orders." + o.Status, Key: o.ID, Payload: payload})
+	return relay.Send(ctx, tx, relay.Message{Kind: "orders." + o.Status, Key: o.ID, ID: o.Status, Payload: payload})
 }
 
 // handleCharge handles the job "charge". After an error, the worker tries again later.

@@ -47,7 +47,7 @@ func TestGoCodeOfTheGuideWorks(t *testing.T) {
 
 	client := remote.NewClient(nil, url, remote.ClientOptions{Token: token})
 	defer client.Close()
-	_, err = SendInvoice.Record(ctx, client, Invoice{Order: "42"}, nil)
+	_, err = SendInvoice.Record(ctx, client, Invoice{Order: "42"}, &occurrence.RecordOptions{ID: "42"})
 	require.NoError(t, err)
 
 	worker := occurrence.NewWorker(client, countersign.DefaultScope(), occurrence.WorkerOptions{})

@@ -56,7 +56,7 @@ func openShop(ctx context.Context) shop {
 	worker := newWorker(db)
 	Review.Handle(worker, func(f *flow.Run, order Order) (Score, error) {
 		_, err := flow.Tx(f, db, "ask", func(ctx context.Context, tx *sqlite.Tx) (string, error) {
-			job, err := ScoreOrder.Record(ctx, tx, order, nil)
+			job, err := ScoreOrder.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID})
 			return job.ID, err
 		})
 		if err != nil {
