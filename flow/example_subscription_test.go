@@ -21,6 +21,7 @@ type (
 	State struct {
 		Plan   Plan
 		Renews time.Time
+		Day    int // of the month, to which Renews returns after a short month
 		Months int
 	}
 )
@@ -65,7 +66,11 @@ func (b Billing) renew(f *flow.Run, s State) (State, error) {
 	if errors.Is(err, ErrDeclined) { // without a payment within a week, the flow fails
 		_, err = InvoicePaid(s.Months).AwaitOnly(f, "payment", 7*24*time.Hour)
 	}
-	s.Renews = s.Renews.AddDate(0, 1, 0)
+	s.Day = max(s.Day, s.Renews.Day())
+	s.Renews = s.Renews.AddDate(0, 1, s.Day-s.Renews.Day())
+	if s.Renews.Day() != s.Day { // the month is too short, so go back to its last day
+		s.Renews = s.Renews.AddDate(0, 0, -s.Renews.Day())
+	}
 	return s, err
 }
 
