@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"sync"
+
+	"github.com/countersign/countersign"
 )
 
 // A Call is a public method that answers a probe.
@@ -20,6 +22,8 @@ const (
 	ListQueues
 	CountEvidence
 	ReadFeed // ReadEvents, for the feed of owners
+
+	FindUniqueKey // for [FollowQueues]
 )
 
 // A probe collects the ports of the stores that one call comes to. Other methods ignore it, because a wrapper can use the call's
@@ -27,8 +31,9 @@ const (
 type probe struct {
 	call Call
 
-	mu    sync.Mutex
-	ports []Port
+	mu     sync.Mutex
+	ports  []Port
+	queues []Queue
 }
 
 // Reach returns the port of the store that a call of db comes to. It makes that call with send only if db could lead elsewhere
@@ -91,5 +96,33 @@ func Offer(ctx context.Context, call Call, offered Port) bool {
 	if !slices.Contains(p.ports, offered) {
 		p.ports = append(p.ports, offered)
 	}
+	return true
+}
+
+// A Queue is one queue of one store or transaction.
+type Queue struct {
+	Port  Port
+	Scope countersign.Scope
+}
+
+// FollowQueues makes a call with send, and returns the queues that the call has come to. A wrapper can change both the
+// store and the scope. If it has not passed the context on, there are none.
+func FollowQueues(ctx context.Context, call Call, send func(ctx context.Context) error) ([]Queue, error) {
+	p := &probe{call: call}
+	err := send(Mark(ctx, func(m *Marks) { m.probe = p }))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.queues), err
+}
+
+// OfferQueue is [Offer] for a call that also answers [FollowQueues].
+func OfferQueue(ctx context.Context, call Call, offered Queue) bool {
+	if !Offer(ctx, call, offered.Port) {
+		return false
+	}
+	p := MarksOf(ctx).probe
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.queues = append(p.queues, offered)
 	return true
 }

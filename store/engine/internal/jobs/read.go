@@ -19,7 +19,7 @@ func (q *Queues) ReadOccurrence(ctx context.Context, req occurrence.ReadOccurren
 	if err := q.check(ctx, req.Check()); err != nil {
 		return occurrence.Occurrence{}, err
 	}
-	if port.Offer(ctx, port.ReadOccurrence, q.port) {
+	if port.OfferQueue(ctx, port.ReadOccurrence, port.Queue{Port: q.port, Scope: req.Scope}) {
 		return occurrence.Occurrence{}, nil
 	}
 	unknown := &occurrence.UnknownOccurrenceError{ID: req.ID}
