@@ -32,6 +32,7 @@ func (p *Projection) WaitCaughtUp(ctx context.Context) error {
 	if ctx == nil {
 		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.FeedAsListed = true })
 	w := &caughtUpWait{Projection: p, targets: map[string]*durable.Head{}}
 	w.setPending("the feed was not read")
 	for _, step := range []waitStep{w.readTail, w.checkCursor, w.addOvertaken, w.checkOwners} {
@@ -47,7 +48,7 @@ func (p *Projection) WaitCaughtUp(ctx context.Context) error {
 // It first waits until the cursor has passed the tail that the feed had at the call. Three kinds of owners can still
 // have older commits that are not applied, so it then waits for their checkpoints:
 //
-//  1. Owners that had no number at the call, because a transaction had locked them.
+//  1. Owners that had no number at the call, because a transaction had locked them or this process can only read.
 //  2. Owners that are set aside.
 //  3. Owners that have moved again, and so got a number beyond the cursor before the projection saw them.
 //

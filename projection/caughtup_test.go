@@ -3,6 +3,7 @@ package projection_test
 import (
 	"context"
 	"errors"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/memory"
+	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -106,4 +108,28 @@ func TestWaitCaughtUpEndsOnAClosedStore(t *testing.T) {
 		require.NoError(t, db.Close())
 		assert.ErrorIs(t, waitBriefly(t, projection.New(db, "entities", entityOf, silently)), countersign.ErrClosed)
 	})
+}
+
+// A read-only process can't number the owners that have moved, and under traffic there always are some.
+func TestWaitCaughtUpNeedsNoWrites(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "test.db")
+	db, err := sqlite.Open(t.Context(), path, nil)
+	require.NoError(t, err)
+	defer db.Close()
+	readOnly, err := sqlite.OpenReadOnly(t.Context(), path, nil)
+	require.NoError(t, err)
+	defer readOnly.Close()
+	o := projection.Options{IDPrefix: "a"}
+	waiting := projection.New(readOnly, "entities", entityOf, o)
+
+	commit(t, db, "a", 0, "")
+	briefly, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	require.ErrorIs(t, waiting.WaitCaughtUp(briefly), context.DeadlineExceeded)
+
+	require.NoError(t, projection.New(db, "entities", entityOf, o).CatchUp(t.Context()))
+	commit(t, db, "not selected", 0, "")
+	patiently, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	require.NoError(t, waiting.WaitCaughtUp(patiently))
 }

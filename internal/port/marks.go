@@ -38,6 +38,9 @@ type Marks struct {
 	// SkippedStandby lets reads return without the standby's confirmation, and is set by one that does. It is for a caller that
 	// commits afterwards, because a commit confirms all earlier ones.
 	SkippedStandby *atomic.Bool
+	// FeedAsListed lets a read-only store return the feed without the owners that it can't number. It is for a caller
+	// that reads those owners itself.
+	FeedAsListed bool
 
 	// FreshID names a job whose id was just made up. The store need not look for it to know that it is new, and retention need not
 	// keep it. A wrapper can record other jobs with the same context.

@@ -3,6 +3,7 @@ package events
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 
@@ -24,7 +25,9 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 	req.Limit = cmp.Or(req.Limit, eventlog.DefaultPageLimit)
 	if req.Sequence == Feed {
 		port.Offer(ctx, port.ReadFeed, e.port)
-		if err := e.list(ctx); err != nil {
+		err := e.list(ctx)
+		isTolerated := errors.Is(err, port.ErrReadOnly) && port.MarksOf(ctx).FeedAsListed
+		if err != nil && !isTolerated {
 			return eventlog.Page{}, err
 		}
 	}
