@@ -3,7 +3,7 @@ module github.com/countersign/countersign/internal/testing/suites/stack
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270101085903-a178c44254ce
+	github.com/countersign/countersign v0.0.0-20270101193120-2362d70f6e34
 	github.com/stretchr/testify v1.12.1
 )
 
