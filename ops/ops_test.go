@@ -75,7 +75,7 @@ func TestStoryGoesAlongTheCauses(t *testing.T) {
 	items, entries := outline(s)
 	assert.Equal(t, []string{"answered:", "charge 42 completed:", "answered:", "ship 42 completed:", "thank 42 quarantined: no address"}, items)
 	assert.ElementsMatch(t, []string{"answered", "recorded", "answered", "recorded", "completed", "recorded", "completed", "quarantined"}, entries)
-	assert.True(t, slices.IsSortedFunc(s.Entries, func(a, b ops.Entry) int { return a.At.Compare(b.At) }))
+	assert.Equal(t, []string{"answered", "recorded", "answered"}, entries[:3], "a message comes before its job")
 	assert.Len(t, show(t, db, "message/%6Frder/42").Items, 5, "it can be escaped in another way")
 
 	last := s.Items[4]

@@ -87,3 +87,11 @@ func TestOperatorLearnsHowToRebuildAProjection(t *testing.T) {
 	require.NoError(t, sales.CatchUp(t.Context()))
 	assert.Equal(t, 1, applied)
 }
+
+func TestShowPrintsOneLineForACommit(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	commitEvent(t, db, "order-1", `{"type":"paid","data":{}}`)
+	assert.Regexp(t, `DETAIL\n.* handled +message-1 +paid: position 1, .*\n\n`, s.run(0, "show -payload order-1"))
+	assert.NotContains(t, s.run(0, "show order-1"), "paid")
+	assert.Regexp(t, `"what": ?"event"`, s.run(0, "show -json -payload order-1"), "scripts still get each event")
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/actionrule"
+	"github.com/countersign/countersign/ops/internal/digest"
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
@@ -27,12 +28,14 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 		return false, c.printJSON(s)
 	}
 	numbers := map[countersign.Subject]string{}
-	errorOf := map[countersign.Subject]string{}
+	problems := digest.NewProblems(s)
 	for n, i := range s.Items {
-		errorOf[i.Subject] = i.Error
 		numbers[i.Subject] = fmt.Sprint(n + 1)
 		fmt.Fprintf(c.out, "%d  %s\n", n+1, clean(strings.TrimSpace(string(i.Subject)+"  "+titleWithOrigin(i))))
-		c.printState(i)
+		shown := i
+		shown.Error = problems.CardError(i.Subject, i.Error)
+		shown.Note = problems.Note(i.Subject, i.Note)
+		c.printState(shown)
 		switch {
 		case n == 0:
 			c.printSignalCommands(i, s.AwaitedSignals)
@@ -53,15 +56,9 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 		fmt.Fprintf(c.out, "%d earlier entries are left out: see -limit\n", s.Earlier)
 	}
 	t := c.table("TIME (UTC)", "OF", "WHAT", "BY", "DETAIL")
-	for _, e := range s.Entries {
-		detail := e.Detail
-		if e.Error != "" && e.Error != errorOf[e.Subject] { // that one is printed above
-			detail = strings.TrimPrefix(detail+": "+firstLine(e.Error), ": ")
-		}
-		if len(e.Payload) > 0 {
-			detail = strings.TrimSpace(detail + " " + string(e.Payload))
-		}
-		t.row(e.At.UTC().Format("2006-01-02 15:04:05.000"), cmp.Or(numbers[e.Subject], string(e.Subject)), e.What, e.By, detail)
+	for _, e := range digest.Rows(s.Entries) {
+		e.Error = problems.RowError(e.Entry)
+		t.row(e.At.UTC().Format("2006-01-02 15:04:05.000"), cmp.Or(numbers[e.Subject], string(e.Subject)), e.What, e.By, detailOfRow(e))
 	}
 	if err := t.Flush(); err != nil {
 		return false, err
@@ -74,10 +71,33 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 	for _, u := range s.Unknown {
 		fmt.Fprintf(c.out, "\n%s\n", clean(u))
 	}
-	if s.Verdict.Text != "" { // it comes last, so that no line moves that a script reads
-		fmt.Fprintf(c.out, "\n%s\n", clean(s.Verdict.Text))
+	headline, footnote := digest.Headline(s.Verdict)
+	if footnote != "" {
+		fmt.Fprintf(c.out, "\n%s\n", footnote)
+	}
+	if headline != "" { // it comes last, so that no line moves that a script reads
+		fmt.Fprintf(c.out, "\n%s\n", clean(headline))
 	}
 	return false, nil
+}
+
+// detailOfRow returns the last column of the timeline.
+func detailOfRow(row digest.Row) string {
+	if len(row.Events) > 0 {
+		var events []string
+		for _, e := range row.Events {
+			events = append(events, e.Detail+" "+string(e.Payload))
+		}
+		return strings.TrimPrefix(row.EventNames()+": "+strings.Join(events, "; "), ": ")
+	}
+	detail := row.Detail
+	if row.Error != "" {
+		detail = strings.TrimPrefix(detail+": "+firstLine(row.Error), ": ")
+	}
+	if len(row.Payload) > 0 {
+		detail = strings.TrimSpace(detail + " " + string(row.Payload))
+	}
+	return detail
 }
 
 // storyToShow takes what [call.subject] takes, an idempotency key, or an id whose records all belong together. For an id, the story
@@ -93,7 +113,10 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 			if c.payload {
 				return story, nil
 			}
-			if slices.ContainsFunc(story.Entries, isEventOfOwner) { // these have used up the limit of the other entries
+			if slices.ContainsFunc(story.Entries, digest.IsEventOfOwner) { // these have used up the limit of the other entries
+				if found, err := ops.Locate(ctx, c.db, arg, ops.LocateOptions{ShowOptions: o}); err == nil && len(found.Stories) == 1 {
+					return found.Stories[0], nil
+				}
 				return ops.Show(ctx, c.db, story.Items[0].Subject, o)
 			}
 			removePayloads(story)
@@ -104,10 +127,6 @@ func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 		return ops.Story{}, err
 	}
 	return ops.Show(ctx, c.db, subject, o)
-}
-
-func isEventOfOwner(e ops.Entry) bool {
-	return e.Stage == "event" && kindOf(e.Subject) == countersign.OwnerSubject
 }
 
 func removePayloads(s ops.Story) {

@@ -1,7 +1,9 @@
 package console
 
 import (
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
@@ -13,6 +15,9 @@ type flowCard struct {
 	Record record
 	Groups []stepGroup
 	Ended  []stepGroup // of ended rounds
+
+	AxisStart  time.Time
+	AxisLength time.Duration
 
 	InputValue, StatusValue value
 }
@@ -26,9 +31,38 @@ type stepGroup struct {
 type stepRow struct {
 	ops.FlowStep
 	Badge state
-	URL   string // of its call or its child
+	URL   string   // of its call or its child
+	Bar   *stepBar // nil in an ended round
 
 	IsOfEndedRound bool
+}
+
+// A stepBar is the place of a step on its flow's time axis.
+type stepBar struct {
+	X, Width string // percentages
+	Took     time.Duration
+}
+
+// minBarWidth keeps the shortest step visible. It is a percentage.
+const minBarWidth = 0.8
+
+// drawBars puts the steps, children and undos of the current round on one time axis.
+func (c *flowCard) drawBars() {
+	steps := slices.Concat(c.Steps, c.Children, c.Undos)
+	if len(steps) == 0 {
+		return
+	}
+	c.AxisStart = slices.MinFunc(steps, func(a, b ops.FlowStep) int { return a.From.Compare(b.From) }).From
+	c.AxisLength = slices.MaxFunc(steps, func(a, b ops.FlowStep) int { return a.To.Compare(b.To) }).To.Sub(c.AxisStart)
+	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(max(c.AxisLength, 1)) }
+	for _, group := range c.Groups {
+		for n, s := range group.Steps {
+			took := s.To.Sub(s.From)
+			width := max(percent(took), minBarWidth)
+			x := min(percent(s.From.Sub(c.AxisStart)), 100-width)
+			group.Steps[n].Bar = &stepBar{X: fmt.Sprintf("%.1f%%", x), Width: fmt.Sprintf("%.1f%%", width), Took: took}
+		}
+	}
 }
 
 // FailedAttempts is empty if there were none.
@@ -47,6 +81,7 @@ func flowCards(flows []ops.FlowProgress, records map[countersign.Subject]record)
 	for _, f := range flows {
 		card := flowCard{FlowProgress: f, Record: records[f.Subject], InputValue: valueOf(f.Input), StatusValue: valueOf(f.Status)}
 		card.Groups = slices.Concat(groupOf("Steps", f.Steps), groupOf("Children", f.Children), groupOf("Undos", f.Undos))
+		card.drawBars()
 		card.Ended = slices.Concat(groupOf("The previous round", f.Previous), groupOf("Children of older rounds", f.OlderChildren))
 		for _, group := range card.Ended {
 			for n := range group.Steps {

@@ -58,6 +58,7 @@ var states = map[string]state{
 	stateAbandoned:           {"Worker lost", warning},
 	"claimed":                {"Running", busy},
 	stateRunning:             {Tone: busy},
+	"open":                   {Label: "Not closed"}, // the tab of owners: see badgeOf
 	"reserved":               {Tone: busy},
 	"pending_effect":         {Tone: busy},
 	"catching_up":            {Tone: busy},
@@ -102,6 +103,8 @@ func stateOf(name string) state {
 // badgeOf returns the state that pages show for an item. It is more exact than Item.State, whose values are frozen.
 func badgeOf(item ops.Item) string {
 	switch {
+	case item.State == "open": // an owner gets no badge, which would be read as the state of the order
+		return ""
 	case item.IsAbandoned:
 		return stateAbandoned
 	case item.IsDeadlocked:

@@ -35,7 +35,7 @@ func showSearch(r *request) (response, error) {
 	}
 	listed := slices.Concat(found.Matches, found.Similar)
 	if len(found.Stories) == 1 {
-		data.Story = new(r.storyPage(found.Stories[0]))
+		data.Story = new(r.storyPage(found.Stories[0], false))
 		untold := slices.DeleteFunc(found.Matches, func(match ops.Item) bool {
 			return slices.ContainsFunc(found.Stories[0].Items, func(i ops.Item) bool { return i.Subject == match.Subject })
 		})

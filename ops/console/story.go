@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/digest"
 )
 
 const (
@@ -29,6 +31,7 @@ type storyPage struct {
 	Flows      []flowCard
 	Done       *ops.Entry // what the operator has just done
 	DoneLabel  string
+	Own        *record  // the record itself, if it has an error or a note that the verdict lacks
 	Stuck      []record // other records of the story that need somebody
 	Tree       []treeNode
 	Rows       []timelineRow
@@ -64,7 +67,16 @@ type timelineRow struct {
 	Linked      *record
 	Delay       time.Duration // since the entry before
 	Value       value         // its payload
+	Events      []eventRow    // of a commit
 	Graph       graph
+
+	HasErrorAbove bool // its error is left out, because the page has it already
+}
+
+// An eventRow is an event or the snapshot of an owner.
+type eventRow struct {
+	Detail string
+	Value  value
 }
 
 // A value is the data of the template "value". It is zero if there is none, or if the operator may not see it.
@@ -90,7 +102,7 @@ func showStory(r *request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	data := r.storyPage(story)
+	data := r.storyPage(story, true)
 	if limit == longStory {
 		data.EarlierURL = ""
 	}
@@ -108,7 +120,8 @@ func showStory(r *request) (response, error) {
 	return response{template: "story", title: data.Record.Label, section: data.Record.list().link(), data: data}, nil
 }
 
-func (r *request) storyPage(story ops.Story) storyPage {
+// storyPage returns the page of a record if hasHeading is set, and otherwise the result of a search.
+func (r *request) storyPage(story ops.Story, hasHeading bool) storyPage {
 	data := storyPage{Record: r.record(story.Items[0]), Verdict: r.verdictOf(story), Earlier: story.Earlier, Unknown: story.Unknown}
 	data.ActsURL = actsLink(ops.ActFilter{Record: string(data.Record.Subject)})
 	if story.Earlier > 0 {
@@ -123,26 +136,22 @@ func (r *request) storyPage(story ops.Story) storyPage {
 		records[item.Subject] = r.record(item)
 		causes[item.Subject] = item.Cause
 	}
-	for _, other := range r.rows(story.Items[1:]) {
-		isStuck := stateOf(other.State).Tone == bad || (other.State == "paused" && story.Verdict.State != "paused")
-		isInVerdict := other.Subject == story.Verdict.Subject || (other.State == "in_doubt" && other.Subject == causes[story.Verdict.Subject])
-		if len(data.Stuck) < maxConcerns && isStuck && !isInVerdict {
-			data.Stuck = append(data.Stuck, other)
-		}
-	}
+	problems := digest.NewProblems(story)
+	data.addCards(r, story, problems, hasHeading)
 	data.Flows = flowCards(story.Flows, records)
-	data.Rows = timeline(story.Entries, records)
+	data.Rows = timeline(story.Entries, records, problems)
 	var colours map[countersign.Subject]int
 	colours, data.GraphWidth = drawGraph(data.Rows, causes)
 	data.Tree = tree(story.Items, records, colours)
+	var times []time.Time
 	for _, e := range story.Entries {
-		if e.Planned {
-			continue
+		if !e.Planned {
+			times = append(times, e.At)
 		}
-		if data.Began.IsZero() {
-			data.Began = e.At
-		}
-		data.Took = e.At.Sub(data.Began)
+	}
+	if len(times) > 0 {
+		data.Began = slices.MinFunc(times, time.Time.Compare)
+		data.Took = slices.MaxFunc(times, time.Time.Compare).Sub(data.Began)
 	}
 	return data
 }
@@ -157,23 +166,28 @@ func callOf(story ops.Story, call countersign.Subject) string {
 }
 
 // timeline returns what has happened, and then what is planned. A plan can be overdue, and so older than the last entry.
-func timeline(entries []ops.Entry, records map[countersign.Subject]record) []timelineRow {
+func timeline(entries []ops.Entry, records map[countersign.Subject]record, problems *digest.Problems) []timelineRow {
 	known := func(s countersign.Subject) record {
 		if r, ok := records[s]; ok {
 			return r
 		}
 		return recordOf(s)
 	}
-	past := slices.DeleteFunc(slices.Clone(entries), func(e ops.Entry) bool { return e.Planned })
-	planned := slices.DeleteFunc(slices.Clone(entries), func(e ops.Entry) bool { return !e.Planned })
 	var rows []timelineRow
 	var last *ops.Entry
-	for _, e := range append(past, planned...) {
+	for _, folded := range digest.Rows(entries) {
+		e := folded.Entry
+		e.Error = problems.RowError(e)
 		if e.By == reserved.Application {
 			e.By = "the application"
 		}
 		row := timelineRow{Entry: &e, Record: known(e.Subject), IsNewRecord: last == nil || last.Subject != e.Subject}
 		row.Label, row.Explanation = describe(e, row.Record)
+		row.Label = cmp.Or(folded.EventNames(), row.Label)
+		for _, event := range folded.Events {
+			row.Events = append(row.Events, eventRow{Detail: event.Detail, Value: valueOf(event.Payload)})
+		}
+		row.HasErrorAbove = e.Error != folded.Error
 		row.Tag = e.Stage
 		if isStep(e, row.Record) {
 			row.Tag = strings.ReplaceAll(e.What, "_", " ")

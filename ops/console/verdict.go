@@ -4,15 +4,17 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/digest"
 )
 
 // A verdictCard is the data of the template "verdict".
 type verdictCard struct {
-	Text   string
-	Tone   tone
-	Icon   string
-	Record record // that decides, with the buttons that help
-	Call   string // how the other system knows a call in doubt
+	Text     string
+	Footnote string // about the limits of the search
+	Tone     tone
+	Icon     string
+	Record   record // that decides, with the buttons that help
+	Call     string // how the other system knows a call in doubt
 
 	IsOwn bool // the record is the one whose story the page shows
 }
@@ -27,7 +29,9 @@ func (r *request) verdictOf(story ops.Story) *verdictCard {
 	if at < 0 {
 		return nil
 	}
-	card := &verdictCard{Text: v.Text, Tone: neutral, Icon: "search", Record: r.rows(story.Items[at : at+1])[0], IsOwn: at == 0}
+	card := &verdictCard{Tone: neutral, Icon: "search", Record: r.rows(story.Items[at : at+1])[0], IsOwn: at == 0}
+	card.Text, card.Footnote = digest.Headline(v)
+	card.Record.Note = digest.NewProblems(story).Note(v.Subject, card.Record.Note)
 	if known, hasTone := verdictTones[v.State]; hasTone {
 		card.Tone = known
 	}

@@ -62,6 +62,11 @@ type FlowStep struct {
 	IsClosing      bool `json:"closing,omitzero"` // it is a wait that closes its signal: see flow.Signal.AwaitOnly
 
 	MoreAttempts bool `json:"more_attempts,omitzero"` // as in [Item]
+
+	// From and To are the time that a step of the current round has taken so far, counted from the end of the previous
+	// step. So they include retries and the wait for a worker. They are not in the JSON.
+	From time.Time `json:"-"`
+	To   time.Time `json:"-"`
 }
 
 // A FlowSignal is a signal that was sent to a flow.

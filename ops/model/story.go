@@ -19,7 +19,7 @@ type ShowOptions struct {
 // A Story is what the store knows about a record, and about what belongs to it.
 type Story struct {
 	Items   []Item   `json:"items"`            // how things are now: the record itself, what has caused it, and what it has caused
-	Entries []Entry  `json:"entries"`          // what has happened, in the order of time
+	Entries []Entry  `json:"entries"`          // in the order of time, but none before its cause, and the planned ones last
 	Earlier int      `json:"earlier,omitzero"` // entries before these that were left out
 	Unknown []string `json:"unknown,omitzero"` // what the store can't know, in sentences
 
@@ -56,6 +56,10 @@ type Entry struct {
 	// These are the two parts of Detail in the entry of a job's or a flow's step. They are not in the JSON.
 	StepLabel  string `json:"-"` // its name, with its round if that has ended
 	StepDetail string `json:"-"` // its state, in words
+
+	// Commit is the owner's position after the commit that has handled this message, stored this event or requested
+	// this outbox message. It is 0 for other entries, and is not in the JSON.
+	Commit uint64 `json:"-"`
 }
 
 // A Verdict says in a sentence how the records of a story are. The one in the worst state decides. A replaced job, a reminder that was

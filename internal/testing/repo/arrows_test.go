@@ -32,7 +32,7 @@ var floors = [][]string{
 	{"store", "conformance", "internal/port/inspect", "ack/rules", "internal/broker", "internal/pull"},
 	{"occurrence/rules", "internal/operating/backlog", "internal/operating/storage", "internal/facade"},
 	{"ops/model"},
-	{"ops/internal/record", "ops/internal/actionrule"},
+	{"ops/internal/record", "ops/internal/actionrule", "ops/internal/digest"},
 	{"ops/internal/list", "ops/internal/search", "ops/internal/story", "ops/internal/decision"},
 	{"ops/internal/count", "ops/internal/limits", "ops/internal/bulk", "ops/internal/erasure"},
 	{"ops", "store/internal/group", "store/internal/remote", "internal/backend/firstformat"},
@@ -120,8 +120,9 @@ var opsArrows = map[string][]string{
 
 	// These must not use a package that reads the store.
 	"model":   {"wording"},
-	"console": {"actionrule"},
-	"command": {"actionrule", "wording"},
+	"digest":  {"wording"},
+	"console": {"actionrule", "digest"},
+	"command": {"actionrule", "digest", "wording"},
 }
 
 func TestOpsHasOnlyItsArrows(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/ops/model"
 )
 
@@ -27,7 +28,7 @@ func describeCall(i *model.Item, r ack.Record, job, name string) {
 	i.HasStoppedComing = false
 	switch {
 	case IsInDoubt(r):
-		i.Note = "Nobody knows whether this call of a job has happened. Ask the other system for its idempotency key, and then decide."
+		i.Note = wording.CallInDoubt + " Ask the other system for its idempotency key, and then decide."
 		return
 	case inspect.IsFailedCall(r):
 		i.Note = "The call has had no effect. Its job decides whether it is made again."

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack/rules"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/operating/backlog"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/ops/model"
 )
 
@@ -28,7 +29,7 @@ var deliveryNotes = map[ack.State]string{
 	ack.Received:              "It is handled when the message comes again.",
 	ack.Reserved:              "It is handled when the message comes again.",
 	ack.PendingEffect:         "Its effect waits for a relay.",
-	ack.EffectIndeterminate:   "Nobody knows whether its effect has happened. Ask the other system, and then decide.",
+	ack.EffectIndeterminate:   wording.EffectInDoubt + " Ask the other system, and then decide.",
 	ack.EffectConfirmed:       "Its effect has happened. The rest, such as the CommitLocally of its contract, is done when the message comes again.",
 	ack.AcknowledgmentPending: "Its effect has happened, and everything is stored. Only the broker has not confirmed the acknowledgment, which is harmless.",
 	ack.TerminalFailure:       "It is never handled again. If the work is still needed, send a new message with another key.",
@@ -142,7 +143,7 @@ func checkDelivery(i *model.Item, r ack.Record) {
 		return
 	case state == ack.EffectIndeterminate:
 		i.Actions = nil
-		i.Note = fmt.Sprintf("Nobody knows whether its effect has happened. First resolve %s.", delivery)
+		i.Note = fmt.Sprintf("%s First resolve %s.", wording.EffectInDoubt, delivery)
 		return
 	case r.CanReopen():
 		useless = model.Retry

@@ -129,7 +129,7 @@ func noteOfWait(wait jobwait.Wait, o occurrence.Occurrence) string {
 	case jobwait.Held:
 		return "It is tried again at growing intervals, and goes on by itself once the cause in its error is gone."
 	case jobwait.InDoubt:
-		return "Nobody knows whether one of its calls has happened. It goes on when a look-up or an operator has decided that."
+		return wording.JobInDoubt + " The job goes on when a look-up or an operator has decided."
 	case jobwait.RateLimited:
 		return "It is held back by the rate limit of its job kind."
 	case jobwait.Ordered:

@@ -45,8 +45,11 @@ func (h *history) progress(limit int, ended endedRounds, withPayloads bool) mode
 			isUndone[h.nameOf(s)] = true
 		}
 	}
-	for _, s := range steps {
+	spans := lastOf(h.spans(), limit)
+	for n, s := range steps {
 		step := h.describeStep(s)
+		step.From = spans[n].from
+		step.To = spans[n].to
 		if flowstore.IsUndo(s.Name) {
 			p.Undos = append(p.Undos, step)
 			continue

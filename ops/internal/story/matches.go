@@ -208,7 +208,7 @@ func join(s *model.Story, other model.Story) {
 	keyOf := func(e model.Entry) entryKey { return entryKey{e.At.UnixMicro(), e.Subject, e.What, e.Detail} }
 	isTold := map[entryKey]bool{}
 	for _, e := range s.Entries {
-		isTold[keyOf(e)] = true
+		isTold[keyOf(e)] = !isOfOwner(e) // mergeRepeats needs each copy of those
 	}
 	s.Entries = append(s.Entries, slices.DeleteFunc(other.Entries, func(e model.Entry) bool { return isTold[keyOf(e)] })...)
 	s.Flows = append(s.Flows, slices.DeleteFunc(other.Flows, func(f model.FlowProgress) bool {

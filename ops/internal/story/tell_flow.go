@@ -64,6 +64,9 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 	t.add(h.beginningOfRound())
 	t.addSignals(h, signals)
 	t.addStepsOfFlow(h, steps)
+	if err := t.addFailures(ctx, o, i); err != nil {
+		return err
+	}
 	t.addEndOfFlow(h, i)
 	h.correctItem(&i)
 	t.noteHistory(h)
@@ -183,7 +186,7 @@ func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *
 		if record.IsInDoubt(call) {
 			t.noteMissingError(s.Call)
 			if i.Wait != string(jobwait.InDoubt) { // else its note says so
-				record.AddNote(i, "Nobody knows whether one of its calls has happened.")
+				record.AddNote(i, wording.JobInDoubt)
 			}
 			record.AddNote(i, fmt.Sprintf("Resolve %s.", subject))
 		}

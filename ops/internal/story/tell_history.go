@@ -10,8 +10,8 @@ import (
 )
 
 // tellHistory tells the latest events of an owner, or its snapshot. Without their payloads they would say nothing that its messages
-// don't, so only a story with payloads has them.
-func (t *teller) tellHistory(ctx context.Context, owner durable.Head) error {
+// don't, so only a story with payloads has them. requesters has the ids of its messages, by their last positions.
+func (t *teller) tellHistory(ctx context.Context, owner durable.Head, requesters map[uint64]string) error {
 	if !t.payloads || owner.Erased || owner.Position == 0 {
 		return nil
 	}
@@ -41,9 +41,16 @@ func (t *teller) tellHistory(ctx context.Context, owner durable.Head) error {
 	case first > 1:
 		t.unknown("The owner's events before position %d are not shown.", first)
 	}
+	var commit uint64
+	last := records[len(records)-1].Position
 	for _, r := range records {
+		// A commit ends at the position of its message. If that record is pruned, it ends where the time changes.
+		commit = max(commit, r.Position)
+		for commit < last && requesters[commit] == "" && times[commit+1].Equal(times[commit]) {
+			commit++
+		}
 		t.add(model.Entry{
-			At: times[r.Position], Subject: record.OwnerSubject(owner.Owner), Stage: stageEvent, What: what,
+			At: times[r.Position], Subject: record.OwnerSubject(owner.Owner), Stage: stageEvent, What: what, Commit: commit,
 			Detail: fmt.Sprintf("position %d, version %d", r.Position, r.Payload.SchemaVersion), Payload: r.Payload.Bytes,
 		})
 	}

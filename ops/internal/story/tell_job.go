@@ -48,9 +48,6 @@ func (t *teller) tellJob(ctx context.Context, id string) (relatives, error) {
 	if err := add(ctx, o, i, &r); err != nil {
 		return relatives{}, err
 	}
-	if err := t.addFailures(ctx, o, i); err != nil {
-		return relatives{}, err
-	}
 	if err := t.noteErasure(ctx, o); err != nil {
 		return relatives{}, err
 	}
@@ -86,6 +83,9 @@ func (t *teller) addPlainJob(ctx context.Context, o occurrence.Occurrence, i mod
 		return err
 	}
 	t.item(i)
+	if err := t.addFailures(ctx, o, i); err != nil {
+		return err
+	}
 	t.addProgress(o, i)
 	t.noteAct(i.Subject, model.Cancel, o.CancelledBy)
 	return nil

@@ -58,8 +58,9 @@ func (t *teller) addEffect(owner string, e relay.EffectStatus, requester string)
 	s := countersign.NewSubject(countersign.EffectSubject, owner, e.Effect.ID)
 	requested := model.Entry{
 		At: e.RequestedAt, Subject: s, Stage: stageEffect, What: "requested", By: requester, Link: record.OwnerSubject(owner),
-		Detail: withTrace(e.Effect.Kind, e.Trace), Payload: e.Effect.Payload.Bytes,
+		Detail: withTrace(e.Effect.Kind, e.Trace), Payload: e.Effect.Payload.Bytes, Commit: e.Effect.AcceptedAt,
 	}
+	t.factsOf(s).sender = e.Origin.Cause
 	if requester == "" && e.Origin.Cause != "" {
 		requested.By = string(e.Origin.Cause)
 		requested.Link = e.Origin.Cause
@@ -102,7 +103,10 @@ func (t *teller) tellRequester(ctx context.Context, owner string, position uint6
 }
 
 func (t *teller) addMessage(owner string, m durable.HandledMessage) {
-	t.add(model.Entry{At: m.At, Subject: record.OwnerSubject(owner), Stage: stageCommit, What: "handled", By: m.ID, Detail: fmt.Sprintf("now at position %d", m.CommittedThrough)})
+	t.add(model.Entry{
+		At: m.At, Subject: record.OwnerSubject(owner), Stage: stageCommit, What: "handled", By: m.ID,
+		Detail: fmt.Sprintf("now at position %d", m.CommittedThrough), Commit: m.CommittedThrough,
+	})
 }
 
 // pages returns how many pages of an owner's messages or effects are looked at.
@@ -222,7 +226,7 @@ func (t *teller) tellOwner(ctx context.Context, id string) error {
 		return err
 	}
 	if !reserved.IsOwner(id) {
-		if err := t.tellHistory(ctx, o.Head); err != nil {
+		if err := t.tellHistory(ctx, o.Head, requesters); err != nil {
 			return err
 		}
 	}

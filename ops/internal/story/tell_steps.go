@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/ops/model"
 )
 
@@ -34,7 +36,10 @@ func (t *teller) addSteps(ctx context.Context, o occurrence.Occurrence, i *model
 		}
 		if record.IsInDoubt(call) {
 			t.noteMissingError(s)
-			record.AddNote(i, fmt.Sprintf("Nobody knows whether its call %q has happened, and cancelling the job does not undo it. Resolve %s.", s.Name, record.DeliverySubject(s.Record)))
+			if i.Wait != string(jobwait.InDoubt) { // else its note says so
+				record.AddNote(i, wording.JobInDoubt)
+			}
+			record.AddNote(i, fmt.Sprintf("Cancelling the job does not undo its call %q. Resolve %s.", s.Name, record.DeliverySubject(s.Record)))
 		}
 	}
 	return nil

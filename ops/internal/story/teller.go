@@ -67,9 +67,10 @@ func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (mo
 	return t.story, err
 }
 
-// finish sorts and cuts the entries, and adds the verdict.
+// finish merges, orders and cuts the entries, and adds the verdict.
 func (c *collector) finish(s *model.Story, o model.ShowOptions) {
-	slices.SortStableFunc(s.Entries, func(a, b model.Entry) int { return a.At.Compare(b.At) })
+	s.Entries = mergeRepeats(s.Entries)
+	s.Entries = c.orderEntries(*s)
 	s.Earlier = max(len(s.Entries)-maxEntries(o), 0)
 	s.Entries = s.Entries[s.Earlier:]
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]

@@ -113,7 +113,7 @@ func (j judge) worst() (worst finding) {
 		worst.Text += " All else that was found is done."
 	}
 	if j.isCut {
-		worst.Text += " Not all records that belong to it were looked at."
+		worst.Text += " " + wording.SearchIsCut
 	}
 	worst.State = verdictStates[worst.urgency]
 	worst.NeedsAttention = worst.urgency >= hasWarning
@@ -484,6 +484,8 @@ func (j judge) judgeOwner(i model.Item) (urgency, string) {
 		return noSay, ""
 	case record.IsSent(i):
 		return allDone, "is done"
+	case i.State == record.StateOpen: // that word would be read as the state of the order
+		return allDone, "needs no attention: each of its outbox messages that was found is done"
 	}
 	return allDone, "is " + i.State + ", and each of its outbox messages that was found is done"
 }

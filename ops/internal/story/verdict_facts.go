@@ -31,6 +31,8 @@ type facts struct {
 	isSearched     bool // a story has looked for what it has caused
 	isFoundByCause bool // it is an outbox message, and a story has reached it from what has sent it
 
+	sender countersign.Subject // the cause of an outbox message, which need not be an item
+
 	effects       []relay.EffectStatus // of an owner: see [teller.effectsOf]
 	hasAllEffects bool
 

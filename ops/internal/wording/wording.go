@@ -34,3 +34,11 @@ func FormatTime(t time.Time) string { return t.UTC().Format(time.DateTime) + " U
 
 // UnknownTenant is the warning of an erasure that has found neither a namespace nor a record.
 const UnknownTenant = "The store has no records of this tenant. If you have expected some, check its name and its event store."
+
+// These sentences are parts of notes and verdicts. Package digest moves them, or leaves them out where they repeat.
+const (
+	CallInDoubt   = "Nobody knows whether this call of a job has happened."
+	JobInDoubt    = "Nobody knows whether one of its calls has happened."
+	EffectInDoubt = "Nobody knows whether its effect has happened."
+	SearchIsCut   = "Not all records that belong to it were looked at."
+)

@@ -156,8 +156,9 @@ func TestOperatorsListOwnersAndReadTheirEvents(t *testing.T) {
 		eventsOf := func(owner string, o ops.ShowOptions) (events []string) {
 			story, err := ops.Show(ctx, db, countersign.NewSubject(countersign.OwnerSubject, owner), o)
 			require.NoError(t, err)
-			for _, e := range story.Entries {
+			for n, e := range story.Entries {
 				if e.Stage == "event" {
+					assert.True(t, n == 0 || story.Entries[n-1].Commit == e.Commit, "an event follows the message of its commit")
 					events = append(events, fmt.Sprintf("%s: %s", e.Detail, e.Payload))
 				}
 			}
