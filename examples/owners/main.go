@@ -10,6 +10,8 @@
 //	curl localhost:8080/orders
 //	curl -H 'Idempotency-Key: 3' -X POST localhost:8080/orders/42/pay
 //	curl localhost:8080/orders/42 localhost:8080/orders/42/history localhost:8080/accounts/ann localhost:8080/sales
+//
+// If CONSOLE_PASSWORD is set, the console at http://localhost:9090/console/ shows the timeline of each order.
 package main
 
 import (
@@ -24,6 +26,7 @@ import (
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/ops/console"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store/sqlite"
 )
@@ -31,14 +34,15 @@ import (
 func main() {
 	file := flag.String("file", "owners.db", "the SQLite file")
 	address := flag.String("listen", "localhost:8080", "the address of the API")
+	adminAddress := flag.String("admin", "localhost:9090", "the address of the console, which needs CONSOLE_PASSWORD")
 	oldOrders := flag.String("import", "", "a file with the orders of the old shop, to import before the API starts")
 	flag.Parse()
-	if err := run(context.Background(), *file, *address, *oldOrders); err != nil {
+	if err := run(context.Background(), *file, *address, *adminAddress, *oldOrders); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context, file, address, oldOrders string) error {
+func run(ctx context.Context, file, address, adminAddress, oldOrders string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM) // Run then finishes what it has begun
 	defer stop()
 	db, err := sqlite.Open(ctx, file, nil)
@@ -55,9 +59,30 @@ func run(ctx context.Context, file, address, oldOrders string) error {
 			return err
 		}
 	}
+	if password := os.Getenv("CONSOLE_PASSWORD"); password == "" {
+		log.Print("set CONSOLE_PASSWORD to get the console")
+	} else {
+		admin, err := newAdmin(db, password)
+		if err != nil {
+			return err
+		}
+		service.ServeAdmin(&http.Server{Addr: adminAddress, Handler: admin})
+		log.Printf("the console is at http://%s/console/", adminAddress)
+	}
 	service.Serve(&http.Server{Addr: address, Handler: newAPI(db)})
 	log.Print("the shop listens on ", address)
 	return service.Run(ctx)
+}
+
+// newAdmin returns the routes for the shop's own team.
+func newAdmin(db *sqlite.Store, password string) (http.Handler, error) {
+	page, err := console.New(db, console.BasicAuth(password))
+	if err != nil {
+		return nil, err
+	}
+	admin := http.NewServeMux()
+	admin.Handle("/console/", page)
+	return admin, nil
 }
 
 // newService returns the background work: the relay of the outbox, the projection and retention.

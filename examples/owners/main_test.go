@@ -117,6 +117,22 @@ func TestPaidOrderIsShownRewardedAndCountedOnce(t *testing.T) {
 	s.await("/accounts/ann", `{"Points":4}`)
 }
 
+func TestConsoleShowsEachCommitOnce(t *testing.T) {
+	s := startShop(t)
+	s.post(http.StatusNoContent, "/orders/42/add", "1", `{"Item":"book","Cents":1999}`)
+	s.post(http.StatusNoContent, "/orders/42/place", "2", `{"Customer":"ann"}`)
+	s.post(http.StatusNoContent, "/orders/42/pay", "3", "")
+	admin, err := newAdmin(s.db, "secret")
+	require.NoError(t, err)
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/console/?page=search&q=order-42", nil)
+	r.SetBasicAuth("ann", "secret")
+	w := httptest.NewRecorder()
+	admin.ServeHTTP(w, r)
+	for _, title := range []string{"item-added", "placed", "paid", "Requested"} {
+		assert.Equal(t, 1, strings.Count(w.Body.String(), ">"+title+"<"), title)
+	}
+}
+
 func TestImportedOrderTakesCommands(t *testing.T) {
 	s := startShop(t)
 	for range 2 {
