@@ -22,7 +22,7 @@ import (
 
 var (
 	screenshots = flag.String("screenshots", "", "a folder for a screenshot of each page")
-	picture     = flag.String("picture", "", "a file for the README's picture")
+	picture     = flag.String("picture", "", "a file for the README's picture; timeline.png is saved in the same folder")
 )
 
 const (
@@ -52,9 +52,10 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("tenants", "", "export")
 	visit("reader", reader, "send-invoice order-1")
 	visit("stuck", ann+"?page=list")
-	for _, kind := range []string{"job", "effect", "delivery", "partition", "trigger", "schedule"} {
+	for _, kind := range []string{"job", "effect", "delivery", "partition", "trigger", "schedule", "owner"} {
 		visit("list-"+kind, ann+"?page=list&kind="+kind)
 	}
+	visit("story-owner", "", "order-")
 	visit("limits-choice", ann+"?page=limits")
 	visit("limits", ann+"?page=list&kind=trigger", "Change limits")
 	visit("erase", ann+"?page=erase&id="+url.QueryEscape(shop.OrderID(incident.InDoubt)))
@@ -154,7 +155,7 @@ func (b *tab) save(shot chromedp.Action[[]byte], file string) {
 	require.NoError(b.t, os.WriteFile(file, png, 0o644))
 }
 
-// The picture is the quickstart's console, after it has watched the traffic for a while.
+// The pictures are of the quickstart's console: the timeline of an order, and the overview after a while of traffic.
 func TestPictureOfTheReadme(t *testing.T) {
 	if *picture == "" {
 		t.Skip("it needs the flag -picture")
@@ -176,8 +177,14 @@ func TestPictureOfTheReadme(t *testing.T) {
 		require.True(t, lines.Scan())
 	}
 	b.setLook(desktop, "light")
-	b.do(chromedp.EmulateViewport(desktop, 868))
 	b.open(link)
+	for !strings.Contains(b.text(), "order-1002 is in doubt") || !evaluate[bool](b, `document.body.innerText.includes("Owners")`) {
+		time.Sleep(time.Second)
+		b.submit("q", "order-1002")
+	}
+	b.save(chromedp.FullScreenshot(100), filepath.Join(filepath.Dir(*picture), "timeline.png"))
+	b.do(chromedp.EmulateViewport(desktop, 868))
+	b.click("Overview")
 	time.Sleep(54 * time.Second) // after a minute, the charts would show two
 	b.save(chromedp.CaptureScreenshot(), *picture)
 }
