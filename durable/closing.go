@@ -25,7 +25,7 @@ type Operations interface {
 	//
 	// For all requests, the data is gone with one transaction. On MongoDB, further ones delete the rows of a large owner. If one of
 	// them fails, the error is an [*UnknownOutcomeError]: call EraseOwner again. Retention finishes the work, too.
-	// You also get that error if ctx ends between the closing and the deletion. Then only another call finishes the work.
+	// You also get that error if ctx ends between the closing and the deletion. Then only another call finishes it.
 	EraseOwner(ctx context.Context, req EndOwner) (Closing, error)
 
 	// ReadClosing says who has closed an owner. If the owner is open, the result is the zero Closing.

@@ -26,7 +26,7 @@
 //
 // [Events] and [Follow] read a sequence as a Go iterator. An [Observer] gets every event at least once, in order for each
 // event source. With [NewTxObserver], the handler's rows and the cursor commit together.
-// [NewTxPageObserver] does the same for many events at once, and [WaitCaughtUp] tells you when a read model is complete.
+// [NewTxPageObserver] does the same for many events at once, and [WaitCaughtUp] says when a read model is complete.
 //
 // # Names that you can skip
 //

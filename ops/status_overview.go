@@ -118,8 +118,8 @@ type Place struct {
 	RefusedAt time.Time   `json:"refused_at,omitzero"`
 	Refusal   ack.Refusal `json:"refusal,omitzero"`
 
-	// CatchingUp says that an observer or a projection lags, and that Progress has the percentage of its sequence that it
-	// has passed, from 0 to 99. The lag is Waiting. For a projection both numbers are estimates, because its feed has
+	// CatchingUp says that an observer or a projection lags, and that Progress has the percentage of its sequence that
+	// it has passed, from 0 to 99. The lag is Waiting. For a projection both are estimates, because its feed has
 	// gaps. If a wrapper's ListQueues hides tenants, only the observers of the remaining tenants have these fields.
 	CatchingUp bool `json:"catching_up,omitzero"`
 	Progress   int  `json:"progress,omitzero"`

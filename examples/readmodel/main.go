@@ -98,7 +98,8 @@ func (m model) key() eventlog.ObserverKey {
 	return eventlog.ObserverKey{Sequence: accounts, Name: string(m)}
 }
 
-// start creates the table, and runs the observer until stop is called. With package app, call service.Add(observer.Run).
+// start creates the table, and runs the observer until stop is called. With package app, call
+// service.Add(observer.Run) instead.
 func (m model) start(ctx context.Context, db *sqlite.Store) (stop func(), err error) {
 	_, err = db.DB().ExecContext(ctx, "CREATE TABLE IF NOT EXISTS "+string(m)+" (account TEXT PRIMARY KEY, amount INTEGER)")
 	if err != nil {

@@ -49,8 +49,8 @@ func TestPageObserverProcess(t *testing.T) {
 	require.NoError(t, observer.Run(t.Context()))
 }
 
-// A process is killed in the middle of a page, after it has committed other pages and set a partition aside. The release
-// takes over, and sets another partition aside. Then pages take over again.
+// A process is killed in the middle of a page, after it has committed other pages and set a partition aside. The
+// release takes over, and sets another partition aside. Then pages take over again.
 func TestReleaseTakesOverFromAKilledPageObserver(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()

@@ -88,8 +88,8 @@ func (h *heartbeat) signal() {
 	}
 }
 
-// close lets the heartbeat end with the last transaction, and waits a moment for that. If the store's client is about to be disconnected, it
-// ends in any case. The list then stays, and others end the transactions that are still open.
+// close lets the heartbeat end with the last transaction, and waits a moment for that. If the store's client is about
+// to be disconnected, it ends in any case. The list then stays, and others end the transactions that are still open.
 func (h *heartbeat) close(isDisconnecting bool) {
 	if h == nil {
 		return
