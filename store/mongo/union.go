@@ -78,7 +78,7 @@ func (s *Store) batchesOf(finds []*find, reads []*driver.Read, inTransaction boo
 		return reads[f.spans[0].read].LookUps.Len()
 	}
 	slices.SortStableFunc(others, func(a, b *find) int { return queriesOf(b) - queriesOf(a) })
-	for parts := append(pages, others...); len(parts) > 0; {
+	for parts := slices.Concat(pages, others); len(parts) > 0; {
 		n, lookUps := 0, 0
 		for ; n < min(len(parts), mostUnited); n++ {
 			if lookUps += len(parts[n].single) + len(parts[n].spans); n > 0 && lookUps > mostUnitedLookUps {
