@@ -122,7 +122,7 @@ var (
 	placeRow      = regexp.MustCompile(`(?s)<tr data-key.*?</tr>`)
 	placeCard     = regexp.MustCompile(`(?s)<section class="card concern.*?</section>`)
 	placeLink     = regexp.MustCompile(`<a class="name" href="\?([^"]*)"`)
-	placeCell     = regexp.MustCompile(`(?s)<td data-label="(?:Backlog|Running|Stuck)".*?</td>`)
+	placeCell     = regexp.MustCompile(`(?s)<td data-label="(?:Backlog|Lag|Running|Stuck)".*?</td>`)
 	failingPhrase = regexp.MustCompile(` (\d+) (?:[a-z]+ (?:is|are) (?:failing|tried again)|retrying)`)
 	countedTab    = regexp.MustCompile(`<a href="\?([^"]*)"[^>]*>[^<]* <span class="count \w+">(\d+)</span>`)
 )

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
 // keepLatestRefusal checks the record by which monitors find a new refusal among many old ones.
@@ -25,7 +26,10 @@ func keepLatestRefusal(l letterTest) {
 		var done sync.WaitGroup
 		for i, db := range rivals {
 			req := ack.AdmitDelivery{Key: fmt.Sprint("orders:", i), Delivery: "d", Malformed: "no amount"}
-			done.Go(func() { _, errs[i] = db.AdmitDelivery(l.Context(), req) })
+			done.Go(func() {
+				defer suite.FailOnPanic(l)
+				_, errs[i] = db.AdmitDelivery(l.Context(), req)
+			})
 		}
 		done.Wait()
 		for _, err := range errs {

@@ -68,7 +68,7 @@ func newShop(t *testing.T) recipe.Recipe {
 	}
 	return recipe.Recipe{
 		Tables:         schema,
-		PostgresTables: strings.NewReplacer("id INTEGER", "id SERIAL", "OR IGNORE ", "").Replace(schema),
+		PostgresTables: strings.NewReplacer("id INTEGER", "id SERIAL", " AUTOINCREMENT", "", "OR IGNORE ", "").Replace(schema),
 		Old:            deployMail,
 		Deploy: func(p *recipe.Process) error {
 			Checkout.Handle(p.Service.Worker, checkout(p.DB))
