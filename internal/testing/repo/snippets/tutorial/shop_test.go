@@ -1,3 +1,4 @@
+//nolint:revive // The tutorial names the parameters that the code of its readers will need.
 package tutorial
 
 import (
@@ -52,7 +53,7 @@ var Confirm = occurrence.Define[Order]("confirm", occurrence.JobOptions{})
 
 var addresses = map[string]string{"ann": "ann@example.com", "bob": "bob@example.com"}
 
-func sendConfirmation(_ context.Context, order Order, job occurrence.Claimed) error {
+func sendConfirmation(ctx context.Context, order Order, job occurrence.Claimed) error {
 	address := addresses[order.Customer]
 	if address == "" {
 		return occurrence.Never(errors.New("the customer has no mail address")) // a retry can't help
@@ -77,7 +78,7 @@ func checkout(db *sqlite.Store) func(*flow.Run, Order) (string, error) {
 		if _, err := Paid.AwaitOnly(f, "payment", 24*time.Hour); err != nil {
 			return "", err // the flow fails, so release runs
 		}
-		parcel, err := flow.Step(f, "ship", func(_ context.Context, key string) (string, error) {
+		parcel, err := flow.Step(f, "ship", func(ctx context.Context, key string) (string, error) {
 			log.Println("shipping order", order.ID) // call your carrier, with key as the idempotency key
 			return "parcel-" + order.ID, nil
 		}, flow.Irreversible)
