@@ -81,7 +81,7 @@ func (e *ObserverRunningError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *ObserverRunningError) Is(target error) bool { return target == countersign.ErrRetryable }
 
-// QuarantinedError says that an observer or a projection can't catch up, because one of its partitions is quarantined.
+// QuarantinedError says that an observer can't catch up, because one of its partitions is quarantined.
 // Fix the cause, call [Observers.RetryPartition], and wait again. The error matches [countersign.ErrRefused].
 type QuarantinedError struct {
 	Observer  ObserverKey
