@@ -14,11 +14,18 @@ GOFILES    = $$(find . -name node_modules -prune -o -name '*.go' -not -path './.
 CACHE     := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/countersign
 BIN       := $(CACHE)/bin
 
-# All targets, and the builds that tests start, use these flags, so they share the build cache.
-# With -trimpath, so do copies of the source, such as the linter's and those of releases. Nothing here needs debug information,
-# and make lint runs the checks of go vet. The tag releases marks the tests that need the history of git. No test uses Gin's
-# MessagePack codec, which is slow to compile and to lint.
-BUILDFLAGS := -trimpath -gcflags=all=-dwarf=false -vet=off -tags=releases,nomsgpack
+# All targets, and the builds that tests start, use these flags. make lint runs the checks of go vet. The tag releases
+# marks the tests that need the history of git. No test uses Gin's MessagePack codec, which is slow to compile and lint.
+BUILDFLAGS := -vet=off -tags=releases,nomsgpack
+
+# The compiler's flags are a part of the build cache's keys. Plain make test keeps Go's defaults, and so reuses what the
+# quickstart and go test have compiled. The other targets also compile copies of the source, such as the linter's and
+# those of releases, which share the cache only with -trimpath. Nothing there needs debug information.
+# With TRIM=1, as in CI, make test shares the cache of the other targets.
+TRIM := $(filter-out test,$(MAKECMDGOALS))
+ifneq ($(TRIM),)
+BUILDFLAGS += -trimpath -gcflags=all=-dwarf=false
+endif
 export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILDFLAGS)
 
 .DEFAULT_GOAL := help

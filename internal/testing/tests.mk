@@ -37,11 +37,17 @@ $(BIN)/gotestsum-$(GOTESTSUM):
 	@echo "installing gotestsum $(GOTESTSUM)"
 	@mkdir -p $(BIN) && GOBIN=$(BIN) $(GO) install -ldflags=-s gotest.tools/gotestsum@$(GOTESTSUM) && mv $(BIN)/gotestsum $@
 
-# make test doesn't even compile these folders. The backends take longest, so they start first.
-SLOW_FOLDERS    := cmd examples storetest/internal/selftest internal/testservers $(addprefix internal/testing/,suites cost tools repo/snippets)
+# make test doesn't even compile the tests of these folders. The backends take longest, so they start first.
+SLOW_FOLDERS    := cmd ops examples storetest/internal/selftest internal/operating internal/testservers \
+	$(addprefix internal/testing/,suites cost tools repo harness)
 RELEASE_FOLDERS := internal/upgrade internal/testing/release
 BACKENDS        := ./store/mongo ./store/postgres ./store/sqlite
-QUICK_PACKAGES   = $(BACKENDS) $$($(GO) list -e -find ./... | grep -v $(foreach folder,$(SLOW_FOLDERS) $(RELEASE_FOLDERS),-e '^$(LIBRARY)/$(folder)'))
+# go test would also compile the packages that have no tests, such as the helpers of other stages.
+LIST_TESTED     := $(GO) list -e -find -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./...
+QUICK_PACKAGES   = $(BACKENDS) ./store/memory \
+	$$($(LIST_TESTED) | grep -v $(foreach folder,$(SLOW_FOLDERS) $(RELEASE_FOLDERS),-e '^$(LIBRARY)/$(folder)'))
+# The cases of storetest.RunDriver are slow tests, so a stage that passes -short adds them with these arguments.
+DRIVER_CASES     = -short=false '-run=^TestDriver$$' $(BACKENDS)
 
 # Whoever names packages or tests gets them, also if they are slow.
 PACKAGES :=
@@ -79,6 +85,7 @@ ifdef PACKAGES
 else ifdef THOROUGH
 	@status=0; export COUNTERSIGN_TEST_THOROUGH=; \
 	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(BACKENDS:%=%/...) ./store/memory ./store/driver/... ./brokertest ./countersigntest ./ops/... || status=1; \
+	$(SERVERS) -tmpfs -- $(call TEST,race-drivers) $(RACE) $(DRIVER_CASES) || status=1; \
 	COUNTERSIGN_TEST_REPEATABLE= $(call TEST,race-simulation) $(RACE) '-run=^TestSimulation$$' ./internal/testing/suites/simulation/... -args -seeds=24 || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST_MODULES,race-modules,$(filter brokers/% integrations/% observe/otel,$(MODULES))) $(RACE) $(UNFIT_FOR_RACE) || status=1; \
 	$(SERVERS) -tmpfs -- $(RACE_REMOTE) ./cmd/... || status=1; \
@@ -166,7 +173,8 @@ test-newest-drivers:
 	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; export COUNTERSIGN_TEST_THOROUGH=; cp go.mod go.sum $$folder && \
 	$(GO) get -modfile $$folder/go.mod $(DRIVERS:=@latest) && $(GO) mod tidy -modfile $$folder/go.mod && \
 	$(GO) list -modfile $$folder/go.mod -m $(DRIVERS) && \
-	$(SERVERS) -tmpfs -- $(call TEST,drivers) -modfile=$$folder/go.mod -short $(BACKENDS:%=%/...)
+	$(SERVERS) -tmpfs -- $(call TEST,drivers) -modfile=$$folder/go.mod -short $(BACKENDS:%=%/...) && \
+	$(SERVERS) -tmpfs -- $(call TEST,driver-cases) -modfile=$$folder/go.mod $(DRIVER_CASES)
 
 # These tests depend on the toolchain: on private fields of the standard library, on the frames of a stack, or on package json.
 OF_TOOLCHAIN := ./store/postgres/internal/unexported ./store/memory $(addprefix ./internal/,errorgroup jobstep jsonvalue port timer)

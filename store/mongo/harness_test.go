@@ -110,6 +110,7 @@ func plant(ctx context.Context, s *mongo.Store, img durable.Image) error {
 
 // TestDriver checks what the engine needs of the database.
 func TestDriver(t *testing.T) {
+	tier.Slow(t)
 	t.Parallel()
 	uri := server(t)
 	storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {

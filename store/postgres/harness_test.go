@@ -359,6 +359,7 @@ func TestConformanceWithOutages(t *testing.T) {
 
 // TestDriver checks what the engine needs of the database, in each of pgx's modes.
 func TestDriver(t *testing.T) {
+	tier.Slow(t)
 	parallel(t)
 	server := serverDSN(t)
 	for _, mode := range modes {

@@ -166,6 +166,7 @@ func runMigrations(db *sql.DB, prefix string) error {
 
 // TestDriver checks what the engine needs of the database.
 func TestDriver(t *testing.T) {
+	tier.Slow(t)
 	storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
 		path := migratedFile(t)
 		return func(ctx context.Context) (driver.Driver, error) {
