@@ -15,7 +15,7 @@ import (
 // orderEntries returns the entries of a story in the order of time, except that none comes before its cause. Planned
 // entries come last. No entry's time is changed.
 //
-// Time alone is not enough. A request and a flow's transaction are stamped at their end, after the jobs that they have
+// Time alone is not enough. A request and a step are stamped at their end, after the jobs that they have
 // enqueued. A step in doubt is stamped before its call. A publisher has its own clock, and many times are equal. So:
 //
 //  1. Sort by time. Entries with equal times stay in the order in which they were collected.
@@ -168,23 +168,25 @@ func (g *causalGraph) linkToCause(r *recordEntries, cause countersign.Subject) {
 	}
 }
 
-// entryAtWork returns the entry of a cause that has made another record: the flow's transaction that was open at that
-// time, or else the first entry of the cause. Several steps can be stored with one commit.
+// entryAtWork returns the entry of a cause that has made another record: the step or transaction that was running at
+// that time, or else the first entry of the cause. Any of several steps with one time can have made the record, so it
+// follows the last of them.
 func (g *causalGraph) entryAtWork(cause *recordEntries, made model.Entry) int {
 	if made.Stage == stageCall { // see linkSteps
 		return cause.first
 	}
 	later := cause.steps[sort.Search(len(cause.steps), func(n int) bool { return !g.entries[cause.steps[n]].At.Before(made.At) }):]
+	atWork := cause.first
 	for _, n := range later {
 		step := g.entries[n]
 		if step.At.After(g.entries[later[0]].At) || step.At.Sub(made.At) > record.RecordedWithin {
 			break
 		}
-		if strings.TrimPrefix(step.What, "undo_") == "tx" {
-			return n
+		if kind := strings.TrimPrefix(step.What, "undo_"); kind == "tx" || kind == "step" {
+			atWork = n
 		}
 	}
-	return cause.first
+	return atWork
 }
 
 // linkSteps keeps the order of a job's steps. The entry of a step tells its outcome, so a call's attempt comes before
