@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -43,6 +44,8 @@ func (c *collector) orderEntries(s model.Story) []model.Entry {
 		case countersign.OwnerSubject:
 			g.linkCommits(r)
 			continue
+		case countersign.MessageSubject:
+			g.linkCommands(subject, r)
 		case countersign.JobSubject:
 			g.linkSteps(r, items[subject].Flow != "")
 		}
@@ -116,6 +119,16 @@ func (g *causalGraph) entriesOf(s countersign.Subject) *recordEntries {
 	return &recordEntries{first: noEntry}
 }
 
+// find returns the first of some entries that has this value of [model.Entry].What, or noEntry.
+func (g *causalGraph) find(entries []int, what string) int {
+	for _, n := range entries {
+		if g.entries[n].What == what {
+			return n
+		}
+	}
+	return noEntry
+}
+
 func (g *causalGraph) link(cause, effect int) {
 	if cause != noEntry && effect != noEntry {
 		g.causes[effect] = append(g.causes[effect], cause)
@@ -146,6 +159,25 @@ func (g *causalGraph) linkCommits(owner *recordEntries) {
 	g.chain(slices.SortedStableFunc(slices.Values(owner.own), func(a, b int) int {
 		return cmp.Compare(g.entries[a].Commit, g.entries[b].Commit)
 	}))
+}
+
+// linkCommands puts a request before the commits that are named after it. A commit stores its cause only in its outbox
+// messages, so for a commit without any, the id of its command is the only sign.
+func (g *causalGraph) linkCommands(request countersign.Subject, r *recordEntries) {
+	_, names, _ := request.Parse()
+	handler, id := names[0], names[1]
+	answer := g.find(r.own, "answered")
+	if answer == noEntry {
+		return
+	}
+	answeredAt := g.entries[answer].At
+	for n, e := range g.entries {
+		command := strings.TrimPrefix(e.By, handler+"/")
+		isNamed := e.Stage == stageCommit && strings.HasPrefix(command, id) && inspect.HasPart(command, id)
+		if isNamed && answeredAt.Sub(e.At) <= record.RecordedWithin {
+			g.link(r.first, n)
+		}
+	}
 }
 
 // linkToCause puts a record after the one that has caused it. The commit that has requested an outbox message comes
