@@ -48,6 +48,7 @@ func (c *collector) orderEntries(s model.Story) []model.Entry {
 			g.linkCommands(subject, r)
 		case countersign.JobSubject:
 			g.linkSteps(r, items[subject].Flow != "")
+			g.linkUndoing(r, g.entriesOf(items[subject].Cause))
 		}
 		g.linkWithinRecord(r)
 		g.linkToCause(r, cmp.Or(items[subject].Cause, c.factsOf(subject).sender))
@@ -241,6 +242,20 @@ func (g *causalGraph) linkSteps(job *recordEntries, isFlow bool) {
 			if isCause {
 				g.link(m, n)
 			}
+		}
+	}
+}
+
+// linkUndoing puts the beginning of a flow's undoing before the failed attempts of its undos, and after the undoing of
+// a parent that has cancelled it. That entry has no time of its own: see [history.causeOfUndoing].
+func (g *causalGraph) linkUndoing(job, parent *recordEntries) {
+	undoing := g.find(job.steps, "undoing")
+	for _, n := range job.own {
+		switch e := g.entries[n]; {
+		case e.What == "attempt_failed" && strings.HasPrefix(e.Error, "the undo of step "):
+			g.link(undoing, n)
+		case n == undoing && e.Error == "its parent is being undone":
+			g.link(g.find(parent.steps, "undoing"), n)
 		}
 	}
 }
