@@ -244,3 +244,19 @@ func TestStepLastsFromTheEndOfThePreviousOne(t *testing.T) {
 	}
 	assert.Equal(t, []string{"0s 2s", "2s 1h0m2s", "1h0m2s 1h0m4s", "1h0m4s 1h1m4s"}, spans)
 }
+
+func TestUndoLastsFromTheEndOfAChildThatUndoes(t *testing.T) {
+	giveBack := flow.Define[string, string]("give-back", flow.Options{})
+	s := newFlowShop(t, func(s *flowShop, f *flow.Run, _ string) (string, error) {
+		_ = s.charge(f)
+		child, _ := partFlow.StartChild(f, "part", "", flow.UndoChild(giveBack))
+		_, _ = child.Wait(f, "parts")
+		return "", errDeclined
+	})
+	giveBack.Handle(s.worker, func(f *flow.Run, _ string) (string, error) { return "", flow.Sleep(f, "post", time.Hour) })
+	subject := s.start("42")
+	s.FinishFlows(s.worker)
+	undos := show(t, s.db, subject).Flows[0].Undos
+	require.Len(t, undos, 2)
+	assert.Equal(t, undos[0].To, undos[1].From)
+}

@@ -36,7 +36,7 @@ func (h *history) spans() []span {
 			to = from
 		}
 		spans[n] = span{from, to}
-		if s.Child == nil {
+		if s.Child == nil || flowstore.IsUndo(s.Name) { // a flow waits for a child that undoes a step
 			from = to
 		}
 	}
