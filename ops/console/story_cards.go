@@ -13,7 +13,8 @@ func (data *storyPage) addCards(r *request, story ops.Story, problems *digest.Pr
 	own := data.Record
 	own.Note = problems.Note(own.Subject, own.Note)
 	if v := data.Verdict; v != nil {
-		if hasHeading && !v.IsOwn && problems.Of(own.Subject) == problems.Of(v.Record.Subject) {
+		sharesCard := hasHeading && !v.IsOwn && problems.Of(own.Subject) == problems.Of(v.Record.Subject)
+		if sharesCard {
 			v.Record.Note = strings.TrimSpace(v.Record.Note + " " + own.Note)
 			own.Note = ""
 			if shortError(own.Error) == v.Record.Error { // a record's own page has its whole error
@@ -21,6 +22,10 @@ func (data *storyPage) addCards(r *request, story ops.Story, problems *digest.Pr
 			}
 		}
 		v.Record.Error = problems.CardError(v.Record.Subject, v.Record.Error)
+		if sharesCard {
+			v.OwnError = problems.CardError(own.Subject, own.Error)
+			own.Error = ""
+		}
 	}
 	if hasHeading && (data.Verdict == nil || !data.Verdict.IsOwn) {
 		own.Error = problems.CardError(own.Subject, own.Error)

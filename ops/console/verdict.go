@@ -15,6 +15,7 @@ type verdictCard struct {
 	Icon     string
 	Record   record // that decides, with the buttons that help
 	Call     string // how the other system knows a call in doubt
+	OwnError string // of the page's own record, if that has the same problem in other words
 
 	IsOwn bool // the record is the one whose story the page shows
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/failurelog"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/wording"
@@ -22,11 +23,11 @@ func Headline(v model.Verdict) (headline, footnote string) {
 	return headline, footnote
 }
 
-// Problems remembers what a page has said about each problem of a story. A job and its calls have one problem. Two
-// jobs have two, even if their errors are the same.
+// Problems remembers what a page has said about each problem of a story. A job and its calls have one problem, and so
+// have a child and the parent that fails with its error. Other jobs have one each, even if their errors are the same.
 type Problems struct {
 	verdict model.Verdict
-	jobs    map[countersign.Subject]countersign.Subject // of the calls, and of the deliveries of a gate
+	jobs    map[countersign.Subject]countersign.Subject // of the calls, the deliveries of a gate, and such children
 	inCards map[countersign.Subject][]string            // the errors above the timeline
 	inRow   map[countersign.Subject]string              // the last error in the timeline
 }
@@ -43,12 +44,22 @@ func NewProblems(s model.Story) *Problems {
 		if kind == countersign.DeliverySubject && causeKind == countersign.JobSubject && !inspect.IsNewJob(i.Subject) {
 			p.jobs[i.Subject] = i.Cause
 		}
+		_, _, isChild := jobstep.ParseChildID(i.OwnID)
+		hasItsError := func(parent model.Item) bool { return parent.Subject == i.Cause && quotes(parent.Error, i.Error) }
+		if isChild && i.State == "failed" && slices.ContainsFunc(s.Items, hasItsError) {
+			p.jobs[i.Subject] = i.Cause
+		}
 	}
 	return p
 }
 
-// Of returns the record that stands for the problem of s: the job of a call, or else s itself.
-func (p *Problems) Of(s countersign.Subject) countersign.Subject { return cmp.Or(p.jobs[s], s) }
+// Of returns the record that stands for the problem of s: the topmost job that has it, or else s itself.
+func (p *Problems) Of(s countersign.Subject) countersign.Subject {
+	for range len(p.jobs) { // an application can set causes in a circle
+		s = cmp.Or(p.jobs[s], s)
+	}
+	return s
+}
 
 // Note returns the note of a record, without what the verdict says.
 func (p *Problems) Note(s countersign.Subject, note string) string {
@@ -85,5 +96,6 @@ func (p *Problems) isInCard(s countersign.Subject, text string) bool {
 
 // quotes reports whether a shown error is another one, wraps it, or is its longer form.
 func quotes(shown, other string) bool {
-	return shown == other || strings.HasSuffix(shown, ": "+other) || failurelog.Shorten(shown) == other
+	core := strings.TrimPrefix(other, "the flow has failed: ") // a parent wraps its child's error without these words
+	return strings.Contains(": "+shown+": ", ": "+core+": ") || failurelog.Shorten(shown) == other
 }
