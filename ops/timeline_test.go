@@ -79,6 +79,7 @@ func (o *randomOrder) checkOut(f *flow.Run, plan string) (_ string, err error) {
 	previous := "flow:checkout order recorded"
 	for n, kind := range strings.Fields(plan) {
 		name := fmt.Sprint(kind, n)
+		o.expect("answered", name)
 		switch kind {
 		case "tx":
 			_, err = flow.Tx(f, o.db, name, func(ctx context.Context, tx *memory.Tx) (int, error) {

@@ -193,6 +193,13 @@ func (g *causalGraph) linkToCause(r *recordEntries, cause countersign.Subject) {
 		start = g.entryAtWork(g.entriesOf(cause), first)
 	}
 	g.link(start, r.first)
+	if answer := g.find(g.entriesOf(cause).own, "answered"); answer != noEntry {
+		for _, n := range r.own { // no worker or relay sees the record before its request has committed
+			if n != r.first && g.entries[n].At.Equal(g.entries[answer].At) {
+				g.link(answer, n)
+			}
+		}
+	}
 	if kind, names, _ := first.Subject.Parse(); kind == countersign.EffectSubject {
 		for _, n := range g.commits[commitID{record.OwnerSubject(names[0]), first.Commit}] {
 			g.link(start, n)
