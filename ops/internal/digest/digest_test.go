@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/ops/internal/digest"
+	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/stretchr/testify/assert"
 )
@@ -28,4 +29,14 @@ func TestOnlyARepeatedErrorOfTheSameProblemIsLeftOut(t *testing.T) {
 		shown = append(shown, p.RowError(model.Entry{Subject: "job/a", Error: text}))
 	}
 	assert.Equal(t, []string{"timeout", "", "refused", "timeout", ""}, shown)
+}
+
+func TestDoubtThatTheVerdictLacksIsToldOnce(t *testing.T) {
+	p := digest.NewProblems(model.Story{
+		Verdict: model.Verdict{State: "in_doubt", Subject: "job/a"},
+		Items:   []model.Item{{Subject: "delivery/charge", Cause: "job/b"}},
+	})
+	assert.Equal(t, "Wait.", p.Note("job/a", wording.JobInDoubt+" Wait."))
+	assert.Contains(t, p.Note("job/b", wording.JobInDoubt+" Wait."), wording.JobInDoubt)
+	assert.Equal(t, "Ask.", p.Note("delivery/charge", wording.CallInDoubt+" Ask."))
 }

@@ -26,7 +26,7 @@ func Headline(v model.Verdict) (headline, footnote string) {
 // Problems remembers what a page has said about each problem of a story. A job and its calls have one problem, and so
 // have a child and the parent that fails with its error. Other jobs have one each, even if their errors are the same.
 type Problems struct {
-	verdict model.Verdict
+	doubts  map[countersign.Subject]bool                // that the page has told
 	jobs    map[countersign.Subject]countersign.Subject // of the calls, the deliveries of a gate, and such children
 	inCards map[countersign.Subject][]string            // the errors above the timeline
 	inRow   map[countersign.Subject]string              // the last error in the timeline
@@ -35,7 +35,7 @@ type Problems struct {
 // NewProblems returns the problems of a page that shows the story's verdict, and no error yet.
 func NewProblems(s model.Story) *Problems {
 	p := &Problems{
-		verdict: s.Verdict, jobs: map[countersign.Subject]countersign.Subject{},
+		doubts: map[countersign.Subject]bool{}, jobs: map[countersign.Subject]countersign.Subject{},
 		inCards: map[countersign.Subject][]string{}, inRow: map[countersign.Subject]string{},
 	}
 	for _, i := range s.Items {
@@ -50,6 +50,7 @@ func NewProblems(s model.Story) *Problems {
 			p.jobs[i.Subject] = i.Cause
 		}
 	}
+	p.doubts[p.Of(s.Verdict.Subject)] = s.Verdict.State == string(jobwait.InDoubt)
 	return p
 }
 
@@ -61,14 +62,16 @@ func (p *Problems) Of(s countersign.Subject) countersign.Subject {
 	return s
 }
 
-// Note returns the note of a record, without what the verdict says.
+// Note returns the note of a record, without a doubt that the verdict or an earlier note has told.
 func (p *Problems) Note(s countersign.Subject, note string) string {
-	if p.verdict.State != string(jobwait.InDoubt) || p.Of(s) != p.Of(p.verdict.Subject) {
-		return note
-	}
+	rest := note
 	for _, doubt := range []string{wording.CallInDoubt, wording.JobInDoubt, wording.EffectInDoubt} {
-		note = strings.ReplaceAll(note, doubt+" ", "")
+		rest = strings.ReplaceAll(rest, doubt+" ", "")
 	}
+	if p.doubts[p.Of(s)] {
+		return rest
+	}
+	p.doubts[p.Of(s)] = rest != note
 	return note
 }
 
