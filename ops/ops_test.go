@@ -18,6 +18,7 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
@@ -26,7 +27,7 @@ import (
 
 var payload = durable.Payload{SchemaVersion: 1, CodecVersion: 1}
 
-func show(t *testing.T, db *memory.Store, subject countersign.Subject) ops.Story {
+func show(t *testing.T, db store.Backend, subject countersign.Subject) ops.Story {
 	t.Helper()
 	s, err := ops.Show(t.Context(), db, subject, ops.ShowOptions{})
 	require.NoError(t, err)
