@@ -64,6 +64,10 @@ linters:
       - path: example.*_test\.go
         linters: [gocritic]
         text: exitAfterDefer
+      # This file must equal the tutorial, which names the parameters that the code of its readers will need.
+      - path: snippets/tutorial/shop_test\.go
+        linters: [revive]
+        text: unused-parameter
       # It returns the error that it has checked, for those who look closer.
       - path: _test\.go
         linters: [errcheck]

@@ -1,4 +1,3 @@
-//nolint:revive // The tutorial names the parameters that the code of its readers will need.
 package tutorial
 
 import (
