@@ -42,11 +42,14 @@ const Sixth Commit = "5553ce6614e1e7af5eae3a1546112d6bad5fdd16"
 // Seventh is release 0.7, which has the seventh stored format.
 const Seventh Commit = "402231e667c6f59392dd3df2e20f3c1fdea07bb3"
 
+// Eighth is release 0.8, which has the eighth stored format.
+const Eighth Commit = "f4bb3b178eeba1e02d5f39517a5da5c5bdbb7bd7"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Seventh
+const Newest = Eighth
 
 // Stable returns the releases whose programs must keep working, the newest first.
-func Stable() []Commit { return []Commit{Seventh, Sixth, Fifth, Fourth, Third, Second} }
+func Stable() []Commit { return []Commit{Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second} }
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
 // Give it to all builds of a release or to none, so that they share their packages.
