@@ -7,7 +7,8 @@
 // If the first one fails, it stays in the process and is tried again there. That would keep the broker from ever applying a limit that
 // the source can't read. With such a limit it is given back after its delay, and leaves a gap in the line that its next delivery fills.
 // A delivery that the broker has taken back, or that could not be rejected, leaves a gap too. If nothing fills a gap in time, the
-// message has become a dead letter, or another consumer has it, and the line goes on.
+// message has become a dead letter, another consumer has it, or the broker is away, and the line goes on. A lost
+// connection leaves many gaps, which end together: see [Lines.EndOverdueGaps].
 //
 // The first one may fail only because an earlier message is missing, which a crashed consumer had. So while it rests between two tries,
 // messages that were published before it go ahead.
@@ -43,6 +44,8 @@ type Turn struct {
 	isFirst  chan struct{} // closed when all turns before it have ended
 	isFilled chan struct{} // nil unless the turn is a gap; closed when another turn has taken its position
 
+	overdueAt time.Time // of a gap: when its message should have come again, unless it waits for an earlier one
+
 	publishedAt time.Time
 	canGoAhead  bool
 	isResting   bool // between two tries; only then can isFirst be replaced
@@ -55,10 +58,11 @@ type Turn struct {
 // First returns a channel that is closed when all turns before this one have ended. After [Lines.Rest], it can be another one.
 func (t *Turn) First() <-chan struct{} { return t.isFirst }
 
-// Filled returns a channel that is closed when another turn has taken the position of a gap. It is nil unless the turn is a gap.
+// Filled returns a channel that is closed when another turn has taken the position of a gap, or when
+// [Lines.EndOverdueGaps] has removed the gap. It is nil unless the turn is a gap.
 func (t *Turn) Filled() <-chan struct{} { return t.isFilled }
 
-// IsFilled reports whether the turn was a gap, and another one has taken its position.
+// IsFilled reports whether the channel of [Turn.Filled] is closed.
 func (t *Turn) IsFilled() bool {
 	select {
 	case <-t.isFilled:
@@ -205,12 +209,13 @@ func (l *line) fill(at int, t *Turn) {
 }
 
 // LeaveGap makes a turn a gap. The next delivery of its message may have come already, and then moves up.
-func (ls *Lines) LeaveGap(t *Turn) {
+func (ls *Lines) LeaveGap(t *Turn, overdueAt time.Time) {
 	ls.mu.Lock()
 	defer ls.unlock()
 	delete(ls.scarce, t)
 	l := ls.byKey[t.orderKey]
 	t.isFilled = make(chan struct{})
+	t.overdueAt = overdueAt
 	l.gaps++
 	at := slices.Index(l.turns, t)
 	for i := at + 1; i < len(l.turns); i++ {
@@ -219,6 +224,46 @@ func (ls *Lines) LeaveGap(t *Turn) {
 			l.fill(at, later)
 			return
 		}
+	}
+}
+
+// EndOverdueGaps is called for the first turn of a line, if that is a gap whose message has not come in time. It
+// removes that gap, and two kinds of later ones:
+//
+//   - Gaps that are overdue too. Otherwise the line would wait anew for each message that another consumer has taken.
+//   - Gaps right behind one that ends. If the broker was only away, it delivers all their messages again, in order. A
+//     message whose gap has stayed would then overtake those whose gaps have ended.
+func (ls *Lines) EndOverdueGaps(first *Turn, now time.Time) {
+	ls.mu.Lock()
+	defer ls.unlock()
+	if first.IsFilled() { // its message has come at the last moment
+		return
+	}
+	l := ls.byKey[first.orderKey]
+	var kept []*Turn
+	hasPreviousEnded := false
+	for _, t := range l.turns {
+		isGap := t.isFilled != nil
+		ends := isGap && (t == first || hasPreviousEnded || !now.Before(t.overdueAt))
+		if ends {
+			close(t.isFilled)
+			l.gaps--
+		} else {
+			kept = append(kept, t)
+		}
+		hasPreviousEnded = ends
+	}
+	l.turns = kept
+	ls.startNext(first.orderKey)
+}
+
+// startNext lets a line go on after its first turn has ended.
+func (ls *Lines) startNext(orderKey string) {
+	switch l := ls.byKey[orderKey]; {
+	case len(l.turns) > 0:
+		close(l.turns[0].isFirst)
+	case !l.isClosed:
+		delete(ls.byKey, orderKey)
 	}
 }
 
@@ -236,11 +281,8 @@ func (ls *Lines) Leave(t *Turn) {
 	}
 	at := slices.Index(l.turns, t)
 	l.turns = slices.Delete(l.turns, at, at+1)
-	switch {
-	case len(l.turns) == 0 && !l.isClosed:
-		delete(ls.byKey, t.orderKey)
-	case len(l.turns) > 0 && at == 0:
-		close(l.turns[0].isFirst)
+	if at == 0 {
+		ls.startNext(t.orderKey)
 	}
 }
 

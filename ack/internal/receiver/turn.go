@@ -80,6 +80,9 @@ func (l *loop) awaitFirst(ctx context.Context, h *Held) bool {
 // leastPatience is how long a line waits at least for a message that is overdue.
 const leastPatience = 10 * time.Second
 
+// patience returns how long a line waits for the message of a delivery after that is due again.
+func (h *Held) patience() time.Duration { return max(h.ackWait, leastPatience) }
+
 // endTurn lets the line of a delivery go on, after its message has left the broker or has had the time to come again.
 func (l *loop) endTurn(h *Held) {
 	h.freePlace()
@@ -90,7 +93,7 @@ func (l *loop) endTurn(h *Held) {
 	}
 	due := time.Now().Add(h.delay)
 	if l.receiving.Err() == nil {
-		l.lines.LeaveGap(h.turn)
+		l.lines.LeaveGap(h.turn, due.Add(h.patience()))
 		if l.awaitRedelivery(h) {
 			return
 		}
@@ -126,6 +129,9 @@ func (l *loop) awaitRedelivery(h *Held) bool {
 		}
 		return false
 	}
-	isOverdue := sleep(h.delay) && await(h.turn.First()) && awaitHandler() && sleep(max(h.ackWait, leastPatience))
-	return isOverdue || h.turn.IsFilled()
+	isOverdue := sleep(h.delay) && await(h.turn.First()) && awaitHandler() && sleep(h.patience())
+	if isOverdue {
+		l.lines.EndOverdueGaps(h.turn, time.Now())
+	}
+	return h.turn.IsFilled()
 }
