@@ -181,7 +181,7 @@ func (t *task) answerLocal(err error, reason string) bool {
 	switch {
 	case t.mayHaveCommitted.Load(): // the record will tell, whatever the handler has made of the error
 		t.excuse()
-		return t.giveBack(reason, t.c.pause(1))
+		return t.giveBack(reason, t.outagePause(1))
 	case runner.IsNever(err):
 		return t.recordWithRetry(Step{Event: GiveUp, Value: reason}) == nil
 	case database && stale: // another worker has the message, or the handler has committed before
@@ -193,7 +193,7 @@ func (t *task) answerLocal(err error, reason string) bool {
 		return true
 	case database && !errors.Is(err, countersign.ErrRefused) && t.ctx.Err() == nil, t.stopped.Err() != nil: // the handler is not to blame
 		t.excuse()
-		return t.giveBack(reason, t.c.pause(1), interrupted...)
+		return t.giveBack(reason, t.outagePause(1), interrupted...)
 	}
 	return t.recordWithRetry(failed...) == nil
 }

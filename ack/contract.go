@@ -33,7 +33,7 @@ type Message struct {
 	Key           string // identifies what the sender asks for. It is the same if the sender sends the message again
 	Payload       []byte
 	SchemaVersion uint32
-	ReceiveCount  int       // 1 for the first delivery; 0 if the broker doesn't count, and then delays don't grow
+	ReceiveCount  int       // 1 for the first delivery; 0 if the broker doesn't count
 	PublishedAt   time.Time // zero if the broker doesn't say; then Gate.Run returns an error, unless Retention.Evidence is 0
 	Deadline      time.Time // when the broker gives the message to somebody else; zero if it doesn't say
 
@@ -135,7 +135,8 @@ type LeasePolicy struct {
 	Cap    time.Duration // the longest time for one delivery, with all extensions
 }
 
-// A RetryPolicy says when a message is handled again.
+// A RetryPolicy says when a message is handled again. After an outage of the database, the delay is at most ten
+// seconds, unless the message is a job of [Jobs].
 type RetryPolicy struct {
 	AttemptLimit int           // how many attempts a message has before it is given up
 	First        time.Duration // the delay after the first failure; 0 is FirstRetry

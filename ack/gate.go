@@ -140,7 +140,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	admitted, err := repeat.WhileUnknown(ctx, repeats, func() (Admitted, error) { return g.ledger.AdmitDelivery(ctx, req) })
 	if err != nil { // giving it back is safe: the handler was not called, or its effect and the evidence commit together
 		t.log.WarnContext(ctx, "ack: a message was not admitted", "error", err)
-		t.nack(receiver.ReasonOutage, g.c.pause(m.ReceiveCount))
+		t.nackForOutage()
 		return
 	}
 	t.record = admitted.Record
@@ -346,6 +346,14 @@ func (t *task) excuse() {
 	if h := heldOf(t.delivery); h != nil {
 		h.Excuse()
 	}
+}
+
+// nackForOutage gives back a message because the database could not be reached.
+func (t *task) nackForOutage() { t.nack(receiver.ReasonOutage, t.outagePause(t.message.ReceiveCount)) }
+
+// outagePause is like [Contract.pause] for tries that the database has ended.
+func (t *task) outagePause(tries int) time.Duration {
+	return capOutageDelay(t.delivery, t.c.pause(tries))
 }
 
 func (t *task) nack(reason string, delay time.Duration) {

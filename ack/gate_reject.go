@@ -76,7 +76,7 @@ func (t *task) reject(reason string, isKept bool) bool {
 			t.postpone(reason, LongestRetry)
 			return false
 		case err != nil:
-			t.nack(receiver.ReasonOutage, t.c.pause(t.message.ReceiveCount))
+			t.nackForOutage()
 			return false
 		}
 	}

@@ -42,7 +42,7 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (Finding, error) {
 func (t *task) reconcile() bool {
 	if t.record.State == Reserved && t.record.isHarmless() {
 		const reason = "the reservation had ended before the ledger answered"
-		return t.giveBack(reason, t.c.pause(1), Step{Event: Interrupted, Value: reason})
+		return t.giveBack(reason, t.outagePause(1), Step{Event: Interrupted, Value: reason})
 	}
 	if t.record.State != EffectIndeterminate {
 		return t.recordWithRetry(Step{Event: ResponseLost}) == nil

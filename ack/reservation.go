@@ -87,7 +87,12 @@ func (t *task) newRequest(steps ...Step) RecordEvidence {
 
 // recordWithRetry records steps, also after the context has ended. It tries for about as long as the reservation can last.
 func (t *task) recordWithRetry(steps ...Step) error {
-	record, err := t.retrySteps(t.ctx, min(t.c.lease(), DefaultLease), steps)
+	round := min(t.c.lease(), DefaultLease)
+	record, err := t.retrySteps(t.ctx, round, steps)
+	// If the task gave up during a long reservation, the next delivery would have to wait for the end of that.
+	for err != nil && !runner.IsFinal(err) && t.ctx.Err() == nil && t.c.lease() > round {
+		record, err = t.retrySteps(t.ctx, round, steps)
+	}
 	if err != nil {
 		// Without the ledger nobody knows what is safe: the message is neither acknowledged nor given back.
 		t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its evidence was not recorded", "step", steps[0].Event, "error", err)

@@ -77,7 +77,8 @@ func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Co
 		}
 		m := d.Message()
 		g.o.Logger.WarnContext(ctx, "ack: a message was not admitted", "subject", c.subjectOf(m), "error", err)
-		c.options.Tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, receiver.ReasonOutage, g.c.pause(m.ReceiveCount)) })
+		delay := capOutageDelay(d, g.c.pause(m.ReceiveCount))
+		c.options.Tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, receiver.ReasonOutage, delay) })
 	}
 	return c.run(ctx, s)
 }

@@ -4,8 +4,10 @@ package ack
 // It sets [Message].LastDelivery if it can tell.
 //
 // A broker also counts the deliveries that fail because the database is away. So a [Gate] and [Once] hold those: they extend
-// them and try again. If the limit is known, they give a delivery back after [Options].MaxExtension. They receive no more messages
-// while all places are taken by such deliveries. When they stop, they handle what the source has fetched instead of giving it back.
+// them and try again. If the limit is known, they give a delivery back after [Options].MaxExtension. The next
+// delivery follows within ten seconds, and the rest of the usual delay is added to the time for which they hold it.
+// They receive no more messages while all places are taken by such deliveries. When they stop, they handle what the
+// source has fetched instead of giving it back.
 //
 // Giving a last delivery back would lose the message. So they hold it without a limit, and
 // handle it again after the usual delay, with a higher ReceiveCount. If they stop first, they list it as

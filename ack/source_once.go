@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/letters"
@@ -25,12 +26,13 @@ import (
 //   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
 //     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
 //     its body.
-//   - After any other error the message comes again, and later each time if the broker counts deliveries. Operators see it as
+//   - After any other error the message comes again, after a delay that doubles with each failure. Operators see it as
 //     failing until it succeeds. That includes a transaction that can't commit, because the handler has ended it or has violated a
 //     deferred constraint. It also includes a transaction that is lost in two runs in a row while the database answers.
 //   - A failing message is stored as [Exhausted], and becomes a dead letter, at [Options].AttemptLimit, at the limit of a
 //     [LimitedSource], or shortly before its ExpiresAt.
-//   - If the database fails, a delivery of a LimitedSource is held, so that the outage uses up no deliveries.
+//   - If the database fails, the message is tried again within ten seconds, unless it is a job of [Jobs]. A delivery
+//     of a LimitedSource is held meanwhile, so that the outage uses up no deliveries.
 //   - A dead letter that an operator has marked for replay is handled again, if s is a [ReplaySource]. Such letters are handled one at
 //     a time, within the Concurrency, and in no order.
 //
@@ -129,14 +131,15 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 
 	text := Contract{}.redact(failure)
 	why, reason := refusalOf(failure)
-	backoff := d.message.ReceiveCount
+	attempts := 0
 	isAtLimit := false
 	isOwnFailure := tried.isOwnFailure()
 	switch {
 	case isOwnFailure:
 		d.errorText = c.options.errorTextOf(failure, Contract{})
 		noteJobErrorText(d, d.errorText)
-		attempts, err := c.countFailure(ctx, d, text)
+		var err error
+		attempts, err = c.countFailure(ctx, d, text)
 		if err != nil { // the handler has probably met the same outage
 			isOwnFailure = false
 			text += "; " + err.Error()
@@ -146,9 +149,6 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 			isAtLimit = c.isAtLimit(attempts)
 		} else {
 			c.storeProvisionalLetter(ctx, d, text)
-		}
-		if d.message.LastDelivery {
-			backoff = attempts
 		}
 	case !handlerFailed && why == "": // it comes from the database, and has no text of the handler
 		text = failure.Error()
@@ -167,14 +167,16 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		c.logger(m).WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", err)
 		isOwnFailure = false
 	}
-	reason = receiver.ReasonOutage
+	var delay time.Duration
 	if isOwnFailure {
 		reason = "it could not be handled"
+		delay = d.failureDelay(attempts)
 		noteJobFailure(d, text)
+	} else {
+		reason = receiver.ReasonOutage
+		delay = capOutageDelay(d, retryDelay(d.message.ReceiveCount))
 	}
-	told := receiver.CallBroker(ctx, func(ctx context.Context) error {
-		return d.Nack(ctx, reason, repeat.Delay(max(backoff, 1), FirstRetry, LongestRetry))
-	})
+	told := receiver.CallBroker(ctx, func(ctx context.Context) error { return d.Nack(ctx, reason, delay) })
 	outcome := "held"
 	if d.IsAnswered() {
 		outcome = "given back"

@@ -14,6 +14,10 @@ const (
 	ReasonStop   = "the consumer has stopped"
 )
 
+// MaxOutageDelay is the longest delay with which a delivery goes back because the database could not be reached. So a
+// consumer resumes that soon after an outage of any length.
+const MaxOutageDelay = 10 * time.Second
+
 const (
 	shortestAckWait = 30 * time.Millisecond // keeps a near deadline from causing a busy loop
 	guessedAckWait  = 3 * time.Second       // if the deadline has passed, perhaps only by another clock
@@ -68,6 +72,7 @@ type Held struct {
 	isBlameless bool          // the try has ended for an outage, or for another reason that is not the message's
 	reason      string        // of its Nack; empty if it has no answer
 	delay       time.Duration // that it has asked for
+	extraHold   time.Duration // see [Held.HoldLonger]
 }
 
 const noTry = -1
@@ -135,6 +140,10 @@ func (h *Held) NoteOutage() {
 	h.isBlameless = true
 }
 
+// HoldLonger adds to the time after which this try gives the delivery back to a broker with a limit. A consumer that
+// shortens a delay passes the difference, so that the shorter delay doesn't use up the message's deliveries sooner.
+func (h *Held) HoldLonger(extra time.Duration) { h.extraHold = extra }
+
 // stays reports whether the latest try is repeated in this process.
 func (h *Held) stays() bool {
 	switch {
@@ -151,7 +160,7 @@ func (h *Held) stays() bool {
 	// without deadlines may have to wait for one answer before it gets the next delivery, so a gap in a line might never be filled.
 	savesDelivery := h.isBlameless && h.limit > 0
 	keepsOrder := h.turn != nil && !h.hasDeadline
-	return (savesDelivery || keepsOrder) && time.Since(h.received) < h.holdFor
+	return (savesDelivery || keepsOrder) && time.Since(h.received)-h.extraHold < h.holdFor
 }
 
 // restsHere reports whether a delivery that goes back waits for its delay in this process. At the broker, the delay would outlast a

@@ -81,6 +81,7 @@ func (l *loop) tryHeld(ctx context.Context, h *Held) {
 	h.outage = false
 	h.isBlameless = false
 	h.reason = ""
+	h.extraHold = 0
 	h.delay = h.ackWait // a try without any answer is repeated when the broker would have repeated it
 	h.tryBegan.Store(int64(time.Since(h.received)))
 	l.try(func() { h.handler.Try(ctx) })
@@ -116,11 +117,15 @@ func (l *loop) pause(h *Held) error {
 
 // letGo ends a delivery for which the broker has no answer yet, and that it will repeat. If the try had no answer either, that is
 // left to the broker's timeout. A broker without deadlines would wait for ever, so it is asked to behave as if it had one.
+// After an outage, the message doesn't wait for that timeout.
 func (l *loop) letGo(ctx context.Context, h *Held) {
-	if h.reason == "" && h.hasDeadline {
+	delay := h.delay
+	switch {
+	case h.reason == "" && h.outage:
+		delay = min(delay, MaxOutageDelay)
+	case h.reason == "" && h.hasDeadline:
 		return
 	}
-	delay := h.delay
 	if (h.turn != nil && h.reason != "") || h.MayNotComeAgain(delay) { // a delay would let later messages overtake it, or would lose it
 		delay = 0
 	}

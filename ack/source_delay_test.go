@@ -1,0 +1,155 @@
+package ack_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// resumesWithin is how soon a consumer must go on after its database is back.
+const resumesWithin = 15 * time.Second
+
+// An editedSource changes the messages of a broker, to behave like a broker of another kind.
+type editedSource struct {
+	*leasingBroker
+	edit func(m *ack.Message)
+}
+
+func (s editedSource) Receive(ctx context.Context) (ack.Delivery, error) {
+	d, err := s.leasingBroker.Receive(ctx)
+	if err == nil {
+		s.edit(&d.(*leasedDelivery).message)
+	}
+	return d, err
+}
+
+func TestConsumerResumesSoonAfterAnOutage(t *testing.T) {
+	for name, test := range map[string]struct {
+		limit    int
+		orderKey string
+	}{
+		"no limit":          {},
+		"no limit, ordered": {orderKey: "customer"},
+		"known limit":       {limit: 1000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, outage := range []time.Duration{32 * time.Second, 9 * time.Minute, 31 * time.Minute} {
+				onBothConsumers(t, func(t *testing.T, run consumer) {
+					b := newLeasingBroker(&leasingBroker{limit: test.limit})
+					b.send(test.orderKey, "a", "b")
+					db := newOutage()
+					s := &script{}
+					s.start(t, run, b, db, ack.Options{MaxExtension: time.Second})
+					time.Sleep(outage)
+					db.down.Store(false)
+					time.Sleep(resumesWithin)
+					assert.Len(t, s.succeeded(), 2, "after %v", outage)
+				})
+			}
+		})
+	}
+}
+
+func TestConsumerThatAloneIsCutOffLeavesItsMessagesToOthers(t *testing.T) {
+	for _, limit := range []int{0, 5} {
+		onBothConsumers(t, func(t *testing.T, run consumer) {
+			b := newLeasingBroker(&leasingBroker{limit: limit})
+			b.send("", "a")
+			(&script{}).start(t, run, b, newOutage(), ack.Options{})
+			time.Sleep(ack.DefaultMaxExtension + time.Minute)
+			assert.Greater(t, b.deliveries("a"), 1)
+		})
+	}
+}
+
+func TestShortDelayOfAnOutageUsesUpNoMoreDeliveries(t *testing.T) {
+	onBothConsumers(t, func(t *testing.T, run consumer) {
+		b := newLeasingBroker(&leasingBroker{limit: 100})
+		b.send("", "a")
+		(&script{}).start(t, run, b, newOutage(), ack.Options{MaxExtension: 10 * time.Minute})
+		time.Sleep(10 * time.Hour)
+		// Each delivery lasts ten minutes and its usual delay: 117 minutes for the first ten, and then 20 minutes each.
+		assert.InDelta(t, 35, b.deliveries("a"), 1)
+	})
+}
+
+func TestOutageNeitherCountsAsAttemptsNorLengthensTheirDelays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		db := newOutage()
+		s := &script{failures: map[string]int{"a": 2}}
+		s.start(t, runOnce, b, db, ack.Options{AttemptLimit: 3})
+		time.Sleep(time.Hour)
+		db.down.Store(false)
+		time.Sleep(resumesWithin)
+		assert.Equal(t, []string{"a"}, s.succeeded())
+	})
+}
+
+func TestGateResumesSoonAfterAnOutageThatBeginsInAnAttempt(t *testing.T) {
+	for _, lease := range []time.Duration{ack.DefaultLease, 10 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newLeasingBroker(&leasingBroker{retention: day}) // so the gate extends the delivery
+			b.send("", "a")
+			db := newStore()
+			contract := payments()
+			contract.Lease.Length = lease
+			ledger := failingLedger{db, sync.OnceFunc(func() { db.down.Store(true) })}
+			g, err := ack.NewGate(ledger, contract, ack.Options{Logger: quiet})
+			require.NoError(t, err)
+			startConsumer(t, func(ctx context.Context) error {
+				return g.Run(ctx, b, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+					return ack.Evidence{ID: "charge"}, nil
+				})
+			})
+			time.Sleep(31 * time.Second)
+			db.down.Store(false)
+			time.Sleep(resumesWithin)
+			record, err := db.GetEvidence(t.Context(), "shop/payments:a")
+			require.NoError(t, err)
+			assert.Equal(t, ack.Acknowledged, record.State, "with a lease of %v", lease)
+		})
+	}
+}
+
+func TestDelayGrowsWithTheStoredAttempts(t *testing.T) {
+	const (
+		doubling = (1<<10-1)*time.Second + 9*ack.LongestRetry
+		blocking = (1+2+4+8)*time.Second + 15*10*time.Second
+	)
+	uncounted := func(m *ack.Message) { m.ReceiveCount = 0 }
+	waiting := func(m *ack.Message) {
+		m.ReceiveCount = 0
+		m.Deadline = time.Time{}
+	}
+	for name, test := range map[string]struct {
+		edit     func(m *ack.Message)
+		orderKey string
+		lasts    time.Duration // from the first of 20 attempts to the last
+	}{
+		"counted":                        {func(*ack.Message) {}, "", doubling},
+		"uncounted":                      {uncounted, "", doubling},
+		"subscriber that waits":          {waiting, "", blocking},
+		"subscriber that waits, ordered": {waiting, "customer", doubling},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				b := newLeasingBroker(&leasingBroker{})
+				b.send(test.orderKey, "a")
+				s := &script{failures: map[string]int{"a": always}}
+				s.start(t, runOnce, editedSource{b, test.edit}, newStore(), ack.Options{AttemptLimit: 20})
+				time.Sleep(test.lasts - time.Second)
+				assert.Equal(t, 19, s.triesOf("a"))
+				time.Sleep(2 * time.Second)
+				assert.Equal(t, []string{"a rejected"}, b.departures())
+			})
+		})
+	}
+}
