@@ -51,7 +51,7 @@ type SourceOptions struct {
 //     subscription, or its topic is deleted, the Subject is the id of the subscription.
 //   - With EnableMessageOrdering, the messages of an ordering key are handled one after another, and one that fails holds up its key.
 //   - A message that is given back comes again after the delay, which is at most ten minutes. Pub/Sub counts deliveries only
-//     with a DeadLetterPolicy. Without one, the delay doesn't grow: give the subscription a RetryPolicy.
+//     with a DeadLetterPolicy. The delay grows without one too, because the store counts the attempts.
 //   - A rejected message is published to the dead-letter topic, and acknowledged only after that. The copy gets [HeaderID]
 //     and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-" before their name.
 //   - With a DeadLetterPolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no attempts. If the subscription
