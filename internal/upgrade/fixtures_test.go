@@ -295,6 +295,9 @@ func contentOf(t *testing.T, version, name string) (written recordedContent) {
 	if version == folderOf1c69713 {
 		written.addOverdueTimer()
 	}
+	if version == release.Eighth.Short() {
+		written.addLatestRefusals()
+	}
 	return written
 }
 
@@ -361,6 +364,14 @@ func (c recordedContent) addOverdueTimer() {
 	const name = "backlog of effects"
 	timer := map[string]any{"Kind": "mail", "Owners": 1.0, "Since": "2026-12-22T12:00:00Z"}
 	c.Content[name] = append(c.Content[name].([]any), timer)
+}
+
+// addLatestRefusals adds what release 0.8 has stored, and left out of its recorded content.
+func (c recordedContent) addLatestRefusals() {
+	c.Content[latestRefusals] = []any{
+		map[string]any{"consumer": "payment", "refusal": "malformed", "at": "2026-12-22T12:00:00Z"},
+		map[string]any{"consumer": "payment", "refusal": "conflict", "at": "2026-12-22T12:00:00Z"},
+	}
 }
 
 // missing returns what was written and is not read. Later versions can have more fields.

@@ -12,6 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
+// latestRefusals names a part of a store's [content].
+const latestRefusals = "latest refusals"
+
 func lettersOf(db processes.Database) deadletter.Store {
 	return port.Of(db).Letters()
 }
@@ -31,7 +34,7 @@ func (f *filling) letters() {
 	require.NoError(f, err)
 }
 
-// readLetters adds the dead letters and the failing messages to what [read] returns.
+// readLetters adds the dead letters, the failing messages and the latest refusals to what [read] returns.
 func readLetters(t *testing.T, db processes.Database, all content) {
 	letters := lettersOf(db)
 	heads, _, err := letters.ListLetters(t.Context(), deadletter.Page{Limit: 100})
@@ -42,5 +45,7 @@ func readLetters(t *testing.T, db processes.Database, all content) {
 		require.NoError(t, err)
 	}
 	all["failing messages"], _, err = letters.ListFailures(t.Context(), deadletter.Page{Limit: 100})
+	require.NoError(t, err)
+	all[latestRefusals], _, err = letters.ListLatestRefusals(t.Context(), deadletter.Page{Limit: 100})
 	require.NoError(t, err)
 }
