@@ -15,6 +15,10 @@ import (
 // AddToLedger makes a [Process] call [Worker.AddToLedger] with an owner and a message id.
 const AddToLedger Verb = "add-to-ledger"
 
+// ImportLedger imports a stream into the owner that the first id names. Each further id is the author of an event.
+// It returns the authors of the owner's history.
+const ImportLedger Verb = "import-ledger"
+
 // Meta is the metadata of an event.
 type Meta struct {
 	At time.Time
@@ -55,4 +59,25 @@ func (w Worker) AddToLedger(ctx context.Context, owner, message string) ([]strin
 	}
 	lines, _, err := host.State(ctx, owner)
 	return lines, err
+}
+
+func (w Worker) importLedger(ctx context.Context, owner string, authors []string) (stored []string, _ error) {
+	var stream []any
+	for _, author := range authors {
+		stream = append(stream, Booked{Meta: Meta{By: author}})
+	}
+	if err := durable.NewHost(w.DB, Ledger, nil).Import(ctx, owner, stream); err != nil {
+		return nil, err
+	}
+	for record, err := range durable.History(ctx, w.DB, owner, 0) {
+		if err != nil {
+			return nil, err
+		}
+		event, err := Ledger.Decode(owner, record)
+		if err != nil {
+			return nil, err
+		}
+		stored = append(stored, event.(Booked).By)
+	}
+	return stored, nil
 }

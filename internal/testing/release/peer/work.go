@@ -87,6 +87,8 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return nil, w.observe(ctx)
 	case Project:
 		return nil, w.project(ctx)
+	case ImportLedger:
+		return w.importLedger(ctx, ids[0], ids[1:])
 	case Verify:
 		return w.verify(ctx)
 	case PruneAll:

@@ -39,6 +39,7 @@ func main() {
 	}
 	worker := peer.Worker{DB: db, Name: os.Args[4]}
 	traffic := &peer.Traffic{DB: db}
+	outbox := &peer.Relay{DB: db, Name: worker.Name}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		words := strings.Fields(lines.Text())
 		switch words[0] {
@@ -51,6 +52,8 @@ func main() {
 			answer(nil, err)
 		case string(peer.StartTraffic), string(peer.AwaitTraffic), string(peer.StopTraffic):
 			answer(traffic.Do(ctx, peer.Verb(words[0])))
+		case string(peer.StartRelay), string(peer.ResumeRelay), string(peer.StopRelay):
+			answer(outbox.Do(ctx, peer.Verb(words[0]), words[1:]...))
 		case string(peer.AddToLedger):
 			answer(worker.AddToLedger(ctx, words[1], words[2]))
 		default:
