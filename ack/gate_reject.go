@@ -80,7 +80,13 @@ func (t *task) reject(reason string, isKept bool) bool {
 			return false
 		}
 	}
-	err := receiver.CallBroker(t.ctx, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
+	rejecting := withLetterFallback(t.ctx, t.log, func(context.Context) error {
+		if isKept {
+			return nil
+		}
+		return t.keepLetter(reason)
+	})
+	err := receiver.CallBroker(rejecting, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
 	t.logBrokerError(err)
 	isLastChance := heldOf(t.delivery) != nil && heldOf(t.delivery).MayNotComeAgain(0)
 	if err != nil && isLastChance && !isKept && t.message.Keeper == KeptByBroker {

@@ -107,7 +107,8 @@ func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, w
 	log := c.options.Logger.With("subject", c.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
 	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
-	err := receiver.CallBroker(ctx, func(ctx context.Context) error {
+	rejecting := withLetterFallback(ctx, log, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })
+	err := receiver.CallBroker(rejecting, func(ctx context.Context) error {
 		if why == Exhausted && h.reachesBrokersQueue() {
 			return h.ReleaseForGood(ctx, reason)
 		}

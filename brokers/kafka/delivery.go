@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -14,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -159,6 +161,10 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	if isTooLarge(err) {
 		letter.Headers = original.Headers
 		err = d.session.client.produce(ctx, letter)
+	}
+	// A record can be too large even for the topic that it came from: the broker counts compressed bytes, and the client doesn't.
+	if isTooLarge(err) || errors.Is(err, kerr.InvalidRecord) {
+		return broker.KeepInStore(ctx, ack.Safe(err))
 	}
 	return err
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -30,7 +31,7 @@ func (s *source) checkDeadLetter() error {
 	return broker.CheckDeadLetter(module, s.o.DeadLetter, s.o.DeadLetterPublisher != nil)
 }
 
-// copyDeadLetter returns nil when a stream has the copy, or if there is no subject for it.
+// copyDeadLetter returns nil when a stream or the consumer's store has the copy, or if there is no subject for it.
 func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	o := d.source.o
 	if o.DeadLetter == "" {
@@ -65,6 +66,9 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	}
 	if isTooLarge(err) {
 		err = publish(nil)
+	}
+	if isTooLarge(err) || hasCode(err, codeStoreFailed, codeSealed) {
+		return broker.KeepInStore(ctx, ack.Safe(err))
 	}
 	return err
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/natsjetstream"
+	"github.com/countersign/countersign/internal/testing/pulltest"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -55,6 +56,28 @@ func TestLargestMessageBecomesADeadLetter(t *testing.T) {
 	require.NoError(t, q.publish(t.Context(), "", payload))
 	require.NoError(t, receive(t, q.sourceWith(dead)).Reject(t.Context(), "too large"))
 	assert.Equal(t, payload, receive(t, dead.source()).Message().Payload)
+}
+
+func TestMessageThatTheStreamRefusesIsKeptInTheStore(t *testing.T) {
+	t.Parallel()
+	for name, limit := range map[string]func(c *jetstream.StreamConfig){
+		"too large": func(c *jetstream.StreamConfig) { c.MaxMsgSize = 100 },
+		"no room":   func(c *jetstream.StreamConfig) { c.MaxBytes, c.Discard = 100, jetstream.DiscardNew },
+		"sealed":    func(c *jetstream.StreamConfig) { c.Sealed = true },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			js := newNode(t).js
+			q := newTopic(t, js, "orders", jetstream.ConsumerConfig{})
+			config := must(js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "dead"})).CachedInfo().Config
+			limit(&config)
+			must(js.UpdateStream(t.Context(), config))
+			body := make([]byte, 200)
+			require.NoError(t, q.publish(t.Context(), "a", body))
+			pulltest.CheckLetterInStore(t, q.sourceWith(&topic{name: "dead"}), body)
+			pulltest.Await(t, "an empty stream", func() bool { return must(q.backlog(t.Context())) == 0 })
+		})
+	}
 }
 
 func TestExhaustedMessageBecomesADeadLetter(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -33,7 +34,8 @@ const (
 
 // Options are the options of a [Publisher]. The zero value is useful.
 type Options struct {
-	// Subject returns the subject for an effect. Nil takes the effect's Kind as the subject.
+	// Subject returns the subject for an effect. Nil takes the effect's Kind as the subject. The messages of a key keep their order
+	// only if one consumer receives all their subjects.
 	Subject func(p relay.Publication) string
 }
 
@@ -106,9 +108,20 @@ func setHeaders(header nats.Header, values map[string]string) {
 	}
 }
 
+// The server's refusals of a message for which the client has no constants.
+const (
+	codeStoreFailed    jetstream.ErrorCode = 10077 // a stream with DiscardNew has no room for it
+	codeHeaderTooLarge jetstream.ErrorCode = 10097
+	codeSealed         jetstream.ErrorCode = 10109
+)
+
+func hasCode(err error, codes ...jetstream.ErrorCode) bool {
+	refusal, ok := errors.AsType[*jetstream.APIError](err)
+	return ok && slices.Contains(codes, refusal.ErrorCode)
+}
+
 func isTooLarge(err error) bool {
-	refused, _ := errors.AsType[*jetstream.APIError](err)
-	return errors.Is(err, nats.ErrMaxPayload) || refused != nil && refused.ErrorCode == jetstream.JSErrCodeStreamMessageExceedsMaximum
+	return errors.Is(err, nats.ErrMaxPayload) || hasCode(err, jetstream.JSErrCodeStreamMessageExceedsMaximum, codeHeaderTooLarge)
 }
 
 // isSubject reports whether a message can have this subject. The server closes the connection if a subject is too

@@ -2,16 +2,20 @@ package pubsub
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"strings"
 	"unicode/utf8"
 
 	"cloud.google.com/go/pubsub/v2/apiv1/pubsubpb"
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/broker"
 )
 
-// publishDeadLetter copies a message to a topic.
+var errLetterTooLarge = ack.Safe(errors.New("pubsub: the message is too large to be published again"))
+
+// publishDeadLetter copies a message to a topic. If the topic refuses it, the consumer's store gets it.
 func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg *pubsubpb.PubsubMessage, key, reason string) error {
 	drops, err := s.routes.drops(ctx, topic)
 	if err != nil {
@@ -28,7 +32,13 @@ func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg 
 	if isTooLarge(request) {
 		letter.Attributes = original
 	}
+	if isTooLarge(request) {
+		return broker.KeepInStore(ctx, errLetterTooLarge)
+	}
 	_, err = s.client.TopicAdminClient.Publish(ctx, request, noRetry)
+	if isInvalidMessage(err) { // for example, it does not fit the topic's schema
+		return broker.KeepInStore(ctx, err)
+	}
 	return err
 }
 

@@ -72,6 +72,17 @@ func TestUncheckedTopicWithoutASubscriptionGetsNoDeadLetter(t *testing.T) {
 	assert.Equal(t, 1, q.size())
 }
 
+func TestMessageThatTheTopicRefusesIsKeptInTheStore(t *testing.T) {
+	t.Parallel()
+	s := newServer(t)
+	dead := s.newQueue("dead", nil)
+	q := s.newQueue("orders", nil)
+	require.NoError(t, q.send(t.Context(), "", []byte("body"), nil))
+	q.layer.inject(refuse[*pubsubpb.PublishRequest](status.Error(codes.InvalidArgument, "Invalid data in message: Message failed schema validation.")))
+	pulltest.CheckLetterInStore(t, q.source(pubsub.SourceOptions{DeadLetter: dead.id}), []byte("body"))
+	q.awaitEmpty()
+}
+
 func TestPolicyTakesARejectedMessageThatWeMayNotCopy(t *testing.T) {
 	onModel(t, policyTo("dead", 5), func(s *model) { // the model lets nobody publish
 		s.sendKeys("", "a")

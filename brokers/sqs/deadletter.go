@@ -16,7 +16,7 @@ import (
 // reservedName matches the attributes that AWS services can set, and that SQS refuses from us.
 var reservedName = regexp.MustCompile(`(?i)^(aws|amazon)\.`)
 
-// sendDeadLetter copies a message to a queue, with its body as it came.
+// sendDeadLetter copies a message to a queue, with its body as it came. If the queue refuses it, the consumer's store gets it.
 func (q *queue) sendDeadLetter(ctx context.Context, destination string, msg types.Message, key, reason string) error {
 	queueURL, err := q.queues.find(ctx, destination)
 	if err != nil {
@@ -43,6 +43,9 @@ func (q *queue) sendDeadLetter(ctx context.Context, destination string, msg type
 	if _, tooLarge := sizeLimit(err); tooLarge {
 		in.MessageAttributes = original
 		_, err = q.client.SendMessage(ctx, in)
+	}
+	if isInvalidMessage(err) {
+		return broker.KeepInStore(ctx, err)
 	}
 	return err
 }

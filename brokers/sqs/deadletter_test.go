@@ -75,6 +75,22 @@ func TestMessageAtALimitIsKeptWithoutOurAttributes(t *testing.T) {
 	}
 }
 
+func TestMessageThatTheQueueRefusesIsKeptInTheStore(t *testing.T) {
+	body := strings.Repeat("x", 2000)
+	for _, code := range []string{"", "InvalidMessageContents", "InvalidParameterValue"} {
+		onModel(t, func(s server) {
+			q := s.newQueue(standard, nil)
+			dead := s.newQueue(standard, settings{"MaximumMessageSize": "1024"})
+			require.NoError(s, q.send(s.Context(), "", body, nil))
+			if code != "" { // otherwise it is refused for its size
+				s.refuse("SendMessage", code)
+			}
+			pulltest.CheckLetterInStore(s, q.source(sqs.SourceOptions{DeadLetter: dead.url}), []byte(body))
+			assert.Zero(s, q.size())
+		})
+	}
+}
+
 func TestReservedAttributeIsRenamed(t *testing.T) {
 	onModel(t, func(s server) {
 		q := s.newQueue(standard, nil)

@@ -27,6 +27,13 @@ func isMissingQueue(err error) bool {
 	return found || errorCode(err) == "AWS.SimpleQueueService.NonExistentQueue"
 }
 
+// isInvalidMessage reports whether a queue refuses a message as it is: for its size, its characters or its attributes.
+func isInvalidMessage(err error) bool {
+	_, tooLarge := sizeLimit(err)
+	code := errorCode(err)
+	return tooLarge || code == "InvalidMessageContents" || code == "InvalidParameterValue"
+}
+
 // SQS has no error code for a message that is too large: it names the limit in an InvalidParameterValue.
 var sizeLimitText = regexp.MustCompile(`must be shorter than (\d+) bytes`)
 

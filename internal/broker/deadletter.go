@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"errors"
 	"iter"
 	"log/slog"
 	"slices"
@@ -36,6 +37,22 @@ func Keeper(hasDestination, dropRejected bool) ack.Keeper {
 		return ack.KeptByNobody
 	}
 	return ack.KeptByStore
+}
+
+// KeepInStore is for a Reject whose dead-letter destination has refused this message, for example as too large. Another try would only
+// block its key, so the consumer keeps the body in its store. If the result is nil, the source goes on as if it had made the copy.
+// If the caller of Reject has no store, the result is refusal. ctx must come from Reject.
+//
+// Don't call it for a destination that is missing, away or forbidden. That concerns all messages, and an operator can repair it.
+func KeepInStore(ctx context.Context, refusal error) error {
+	keep := port.MarksOf(ctx).KeepLetter
+	if keep == nil {
+		return refusal
+	}
+	if err := keep(ctx, refusal); err != nil {
+		return errors.Join(refusal, countersign.WithoutKind(err))
+	}
+	return nil
 }
 
 // WarnOfDrop is for sources that were released without a dead-letter destination, and so can't demand one. It does nothing if the

@@ -82,6 +82,8 @@ type Marks struct {
 
 	// KeepsLetters tells a source that its caller keeps rejected messages as dead letters, so the source can't lose them.
 	KeepsLetters bool
+	// KeepLetter stores the message that a source is told to reject, if its dead-letter destination refuses it.
+	KeepLetter func(ctx context.Context, refusal error) error
 	// Capacity tells a source how many more deliveries its caller can begin at once.
 	Capacity func() int
 
