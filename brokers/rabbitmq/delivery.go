@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"sync/atomic"
@@ -52,7 +53,7 @@ func (s *session) deliver(e *entry) (ack.Delivery, error) {
 	} else if m.Key == "" {
 		m.Key = msg.MessageId
 	}
-	if m.Key == "" && (s.source.o.Key == nil || !s.hasDeadLetters()) {
+	if m.Key == "" && !s.rejectsKeyless() {
 		s.retry(e, ack.FirstRetry)
 		return nil, &countersign.MalformedError{
 			Field:  "rabbitmq.SourceOptions.Key",
@@ -80,6 +81,14 @@ func (s *session) deliver(e *entry) (ack.Delivery, error) {
 		m.Headers = headersOf(msg)
 	}
 	return &delivery{session: s, entry: e, message: m, keeper: keeper}, nil
+}
+
+// rejectsKeyless reports whether a message without a key is delivered, so that the consumer rejects it.
+func (s *session) rejectsKeyless() bool {
+	if s.source.o.Key != nil {
+		return s.hasDeadLetters()
+	}
+	return s.keepsStrays() && s.source.sawID.isSet.Load()
 }
 
 // expiry returns when the broker would delete a message that goes back to it, or the zero time. A time to live begins when the
@@ -216,6 +225,10 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	if isTooLarge(err) {
 		letter.Headers = amqp.Table{HeaderReason: broker.Reason(reason)}
 		err = s.sender.send(ctx, letter)
+	}
+	// The broker doesn't say whether a queue is full or can never hold this message. Nobody may be there to empty it.
+	if isTooLarge(err) || errors.Is(err, errNotTaken) {
+		return broker.KeepInStore(ctx, ack.Safe(err))
 	}
 	return err
 }

@@ -79,8 +79,11 @@ func (l *link) send(ctx context.Context, m outgoing) error {
 	if err != nil {
 		return fmt.Errorf("rabbitmq: publish: %w", err)
 	}
-	return errors.New("rabbitmq: the broker has not taken the message: a queue may be full")
+	return errNotTaken
 }
+
+// errNotTaken is the broker's negative confirmation.
+var errNotTaken = errors.New("rabbitmq: the broker has not taken the message: a queue may be full")
 
 // channel returns an idle channel, or a new one.
 func (l *link) channel() (*confirmChannel, error) {

@@ -30,6 +30,9 @@ type session struct {
 	ended  chan struct{} // closed when the consumer gets no more messages, and those to be moved are done
 	closed chan *amqp.Error
 
+	outstanding int     // messages of the first prefetch that have not arrived; only the pump changes it
+	prefetched  *signal // they have all arrived: see stray.go
+
 	openedAt    time.Time
 	hasMessages atomic.Bool // the broker has delivered at least one
 	isCancelled atomic.Bool // by us
@@ -62,6 +65,7 @@ func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*
 	s := &session{
 		source: source, sender: sender, conn: conn, tag: "countersign-" + rand.Text(), openedAt: time.Now(), hasStore: hasStore,
 		ready: make(chan *entry, prefetch), ended: make(chan struct{}), open: map[*entry]struct{}{}, waiting: map[*entry]*timer.Timer{},
+		prefetched: newSignal(),
 	}
 	messages, err := s.consume(prefetch)
 	if err != nil {
@@ -78,6 +82,9 @@ func (s *session) consume(prefetch int) (_ <-chan amqp.Delivery, err error) {
 		return nil, err
 	}
 	s.source.limit.Store(int64(s.settings.deliveryLimit()))
+	if s.needsID() {
+		s.outstanding = s.countPrefetch(prefetch)
+	}
 	s.channel, err = s.conn.Channel()
 	if err != nil {
 		return nil, err
@@ -98,6 +105,7 @@ func (s *session) pump(messages <-chan amqp.Delivery) {
 	rotator := rotator{session: s, byKey: map[string]rotation{}}
 	for msg := range messages {
 		s.hasMessages.Store(true)
+		s.noteArrival(msg)
 		e := s.newEntry(msg)
 		switch {
 		case rotator.takes(e):

@@ -21,15 +21,21 @@ type SourceOptions struct {
 	// DeadLetter is the queue for rejected messages. If it is empty, they go to the exchange in the queue's arguments. A copy keeps
 	// the body and the headers, and gets [HeaderID] and [HeaderReason]. The original is acknowledged after the broker has routed
 	// and confirmed the copy. Until then it comes again. Without either destination, the consumer keeps rejected messages as dead
-	// letters in its store.
+	// letters in its store. It also keeps those that the destination refuses because they are too large or it is full.
 	DeadLetter string
 	// DropRejected says that a source without either destination needs no copy. It leaves rejected messages to the broker, which drops
 	// them unless a policy names a dead-letter exchange.
 	DropRejected bool
 
-	// Key returns what identifies the message for its sender. Nil takes the header [HeaderID], or else the MessageId. RabbitMQ gives
-	// messages no ids of its own. So if a message has neither, it stays in the queue, and Receive returns a
-	// [*countersign.MalformedError]. If Key returns "", the message is rejected, unless that would drop it. It must not change the message, and can be called concurrently.
+	// Key returns what identifies the message for its sender. Nil takes the header [HeaderID], or else the MessageId. It must not
+	// change the message, and can be called concurrently.
+	//
+	// RabbitMQ gives messages no ids of its own. If a message has no key, it stays in the queue, and Receive returns a
+	// [*countersign.MalformedError]. In two cases the message becomes a dead letter instead:
+	//
+	//   - Key is nil, DropRejected is not set, and the source has seen an id in another message, which can be one that it has only
+	//     prefetched. The caller must be [ack.Once] or a gate.
+	//   - Key has returned "", and the source has a dead-letter destination.
 	Key func(msg amqp.Delivery) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it. It is called like Key.
@@ -72,7 +78,7 @@ func Source(dial Dial, queue string, o SourceOptions) ack.Source {
 	if dial == nil {
 		return nil
 	}
-	return &source{dial: dial, queue: queue, o: o}
+	return &source{dial: dial, queue: queue, o: o, sawID: newSignal()}
 }
 
 type source struct {
@@ -81,6 +87,7 @@ type source struct {
 	o     SourceOptions
 
 	limit atomic.Int64 // the deliveryLimit of the latest settings
+	sawID *signal      // a message with an id has arrived: see stray.go
 
 	mu       sync.Mutex
 	session  *session // nil before the first Receive, after its channel was closed, and after Flush
@@ -108,6 +115,13 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 		}
 		select {
 		case e := <-session.ready:
+			if session.needsID() { // so this message has none
+				session.awaitID(ctx)
+				if ctx.Err() != nil {
+					session.retry(e, 0)
+					return nil, ctx.Err()
+				}
+			}
 			if !session.channel.IsClosed() { // otherwise the broker has taken it back
 				return session.deliver(e)
 			}
