@@ -2,8 +2,10 @@ package kafka
 
 import (
 	"context"
+	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/broker"
@@ -15,6 +17,9 @@ type client struct {
 	*kgo.Client
 
 	produced sync.Map // a *producedTopic for each topic that was produced to
+
+	isWatched atomic.Bool                 // see unread.go
+	sourceLog atomic.Pointer[slog.Logger] // of the latest source that was made for the client; nil if there is none
 
 	mu       sync.Mutex
 	isTaken  bool          // a source polls the client

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/runner"
@@ -23,7 +24,7 @@ var errLeftGroup = errors.New("a client with ConsumeRegex and ServerSideBalancer
 // Each refresh of the metadata subscribes such a client to its topics again, so they are purged whenever they are back.
 // If the broker resolves the expression, the client's subscription never changes, and it can only leave the group.
 func (c *client) stayOut(release chan struct{}) {
-	brokerResolves := option[bool](c, kgo.ServerSideBalancer) && len(option[[]string](c, kgo.ConsumeExcludeTopics)) == 0
+	brokerResolves := c.brokerResolvesRegex()
 	pause := purgeEvery
 	if brokerResolves {
 		pause = leaveAfter
@@ -37,6 +38,12 @@ func (c *client) stayOut(release chan struct{}) {
 			return
 		}
 	}
+}
+
+// brokerResolvesRegex reports whether the client subscribes with its regular expression, instead of with the topics that match it.
+func (c *client) brokerResolvesRegex() bool {
+	hasExclusions := len(option[[]string](c, kgo.ConsumeExcludeTopics)) > 0
+	return option[bool](c, kgo.ConsumeRegex) && option[bool](c, kgo.ServerSideBalancer) && !hasExclusions
 }
 
 func (c *client) leaveIfReleased(release chan struct{}) {
@@ -56,6 +63,12 @@ func (c *client) purgeIfReleased(release chan struct{}) (isReleased bool) {
 	if c.rewound != release {
 		return false
 	}
-	c.PurgeTopicsFromConsuming(c.GetConsumeTopics()...)
+	topics := c.GetConsumeTopics()
+	for _, topic := range topics {
+		if !slices.Contains(c.released, topic) {
+			c.released = append(c.released, topic)
+		}
+	}
+	c.PurgeTopicsFromConsuming(topics...)
 	return true
 }
