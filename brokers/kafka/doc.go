@@ -1,7 +1,13 @@
 // Package kafka consumes from and publishes to Apache Kafka, through a franz-go client that you have created.
 //
 // Start with [Source], which receives the records of a consumer group for [ack.Once], and [New], which returns a [Publisher]
-// for the outbox. One client can serve both:
+// for the outbox. The publisher's client has no group, and one topic for all kinds keeps the order of a key:
+//
+//	producer, err := kgo.NewClient(kgo.SeedBrokers("localhost:9092"))
+//	toOrders := func(relay.Publication) string { return "orders" }
+//	publisher := kafka.New(producer, kafka.Options{Topic: toOrders}) // for app.Options or relay.New
+//
+// The source's client joins its group at once. So make it only where the consumer runs, such as inside app.Service.Add:
 //
 //	client, err := kgo.NewClient(
 //		kgo.SeedBrokers("localhost:9092"),
@@ -10,7 +16,6 @@
 //		kgo.DisableAutoCommit(),
 //		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 //	)
-//	publisher := kafka.New(client, kafka.Options{}) // for app.Options or relay.New
 //	source := kafka.Source(client, kafka.SourceOptions{DeadLetter: "orders.dead"})
 //	err = ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //

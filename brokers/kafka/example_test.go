@@ -31,7 +31,11 @@ func Example() {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 
-	client := must(kgo.NewClient(
+	producer := must(kgo.NewClient(kgo.SeedBrokers(brokers...)))
+	defer producer.Close()
+	publisher := kafka.New(producer, kafka.Options{Topic: func(relay.Publication) string { return "orders" }})
+
+	client := must(kgo.NewClient( // it joins the group at once, so make it only where the consumer runs
 		kgo.SeedBrokers(brokers...),
 		kgo.ConsumerGroup("billing"),
 		kgo.ConsumeTopics("orders"),
@@ -40,13 +44,12 @@ func Example() {
 	))
 	defer client.Close()
 	source := kafka.Source(client, kafka.SourceOptions{DeadLetter: "orders.dead"})
-	publisher := kafka.New(client, kafka.Options{})
 
 	db := memory.New() // or a database: then tx has your own rows, too
 	err := db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
 		return relay.Send(ctx, tx,
-			relay.Message{Kind: "orders", Key: "order-42", Payload: []byte("placed")},
-			relay.Message{Kind: "orders", Key: "order-42", Payload: []byte("paid")})
+			relay.Message{Kind: "orders.placed", Key: "order-42", Payload: []byte("placed")},
+			relay.Message{Kind: "orders.paid", Key: "order-42", Payload: []byte("paid")})
 	})
 	if err != nil {
 		log.Fatal(err)

@@ -24,6 +24,7 @@ func handleOrder(ctx context.Context, tx *sqlite.Tx, m ack.Message) (struct{}, e
 		_, err = tx.SQL.ExecContext(ctx, "INSERT INTO parcels VALUES (?, ?, 'open')", m.OrderKey, m.Payload)
 	case "orders.cancelled":
 		_, err = tx.SQL.ExecContext(ctx, "UPDATE parcels SET state = 'cancelled' WHERE order_id = ?", m.OrderKey)
+	case "orders.rated": // this service has nothing to do for that kind
 	default:
 		err = ack.Safe(fmt.Errorf("unknown kind %q", m.Kind))
 	}
@@ -58,7 +59,7 @@ func runShipping(ctx context.Context, db *sqlite.Store, url string) error {
 	return service.Run(ctx)
 }
 
-// A service publishes two kinds of outbox messages, and consumes them with one handler.
+// A service publishes several kinds of outbox messages, and consumes them with one handler.
 func Example_service() {
 	folder := must(os.MkdirTemp("", "nats"))
 	defer func() { _ = os.RemoveAll(folder) }()
@@ -72,6 +73,7 @@ func Example_service() {
 	must(db.DB().ExecContext(ctx, "CREATE TABLE parcels (order_id TEXT PRIMARY KEY, item BLOB, state TEXT)"))
 	err := relay.Send(ctx, db,
 		relay.Message{Kind: "orders.placed", Key: "order-42", Payload: []byte("book")},
+		relay.Message{Kind: "orders.rated", Key: "order-42"},
 		relay.Message{Kind: "orders.cancelled", Key: "order-42"})
 	if err != nil {
 		log.Print(err)

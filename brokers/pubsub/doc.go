@@ -3,7 +3,8 @@
 // Start with [Source], which receives the messages of a subscription for [ack.Once], and [New], which returns a [Publisher]
 // for the outbox:
 //
-//	publisher := pubsub.New(client, pubsub.Options{}) // for app.Options or relay.New
+//	toOrders := func(relay.Publication) string { return "orders" } // one topic keeps a key's order
+//	publisher := pubsub.New(client, pubsub.Options{Topic: toOrders}) // for app.Options or relay.New
 //	source := pubsub.Source(client, "orders", pubsub.SourceOptions{DeadLetter: "rejected"})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //

@@ -48,12 +48,14 @@ func Example() {
 
 	err := db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
 		// … your own rows …
-		return relay.Send(ctx, tx, relay.Message{Kind: "orders", Key: "order-42", Payload: []byte(`{"item":"book"}`)})
+		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: "order-42", Payload: []byte(`{"item":"book"}`)})
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	go func() { _ = relay.New(db, pubsub.New(client, pubsub.Options{}), relay.Options{}).Run(ctx) }()
+	toOrders := func(relay.Publication) string { return "orders" } // one topic keeps a key's order
+	publisher := pubsub.New(client, pubsub.Options{Topic: toOrders})
+	go func() { _ = relay.New(db, publisher, relay.Options{}).Run(ctx) }()
 
 	source := pubsub.Source(client, "orders", pubsub.SourceOptions{DeadLetter: "rejected", ExactlyOnce: true})
 	err = ack.Once(ctx, source, db, "ship", func(_ context.Context, _ *memory.Tx, m ack.Message) (struct{}, error) {

@@ -4,7 +4,8 @@
 // outbox. A connection of that client does not survive a restart of the broker, so both take a [Dial] function:
 //
 //	dial := func() (*amqp.Connection, error) { return amqp.Dial("amqp://localhost") }
-//	publisher := rabbitmq.New(dial, rabbitmq.Options{}) // for app.Options or relay.New
+//	toOrders := func(relay.Publication) string { return "orders" } // one queue keeps a key's order
+//	publisher := rabbitmq.New(dial, rabbitmq.Options{RoutingKey: toOrders}) // for app.Options or relay.New
 //	defer publisher.Close()
 //	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{DeadLetter: "orders.dead"})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})

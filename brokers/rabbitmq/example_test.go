@@ -37,12 +37,13 @@ func Example() {
 
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(url) }
 	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{DeadLetter: "orders.dead"})
-	publisher := rabbitmq.New(dial, rabbitmq.Options{})
+	toOrders := func(relay.Publication) string { return "orders" } // one queue keeps a key's order
+	publisher := rabbitmq.New(dial, rabbitmq.Options{RoutingKey: toOrders})
 	defer publisher.Close()
 
 	db := memory.New() // or a database: then tx has your own rows, too
 	err := db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
-		return relay.Send(ctx, tx, relay.Message{Kind: "orders", Key: "order-42", Payload: []byte("placed")})
+		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: "order-42", Payload: []byte("placed")})
 	})
 	if err != nil {
 		log.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/rabbitmq"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/testing/pulltest"
 	"github.com/countersign/countersign/store/memory"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
@@ -207,6 +208,20 @@ func TestWaitingMessagesDoNotBlockTheQueue(t *testing.T) {
 	}
 }
 
+func TestFailingKeysFillThePrefetch(t *testing.T) {
+	t.Parallel()
+	for concurrency, room := range map[int]int{0: 128, 100: 200} {
+		q := newQueue(t, nil)
+		var messages []amqp.Publishing
+		for i := range room + 10 {
+			key := strconv.Itoa(i)
+			messages = append(messages, amqp.Publishing{MessageId: key, Headers: amqp.Table{rabbitmq.HeaderKey: key}})
+		}
+		require.NoError(t, q.send(t.Context(), messages...))
+		pulltest.CheckRoom(t, q.source(), ack.Options{Concurrency: concurrency}, room)
+	}
+}
+
 func TestDeclaredLimitEndsInARecordedDeadLetter(t *testing.T) {
 	t.Parallel()
 	q := newQueue(t, nil)
@@ -283,6 +298,17 @@ func TestDeadLetterKeepsTheMessage(t *testing.T) {
 	q.publish("b")
 	receive(t, s, "b")
 	assert.Empty(t, q.log.String())
+}
+
+func TestMessageThatTheDeadLetterQueueRefusesIsKeptInTheStore(t *testing.T) {
+	t.Parallel()
+	q := newQueue(t, quorum())
+	require.NoError(t, q.delete(q.dead))
+	require.NoError(t, q.declare(q.dead, amqp.Table{"x-max-length-bytes": 100, "x-overflow": "reject-publish"}))
+	body := make([]byte, 200)
+	require.NoError(t, q.send(t.Context(), amqp.Publishing{MessageId: "a", Body: body}))
+	pulltest.CheckLetterInStore(t, q.source(), body)
+	q.awaitLeft(0)
 }
 
 func TestRejectedMessageIsDroppedOnRequest(t *testing.T) {

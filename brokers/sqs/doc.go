@@ -4,7 +4,8 @@
 // Start with [Source], which receives the messages of a queue for [ack.Once], and [New], which returns a [Publisher] for the
 // outbox:
 //
-//	publisher := sqs.New(client, sqs.Options{}) // for app.Options or relay.New
+//	toOrders := func(relay.Publication) string { return "orders" } // for all kinds; a key's order also needs a FIFO queue
+//	publisher := sqs.New(client, sqs.Options{Queue: toOrders}) // for app.Options or relay.New
 //	source := sqs.Source(client, "orders", sqs.SourceOptions{DeadLetter: "rejected"})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //

@@ -40,12 +40,14 @@ func Example() {
 
 	err := db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
 		// … your own rows …
-		return relay.Send(ctx, tx, relay.Message{Kind: "orders", Key: "order-42", Payload: []byte(`{"item":"book"}`)})
+		return relay.Send(ctx, tx, relay.Message{Kind: "orders.placed", Key: "order-42", Payload: []byte(`{"item":"book"}`)})
 	})
 	if err != nil {
 		log.Fatal(err)
 	}
-	go func() { _ = relay.New(db, sqs.New(client, sqs.Options{}), relay.Options{}).Run(ctx) }()
+	toOrders := func(relay.Publication) string { return "orders" } // for all kinds; a key's order also needs a FIFO queue
+	publisher := sqs.New(client, sqs.Options{Queue: toOrders})
+	go func() { _ = relay.New(db, publisher, relay.Options{}).Run(ctx) }()
 
 	source := sqs.Source(client, "orders", sqs.SourceOptions{DeadLetter: "rejected"})
 	err = ack.Once(ctx, source, db, "ship", func(_ context.Context, _ *memory.Tx, m ack.Message) (struct{}, error) {

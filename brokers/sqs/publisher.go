@@ -15,7 +15,8 @@ import (
 
 // Options are the options of a [Publisher].
 type Options struct {
-	// Queue returns the URL or the name of the queue for an effect. Nil takes the effect's Kind as the name.
+	// Queue returns the URL or the name of the queue for an effect. Nil takes the effect's Kind as the name. The messages of a key keep
+	// their order only within a FIFO queue, so return one queue for all kinds that must stay in order.
 	Queue func(p relay.Publication) string
 }
 
