@@ -91,6 +91,8 @@ type Store struct {
 	readers  chan *reader // idle connections for reading, if the pool is the store's own
 	closed   atomic.Bool
 
+	isTrimPlanned atomic.Bool // a timer will give back the readers beyond steadyReaders
+
 	returnsWriter bool // after each transaction: [Migrate] reads in between, and its pool may have no second connection
 }
 
@@ -154,6 +156,8 @@ func open(ctx context.Context, name sqlitename.Name, options Options) (*Store, e
 	if err != nil {
 		return nil, wrap(err, 0)
 	}
+	db.SetMaxIdleConns(maxIdleReaders)
+	db.SetConnMaxIdleTime(poolIdleTime)
 	watch, err := checkOtherCopies(ctx, db, path)
 	if err != nil {
 		return nil, errors.Join(err, db.Close())
@@ -171,6 +175,7 @@ func open(ctx context.Context, name sqlitename.Name, options Options) (*Store, e
 	if err != nil {
 		return nil, errors.Join(withPath(err, path), s.Close())
 	}
+	s.trimReaders(0) // the caller may limit the pool next, and query it before the store reads again
 	return s, nil
 }
 
@@ -308,7 +313,7 @@ func dsn(path string, name sqlitename.Name, options Options) string {
 // DB returns the store's database handle, for your own tables and for transactions that you
 // pass to [Store.Tx]. Do not close it while the store is open. If the store comes from
 // [Open], transactions of this handle take the write lock when they begin, unless its
-// path has _txlock=deferred.
+// path has _txlock=deferred. If you limit its connections, allow at least two, because the store keeps one for writing.
 func (s *Store) DB() *sql.DB { return s.db }
 
 // Close waits for the transaction that is under way, at most [Options.BusyTimeout], and closes
@@ -323,7 +328,7 @@ func (s *Store) Close() error {
 		s.writer.drop()
 		s.turn.Leave()
 	}
-	s.dropReaders()
+	s.trimReaders(0)
 	if s.ownsDB {
 		err = errors.Join(err, s.db.Close())
 	}
@@ -334,17 +339,6 @@ func (s *Store) Close() error {
 func (s *Store) releaseWriter() {
 	if s.closed.Load() || s.returnsWriter {
 		s.writer.drop()
-	}
-}
-
-func (s *Store) dropReaders() {
-	for {
-		select {
-		case r := <-s.readers:
-			r.drop()
-		default:
-			return
-		}
 	}
 }
 

@@ -12,12 +12,7 @@ import (
 	lib "modernc.org/sqlite/lib"
 )
 
-// maxIdleReaders is how many readers the store keeps. Opening one parses the whole schema, which costs far more than a
-// read. They are opened on demand, and each can hold 2 MB of cached pages.
-const maxIdleReaders = 32
-
-// A reader is a connection for reading. Those of the store's own pool are kept,
-// with their prepared statements; those of a caller's are given back.
+// A reader is a connection for reading, with its prepared statements. idle_readers.go says which ones the store keeps.
 type reader struct {
 	conn *sql.Conn
 	s    *connSession
@@ -36,6 +31,9 @@ func (s *Store) reader(ctx context.Context) (*reader, error) {
 	conn, err := s.db.Conn(wait)
 	if err != nil {
 		if ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) {
+			if s.isLimitedToWriter(s.db.Stats().MaxOpenConnections) {
+				err = fmt.Errorf("the pool allows one connection only, and the store needs two: %w", err)
+			}
 			return nil, &store.BusyError{Waited: time.Since(started), Err: err}
 		}
 		return nil, wrap(err, time.Since(started))
@@ -56,21 +54,7 @@ func (s *Store) reader(ctx context.Context) (*reader, error) {
 
 func (r *reader) raw(f func() error) error { return r.conn.Raw(func(any) error { return f() }) }
 
-// release gives the connection back.
-func (s *Store) release(r *reader) {
-	if s.ownsDB && !s.closed.Load() {
-		select {
-		case s.readers <- r:
-			if s.closed.Load() {
-				s.dropReaders() // Close may have been there before
-			}
-			return
-		default:
-		}
-	}
-	r.drop()
-}
-
+// drop closes the prepared statements, and gives the connection back to the pool.
 func (r *reader) drop() {
 	_ = r.conn.Raw(func(any) error { r.s.close(); return nil })
 	_ = r.conn.Close()
