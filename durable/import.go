@@ -198,7 +198,11 @@ func (im *importer) advance(events int) {
 	im.rest = im.rest[events:]
 }
 
-// newImportInbox returns an id that no command and no other import has, with a time so that retention can delete it.
+// newImportInbox returns an id that no command and no other import has.
+//
+// The inbox has a time only if the owner demands one. Retention deletes a record with a time, and from then on the
+// owner refuses all messages without one. So a time here would stop a service whose own messages have none.
 func newImportInbox(head Head) Inbox {
-	return Inbox{ID: "import/" + rand.Text(), PublishedNow: true}.stamped(head.PrunedThrough)
+	needsTime := !head.PrunedThrough.IsZero()
+	return Inbox{ID: "import/" + rand.Text(), PublishedNow: needsTime}.stamped(head.PrunedThrough)
 }

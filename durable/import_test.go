@@ -98,7 +98,25 @@ func TestImportResumesAfterACrashAndPruning(t *testing.T) {
 	test.Advance(2 * month)
 	pruned, err := retention.PruneAll(t.Context(), db, retention.Policy{Inbox: month}, nil)
 	require.NoError(t, err)
-	assert.Equal(t, 1, pruned.Inbox)
+	assert.Zero(t, pruned.Inbox)
+	require.NoError(t, host.Import(t.Context(), "o", stream))
+	requireHistory(t, host, stream)
+	assert.NoError(t, tell(t, host, "without a time", 1))
+}
+
+func TestImportContinuesAnOwnerThatDemandsTimes(t *testing.T) {
+	const month = 30 * 24 * time.Hour
+	test := countersigntest.Memory(t)
+	db := test.Open()
+	host := durable.NewHost(db, recorder[int](), creating)
+	stream := streamOf(3)
+	_, err := host.Handle(t.Context(), durable.Grant{Owner: "o"}, durable.Inbox{ID: "1", PublishedNow: true}, stream[0])
+	require.NoError(t, err)
+	test.Advance(2 * month)
+	pruned, err := retention.PruneAll(t.Context(), db, retention.Policy{Inbox: month}, nil)
+	require.NoError(t, err)
+	require.Equal(t, 1, pruned.Inbox)
+
 	require.NoError(t, host.Import(t.Context(), "o", stream))
 	requireHistory(t, host, stream)
 }
