@@ -58,8 +58,7 @@ type HostOptions struct {
 // The store is either a backend, or one transaction of yours. It must not change
 // between the two. For a transaction, create a Host inside it and drop the Host when
 // the transaction ends. Such a Host caches nothing, because what it reads may be rolled
-// back. A Host can't see which of the two its store is until the first commit returns,
-// so it starts to cache after that.
+// back. A Host starts to cache when its first commit has shown that its store is a backend.
 type Host[State, Command, Event any] struct {
 	host untypedHost
 	_    [0]*Machine[State, Command, Event] // so that hosts of different types can't be converted
@@ -371,7 +370,7 @@ func (h *untypedHost) commitDecision(ctx context.Context, c Commit, d Decision[a
 // a probe locks the owner. If the owner has moved by then, the error is a [*PositionConflictError].
 func (h *untypedHost) refuseUnchanged(ctx context.Context, c Commit, ownerExists bool, reason error) (Committed, error) {
 	refusal := decideError(c.Owner, c.Inbox.ID, reason)
-	if h.isDurable() || !ownerExists {
+	if !ownerExists || !h.mayBeTransaction() {
 		return Committed{}, refusal
 	}
 	res, err := h.probe(ctx, Grant{Owner: c.Owner, Fence: c.Fence}, c.Inbox)
@@ -444,7 +443,7 @@ func isRepublished(img Image, in Inbox) bool {
 // If the store may be a transaction, the inbox record may be part of that transaction
 // and not committed yet. Only the result of a commit has a settlement that shows this.
 func (h *untypedHost) duplicate(ctx context.Context, auth Grant, in Inbox, through uint64, republished bool) (Committed, error) {
-	if h.isDurable() && !republished {
+	if !republished && !h.mayBeTransaction() {
 		return Committed{Through: through, Duplicate: true}, nil
 	}
 	return h.probe(ctx, auth, in)
@@ -481,6 +480,15 @@ func (h *untypedHost) commit(ctx context.Context, c Commit) (Committed, error) {
 // Before the first commit has returned, it is false.
 func (h *untypedHost) isDurable() bool {
 	return h.durable.Load() && !h.transaction.Load()
+}
+
+// mayBeTransaction reports whether the store is a transaction, or a wrapper that may lead its calls to one.
+func (h *untypedHost) mayBeTransaction() bool {
+	if h.isDurable() {
+		return false
+	}
+	engine := port.OfBackend(h.store)
+	return engine == nil || engine.IsTx()
 }
 
 // caches reports whether a state can be used in a later call.

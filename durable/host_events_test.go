@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -99,6 +100,26 @@ func TestUnchangedLocksOnlyWhereItMust(t *testing.T) {
 		return durable.Committed{}, &store.ReadOnlyError{}
 	}
 	assertProbes(durable.NewHost(tapped, topUp, nil), 5, 1, "read-only")
+}
+
+// Another transaction has the write lock, so a probe would end as busy.
+func TestNewHostOnABackendNeedsNoWriteLockToChangeNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		medium := memory.NewMedium()
+		writer, db := opened(medium), opened(medium)
+		require.NoError(t, tell(t, durable.NewHost(writer, topUp, creating), "first", 5))
+		anyDB, err := store.Any(db, nil)
+		require.NoError(t, err)
+		require.NoError(t, writer.InTx(t.Context(), func(context.Context, *memory.Tx) error {
+			for _, backend := range []durable.Store{db, anyDB} {
+				assert.ErrorIs(t, tell(t, durable.NewHost(backend, topUp, nil), "second", 5), durable.ErrUnchanged)
+				assert.NoError(t, tell(t, durable.NewHost(backend, topUp, nil), "first", 5), "a duplicate")
+			}
+			wrapped := durable.NewHost(&tap{Store: db}, topUp, nil)
+			assert.ErrorIs(t, tell(t, wrapped, "second", 5), countersign.ErrRetryable, "it may lead to a transaction")
+			return nil
+		}))
+	})
 }
 
 // Each command creates an owner, so its cost is mostly that of checking and storing one event.
