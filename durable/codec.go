@@ -214,9 +214,7 @@ func (h *untypedHost) encodeEvent(ctx context.Context, owner string, index int, 
 	if err != nil {
 		return p, nil, &countersign.MalformedError{Field: fmt.Sprintf("event %d", index), Reason: "can't be stored and read back: " + err.Error()}
 	}
-	for _, l := range logged {
-		warnOnce(ctx, "durable: an event is stored without some of its data", l.text, "owner", owner)
-	}
+	logLosses(ctx, logged, "owner", owner)
 	return p, decoded, nil
 }
 
@@ -249,23 +247,17 @@ func (m *untypedMachine) judgeLosses(sent, back reflect.Value) (logged []loss, e
 	if m.eventType.Kind() == reflect.Interface {
 		return nil, nil // the codec of Types has checked the event itself
 	}
-	var f lossFinder
+	f := lossFinder{types: typeCodecOf(m.codecs[0])}
 	whole := place{owner: m.eventType}
-	types := typeCodecOf(m.codecs[0])
-	if types == nil {
+	if f.types == nil {
 		// The user's codec decides what is stored. But it may be a layer around Types, for example to encrypt.
 		f.compareInterfaces(indirect(sent), indirect(back), whole, 0)
 		return f.lost, nil
 	}
 	// Types has stored the event as plain JSON, because it can't tell a struct from the payload of an effect.
-	f.eventNames = types.names
 	f.compare(sent, back, whole, 0)
-	for _, l := range f.lost {
-		if !l.isUnexported { // working programs have unexported fields here, such as a cache in a snapshot
-			return nil, errors.New(l.text)
-		}
-	}
-	return f.lost, nil
+	const eventHasName = false
+	return f.lost, checkRefused(f.lost, eventHasName)
 }
 
 // derivedEffectID returns the id of the effect with an index in a decision. Each commit moves the position, so no other effect of the

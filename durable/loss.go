@@ -1,6 +1,7 @@
 package durable
 
 import (
+	"context"
 	"encoding"
 	"encoding/json"
 	"errors"
@@ -30,26 +31,64 @@ const maxLossDepth = 100
 const lostTypeRemedy = "give it a concrete type; to add metadata to events, let the machine's Event be the interface " +
 	"of durable.Types, and embed a struct with the metadata in each event"
 
-// A loss is something that an event has and its decoded copy lacks.
+// A loss is something that an event has and its decoded copy lacks. [Types] refuses an event only for the losses that
+// [loss.isRefused] names, and logs the others, because working programs have them.
 type loss struct {
-	text         string
-	isUnexported bool // the loss is that of an unexported field
+	text string
+	harm harm
+
+	// isStructural marks an unexported field, a struct in an interface or an empty value that was reached through
+	// nothing but fields, lists and plain keys, where no encoder of the user's has a say.
+	isStructural bool
+}
+
+// A harm says how sure it is that a loss destroys data.
+type harm int
+
+const (
+	harmPossible harm = iota // a correct program can have this loss, such as a cache in an unexported field
+	harmEmptied              // a type's own methods have emptied a value: certain, unless other elements keep theirs
+	harmMissing              // a value comes back empty: certain, unless a decoder of the user's is at work around it
+	harmCertain              // such as a wrapped event's type, or a number's digits
+)
+
+// isRefused reports whether [Types] refuses an event with this loss. An event has a name if the machine's Event is an
+// interface, and none if it is a struct or a snapshot.
+func (l loss) isRefused(eventHasName bool) bool {
+	return l.harm != harmPossible || eventHasName && l.isStructural
+}
+
+// checkRefused returns the error for the first loss that [Types] refuses.
+func checkRefused(lost []loss, eventHasName bool) error {
+	for _, l := range lost {
+		if l.isRefused(eventHasName) {
+			return errors.New(l.text)
+		}
+	}
+	return nil
+}
+
+// logLosses logs each loss once.
+func logLosses(ctx context.Context, lost []loss, attributes ...any) {
+	for _, l := range lost {
+		warnOnce(ctx, "durable: an event is stored without some of its data", l.text, attributes...)
+	}
 }
 
 // findLosses compares an event with its decoded copy. The error is for the losses that nobody can have meant: the event's own type,
 // and a struct of which nothing is stored. lost describes each other one. The texts have types and fields, but no values.
-func findLosses(sent, back reflect.Value, eventNames map[reflect.Type]string) (lost []loss, err error) {
+func findLosses(sent, back reflect.Value, types *typeCodec) (lost []loss, err error) {
 	event, decoded := indirect(sent), indirect(back)
 	if !event.IsValid() {
 		return nil, nil
 	}
-	f := lossFinder{eventNames: eventNames}
+	f := lossFinder{types: types}
 	if decoded.IsValid() && decoded.Type() != event.Type() {
 		text := fmt.Sprintf("the event's type %v comes back as %v: use the codec of durable.Types for events of several types", event.Type(), decoded.Type())
 		if event.Kind() == reflect.Struct {
 			return nil, errors.New(text)
 		}
-		f.lost = append(f.lost, loss{text: text})
+		f.lost = append(f.lost, loss{text: text, isStructural: true})
 	}
 	if err := checkNotOpaque(event); err != nil {
 		return nil, err
@@ -125,8 +164,13 @@ func (p place) String() string {
 // A lossFinder collects losses, each once.
 type lossFinder struct {
 	lost         []loss
-	eventNames   map[reflect.Type]string // of the codec of Types, or nil
-	isNormalised bool                    // the walk is inside a value that its own decoder has rearranged without a loss
+	types        *typeCodec // nil for any other codec
+	isNormalised bool       // the walk is inside a value that its own decoder has rearranged without a loss
+}
+
+// forParts returns an empty finder for the parts of a value, whose losses the caller weighs before it adds them.
+func (f *lossFinder) forParts() lossFinder {
+	return lossFinder{types: f.types, isNormalised: f.isNormalised}
 }
 
 func (f *lossFinder) add(l loss) {
@@ -135,22 +179,31 @@ func (f *lossFinder) add(l loss) {
 	}
 }
 
-func (f *lossFinder) note(at place, format string, args ...any) {
-	f.add(loss{text: at.String() + " " + fmt.Sprintf(format, args...)})
+func (f *lossFinder) note(h harm, at place, format string, args ...any) {
+	f.add(loss{text: at.String() + " " + fmt.Sprintf(format, args...), harm: h})
 }
 
 func (f *lossFinder) noteEmpty(at place) {
 	if !f.isNormalised {
-		f.note(at, "comes back empty: check its JSON name and its methods")
+		text := at.String() + " comes back empty: check its JSON name and its methods"
+		f.add(loss{text: text, harm: harmMissing, isStructural: true})
 	}
 }
 
 func (f *lossFinder) noteRounded(at place) {
-	f.note(at, "has a number that comes back rounded: give it a concrete type, or keep a whole document as json.RawMessage")
+	f.note(harmCertain, at, "has a number that comes back rounded: give it a concrete type, or keep a whole document as json.RawMessage")
 }
 
-func (f *lossFinder) noteLostType(at place, sent, back reflect.Type) {
-	f.note(at, "has a %v, which comes back as %v: %s", sent, back, lostTypeRemedy)
+// lostType returns the loss of a value in the interface holder that comes back as another type.
+func (f *lossFinder) lostType(holder, back reflect.Value, at place) loss {
+	l := loss{text: fmt.Sprintf("%v has a %v, which comes back as %v: ", at, indirect(holder).Type(), back.Type())}
+	if f.holdsEvent(holder) {
+		l.text += lostTypeRemedy
+		l.harm = harmCertain
+	} else {
+		l.text += "give it a concrete type"
+	}
+	return l
 }
 
 // compare notes what back lacks of sent.
@@ -163,7 +216,10 @@ func (f *lossFinder) compare(sent, back reflect.Value, at place, depth int) {
 	hasOtherType := back.IsValid() && back.Type() != sent.Type()
 	switch {
 	case hasOtherType && (sent.Kind() == reflect.Struct || f.holdsEvent(holder)):
-		f.noteLostType(at, sent.Type(), back.Type())
+		l := f.lostType(holder, back, at)
+		l.isStructural = true
+		f.add(l)
+		f.compareEncoded(sent, back, at, depth)
 	case hasOtherType:
 		f.compareUntyped(sent, back, at, depth)
 	case isEmpty(sent):
@@ -178,19 +234,20 @@ func (f *lossFinder) compare(sent, back reflect.Value, at place, depth int) {
 	}
 }
 
-// holdsEvent reports whether v is an interface with an event of a declared type, which need not be a struct. Without
-// the names of Types, the sign of an event is that the interface is a declared type too.
+// holdsEvent reports whether v has an event, which need not be a struct. The signs of an event are a name in [Types],
+// and a declared interface around it: that of Types, if there is such a codec.
 func (f *lossFinder) holdsEvent(v reflect.Value) bool {
-	if v.Kind() != reflect.Interface {
+	held := indirect(v).Type()
+	switch {
+	case held.Kind() == reflect.Struct && f.types != nil:
+		hasName := f.types.names[held] != "" || f.types.names[reflect.PointerTo(held)] != ""
+		return hasName || v.Type() == f.types.event && v.Type().Name() != ""
+	case v.Kind() != reflect.Interface, held.PkgPath() == "", held.PkgPath() == "encoding/json":
 		return false
-	}
-	if declaredIn := indirect(v).Type().PkgPath(); declaredIn == "" || declaredIn == "encoding/json" {
-		return false
-	}
-	if f.eventNames == nil {
+	case f.types == nil:
 		return v.Type().Name() != ""
 	}
-	return f.eventNames[v.Elem().Type()] != ""
+	return f.types.names[v.Elem().Type()] != ""
 }
 
 // compareUntyped compares a value in an interface with the float, string, slice or map that package json makes of it.
@@ -198,16 +255,21 @@ func (f *lossFinder) compareUntyped(sent, back reflect.Value, at place, depth in
 	switch {
 	case isEmpty(sent) && sent.Kind() != reflect.Array: // the structs in a zero array still have a type to lose
 	case encodesItself(sent):
-		if data, err := marshalValue(sent); err == nil {
-			parts := lossFinder{lost: f.lost, isNormalised: true} // a set can have another order in each encoding
-			parts.compare(reflect.ValueOf(parseJSON(data)), back, at, depth+1)
-			f.lost = parts.lost
-		}
+		f.compareEncoded(sent, back, at, depth)
 	case back.Kind() == reflect.Float64 && isRounded(sent):
 		f.noteRounded(at)
 	case back.Kind() == reflect.Float64 && sent.Type() == reflect.TypeFor[json.Number](): // "0" is no empty string
 	default:
 		f.compareParts(sent, back, at, depth)
+	}
+}
+
+// compareEncoded looks for rounded numbers in a value whose parts are known only from its encoding.
+func (f *lossFinder) compareEncoded(sent, back reflect.Value, at place, depth int) {
+	if data, err := marshalValue(sent); err == nil {
+		parts := lossFinder{lost: f.lost, isNormalised: true} // a set can have another order in each encoding
+		parts.compare(reflect.ValueOf(parseJSON(data)), back, at, depth+1)
+		f.lost = parts.lost
 	}
 }
 
@@ -218,12 +280,31 @@ func (f *lossFinder) compareParts(sent, back reflect.Value, at place, depth int)
 		f.compareFields(sent, back, depth)
 	case isEmpty(back) && back.Kind() != reflect.Array: // an array can have nothing but empty elements
 		f.noteEmpty(at)
-	case sent.Kind() == reflect.Map && back.Kind() == reflect.Map:
-		f.compareEntries(sent, back, at, depth)
-	case isList(sent) && isList(back) && (canLoseElements(sent, back) || isEmpty(back)):
+	case sent.Kind() == reflect.Map && back.Kind() == reflect.Map,
+		isList(sent) && isList(back) && (canLoseElements(sent, back) || isEmpty(back)):
+		f.compareElements(sent, back, at, depth)
+	}
+}
+
+// compareElements compares two lists or two maps. If a type's own methods empty some of the elements and keep others,
+// they may have meant that, as when they round an amount or drop an invalid address.
+func (f *lossFinder) compareElements(sent, back reflect.Value, at place, depth int) {
+	elements := f.forParts()
+	isStructural := isComposite(sent.Type())
+	if sent.Kind() == reflect.Map {
+		hasPlainKeys := elements.compareEntries(sent, back, at, depth)
+		isStructural = isStructural && hasPlainKeys
+	} else {
 		for i := range min(sent.Len(), back.Len()) {
-			f.compare(sent.Index(i), back.Index(i), at, depth+1)
+			elements.compare(sent.Index(i), back.Index(i), at, depth+1)
 		}
+	}
+	for _, l := range elements.lost {
+		if l.harm == harmEmptied && sent.Len() > 1 && compareEncodedElements(sent, back) != valuesLost {
+			l.harm = harmPossible
+		}
+		l.isStructural = l.isStructural && isStructural
+		f.add(l)
 	}
 }
 
@@ -235,22 +316,27 @@ func (f *lossFinder) compareFields(sent, back reflect.Value, depth int) {
 			f.compare(value, decoded, at, depth+1)
 		} else if !isEmpty(value) && isEmpty(decoded) { // UnmarshalJSON may have computed it
 			text := at.String() + " is not exported, so it is not stored: export it, or tag it with `json:\"-\"`"
-			f.add(loss{text: text, isUnexported: true})
+			f.add(loss{text: text, isStructural: true})
 		}
 	}
 }
 
-// compareEntries compares two maps. In an interface, back has another type than sent.
-func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth int) {
+// compareEntries compares two maps, and reports whether all keys that it has looked up came back equal. In an
+// interface, back has another type than sent.
+func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth int) (hasPlainKeys bool) {
 	keyType := sent.Type().Key()
 	hasSameKeyType := keyType == back.Type().Key()
 	if hasSameKeyType && factsOf(keyType).hasDecoder {
 		if zero := reflect.Zero(keyType); back.MapIndex(zero).IsValid() && !sent.MapIndex(zero).IsValid() {
-			f.note(at, "has a key that comes back empty: check the methods of %v", keyType)
+			h := harmPossible
+			if back.Len() == 1 { // no other key is left
+				h = harmCertain
+			}
+			f.note(h, at, "has a key that comes back empty: check the methods of %v", keyType)
 		}
 	}
 	if !canLoseElements(sent, back) {
-		return
+		return true
 	}
 	var byName map[string]reflect.Value // for keys that don't come back equal, such as times
 	for entry := sent.MapRange(); entry.Next(); {
@@ -268,6 +354,7 @@ func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth in
 			f.compare(entry.Value(), decoded, at, depth+1)
 		}
 	}
+	return byName == nil
 }
 
 func entriesByName(m reflect.Value) map[string]reflect.Value {

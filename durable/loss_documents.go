@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// lacksValues reports whether a value of the JSON document before is missing or empty in the document after. zero is
-// the document of the type's zero value. All three are results of [parseJSON].
+// compareValues says what has become of the values of the JSON document before in the document after. zero is the
+// document of the type's zero value. All three are results of [parseJSON].
 //
 // A decoder may normalise: it may change values, sort a list, drop repetitions, fill in defaults and rename keys. So
 // the values are counted and not compared:
@@ -17,8 +17,9 @@ import (
 //  1. Collect the strings, numbers and booleans of each document by their path. A path has no indices, so the order of
 //     a list does not matter.
 //  2. Leave out the empty values. Those include what the zero value has at the same path, such as "unknown".
-//  3. Each path must keep as many values as it had distinct ones. A value that has moved to a new path is kept too.
-func lacksValues(before, after, zero any) bool {
+//  3. A path is lost if none of its values is left. A value that has moved to a new path is left too. A path that only
+//     has fewer values than it had distinct ones may have been merged.
+func compareValues(before, after, zero any) encodingChange {
 	empty, had, has := valuesByPath{}, valuesByPath{}, valuesByPath{}
 	empty.collect("", zero, nil)
 	had.collect("", before, empty)
@@ -31,22 +32,30 @@ func lacksValues(before, after, zero any) bool {
 			}
 		}
 	}
+	change := valuesNormalised
 	for path, values := range had {
 		kept := has[path]
-		if !slices.ContainsFunc(values, lacksAmount) {
-			kept = slices.DeleteFunc(kept, isZeroAmount) // as from "5.00 EUR" to "0.00 EUR"
+		if slices.ContainsFunc(values, hasAmount) { // as from "5.00 EUR" to "0.00 EUR"
+			values = slices.DeleteFunc(values, isZeroAmount)
+			kept = slices.DeleteFunc(kept, isZeroAmount)
 		}
 		wanted := map[string]bool{}
+		hasMoved := false
 		for _, value := range values {
-			if !moved[value] {
+			if moved[value] {
+				hasMoved = true
+			} else {
 				wanted[value[:1]+withoutSeparators.Replace(value[1:])] = true // the first byte can be a sign
 			}
 		}
+		if len(kept) == 0 && !hasMoved {
+			return valuesLost
+		}
 		if len(kept) < len(wanted) {
-			return true
+			change = valuesFewer
 		}
 	}
-	return false
+	return change
 }
 
 // withoutSeparators makes one value of the spellings of a tag, a phone number or an account number.
@@ -81,8 +90,8 @@ const foldedZeroTime = "0001-01-01t00:00:00z"
 // foldText removes the differences that decoders usually normalise.
 func foldText(text string) string { return strings.ToLower(strings.TrimSpace(text)) }
 
-func lacksAmount(text string) bool  { return !strings.ContainsAny(text, "123456789") }
-func isZeroAmount(text string) bool { return lacksAmount(text) && strings.Contains(text, "0") }
+func hasAmount(text string) bool    { return strings.ContainsAny(text, "123456789") }
+func isZeroAmount(text string) bool { return !hasAmount(text) && strings.Contains(text, "0") }
 
 // isBlank reports whether a document has no key, number, boolean or text.
 func isBlank(node any) bool {

@@ -8,7 +8,7 @@ import (
 )
 
 // This file finds the losses of types that have their own methods for JSON or text. Only those methods know which
-// fields are data. So the decoded value is encoded again, and [lacksValues] compares the two encodings.
+// fields are data. So the decoded value is encoded again, and [compareValues] compares the two encodings.
 
 // compareMarshaler compares a value that encodes itself. back has the same type, or is invalid.
 func (f *lossFinder) compareMarshaler(sent, back reflect.Value, at place, depth int) {
@@ -23,13 +23,13 @@ func (f *lossFinder) compareMarshaler(sent, back reflect.Value, at place, depth 
 		return
 	}
 	if sent.Kind() == reflect.Struct && back.IsValid() && back.IsZero() && !facts.hasDecoder {
-		f.note(at, "comes back empty, because %v has no UnmarshalJSON", sent.Type())
+		f.note(harmCertain, at, "comes back empty, because %v has no UnmarshalJSON", sent.Type())
 		return
 	}
 	f.compareEmbedding(sent, back, depth)
 	f.compareInterfaces(sent, back, at, depth)
-	if !f.isNormalised && compareEncodings(sent, back) == valuesLost {
-		f.noteFaultyMethods(at, sent.Type())
+	if !f.isNormalised {
+		f.noteChange(compareEncodings(sent, back), at, sent.Type())
 	}
 }
 
@@ -39,21 +39,29 @@ func (f *lossFinder) compareUnmarshaler(sent, back reflect.Value, at place, dept
 		return
 	}
 	change := compareEncodings(sent, back)
-	parts := lossFinder{eventNames: f.eventNames, isNormalised: f.isNormalised || change == valuesNormalised}
+	parts := f.forParts()
+	parts.isNormalised = f.isNormalised || change == valuesNormalised
 	parts.compareParts(sent, back, at, depth)
-	isExplained := false
 	for _, l := range parts.lost {
+		if change != valuesKept && l.harm != harmCertain { // the decoder may have moved the parts, so the encodings decide
+			l.harm = harmPossible
+		}
 		f.add(l)
-		isExplained = isExplained || !l.isUnexported
 	}
-	if change == valuesLost && !isExplained && !f.isNormalised {
-		f.noteFaultyMethods(at, sent.Type())
+	if !f.isNormalised {
+		f.noteChange(change, at, sent.Type())
 	}
 }
 
-func (f *lossFinder) noteFaultyMethods(at place, t reflect.Type) {
-	f.note(at, "comes back with a value missing or empty: check its JSON name, and that UnmarshalJSON or UnmarshalText of %v "+
-		"has a pointer receiver and reads all that is encoded", t)
+// noteChange notes the loss of a type whose own methods have changed its encoding, if the change is one.
+func (f *lossFinder) noteChange(change encodingChange, at place, t reflect.Type) {
+	switch change {
+	case valuesLost:
+		f.note(harmEmptied, at, "comes back with a value missing or empty: check its JSON name, and that UnmarshalJSON or "+
+			"UnmarshalText of %v has a pointer receiver and reads all that is encoded", t)
+	case valuesFewer:
+		f.note(harmPossible, at, "comes back with fewer values, which is right only if %v merges or drops them on purpose", t)
+	}
 }
 
 // compareEmbedding finds a usual slip: a struct has its encoder only because it embeds a type such as time.Time, so
@@ -72,7 +80,7 @@ func (f *lossFinder) compareEmbedding(sent, back reflect.Value, depth int) {
 			var inner lossFinder
 			inner.compare(value, decoded, at, depth+1)
 			if len(inner.lost) > 0 {
-				f.note(at, "is not stored, because an embedded type encodes the whole struct: give that type a field name")
+				f.note(harmCertain, at, "is not stored, because an embedded type encodes the whole struct: give that type a field name")
 			}
 		}
 	}
@@ -81,6 +89,7 @@ func (f *lossFinder) compareEmbedding(sent, back reflect.Value, depth int) {
 // compareInterfaces looks into a value whose encoding is up to the user, only for what its interfaces lose: a struct
 // that comes back as a map, and a rounded number. It follows no pointers, because they can lead to shared data.
 func (f *lossFinder) compareInterfaces(sent, back reflect.Value, at place, depth int) {
+	holder := sent
 	if sent.Kind() == reflect.Interface {
 		sent = sent.Elem()
 	}
@@ -88,7 +97,10 @@ func (f *lossFinder) compareInterfaces(sent, back reflect.Value, at place, depth
 		back = back.Elem()
 		switch value := indirect(sent); {
 		case back.Kind() == reflect.Map && value.Kind() == reflect.Struct:
-			f.noteLostType(at, value.Type(), back.Type())
+			f.add(f.lostType(holder, back, at))
+			if f.types != nil && value.CanInterface() {
+				f.compareEncoded(value, back, at, depth)
+			}
 		case back.Kind() == reflect.Float64 && value.IsValid() && !encodesItself(value) && isRounded(value):
 			f.noteRounded(at)
 		}
@@ -122,7 +134,8 @@ type encodingChange int
 const (
 	valuesKept encodingChange = iota
 	valuesNormalised
-	valuesLost
+	valuesFewer // a field has fewer values, as after a merge of two lines
+	valuesLost  // all values of a field are missing, empty or zero
 )
 
 func compareEncodings(sent, back reflect.Value) encodingChange {
@@ -140,15 +153,32 @@ func compareEncodings(sent, back reflect.Value) encodingChange {
 	before, after := parseJSON(first), parseJSON(second)
 	zero := after
 	if back.IsValid() && !back.IsZero() {
-		data, _ := marshalValue(reflect.New(sent.Type()).Elem()) // a zero value need not have an encoding
-		zero = parseJSON(data)
+		zero = documentOf(reflect.New(sent.Type()).Elem())
 	} else if isBlank(after) && !isBlank(before) {
 		return valuesLost // nothing was decoded, so even a 0 or the keys of a set are a loss
 	}
-	if lacksValues(before, after, zero) {
-		return valuesLost
+	return compareValues(before, after, zero)
+}
+
+// compareEncodedElements is [compareEncodings] for all elements of two lists or maps together, whatever their keys.
+func compareEncodedElements(sent, back reflect.Value) encodingChange {
+	documentsOf := func(collection reflect.Value) (documents []any) {
+		for _, element := range collection.Seq2() {
+			documents = append(documents, documentOf(element))
+		}
+		return documents
 	}
-	return valuesNormalised
+	element := sent.Type().Elem()
+	for element.Kind() == reflect.Pointer {
+		element = element.Elem()
+	}
+	return compareValues(documentsOf(sent), documentsOf(back), documentOf(reflect.New(element).Elem()))
+}
+
+// documentOf returns the parsed encoding of a value, or nil if it has none, as a zero value may.
+func documentOf(v reflect.Value) any {
+	data, _ := marshalValue(v)
+	return parseJSON(data)
 }
 
 // marshalValue encodes a part of an event with the methods that package json finds there. An invalid value is null.

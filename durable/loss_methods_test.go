@@ -119,7 +119,7 @@ func TestTypesWithTheirOwnMethods(t *testing.T) {
 	checkLoss(t, "one of two fields", logged, "misspelt", having(misspelt{"Bonn", "53111"}))
 	checkLoss(t, "zero has a name", logged, "level", having([]level{1}))
 	checkLoss(t, "key", logged, "key", having(map[level]int{1: 5}))
-	checkLoss(t, "shorter list", logged, "firstOnly", having(firstOnly{1, 2}))
+	checkLoss(t, "shorter list", tolerated, "firstOnly", having(firstOnly{1, 2}))
 	checkLoss(t, "amount in a text", logged, "unscanned", having(unscanned{500, "EUR"}))
 	checkLoss(t, "encoder panics afterwards", logged, "dangling", having(dangling{new(5)}))
 	checkLoss(t, "metadata beside an embedded encoder", logged, "commonFields", struct {
@@ -161,7 +161,7 @@ func TestInterfacesBehindAnEncoder(t *testing.T) {
 	checkLoss(t, "long id", logged, "rounded", having(jsonColumn(body)))
 	checkLoss(t, "event with an encoder", logged, "rounded", sealed{[]any{body}})
 	checkLoss(t, "typed list", logged, "rounded", having(jsonColumn{"ids": []int64{1<<53 + 1}}))
-	checkLoss(t, "struct", logged, "Paid", having(jsonColumn{"event": &Paid{5}}))
+	checkLoss(t, "struct", tolerated, "Paid", having(jsonColumn{"event": &Paid{5}}))
 	checkLoss(t, "whole", kept, "", having(jsonColumn{"a": json.Number("0"), "b": nil, "c": map[int]int{1: 2}, "d": 7e17}))
 }
 

@@ -58,11 +58,12 @@ func (d *derived) UnmarshalJSON(data []byte) error {
 	return err
 }
 
-// A lossVerdict is what the default codec does with an event. Types refuses whatever that does not keep.
+// A lossVerdict is what the default codec does with an event. Types refuses what that logs, except for a tolerated one.
 type lossVerdict int
 
 const (
-	kept lossVerdict = iota
+	kept      lossVerdict = iota
+	tolerated             // both codecs log it
 	logged
 	refused
 )
@@ -81,6 +82,11 @@ func checkLoss[E any](t *testing.T, name string, want lossVerdict, mention strin
 			require.NoError(t, err)
 			require.NoError(t, errOfTypes)
 			assert.Empty(t, log.String())
+			return
+		case tolerated:
+			require.NoError(t, err)
+			require.NoError(t, errOfTypes)
+			assert.Contains(t, log.String(), mention)
 			return
 		case logged:
 			require.NoError(t, err)

@@ -29,12 +29,14 @@ import (
 //
 // Values come back as package json decodes them: an int in an interface becomes a float64, and invalid UTF-8 in a string is replaced.
 // A number that the float64 would round is refused. A type with its own methods for JSON or text may normalise its
-// value, but is refused if a part comes back missing or empty. A field that both methods leave out is not noticed.
+// value, but is refused if all values of a field come back missing, empty or zero. Fewer values, as after a merge of two
+// lines, are logged once. A field that both methods leave out is not noticed.
 // If a field of a stored event seems renamed, the codec logs that once.
 //
 // Only the machine's Event itself gets a name. So an event that is wrapped in a struct, for example with its time and
 // author, would lose its type and is refused. Embed a struct with such metadata in each event instead. If the machine's
-// Event is no interface, it is stored as plain JSON with the same checks, but a lost unexported field is only logged.
+// Event is no interface, it is stored as plain JSON with the same checks. But an unexported field is then only logged,
+// and so is a struct in an interface that is no event, such as a time in a map[string]any.
 //
 // The payloads of effects and receipts, latest values and checkpoints are plain JSON, and are refused if they have data in a struct
 // without exported fields. If the arguments are malformed, the codec returns a [*countersign.MalformedError] for each event.
@@ -48,6 +50,7 @@ func Types[Event any](version uint32, types map[string]Event) Codec {
 
 // A typeCodec implements [Types].
 type typeCodec struct {
+	event reflect.Type // the interface
 	types map[string]reflect.Type
 	names map[reflect.Type]string
 	err   error // in the arguments
@@ -60,7 +63,7 @@ type envelope struct {
 }
 
 func newTypeCodec(version uint32, event reflect.Type, examples map[string]any) Codec {
-	c := &typeCodec{types: map[string]reflect.Type{}, names: map[reflect.Type]string{}}
+	c := &typeCodec{event: event, types: map[string]reflect.Type{}, names: map[reflect.Type]string{}}
 	if err := c.register(version, event, examples); err != nil {
 		c.err = &countersign.MalformedError{Field: "codec of durable.Types", Reason: err.Error()}
 	}
@@ -146,13 +149,15 @@ func (c *typeCodec) encode(v any) ([]byte, error) {
 	if err := json.Unmarshal(data, back.Interface()); err != nil {
 		return nil, err
 	}
-	lost, err := findLosses(sent.Elem(), back.Elem(), c.names)
+	lost, err := findLosses(sent.Elem(), back.Elem(), c)
 	if err != nil {
 		return nil, err
 	}
-	if len(lost) > 0 {
-		return nil, errors.New(lost[0].text)
+	const eventHasName = true
+	if err := checkRefused(lost, eventHasName); err != nil {
+		return nil, err
 	}
+	logLosses(context.Background(), lost)
 	return json.Marshal(envelope{Type: name, Data: data})
 }
 
