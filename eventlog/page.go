@@ -50,7 +50,7 @@ func NewTxPageObserver[T Observers](s TxLog[T], handler func(ctx context.Context
 	if err != nil {
 		return nil, err
 	}
-	observer.pages = runner.NewPageSizer(s, observer.o.DeliveryTimeout)
+	observer.pages = runner.NewPageSizer(s, observer.o.DeliveryTimeout, observer.o.Logger)
 	return observer, nil
 }
 
@@ -68,7 +68,7 @@ func callTimed(ctx context.Context, sizer *runner.PageSizer, events int, handler
 		})
 	}
 	if err == nil {
-		sizer.Record(events, time.Since(began))
+		sizer.Record(ctx, events, time.Since(began))
 	}
 	return err
 }

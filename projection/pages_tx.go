@@ -62,7 +62,7 @@ func NewTxPages[T Tx](
 	timeout := min(eventlog.DefaultDeliveryTimeout, cmp.Or(o.Lease, eventlog.DefaultLease)/2)
 	pages := &txPager{
 		batches: batchesOf(s), name: name, logger: p.logger(),
-		sizer: runner.NewPageSizer(s, timeout), timeout: timeout,
+		sizer: runner.NewPageSizer(s, timeout, p.logger()), timeout: timeout,
 		inTx: func(ctx context.Context, body func(context.Context, Tx) error) error {
 			return s.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, tx) })
 		},
@@ -192,7 +192,7 @@ func (p *txPager) commitNext(
 		return page.items, err
 	}
 	if len(page.news) > 0 { // a page without a call says nothing about the function
-		p.sizer.Record(page.items, took)
+		p.sizer.Record(ctx, page.items, took)
 	}
 	queue.advance(page)
 	return page.items, nil

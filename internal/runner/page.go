@@ -2,6 +2,8 @@ package runner
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -33,27 +35,32 @@ const (
 // page how many items fit into a target time, and [PageSizer.Timeout] ends a page whose prediction was far off.
 //
 // A function can also have a fixed cost above the target, such as one slow statement for each call. Smaller pages would
-// only multiply that cost. So twice the time of the fastest page of one item is added to the target. That
-// time is measured anew when pages have shrunk to one item, because the cost can grow with the user's table, and the
-// fastest page may have had an event that the function ignores.
+// only multiply that cost. So the time of the fastest page of one item counts as the fixed cost, and only the time
+// beyond it is limited: see [PageSizer.allowance]. That cost is measured anew when pages have shrunk to one item,
+// because it can grow with the user's table, and the fastest page may have had an event that the function ignores.
+//
+// A page of one item can't tell a fixed cost from a cost for each item. So a page of two follows it, unless even one
+// item uses up the time limit. If that page takes too long, it fails like any other.
 //
 // A failed page costs a commit for each of its items, and the cause often recurs: a limit on a statement's parameters,
 // or a rare bad event. So a failure sets a ceiling of half the page's size, which rises only slowly.
 type PageSizer struct {
 	target  time.Duration
 	timeout time.Duration
+	logger  *slog.Logger
 
 	mu             sync.Mutex
 	limit          int
 	ceiling        float64       // of limit
 	fastestSingle  time.Duration // 0 until a page of one item was recorded
 	contendedUntil time.Time
+	hasWarned      bool // of pages of one item, since the last successful page of several
 }
 
 // NewPageSizer returns the sizer for a store, or for a user's wrapper of one. deliveryTimeout is the time limit of a
 // whole transaction, which pages stay well below.
-func NewPageSizer(db any, deliveryTimeout time.Duration) *PageSizer {
-	s := &PageSizer{limit: SmallPageItems, ceiling: MaxPageItems, timeout: time.Second}
+func NewPageSizer(db any, deliveryTimeout time.Duration, logger *slog.Logger) *PageSizer {
+	s := &PageSizer{limit: SmallPageItems, ceiling: MaxPageItems, timeout: time.Second, logger: logger}
 	switch engine, isKnown := port.Of(db).(interface{ IsRemote() bool }); {
 	case !isKnown: // a wrapper hides the store, so the target must be tolerable for both kinds
 		s.target = 50 * time.Millisecond
@@ -107,29 +114,55 @@ func (s *PageSizer) Fit(waiting int, bytesOf func(item int) int) int {
 }
 
 // Record adapts the limit to the time that the function took for a successful page, without the begin and the commit of
-// its transaction.
-func (s *PageSizer) Record(items int, took time.Duration) {
+// its transaction. It logs a warning if the function has become too slow for pages of several items.
+func (s *PageSizer) Record(ctx context.Context, items int, took time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	took = max(took, 1)
 	if items == 1 && (s.fastestSingle == 0 || took < s.fastestSingle || s.limit == 1) {
-		s.fastestSingle = took
+		s.fastestSingle = max(took, 1)
 	}
-	target := min(s.target+2*s.fastestSingle, s.timeout/4)
 	s.ceiling = min(s.ceiling+float64(items)/itemsPerRaise, MaxPageItems)
-	fitting := int(min(float64(items)*float64(target)/float64(took), s.ceiling))
-	if took > target {
-		s.limit = max(fitting, 1)
-		return
+	fitting := int(min(s.fittingItems(items, took), s.ceiling))
+	if took > s.fastestSingle+s.allowance() {
+		s.limit = fitting
+	} else {
+		s.limit = max(s.limit, min(fitting, items*maxPageGrowth))
 	}
-	s.limit = max(s.limit, min(fitting, items*maxPageGrowth))
+	switch {
+	case items > 1:
+		s.hasWarned = false
+	case s.limit == 1 && 2*took > s.timeout && !s.hasWarned:
+		s.hasWarned = true
+		s.logger.WarnContext(ctx, "observer: the page function is so slow that each page has only one event: "+
+			"look for a slow statement in it, such as one that reads a whole table",
+			"reason", fmt.Sprintf("one event took %v, and a page of several may take %v", took.Round(time.Millisecond), s.timeout))
+	}
+}
+
+// allowance returns how much longer than the fixed cost a page may take. With a large fixed cost, that is as much again,
+// but only a quarter of what the time limit leaves, because a page that runs into the limit loses its work.
+func (s *PageSizer) allowance() time.Duration {
+	return min(s.target+s.fastestSingle, (s.timeout-s.fastestSingle)/4)
+}
+
+// fittingItems predicts from a page how many items fit into the fixed cost and the allowance, which is at least 1.
+func (s *PageSizer) fittingItems(items int, took time.Duration) float64 {
+	allowance := float64(s.allowance())
+	switch {
+	case allowance <= 0:
+		return 1
+	case items == 1:
+		return max(1+allowance/float64(max(took, 1)), 2)
+	}
+	furtherItems, furtherTime := float64(items-1), float64(max(took-s.fastestSingle, 1))
+	return 1 + furtherItems*allowance/furtherTime
 }
 
 // RecordFailure lowers the limit after a failed page, which may have been too large for the function or the database.
 func (s *PageSizer) RecordFailure(items int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if items >= min(SmallPageItems, int(s.ceiling)) { // a shorter page, as under a light load, says nothing about sizes
+	if items >= min(SmallPageItems, s.limit) { // a shorter page, as under a light load, says nothing about sizes
 		s.ceiling = float64(max(items/2, 1))
 	}
 	s.limit = max(min(items/2, SmallPageItems), 1)
