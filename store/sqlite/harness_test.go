@@ -165,7 +165,12 @@ func runMigrations(db *sql.DB, prefix string) error {
 }
 
 // TestDriver checks what the engine needs of the database.
-func TestDriver(t *testing.T) {
+func TestDriver(t *testing.T) { runDriverCases(t, 0) }
+
+// Under a limit, reads take another path: through the transactions and statements of database/sql.
+func TestDriverOnALimitedPool(t *testing.T) { runDriverCases(t, 3) }
+
+func runDriverCases(t *testing.T, maxConnections int) {
 	tier.Slow(t)
 	storetest.RunDriver(t, func(t *testing.T) storetest.OpenDriver {
 		path := migratedFile(t)
@@ -175,6 +180,7 @@ func TestDriver(t *testing.T) {
 				return nil, err
 			}
 			t.Cleanup(func() { _ = s.Close() })
+			s.DB().SetMaxOpenConns(maxConnections)
 			return engine.DriverOf(s.Store), nil
 		}
 	})

@@ -58,6 +58,24 @@ func TestLimitedPoolHasAllConnectionsButTheWriter(t *testing.T) {
 	}
 }
 
+func TestLimitedPoolPreparesEachQueryOnce(t *testing.T) {
+	onNewFile(t, func(t *testing.T, s *sqlitedb.Store) {
+		s.DB().SetMaxOpenConns(2)
+		_, err := s.CreateOwner(t.Context(), durable.CreateOwner{Owner: "o", Mode: durable.EventHistory})
+		require.NoError(t, err)
+		var counts []int
+		for range 3 {
+			img, err := s.LoadOwner(t.Context(), durable.LoadOwner{Owner: "o"})
+			require.NoError(t, err)
+			assert.Equal(t, "o", img.Owner)
+			counts = append(counts, s.PoolStatements())
+			time.Sleep(time.Hour) // the pool closes the connection with its statements
+		}
+		assert.Positive(t, counts[0])
+		assert.Equal(t, counts[0], counts[2])
+	})
+}
+
 func TestLaterLimitGetsTheReadersBackAtTheNextRead(t *testing.T) {
 	onNewFile(t, func(t *testing.T, s *sqlitedb.Store) {
 		readTogether(t, s, 12)

@@ -92,6 +92,7 @@ type Store struct {
 	closed   atomic.Bool
 
 	isTrimPlanned atomic.Bool // a timer will give back the readers beyond steadyReaders
+	statements    poolStatements
 
 	returnsWriter bool // after each transaction: [Migrate] reads in between, and its pool may have no second connection
 }
@@ -273,6 +274,7 @@ func newStore(db *sql.DB, options Options) *Store {
 		writer:  &writer{db: db, busy: options.BusyTimeout},
 		readers: make(chan *reader, maxIdleReaders),
 	}
+	s.statements.byQuery = map[string]*sql.Stmt{}
 	s.Store = engine.New(options.Faults.Wrap(database{s}), engine.Options{BusyTimeout: options.BusyTimeout, Telemetry: options.Telemetry, Keys: options.Keys, Newer: s.newer})
 	return s
 }

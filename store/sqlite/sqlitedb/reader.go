@@ -70,6 +70,9 @@ func (s *Store) read(ctx context.Context, f func(session) error) error {
 	if err != nil {
 		return s.closedOr(err)
 	}
+	if s.ownsDB && r.s.isModernc && !s.keepsReaders() { // another driver may take the write lock for a transaction
+		return s.closedOr(s.readPooled(ctx, r, f))
+	}
 	started := time.Now()
 	var verdict, end error
 	raw := r.raw(func() error {

@@ -127,11 +127,16 @@ func (s txSession) exec(ctx context.Context, query string, args []any) error {
 	return orContextError(ctx, err)
 }
 
-func (s txSession) query(ctx context.Context, query string, args []any, row func([]driver.Value) error) (err error) {
+func (s txSession) query(ctx context.Context, query string, args []any, row func([]driver.Value) error) error {
 	rows, err := s.tx.QueryContext(ctx, query, args...)
 	if err != nil {
 		return err
 	}
+	return scanRows(rows, row)
+}
+
+// scanRows calls row for each row, and closes rows.
+func scanRows(rows *sql.Rows, row func([]driver.Value) error) (err error) {
 	defer func() { err = errors.Join(err, rows.Close()) }()
 	columns, err := rows.Columns()
 	if err != nil {
