@@ -105,6 +105,7 @@ func TestReadersOfARushAreClosedWithinTwoMinutes(t *testing.T) {
 			assert.Equal(t, 1+32, s.DB().Stats().InUse)
 			for range 12 { // workers keep polling
 				time.Sleep(10 * time.Second)
+				synctest.Wait() // a reader that is in use at that moment is not given back
 				readTogether(t, s, 1)
 			}
 			assert.Equal(t, 1+4, s.DB().Stats().OpenConnections)
