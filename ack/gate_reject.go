@@ -147,7 +147,7 @@ func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
 // The next four methods are those of a recorder for refused messages. An exhausted message is not given up, and its effect may be in doubt. So they leave
 // its record alone, and call the contract's DeadLetter only if nobody else keeps the body.
 
-func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+func (g *Gate) storeRefusal(ctx context.Context, h *heldDelivery, _ Keeper, why Refusal, reason string) error {
 	d, err := g.withStoredKey(ctx, h)
 	if err != nil {
 		return err

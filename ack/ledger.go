@@ -361,7 +361,7 @@ const (
 	// OtherPublication: the key is a position in a stream, and its record belongs to another message that was there. The delivery is
 	// not recorded.
 	OtherPublication Refusal = "other_publication"
-	// Exhausted: the broker's last delivery has ended before the message was handled.
+	// Exhausted: the message has used up its attempts, its deliveries or its time at the broker without being handled.
 	Exhausted Refusal = "exhausted"
 )
 

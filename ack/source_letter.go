@@ -76,7 +76,7 @@ func (e Envelope) content() deadletter.Content {
 
 // A recorder stores what must stay of a message that leaves its broker unhandled.
 type recorder interface {
-	storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error
+	storeRefusal(ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string) error
 	storeLetter(ctx context.Context, h *heldDelivery, reason string) error
 	// dropBody is called instead of storeLetter if the source drops the message. The consumer can have a destination of its own.
 	dropBody(ctx context.Context, h *heldDelivery, reason string) error
@@ -98,7 +98,7 @@ type recorder interface {
 //
 // If one of the first two fails, retire returns the error, and the delivery has no answer yet.
 func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string) error {
-	if err := c.recorder.storeRefusal(ctx, h, why, reason); err != nil {
+	if err := c.recorder.storeRefusal(ctx, h, keeper, why, reason); err != nil {
 		return err
 	}
 	if err := c.secureBody(ctx, h, keeper, reason); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/once"
 )
 
@@ -59,7 +60,13 @@ func (c *onceConsumer[Answer, T]) forgetFailures(ctx context.Context, h *heldDel
 // dropBody does nothing, because Once has no destination of its own.
 func (*onceConsumer[Answer, T]) dropBody(context.Context, *heldDelivery, string) error { return nil }
 
-func (c *onceConsumer[Answer, T]) storeRefusal(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+func (c *onceConsumer[Answer, T]) storeRefusal(
+	ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string,
+) error {
+	if why == Exhausted && isJob(h) {
+		reason = repeat.ErrorText(deadletter.QuarantinePrefix+reason, MaxReasonBytes)
+	}
+	ctx = port.Mark(ctx, func(m *port.Marks) { m.HasOwnAlarm = keeper == KeptByStore || isJob(h) })
 	m := h.message
 	req := newRefusal(c.name, m, why, reason)
 	req.Fingerprints = []Fingerprint{{Version: deadletter.PayloadVersion, Sum: sha256.Sum256(m.Payload)}}

@@ -65,8 +65,8 @@ func TestEachLimitCoversItsKinds(t *testing.T) {
 	})
 }
 
-func TestOnlyARefusalBeforeTheHandlerIsUnhealthy(t *testing.T) {
-	for _, why := range []ack.Refusal{ack.Conflict, ack.RetentionGap, ack.Malformed} {
+func TestRefusedOrExhaustedMessageIsUnhealthyForAnHour(t *testing.T) {
+	for _, why := range []ack.Refusal{ack.Conflict, ack.RetentionGap, ack.Malformed, ack.Exhausted} {
 		for _, old := range []int{0, 5_000} {
 			synctest.Test(t, func(t *testing.T) {
 				database := countersigntest.Memory(t)
@@ -85,7 +85,6 @@ func TestOnlyARefusalBeforeTheHandlerIsUnhealthy(t *testing.T) {
 				}
 				database.Advance(time.Hour)
 				incident.GiveUp(t, db, "pay:declined", incident.Declined)
-				refuse("pay:failed", ack.Exhausted)
 				expect(http.StatusOK)
 
 				refuse("orders:ann", why)

@@ -39,7 +39,8 @@ func States(kind string) []string { return list.States(kind) }
 //   - with the Kind "job", also the jobs and flows that wait for a decision about a call. Without a Kind, the list has those calls;
 //   - deliveries whose outcome is unknown, that have had their effect but must come again to be acknowledged, and unfinished ones whose
 //     messages have stopped coming;
-//   - deliveries that were refused before they reached a handler, for their key, their age or their form;
+//   - deliveries that were refused in the last 24 hours: for their key, their age or their form, or because they had no
+//     attempts left. A job that had none left is listed only as quarantined;
 //   - other deliveries that were given up or refused, if they can be reopened or replayed. The states
 //     "terminal_failure" and "refused" also have the final ones;
 //   - messages of ack.Once that have failed ten times, or first more than an hour ago;

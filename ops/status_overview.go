@@ -112,9 +112,10 @@ type Place struct {
 
 	GivenUpAt time.Time `json:"given_up_at,omitzero"` // of the latest of Reopenable
 
-	// RefusedAt is when a gate or a consumer last refused a message that has reached no handler, and Refusal is why:
-	// [ack.Conflict], [ack.RetentionGap] or [ack.Malformed]. A handler's own refusal does not count. With AtLeast, the
-	// time can be a minute too early, and the message can have been handled or erased since.
+	// RefusedAt is when a gate or a consumer last refused a message, and Refusal is why: [ack.Conflict],
+	// [ack.RetentionGap], [ack.Malformed] or [ack.Exhausted]. A handler's own refusal does not count. Neither does an
+	// exhausted message that is among Stuck, as a quarantined job or a dead letter that can be replayed. With AtLeast,
+	// the time can be a minute too early, and the message can have been handled or erased since.
 	RefusedAt time.Time   `json:"refused_at,omitzero"`
 	Refusal   ack.Refusal `json:"refusal,omitzero"`
 

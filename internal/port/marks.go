@@ -84,6 +84,9 @@ type Marks struct {
 	KeepsLetters bool
 	// KeepLetter stores the message that a source is told to reject, if its dead-letter destination refuses it.
 	KeepLetter func(ctx context.Context, refusal error) error
+	// HasOwnAlarm tells AdmitDelivery that an exhausted message becomes a dead letter that can be replayed, or a
+	// quarantined job. Those raise the alarm, so the store does not note it as its consumer's latest refusal.
+	HasOwnAlarm bool
 	// Capacity tells a source how many more deliveries its caller can begin at once.
 	Capacity func() int
 

@@ -111,7 +111,7 @@ func RegisterGauges(m *observe.Monitor, o Options) error {
 	g.messagesUnknown = count("countersign.messages.unknown_outcome", "{message}", "Messages of which nobody knows whether their effect has happened.")
 	g.messagesGivenUp = count("countersign.messages.given_up", "{message}", "Messages that are not tried again.")
 	g.messagesRefused = count("countersign.messages.refused", "{delivery}", "Deliveries that were not admitted, at most 1000.")
-	g.refusedAge = age("countersign.messages.refused_age", "How long ago a consumer last refused a message that has reached no handler.")
+	g.refusedAge = age("countersign.messages.refused_age", "How long ago a consumer last refused a message, or gave up one that does not count as stuck.")
 	g.storage = newStorageGauges(count, age)
 	g.limits = newLimitGauges(count)
 	if err := errors.Join(failures...); err != nil {

@@ -146,6 +146,10 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 		if !offers && (isOtherKind || isDue) {
 			return nil
 		}
+		isRefusal := i.State == "refused" || i.State == stateReplaying
+		if !offers && isRefusal && f.State == "" { // otherwise each refusal in the default list would fail the command
+			return nil
+		}
 		if f.State == "" && actionrule.NeedsStateFilter(i, a) {
 			return nil
 		}

@@ -40,7 +40,7 @@ func noteCell(b ops.Backlog, now time.Time) string {
 	return strings.Join(clauses, "; ")
 }
 
-// printRefusals prints which consumers have lately refused messages that no handler has seen.
+// printRefusals prints which consumers have lately refused messages, or given them up.
 func (c *call) printRefusals(all []ops.Backlog) {
 	for _, b := range all {
 		if b.Refusals == "" {

@@ -83,10 +83,15 @@ func TestStatusShowsTheSizeAndTheErrorOfTheOutbox(t *testing.T) {
 }
 
 func TestStatusAsksForNoAttentionAfterAFinalRefusal(t *testing.T) {
-	s, db := newServerAt(t, &stillClock{time.Now()})
+	clock := &stillClock{time.Now().Add(-24 * time.Hour)}
+	s, db := newServerAt(t, clock)
 	incident.GiveUp(t, db, "pay:declined", incident.Declined)
 	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:1", Delivery: "d", Malformed: "a bug", Refusal: ack.Exhausted})
 	require.NoError(t, err)
+	assert.Regexp(t, `(?s)given up in the last hour by the consumer orders.*1 needs attention`, s.run(0, "status"))
+	assert.Contains(t, s.run(0, "retry -reason fixed -all calls"), "0 refused", "a refusal can't be retried")
+
+	*clock = stillClock{time.Now()}
 	out := s.run(0, "status")
 	assert.Contains(t, out, "1 was given up; 1 delivery was refused")
 	assert.NotContains(t, out, "attention")

@@ -8,17 +8,22 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/testing/harness/incident"
 	"github.com/countersign/countersign/ops"
-	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 func TestOnlyARefusalWithARemedyIsAProblem(t *testing.T) {
-	db := memory.New()
+	database := countersigntest.Memory(t)
+	db := database.Open()
 	ann := newClient(t, db, "ann")
 	incident.GiveUp(t, db, "pay:declined", incident.Declined)
 	_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "pay:failed", Delivery: "d", Malformed: "no amount", Refusal: ack.Exhausted})
 	require.NoError(t, err)
+	assert.Contains(t, ann.get("").text(), "Messages were given up")
+	assert.NotContains(t, ann.get("").text(), "before they reached a handler")
+	assert.Contains(t, ann.get("?page=list").text(), "pay:failed")
+
+	database.Advance(24 * time.Hour)
 	assert.NotContains(t, ann.get("").text(), "problem needs attention")
 	assert.Contains(t, ann.get("").text(), "2 refused or given up")
 	assert.Contains(t, ann.get("?page=list").text(), "No record waits for a decision")
@@ -47,7 +52,8 @@ func TestRefusalBeforeTheHandlerIsAProblemForADay(t *testing.T) {
 
 	database.Advance(24 * time.Hour)
 	assert.NotContains(t, ann.get("").text(), "problem needs attention")
-	assert.Contains(t, ann.get("?page=list").text(), "orders:7")
+	assert.NotContains(t, ann.get("?page=list").text(), "orders:7")
+	assert.Contains(t, ann.get("?page=list&kind=delivery&state=refused").text(), "orders:7")
 
 	database.Advance(time.Hour)
 	_, err = db.AdmitDelivery(t.Context(), ack.AdmitDelivery{Key: "orders:7", Delivery: "d", Malformed: "again", Refusal: ack.Conflict})

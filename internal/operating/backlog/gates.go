@@ -42,6 +42,8 @@ type gateTallies struct {
 	sum     gateTally
 	isCut   bool
 
+	isReplayable map[string]bool // the keys with a letter that awaits its replay
+
 	openCalls int // of unknown outcome, although their state does not say so
 }
 
@@ -67,7 +69,7 @@ func (r *reader) readGates(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	gates := &gateTallies{byScope: map[string]*gateTally{}}
+	gates := &gateTallies{byScope: map[string]*gateTally{}, isReplayable: map[string]bool{}}
 	for _, p := range r.ports {
 		if err := r.readFailures(ctx, p.Letters(), gates); err != nil {
 			return err

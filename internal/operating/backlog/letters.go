@@ -85,9 +85,10 @@ func (r *reader) readLetters(ctx context.Context, letters deadletter.Store, gate
 			dead := countDead(reviews, r.report.Now)
 			count += dead
 			if dead > 0 {
+				gates.isReplayable[key] = slices.ContainsFunc(reviews, awaitsReplay)
 				for _, t := range gates.of(key) {
 					t.letters += dead
-					if slices.ContainsFunc(reviews, awaitsReplay) {
+					if gates.isReplayable[key] {
 						t.replayable++
 					}
 				}

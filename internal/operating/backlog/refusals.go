@@ -3,6 +3,7 @@ package backlog
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/countersign/countersign/ack"
@@ -14,15 +15,35 @@ import (
 // because the operator may choose to leave the message.
 const AlarmPeriod = time.Hour
 
-// refusalCauses has the refusals of messages that have reached no handler.
+// refusalCauses has the refusals of messages whose work is not done.
 var refusalCauses = map[ack.Refusal]string{
 	ack.Conflict:     "its key belongs to another message",
 	ack.RetentionGap: "it is older than the records that are kept",
 	ack.Malformed:    "it has no valid key, or can't be read",
+	ack.Exhausted:    "it had no attempts left",
 }
 
-// IsRefusedUnseen reports whether a message with this refusal has reached no handler, so that somebody must act.
-func IsRefusedUnseen(why ack.Refusal) bool { return refusalCauses[why] != "" }
+// IsRecentProblem reports whether the overview shows a refusal as a problem, unless its message has a dead letter
+// that can be replayed.
+func IsRecentProblem(d ack.RefusedDelivery, now time.Time) bool {
+	isRecent := now.Sub(d.LastAt) < deadletter.RefusalShownFor
+	return isRecent && !isOfQuarantinedJob(d) && isProblem(d.Refusal, d.LastAt, now)
+}
+
+// isProblem is false for a time from a clock that was ahead, which would keep the alarm from ending.
+func isProblem(why ack.Refusal, at, now time.Time) bool {
+	return refusalCauses[why] != "" && !clockjump.IsAhead(at, now)
+}
+
+func isOfQuarantinedJob(d ack.RefusedDelivery) bool {
+	return d.Refusal == ack.Exhausted && strings.HasPrefix(d.Reason, deadletter.QuarantinePrefix)
+}
+
+// hasOwnAlarm reports whether an exhausted message counts as stuck, in the form of a job or a dead letter. That alarm
+// ends when an operator has dealt with the message, so its refusal must not raise a second one.
+func (g *gateTallies) hasOwnAlarm(d ack.RefusedDelivery) bool {
+	return isOfQuarantinedJob(d) || d.Refusal == ack.Exhausted && g.isReplayable[d.Key]
+}
 
 // DescribeRefusal returns the reason of a place's latest refusal. The stored text is left out, because it can quote the
 // message.
@@ -39,10 +60,14 @@ func (p Place) RefusalAlarm(now time.Time) string {
 	if p.Name != "" {
 		consumer = "the consumer " + p.Name
 	}
-	return fmt.Sprintf("a message was refused in the last hour by %s: %s", consumer, p.DescribeRefusal())
+	outcome := "refused"
+	if p.Refusal == ack.Exhausted {
+		outcome = "given up"
+	}
+	return fmt.Sprintf("a message was %s in the last hour by %s: %s", outcome, consumer, p.DescribeRefusal())
 }
 
-// readRefusals counts the refused deliveries whose messages are not handled.
+// readRefusals counts the refused deliveries whose messages are not handled. Call it after [reader.readLetters].
 func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates *gateTallies) error {
 	req := ack.ListRefusedDeliveries{Limit: ack.MaxPageLimit}
 	count := 0
@@ -61,7 +86,9 @@ func (r *reader) readRefusals(ctx context.Context, lister deliveryLister, gates 
 			count++
 			for _, t := range gates.of(d.Key) {
 				t.Refused++
-				t.noteRefusal(d.Refusal, d.LastAt, r.report.Now)
+				if !gates.hasOwnAlarm(d) {
+					t.noteRefusal(d.Refusal, d.LastAt, r.report.Now)
+				}
 			}
 		}
 		req.After = page.Next
@@ -101,10 +128,9 @@ func (r *reader) readLatestRefusals(ctx context.Context, gates *gateTallies) err
 	return nil
 }
 
-// noteRefusal keeps the latest refusal that needs somebody. It ignores a time from a clock that was ahead, which would
-// keep the alarm from ending.
+// noteRefusal keeps the latest refusal that needs somebody.
 func (t *gateTally) noteRefusal(why ack.Refusal, at, now time.Time) {
-	if IsRefusedUnseen(why) && at.After(t.RefusedAt) && !clockjump.IsAhead(at, now) {
+	if isProblem(why, at, now) && at.After(t.RefusedAt) {
 		t.RefusedAt = at
 		t.Refusal = why
 	}

@@ -66,16 +66,20 @@ type Store interface {
 	ListLatestRefusals(ctx context.Context, p Page) (refusals []LatestRefusal, next string, err error)
 }
 
-// A LatestRefusal says when a consumer last refused a message that has reached no handler. It has nothing of the
-// message, so no erasure needs to find it. Its JSON is stored format.
+// A LatestRefusal says when a consumer last refused a message, unless that has an alarm of its own. It has nothing of
+// the message, so no erasure needs to find it. Its JSON is stored format.
 type LatestRefusal struct {
 	Consumer string    `json:"consumer"` // the part of the ledger's key before the first colon
 	Refusal  string    `json:"refusal"`  // an ack.Refusal
 	At       time.Time `json:"at"`       // up to a minute too early
 }
 
-// RefusalShownFor is how long the overview shows a consumer's latest refusal as a problem.
+// RefusalShownFor is how long the overview and the default list show a refusal as a problem.
 const RefusalShownFor = 24 * time.Hour
+
+// QuarantinePrefix begins the reason of a refusal whose message is a job, which has an alarm of its own. A refusal has
+// no column for that fact, so the text is stored format.
+const QuarantinePrefix = "its job was quarantined: "
 
 // ErrDamaged is the cause of an error about the content of a letter.
 var ErrDamaged = errors.New("its parts are not what was stored")

@@ -123,50 +123,50 @@ func waitingDeliveries(v *record.View, f model.Filter, isListed func(ack.Record)
 	}}
 }
 
-// needsAttention reports whether a refused delivery has reached no handler, or has a dead letter that can be replayed
-// or is being replayed.
-func needsAttention(d ack.RefusedDelivery, i model.Item) bool {
-	return backlog.IsRefusedUnseen(d.Refusal) || i.State != record.StateRefused || slices.Contains(i.Actions, model.Replay)
+// needsAttention reports whether the overview shows a refusal as a problem, or whether it has a dead letter that can be
+// replayed or is being replayed.
+func needsAttention(d ack.RefusedDelivery, i model.Item, now time.Time) bool {
+	return backlog.IsRecentProblem(d, now) || i.State != record.StateRefused || slices.Contains(i.Actions, model.Replay)
 }
 
 func refusedDeliveries(v *record.View, f model.Filter) part {
 	return part{"delivery/refused", func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
-		page, err := readRefused(ctx, v, f, startOfGate(f, after), limit)
-		if err != nil {
-			return nil, "", err
-		}
-		items, err := v.RefusedItems(ctx, page.Deliveries, func(d ack.RefusedDelivery, i model.Item) bool {
-			return !d.LastAt.Before(f.Since) && (f.State == record.StateRefused || needsAttention(d, i))
-		})
+		items, next, err := readRefused(ctx, v, f, startOfGate(f, after), limit)
 		rest := f
 		rest.Since = time.Time{} // an item has the time of its first refusal, but the alarm goes by the latest
-		return keepMatching(rest, items), endOfGate(f, page.Next), err
+		return keepMatching(rest, items), endOfGate(f, next), err
 	}}
 }
 
-// readRefused returns at most limit refusals. With a Since it reads more and drops the older ones, so that the first
-// page finds a new refusal behind thousands of old ones.
-func readRefused(ctx context.Context, v *record.View, f model.Filter, after string, limit int) (ack.RefusedPage, error) {
+// readRefused returns the items of at most limit refusals. For a list that leaves out old ones it reads more, so that
+// the first page gets past thousands of those.
+func readRefused(
+	ctx context.Context, v *record.View, f model.Filter, after string, limit int,
+) (_ []model.Item, next string, _ error) {
 	req := ack.ListRefusedDeliveries{After: after, Limit: limit}
-	if !f.Since.IsZero() {
+	if f.State == "" || !f.Since.IsZero() {
 		req.Limit = record.MostOfOneRead
 	}
+	isTooOld := func(d ack.RefusedDelivery) bool { return d.LastAt.Before(f.Since) }
 	for {
 		page, err := v.DB.ListRefusedDeliveries(ctx, req)
-		if err != nil || req.Limit == limit {
-			return page, err
+		if err != nil {
+			return nil, "", err
 		}
-		var recent []ack.RefusedDelivery
-		end := slices.IndexFunc(page.Deliveries, func(d ack.RefusedDelivery) bool {
-			if !d.LastAt.Before(f.Since) {
-				recent = append(recent, d)
+		candidates := slices.DeleteFunc(slices.Clone(page.Deliveries), isTooOld)
+		var listed []ack.RefusedDelivery
+		items, err := v.RefusedItems(ctx, candidates, func(d ack.RefusedDelivery, i model.Item) bool {
+			isListed := f.State == record.StateRefused || needsAttention(d, i, v.Now)
+			if isListed {
+				listed = append(listed, d)
 			}
-			return len(recent) > limit
+			return isListed
 		})
-		if end < 0 {
-			return ack.RefusedPage{Deliveries: recent, Next: page.Next}, nil
+		if err != nil || len(items) <= limit || req.Limit <= limit {
+			return items, page.Next, err
 		}
-		req.Limit = end // only the end of a read has a cursor, so read again up to the last refusal that fits
+		// Only the end of a read has a cursor, so read again up to the last refusal that fits.
+		req.Limit = slices.Index(page.Deliveries, listed[limit])
 	}
 }
 

@@ -324,7 +324,7 @@ func (n *night) addRefusals() {
 		n.books.Replayable = append(n.books.Replayable, account)
 	})
 	n.sometimes(func(id string) {
-		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "refused", "dead_letter")
+		n.books.Add(answer(keepLetter(id), id, other), Numbers{}, "", "refused", "dead_letter")
 	})
 	n.sometimes(func(id string) { answer(keepLetter(id), id, payload) })
 	n.sometimes(func(id string) { answer(refuse("urn:"+id), "urn:"+id, payload) })

@@ -10,6 +10,7 @@ import (
 	ackrules "github.com/countersign/countersign/ack/rules"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/acts"
@@ -30,6 +31,7 @@ func (l *Ledger) AdmitDelivery(ctx context.Context, req ack.AdmitDelivery) (ack.
 	req.Fingerprints = slices.Clone(req.Fingerprints)
 	req.Steps = slices.Clone(req.Steps)
 	r := &ledgerRequest{key: req.Key, admit: &req}
+	r.hasOwnAlarm = req.Refusal == ack.Exhausted && port.MarksOf(ctx).HasOwnAlarm
 	if err := execute(ctx, l, r); err != nil {
 		return ack.Admitted{}, err
 	}
@@ -65,6 +67,8 @@ type ledgerRequest struct {
 	admit   *ack.AdmitDelivery
 	advance ack.RecordEvidence // if admit is nil
 	label   datasubject.Label  // for the reasons that it stores, which can quote the message
+
+	hasOwnAlarm bool // see [port.Marks]
 
 	txn.Outcome
 	record  ack.Record

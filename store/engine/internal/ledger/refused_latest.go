@@ -32,7 +32,7 @@ type latestRefusals struct {
 func findLatestRefusals(refused []*ledgerRequest, now time.Time) latestRefusals {
 	latest := latestRefusals{byName: map[string]schema.PropertyRow{}, stored: table.Find(schema.PropertyByName)}
 	for _, r := range refused {
-		if r.refused == ack.Exhausted { // the message has reached its handler
+		if r.hasOwnAlarm {
 			continue
 		}
 		refusal := deadletter.LatestRefusal{Refusal: string(r.refused), At: now}

@@ -20,12 +20,13 @@ func keepLatestRefusal(l letterTest) {
 		return refusals
 	}
 	rivals := []*session.Handle{l.operator, l.db.Handle()}
-	for range 2 { // the rivals create the record, and then replace it
+	// The rivals create the record, and then replace it. The last round has a record of its own, and outlasts the other.
+	for _, why := range []ack.Refusal{ack.Malformed, ack.Malformed, ack.Exhausted} {
 		refusedAt := l.db.Clock.Now()
 		errs := make([]error, len(rivals))
 		var done sync.WaitGroup
 		for i, db := range rivals {
-			req := ack.AdmitDelivery{Key: fmt.Sprint("orders:", i), Delivery: "d", Malformed: "no amount"}
+			req := ack.AdmitDelivery{Key: fmt.Sprint("orders:", i), Delivery: "d", Malformed: "no amount", Refusal: why}
 			done.Go(func() {
 				defer suite.FailOnPanic(l)
 				_, errs[i] = db.AdmitDelivery(l.Context(), req)
@@ -38,7 +39,7 @@ func keepLatestRefusal(l letterTest) {
 		l.db.Clock.Pass(deadletter.RefusalShownFor - time.Hour)
 		l.prune(retention.Policy{Answers: time.Hour})
 		got := list()
-		if len(got) != 1 || got[0].Consumer != "orders" || got[0].At.Sub(refusedAt).Abs() > time.Second {
+		if len(got) != 1 || got[0].Consumer != "orders" || got[0].Refusal != string(why) || got[0].At.Sub(refusedAt).Abs() > time.Second {
 			l.Fatalf("want one refusal of the consumer orders at %v, got %+v", refusedAt, got)
 		}
 	}
