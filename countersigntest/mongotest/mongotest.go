@@ -19,7 +19,7 @@ import (
 // node is enough.
 //
 // If the connection string is empty, the variable COUNTERSIGN_TEST_MONGO_URI has it. If that is not set either, the
-// test is skipped, or fails if COUNTERSIGN_TEST_REQUIRE is "mongo".
+// test is skipped, or fails if COUNTERSIGN_TEST_REQUIRE lists "mongo" or an unknown name.
 func New(t testing.TB, server string) *countersigntest.Database[*mongo.Store] {
 	t.Helper()
 	if server == "" {

@@ -19,7 +19,7 @@ import (
 // list of keywords, and its user must be allowed to create databases.
 //
 // If it is empty, the variable COUNTERSIGN_TEST_POSTGRES_DSN has it. If that is not set either, the test is
-// skipped, or fails if COUNTERSIGN_TEST_REQUIRE is "postgres".
+// skipped, or fails if COUNTERSIGN_TEST_REQUIRE lists "postgres" or an unknown name.
 func New(t testing.TB, server string) *countersigntest.Database[*postgres.Store] {
 	t.Helper()
 	if server == "" {

@@ -68,7 +68,7 @@ func connectServer(dsn string) (*server, error) {
 func needVariable(t *testing.T, name string) string {
 	t.Helper()
 	value := os.Getenv(name)
-	if value == "" && strings.Contains(os.Getenv("COUNTERSIGN_TEST_REQUIRE"), "mysql") {
+	if value == "" && strings.Contains(strings.ToLower(os.Getenv("COUNTERSIGN_TEST_REQUIRE")), "mysql") {
 		t.Fatalf("%s is not set, and COUNTERSIGN_TEST_REQUIRE names mysql", name)
 	}
 	if value == "" {

@@ -9,7 +9,6 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -30,13 +29,16 @@ var (
 )
 
 // Address returns the connection string of the server. If it is not set, the test is
-// skipped, or fails if COUNTERSIGN_TEST_REQUIRE lists the kind.
+// skipped, or fails if COUNTERSIGN_TEST_REQUIRE lists the kind or an unknown name.
 func (k Kind) Address(t testing.TB) string {
 	t.Helper()
 	address := os.Getenv(k.variable)
 	if address == "" {
-		if slices.Contains(strings.Split(os.Getenv("COUNTERSIGN_TEST_REQUIRE"), ","), k.name) {
-			t.Fatalf("%s is not set, but COUNTERSIGN_TEST_REQUIRE lists this server", k.variable)
+		if IsRequired(k.name) {
+			t.Fatalf("%s is not set, but %s lists this server", k.variable, RequireVariable)
+		}
+		if err := CheckRequired(); err != nil {
+			t.Fatalf("%s is not set, and %v", k.variable, err)
 		}
 		t.Skipf("%s is not set: give it the address of a %s server to run this test", k.variable, k.name)
 	}

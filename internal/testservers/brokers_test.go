@@ -5,12 +5,11 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"testing"
 
+	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -19,7 +18,8 @@ import (
 // The tests of the broker modules restart Kafka and RabbitMQ with their clients.
 func startBroker(t *testing.T, name string) *server {
 	t.Helper()
-	if !slices.Contains(strings.Split(os.Getenv(requireVariable), ","), name) {
+	require.NoError(t, serverenv.CheckRequired())
+	if !serverenv.IsRequired(name) {
 		t.Skipf("%s does not name %s: make test-brokers runs this test", requireVariable, name)
 	}
 	emptied(t)

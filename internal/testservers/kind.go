@@ -5,9 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"slices"
-	"strings"
+
+	"github.com/countersign/countersign/internal/serverenv"
 )
 
 // A kind is a kind of server that tests need.
@@ -35,12 +34,8 @@ var errAbsent = errors.New("not found")
 
 const (
 	postgresVariable = "COUNTERSIGN_TEST_POSTGRES_DSN"
-	requireVariable  = "COUNTERSIGN_TEST_REQUIRE"
+	requireVariable  = serverenv.RequireVariable
 )
-
-func isRequired(name string) bool {
-	return slices.Contains(strings.Split(os.Getenv(requireVariable), ","), name)
-}
 
 var postgresKind = kind{
 	name: "postgres", variable: postgresVariable, control: "COUNTERSIGN_TEST_POSTGRES_CONTROL",

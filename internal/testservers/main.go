@@ -33,6 +33,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/countersign/countersign/internal/serverenv"
 )
 
 var (
@@ -51,6 +53,10 @@ func main() {
 }
 
 func run(command []string) int {
+	if err := serverenv.CheckRequired(); err != nil { // the command gets another list, so its tests would not notice
+		fmt.Fprintln(os.Stderr, "testservers:", err)
+		return 1
+	}
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP)
 	defer cancel()
 	go func() { waitForParentExit(ctx); cancel() }()
@@ -166,7 +172,7 @@ func withServers(ctx context.Context, out io.Writer, kinds []kind, body func(var
 	var names, vars []string
 	for i, k := range kinds {
 		f := <-results[i]
-		if f.err != nil && k.isOptional && !isRequired(k.name) && ctx.Err() == nil {
+		if f.err != nil && k.isOptional && !serverenv.IsRequired(k.name) && ctx.Err() == nil {
 			defer fmt.Fprintf(out, "\nThe tests that need %s were skipped: %v\n", k.name, f.err) // last, where it is read
 			continue
 		}

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/jackc/pgx/v5"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -42,7 +43,8 @@ func startable(t *testing.T, name string) kind {
 	i := slices.IndexFunc(kinds, func(k kind) bool { return k.name == name })
 	k := kinds[i]
 	t.Setenv(k.variable, "")
-	if slices.Contains(strings.Split(os.Getenv("COUNTERSIGN_TEST_REQUIRE"), ","), name) {
+	require.NoError(t, serverenv.CheckRequired())
+	if serverenv.IsRequired(name) {
 		return k
 	}
 	k.sources = slices.DeleteFunc(slices.Clone(k.sources), func(s source) bool { return s.installs })

@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+
+	"github.com/countersign/countersign/internal/serverenv"
 )
 
 const pgBouncerVariable = "COUNTERSIGN_TEST_PGBOUNCER_DSN"
@@ -44,7 +46,7 @@ func withPgBouncer(ctx context.Context, out io.Writer, vars []string, body func(
 	}
 	bouncer, err := startPgBouncer(ctx, valueOf(vars, postgresVariable))
 	if err != nil {
-		if isRequired("pgbouncer") {
+		if serverenv.IsRequired("pgbouncer") {
 			return fmt.Errorf("no PgBouncer: %w", err)
 		}
 		fmt.Fprintln(out, "testservers: no PgBouncer, so its tests are skipped:", err)
