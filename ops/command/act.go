@@ -58,11 +58,15 @@ func (c *call) decision(a ops.Action) ops.Decision {
 
 // actOnEach carries out an action for the records that the arguments name.
 func (c *call) actOnEach(ctx context.Context, a ops.Action) (refused bool, err error) {
+	if len(c.args) > 1 {
+		if err := c.rehearse(ctx, a); err != nil {
+			return false, err
+		}
+	}
 	for _, arg := range c.args {
-		i, err := c.actOn(ctx, a, arg)
-		switch m, isMalformed := errors.AsType[*countersign.MalformedError](err); {
-		case isMalformed && m.Field == "seen":
-			return false, fmt.Errorf("-seen is missing: it says what you have looked at. To see the whole command: %s", c.line("show", arg))
+		d := c.decision(a)
+		i, err := c.actOn(ctx, &d, arg)
+		switch err = c.tellFirst(ctx, d, err); {
 		case err == nil:
 			if err := c.printDone(a, i); err != nil {
 				return false, err
@@ -77,17 +81,37 @@ func (c *call) actOnEach(ctx context.Context, a ops.Action) (refused bool, err e
 	return refused, nil
 }
 
-func (c *call) actOn(ctx context.Context, a ops.Action, arg string) (_ ops.Item, err error) {
-	d := c.decision(a)
+// rehearse makes a dry run for each argument, so that a mistake in the last one stops the command before it changes the
+// first. A record that does not match -seen stops it too. Other refusals concern one record alone, and the real run
+// reports them.
+func (c *call) rehearse(ctx context.Context, a ops.Action) error {
+	for _, arg := range c.args {
+		d := c.decision(a)
+		d.DryRun = true
+		_, err := c.actOn(ctx, &d, arg)
+		if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
+			return fmt.Errorf("nothing was changed, because -seen must match each record\n%w", c.tellFirst(ctx, d, err))
+		}
+		// A backend without dry runs says so only after the argument, the decision and -seen have been checked.
+		if err != nil && !isRefusal(err) && !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
+	return nil
+}
+
+// actOn gives d the record that an argument names, and carries d out.
+func (c *call) actOn(ctx context.Context, d *ops.Decision, arg string) (_ ops.Item, err error) {
 	d.Subject, err = c.subject(ctx, arg)
 	if err != nil {
 		return ops.Item{}, err
 	}
-	if needsSeen(d.Subject) || len(c.args) == 1 { // one mark can't be that of several records
-		d.Seen = c.seen
+	d.Seen = c.seen
+	i, err := ops.Do(ctx, c.db, *d)
+	if m, isMalformed := errors.AsType[*countersign.MalformedError](err); isMalformed && m.Field == "seen" {
+		return i, fmt.Errorf("-seen is missing: it says what you have looked at. To see the whole command: %s", c.line("show", arg))
 	}
-	i, err := ops.Do(ctx, c.db, d)
-	return i, c.tellFirst(ctx, d, c.explainCancel(d, err))
+	return i, c.explainCancel(*d, err)
 }
 
 func (c *call) printDone(a ops.Action, i ops.Item) error {

@@ -176,6 +176,9 @@ func (c *call) readPreview(ctx context.Context, a ops.Action, f ops.Filter) (pre
 
 // actOnAll carries out an action for the records of a filter. Only a retry of a trigger's jobs needs no -all: it destroys nothing.
 func (c *call) actOnAll(ctx context.Context, a ops.Action) (refused bool, err error) {
+	if err := c.checkLostArgument(ctx); err != nil {
+		return false, err
+	}
 	f, err := c.bulkFilter(ctx, a)
 	if err != nil {
 		return false, err

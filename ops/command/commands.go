@@ -147,7 +147,7 @@ var commands = []command{
 	},
 	{
 		name: "console", about: "Serve the web console on this machine, and print its link. Ctrl-C ends it.", example: "shop.db",
-		access: itself, run: serveConsole, flags: func(o *options, f *flag.FlagSet) {
+		access: itself, onlyReads: func(o *options) bool { return o.readOnly }, run: serveConsole, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.StringVar(&o.listen, "listen", "", "a loopback `address`, as in :8080 or 127.0.0.1:8080; the default is a free port")
 			f.StringVar(&o.operator, "operator", loginName(), "who decides; recorded in the audit log")

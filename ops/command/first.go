@@ -9,9 +9,10 @@ import (
 )
 
 // tellFirst says who was first after a decision about one record. err is the result of [ops.Do]. A refusal is returned with the act
-// that explains it. The store accepts some repeated decisions and changes nothing, and those get a note.
+// that explains it. The store accepts some repeated decisions and changes nothing, and those get a note. d has no
+// subject if its argument has named no record.
 func (c *call) tellFirst(ctx context.Context, d ops.Decision, err error) error {
-	if (err == nil && d.DryRun) || (err != nil && !isRefusal(err)) {
+	if d.Subject == "" || (err == nil && d.DryRun) || (err != nil && !isRefusal(err)) {
 		return err
 	}
 	first := c.whoWasFirst(ctx, d.Action, []ops.Item{{Subject: d.Subject, Seen: d.Seen}})

@@ -37,6 +37,9 @@ func (c *call) isExport(arg string) bool {
 }
 
 func importAll(ctx context.Context, c *call) (_ bool, err error) {
+	if err := c.checkNewDatabase(); err != nil {
+		return false, err
+	}
 	in := c.in
 	if len(c.args) > 0 && c.args[0] != standardInput {
 		if connstring.Is(c.args[0]) && !exists(c.args[0]) {

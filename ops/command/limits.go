@@ -31,7 +31,7 @@ type limitsOptions struct {
 var limitsCommand = command{
 	name: "limits", args: "[NAME]", about: "Print or change concurrency limits and rate limits. It covers those of job kinds, and named limits.",
 	example: `-concurrency 5 -rate 100/m -reason "the provider is slow" send-invoice`,
-	access:  itself, own: (*call).namesLimits, most: 1, run: runLimits, flags: limiting,
+	access:  itself, own: (*call).namesLimits, most: 1, onlyReads: (*options).printsLimits, run: runLimits, flags: limiting,
 }
 
 func limiting(o *options, f *flag.FlagSet) {
@@ -89,9 +89,12 @@ func parsePeriod(text string) (time.Duration, error) {
 	return period, nil
 }
 
+// printsLimits reports whether the flags ask for no change of limits.
+func (o *options) printsLimits() bool { return o.limitsOptions == limitsOptions{limitKey: o.limitKey} }
+
 // runLimits opens the store itself, because printing must work with a login that may only read.
 func runLimits(ctx context.Context, c *call) (_ bool, err error) {
-	isChange := c.limitsOptions != limitsOptions{limitKey: c.limitKey}
+	isChange := !c.printsLimits()
 	access := Read
 	if isChange {
 		access = Write

@@ -9,6 +9,9 @@ import (
 )
 
 func migrate(ctx context.Context, c *call) (bool, error) {
+	if err := c.checkNewDatabase(); err != nil {
+		return false, err
+	}
 	if c.program.isBuiltin() {
 		return false, commandhook.Of(&c.program).Migrate(ctx, c.migration())
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"github.com/countersign/countersign/internal/operating/connstring"
@@ -42,6 +43,9 @@ func (c *call) open(ctx context.Context, a Access) (Backend, error) {
 		stop := c.noteAfter(patience, "The database has not answered yet. Still trying: check its address, or press Ctrl-C.")
 		defer stop()
 	}
+	if path := c.names.Path(c.database); a == Create && path != "" && !exists(path) {
+		defer c.noteNewFile(path)
+	}
 	db, err := c.program.Open(ctx, Request{Database: c.database, Tables: c.tables, Access: a, Keys: port.NoKeys{}})
 	switch {
 	case err != nil:
@@ -50,6 +54,14 @@ func (c *call) open(ctx context.Context, a Access) (Backend, error) {
 		return nil, errors.New("this program can't open a database: its Program.Open has returned neither a backend nor an error")
 	}
 	return db, nil
+}
+
+// noteNewFile prints where a file was created, because the operator may have meant one that exists. It prints nothing
+// if opening has created none.
+func (c *call) noteNewFile(path string) {
+	if absolute, err := filepath.Abs(path); err == nil && exists(absolute) {
+		c.note("created the file " + clean(absolute))
+	}
 }
 
 // explainOpen adds to an error which database was meant, because the operator may have meant another.

@@ -69,7 +69,7 @@ func areWholeFlags(f *flag.FlagSet, args []string) bool {
 		if known == nil || hasValue {
 			continue
 		}
-		if b, ok := known.Value.(interface{ IsBoolFlag() bool }); !ok || !b.IsBoolFlag() {
+		if !isSwitch(known) {
 			i++
 			if i == len(args) {
 				return false
@@ -77,6 +77,12 @@ func areWholeFlags(f *flag.FlagSet, args []string) bool {
 		}
 	}
 	return true
+}
+
+// isSwitch reports whether a flag takes no value from the next word.
+func isSwitch(f *flag.Flag) bool {
+	b, ok := f.Value.(interface{ IsBoolFlag() bool })
+	return ok && b.IsBoolFlag()
 }
 
 func (c *call) flagSet() *flag.FlagSet {
@@ -100,6 +106,7 @@ func (c *call) flagSet() *flag.FlagSet {
 // parse reads the flags, which can also follow the other arguments.
 func (c *call) parse(args []string) error {
 	f := c.flagSet()
+	c.definedFlags = f
 	for rest := args; ; {
 		err := f.Parse(rest)
 		if errors.Is(err, flag.ErrHelp) {
@@ -110,6 +117,7 @@ func (c *call) parse(args []string) error {
 			c.json = asksForJSON(args)
 			return c.misused(c.hideArguments(err.Error(), args))
 		}
+		c.typed = append(c.typed, typedFlags(f, rest[:len(rest)-f.NArg()])...)
 		if f.NArg() == 0 {
 			break
 		}
@@ -122,14 +130,25 @@ func (c *call) parse(args []string) error {
 		}
 		return nil
 	}
-	return c.takeDatabase()
+	if !c.isChange() {
+		return c.takeDatabase()
+	}
+	if err := c.checkWords(); err != nil {
+		c.json = asksForJSON(args) // another flag can have taken -json
+		return err
+	}
+	if err := c.takeDatabase(); err != nil {
+		return err
+	}
+	return c.checkLostDatabase()
 }
 
 // takeDatabase takes the database from the arguments, or else from the environment.
 func (c *call) takeDatabase() (err error) {
 	c.database, c.variable = databaseOfEnvironment()
 	least := c.min
-	if c.all || c.hasFilter() {
+	isBulk := c.definedFlags.Lookup("all") != nil && (c.all || c.hasFilter())
+	if isBulk {
 		least = 0
 	}
 	if c.takesFile && len(c.args) == 2 && c.isExport(c.args[0]) && !c.isExport(c.args[1]) {

@@ -33,6 +33,7 @@ type command struct {
 	own          func(c *call, arg string) bool    // whether an argument is not the database; nil if there are no others
 	min, most    int                               // how many arguments there are after the database
 	takesFile    bool                              // an argument can be an export
+	onlyReads    func(o *options) bool             // whether these flags make a command that can write change nothing; can be nil
 	run          func(ctx context.Context, c *call) (found bool, err error)
 }
 
@@ -93,6 +94,9 @@ type call struct {
 	variable string // that has named the database, or ""
 	args     []string
 	db       Backend
+
+	definedFlags *flag.FlagSet
+	typed        []typedFlag
 
 	in        io.Reader
 	out, errs io.Writer

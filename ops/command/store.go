@@ -3,10 +3,12 @@ package command
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign/internal/operating/printable"
+	"github.com/countersign/countersign/internal/operating/timetext"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
@@ -66,6 +68,7 @@ func prune(ctx context.Context, c *call) (bool, error) {
 	if c.dryRun {
 		return false, c.printPolicy()
 	}
+	c.announcePruning()
 	p := c.progress()
 	text := func(d retention.Pruned) string {
 		jobs := fmt.Sprintf("%d jobs", d.Jobs)
@@ -85,25 +88,48 @@ func prune(ctx context.Context, c *call) (bool, error) {
 	return false, nil
 }
 
-// printPolicy prints what prune would delete.
-func (c *call) printPolicy() error {
-	inJSON := map[string]any{"dry_run": true}
-	var sentences strings.Builder
-	for _, part := range []struct {
-		age        age
-		name, what string
-	}{
+// A prunedKind is a kind of records that prune deletes by age.
+type prunedKind struct {
+	age        age
+	name, what string
+}
+
+// prunedKinds returns the kinds for which the call has an age.
+func (c *call) prunedKinds() []prunedKind {
+	return slices.DeleteFunc([]prunedKind{
 		{c.answers, "answers", "answers to messages that were published and answered"},
 		{c.inbox, "inbox", "inbox records of messages that were published and handled"},
 		{c.jobs, "jobs", "payloads and errors of jobs that have ended"},
 		{c.jobIDs, "job_ids", "ids of pruned jobs that have ended"},
 		{c.effects, "effects", "effects that were published"},
-	} {
-		if part.age > 0 {
-			before := time.Now().Add(-time.Duration(part.age)).UTC().Format(time.RFC3339)
-			inJSON[part.name+"_before"] = before
-			fmt.Fprintf(&sentences, "would delete the %s before %s\n", part.what, before)
+	}, func(k prunedKind) bool { return k.age == 0 })
+}
+
+// String says the age in words, because 6m is easily read as six months.
+func (k prunedKind) String() string {
+	return fmt.Sprintf("the %s more than %s ago", k.what, timetext.Words(time.Duration(k.age)))
+}
+
+// announcePruning prints what prune is about to delete.
+func (c *call) announcePruning() {
+	for _, k := range c.prunedKinds() {
+		sentence := "deleting " + k.String()
+		if c.json {
+			c.note(sentence)
+		} else {
+			fmt.Fprintln(c.out, sentence)
 		}
+	}
+}
+
+// printPolicy prints what prune would delete.
+func (c *call) printPolicy() error {
+	inJSON := map[string]any{"dry_run": true}
+	var sentences strings.Builder
+	for _, k := range c.prunedKinds() {
+		before := time.Now().Add(-time.Duration(k.age)).UTC().Format(time.RFC3339)
+		inJSON[k.name+"_before"] = before
+		fmt.Fprintf(&sentences, "would delete %s, before %s\n", k, before)
 	}
 	return c.printResult(sentences.String()+"would delete the evidence of deliveries whose contract allows it", inJSON)
 }

@@ -100,7 +100,8 @@ func IsDatabase(arg string) bool {
 	return isURL || hasSeveralKeywords || hasExtension || IsSQLiteFile(FilePath(arg))
 }
 
-// CheckFile says plainly why there is no SQLite file at a path. If it may be created, only its folder must exist.
+// CheckFile says plainly why there is no SQLite file at a path. If it may be created, its folder must exist, and
+// its name must be no slip.
 func CheckFile(path string, mayCreate bool) error {
 	info, err := os.Stat(path)
 	switch {
@@ -110,6 +111,8 @@ func CheckFile(path string, mayCreate bool) error {
 		return nil // SQLite says the rest
 	case !mayCreate:
 		return errors.New("no such file")
+	case connstring.IsSlip(path):
+		return connstring.ErrSlip
 	case !exists(filepath.Dir(path)):
 		return errors.New("no such file or directory: its folder does not exist")
 	}

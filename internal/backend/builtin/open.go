@@ -1,11 +1,17 @@
 package builtin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"path/filepath"
+	"strconv"
+	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/backend/mongouri"
 	"github.com/countersign/countersign/internal/backend/sqlitename"
 	"github.com/countersign/countersign/internal/operating/connstring"
 	"github.com/countersign/countersign/retention"
@@ -66,6 +72,47 @@ func Open(ctx context.Context, name string, o Options) (Store, error) {
 		return nil, errors.New(Hide(err.Error(), name))
 	}
 	return nil, fmt.Errorf("%s: %w", FilePath(name), err)
+}
+
+// NewFile returns the absolute path of the file that [Open] would create with [Options].Create, or "" if it would create
+// none. It returns an error for a file that Open would refuse to create, so that a program with two databases can check
+// both names first. It leaves other mistakes in a name to Open.
+func NewFile(name string) (string, error) {
+	name, err := Normalise(name)
+	if err != nil || connstring.Is(name) {
+		return "", err
+	}
+	path := FilePath(name)
+	if exists(path) {
+		return "", nil
+	}
+	if err := CheckFile(path, true); err != nil {
+		return "", fmt.Errorf("%s: %w", path, err)
+	}
+	return filepath.Abs(path)
+}
+
+// Describe says which database [Open] has opened for a name: the absolute path of a file, or a URL that has only the
+// hosts and the database. It is built from those parts, so it has no user, password or parameter.
+func Describe(name string, db Store) string {
+	name, _ = Normalise(name) // Open has accepted it
+	switch db := db.(type) {
+	case *postgres.Store:
+		conn := db.Pool().Config().ConnConfig
+		address := net.JoinHostPort(conn.Host, strconv.Itoa(int(conn.Port)))
+		return "postgres://" + address + "/" + cmp.Or(conn.Database, conn.User) // the server's default is the user's name
+	case *mongo.Store:
+		var hosts []string
+		if options, err := mongouri.ClientOptions(name); err == nil { // it can fail at a new look-up of mongodb+srv
+			hosts = options.Hosts
+		}
+		return "mongodb://" + strings.Join(hosts, ",") + "/" + db.Database().Name()
+	}
+	path := FilePath(name)
+	if absolute, err := filepath.Abs(path); err == nil {
+		return absolute
+	}
+	return path
 }
 
 // HideArguments returns a message without those arguments of a command that can have a password.

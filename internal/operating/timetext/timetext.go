@@ -1,8 +1,10 @@
-// Package timetext reads the ages and dates that operators type. The command and the console accept the same.
+// Package timetext reads the ages and dates that operators type. The command and the console accept the same. It also
+// writes an age in words.
 package timetext
 
 import (
 	"errors"
+	"fmt"
 	"regexp"
 	"strconv"
 	"strings"
@@ -56,4 +58,23 @@ func ParseDate(text string) (time.Time, error) {
 		}
 	}
 	return time.Time{}, errNoTime
+}
+
+// Words writes a duration in the longest unit that divides it, as in "6 minutes" and "30 days". One that no unit
+// divides, such as the age of a date, is rounded down to the longest unit that it has twice.
+func Words(d time.Duration) string {
+	units := []struct {
+		name   string
+		length time.Duration
+	}{{"day", day}, {"hour", time.Hour}, {"minute", time.Minute}, {"second", time.Second}}
+	isWhole := d%time.Second == 0
+	for _, unit := range units {
+		switch {
+		case d == unit.length:
+			return "1 " + unit.name
+		case d >= 2*unit.length && (d%unit.length == 0 || !isWhole):
+			return fmt.Sprintf("%d %ss", d/unit.length, unit.name)
+		}
+	}
+	return d.String()
 }
