@@ -112,10 +112,15 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 }
 
 // refuseEmptyFlags finds the flags whose value was a variable that is not set. Their defaults would serve without TLS, without
-// encryption, or with all rights.
+// encryption, or with all rights. Without quotes, such a variable makes its flag take the next flag.
 func refuseEmptyFlags(f *flag.FlagSet) (err error) {
 	f.Visit(func(set *flag.Flag) {
-		if set.Value.String() == "" {
+		value := set.Value.String()
+		next, _, _ := strings.Cut(strings.TrimLeft(value, "-"), "=")
+		switch {
+		case strings.HasPrefix(value, "-") && f.Lookup(next) != nil && !exists(value):
+			err = fmt.Errorf("-%s has no value, because -%s follows it", set.Name, next)
+		case value == "":
 			err = fmt.Errorf("-%s is empty: give it a value, or leave it out", set.Name)
 		}
 	})

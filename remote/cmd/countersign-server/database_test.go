@@ -1,9 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"net/http"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -188,4 +190,56 @@ func TestKeepDeletesOnlyOldJobs(t *testing.T) {
 	s.log.await(t, "old records were deleted")
 	assert.Empty(t, s.job(t, "old")["payload"])
 	assert.NotEmpty(t, s.job(t, "young")["payload"])
+}
+
+func TestSlipCreatesNoFile(t *testing.T) {
+	folder := t.TempDir()
+	t.Chdir(folder)
+	env := variables{tokenVariable: token, "DATABASE_URL": "shop.db"}
+	for _, args := range [][]string{
+		{"-new-jobs", "false"}, {"true"}, {"$(DATABASE_URL)"}, {"\u2013plaintext"}, {"-keys", "keys.db", "${DB}"}, {"-keys", "$KEYS"},
+	} {
+		assert.Contains(t, refusal(t, env, append([]string{"-create"}, args...)...), "looks like a mistake", args)
+	}
+	assert.Contains(t, refusal(t, env, "-create", "-tables", "-plaintext"), "-tables has no value")
+	files, err := os.ReadDir(folder)
+	require.NoError(t, err)
+	require.Empty(t, files)
+
+	first := start(t, env, "-create", "-keys", "keys.db", "./false")
+	for _, file := range []string{"false", "keys.db"} {
+		assert.Contains(t, first.log.String(), `created a file" file=`+filepath.Join(folder, file))
+	}
+	first.stop()
+	second := start(t, env, "-create", "-keys", "keys.db", "false")
+	assert.NotContains(t, second.log.String(), "created")
+}
+
+func TestLogNamesTheDatabaseWithoutSecrets(t *testing.T) {
+	t.Parallel()
+	for name, newDatabase := range databases {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			database := newDatabase(t)
+			want := "database=" + database
+			if name != "sqlite" {
+				address, err := url.Parse(database)
+				require.NoError(t, err)
+				want = "://" + address.Host + "/"
+				query := address.Query()
+				query.Set(map[string]string{"postgres": "sslpassword", "mongo": "appName"}[name], "hunter2")
+				address.RawQuery = query.Encode()
+				address.Path = cmp.Or(address.Path, "/")
+				database = address.String()
+			}
+			tables := newTables()
+			s := start(t, withToken, "-create", "-tables", tables, "-keep", "6m", "-keep-job-ids", "4w", database)
+			defer dropTables(t, database, tables)
+			s.stop()
+			for _, text := range []string{want, "tables=" + tables, `keep="6 minutes" keep_job_ids="28 days"`} {
+				assert.Contains(t, s.log.String(), text)
+			}
+			assert.NotContains(t, s.log.String(), "hunter2")
+		})
+	}
 }

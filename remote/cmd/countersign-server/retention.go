@@ -74,6 +74,21 @@ func (c *config) checkRetention() error {
 	return nil
 }
 
+// logRetention says the periods in words, because 6m is easily read as six months.
+func logRetention(ctx context.Context, p retention.Policy, log *slog.Logger) {
+	if p.Jobs == 0 {
+		return
+	}
+	periods := []any{"keep", facade.PeriodInWords(p.Jobs)}
+	if p.JobIDs > 0 && p.JobIDs != app.Forever {
+		periods = append(periods, "keep_job_ids", facade.PeriodInWords(p.JobIDs))
+	}
+	if p.Interval > 0 {
+		periods = append(periods, "prune_interval", facade.PeriodInWords(p.Interval))
+	}
+	log.InfoContext(ctx, "server: finished jobs are deleted after a period", periods...)
+}
+
 // pruneJobs deletes finished jobs until ctx ends. It leaves answers and outbox messages alone: no remote call makes them, so they
 // belong to a Go service, which knows how long it needs them.
 func pruneJobs(ctx context.Context, db retention.Store, keep period, policy retention.Policy, log *slog.Logger) {

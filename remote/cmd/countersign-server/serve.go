@@ -58,6 +58,7 @@ func serve(ctx context.Context, c config, p process) (err error) {
 		return err
 	}
 
+	logRetention(ctx, c.policy(), log)
 	var background sync.WaitGroup
 	defer background.Wait()
 	ctx, stop := context.WithCancel(ctx)
