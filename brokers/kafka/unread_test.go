@@ -25,6 +25,13 @@ func TestSourceWithoutConsumerGivesUpItsPartitions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onBoth(t, func(t *testing.T, c *cluster) {
 				o := c.topic(t, 2)
+				o.produce(record("", "early"))
+				earlierClient := o.member() // the offset that it commits is no sign of a poll in another client
+				earlier := kafka.Source(earlierClient, o.sourceOptions())
+				acknowledge(t, receive(t, earlier, "early"))
+				flush(t, earlier)
+				earlierClient.Close()
+
 				o.produce(&kgo.Record{Partition: 0}, &kgo.Record{Partition: 1})
 				client := member(o)
 				awaitFetch(t, client) // it leads the group, and has all partitions
