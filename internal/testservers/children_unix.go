@@ -25,7 +25,7 @@ func childrenOf(pid int) (children []*os.Process) {
 	return children
 }
 
-// freeze suspends the process and its children. Their connections stay open and silent.
+// freeze suspends the process, its group and its children. Their connections stay open and silent.
 func (p *process) freeze() error { return p.signalWithChildren(syscall.SIGSTOP) }
 
 func (p *process) thaw() error { return p.signalWithChildren(syscall.SIGCONT) }
@@ -34,7 +34,7 @@ func (p *process) signalWithChildren(s syscall.Signal) error {
 	if !p.alive() {
 		return os.ErrProcessDone
 	}
-	if err := p.cmd.Process.Signal(s); err != nil {
+	if err := signalGroup(p.cmd.Process, s); err != nil {
 		return err
 	}
 	for _, child := range childrenOf(p.cmd.Process.Pid) {

@@ -65,15 +65,7 @@ func serveControl(s *server, start func(context.Context) (*server, error)) (*con
 		fmt.Fprintf(w, "%s\n%s\n", other.server.address, other.url)
 	})
 	if s.admin != nil {
-		mux.HandleFunc("POST /admin", func(w http.ResponseWriter, r *http.Request) {
-			out, err := s.admin(ctx, r.URL.Query()["arg"])
-			if err != nil {
-				http.Error(w, err.Error(), http.StatusInternalServerError)
-				return
-			}
-			w.Header().Set("Content-Type", "text/plain")
-			fmt.Fprintf(w, "%s", out)
-		})
+		mux.Handle("POST /admin", serveAdmin(ctx, s))
 	}
 	c.http = &http.Server{Handler: mux, ReadHeaderTimeout: shutdownTimeout}
 	c.http.RegisterOnShutdown(cancel)
@@ -82,6 +74,19 @@ func serveControl(s *server, start func(context.Context) (*server, error)) (*con
 		_ = c.http.Serve(l) // returns after close
 	}()
 	return c, nil
+}
+
+// serveAdmin runs the command-line tool of s with the values of the query parameter arg.
+func serveAdmin(ctx context.Context, s *server) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		out, err := s.admin(ctx, r.URL.Query()["arg"])
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+		w.Header().Set("Content-Type", "text/plain")
+		fmt.Fprintf(w, "%s", out)
+	}
 }
 
 func (c *control) another(ctx context.Context) (*control, error) {

@@ -69,50 +69,106 @@ func kafkaServer(h host, port int) *server {
 	}
 }
 
-// startKafka starts the Kafka whose scripts are in PATH. Some distributions drop their ending .sh.
-func startKafka(ctx context.Context) (*server, error) {
+// kafkaCommands are the commands that format a data directory, and that run a node on it.
+type kafkaCommands struct{ storage, start []string }
+
+// findKafka finds Kafka's scripts in PATH. Some distributions drop their ending .sh.
+func findKafka() (kafkaCommands, error) {
 	for _, ending := range []string{".sh", ""} {
 		storage, storageErr := exec.LookPath("kafka-storage" + ending)
 		start, startErr := exec.LookPath("kafka-server-start" + ending)
 		if storageErr == nil && startErr == nil {
-			return startKafkaWith(ctx, []string{storage}, []string{start})
+			return kafkaCommands{storage: []string{storage}, start: []string{start}}, nil
 		}
 	}
-	return nil, fmt.Errorf("kafka-storage and kafka-server-start: %w", errAbsent)
+	return kafkaCommands{}, fmt.Errorf("kafka-storage and kafka-server-start: %w", errAbsent)
 }
 
-func (v kafkaVersion) startFromMaven(ctx context.Context) (*server, error) {
+// install downloads this version with Maven, unless that was done before.
+func (v kafkaVersion) install(ctx context.Context) (kafkaCommands, error) {
 	java, err := javaCommand(ctx, v.javaPackage())
+	if err != nil {
+		return kafkaCommands{}, err
+	}
+	return kafkaCommands{
+		storage: slices.Concat(java, []string{"kafka.tools.StorageTool"}),
+		start:   slices.Concat(java, []string{"kafka.Kafka"}),
+	}, nil
+}
+
+// startKafka starts the Kafka whose scripts are in PATH.
+func startKafka(ctx context.Context) (*server, error) {
+	commands, err := findKafka()
 	if err != nil {
 		return nil, err
 	}
-	return startKafkaWith(ctx, slices.Concat(java, []string{"kafka.tools.StorageTool"}), slices.Concat(java, []string{"kafka.Kafka"}))
+	return commands.startAlone(ctx)
 }
 
-// startKafkaWith formats a new data directory with the command storage, and runs the command start on it.
-func startKafkaWith(ctx context.Context, storage, start []string) (*server, error) {
+func (v kafkaVersion) startFromMaven(ctx context.Context) (*server, error) {
+	commands, err := v.install(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return commands.startAlone(ctx)
+}
+
+// startAlone starts a cluster of one node.
+func (c kafkaCommands) startAlone(ctx context.Context) (*server, error) {
 	return retryPorts(func(port int) (*server, error) {
 		controllerPort, err := freePort()
 		if err != nil {
 			return nil, err
 		}
-		folder, err := newFolder("kafka", nil)
-		if err != nil {
-			return nil, err
-		}
-		file := filepath.Join(folder, "server.properties")
-		settings := append(kafkaSettings("127.0.0.1", port, controllerPort), "log.dirs="+filepath.Join(folder, "data"))
-		env := []string{"env", "LOG_DIR=" + folder} // the scripts would log next to themselves
-		err = os.WriteFile(file, []byte(strings.Join(settings, "\n")), 0o600)
-		if err == nil {
-			_, err = runProgram(ctx, nil, slices.Concat(env, storage, []string{"format", "-t", kafkaClusterID, "-c", file})...)
-		}
-		if err != nil {
-			return nil, errors.Join(err, os.RemoveAll(folder))
-		}
-		p := &process{folder: folder, stop: syscall.SIGKILL, command: slices.Concat(env, start, []string{file})}
-		return startServer(ctx, kafkaServer(p, port))
+		return c.startNode(ctx, port, kafkaSettings("127.0.0.1", port, controllerPort))
 	})
+}
+
+// startNode formats a new data directory, and runs a node on it. Of two settings with one name, the later one counts.
+func (c kafkaCommands) startNode(ctx context.Context, port int, settings []string) (*server, error) {
+	folder, err := newFolder("kafka", nil)
+	if err != nil {
+		return nil, err
+	}
+	file := filepath.Join(folder, "server.properties")
+	settings = append(settings, "log.dirs="+filepath.Join(folder, "data"))
+	env := []string{"env", "LOG_DIR=" + folder} // the scripts would log next to themselves
+	err = os.WriteFile(file, []byte(strings.Join(settings, "\n")), 0o600)
+	if err == nil {
+		_, err = runProgram(ctx, nil, slices.Concat(env, c.storage, []string{"format", "-t", kafkaClusterID, "-c", file})...)
+	}
+	if err != nil {
+		return nil, errors.Join(err, os.RemoveAll(folder))
+	}
+	p := &process{folder: folder, stop: syscall.SIGKILL, command: slices.Concat(env, c.start, []string{file})}
+	return startServer(ctx, kafkaServer(p, port))
+}
+
+// planKafka is the [clusterPlanner] of Kafka. Each node is a broker and a controller.
+func planKafka(ctx context.Context, ports []int) (clusterPlan, error) {
+	commands, err := findKafka()
+	if err != nil {
+		commands, err = kafka4.install(ctx)
+	}
+	if err != nil {
+		return clusterPlan{}, err
+	}
+	controllerPorts, err := freePorts(len(ports))
+	if err != nil {
+		return clusterPlan{}, err
+	}
+	var voters []string
+	for i, port := range controllerPorts {
+		voters = append(voters, fmt.Sprintf("%d@%s", i+1, localAddress(port)))
+	}
+	return clusterPlan{startNode: func(i int) (*server, error) {
+		return commands.startNode(ctx, ports[i], append(kafkaSettings("127.0.0.1", ports[i], controllerPorts[i]),
+			fmt.Sprint("node.id=", i+1),
+			"controller.quorum.voters="+strings.Join(voters, ","),
+			fmt.Sprint("offsets.topic.replication.factor=", len(ports)),
+			fmt.Sprint("min.insync.replicas=", len(ports)/2+1),
+		))
+	}}, nil
 }
 
 func (v kafkaVersion) startContainer(ctx context.Context) (*server, error) {

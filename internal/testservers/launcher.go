@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strconv"
 	"sync"
 )
 
@@ -18,9 +19,11 @@ import (
 //	                               R is configsvr, shardsvr or empty; with
 //	                               timeouts=default, transactions live for a minute
 //	POST /mongos?config=SET/HOST   starts a router
-//	POST /HOST/ACTION              ACTION is crash, start, freeze, thaw or stop
+//	POST /BROKER?nodes=N           starts a cluster of kafka, rabbitmq or nats
+//	POST /HOST/ACTION              ACTION is crash, kill, start, freeze, thaw or stop
+//	POST /HOST/admin?arg=A         runs rabbitmqctl, as a [control] does
 //
-// The first three answer with the node's HOST, such as 127.0.0.1:20001.
+// The first four answer with a line for each node, which has its HOST, such as 127.0.0.1:20001.
 type launcher struct {
 	mu    sync.Mutex
 	nodes map[string]*server // by HOST
@@ -43,6 +46,17 @@ func withLauncher(ctx context.Context, body func(vars []string) error) (err erro
 	mux.Handle("POST /postgres", l.launch(ctx, programs.startPostgres))
 	mux.Handle("POST /mongod", l.launch(ctx, programs.startMongod))
 	mux.Handle("POST /mongos", l.launch(ctx, programs.startMongos))
+	mux.Handle("POST /kafka", l.launchCluster(ctx, planKafka))
+	mux.Handle("POST /rabbitmq", l.launchCluster(ctx, planRabbitMQ))
+	mux.Handle("POST /nats", l.launchCluster(ctx, planNATS))
+	mux.HandleFunc("POST /{host}/admin", func(w http.ResponseWriter, r *http.Request) {
+		node := l.find(r.PathValue("host"))
+		if node == nil || node.admin == nil {
+			http.NotFound(w, r)
+			return
+		}
+		serveAdmin(ctx, node)(w, r)
+	})
 	mux.HandleFunc("POST /{host}/{action}", func(w http.ResponseWriter, r *http.Request) {
 		if err := l.act(ctx, r.PathValue("host"), r.PathValue("action")); err != nil {
 			http.Error(w, err.Error(), http.StatusInternalServerError)
@@ -72,17 +86,84 @@ func (l *launcher) launch(ctx context.Context, start func(context.Context, int, 
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 			return
 		}
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.nodes[host] = node
+		l.add(host, node)
 		fmt.Fprintln(w, host)
 	}
 }
 
-func (l *launcher) act(ctx context.Context, host, action string) error {
+// A clusterPlanner prepares a cluster of brokers, whose nodes take clients on the ports. It installs the broker if
+// necessary.
+type clusterPlanner func(ctx context.Context, ports []int) (clusterPlan, error)
+
+// A clusterPlan says how to start the nodes of one cluster.
+type clusterPlan struct {
+	startNode  func(i int) (*server, error)
+	nameServer *server // runs already, and until the launcher ends; nil if the nodes need none
+}
+
+// launchCluster starts all nodes at the same time, because a node may not get ready without a majority.
+func (l *launcher) launchCluster(ctx context.Context, planner clusterPlanner) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		count, err := strconv.Atoi(r.URL.Query().Get("nodes"))
+		if err != nil || count < 1 || count > maxNodes {
+			http.Error(w, fmt.Sprint("nodes must be a number from 1 to ", maxNodes), http.StatusBadRequest)
+			return
+		}
+		ports, err := freePorts(count)
+		if err == nil {
+			err = l.startCluster(ctx, planner, ports)
+		}
+		if err != nil {
+			http.Error(w, err.Error(), http.StatusInternalServerError)
+			return
+		}
+		for _, port := range ports {
+			fmt.Fprintln(w, localAddress(port))
+		}
+	}
+}
+
+const maxNodes = 5
+
+func (l *launcher) startCluster(ctx context.Context, planner clusterPlanner, ports []int) error {
+	plan, err := planner(ctx, ports)
+	if err != nil {
+		return err
+	}
+	if plan.nameServer != nil {
+		l.add(plan.nameServer.address, plan.nameServer)
+	}
+	failures := make([]error, len(ports))
+	var starting sync.WaitGroup
+	for i, port := range ports {
+		starting.Go(func() {
+			node, err := plan.startNode(i)
+			if err != nil {
+				failures[i] = err
+				return
+			}
+			l.add(localAddress(port), node)
+		})
+	}
+	starting.Wait()
+	return errors.Join(failures...)
+}
+
+func (l *launcher) add(host string, node *server) {
 	l.mu.Lock()
-	node := l.nodes[host]
-	l.mu.Unlock()
+	defer l.mu.Unlock()
+	l.nodes[host] = node
+}
+
+// find returns nil if no node has the host.
+func (l *launcher) find(host string) *server {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.nodes[host]
+}
+
+func (l *launcher) act(ctx context.Context, host, action string) error {
+	node := l.find(host)
 	switch {
 	case node == nil:
 		return fmt.Errorf("no node at %q", host)
@@ -98,6 +179,10 @@ func (l *launcher) act(ctx context.Context, host, action string) error {
 	case "crash":
 		err := p.halt()
 		p.cmd = nil // the system may give its id to another process
+		return err
+	case "kill": // unlike crash, it sends no signal that the node could handle
+		err := p.kill()
+		p.cmd = nil
 		return err
 	case "freeze":
 		return p.freeze()

@@ -8,7 +8,7 @@
 // interrupt it. internal/testing/README.md explains where the servers come from.
 //
 // With -clusters, it starts no server by itself. Tests start the nodes of their clusters
-// through package internal/testing/harness/clusters.
+// through package internal/testing/harness/clusters, and those of brokers through internal/serverenv.
 //
 // With -brokers, it starts Kafka 4 and 3, RabbitMQ, ElasticMQ and Postgres. -kafka3=false leaves out Kafka 3.
 //

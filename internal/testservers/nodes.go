@@ -8,12 +8,16 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strconv"
+	"sync"
 	"syscall"
 )
 
 // nodePrograms are the directories of the programs that the nodes of clusters run. Nodes
 // are never containers: they must reach each other at the addresses that tests use.
-type nodePrograms struct{ postgres, mongo string }
+type nodePrograms struct {
+	postgres string
+	mongo    func() (string, error) // is called for the first node, because the drill of the brokers needs none
+}
 
 // findNodePrograms finds the programs, or installs them as for single servers.
 func findNodePrograms(ctx context.Context) (nodePrograms, error) {
@@ -26,14 +30,19 @@ func findNodePrograms(ctx context.Context) (nodePrograms, error) {
 	if err != nil {
 		return nodePrograms{}, err
 	}
+	mongo := sync.OnceValues(func() (string, error) { return findMongoFolder(ctx) })
+	return nodePrograms{postgres: postgres, mongo: mongo}, nil
+}
+
+func findMongoFolder(ctx context.Context) (string, error) {
 	if mongos, err := exec.LookPath("mongos"); err == nil {
-		return nodePrograms{postgres: postgres, mongo: filepath.Dir(mongos)}, nil
+		return filepath.Dir(mongos), nil
 	}
 	mongo, err := installCondaMongo(ctx)
 	if err != nil {
-		return nodePrograms{}, fmt.Errorf("clusters need mongod and mongos in PATH; installing them: %w", err)
+		return "", fmt.Errorf("clusters need mongod and mongos in PATH; installing them: %w", err)
 	}
-	return nodePrograms{postgres: postgres, mongo: mongo}, nil
+	return mongo, nil
 }
 
 func (n nodePrograms) startPostgres(ctx context.Context, port int, query url.Values) (*server, error) {
@@ -68,12 +77,16 @@ func (n nodePrograms) startMongos(ctx context.Context, port int, query url.Value
 }
 
 func (n nodePrograms) startMongoNode(ctx context.Context, program string, port int, arguments ...string) (*server, error) {
+	bin, err := n.mongo()
+	if err != nil {
+		return nil, err
+	}
 	folder, err := newFolder(program, nil)
 	if err != nil {
 		return nil, err
 	}
 	command := append([]string{
-		filepath.Join(n.mongo, program), "--bind_ip", "127.0.0.1", "--nounixsocket", "--port", strconv.Itoa(port),
+		filepath.Join(bin, program), "--bind_ip", "127.0.0.1", "--nounixsocket", "--port", strconv.Itoa(port),
 		"--setParameter", "enableTestCommands=1", "--setParameter", "diagnosticDataCollectionEnabled=false",
 		"--slowms", "60000", // on a busy machine every command is slow, and logging it makes it slower
 	}, arguments...)
