@@ -222,18 +222,21 @@ func (o *topic) awaitCommitted(offset int64) {
 }
 
 // backlog returns the number of offsets that the group has not committed.
-func (o *topic) backlog(ctx context.Context) (int, error) {
-	ends, err := o.admin.ListEndOffsets(ctx, o.name)
+func (o *topic) backlog(ctx context.Context) (int, error) { return lagOf(ctx, o.admin, o.name, o.name) }
+
+// lagOf returns the number of a topic's offsets that a group has not committed.
+func lagOf(ctx context.Context, admin *kadm.Client, group, topic string) (int, error) {
+	ends, err := admin.ListEndOffsets(ctx, topic)
 	if err != nil {
 		return 0, err
 	}
-	commits, err := o.admin.FetchOffsets(ctx, o.name)
+	commits, err := admin.FetchOffsets(ctx, group)
 	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return 0, err
 	}
 	left := 0
 	ends.Each(func(end kadm.ListedOffset) {
-		commit, _ := commits.Lookup(o.name, end.Partition)
+		commit, _ := commits.Lookup(topic, end.Partition)
 		left += int(end.Offset - max(commit.At, 0))
 	})
 	return left, ends.Error()

@@ -6,7 +6,6 @@ import (
 	"hash/crc32"
 	"log/slog"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -15,10 +14,8 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/kafka"
 	"github.com/countersign/countersign/brokertest"
-	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
 	"github.com/countersign/countersign/relay"
-	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -173,52 +170,6 @@ func TestSuite(t *testing.T) {
 		}
 		brokertest.Run(t, h)
 	})
-}
-
-func TestKilledConsumersLoseNothing(t *testing.T) {
-	brokerrun.KillConsumers(t, brokerrun.Broker{
-		Create: func(t *testing.T) (string, brokertest.Queue, brokertest.Queue) {
-			c := realCluster(t)
-			in := c.topic(t, 6)
-			out := c.topic(t, 6)
-			return in.name + " " + out.name, in.queue(), out.queue()
-		},
-		Join: func(t *testing.T, address string) (ack.Source, relay.Publisher) {
-			in, out, _ := strings.Cut(address, " ")
-			// The group waits for a killed member until its session ends.
-			options := append(consumerOptions(in, in), kgo.SessionTimeout(2*time.Second), kgo.HeartbeatInterval(200*time.Millisecond))
-			client := realCluster(t).client(t, options...)
-			return kafka.Source(client, kafka.SourceOptions{DeadLetter: in + ".dead"}), kafka.New(client, toTopic(out))
-		},
-	})
-}
-
-func TestBrokerIsKilled(t *testing.T) {
-	t.Parallel()
-	address, control := serverenv.Kafka.Controlled(t)
-	o := (&cluster{seeds: []string{address}}).topic(t, 1)
-	client := o.member()
-	source := kafka.Source(client, o.sourceOptions())
-	publisher := kafka.New(client, toTopic(o.name))
-	publish(t, publisher, "key", "a")
-	publish(t, publisher, "key", "b")
-	acknowledge(t, receive(t, source, "a"))
-	o.awaitCommitted(1)
-	inFlight := receive(t, source, "b")
-
-	require.NoError(t, control.Restart(t.Context()))
-	acknowledge(t, inFlight)
-	publish(t, publisher, "key", "c")
-	for {
-		d, err := tryReceive(t, source, patience)
-		require.NoError(t, err)
-		acknowledge(t, d)
-		if string(d.Message().Payload) == "c" {
-			break
-		}
-		require.Equal(t, "b", string(d.Message().Payload), "only what was not committed may come again")
-	}
-	o.awaitCommitted(3)
 }
 
 func BenchmarkOnce(b *testing.B) {

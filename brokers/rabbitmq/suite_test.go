@@ -126,23 +126,6 @@ func TestSuite(t *testing.T) {
 	}
 }
 
-func TestKilledConsumersLoseNothing(t *testing.T) {
-	t.Parallel()
-	brokerrun.KillConsumers(t, brokerrun.Broker{
-		Create: func(t *testing.T) (string, brokertest.Queue, brokertest.Queue) {
-			in := newQueue(t, quorum())
-			out := newQueue(t, quorum())
-			return in.name + " " + out.name, in.forSuite(), out.forSuite()
-		},
-		Join: func(t *testing.T, address string) (ack.Source, relay.Publisher) {
-			in, out, _ := strings.Cut(address, " ")
-			url := serverenv.RabbitMQ.Address(t)
-			dial := func() (*amqp.Connection, error) { return amqp.Dial(url) }
-			return rabbitmq.Source(dial, in, rabbitmq.SourceOptions{DeadLetter: in + ".dead"}), rabbitmq.New(dial, toQueue(out))
-		},
-	})
-}
-
 func BenchmarkOnce(b *testing.B) {
 	serverenv.RabbitMQ.Address(b)
 	brokerrun.CompareWithLoop(b, func(b *testing.B) brokerrun.Contest {

@@ -26,7 +26,7 @@ export COUNTERSIGN_TEST_THOROUGH := 1
 endif
 
 STAGES := test test-all test-race test-releases test-modules test-clusters test-brokers test-browser test-languages test-mysql \
-	test-postgres test-newest-drivers test-newer-go cross-compile fuzz
+	test-broker-drill test-postgres test-newest-drivers test-newer-go cross-compile fuzz
 .PHONY: $(STAGES)
 # Fewer garbage collections save the compiler and the tests time. Benchmarks keep the default.
 $(STAGES): export GOGC ?= 1000
@@ -151,6 +151,19 @@ quickstart:
 	@$(GO) run ./examples/quickstart
 
 # Only make thorough has the stages below.
+
+DRILLED_BROKERS := natsjetstream kafka rabbitmq
+
+# The drills mostly wait for timeouts, so they run at the same time, each on servers of its own. The events of each go
+# to a file first, because long lines of several processes could mix in one pipe.
+test-broker-drill:
+	@$(SERVERS) -tmpfs -clusters -- $(call REPORT,broker-drill) --raw-command -- sh -c ' \
+		mkdir -p .cache; status=0; \
+		for broker in $(DRILLED_BROKERS); do \
+			$(GO) -C brokers/$$broker test -json "$$@" . >.cache/drill-$$broker.json & drills="$$drills $$!"; \
+		done; \
+		for drill in $$drills; do wait $$drill || status=1; done; \
+		cat $(DRILLED_BROKERS:%=.cache/drill-%.json); exit $$status' sh $(TESTFLAGS) '-run=$(or $(value RUN),^TestDrill$$)'
 
 test-mysql:
 	@$(SERVERS) -tmpfs -mysql -- $(call TEST_MODULES,mysql,examples/mysql) -short

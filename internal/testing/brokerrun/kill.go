@@ -1,5 +1,5 @@
-// Package brokerrun has the long runs that every broker module makes: consumers that are killed, and the comparison with a
-// plain loop.
+// Package brokerrun has the long runs of the broker modules. [RunDrill] takes a whole service through the faults of real
+// servers. [KillConsumers] needs no server of its own, so it also runs in CI and on emulators. [CompareWithLoop] measures.
 package brokerrun
 
 import (
@@ -134,13 +134,12 @@ func (a *answers) distinct() int {
 // keepStarting runs one consumer's process after the other until ctx ends.
 func keepStarting(ctx context.Context, t *testing.T, random *rand.Rand, killed *atomic.Int64, environment ...string) {
 	t.Helper()
-	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(t.Name()), "/", "$/^") + "$"
 	for {
 		steps := 0
 		if killed.Load() < kills {
 			steps = 1 + random.IntN(mostSteps)
 		}
-		child := exec.CommandContext(ctx, os.Args[0], "-test.run="+pattern) //nolint:gosec // the test itself
+		child := exec.CommandContext(ctx, os.Args[0], "-test.run="+patternOf(t.Name())) //nolint:gosec // the test itself
 		child.Env = append(append(os.Environ(), environment...), fmt.Sprint(stepsVariable, "=", steps))
 		_, err := child.StdinPipe() // it is closed when this process dies
 		if !assert.NoError(t, err) {
@@ -158,15 +157,23 @@ func keepStarting(ctx context.Context, t *testing.T, random *rand.Rand, killed *
 	}
 }
 
+// patternOf returns the value of -test.run that selects one test.
+func patternOf(test string) string {
+	return "^" + strings.ReplaceAll(regexp.QuoteMeta(test), "/", "$/^") + "$"
+}
+
+// exitWithParent ends this process when its standard input is closed, so that it does not outlive the test.
+func exitWithParent() {
+	_, _ = io.Copy(io.Discard, os.Stdin)
+	os.Exit(1)
+}
+
 const lastWords = "brokerrun: this process is killed now"
 
 // consume is a consumer's process. It never returns, unless it fails.
 func consume(t *testing.T, b Broker, file string) {
 	t.Helper()
-	go func() {
-		_, _ = io.Copy(io.Discard, os.Stdin)
-		os.Exit(1)
-	}()
+	go exitWithParent()
 	steps, err := strconv.ParseInt(os.Getenv(stepsVariable), 10, 64)
 	require.NoError(t, err)
 	db := open(t, file)

@@ -39,7 +39,7 @@ func awaitNothingLeft(tb testing.TB, left func() (int, error)) {
 			before = n
 			changed = time.Now()
 		case time.Since(changed) > patience:
-			tb.Errorf("no progress, and %d messages are left: %v", n, err)
+			tb.Errorf("no progress for %v, with %d left and the error %v", patience, n, err)
 		}
 	}
 }
