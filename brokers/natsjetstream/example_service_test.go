@@ -32,7 +32,7 @@ func handleOrder(ctx context.Context, tx *sqlite.Tx, m ack.Message) (struct{}, e
 }
 
 func runShipping(ctx context.Context, db *sqlite.Store, url string) error {
-	nc, err := nats.Connect(url, nats.MaxReconnects(-1))
+	nc, err := nats.Connect(url, nats.MaxReconnects(-1), nats.PingInterval(5*time.Second))
 	if err != nil {
 		return err
 	}
