@@ -52,7 +52,8 @@ type SourceOptions struct {
 //   - A handler gets the metadata as [ack.Message].Headers.
 //   - The schema version is that of [MetadataSchemaVersion], or 0.
 //   - Many of its subscribers deliver the next message only after the answer to the one before, and none can be asked to wait
-//     longer. So [ack.Once] lets the delay after a failure grow only to ten seconds, unless the message has an order key.
+//     longer. So [ack.Once] lets the delay after a failure grow only to ten seconds, unless the message has an
+//     order key.
 //   - The broker may limit deliveries, so a message is held while the database is away: see [ack.LimitedSource].
 func Source(messages <-chan *message.Message, o SourceOptions) ack.Source {
 	if messages == nil {

@@ -20,7 +20,7 @@ func keepLatestRefusal(l letterTest) {
 		return refusals
 	}
 	rivals := []*session.Handle{l.operator, l.db.Handle()}
-	// The rivals create the record, and then replace it. The last round has a record of its own, and outlasts the other.
+	// The rivals create the record, and then replace it. The last round has a record of its own.
 	for _, why := range []ack.Refusal{ack.Malformed, ack.Malformed, ack.Exhausted} {
 		refusedAt := l.db.Clock.Now()
 		errs := make([]error, len(rivals))
