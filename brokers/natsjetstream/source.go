@@ -62,6 +62,7 @@ type source struct {
 	consumer jetstream.Consumer
 	o        SourceOptions
 	buffer   *buffer
+	silence  silenceWatch
 
 	retention   atomic.Pointer[retention]
 	refreshedAt atomic.Pointer[time.Time] // when the server was last asked about the consumer
@@ -177,9 +178,10 @@ func (s *source) refresh(ctx context.Context) error {
 	if at := s.refreshedAt.Load(); at != nil && time.Since(*at) < refreshEvery {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, fetchWait)
+	asking, cancel := context.WithTimeout(ctx, fetchWait)
 	defer cancel()
-	_, err := s.consumer.Info(ctx)
+	_, err := s.consumer.Info(asking)
+	s.silence.note(ctx, err)
 	s.refreshedAt.Store(new(time.Now()))
 	return s.noteEnd(err)
 }
