@@ -107,8 +107,9 @@ func (e *Events) ReadTail(ctx context.Context, req eventlog.ReadTail) (eventlog.
 // view reads a sequence's row, and calls read with its key. The first read of that is of
 // the same state as the row. If there is no such sequence, the row is the zero value.
 func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r driver.Reader, key int64) error) (schema.SequenceRow, error) {
-	key, known := txn.RecallKey(e.rows, schema.LockSequence, schema.SequenceRow{Sequence: name})
+	cached := txn.Recall(e.rows, schema.LockSequence, schema.SequenceRow{Sequence: name})
 	for {
+		key, known := cached.Key()
 		root := table.Find(schema.SequenceByName, schema.SequenceRow{Sequence: name})
 		r := &readerWith{Reader: e.db, first: &root.Read}
 		if known {
@@ -123,12 +124,10 @@ func (e *Events) view(ctx context.Context, name eventlog.Sequence, read func(r d
 		if len(found) == 0 {
 			return schema.SequenceRow{}, nil
 		}
+		cached = cached.Refresh(root.Found.Row(0)) // an append often follows
 		if known && found[0].Key == key {
 			return found[0], nil
 		}
-		txn.Remember(e.rows, root)
-		key = found[0].Key
-		known = true
 	}
 }
 

@@ -289,6 +289,9 @@ func (b *Batcher[R]) transact(ctx context.Context, wait lockWait, take func() []
 			}
 		}
 		tracked := &trackingTx{Tx: tx, brief: wait == waitBriefly}
+		if b.isOptimistic {
+			tracked.guessedFrom = b.rows
+		}
 		err := b.execute(ctx, tracked, batch)
 		cached = tracked.cached
 		return err
@@ -316,7 +319,7 @@ func (b *Batcher[R]) tryOptimistic(ctx context.Context, tx driver.Guesser, batch
 	if done {
 		return tracked.cached, true, err
 	}
-	b.rows.failed(optimistic.cached)
+	b.rows.noteFailedGuess(optimistic.cached)
 	return nil, false, err
 }
 

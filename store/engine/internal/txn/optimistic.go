@@ -30,12 +30,12 @@ func (o *optimisticTx) Read(_ context.Context, reads ...*driver.Read) error {
 			at := lookUpKey(r.Query, r.LookUps.Row(i)...)
 			switch {
 			case isCached(r.Query):
-				row := o.known.get(at)
-				if row == nil {
+				entry := o.known.get(at)
+				if entry.row == nil || entry.trust != trusted {
 					return errMustRead
 				}
 				o.cached = append(o.cached, at)
-				copy(r.Add(), row)
+				copy(r.Add(), entry.row)
 			case !r.Single() || len(o.writes) > 0: // no insert confirms an empty range, and a read must see earlier writes
 				return errMustRead
 			default:

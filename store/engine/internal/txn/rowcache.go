@@ -2,6 +2,7 @@ package txn
 
 import (
 	"encoding/binary"
+	"reflect"
 	"slices"
 	"sync"
 
@@ -19,12 +20,33 @@ type CachedRow struct {
 // A RowCache has the rows that the process has seen last. They tell where to look for what
 // belongs to them, and what a request can expect. They authorise nothing: every
 // transaction reads them again, or checks that they are unchanged.
+//
+// An optimistic write saves a round trip if its rows are current, and wastes one if they are not. Two rules keep it
+// worth trying when several processes share a row:
+//
+//   - A read outside a transaction refreshes the row, because a write often follows: see [Recalled.Refresh].
+//   - After an optimistic write has failed, writes read the row first. They become optimistic again when one of them
+//     finds that the cached row was current. So processes that race for a row seldom guess.
 type RowCache struct {
 	parent *RowCache // of the store, if this is a transaction's
 
 	mu    sync.Mutex
-	known map[cacheKey][]any // nil instead of a row: an optimistic write has failed, so read next time
+	known map[cacheKey]cacheEntry
 }
+
+// A cacheEntry is a row, and how far optimistic writes can rely on it. The zero value stands for an unknown row.
+type cacheEntry struct {
+	row   []any // is replaced, and never changed
+	trust trust
+}
+
+type trust uint8
+
+const (
+	trusted     trust = iota // the next write can be optimistic
+	guessFailed              // an optimistic write has failed, and its batch has not read the row yet
+	doubted                // writes read the row, until one finds that the cached row was current
+)
 
 // Child returns the cache of a caller's transaction. It finds the rows of r, and adds to them only in [RowCache.Publish].
 func (r *RowCache) Child() *RowCache { return &RowCache{parent: r} }
@@ -34,9 +56,9 @@ func (r *RowCache) Publish(q *driver.Query) {
 	along := lookUpKey(q).along
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for at, row := range r.known {
-		if at.along == along && row != nil {
-			r.parent.Keep(CachedRow{q, row})
+	for at, entry := range r.known {
+		if at.along == along {
+			r.parent.Keep(CachedRow{q, entry.row})
 		}
 	}
 }
@@ -78,48 +100,101 @@ func rowKey(q *driver.Query, row []any) cacheKey {
 	return lookUpKey(q, values...)
 }
 
-func (r *RowCache) get(at cacheKey) []any {
+func (r *RowCache) get(at cacheKey) cacheEntry {
 	r.mu.Lock()
-	row := r.known[at]
+	entry := r.known[at]
 	r.mu.Unlock()
-	if row == nil && r.parent != nil {
+	if entry.row == nil && r.parent != nil {
 		return r.parent.get(at)
 	}
-	return row
+	return entry
+}
+
+// put stores a row, and keeps the trust in it. The caller holds r.mu.
+func (r *RowCache) put(at cacheKey, row []any) {
+	if r.known == nil || len(r.known) > maxCachedRows {
+		r.known = map[cacheKey]cacheEntry{}
+	}
+	r.known[at] = cacheEntry{row: row, trust: r.known[at].trust}
 }
 
 // Keep remembers rows that were committed.
 func (r *RowCache) Keep(all ...CachedRow) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.known == nil || len(r.known) > maxCachedRows {
-		r.known = map[cacheKey][]any{}
-	}
 	for _, one := range all {
-		at := rowKey(one.Query, one.Row)
-		if before, known := r.known[at]; known && before == nil {
-			delete(r.known, at)
-		} else {
-			r.known[at] = one.Row
+		r.put(rowKey(one.Query, one.Row), one.Row)
+	}
+}
+
+// noteFailedGuess says that an optimistic write has failed: another process may work on the same rows.
+func (r *RowCache) noteFailedGuess(same []cacheKey) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, at := range same {
+		if entry, isKnown := r.known[at]; isKnown {
+			entry.trust = guessFailed
+			r.known[at] = entry
 		}
 	}
 }
 
-// failed says that an optimistic write has failed: another process works on the same rows.
-func (r *RowCache) failed(same []cacheKey) {
+// noteRead adjusts the trust in a row that a batch has read instead of guessing it.
+func (r *RowCache) noteRead(q *driver.Query, row []any) {
+	at := rowKey(q, row)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, at := range same {
-		r.known[at] = nil
+	entry := r.known[at]
+	switch {
+	case entry.trust == guessFailed: // also if the row is unchanged: a repeated id fails a guess, and more may follow
+		entry.trust = doubted
+	case entry.trust == doubted && reflect.DeepEqual(entry.row, row):
+		entry.trust = trusted
+	default:
+		return
 	}
+	r.known[at] = entry
+}
+
+// Recalled is what a [RowCache] had for a look-up at some moment.
+type Recalled struct {
+	cache *RowCache
+	at    cacheKey
+	row   []any // nil if it had nothing
+}
+
+// Recall returns the row that a look-up has found last.
+func Recall[R any](r *RowCache, q *table.Query[R], lookUp R) Recalled {
+	at := lookUpKey(&q.Query, table.LookUp(q, lookUp)...)
+	return Recalled{cache: r, at: at, row: r.get(at).row}
+}
+
+// Key returns the row's key, if the cache had a row.
+func (c Recalled) Key() (key int64, ok bool) {
+	if c.row == nil {
+		return 0, false
+	}
+	return c.row[0].(int64), true
+}
+
+// Refresh caches the row that a read has found after the call of [Recall], and returns it as the recalled row.
+//
+// The read held no lock. So if another goroutine has replaced the cached row meanwhile, that row stays: it can come
+// from a later commit.
+func (c Recalled) Refresh(row []any) Recalled {
+	c.cache.mu.Lock()
+	defer c.cache.mu.Unlock()
+	current := c.cache.known[c.at].row
+	if current == nil || c.row != nil && &current[0] == &c.row[0] {
+		c.cache.put(c.at, row)
+	}
+	c.row = row
+	return c
 }
 
 // RecallKey returns the key of the row that a look-up has found last.
 func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok bool) {
-	if row := r.get(lookUpKey(&q.Query, table.LookUp(q, lookUp)...)); row != nil {
-		return row[0].(int64), true
-	}
-	return 0, false
+	return Recall(r, q, lookUp).Key()
 }
 
 // Remember keeps the rows that a query has found.

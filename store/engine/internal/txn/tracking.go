@@ -13,6 +13,8 @@ type trackingTx struct {
 	brief  bool // see [driver.Read]
 	cached []CachedRow
 	byKey  map[primaryKey]int // positions in cached
+
+	guessedFrom *RowCache // learns whether its rows were current; nil unless the batch reads instead of guessing
 }
 
 type primaryKey struct {
@@ -40,6 +42,9 @@ func (t *trackingTx) Read(ctx context.Context, reads ...*driver.Read) error {
 	for _, r := range reads {
 		for i := 0; isCached(r.Query) && i < r.Found.Len(); i++ {
 			t.add(r.Query, r.Found.Row(i))
+			if t.guessedFrom != nil {
+				t.guessedFrom.noteRead(r.Query, r.Found.Row(i))
+			}
 		}
 	}
 	return nil
