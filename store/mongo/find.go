@@ -170,6 +170,10 @@ func (s *Store) find(ctx context.Context, finds []*find, reads []*driver.Read) e
 	if err != nil {
 		return err
 	}
+	finds, err = s.findManyPages(ctx, finds, reads, rows)
+	if err != nil {
+		return err
+	}
 	if err := s.findAll(ctx, finds, reads, rows); err != nil {
 		return err
 	}

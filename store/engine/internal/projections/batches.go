@@ -64,7 +64,7 @@ func (b batches) ReadRecords(ctx context.Context, backlogs []*checkpoints.Backlo
 	if err := b.check(ctx, nil); err != nil || len(backlogs) == 0 {
 		return err
 	}
-	// MongoDB reads many ranges with one query only if they ascend and have no limit of rows.
+	// MongoDB needs the fewest queries for many ranges if they ascend and have no limit of rows.
 	backlogs = slices.Clone(backlogs)
 	slices.SortFunc(backlogs, func(x, y *checkpoints.Backlog) int { return cmp.Compare(x.OwnerKey, y.OwnerKey) })
 	history := table.Find(recordsAfter)
