@@ -21,6 +21,8 @@ type run struct {
 	claim    ClaimEffects
 	bulkhead *bulkhead
 	settling *settling
+
+	lastFull int // the owners of the last claim, or 0 if that was not full; only the goroutine that claims uses it
 }
 
 func (r *Relay) prepare(ctx context.Context) (*run, error) {
@@ -95,6 +97,9 @@ func (r *run) logParked(owner, effect, reason string) {
 // become of effects is stored together in the same rhythm. A transaction costs much more than an effect.
 const gathering = 20 * time.Millisecond
 
+// refillWait is how long a relay with a backlog waits for the places of its last claim: see [run.awaitOffer].
+const refillWait = time.Millisecond
+
 // excludedPoll is how often a relay looks for other kinds while one kind has no room. It can't wait in the store, because a
 // free place would not end that wait.
 const excludedPoll = 100 * time.Millisecond
@@ -105,7 +110,7 @@ func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
 	if !hasRoom {
 		return nil
 	}
-	offer := r.bulkhead.offer()
+	offer := r.awaitOffer(ctx)
 	if offer.owners == 0 {
 		r.bulkhead.awaitRelease(ctx, r.claim.Wait)
 		return nil
@@ -122,6 +127,10 @@ func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
 	began := time.Now()
 	claimed, err := r.store.ClaimEffects(ctx, req)
 	places, isFull := r.bulkhead.admit(offer, claimed)
+	r.lastFull = 0
+	if isFull {
+		r.lastFull = len(claimed)
+	}
 	for i, c := range claimed {
 		tasks.Go(func() { r.hold(c, places[i]) })
 	}
@@ -134,4 +143,22 @@ func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
 		r.bulkhead.awaitRelease(ctx, excludedPoll)
 	}
 	return err
+}
+
+// awaitOffer returns the terms of the next claim.
+//
+// The publications of one claim end at about the same time. A relay that claimed as soon as the first had ended would
+// spend every other transaction on a few owners. So if it has less than half the room that its last claim has filled, it
+// waits a moment for the rest.
+func (r *run) awaitOffer(ctx context.Context) offer {
+	o := r.bulkhead.offer()
+	if o.owners == 0 || 2*o.owners >= r.lastFull {
+		return o
+	}
+	end := time.Now().Add(refillWait)
+	for o.owners < r.lastFull && time.Now().Before(end) && ctx.Err() == nil {
+		r.bulkhead.awaitRelease(ctx, time.Until(end))
+		o = r.bulkhead.offer()
+	}
+	return o
 }

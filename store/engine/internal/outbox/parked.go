@@ -71,6 +71,7 @@ func (d *relayDecisions) resolve(r *relayRequest, receipts []*ownerrows.Request)
 	}
 	d.acts = append(d.acts, acts.Record(d.now, p.Operator, p.Reason, "retry", subject))
 	d.writes.left = append(d.writes.left, schema.EffectRow{Owner: key, Effect: e, Phase: schema.EffectQueued})
+	delete(d.runs, key)
 	if d.leases[key] == nil {
 		d.leases[key] = &schema.RelayLeaseRow{Owner: key}
 	}

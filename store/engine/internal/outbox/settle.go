@@ -133,11 +133,12 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 				parked.Add(schema.ParkedRow{Owner: b.Owners[r.owner].Key, Effect: r.resolve.EffectID})
 			}
 		}
-		runs := findRuns(b, requests)
-		if err := tx.Read(ctx, &leases.Read, &parked.Read, &runs.Read); err != nil {
+		queued := findRuns(b, requests)
+		if err := tx.Read(ctx, &leases.Read, &parked.Read, &queued.Read); err != nil {
 			return err
 		}
-		if err := takeRuns(ctx, tx, b, requests, runs); err != nil {
+		runs, err := takeRuns(ctx, tx, b, requests, queued)
+		if err != nil {
 			return err
 		}
 		now, err := tx.Now(ctx)
@@ -149,6 +150,7 @@ func executeRelays(known *txn.RowCache) txn.ExecuteFunc[*relayRequest] {
 			now:      eventrules.Microseconds(now),
 			leases:   map[int64]*schema.RelayLeaseRow{},
 			touched:  map[int64]bool{},
+			runs:     runs,
 			parked:   parked.Rows(),
 			writes:   newRelayWrites(),
 			resolved: table.Put(schema.ParkedTable),
@@ -193,6 +195,7 @@ type relayDecisions struct {
 	*ownerrows.Batch
 	now      time.Time
 	leases   map[int64]*schema.RelayLeaseRow // of the owners
+	runs     map[int64]run                   // an owner loses its run if an effect is parked or queued again
 	parked   []schema.ParkedRow
 	writes   *relayWrites
 	resolved *table.Write[schema.ParkedRow]
@@ -220,6 +223,7 @@ func (d *relayDecisions) receive(r *relayRequest, receipts []*ownerrows.Request)
 
 func (d *relayDecisions) park(r *relayRequest, e durable.Effect, reason string) {
 	d.writes.park(schema.EffectRow{Owner: d.Owners[r.owner].Key, Effect: e}, reason, d.now)
+	delete(d.runs, d.Owners[r.owner].Key)
 	r.parks = append(r.parks, parkReport{r.owner, e.ID, reason})
 }
 
@@ -258,21 +262,13 @@ func (d *relayDecisions) write(ctx context.Context, tx driver.Tx, requests []*re
 	if err := d.writes.write(ctx, tx, append(d.acts, d.resolved.Write)...); err != nil {
 		return err
 	}
-	queued := table.Find(queuedEffects)
-	queued.Limit = 1
-	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
-		queued.Add(schema.EffectRow{Owner: key, Phase: schema.EffectQueued})
-	}
-	if err := tx.Read(ctx, &queued.Read); err != nil {
+	left, err := d.findFirstPending(ctx, tx)
+	if err != nil {
 		return err
-	}
-	left := map[int64]schema.EffectRow{}
-	for row := range queued.Each {
-		left[row.Owner] = row
 	}
 	leases := table.Put(schema.RelayLeaseTable)
 	for _, key := range slices.Sorted(maps.Keys(d.touched)) {
-		lease, wakesRelays := routeLease(d.leases[key].OwnerLease, left[key].Effect, d.now)
+		lease, wakesRelays := routeLease(d.leases[key].OwnerLease, left[key], d.now)
 		if wakesRelays {
 			tx.Notify(ownerrows.EffectsNotice)
 		}
