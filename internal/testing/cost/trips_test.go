@@ -1,0 +1,179 @@
+package cost_test
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/countersigntest"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/mongo"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"go.mongodb.org/mongo-driver/v2/event"
+	mongodriver "go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/mongo/options"
+)
+
+// tripsPatience is the stores' busy timeout. It only guards against a hang.
+const tripsPatience = time.Minute
+
+// A deployment is a database on a server, for processes whose round trips are counted. Its clock stands still, and
+// its stores only poll, so that they send little in the background.
+type deployment struct {
+	*countersigntest.Database[*process]
+	backend string
+}
+
+// A process is a store with connections and caches of its own.
+type process struct {
+	*store.Database
+	*tripCounter
+}
+
+// A tripCounter counts the round trips of a process.
+type tripCounter struct {
+	trips    atomic.Int64
+	nextTrip atomic.Pointer[func()] // is called once, before the next round trip
+}
+
+func (c *tripCounter) count() {
+	c.trips.Add(1)
+	if f := c.nextTrip.Swap(nil); f != nil {
+		(*f)()
+	}
+}
+
+func onBothServers(t *testing.T, test func(t *testing.T, newDeployment func(t *testing.T) deployment)) {
+	t.Run("postgres", func(t *testing.T) { test(t, deployOnPostgres) })
+	t.Run("mongo", func(t *testing.T) { test(t, deployOnMongo) })
+}
+
+// A countedConn counts its writes, because pgx makes one for each round trip.
+type countedConn struct {
+	net.Conn
+	counter *tripCounter
+}
+
+func (c countedConn) Write(data []byte) (int, error) {
+	c.counter.count()
+	return c.Conn.Write(data)
+}
+
+func deployOnPostgres(t *testing.T) deployment {
+	admin, err := pgxpool.New(t.Context(), serverenv.Postgres.Address(t))
+	require.NoError(t, err)
+	t.Cleanup(admin.Close)
+	schema := fmt.Sprintf("countersign_test_%x", rand.Uint64())
+	require.NoError(t, postgres.Migrate(t.Context(), admin, &postgres.Options{Schema: schema}))
+	var pools []*pgxpool.Pool
+	t.Cleanup(func() {
+		for _, pool := range pools {
+			pool.Close()
+		}
+		assert.NoError(t, errorOf(admin.Exec(context.Background(), "DROP SCHEMA "+schema+" CASCADE")))
+	})
+	open := func(ctx context.Context, o countersigntest.Options) (*process, error) {
+		counter := &tripCounter{}
+		config := admin.Config()
+		config.ShouldPing = func(context.Context, pgxpool.ShouldPingParams) bool { return false }
+		config.ConnConfig.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+			conn, err := new(net.Dialer).DialContext(ctx, network, address)
+			if err != nil {
+				return nil, err
+			}
+			return countedConn{conn, counter}, nil
+		}
+		pool, err := pgxpool.NewWithConfig(ctx, config)
+		if err != nil {
+			return nil, err
+		}
+		pools = append(pools, pool)
+		opts := &postgres.Options{Schema: schema, Clock: o.Clock, PollOnly: true, BusyTimeout: tripsPatience}
+		db, err := store.Any(postgres.New(ctx, pool, opts))
+		return &process{db, counter}, err
+	}
+	return deployment{countersigntest.New(t, open), "postgres"}
+}
+
+func deployOnMongo(t *testing.T) deployment {
+	address := serverenv.Mongo.Address(t)
+	admin, err := mongodriver.Connect(options.Client().ApplyURI(address))
+	require.NoError(t, err)
+	name := fmt.Sprintf("countersign_test_%x", rand.Uint64())
+	clients := []*mongodriver.Client{admin}
+	t.Cleanup(func() {
+		assert.NoError(t, admin.Database(name).Drop(context.Background()))
+		for _, client := range clients {
+			assert.NoError(t, client.Disconnect(context.Background()))
+		}
+	})
+	require.NoError(t, mongo.Migrate(t.Context(), admin, &mongo.Options{Database: name}))
+	open := func(ctx context.Context, o countersigntest.Options) (*process, error) {
+		counter := &tripCounter{}
+		monitor := &event.CommandMonitor{Started: func(context.Context, *event.CommandStartedEvent) { counter.count() }}
+		client, err := mongodriver.Connect(options.Client().ApplyURI(address).SetMonitor(monitor))
+		if err != nil {
+			return nil, err
+		}
+		clients = append(clients, client)
+		opts := &mongo.Options{Database: name, Clock: o.Clock, PollOnly: true, NoHeartbeat: true, BusyTimeout: tripsPatience}
+		db, err := store.Any(mongo.New(ctx, client, opts))
+		return &process{db, counter}, err
+	}
+	return deployment{countersigntest.New(t, open), "mongo"}
+}
+
+// tripsOf returns the round trips of an operation.
+func (c *tripCounter) tripsOf(operation func()) int {
+	before := c.trips.Load()
+	operation()
+	return int(c.trips.Load() - before)
+}
+
+// fewestTrips repeats a measurement, and returns its smallest result. The first rounds prepare statements and fill
+// caches, and any round can meet maintenance. It ends early with a result of at most enough.
+func fewestTrips(rounds, enough int, measure func() int) int {
+	fewest := math.MaxInt
+	for round := 0; round < rounds && fewest > enough; round++ {
+		fewest = min(fewest, measure())
+	}
+	return fewest
+}
+
+// inOneBatch makes the requests 0 to n, so that all but the first share a group commit. The first request waits in its
+// first round trip until the others are about to be queued behind it.
+func (c *tripCounter) inOneBatch(t *testing.T, n int, request func(ctx context.Context, i int) error) {
+	var running sync.WaitGroup
+	defer running.Wait()
+	burst := runner.WithBurst(t.Context(), n)
+	hasQueued := make(chan struct{})
+	var ended atomic.Int64 // a request that is refused at once is never queued
+	queueOthers := func() {
+		defer close(hasQueued)
+		for i := 1; i <= n; i++ {
+			running.Go(func() {
+				assert.NoError(t, request(burst, i))
+				ended.Add(1)
+			})
+		}
+		for port.MarksOf(burst).Burst.Load() > ended.Load() {
+			runtime.Gosched()
+		}
+	}
+	c.nextTrip.Store(&queueOthers)
+	require.NoError(t, request(t.Context(), 0))
+	<-hasQueued
+}
