@@ -44,12 +44,16 @@ func (l load) passInterval() time.Duration {
 	return cmp.Or(l.interval, max(l.keep/16, min(l.keep/4, 15*time.Second), 250*time.Millisecond))
 }
 
-// A lifeSide is this library, or River with a table for the answers.
+// A lifeSide is this library or a peer, such as River with a table for the answers.
 type lifeSide interface {
 	migrate(b *testing.B, pool *pgxpool.Pool)
+	start(b *testing.B, pool *pgxpool.Pool, l load, work func(lifeJob)) lifeService
+}
+
+// A lifeFiller is a side that can take a load with stored messages.
+type lifeFiller interface {
 	// fill stores finished messages, as a steady load would have left them at the time end.
 	fill(b *testing.B, config *pgxpool.Config, messages int, end time.Time)
-	start(b *testing.B, pool *pgxpool.Pool, l load, work func(lifeJob)) lifeService
 }
 
 // A lifeService answers messages, and runs its worker and its pruning until stop is called.
@@ -129,7 +133,7 @@ func measureLife(b *testing.B, s lifeSide, l load) {
 	s.migrate(b, pool)
 	if l.stored > 0 {
 		end := time.Now()
-		s.fill(b, db.Config(), l.stored, end)
+		s.(lifeFiller).fill(b, db.Config(), l.stored, end)
 		settleDatabase(b, db, pool)
 		l.keep += time.Since(end) // so that the time of the filling has made no record old
 	}
@@ -270,6 +274,7 @@ func reportCosts(b *testing.B, first, last costs) {
 	b.ReportMetric(messages/last.at.Sub(first.at).Seconds(), "messages/s")
 	b.ReportMetric(float64((last.server-first.server).Microseconds())/messages, "server-µs")
 	b.ReportMetric(float64((last.client-first.client).Microseconds())/messages, "client-µs")
+	b.ReportMetric(float64((last.server-first.server+last.client-first.client).Microseconds())/messages, "cpu-µs")
 	b.ReportMetric((last.WritingCommits-first.WritingCommits)/messages, "commits")
 	b.ReportMetric((last.RowsRead-first.RowsRead)/messages, "rows-read")
 	b.ReportMetric(100*(last.RowsDeleted-first.RowsDeleted)/max(last.RowsInserted-first.RowsInserted, 1), "deleted-%") // shows that pruning keeps up

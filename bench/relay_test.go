@@ -26,6 +26,9 @@ import (
 
 const ownersOfCaller = 31 // so there are about 500 owners
 
+// watermillPoll replaces Watermill's default of a second, with which a turn would mostly measure that wait.
+const watermillPoll = 10 * time.Millisecond
+
 // openForRelay opens an empty database. The pool is for peers, and nil for SQLite.
 func openForRelay(b *testing.B, kind string) (ours.Backend, *pgxpool.Pool) {
 	b.Helper()
@@ -78,6 +81,20 @@ func commitEffects(b *testing.B, db durable.Store, commits, some int) time.Durat
 	})
 }
 
+// orderPlaced returns the message of the guide.
+func orderPlaced(order string, payload []byte) relay.Message {
+	return relay.Message{Kind: "orders.placed", Key: order, ID: "placed", Payload: payload}
+}
+
+// sendOrders sends a message for each of n orders, one in a call.
+func sendOrders(b *testing.B, db relay.Store, n int) {
+	b.Helper()
+	var orders atomic.Int64
+	timeCalls(b, n, func(int) error {
+		return relay.Send(context.Background(), db, orderPlaced(fmt.Sprint("order-", orders.Add(1)), content))
+	})
+}
+
 // receipts counts the effects that got their receipt, and closes done after a number of them.
 type receipts struct {
 	relay.Store
@@ -125,14 +142,16 @@ func relayEffects(b *testing.B, db relay.Store, n int, publish relay.PublisherFu
 // or while 16 callers write them. This library's callers commit an event, an inbox record and an effect, and each effect gets a
 // receipt. The peer's callers write the message, and in "live" also an event and an inbox record in the same transaction. An
 // iteration is one turn of each side, on new tables.
+//
+// The effects belong to about 500 owners. In "keys", the backlog comes from relay.Send instead, with a key for each message.
 func BenchmarkRelay(b *testing.B) {
-	const poll = 10 * time.Millisecond // with the default of a second, a turn would mostly measure that wait
 	for _, p := range []peer{
-		{name: "backlog/batch=100", hasBacklog: true, poll: poll},
-		{name: "backlog/batch=1000", hasBacklog: true, poll: poll, batch: 1000},
-		{name: "backlog/forwarder", hasBacklog: true, poll: poll, forward: true},
-		{name: "live/batch=100", poll: poll},
-		{name: "live/forwarder", poll: poll, forward: true},
+		{name: "keys/batch=100", hasBacklog: true, hasKeyForEach: true},
+		{name: "backlog/batch=100", hasBacklog: true},
+		{name: "backlog/batch=1000", hasBacklog: true, batch: 1000},
+		{name: "backlog/forwarder", hasBacklog: true, forward: true},
+		{name: "live/batch=100"},
+		{name: "live/forwarder", forward: true},
 	} {
 		b.Run(p.name, func(b *testing.B) {
 			n := scaled(20_000)
@@ -140,6 +159,9 @@ func BenchmarkRelay(b *testing.B) {
 			this := func() float64 {
 				db, _ := openForRelay(b, "postgres")
 				commit := func() { commitEffects(b, db, n, 1) }
+				if p.hasKeyForEach {
+					commit = func() { sendOrders(b, db, n) }
+				}
 				if p.hasBacklog {
 					commit()
 					commit = func() {}
@@ -155,9 +177,10 @@ func BenchmarkRelay(b *testing.B) {
 type peer struct {
 	name       string
 	batch      int // 0 is the default: 100
-	poll       time.Duration
 	forward    bool
 	hasBacklog bool // the messages are written before it starts
+
+	hasKeyForEach bool // of this library's messages, which then come from relay.Send
 }
 
 // A counter is a publisher that does nothing, and closes done after a number of messages.
@@ -185,7 +208,7 @@ func relayWithWatermill(b *testing.B, pool *pgxpool.Pool, p peer, n int) time.Du
 	})
 	db, schema := watermillsql.BeginnerFromPgx(pool), watermillsql.DefaultPostgreSQLSchema{SubscribeBatchSize: p.batch}
 	subscriber, err := watermillsql.NewSubscriber(db, watermillsql.SubscriberConfig{
-		SchemaAdapter: schema, OffsetsAdapter: watermillsql.DefaultPostgreSQLOffsetsAdapter{}, InitializeSchema: true, PollInterval: p.poll,
+		SchemaAdapter: schema, OffsetsAdapter: watermillsql.DefaultPostgreSQLOffsetsAdapter{}, InitializeSchema: true, PollInterval: watermillPoll,
 	}, nil)
 	if err != nil {
 		b.Fatal(err)

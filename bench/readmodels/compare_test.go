@@ -8,9 +8,11 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/store"
 )
 
-// BenchmarkOwners lets 16 callers read the state of each of 1,000 carts, and then send each a command.
+// BenchmarkOwners lets 16 callers read the state of each of 1,000 carts, and then send each a command. On Postgres,
+// they then send the commands through four stores, which stand for the processes behind a load balancer.
 func BenchmarkOwners(b *testing.B) {
 	onEachKind(b, func(b *testing.B, kind string) {
 		carts := scaled(1000)
@@ -28,13 +30,39 @@ func BenchmarkOwners(b *testing.B) {
 		}, func(b *testing.B, s *baseline) float64 {
 			return callEach(b, func(cart string) error { _, _, err := s.readState(b.Context(), cart); return err })
 		})
+		commandOfBaseline := func(b *testing.B, s *baseline) float64 {
+			return callEach(b, func(cart string) error { return s.sendCommand(b.Context(), cart) })
+		}
 		compare(b, "command", baselines, func(b *testing.B) float64 {
 			host := durable.NewHost(db, cartMachine, nil) // a new host has no cached state, like the baselines
 			return callEach(b, func(cart string) error { return sendCommand(b.Context(), host, cart) })
-		}, func(b *testing.B, s *baseline) float64 {
-			return callEach(b, func(cart string) error { return s.sendCommand(b.Context(), cart) })
-		})
+		}, commandOfBaseline)
+		if kind == "postgres" { // the baselines keep nothing in memory, so it makes no difference to them
+			compare(b, "commandOfFour", baselines, commandsOfProcesses(b, ours, 4, carts), commandOfBaseline)
+		}
 	})
+}
+
+// commandsOfProcesses returns a turn that sends each cart a command, through another store than in the turn before.
+// Every store has read every cart before, as in a service that has run for a while.
+func commandsOfProcesses(b *testing.B, d database, processes, carts int) func(b *testing.B) float64 {
+	stores := make([]*store.Database, processes)
+	for i := range stores {
+		stores[i] = d.openStore(b)
+		host := durable.NewHost(stores[i], cartMachine, nil)
+		must(b, spread(4, carts, func(cart int) error { _, _, err := host.State(b.Context(), cartID(cart)); return err }))
+	}
+	turn := 0
+	return func(b *testing.B) float64 {
+		turn++
+		hosts := make([]*durable.Host[int, Added, Event], processes)
+		for i := range hosts {
+			hosts[i] = durable.NewHost(stores[i], cartMachine, nil)
+		}
+		return rateOf(b, carts, func() error {
+			return spread(16, carts, func(cart int) error { return sendCommand(b.Context(), hosts[(cart+turn)%processes], cartID(cart)) })
+		})
+	}
 }
 
 // BenchmarkCatchUp builds a new read model from a backlog. The slower constructors get a smaller backlog.

@@ -101,14 +101,27 @@ var brokersPart = part{
 	}}},
 }
 
+const (
+	ourSteadyOutbox   = "bench/RelayAtRate/countersign-*"
+	theirSteadyOutbox = "bench/RelayAtRate/watermill-*"
+)
+
 var outboxPart = part{
 	name: "outbox", group: timed,
-	runs: []run{bench("bench", "Relay$/./batch", 3)},
+	runs: []run{bench("bench", "Relay$/./batch", 3), bench("bench", "RelayAtRate$", 1)},
 	tables: []table{
-		headlines(line("publish a backlog of outbox messages", nil, ratio("bench/Relay/backlog/batch=100", "x-watermill"))),
+		headlines(
+			line("publish a backlog of outbox messages, each with its own key", nil, ratio("bench/Relay/keys/batch=100", "x-watermill")),
+			line("the CPU time to send and publish such a message, at 500 a second", nil,
+				quotient(medianOf(theirSteadyOutbox, "cpu-µs"), medianOf(ourSteadyOutbox, "cpu-µs"))),
+			line("publish a backlog with 40 messages for each key", nil, ratio("bench/Relay/backlog/batch=100", "x-watermill")),
+		),
 		{section: "The outbox", columns: []string{"Postgres"}, rows: []row{
 			line("publish a backlog, compared with batches of 1,000", ratio("bench/Relay/backlog/batch=1000", "x-watermill")),
 			line("commit and publish at the same time, compared with callers that write the same rows", ratio("bench/Relay/live/batch=100", "x-watermill")),
 		}},
+		costsOf("The outbox", []string{"countersign", "Watermill"},
+			[]lifeCost{serverCost, clientCost, {label: "median time until it is published, in ms", unit: "ms-p50"}},
+			ourSteadyOutbox, theirSteadyOutbox),
 	},
 }

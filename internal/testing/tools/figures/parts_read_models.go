@@ -2,16 +2,29 @@ package main
 
 var nearAndDistant = []string{"SQLite", "Postgres", "distant Postgres"}
 
+var commandsPart = part{
+	name: "commands", group: timed,
+	runs: []run{bench("bench/readmodels", "Owners$", 5)},
+	tables: []table{{section: "Owners and read models", columns: nearAndDistant, rows: []row{
+		withBaselines("commands", "Owners", "command"),
+		withBaselines("commands from four processes", "Owners", "commandOfFour").withoutFirstCell(),
+		withBaselines("reads of a state", "Owners", "state"),
+	}}},
+}
+
+func (r row) withoutFirstCell() row {
+	r.cells[0] = nil
+	return r
+}
+
 var readModelsPart = part{
 	name: "read-models", group: timed,
 	runs: []run{
-		bench("bench/readmodels", "(Owners|CatchUp)$", 3),
+		bench("bench/readmodels", "CatchUp$", 3),
 		bench("bench/readmodels", "CommandDuringRebuild$", 300),
 	},
 	tables: []table{
 		{section: "Owners and read models", columns: nearAndDistant, rows: []row{
-			withBaselines("commands", "Owners", "command"),
-			withBaselines("reads of a state", "Owners", "state"),
 			withBaselines("events of `eventlog.NewTxPageObserver`", "CatchUp", "NewTxPageObserver"),
 			withBaselines("events of `eventlog.NewTxObserver`", "CatchUp", "NewTxObserver"),
 			withBaselines("events of `projection.NewTxPages`", "CatchUp", "NewTxPages"),
