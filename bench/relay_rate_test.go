@@ -19,8 +19,8 @@ import (
 )
 
 // BenchmarkRelayAtRate measures what an outbox message costs on Postgres at 500 a second. As in the guide, each is sent
-// in the transaction that inserts its order, and has that order's key. The costs include this transaction. Each side runs
-// alone in a new database, and nothing else may use the server. Run it with -benchtime 1x.
+// in the transaction that inserts its order, and has that order's key. The costs include this transaction. Each side
+// runs alone in a new database, and nothing else may use the server. Run it with -benchtime 1x.
 func BenchmarkRelayAtRate(b *testing.B) {
 	steady := load{rate: 500, warmUp: scaled(2 * time.Second), length: max(scaled(6*time.Second), time.Second)}
 	for pair := range 3 { // the sides alternate, so that a slow minute of the machine hits both

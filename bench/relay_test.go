@@ -143,7 +143,8 @@ func relayEffects(b *testing.B, db relay.Store, n int, publish relay.PublisherFu
 // receipt. The peer's callers write the message, and in "live" also an event and an inbox record in the same transaction. An
 // iteration is one turn of each side, on new tables.
 //
-// The effects belong to about 500 owners. In "keys", the backlog comes from relay.Send instead, with a key for each message.
+// The effects belong to about 500 owners. In "keys", the backlog comes from relay.Send instead, with a key for each
+// message.
 func BenchmarkRelay(b *testing.B) {
 	for _, p := range []peer{
 		{name: "keys/batch=100", hasBacklog: true, hasKeyForEach: true},

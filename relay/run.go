@@ -148,8 +148,8 @@ func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
 // awaitOffer returns the terms of the next claim.
 //
 // The publications of one claim end at about the same time. A relay that claimed as soon as the first had ended would
-// spend every other transaction on a few owners. So if it has less than half the room that its last claim has filled, it
-// waits a moment for the rest.
+// spend every other transaction on a few owners. So if it has less than half the room that its last claim has filled,
+// it waits a moment for the rest.
 func (r *run) awaitOffer(ctx context.Context) offer {
 	o := r.bulkhead.offer()
 	if o.owners == 0 || 2*o.owners >= r.lastFull {

@@ -124,7 +124,8 @@ func TestManyPagesNeedFewQueriesAndReadLittleInVain(t *testing.T) {
 			found := readInTransaction(t, db, query, rand.New(rand.NewPCG(1, 0)).Perm(keys), limit)
 			assert.LessOrEqual(t, int(meter.queries.Load()), tt.maxQueries)
 			assert.Greater(t, int(meter.bytes.Load()), found.Len()*rowBytes)
-			assert.Less(t, int(meter.bytes.Load()), (found.Len()+tt.maxWaste)*rowBytes*11/10) // a tenth is for the other fields
+			const documentBytes = rowBytes * 11 / 10 // with the other fields
+			assert.Less(t, int(meter.bytes.Load()), (found.Len()+tt.maxWaste)*documentBytes)
 		})
 	}
 }

@@ -94,7 +94,8 @@ func TestLastRunsReadNoMoreOfMoreRuns(t *testing.T) {
 	})
 }
 
-// A settlement saves a read by remembering its owner's queue. An operator's retry in the same commit changes that queue.
+// A settlement saves a read by remembering its owner's queue. An operator's retry in the same commit changes that
+// queue.
 func TestRetryInTheCommitOfASettlementIsPublished(t *testing.T) {
 	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
 		d := newDeployment(t)

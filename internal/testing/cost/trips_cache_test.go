@@ -184,7 +184,8 @@ func TestRoundTripsOfACommandAfterThatOfAnotherProcess(t *testing.T) {
 	})
 }
 
-// A commit that has lost a race for its owner has wasted its optimistic write. So while it keeps losing, it reads first.
+// A commit that has lost a race for its owner has wasted its optimistic write. So while it keeps losing, it reads
+// first.
 func TestLoserOfRacesStopsGuessing(t *testing.T) {
 	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
 		d := newDeployment(t)

@@ -16,8 +16,8 @@ import (
 // A run is the beginning of an owner's queue, as a settlement has read it under the owner's lock.
 //
 // The results of a settlement are nearly always the owner's first queued effects. So one range of the index has them,
-// which costs less than a look-up for each. The range is one row longer than the results, and so also tells which effect
-// is next. That saves a second read after the receipts are written.
+// which costs less than a look-up for each. The range is one row longer than the results, and so also tells which
+// effect is next. That saves a second read after the receipts are written.
 type run struct {
 	effects []durable.Effect
 	isWhole bool // the owner has no other queued effects
@@ -37,7 +37,8 @@ func (r run) firstPending(s *ownerrules.Slice) (first durable.Effect, isKnown bo
 // touch returns the records that are looked up together with the owner's lock. A relay's receipt has the id of its effect.
 //
 // A queued effect has no receipt, so its id is taken only if a user has given it to the receipt of another effect. An
-// optimistic request does not look for that. Then the insert fails, and the driver repeats the transaction, which looks.
+// optimistic request does not look for that. Then the insert fails, and the driver repeats the transaction, which
+// looks.
 func (r *relayRequest) touch() ownerrules.Touch {
 	touch := ownerrules.Touch{Owner: r.owner, Effects: r.others(), Receipts: r.others()}
 	if !r.isOptimistic {
@@ -66,8 +67,8 @@ func findRuns(b *ownerrows.Batch, requests []*relayRequest) *table.Read[schema.E
 	return read
 }
 
-// takeRuns returns what findRuns has found, by the owners' keys, and puts it into the slices. It looks up the effects of
-// the results that are in no run, and their receipts.
+// takeRuns returns what findRuns has found, by the owners' keys, and puts it into the slices. It looks up the effects
+// of the results that are in no run, and their receipts.
 func takeRuns(ctx context.Context, tx driver.Tx, b *ownerrows.Batch, requests []*relayRequest, read *table.Read[schema.EffectRow]) (map[int64]run, error) {
 	runs := make(map[int64]run, len(b.Order))
 	for row := range read.Each {
