@@ -45,7 +45,7 @@ type trust uint8
 const (
 	trusted     trust = iota // the next write can be optimistic
 	guessFailed              // an optimistic write has failed, and its batch has not read the row yet
-	doubted                // writes read the row, until one finds that the cached row was current
+	doubted                  // writes read the row, until one finds that the cached row was current
 )
 
 // Child returns the cache of a caller's transaction. It finds the rows of r, and adds to them only in [RowCache.Publish].
