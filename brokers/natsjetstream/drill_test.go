@@ -29,18 +29,23 @@ func connectForDrill(t *testing.T, hosts []string) brokerrun.Clients {
 	t.Cleanup(nc.Close)
 	js, err := jetstream.New(nc)
 	require.NoError(t, err)
+	// The guide's program ends if it starts during an election, and its orchestrator starts it again. This one waits.
+	consumers := map[string]jetstream.Consumer{}
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		for _, name := range []string{brokerrun.Shipping, brokerrun.Billing} {
+			consumer, err := js.Consumer(t.Context(), "orders", name)
+			require.NoError(c, err)
+			consumers[name] = consumer
+		}
+	}, patience, 100*time.Millisecond)
 	return brokerrun.Clients{
 		Publisher: natsjetstream.New(js, natsjetstream.Options{}),
-		WithSource: func(ctx context.Context, name string, consume func(ack.Source) error) error {
-			consumer, err := js.Consumer(ctx, "orders", name)
-			if err != nil {
-				return err
-			}
+		WithSource: func(_ context.Context, name string, consume func(ack.Source) error) error {
 			var options natsjetstream.SourceOptions
 			if name == brokerrun.Shipping {
 				options = natsjetstream.SourceOptions{DeadLetter: "dead", DeadLetterPublisher: js}
 			}
-			return consume(natsjetstream.Source(consumer, options))
+			return consume(natsjetstream.Source(consumers[name], options))
 		},
 	}
 }

@@ -14,14 +14,15 @@ import (
 
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-// Traffic begins with a surge, in whose middle the fault happens. Then it goes on slowly, so that several drills fit
-// on a small machine.
+// Traffic begins with a surge, in whose middle the fault happens. Then it goes on with growing pauses, so that even a
+// consumer that handles one message at a time on a busy machine catches up.
 const (
 	trafficKeys   = 8
 	surgeRequests = 12 // for each key
-	requestPause  = 2 * time.Second
+	pauseGrowth   = time.Second
 	// entriesBeforeFault is how much of the surge each consumer handles before the fault.
 	entriesBeforeFault = 16
 )
@@ -65,15 +66,12 @@ func trafficKey(sentBefore, i int) string { return fmt.Sprintf("order-%d-%d", se
 func (r *run) keepSending(ctx context.Context, t *testing.T, key string, ended <-chan struct{}) {
 	t.Helper()
 	for request := 0; ; request++ {
-		pair := []message{{key: key, order: order{Number: 2 * request}}, {key: key, order: order{Number: 2*request + 1}}}
+		pair := pairOf(key, request)
 		if !assert.NoError(t, r.send(ctx, pair...)) {
 			return
 		}
 		r.books.add(pair...)
-		pause := requestPause
-		if request < surgeRequests {
-			pause = 0
-		}
+		pause := time.Duration(max(request+1-surgeRequests, 0)) * pauseGrowth
 		select {
 		case <-time.After(pause):
 		case <-ended:
@@ -82,12 +80,22 @@ func (r *run) keepSending(ctx context.Context, t *testing.T, key string, ended <
 	}
 }
 
-// awaitResumed waits until the web process has accepted new messages, and these and all earlier ones are handled.
+// pairOf returns the messages of a key's request, one of each kind.
+func pairOf(key string, request int) []message {
+	return []message{{key: key, order: order{Number: 2 * request}}, {key: key, order: order{Number: 2*request + 1}}}
+}
+
+// awaitResumed sends messages with new keys, and waits until these and all earlier ones are handled.
 func (r *run) awaitResumed(t *testing.T, when string) {
 	t.Helper()
 	began := time.Now()
-	goal := len(r.books.sentSoFar()) + 4*trafficKeys // two requests for each key, of which one may have been under way
-	r.await(t, func(context.Context) (int, error) { return max(goal-len(r.books.sentSoFar()), 0), nil })
+	sentBefore := len(r.books.sentSoFar())
+	var fresh []message
+	for i := range trafficKeys {
+		fresh = append(fresh, pairOf(trafficKey(sentBefore, i), 0)...)
+	}
+	require.NoError(t, r.send(t.Context(), fresh...))
+	r.books.add(fresh...)
 	r.awaitHandled(t, r.books.sentSoFar())
 	t.Logf("%s, the service has caught up in %v", when, time.Since(began).Round(time.Second))
 }
