@@ -124,7 +124,8 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	}
 	t.stopped = withOrigin(ctx, subject, d)
 	t.ctx = t.stopped
-	if g.c.Retention.Evidence > 0 && m.PublishedAt.IsZero() {
+	// A message without a key is refused anyway, and says nothing about the other messages of its source.
+	if g.c.Retention.Evidence > 0 && m.PublishedAt.IsZero() && m.Key != "" {
 		stop(&countersign.MalformedError{Field: "contract's Retention", Reason: "has an end for the evidence, and the source doesn't say when messages were published"})
 		t.nack("the contract doesn't fit the source", 0)
 		return
