@@ -88,9 +88,10 @@ func (t *task) newRequest(steps ...Step) RecordEvidence {
 // recordWithRetry records steps, also after the context has ended. It tries for about as long as the reservation can last.
 func (t *task) recordWithRetry(steps ...Step) error {
 	round := min(t.c.lease(), DefaultLease)
+	latestEnd := time.Now().Add(t.c.lease()) // of the reservation; t.ctx ends an eighth of the lease too early for this
 	record, err := t.retrySteps(t.ctx, round, steps)
 	// If the task gave up during a long reservation, the next delivery would have to wait for the end of that.
-	for err != nil && !runner.IsFinal(err) && t.ctx.Err() == nil && t.c.lease() > round {
+	for err != nil && !runner.IsFinal(err) && t.stopped.Err() == nil && time.Now().Before(latestEnd) {
 		record, err = t.retrySteps(t.ctx, round, steps)
 	}
 	if err != nil {

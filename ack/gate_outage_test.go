@@ -1,0 +1,46 @@
+package ack_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// stateAfterOutage lets the database fail during the first attempt for the message "a". It returns the state of that
+// message when the gate must have resumed.
+func stateAfterOutage(t *testing.T, source ack.Source, contract ack.Contract, outage time.Duration) ack.State {
+	t.Helper()
+	db := newStore()
+	ledger := failingLedger{db, sync.OnceFunc(func() { db.down.Store(true) })}
+	g, err := ack.NewGate(ledger, contract, ack.Options{Logger: quiet})
+	require.NoError(t, err)
+	startConsumer(t, func(ctx context.Context) error {
+		return g.Run(ctx, source, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{ID: "charge"}, nil
+		})
+	})
+	time.Sleep(outage)
+	db.down.Store(false)
+	time.Sleep(resumesWithin)
+	record, err := db.GetEvidence(t.Context(), "shop/payments:a")
+	require.NoError(t, err)
+	return record.State
+}
+
+func TestGateResumesSoonAfterAnOutageThatEndsLateInALongLease(t *testing.T) {
+	for _, outage := range []time.Duration{54 * time.Minute, 59 * time.Minute, 61 * time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newLeasingBroker(&leasingBroker{retention: day})
+			b.send("", "a")
+			contract := payments()
+			contract.Lease.Length = time.Hour
+			assert.Equal(t, ack.Acknowledged, stateAfterOutage(t, b, contract, outage), "after %v", outage)
+		})
+	}
+}
