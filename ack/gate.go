@@ -100,6 +100,8 @@ type task struct {
 	record    Record // as it was after the latest request
 	errorText string // of the handler, for the dead letter
 
+	hasSentAck bool
+
 	// These are also used by renewals, and by handlers that return late.
 	version  atomic.Uint64 // the fencing version of the reservation; 0 before the ledger knows it
 	progress atomic.Bool
@@ -272,6 +274,7 @@ func (t *task) proceed() bool {
 
 // acknowledge tells the broker. It is called only after [Decide] has said so.
 func (t *task) acknowledge() {
+	t.hasSentAck = true
 	var confirmed bool
 	err := receiver.CallBroker(t.ctx, func(ctx context.Context) (err error) {
 		confirmed, err = t.delivery.Ack(ctx)

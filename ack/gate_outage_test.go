@@ -44,3 +44,25 @@ func TestGateResumesSoonAfterAnOutageThatEndsLateInALongLease(t *testing.T) {
 		})
 	}
 }
+
+// A patientSource waits five minutes for each answer, like a JetStream consumer with that AckWait.
+type patientSource struct{ *leasingBroker }
+
+func (s patientSource) Receive(ctx context.Context) (ack.Delivery, error) {
+	d, err := s.leasingBroker.Receive(ctx)
+	if err != nil {
+		return nil, err
+	}
+	leased := d.(*leasedDelivery)
+	leased.message.Deadline = time.Now().Add(5 * time.Minute)
+	s.change(func() { leased.stored.visibleAt = leased.message.Deadline })
+	return leased, nil
+}
+
+func TestGateDoesNotWaitForTheBrokersTimeoutAfterAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		assert.Equal(t, ack.Acknowledged, stateAfterOutage(t, patientSource{b}, payments(), time.Minute))
+	})
+}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -95,15 +96,27 @@ func (t *task) recordWithRetry(steps ...Step) error {
 		record, err = t.retrySteps(t.ctx, round, steps)
 	}
 	if err != nil {
-		// Without the ledger nobody knows what is safe: the message is neither acknowledged nor given back.
+		// Without the ledger nobody knows what is safe, so the next try decides by the record.
 		t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its evidence was not recorded", "step", steps[0].Event, "error", err)
-		if h := heldOf(t.delivery); h != nil && !runner.IsFinal(err) {
-			h.NoteOutage()
+		if !runner.IsFinal(err) {
+			t.endForOutage()
 		}
 		return err
 	}
 	t.record = record
 	return nil
+}
+
+// endForOutage has the message tried again soon after the database has failed to record its steps.
+func (t *task) endForOutage() {
+	if h := heldOf(t.delivery); h != nil {
+		h.NoteOutage()
+		return
+	}
+	isTimeoutFar := time.Until(t.message.Deadline) > receiver.MaxOutageDelay
+	if isTimeoutFar && !t.hasSentAck && !isJob(t.delivery) {
+		t.nack(receiver.ReasonOutage, receiver.MaxOutageDelay)
+	}
 }
 
 // retrySteps tries to record steps until the ledger accepts or refuses them, or until limit has passed. It ignores the end of ctx.
