@@ -2,12 +2,17 @@ package ack_test
 
 import (
 	"context"
+	"errors"
+	"net/http"
+	"net/http/httptest"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/observe"
+	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -64,5 +69,42 @@ func TestGateDoesNotWaitForTheBrokersTimeoutAfterAnOutage(t *testing.T) {
 		b := newLeasingBroker(&leasingBroker{})
 		b.send("", "a")
 		assert.Equal(t, ack.Acknowledged, stateAfterOutage(t, patientSource{b}, payments(), time.Minute))
+	})
+}
+
+func TestOutageInTheLastAttemptOfAGateLosesNoMessageInSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{keeper: ack.KeptByBroker})
+		b.send("", "a")
+		db := newStore()
+		contract := payments()
+		contract.Effect = ack.LocalAtomic
+		contract.Retry = ack.RetryPolicy{AttemptLimit: 3}
+		g, err := ack.NewGate(failingLedger{db, func() {}}, contract, ack.Options{Logger: quiet})
+		require.NoError(t, err)
+		beginOutage := sync.OnceFunc(func() { db.down.Store(true) })
+		charge := ack.Atomic(db, func(context.Context, *memory.Tx, *ack.Attempt) (ack.Evidence, error) {
+			return ack.Evidence{ID: "charge"}, nil
+		})
+		startConsumer(t, func(ctx context.Context) error {
+			return g.Run(ctx, b, func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
+				if a.Number < 3 {
+					return ack.Evidence{}, errors.New("not yet")
+				}
+				beginOutage()
+				return charge(ctx, a)
+			})
+		})
+		time.Sleep(2 * time.Minute)
+		db.down.Store(false)
+		time.Sleep(resumesWithin)
+		record, err := db.GetEvidence(t.Context(), "shop/payments:a")
+		require.NoError(t, err)
+		if record.State != ack.Acknowledged {
+			health := httptest.NewRecorder()
+			alerts := observe.New(db.Store, observe.Options{}).Handler(observe.Limits{Stuck: true})
+			alerts.ServeHTTP(health, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil))
+			assert.Equal(t, http.StatusServiceUnavailable, health.Code, "it was given up: %s", record.Reason)
+		}
 	})
 }

@@ -228,7 +228,8 @@ func (r Record) IsReserved() bool { return r.Owner != "" && r.LeaseUntil.After(r
 // effect, no call is in doubt, and no local transaction has committed a handoff. See [Resolution].
 func (r Record) CanReopen() bool {
 	isExhausted := r.Terms.AttemptLimit > 0 && r.Attempts >= r.Terms.AttemptLimit
-	return r.State == TerminalFailure && isExhausted && r.Denied && !r.Unanswered && !r.isHandedOver()
+	hadNoEffect := r.Denied || r.isHarmless() // an outage or a crash can end the last attempt without a denial
+	return r.State == TerminalFailure && isExhausted && hadNoEffect && !r.Unanswered && !r.isHandedOver()
 }
 
 // isHandedOver reports whether a local transaction has committed the record's handoff.
