@@ -142,7 +142,9 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	t.asked = time.Now()
 	admitted, err := repeat.WhileUnknown(ctx, repeats, func() (Admitted, error) { return g.ledger.AdmitDelivery(ctx, req) })
 	if err != nil { // giving it back is safe: the handler was not called, or its effect and the evidence commit together
-		t.log.WarnContext(ctx, "ack: a message was not admitted", "error", err)
+		if isOutageLogged(d, m.ReceiveCount) {
+			t.log.WarnContext(ctx, "ack: a message was not admitted", "error", err)
+		}
 		t.nackForOutage()
 		return
 	}

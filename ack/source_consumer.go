@@ -76,7 +76,9 @@ func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Co
 			return
 		}
 		m := d.Message()
-		g.o.Logger.WarnContext(ctx, "ack: a message was not admitted", "subject", c.subjectOf(m), "error", err)
+		if isOutageLogged(d, m.ReceiveCount) {
+			g.o.Logger.WarnContext(ctx, "ack: a message was not admitted", "subject", c.subjectOf(m), "error", err)
+		}
 		delay := capOutageDelay(d, g.c.pause(m.ReceiveCount))
 		c.options.Tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, receiver.ReasonOutage, delay) })
 	}

@@ -22,6 +22,15 @@ func capOutageDelay(d Delivery, usual time.Duration) time.Duration {
 	return capped
 }
 
+// isOutageLogged reports whether a message's try that has met an outage gets a warning. The first tries do, and then
+// one in about ten minutes. With the short delay, a thousand waiting messages would otherwise log a hundred lines a
+// second.
+func isOutageLogged(d Delivery, tries int) bool {
+	const firstTries = 10
+	const triesPerWarning = int(LongestRetry / receiver.MaxOutageDelay)
+	return tries <= firstTries || tries%triesPerWarning == 0 || isJob(d)
+}
+
 // maxBlockingDelay limits the delay on a source that neither counts deliveries nor has deadlines, such as Watermill's.
 // Its subscriber may wait for each answer, so the delay can hold up all other messages.
 const maxBlockingDelay = 10 * time.Second

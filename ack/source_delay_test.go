@@ -2,6 +2,8 @@ package ack_test
 
 import (
 	"context"
+	"log/slog"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -54,6 +56,20 @@ func TestConsumerResumesSoonAfterAnOutage(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestLongOutageLogsAMessageEveryTenMinutes(t *testing.T) {
+	onBothConsumers(t, func(t *testing.T, run consumer) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		var log strings.Builder // its handler has a lock
+		o := ack.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		stop := startConsumer(t, func(ctx context.Context) error { return run(ctx, b, newOutage(), o, (&script{}).handle) })
+		time.Sleep(time.Hour)
+		stop()
+		assert.Greater(t, b.deliveries("a"), 300)
+		assert.InDelta(t, 10+6, strings.Count(log.String(), "ack: a message"), 2)
+	})
 }
 
 func TestConsumerThatAloneIsCutOffLeavesItsMessagesToOthers(t *testing.T) {

@@ -181,7 +181,9 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	if d.IsAnswered() {
 		outcome = "given back"
 	}
-	c.logFailure(ctx, m, outcome, tried, text)
+	if isOwnFailure || isOutageLogged(d, d.message.ReceiveCount) {
+		c.logFailure(ctx, m, outcome, tried, text)
+	}
 	c.logBrokerError(ctx, m, outcome, told)
 }
 
