@@ -46,16 +46,16 @@ func (s *Store) release(r *reader) {
 }
 
 func (s *Store) keepsReaders() bool {
-	if !s.ownsDB || s.closed.Load() {
-		return false
-	}
-	limit := s.db.Stats().MaxOpenConnections
-	return limit == 0 || s.isLimitedToWriter(limit)
+	return s.ownsDB && !s.closed.Load() && s.db.Stats().MaxOpenConnections == 0
 }
 
-// isLimitedToWriter reports whether the writer's connection alone fills a pool with this limit. The pool would close a
-// reader and open no other, so the store can read only as long as it keeps the one that Open has left.
-func (s *Store) isLimitedToWriter(limit int) bool { return limit == 1 && s.ownsDB && !s.readOnly }
+// makeRoomForReader raises a limit of one connection, which is common advice for SQLite, to two. The writer's
+// connection alone would fill such a pool, so that no read could ever begin.
+func (s *Store) makeRoomForReader() {
+	if s.ownsDB && !s.readOnly && s.db.Stats().MaxOpenConnections == 1 {
+		s.db.SetMaxOpenConns(2)
+	}
+}
 
 // trimReaders gives idle readers back to the pool, until the store has at most keep of them.
 func (s *Store) trimReaders(keep int) {

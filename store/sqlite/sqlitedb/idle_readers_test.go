@@ -98,6 +98,16 @@ func TestStoreStillReadsUnderALimitOfOne(t *testing.T) {
 	})
 }
 
+func TestLimitOfOneSurvivesAQuietStartAndOwnQueries(t *testing.T) {
+	onNewFile(t, func(t *testing.T, s *sqlitedb.Store) {
+		s.DB().SetMaxOpenConns(1)
+		time.Sleep(time.Hour) // the pool closes the connection that Open has left
+		readTogether(t, s, 3)
+		assert.NoError(t, queryOwn(t, s))
+		readTogether(t, s, 3)
+	})
+}
+
 func TestReadersOfARushAreClosedWithinTwoMinutes(t *testing.T) {
 	onNewFile(t, func(t *testing.T, s *sqlitedb.Store) {
 		for range 2 {

@@ -315,7 +315,7 @@ func dsn(path string, name sqlitename.Name, options Options) string {
 // DB returns the store's database handle, for your own tables and for transactions that you
 // pass to [Store.Tx]. Do not close it while the store is open. If the store comes from
 // [Open], transactions of this handle take the write lock when they begin, unless its
-// path has _txlock=deferred. If you limit its connections, allow at least two, because the store keeps one for writing.
+// path has _txlock=deferred. The store keeps one connection for writing, so it raises a limit of one to two.
 func (s *Store) DB() *sql.DB { return s.db }
 
 // Close waits for the transaction that is under way, at most [Options.BusyTimeout], and closes

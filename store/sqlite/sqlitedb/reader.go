@@ -24,6 +24,7 @@ func (s *Store) reader(ctx context.Context) (*reader, error) {
 		return r, nil
 	default:
 	}
+	s.makeRoomForReader()
 	// The pool may be the caller's, and small: do not wait for it for ever.
 	wait, cancel := context.WithTimeout(ctx, s.options.BusyTimeout)
 	defer cancel()
@@ -31,9 +32,6 @@ func (s *Store) reader(ctx context.Context) (*reader, error) {
 	conn, err := s.db.Conn(wait)
 	if err != nil {
 		if ctx.Err() == nil && errors.Is(err, context.DeadlineExceeded) {
-			if s.isLimitedToWriter(s.db.Stats().MaxOpenConnections) {
-				err = fmt.Errorf("the pool allows one connection only, and the store needs two: %w", err)
-			}
 			return nil, &store.BusyError{Waited: time.Since(started), Err: err}
 		}
 		return nil, wrap(err, time.Since(started))
