@@ -290,10 +290,8 @@ func (f *lossFinder) compareParts(sent, back reflect.Value, at place, depth int)
 // they may have meant that, as when they round an amount or drop an invalid address.
 func (f *lossFinder) compareElements(sent, back reflect.Value, at place, depth int) {
 	elements := f.forParts()
-	isStructural := isComposite(sent.Type())
 	if sent.Kind() == reflect.Map {
-		hasPlainKeys := elements.compareEntries(sent, back, at, depth)
-		isStructural = isStructural && hasPlainKeys
+		elements.compareEntries(sent, back, at, depth)
 	} else {
 		for i := range min(sent.Len(), back.Len()) {
 			elements.compare(sent.Index(i), back.Index(i), at, depth+1)
@@ -303,7 +301,7 @@ func (f *lossFinder) compareElements(sent, back reflect.Value, at place, depth i
 		if l.harm == harmEmptied && sent.Len() > 1 && compareEncodedElements(sent, back) != valuesLost {
 			l.harm = harmPossible
 		}
-		l.isStructural = l.isStructural && isStructural
+		l.isStructural = l.isStructural && isComposite(sent.Type())
 		f.add(l)
 	}
 }
@@ -321,9 +319,8 @@ func (f *lossFinder) compareFields(sent, back reflect.Value, depth int) {
 	}
 }
 
-// compareEntries compares two maps, and reports whether all keys that it has looked up came back equal. In an
-// interface, back has another type than sent.
-func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth int) (hasPlainKeys bool) {
+// compareEntries compares two maps. In an interface, back has another type than sent.
+func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth int) {
 	keyType := sent.Type().Key()
 	hasSameKeyType := keyType == back.Type().Key()
 	if hasSameKeyType && factsOf(keyType).hasDecoder {
@@ -336,11 +333,13 @@ func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth in
 		}
 	}
 	if !canLoseElements(sent, back) {
-		return true
+		return
 	}
 	var byName map[string]reflect.Value // for keys that don't come back equal, such as times
+	underOtherKeys := f.forParts()
 	for entry := sent.MapRange(); entry.Next(); {
 		var decoded reflect.Value
+		finder := f
 		if hasSameKeyType {
 			decoded = back.MapIndex(entry.Key())
 		}
@@ -349,12 +348,16 @@ func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth in
 				byName = entriesByName(back)
 			}
 			decoded = byName[nameOfKey(entry.Key())]
+			finder = &underOtherKeys
 		}
 		if decoded.IsValid() { // otherwise a decoder has normalised the key
-			f.compare(entry.Value(), decoded, at, depth+1)
+			finder.compare(entry.Value(), decoded, at, depth+1)
 		}
 	}
-	return byName == nil
+	for _, l := range underOtherKeys.lost {
+		l.isStructural = false
+		f.add(l)
+	}
 }
 
 func entriesByName(m reflect.Value) map[string]reflect.Value {

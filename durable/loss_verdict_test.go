@@ -105,3 +105,15 @@ func TestTypesRefusesCertainLossesInEveryForm(t *testing.T) {
 		By string
 	}{{commonFields{"ann"}, "bob"}, {commonFields{}, "eve"}})
 }
+
+// A lowerKey is a key of a map that comes back in lower case.
+type lowerKey string
+
+func (k *lowerKey) UnmarshalText(text []byte) error {
+	*k = lowerKey(strings.ToLower(string(text)))
+	return nil
+}
+
+func TestNormalisedKeyHidesNoLossOfAnotherEntry(t *testing.T) {
+	checkVerdict(t, "plain key", refusedAs{namedEvent: true}, map[lowerKey]halfPrivate{"a": {1, 2}, "B": {1, 0}})
+}
