@@ -157,7 +157,17 @@ func compareEncodings(sent, back reflect.Value) encodingChange {
 	} else if isBlank(after) && !isBlank(before) {
 		return valuesLost // nothing was decoded, so even a 0 or the keys of a set are a loss
 	}
-	return compareValues(before, after, zero)
+	change := compareValues(before, after, zero)
+	if change != valuesLost {
+		return change
+	}
+	keys := mapKeys{}
+	keys.collect(sent, 0)
+	keys.collect(back, 0)
+	if compareValues(keys.remove(before), keys.remove(after), zero) == valuesLost {
+		return valuesLost
+	}
+	return valuesFewer
 }
 
 // compareEncodedElements is [compareEncodings] for all elements of two lists or maps together, whatever their keys.
