@@ -12,7 +12,9 @@ var ErrSlip = errors.New("there is no such file, and its name looks like a mista
 
 var (
 	// isValue matches the value of a switch, as in "-new-jobs false", and what programs print for a missing value.
-	isValue = regexp.MustCompile(`^(?i:true|false|t|f|0|1|yes|no|on|off|null|nil|none|undefined)$`).MatchString
+	isValue = regexp.MustCompile(`^(?i:true|false|t|f|y|n|0|1|yes|no|on|off|null|nil|none|undefined)$`).MatchString
+	// isVerb matches the subcommands that other servers and migration tools have, as in "migrate up".
+	isVerb = regexp.MustCompile(`^(up|down|status|latest|deploy|help|version|serve|start|run|migrate)$`).MatchString
 	// isVariableName matches a variable that has lost its $, and the placeholder of the help.
 	isVariableName = regexp.MustCompile(`^(COUNTERSIGN_(DATABASE|KEYS)|DATABASE(_URL)?)(=|$)`).MatchString
 	// hasVariable matches what a shell, Kubernetes, Windows or a template should have replaced.
@@ -28,5 +30,5 @@ func IsSlip(path string) bool {
 		return false
 	}
 	file := filepath.Base(path) // its folder must exist, so that name is no mistake
-	return isValue(path) || isVariableName(path) || hasVariable(file) || hasStrayMark(path)
+	return isValue(path) || isVerb(path) || isVariableName(path) || hasVariable(file) || hasStrayMark(path)
 }
