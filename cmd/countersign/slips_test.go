@@ -139,3 +139,13 @@ func TestPruneSaysItsPeriodsInWords(t *testing.T) {
 	}
 	assert.Regexp(t, `more than \d+ days ago`, s.run(0, "prune -dry-run -jobs 2020-01-01"))
 }
+
+func TestFlagInAnotherSpellingIsNoReason(t *testing.T) {
+	s := newShell(t, "sqlite")
+	s.record(tenant("us"), occurrence.Record{Trigger: "remind", IdempotencyID: "1", DataSubject: "ann"})
+	for _, word := range []string{"-dry-run\r", "-Dry-Run", "\u00a0-dry-run"} { // the first ends a line of a script from Windows
+		code, _, errs := runCommand(t, "", "erase", "-tables", s.tables, "-data-subject", "ann", "-reason", word)
+		assert.Equal(t, exitError, code, word)
+		assert.Contains(t, errs, "-reason has no value", word)
+	}
+}
