@@ -149,3 +149,11 @@ func TestFlagInAnotherSpellingIsNoReason(t *testing.T) {
 		assert.Contains(t, errs, "-reason has no value", word)
 	}
 }
+
+func TestJobWithoutAnIDChangesNoOther(t *testing.T) {
+	s := newShell(t, "sqlite")
+	job := "job/" + s.quarantine(tenant("eu"), "invoice", "1")
+	before := s.stdout("export")
+	assert.Contains(t, s.runWords(exitError, "cancel -reason r "+job+" job/"), "has no id")
+	assert.Equal(t, before, s.stdout("export"))
+}

@@ -64,6 +64,9 @@ func (c *call) checkWords() error {
 		if isBlank(arg) {
 			return c.misused("an argument is empty: give it a value, or leave it out")
 		}
+		if arg == countersign.JobSubject+"/" {
+			return c.misused("the argument job/ has no id: give it one, or leave it out")
+		}
 		if name := c.resembledFlag(arg); name != "" && !c.names.IsFile(arg) {
 			return c.misused(fmt.Sprintf("an argument looks like the flag -%s: type that flag with a plain hyphen", name))
 		}
