@@ -157,3 +157,10 @@ func TestJobWithoutAnIDChangesNoOther(t *testing.T) {
 	assert.Contains(t, s.runWords(exitError, "cancel -reason r "+job+" job/"), "has no id")
 	assert.Equal(t, before, s.stdout("export"))
 }
+
+func TestReasonCanBeAJobKindBesideAName(t *testing.T) {
+	s := newShell(t, "sqlite")
+	s.quarantine(tenant("eu"), "invoice", "1")
+	s.quarantine(tenant("eu"), "cleanup", "2")
+	assert.Contains(t, s.runWords(0, "cancel -all -name invoice -reason cleanup"), "1 record: 1 done")
+}

@@ -148,7 +148,7 @@ func (c *call) checkLostArgument(ctx context.Context) error {
 		if kindNamed(f.value) != "" {
 			return c.lacksValue(f, fmt.Sprintf("the list %q", f.value))
 		}
-		if c.trigger != "" { // an argument could name no other job kind
+		if c.trigger != "" || c.group != "" { // an argument could name no other job kind
 			continue
 		}
 		isKind, err := c.namesJobKind(ctx, f.value)
