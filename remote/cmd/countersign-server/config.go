@@ -101,6 +101,9 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 		c.database = cmp.Or(variable("COUNTERSIGN_DATABASE"), variable("DATABASE_URL"))
 	case 1:
 		c.database = databases[0]
+		if name, _, _ := strings.Cut(c.database, "="); f.Lookup(name) != nil && !exists(c.database) {
+			return config{}, fmt.Errorf("the argument %s looks like a mistake: write -%s, or ./%s for a file", name, name, name)
+		}
 	default:
 		return config{}, fmt.Errorf("there are %d arguments, and only the database is one: put a connection string in quotes", len(databases))
 	}

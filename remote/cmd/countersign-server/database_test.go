@@ -198,6 +198,7 @@ func TestSlipCreatesNoFile(t *testing.T) {
 	env := variables{tokenVariable: token, "DATABASE_URL": "shop.db"}
 	for _, args := range [][]string{
 		{"-new-jobs", "false"}, {"true"}, {"$(DATABASE_URL)"}, {"\u2013plaintext"}, {"-keys", "keys.db", "${DB}"}, {"-keys", "$KEYS"},
+		{"plaintext"}, {"keep=30d"},
 	} {
 		assert.Contains(t, refusal(t, env, append([]string{"-create"}, args...)...), "looks like a mistake", args)
 	}
