@@ -27,8 +27,8 @@ import (
 
 const (
 	minSharedPages = 3  // of a read, from which they share queries
-	firstPages     = 16 // in the first query
-	pagesGrowth    = 8  // the factor by which a query is wider than the last one, if that has finished all its pages
+	firstPages     = 8  // in the first query; so many rows of a megabyte fill a relay's claim
+	pagesGrowth    = 12 // the factor by which a query is wider than the last one, if that has finished all its pages
 )
 
 // findManyPages carries out the finds of reads that have several pages which no union can take. It returns the other

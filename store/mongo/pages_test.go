@@ -159,3 +159,22 @@ func TestClusterRelayClaimsManyKeysWithFewCommandsOnShards(t *testing.T) {
 		assert.Equal(t, "0", c.Publications[0].Effect.ID)
 	}
 }
+
+// A claim ends with the message that exceeds a page, so the server need not send the messages of the keys behind it.
+func TestClaimOfLargeMessagesReadsLittleInVain(t *testing.T) {
+	tier.Slow(t)
+	t.Parallel()
+	const keys, messageBytes = 20, 1 << 20
+	var meter replyMeter
+	db := made(t, withoutNotices, meter.attach)
+	for i := range keys {
+		message := relay.Message{Kind: "scanned", Key: fmt.Sprint("order-", i), Payload: make([]byte, messageBytes)}
+		require.NoError(t, relay.Send(t.Context(), db, message))
+	}
+	meter.bytes.Store(0)
+	claimed, err := db.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "relay", Owners: relay.MaxOwners})
+	require.NoError(t, err)
+	require.NotEmpty(t, claimed)
+	t.Logf("the server has sent %d bytes for %d messages", meter.bytes.Load(), len(claimed))
+	assert.Less(t, int(meter.bytes.Load()), (len(claimed)+2)*messageBytes)
+}
