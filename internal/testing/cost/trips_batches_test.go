@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -49,6 +50,10 @@ var stepForEach = map[string]excess{
 	"mongo":    {4*manyKeys + extraTrips, childIsAStep},
 }
 
+var queryForEach = map[string]excess{
+	"mongo": {manyKeys + extraTrips, "a query has one limit, so it ends in the first key that has more than a claim takes"},
+}
+
 var batchCases = []batchCase{
 	{name: "Send with new keys", measure: func(b batchBench, n int) int { return b.tripsOfSend(newKeys(n)) }},
 	{name: "Send without keys", measure: func(b batchBench, n int) int { return b.tripsOfSend(make([]string, n)) }},
@@ -57,14 +62,17 @@ var batchCases = []batchCase{
 		b.tripsOfSend(keys)
 		return b.tripsOfSend(keys)
 	}},
+	{name: "Send in a transaction", measure: sendInTransaction},
 	{name: "claim messages with keys", measure: func(b batchBench, n int) int { return b.tripsOfRelayClaim(newKeys(n), 1) }},
 	{name: "claim messages without keys", measure: func(b batchBench, n int) int { return b.tripsOfRelayClaim(make([]string, n), 1) }},
 	{name: "claim five messages of each key", measure: func(b batchBench, n int) int { return b.tripsOfRelayClaim(newKeys(n), 5) }},
+	{name: "claim keys with long backlogs", excess: queryForEach, measure: claimLongBacklogs},
 	{name: "settle published messages", measure: settling(published)},
 	{name: "settle parked messages", measure: settling(parked)},
 	{name: "renew the leases of keys", measure: settling(renewed)},
 
 	{name: "RecordAll with limit keys", measure: recordAllWithKeys},
+	{name: "RecordAll in a transaction", measure: recordAllInTransaction},
 	{name: "record with order keys", measure: recording(withOrderKey)},
 	{name: "record with unique keys", measure: recording(withUniqueKey)},
 	{name: "record with data subjects", measure: recording(withDataSubject)},
@@ -195,6 +203,32 @@ func (b batchBench) tripsOfRelayClaim(keys []string, messagesOfKey int) int {
 	return trips
 }
 
+func (b batchBench) tripsInTx(body func(ctx context.Context, tx store.Tx) error) int {
+	return b.tripsOf(func() { require.NoError(b, b.InTx(b.Context(), body)) })
+}
+
+func sendInTransaction(b batchBench, n int) int {
+	messages := make([]relay.Message, n)
+	for i, key := range newKeys(n) {
+		messages[i] = relay.Message{Kind: "orders.placed", Key: key, ID: "placed"}
+	}
+	return b.tripsInTx(func(ctx context.Context, tx store.Tx) error { return relay.Send(ctx, tx, messages...) })
+}
+
+// claimLongBacklogs claims keys that have one message more than a claim takes.
+func claimLongBacklogs(b batchBench, n int) int {
+	keys := newKeys(n)
+	concurrently(b, 0, n, func(i int) error {
+		message := relay.Message{Kind: "orders.changed", Key: keys[i]}
+		return relay.Send(b.Context(), b.Database, slices.Repeat([]relay.Message{message}, relay.MaxEffects+1)...)
+	})
+	var claimed []relay.Claimed
+	trips := b.tripsOf(func() { claimed = b.claimMessages(n) })
+	b.settle(claimed, published)
+	b.settle(b.claimMessages(n), published)
+	return trips
+}
+
 func settling(as func(relay.Claimed) relay.SettleEffects) func(batchBench, int) int {
 	return func(b batchBench, n int) int {
 		b.send(newKeys(n + 1))
@@ -268,6 +302,12 @@ var invoiceJob = occurrence.Define[string]("invoice", occurrence.JobOptions{
 
 func recordAllWithKeys(b batchBench, n int) int {
 	return b.tripsOf(func() { require.NoError(b, errorOf(invoiceJob.RecordAll(b.Context(), b.Database, newKeys(n), nil))) })
+}
+
+func recordAllInTransaction(b batchBench, n int) int {
+	return b.tripsInTx(func(ctx context.Context, tx store.Tx) error {
+		return errorOf(invoiceJob.RecordAll(ctx, tx, newKeys(n), nil))
+	})
 }
 
 func recording(with keying) func(batchBench, int) int {
