@@ -70,7 +70,7 @@ func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations
 	}
 }
 
-// findLeader returns the coordinator of the consumer groups. Kafka spreads the partitions, so it also leads some of them.
+// findLeader returns the coordinator of the consumer groups. Kafka spreads the partitions, so it leads some too.
 func findLeader(ctx context.Context, admin *kadm.Client, replicas int) (string, error) {
 	coordinator := admin.FindGroupCoordinators(ctx, brokerrun.Shipping)[brokerrun.Shipping]
 	if coordinator.Err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A freezingConsumer has no messages. Like the real client, it ends a fetch without an error also if the server is frozen.
+// A freezingConsumer has no messages. Like the real client, it reports no error for a fetch from a frozen server.
 type freezingConsumer struct {
 	jetstream.Consumer
 	isFrozen bool

@@ -43,7 +43,7 @@ type Drill struct {
 
 // Destinations tell what the broker knows. The drill calls a function again after an error.
 type Destinations struct {
-	// Leader returns the host of the node that leads the destination of [Shipping]. It fails while a replica is missing.
+	// Leader returns the host of the leader of the destination of [Shipping]. It fails while a replica is missing.
 	Leader func(ctx context.Context) (host string, err error)
 	// Backlog counts the messages that a consumer has not acknowledged.
 	Backlog func(ctx context.Context) (int, error)

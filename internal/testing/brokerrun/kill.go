@@ -1,5 +1,6 @@
-// Package brokerrun has the long runs of the broker modules. [RunDrill] takes a whole service through the faults of real
-// servers. [KillConsumers] needs no server of its own, so it also runs in CI and on emulators. [CompareWithLoop] measures.
+// Package brokerrun has the long runs of the broker modules. [RunDrill] takes a whole service through the faults of
+// real servers. [KillConsumers] needs no server of its own, so it also runs in CI and on emulators. [CompareWithLoop]
+// measures the throughput.
 package brokerrun
 
 import (
