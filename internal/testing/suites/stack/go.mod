@@ -3,7 +3,7 @@ module github.com/countersign/countersign/internal/testing/suites/stack
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270102055940-6f46ad8d3066
+	github.com/countersign/countersign v0.0.0-20270102060303-12c5306ae46b
 	github.com/stretchr/testify v1.12.1
 )
 
