@@ -132,7 +132,10 @@ func handleLettersLater(l letterTest) {
 	l.db.Clock.Pass(2 * time.Hour)
 	l.prune(retention.Policy{Answers: time.Hour})
 	expectOneLeft()
-	l.expectListed(ops.Filter{}) // it is now older than the answers, so nobody can replay it
+	l.expectListed(ops.Filter{}, letterSubject("dead")) // nobody can replay it any more, but its refusal is recent
+	l.db.Clock.Pass(deadletter.RefusalShownFor)
+	expectOneLeft()
+	l.expectListed(ops.Filter{})
 	for _, id := range []string{"handled", "at:the:broker", "of a gate"} {
 		if err := l.decide(ops.Replay, id); !errors.As(err, new(*ops.UnknownSubjectError)) {
 			l.Errorf("pruning has left a record of %q: %v", id, err)
