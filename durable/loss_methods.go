@@ -43,7 +43,8 @@ func (f *lossFinder) compareUnmarshaler(sent, back reflect.Value, at place, dept
 	parts.isNormalised = f.isNormalised || change == valuesNormalised
 	parts.compareParts(sent, back, at, depth)
 	for _, l := range parts.lost {
-		if change != valuesKept && l.harm != harmCertain { // the decoder may have moved the parts, so the encodings decide
+		// The decoder may have moved the parts, so the encodings decide.
+		if change != valuesKept && l.harm != harmCertain {
 			l.harm = harmPossible
 		}
 		f.add(l)

@@ -29,9 +29,9 @@ import (
 //
 // Values come back as package json decodes them: an int in an interface becomes a float64, and invalid UTF-8 in a string is replaced.
 // A number that the float64 would round is refused. A type with its own methods for JSON or text may normalise its
-// value, but is refused if all values of a field come back missing, empty or zero. Fewer values, as after a merge of two
-// lines, are logged once. A field that both methods leave out is not noticed.
-// If a field of a stored event seems renamed, the codec logs that once.
+// value, but is refused if all values of a field come back missing, empty or zero. Fewer values, as after a merge of
+// two lines, are logged once. A field that both methods leave out is not noticed. If a field of a stored event seems
+// renamed, the codec logs that once.
 //
 // Only the machine's Event itself gets a name. So an event that is wrapped in a struct, for example with its time and
 // author, would lose its type and is refused. Embed a struct with such metadata in each event instead. If the machine's

@@ -162,7 +162,8 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 		letter.Headers = original.Headers
 		err = d.session.client.produce(ctx, letter)
 	}
-	// A record can be too large even for the topic that it came from: the broker counts compressed bytes, and the client doesn't.
+	// A record can be too large even for the topic that it came from: the broker counts compressed bytes, and the
+	// client doesn't.
 	if isTooLarge(err) || errors.Is(err, kerr.InvalidRecord) {
 		return broker.KeepInStore(ctx, ack.Safe(err))
 	}

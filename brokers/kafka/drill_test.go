@@ -50,7 +50,7 @@ func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations
 	admin := kadm.NewClient(c.client(t, kgo.MetadataMinAge(100*time.Millisecond)))
 	create := func(name string, partitions int32, settings map[string]*string) {
 		require.EventuallyWithT(t, func(collect *assert.CollectT) { // a node may not have joined yet
-			_, err := admin.CreateTopic(t.Context(), partitions, int16(len(nodes)), settings, name) //nolint:gosec // it is 1 or 3
+			_, err := admin.CreateTopic(t.Context(), partitions, int16(len(nodes)), settings, name)
 			if !errors.Is(err, kerr.TopicAlreadyExists) {
 				require.NoError(collect, err)
 			}

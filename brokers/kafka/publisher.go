@@ -16,8 +16,8 @@ import (
 
 // Options are the options of a [Publisher]. The zero value is useful.
 type Options struct {
-	// Topic returns the topic for a publication. Nil takes its Kind as the topic. The messages of a key keep their order only within
-	// a topic, so return one topic for all kinds that must stay in order.
+	// Topic returns the topic for a publication. Nil takes its Kind as the topic. The messages of a key keep their
+	// order only within a topic, so return one topic for all kinds that must stay in order.
 	Topic func(p relay.Publication) string
 }
 
@@ -45,8 +45,8 @@ var _ relay.Publisher = (*Publisher)(nil)
 
 // New returns a publisher. The client stays yours to close.
 //
-// Give it a client without a ConsumerGroup. One with a group takes partitions even in a process that runs no consumer. If it has
-// no [Source], and its records wait unread for its RebalanceTimeout, a warning goes to [log/slog.Default].
+// Give it a client without a ConsumerGroup. One with a group takes partitions even in a process that runs no consumer.
+// If it has no [Source], and its records wait unread for its RebalanceTimeout, a warning goes to [log/slog.Default].
 func New(client *kgo.Client, o Options) *Publisher {
 	if client != nil {
 		clientOf(client).watchUnread()

@@ -40,7 +40,8 @@ func (c *client) stayOut(release chan struct{}) {
 	}
 }
 
-// brokerResolvesRegex reports whether the client subscribes with its regular expression, instead of with the topics that match it.
+// brokerResolvesRegex reports whether the client subscribes with its regular expression, instead of with the topics
+// that match it.
 func (c *client) brokerResolvesRegex() bool {
 	hasExclusions := len(option[[]string](c, kgo.ConsumeExcludeTopics)) > 0
 	return option[bool](c, kgo.ConsumeRegex) && option[bool](c, kgo.ServerSideBalancer) && !hasExclusions

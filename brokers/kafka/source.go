@@ -16,8 +16,9 @@ import (
 // record as a dead letter in their store. A loop of your own around Receive needs one of the two.
 type SourceOptions struct {
 	// DeadLetter is the topic for rejected records. They keep their key, value and headers, and get [HeaderID], [HeaderReason] and
-	// [HeaderOrigin] if there is room. The topic must exist, and must not be compacted. If it refuses a record as too large or
-	// invalid, [ack.Once] and gates keep that record in their store instead. After any other failure the record comes again.
+	// [HeaderOrigin] if there is room. The topic must exist, and must not be compacted. If it refuses a record as too
+	// large or invalid, [ack.Once] and gates keep that record in their store instead. After any other failure the
+	// record comes again.
 	DeadLetter string
 	// DropRejected commits rejected records without a copy, if DeadLetter is empty.
 	DropRejected bool
@@ -56,14 +57,15 @@ type SourceOptions struct {
 // ConsumeStartOffset(NewOffset().AtStart()) and ConsumeResetOffset(NoResetOffset()). Then, and if the client is closed, the error
 // of Receive matches [countersign.ErrClosed].
 //
-// A client joins its group when it is made, so make it where its consumer runs: with package app, inside the function that you give to
-// Service.Add. If fetched records wait for a few seconds before the first Receive, the source gives the client's partitions to the rest
-// of the group, and that Receive takes them back. Meanwhile the client consumes no topics.
+// A client joins its group when it is made, so make it where its consumer runs: with package app, inside the function
+// that you give to Service.Add. If fetched records wait for a few seconds before the first Receive, the source gives
+// the client's partitions to the rest of the group, and that Receive takes them back. Meanwhile the client consumes no
+// topics.
 //
 // When its consumer stops, the source commits and gives its partitions to the rest of the group. The client stays yours to close,
 // and can serve another source. Only a client with both ConsumeRegex and ServerSideBalancer can't give up its partitions without
-// leaving the group for good. It does that if no source has taken it within five seconds. Before the first Receive, such a client
-// keeps its partitions, and the source logs a warning.
+// leaving the group for good. It does that if no source has taken it within five seconds. Before the first Receive,
+// such a client keeps its partitions, and the source logs a warning.
 func Source(client *kgo.Client, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil

@@ -9,14 +9,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A client joins its group as soon as it is made, and keeps its partitions even if nobody ever polls it. That happens in the role web
-// of package app, which runs no consumer. So a client is watched from Source or New until its first poll:
+// A client joins its group as soon as it is made, and keeps its partitions even if nobody ever polls it. That happens
+// in the role web of package app, which runs no consumer. So a client is watched from Source or New until its first
+// poll:
 //
-//   - Nothing is done until fetched records wait in the client. A consumer that starts in time causes no rebalance, and the program
-//     finds its client as it has made it.
+//   - Nothing is done until fetched records wait in the client. A consumer that starts in time causes no rebalance, and
+//     the program finds its client as it has made it.
 //   - If the client has a source, its partitions then go to the rest of the group. The first Receive takes them back.
-//   - Otherwise there is only a warning. A client without a source may belong to a loop of the user's that starts late, and nothing
-//     would tell us to subscribe it again. A client whose broker resolves its regular expression could never join again.
+//   - Otherwise there is only a warning. A client without a source may belong to a loop of the user's that starts late,
+//     and nothing would tell us to subscribe it again. A client whose broker resolves its regular expression could
+//     never join again.
 
 const (
 	checkUnreadEvery = time.Second

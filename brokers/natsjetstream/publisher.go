@@ -34,8 +34,8 @@ const (
 
 // Options are the options of a [Publisher]. The zero value is useful.
 type Options struct {
-	// Subject returns the subject for an effect. Nil takes the effect's Kind as the subject. The messages of a key keep their order
-	// only if one consumer receives all their subjects.
+	// Subject returns the subject for an effect. Nil takes the effect's Kind as the subject. The messages of a key keep
+	// their order only if one consumer receives all their subjects.
 	Subject func(p relay.Publication) string
 }
 

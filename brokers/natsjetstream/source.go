@@ -27,7 +27,8 @@ type SourceOptions struct {
 
 	// DeadLetter is the subject to which a rejected or exhausted message is copied, before the server is told. A stream must take
 	// that subject, and the consumer must not. DeadLetterPublisher is what [jetstream.New] returns. Set both or neither.
-	// If the stream refuses a message because that is too large, or because it is full or sealed, the consumer keeps the message in its store.
+	// If the stream refuses a message because that is too large, or because it is full or sealed, the consumer keeps
+	// the message in its store.
 	DeadLetter          string
 	DeadLetterPublisher jetstream.Publisher
 	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead

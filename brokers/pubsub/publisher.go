@@ -14,8 +14,8 @@ import (
 
 // Options are the options of a [Publisher]. The zero value is useful.
 type Options struct {
-	// Topic returns the id or the name of the topic for an effect. Nil takes the effect's Kind as the id. The messages of a key keep
-	// their order only within a topic, so return one topic for all kinds that must stay in order.
+	// Topic returns the id or the name of the topic for an effect. Nil takes the effect's Kind as the id. The messages
+	// of a key keep their order only within a topic, so return one topic for all kinds that must stay in order.
 	Topic func(p relay.Publication) string
 
 	// AllowNoSubscription publishes to a topic that has no subscription and no message retention. Pub/Sub discards such

@@ -36,7 +36,8 @@ type SourceOptions struct {
 	ExactlyOnce bool
 
 	// DeadLetter is the id or the name of the topic for rejected messages. Empty takes the topic of the DeadLetterPolicy. Without
-	// that too, the consumer keeps them as dead letters in its store. It also keeps those that the topic refuses as too large or for its schema.
+	// that too, the consumer keeps them as dead letters in its store. It also keeps those that the topic refuses as too
+	// large or for its schema.
 	DeadLetter string
 	// DropRejected acknowledges rejected messages without a copy, unless DeadLetter is set.
 	DropRejected bool

@@ -16,8 +16,8 @@ import (
 type Options struct {
 	// Exchange returns the exchange for a publication. Nil takes the default exchange, which leads to the queue that the routing key names.
 	Exchange func(p relay.Publication) string
-	// RoutingKey returns the routing key for a publication. Nil takes its Kind. The messages of a key keep their order only within
-	// a queue, so route all kinds that must stay in order to one queue.
+	// RoutingKey returns the routing key for a publication. Nil takes its Kind. The messages of a key keep their order
+	// only within a queue, so route all kinds that must stay in order to one queue.
 	RoutingKey func(p relay.Publication) string
 }
 

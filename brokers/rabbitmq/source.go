@@ -27,14 +27,14 @@ type SourceOptions struct {
 	// them unless a policy names a dead-letter exchange.
 	DropRejected bool
 
-	// Key returns what identifies the message for its sender. Nil takes the header [HeaderID], or else the MessageId. It must not
-	// change the message, and can be called concurrently.
+	// Key returns what identifies the message for its sender. Nil takes the header [HeaderID], or else the MessageId.
+	// It must not change the message, and can be called concurrently.
 	//
 	// RabbitMQ gives messages no ids of its own. If a message has no key, it stays in the queue, and Receive returns a
 	// [*countersign.MalformedError]. In two cases the message becomes a dead letter instead:
 	//
-	//   - Key is nil, DropRejected is not set, and the source has seen an id in another message, which can be one that it has only
-	//     prefetched. The caller must be [ack.Once] or a gate.
+	//   - Key is nil, DropRejected is not set, and the source has seen an id in another message, which can be one that
+	//     it has only prefetched. The caller must be [ack.Once] or a gate.
 	//   - Key has returned "", and the source has a dead-letter destination.
 	Key func(msg amqp.Delivery) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with

@@ -11,13 +11,14 @@ import (
 	amqp "github.com/rabbitmq/amqp091-go"
 )
 
-// A message without an id means one of two things. If the senders of a queue set no ids, the source lacks the option Key, and it ends
-// before it has rejected anything. If they do, the message is a stray, such as one that somebody has published by hand. A stray is
-// delivered without a key, so the consumer keeps it as a dead letter and raises the alarm.
+// A message without an id means one of two things. If the senders of a queue set no ids, the source lacks the option
+// Key, and it ends before it has rejected anything. If they do, the message is a stray, such as one that somebody has
+// published by hand. A stray is delivered without a key, so the consumer keeps it as a dead letter and raises the
+// alarm.
 //
-// One id in any message that has arrived tells the two apart. A stray can be the first message of a new process, so the source decides
-// only when the messages behind it have arrived too. AMQP does not mark the end of a prefetch. The session therefore counts the queue
-// before it consumes, and waits for that many messages. An id ends the wait at once.
+// One id in any message that has arrived tells the two apart. A stray can be the first message of a new process, so the
+// source decides only when the messages behind it have arrived too. AMQP does not mark the end of a prefetch. The
+// session therefore counts the queue before it consumes, and waits for that many messages. An id ends the wait at once.
 
 const (
 	// prefetchTimeout ends the wait for counted messages, which another consumer may have taken.
@@ -45,8 +46,9 @@ func (s *signal) set() {
 	}
 }
 
-// keepsStrays reports whether the session makes dead letters of strays. With Key, an id says nothing about the function's results.
-// With DropRejected a stray could be lost, and a loop of the user's might handle it under the empty key.
+// keepsStrays reports whether the session makes dead letters of strays. With Key, an id says nothing about the
+// function's results. With DropRejected a stray could be lost, and a loop of the user's might handle it under the empty
+// key.
 func (s *session) keepsStrays() bool {
 	return s.hasStore && s.source.o.Key == nil && !s.source.o.DropRejected
 }

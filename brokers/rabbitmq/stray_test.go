@@ -38,7 +38,7 @@ func TestStrayIsKeptAtEveryStart(t *testing.T) {
 			t.Parallel()
 			q := newQueue(t, arguments)
 			for range 10 {
-				large := amqp.Publishing{MessageId: "last", Body: make([]byte, 1<<20)} // it arrives well after the stray
+				large := amqp.Publishing{MessageId: "last", Body: make([]byte, 1<<20)} // arrives well after the stray
 				require.NoError(t, q.send(t.Context(), stray, stray, large))
 				db := memory.New()
 				require.ErrorIs(t, q.consumeUntilLast(db, rabbitmq.SourceOptions{}), context.Canceled)

@@ -16,7 +16,8 @@ import (
 // reservedName matches the attributes that AWS services can set, and that SQS refuses from us.
 var reservedName = regexp.MustCompile(`(?i)^(aws|amazon)\.`)
 
-// sendDeadLetter copies a message to a queue, with its body as it came. If the queue refuses it, the consumer's store gets it.
+// sendDeadLetter copies a message to a queue, with its body as it came. If the queue refuses it, the consumer's store
+// gets it.
 func (q *queue) sendDeadLetter(ctx context.Context, destination string, msg types.Message, key, reason string) error {
 	queueURL, err := q.queues.find(ctx, destination)
 	if err != nil {

@@ -4,7 +4,7 @@
 // Start with [Source], which receives the messages of a queue for [ack.Once], and [New], which returns a [Publisher] for the
 // outbox:
 //
-//	toOrders := func(relay.Publication) string { return "orders" } // for all kinds; a key's order also needs a FIFO queue
+//	toOrders := func(relay.Publication) string { return "orders" } // a key's order also needs a FIFO queue
 //	publisher := sqs.New(client, sqs.Options{Queue: toOrders}) // for app.Options or relay.New
 //	source := sqs.Source(client, "orders", sqs.SourceOptions{DeadLetter: "rejected"})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})

@@ -45,7 +45,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	toOrders := func(relay.Publication) string { return "orders" } // for all kinds; a key's order also needs a FIFO queue
+	toOrders := func(relay.Publication) string { return "orders" } // a key's order also needs a FIFO queue
 	publisher := sqs.New(client, sqs.Options{Queue: toOrders})
 	go func() { _ = relay.New(db, publisher, relay.Options{}).Run(ctx) }()
 

@@ -15,8 +15,9 @@ import (
 
 // Options are the options of a [Publisher].
 type Options struct {
-	// Queue returns the URL or the name of the queue for an effect. Nil takes the effect's Kind as the name. The messages of a key keep
-	// their order only within a FIFO queue, so return one queue for all kinds that must stay in order.
+	// Queue returns the URL or the name of the queue for an effect. Nil takes the effect's Kind as the name. The
+	// messages of a key keep their order only within a FIFO queue, so return one queue for all kinds that must stay in
+	// order.
 	Queue func(p relay.Publication) string
 }
 

@@ -26,7 +26,8 @@ type SourceOptions struct {
 	OrderKey func(msg types.Message) string
 
 	// DeadLetter is the URL or the name of the queue for rejected messages. Empty takes the queue of the RedrivePolicy. Without
-	// that too, the consumer keeps them as dead letters in its store. It also keeps those that the queue refuses as too large or invalid.
+	// that too, the consumer keeps them as dead letters in its store. It also keeps those that the queue refuses as too
+	// large or invalid.
 	DeadLetter string
 	// DropRejected deletes rejected messages without a copy, unless DeadLetter is set.
 	DropRejected bool

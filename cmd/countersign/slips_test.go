@@ -143,7 +143,8 @@ func TestPruneSaysItsPeriodsInWords(t *testing.T) {
 func TestFlagInAnotherSpellingIsNoReason(t *testing.T) {
 	s := newShell(t, "sqlite")
 	s.record(tenant("us"), occurrence.Record{Trigger: "remind", IdempotencyID: "1", DataSubject: "ann"})
-	for _, word := range []string{"-dry-run\r", "-Dry-Run", "\u00a0-dry-run"} { // the first ends a line of a script from Windows
+	// The first word ends a line of a script from Windows.
+	for _, word := range []string{"-dry-run\r", "-Dry-Run", "\u00a0-dry-run"} {
 		code, _, errs := runCommand(t, "", "erase", "-tables", s.tables, "-data-subject", "ann", "-reason", word)
 		assert.Equal(t, exitError, code, word)
 		assert.Contains(t, errs, "-reason has no value", word)

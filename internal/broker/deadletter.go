@@ -39,11 +39,12 @@ func Keeper(hasDestination, dropRejected bool) ack.Keeper {
 	return ack.KeptByStore
 }
 
-// KeepInStore is for a Reject whose dead-letter destination has refused this message, for example as too large. Another try would only
-// block its key, so the consumer keeps the body in its store. If the result is nil, the source goes on as if it had made the copy.
-// If the caller of Reject has no store, the result is refusal. ctx must come from Reject.
+// KeepInStore is for a Reject whose dead-letter destination has refused this message, for example as too large. Another
+// try would only block its key, so the consumer keeps the body in its store. If the result is nil, the source goes on
+// as if it had made the copy. If the caller of Reject has no store, the result is refusal. ctx must come from Reject.
 //
-// Don't call it for a destination that is missing, away or forbidden. That concerns all messages, and an operator can repair it.
+// Don't call it for a destination that is missing, away or forbidden. That concerns all messages, and an operator can
+// repair it.
 func KeepInStore(ctx context.Context, refusal error) error {
 	keep := port.MarksOf(ctx).KeepLetter
 	if keep == nil {

@@ -139,8 +139,8 @@ func (s *PageSizer) Record(ctx context.Context, items int, took time.Duration) {
 	}
 }
 
-// allowance returns how much longer than the fixed cost a page may take. With a large fixed cost, that is as much again,
-// but only a quarter of what the time limit leaves, because a page that runs into the limit loses its work.
+// allowance returns how much longer than the fixed cost a page may take. With a large fixed cost, that is as much
+// again, but only a quarter of what the time limit leaves, because a page that runs into the limit loses its work.
 func (s *PageSizer) allowance() time.Duration {
 	return min(s.target+s.fastestSingle, (s.timeout-s.fastestSingle)/4)
 }

@@ -33,7 +33,7 @@ type command struct {
 	own          func(c *call, arg string) bool    // whether an argument is not the database; nil if there are no others
 	min, most    int                               // how many arguments there are after the database
 	takesFile    bool                              // an argument can be an export
-	onlyReads    func(o *options) bool             // whether these flags make a command that can write change nothing; can be nil
+	onlyReads    func(o *options) bool             // whether it changes nothing with these flags; can be nil
 	run          func(ctx context.Context, c *call) (found bool, err error)
 }
 

@@ -79,8 +79,8 @@ func isBlank(text string) bool { return strings.TrimSpace(text) == "" }
 // isDash matches the hyphen, and the characters into which word processors and chats turn it.
 func isDash(r rune) bool { return unicode.Is(unicode.Pd, r) || r == '\u2212' }
 
-// resembledFlag returns the flag that a word looks like, whatever its dashes, case and outer spaces, or "". The flags of
-// all commands count, because whoever types -dry-run expects no change, also from a command without that flag. Other
+// resembledFlag returns the flag that a word looks like, whatever its dashes, case and outer spaces, or "". The flags
+// of all commands count, because whoever types -dry-run expects no change, also from a command without that flag. Other
 // words that begin with a hyphen are values, such as -5 or a random id.
 func (c *call) resembledFlag(word string) string {
 	word = strings.ToLower(strings.TrimSpace(word))

@@ -74,9 +74,9 @@ func Open(ctx context.Context, name string, o Options) (Store, error) {
 	return nil, fmt.Errorf("%s: %w", FilePath(name), err)
 }
 
-// NewFile returns the absolute path of the file that [Open] would create with [Options].Create, or "" if it would create
-// none. It returns an error for a file that Open would refuse to create, so that a program with two databases can check
-// both names first. It leaves other mistakes in a name to Open.
+// NewFile returns the absolute path of the file that [Open] would create with [Options].Create, or "" if it would
+// create none. It returns an error for a file that Open would refuse to create, so that a program with two databases
+// can check both names first. It leaves other mistakes in a name to Open.
 func NewFile(name string) (string, error) {
 	name, err := Normalise(name)
 	if err != nil || connstring.Is(name) {
@@ -100,7 +100,7 @@ func Describe(name string, db Store) string {
 	case *postgres.Store:
 		conn := db.Pool().Config().ConnConfig
 		address := net.JoinHostPort(conn.Host, strconv.Itoa(int(conn.Port)))
-		return "postgres://" + address + "/" + cmp.Or(conn.Database, conn.User) // the server's default is the user's name
+		return "postgres://" + address + "/" + cmp.Or(conn.Database, conn.User) // the default is the user's name
 	case *mongo.Store:
 		var hosts []string
 		if options, err := mongouri.ClientOptions(name); err == nil { // it can fail at a new look-up of mongodb+srv

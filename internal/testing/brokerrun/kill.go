@@ -140,7 +140,7 @@ func keepStarting(ctx context.Context, t *testing.T, random *rand.Rand, killed *
 		if killed.Load() < kills {
 			steps = 1 + random.IntN(mostSteps)
 		}
-		child := exec.CommandContext(ctx, os.Args[0], "-test.run="+patternOf(t.Name())) //nolint:gosec // the test itself
+		child := exec.CommandContext(ctx, os.Args[0], "-test.run="+patternOf(t.Name()))
 		child.Env = append(append(os.Environ(), environment...), fmt.Sprint(stepsVariable, "=", steps))
 		_, err := child.StdinPipe() // it is closed when this process dies
 		if !assert.NoError(t, err) {

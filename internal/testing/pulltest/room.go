@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// CheckRoom checks a number in docs/reference/limits.md: a consumer holds so many failing messages, and receives no others. The source
-// must have more messages than that, each with its own order key.
+// CheckRoom checks a number in docs/reference/limits.md: a consumer holds so many failing messages, and receives no
+// others. The source must have more messages than that, each with its own order key.
 func CheckRoom(tb testing.TB, s ack.Source, o ack.Options, want int) {
 	tb.Helper()
 	var mu sync.Mutex
