@@ -199,8 +199,8 @@ groups:
           summary: "{{ $labels.gate }} has refused or given up messages in the last hour, the latest as {{ $labels.reason }}"
           description: >-
             They had the key of another message, were too old, were malformed, or had no attempts left, so their work is not done.
-            `countersign list -state refused -since 1h calls` has them with their reasons. Correct the sender or the handler, and send
-            them again, for example from the broker's dead-letter destination. The alert ends an hour after the last one.
+            `countersign list` has them with their reasons for a day. Correct the sender or the handler, and send them
+            again, for example from the broker's dead-letter destination. The alert ends an hour after the last one.
 
       # A handler's own refusal, such as a declined card, has no alert, because nobody has to act. The gauge is missing while
       # it is 0, so delta() would not see its first rise.
