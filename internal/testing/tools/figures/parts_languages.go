@@ -17,6 +17,7 @@ var languagesPart = part{
 	install: "bench/languages/install.sh",
 	runs:    []run{bench("bench", "Languages", 1)},
 	tables: slices.Concat(
+		[]table{languageHeadlines},
 		usageTables(languageWorkSection, languageWork, "the worker", []languageSide{
 			{"countersign, Python, plain", "python-plain", ""},
 			{"Procrastinate, plain", "procrastinate-plain", "python-plain"},
@@ -47,6 +48,23 @@ var languagesPart = part{
 	),
 }
 
+// languageHeadlines is the table in which the manual repeats some ratios of languageWorkSection.
+var languageHeadlines = table{section: "Python and TypeScript", columns: []string{"ratio of jobs per second"}, rows: []row{
+	line("Python with plain handlers, compared with Procrastinate",
+		throughputRatio(languageWork, "python-plain", "procrastinate-plain")),
+	line("TypeScript, compared with Graphile Worker without batches",
+		throughputRatio(languageWork, "typescript", "graphile")),
+	line("TypeScript, compared with Graphile Worker with a local queue of 33",
+		throughputRatio(languageWork, "typescript", "graphile-small-batches")),
+}}
+
+// roundsOf returns the pattern that matches all rounds of one side of a benchmark.
+func roundsOf(prefix, side string) string { return prefix + side + "/round=*" }
+
+func throughputRatio(prefix, ours, peer string) cell {
+	return quotient(medianOf(roundsOf(prefix, ours), "jobs/s"), medianOf(roundsOf(prefix, peer), "jobs/s"))
+}
+
 // A languageSide is a row with the rate and the CPU time of one program.
 type languageSide struct {
 	label, name string
@@ -57,14 +75,13 @@ type languageSide struct {
 func usageTables(section, prefix, program string, sides []languageSide) []table {
 	usages := table{section: section, columns: []string{"jobs per second", program, "the server", "Postgres", "in all"}}
 	ratios := table{section: section, columns: []string{"ratio"}}
-	roundsOf := func(name string) string { return prefix + name + "/round=*" }
 	for _, s := range sides {
-		rounds := roundsOf(s.name)
+		rounds := roundsOf(prefix, s.name)
 		var server cell
 		if s.ours == "" {
 			server = amount(rounds, "server-µs")
 		} else {
-			ratios.rows = append(ratios.rows, line(s.label, quotient(medianOf(roundsOf(s.ours), "jobs/s"), medianOf(rounds, "jobs/s"))))
+			ratios.rows = append(ratios.rows, line(s.label, throughputRatio(prefix, s.ours, s.name)))
 		}
 		usages.rows = append(usages.rows,
 			line(s.label, rate(rounds, "jobs/s"), amount(rounds, "program-µs"), server, amount(rounds, "postgres-µs"), amount(rounds, "total-µs")))

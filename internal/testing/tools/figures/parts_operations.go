@@ -53,7 +53,7 @@ var buildPart = part{
 		buildCost("CPU time of the first build", "%s s", "s-first"),
 		buildCost("CPU time of a build after an edit", "%s s", "s-edit"),
 		buildCost("added to the binary", "%s MB", "MB"),
-	}}, {section: "Your own types", columns: []string{"CPU time after an edit", "machine code"}, rows: []row{
+	}}, {section: "Compiling your own types", columns: []string{"CPU time after an edit", "machine code"}, rows: []row{
 		costOfTypes("30 job kinds", "kinds"),
 		costOfTypes("10 flows, each with four steps and five types", "flows"),
 		costOfTypes("10 hosts of state machines", "hosts"),
