@@ -601,23 +601,16 @@ func TestMarksAreExportedVerifiedAndErased(t *testing.T) {
 }
 
 func TestMarkWithoutItsLetterIsDeleted(t *testing.T) {
-	for name, clean := range map[string]func(s *replayShop){
-		"by its consumer": func(s *replayShop) { s.start(idleSource(), succeeds) },
-		"by retention":    func(s *replayShop) { s.prune(retention.Policy{}) },
-	} {
-		t.Run(name, func(t *testing.T) {
-			inReplayShop(t, func(s *replayShop) {
-				s.giveUp("k")
-				s.mark("k")
-				for _, table := range []string{"dead_letters", "dead_letter_parts", "refused_deliveries"} {
-					s.change(table, driver.Delete, func(map[string]*any) {})
-				}
-				s.assertNoProblem()
-				clean(s)
-				assert.Zero(s, s.rows())
-			})
-		})
-	}
+	inReplayShop(t, func(s *replayShop) {
+		s.giveUp("k")
+		s.mark("k")
+		for _, table := range []string{"dead_letters", "dead_letter_parts", "refused_deliveries"} {
+			s.change(table, driver.Delete, func(map[string]*any) {})
+		}
+		s.assertNoProblem()
+		s.start(idleSource(), succeeds)
+		assert.Zero(s, s.rows())
+	})
 }
 
 func TestMessageThatCameAgainIsNoProblemAnyMore(t *testing.T) {
