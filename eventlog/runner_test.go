@@ -363,7 +363,8 @@ func TestWaitObserved(t *testing.T) {
 		w.append("a", "b")
 		early, cancelEarly := context.WithTimeout(t.Context(), time.Minute)
 		defer cancelEarly()
-		require.ErrorIs(t, wait(early, 0), context.DeadlineExceeded) // the observer has never run
+		// The observer has never run. Programs compare this error with ==.
+		require.Equal(t, context.DeadlineExceeded, wait(early, 0))
 		w.fail["a"] = errors.New("broken")
 		stop := w.run(w.observer(w.handle))
 		time.Sleep(time.Second)
