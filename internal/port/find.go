@@ -17,13 +17,19 @@ import (
 //
 // A wrapper can also be a guard, or lead each call to the transaction of its context. So a request of a user or an operator that
 // writes is never made with As. If the wrapper lacks the method, the request is refused, and the error has the [Remedy].
+//
+// Choose by what the wrapper must be able to do:
+//
+//   - Nothing, because any store that it embeds will do: [As] for a public interface, and [Of] for the port.
+//   - Choose the store: [Reach] for a read, and [ReachForWrite] for a write. If you make a public call anyway, use
+//     [Follow], or [FollowQueues] to learn the scope too.
+//   - Refuse a request by leaving methods out: [Carried].
+//   - See every call: take a shortcut only with [OfBackend]. If the shortcut skips a call with which a wrapper hides
+//     or redirects data, ask [IsUnwrapped], because a wrapper that embeds engine.Store looks like an outside backend.
 
 // As returns db as an I, or else the store that db embeds. It finds nothing if db embeds several different stores that are an I.
 func As[I any](db any) (I, bool) {
-	if found, ok := db.(I); ok {
-		return found, true
-	}
-	found, ok := findEmbedded(db, func(inner any) bool {
+	found, ok := find(db, func(inner any) bool {
 		_, ok := inner.(I)
 		return ok
 	}, maxWrappers).(I)
@@ -32,10 +38,7 @@ func As[I any](db any) (I, bool) {
 
 // Of returns the port of db or of the store that it embeds, or nil.
 func Of(db any) Port {
-	if p := Carried(db); p != nil {
-		return p
-	}
-	return Carried(findEmbedded(db, func(inner any) bool { return Carried(inner) != nil }, maxWrappers))
+	return Carried(find(db, func(inner any) bool { return Carried(inner) != nil }, maxWrappers))
 }
 
 // Carried returns the port that db carries itself, or nil.
@@ -51,15 +54,16 @@ func Carried(db any) Port {
 // maxWrappers bounds the search, since wrappers can point at each other.
 const maxWrappers = 16
 
-// findEmbedded returns the outermost value in the embedded fields of a wrapper that fits, or nil.
-func findEmbedded(wrapper any, fits func(inner any) bool, depth int) (found any) {
+// find returns db if it fits, or else the outermost value in its embedded fields that fits, or nil.
+func find(db any, fits func(inner any) bool, depth int) (found any) {
+	if fits(db) {
+		return db
+	}
 	if depth == 0 {
 		return nil
 	}
-	for _, inner := range embeddedIn(wrapper) {
-		if !fits(inner) {
-			inner = findEmbedded(inner, fits, depth-1)
-		}
+	for _, embedded := range embeddedIn(db) {
+		inner := find(embedded, fits, depth-1)
 		switch {
 		case inner == nil:
 		case found == nil:

@@ -26,14 +26,13 @@ const (
 	FindUniqueKey // for [FollowQueues]
 )
 
-// A probe collects the ports of the stores that one call comes to. Other methods ignore it, because a wrapper can use the call's
+// A probe collects the stores that one call comes to. Other methods ignore it, because a wrapper can use the call's
 // context for requests of its own.
 type probe struct {
 	call Call
 
 	mu     sync.Mutex
-	ports  []Port
-	queues []Queue
+	queues []Queue // one for each offer
 }
 
 // Reach returns the port of the store that a call of db comes to. It makes that call with send only if db could lead elsewhere
@@ -77,26 +76,20 @@ func Follow(ctx context.Context, db any, call Call, send func(ctx context.Contex
 	return ports, err
 }
 
-func sendProbe(ctx context.Context, call Call, send func(ctx context.Context) error) ([]Port, error) {
-	p := &probe{call: call}
-	err := send(Mark(ctx, func(m *Marks) { m.probe = p }))
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.Clone(p.ports), err
+// sendProbe makes a call with send, and returns each port that the call has come to once.
+func sendProbe(ctx context.Context, call Call, send func(ctx context.Context) error) (ports []Port, err error) {
+	queues, err := FollowQueues(ctx, call, send)
+	for _, queue := range queues {
+		if !slices.Contains(ports, queue.Port) {
+			ports = append(ports, queue.Port)
+		}
+	}
+	return ports, err
 }
 
 // Offer hands a port to the probe of a call, and reports whether it has one.
 func Offer(ctx context.Context, call Call, offered Port) bool {
-	p := MarksOf(ctx).probe
-	if p == nil || p.call != call {
-		return false
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !slices.Contains(p.ports, offered) {
-		p.ports = append(p.ports, offered)
-	}
-	return true
+	return OfferQueue(ctx, call, Queue{Port: offered})
 }
 
 // A Queue is one queue of one store or transaction.
@@ -115,12 +108,12 @@ func FollowQueues(ctx context.Context, call Call, send func(ctx context.Context)
 	return slices.Clone(p.queues), err
 }
 
-// OfferQueue is [Offer] for a call that also answers [FollowQueues].
+// OfferQueue is [Offer] for a call that also tells [FollowQueues] its scope.
 func OfferQueue(ctx context.Context, call Call, offered Queue) bool {
-	if !Offer(ctx, call, offered.Port) {
+	p := MarksOf(ctx).probe
+	if p == nil || p.call != call {
 		return false
 	}
-	p := MarksOf(ctx).probe
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.queues = append(p.queues, offered)

@@ -26,7 +26,7 @@ func checkCarriesLimits(db any, clientPackage string) error {
 		_, knowsLimits := t.MethodByName("ConfigureLimitKey")
 		return !knowsLimits
 	}
-	if isOlderClient(db) || findEmbedded(db, isOlderClient, maxWrappers) != nil {
+	if find(db, isOlderClient, maxWrappers) != nil {
 		return olderClientError{}
 	}
 	return nil
