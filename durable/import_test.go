@@ -134,6 +134,18 @@ func TestImportSurvivesLostAnswers(t *testing.T) {
 	requireHistory(t, host, streamOf(3001))
 }
 
+// The wrapper gives all commits one inbox id, so the store writes only the first.
+func TestImportDoesNotCountADuplicateAsWritten(t *testing.T) {
+	db := memory.New()
+	host := durable.NewHost(&tap{Store: db, onCommit: func(ctx context.Context, c durable.Commit) (durable.Committed, error) {
+		c.Inbox.ID = "request-1"
+		return db.CommitOwner(ctx, c)
+	}}, recorder[int](), nil)
+	err := host.Import(t.Context(), "o", streamOf(durable.MaxCommitItems+1))
+	mustBe[*durable.PositionConflictError](t, err, countersign.ErrConflict)
+	requireHistory(t, host, streamOf(durable.MaxCommitItems))
+}
+
 func TestImportMeetsARival(t *testing.T) {
 	for _, c := range []struct {
 		rival, want []int

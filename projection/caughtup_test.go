@@ -51,7 +51,14 @@ func TestWaitCaughtUpCoversCommitsAndErasures(t *testing.T) {
 	})
 }
 
-// The test moves the cursor as a runner does that finds nothing at the owners' old numbers.
+// moveCursor moves the cursor as a runner does that finds nothing at the owners' old numbers.
+func moveCursor(t *testing.T, db eventlog.Observers, next uint64) {
+	state, err := db.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: projection.Key("entities"), Holder: "test"})
+	require.NoError(t, err)
+	_, err = db.SaveObserver(t.Context(), eventlog.SaveObserver{Key: state.Key, Fence: state.Fence, Next: next, Release: true})
+	require.NoError(t, err)
+}
+
 func TestWaitCaughtUpWaitsForAnOwnerThatHasMovedBeyondTheCursor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		db := memory.New()
@@ -62,16 +69,52 @@ func TestWaitCaughtUpWaitsForAnOwnerThatHasMovedBeyondTheCursor(t *testing.T) {
 		synctest.Wait()
 		commit(t, db, "a", 1, "")
 		commit(t, db, "not selected", 0, "")
-		state, err := db.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: projection.Key("entities"), Holder: "test"})
-		require.NoError(t, err)
-		_, err = db.SaveObserver(t.Context(), eventlog.SaveObserver{Key: state.Key, Fence: state.Fence, Next: 1, Release: true})
-		require.NoError(t, err)
+		moveCursor(t, db, 1)
 		time.Sleep(time.Minute)
 		require.Empty(t, done)
 
 		require.NoError(t, p.CatchUp(t.Context()))
 		commit(t, db, "a", 2, "") // does not prolong the wait
 		assert.NoError(t, <-done)
+	})
+}
+
+// shortFeedPages returns one event for each read.
+type shortFeedPages struct{ *memory.Store }
+
+func (s shortFeedPages) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (eventlog.Page, error) {
+	req.Limit = 1
+	return s.Store.ReadEvents(ctx, req)
+}
+
+func TestWaitCaughtUpFindsAnOvertakingOwnerOnALaterPage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		commit(t, db, "a", 0, "")
+		p := projection.New(db, "entities", entityOf, projection.Options{IDPrefix: "a"})
+		waiting := projection.New(shortFeedPages{db}, "entities", entityOf, projection.Options{IDPrefix: "a"})
+		done := make(chan error, 1)
+		go func() { done <- waiting.WaitCaughtUp(t.Context()) }()
+		synctest.Wait()
+		seed(t, db, "not selected", 3, 1, "")
+		_, err := db.ReadEvents(t.Context(), eventlog.ReadEvents{Sequence: projection.Feed()}) // numbers these owners
+		require.NoError(t, err)
+		commit(t, db, "a", 1, "")
+		moveCursor(t, db, 1)
+		time.Sleep(time.Minute)
+		require.Empty(t, done)
+
+		require.NoError(t, p.CatchUp(t.Context()))
+		assert.NoError(t, <-done)
+	})
+}
+
+func TestWaitReturnsTheErrorOfItsContext(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		err := projection.Wait(ctx, memory.New(), "entities", "a", 1)
+		assert.Equal(t, context.DeadlineExceeded, err, "programs compare it with ==")
 	})
 }
 

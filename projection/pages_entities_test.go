@@ -1,6 +1,7 @@
 package projection_test
 
 import (
+	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -50,6 +51,39 @@ func TestHangingFactsStopNoOtherOwner(t *testing.T) {
 		want["a5"] = 1
 		assertEntities(t, db, want)
 		assert.EqualValues(t, 300, calls.Load(), "the delivery takes the result of the page")
+	})
+}
+
+func TestPageLeavesOutAnOwnerThatIsBeingDelivered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		commit(t, db, "slow", 0, "") // a lone owner gets a delivery, and no page
+		resume := make(chan struct{})
+		var calls atomic.Int64
+		p := projection.New(db, "entities", func(owner string, r durable.Record) (*proof.Fact, error) {
+			if owner == "slow" {
+				calls.Add(1)
+				<-resume
+			}
+			return entityOf(owner, r)
+		}, silently)
+		runInBackground(t, p)
+		synctest.Wait()
+		assert.EqualValues(t, 1, calls.Load())
+
+		var want map[string]int
+		assert.NoError(t, db.InTx(t.Context(), func(_ context.Context, tx *memory.Tx) error {
+			commit(t, tx, "slow", 1, "")
+			want = seed(t, tx, "a", 3, 1, "")
+			return nil
+		}))
+		time.Sleep(time.Second)
+		assertEntities(t, db, want)
+		assert.EqualValues(t, 1, calls.Load(), "the function runs twice at once for one owner")
+
+		close(resume)
+		require.NoError(t, p.WaitCaughtUp(t.Context()))
+		assertEntities(t, db, map[string]int{"slow": 2})
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
@@ -203,6 +204,28 @@ func TestLongHistoryIsNotBlamedForTheSizeOfItsPages(t *testing.T) {
 			return nil
 		}).CatchUp(t.Context()))
 		assert.Equal(t, want, countRows(t, db))
+		assert.Empty(t, attemptsOf(t, db, "rows"))
+	})
+}
+
+// The first lost reply hands the owner to a delivery, and the second one hits a page of that delivery.
+func TestDeliveryResumesAfterAPageWhoseReplyWasLost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		test := countersigntest.Memory(t)
+		db := test.Open()
+		want := seed(t, db, "a", 1, 1000, "")
+		lostReplies, records := 0, 0
+		require.NoError(t, newRows(t, db, func(_ context.Context, page []projection.News) error {
+			records += len(page[0].Records)
+			if len(page[0].Records) > runner.SmallPageItems && lostReplies < 2 {
+				lostReplies++
+				test.FailCommits(countersigntest.LostReply)
+			}
+			return nil
+		}).CatchUp(t.Context()))
+		require.Equal(t, 2, lostReplies)
+		assert.Equal(t, want, countRows(t, db))
+		assert.Equal(t, 1000, records, "the function gets no committed record again")
 		assert.Empty(t, attemptsOf(t, db, "rows"))
 	})
 }
