@@ -64,7 +64,7 @@ func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, 
 	waits := selection.NewTally(string(Run), string(f.State))
 	isCut, err := list.VisitNewest(ctx, v, f, func(i Item) {
 		result.Read++
-		if i.Error != "" && list.MatchesError(f, i) {
+		if i.Error != "" && list.MatchesItem(f, i) {
 			pattern := errorgroup.Pattern(i.Error, record.OwnIDs(i)...)
 			groups[pattern] = groups[pattern].with(pattern, i).withRemedy(remedyOf(i, waits))
 		}

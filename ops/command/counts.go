@@ -14,8 +14,7 @@ var countsCommand = command{
 	name: "counts", args: "[LIST | JOB-KIND]", about: "Count the records in each state.", example: "send-invoice",
 	own: (*call).isKind, most: 1, run: printCounts, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
-		naming(o, f)
-		searching(o, f)
+		filtering(o, f, "state")
 	},
 }
 

@@ -5,8 +5,10 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign/internal/operating/connstring"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 // The variables that name the database, in the order in which they count.
@@ -32,7 +34,12 @@ func (c *call) checkConnectionStrings() error {
 		hasPassword := connstring.HasPasswordInURL(arg) || connstring.HasPasswordSetting(arg) || isServer(arg)
 		return hasPassword && !isSubject(arg)
 	}
-	values := []string{c.tables, c.operator, c.reason, c.seen, c.evidence, c.state, c.trigger, c.group, c.tenant, c.listen, c.step, c.failure}
+	values := []string{c.tables, c.operator, c.reason, c.seen, c.evidence, c.tenant, c.listen, c.step, c.failure}
+	for _, field := range filterfield.All {
+		if !field.IsSearch { // an operator can search for an error that quotes a connection string
+			values = append(values, field.Format(c.filterFlags, time.RFC3339))
+		}
+	}
 	if slices.ContainsFunc(c.args, isMisplaced) || slices.ContainsFunc(values, isServer) {
 		return c.misused("a connection string must be one argument, before the others")
 	}

@@ -7,11 +7,13 @@ import (
 	"flag"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 // firstKinds are the words that always mean a kind. The others give way to a file or a trigger of that name, which release 1c69713 has
@@ -82,53 +84,42 @@ const (
 	stateRetrying = "retrying"
 )
 
-// naming has the flags of a filter that don't depend on what has happened to a record.
-func naming(o *options, f *flag.FlagSet) {
-	f.StringVar(&o.trigger, "trigger", "", "only jobs or schedules of the job kind, and flows, with this `name`, in all tenants")
-	f.StringVar(&o.group, "name", "", "only outbox messages of this kind, partitions of this observer, or deliveries of the gate with this `name`")
-	f.StringVar(&o.tenant, "tenant", "", "only records of the namespace with this `name`")
-}
-
-func filtering(o *options, f *flag.FlagSet) {
-	naming(o, f)
-	f.StringVar(&o.state, "state", "", "only records in this `state`, instead of those that need attention. Of jobs: waiting, running, completed,\n"+
-		"quarantined, cancelled or failed, or why they wait: abandoned, due, scheduled, retrying, sleeping, awaiting_signal,\n"+
-		"awaiting_children, in_doubt, held, rate_limited or behind_order_key.\n"+
-		"For another kind, any word makes the command print its states")
-	searching(o, f)
-}
-
-// searching has the flags of a filter for an error and a time.
-func searching(o *options, f *flag.FlagSet) {
-	f.Var(&o.since, "since", "only records that came into their state since this `time`, as in 12h, 1w or 2026-03-01")
-	f.Var(&o.until, "until", "only records that came into their state before this `time`")
-	errorFlag := "error"
-	if f.Name() == "outcome" { // its -error is the outcome
-		errorFlag = "with-error"
+// filtering defines a flag for each field of a filter, except for the fields that are named.
+func filtering(o *options, f *flag.FlagSet, except ...string) {
+	now := time.Now() // all ages count back from one time, whatever the order of their flags
+	parseTime := func(text string) (time.Time, error) {
+		var m moment
+		err := m.Set(text)
+		return m.timeAt(now), err
 	}
-	f.Func(errorFlag, "only records whose error has this `text`, or the group with this pattern, as the command errors prints it", o.setError)
-}
-
-// setError refuses an empty text, as that of a variable which is not set. With -all, it would choose every record.
-func (o *options) setError(text string) error {
-	if strings.TrimSpace(text) == "" {
-		return errors.New("it is empty")
+	for _, field := range filterfield.All {
+		name := field.Name
+		if slices.Contains(except, name) {
+			continue
+		}
+		if name == "error" && f.Name() == "outcome" { // its -error is the outcome
+			name = "with-error"
+		}
+		f.Func(name, field.Help, func(text string) error {
+			err := field.Parse(&o.filterFlags, text, parseTime)
+			if err == nil && field.IsSearch && isBlank(text) { // with -all, an unset variable would choose every record
+				return errors.New("it is empty")
+			}
+			return err
+		})
 	}
-	o.failsWith = text
-	return nil
 }
 
 // hasFilter reports whether a flag of filtering is set.
-func (o *options) hasFilter() bool {
-	hasTime := o.since != moment{} || o.until != moment{}
-	return o.state != "" || o.trigger != "" || o.group != "" || o.tenant != "" || o.failsWith != "" || hasTime
-}
+func (o *options) hasFilter() bool { return o.filterFlags != ops.Filter{} }
 
 // filter returns the filter of the flags, and of an argument that is a kind or a trigger. arg can be empty. The filter has a Kind only
 // if the argument is one, or else it has the kind ofTriggers if it chooses a trigger.
 func (c *call) filter(ctx context.Context, arg, ofTriggers string) (ops.Filter, error) {
-	f := ops.Filter{State: stateNamed(c.state), Name: c.group, Tenant: c.tenant, Since: c.since.time(), Until: c.until.time(), Error: c.failsWith}
-	trigger := c.trigger
+	f := c.filterFlags
+	f.State = stateNamed(string(f.State))
+	trigger := string(f.Trigger) // the flag also takes a name, which is no subject
+	f.Trigger = ""
 	if arg != "" {
 		kind, err := c.kind(ctx, arg)
 		switch {
@@ -212,7 +203,10 @@ const (
 
 // isSearch reports whether a filter can pass over any number of finished records, and may stop early. -name and -since can too, but
 // release 8df8771 reads on with them, and scripts rely on its results.
-func isSearch(f ops.Filter) bool { return f.Error != "" || !f.Until.IsZero() || f.State == stateFailed }
+func isSearch(f ops.Filter) bool {
+	f.Since = time.Time{}
+	return filterfield.IsSearch(f) || f.State == stateFailed
+}
 
 // eachItem calls f for the items of a filter. If limit is not 0, these are at most so many, and a search reads a limited number of pages.
 func (c *call) eachItem(ctx context.Context, filter ops.Filter, limit int, f func(ops.Item) error) (listEnd, error) {

@@ -5,11 +5,13 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 	"github.com/countersign/countersign/ops/internal/wording"
 )
 
@@ -109,29 +111,17 @@ func (c *call) commandFor(f ops.Filter, g ops.ErrorGroup) string {
 // filterLine returns a command with the flags of a filter. Its times are dates, so that it finds the same records later. The database goes
 // before the last argument, so a filter without a kind needs a last flag that has no value.
 func (c *call) filterLine(name string, f ops.Filter, flags ...string) string {
+	rank := map[string]int{"state": -2, "trigger": -1, "error": 1} // the other flags stand between these
+	byRank := func(a, b filterfield.Field) int { return cmp.Compare(rank[a.Name], rank[b.Name]) }
 	var args []string
-	add := func(flag, value string) {
-		if value != "" {
-			args = append(args, flag, value)
+	for _, field := range slices.SortedStableFunc(slices.Values(filterfield.All), byRank) {
+		if value := field.Format(f, time.RFC3339Nano); value != "" {
+			args = append(args, "-"+field.Name, value)
 		}
 	}
-	add("-state", string(f.State))
-	add("-trigger", string(f.Trigger))
-	add("-name", f.Name)
-	add("-tenant", f.Tenant)
-	add("-since", dateFlag(f.Since))
-	add("-until", dateFlag(f.Until))
-	add("-error", f.Error)
 	args = append(args, flags...)
 	if f.Kind != "" { // in the singular, the first kinds never mean a file or a trigger
 		args = append(args, f.Kind)
 	}
 	return c.line(name, args...)
-}
-
-func dateFlag(t time.Time) string {
-	if t.IsZero() {
-		return ""
-	}
-	return t.UTC().Format(time.RFC3339Nano)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign/internal/operating/commandhook"
 	"github.com/countersign/countersign/internal/operating/printable"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store"
 )
 
@@ -61,9 +62,8 @@ type options struct {
 	replace          bool
 	shard, backfill  bool
 	limit            int
-	state, trigger   string
-	group, tenant    string
-	since            moment
+	filterFlags      ops.Filter // as typed: see [call.filter]
+	tenant           string     // of the commands that take no filter
 	newest, prefix   bool
 	scan             bool
 	all              bool
@@ -73,9 +73,8 @@ type options struct {
 	jobs, effects    age
 	jobIDs           age
 	maxAge           age
-	failsWith        string
 	ownerPrefix      string
-	until            moment
+	until            moment // of the command acts
 
 	actsOptions
 	eraseOptions

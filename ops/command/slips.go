@@ -10,14 +10,19 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/connstring"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 // A slip is a mistake that package flag accepts. Most come from a variable that is not set: in quotes it is an empty
 // value, and without quotes its flag takes the next word. A command that changes something refuses a slip before its
 // first change. The form -flag=VALUE can't take the next word, so it is the way to pass a value that looks like one.
 
-// narrowingFlags limit the records that a command changes. An empty value would lift that limit.
-var narrowingFlags = []string{"tenant", "trigger", "name", "state", "seen"}
+// isNarrowingFlag reports whether a flag limits the records that a command changes. An empty value would lift that
+// limit. The flag of a search refuses an empty value by itself.
+func isNarrowingFlag(name string) bool {
+	isField := func(field filterfield.Field) bool { return field.Name == name && !field.IsSearch }
+	return name == "seen" || slices.ContainsFunc(filterfield.All, isField)
+}
 
 // A typedFlag is one use of a flag that takes a value.
 type typedFlag struct {
@@ -53,7 +58,7 @@ func (c *call) isChange() bool {
 // checkWords refuses the slips that show in a single flag or argument.
 func (c *call) checkWords() error {
 	for _, f := range c.typed {
-		if isBlank(f.value) && slices.Contains(narrowingFlags, f.name) {
+		if isBlank(f.value) && isNarrowingFlag(f.name) {
 			return c.misused("-" + f.name + " is empty: give it a value, or leave it out")
 		}
 		if next := c.resembledFlag(f.value); f.isSeparate && next != "" {
@@ -148,7 +153,7 @@ func (c *call) checkLostArgument(ctx context.Context) error {
 		if kindNamed(f.value) != "" {
 			return c.lacksValue(f, fmt.Sprintf("the list %q", f.value))
 		}
-		if c.trigger != "" || c.group != "" { // an argument could name no other job kind
+		if c.filterFlags.Trigger != "" || c.filterFlags.Name != "" { // an argument could name no other job kind
 			continue
 		}
 		isKind, err := c.namesJobKind(ctx, f.value)

@@ -56,7 +56,8 @@ func (c *call) suggestOtherFilters(ctx context.Context, f ops.Filter) {
 
 // suggestOtherName looks for a mistyped -name among the first records that the rest of the filter has.
 func (c *call) suggestOtherName(ctx context.Context, f ops.Filter) {
-	if c.group == "" {
+	typed := c.filterFlags.Name
+	if typed == "" {
 		return
 	}
 	f.Name = ""
@@ -69,7 +70,7 @@ func (c *call) suggestOtherName(ctx context.Context, f ops.Filter) {
 	for _, i := range page.Items {
 		names = append(names, cmp.Or(i.Flow, i.Name))
 	}
-	if name := nearestWord(c.group, names); name != "" && name != c.group {
+	if name := nearestWord(typed, names); name != "" && name != typed {
 		c.note(fmt.Sprintf("did you mean -name %s?", clean(name)))
 	}
 }
@@ -77,7 +78,9 @@ func (c *call) suggestOtherName(ctx context.Context, f ops.Filter) {
 // suggestOtherStates names the states in which the rest of the filter has records.
 func (c *call) suggestOtherStates(ctx context.Context, f ops.Filter) {
 	const mostSuggestions = 3
-	if isSearch(ops.Filter{Error: f.Error, Until: f.Until}) { // each state would be another search
+	anyState := f
+	anyState.State = ""
+	if isSearch(anyState) { // each state would be another search
 		return
 	}
 	if f.State != "" || f.Trigger != "" {

@@ -64,11 +64,13 @@ func (m *moment) Set(text string) error {
 	return m.age.Set(text)
 }
 
-func (m *moment) time() time.Time {
+func (m *moment) time() time.Time { return m.timeAt(time.Now()) }
+
+func (m *moment) timeAt(now time.Time) time.Time {
 	if m.age == 0 {
 		return m.date
 	}
-	return time.Now().Add(-time.Duration(m.age))
+	return now.Add(-time.Duration(m.age))
 }
 
 // agoOf returns how long ago something was.

@@ -80,8 +80,12 @@ func (r *request) actFilter() (f ops.ActFilter, err error) {
 		Newest:   true,
 		Limit:    pageSize,
 	}
-	f.Since, f.Until, err = r.period()
-	return f, err
+	f.Since, err = r.timeOf("since")
+	if err != nil {
+		return f, err
+	}
+	f.Until, err = r.timeOf("until")
+	return f, cmp.Or(err, checkPeriod(f.Since, f.Until))
 }
 
 // actsLink leads to the first page of a filter.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 // A bulk action touches exactly the records of its preview, each as it was then. Their list travels in the form, and each request
@@ -116,6 +117,9 @@ func (p *bulkPage) Title() string {
 	}
 	return p.Verb.BulkLabel
 }
+
+// FilterFields are the fields that get a tag if the filter sets them.
+func (p *bulkPage) FilterFields() []filterfield.Field { return filterfield.All }
 
 func (p *bulkPage) response(status int) response {
 	return response{status: status, template: "bulk", title: p.Title(), section: listOf(p.Filter).link(), data: p}

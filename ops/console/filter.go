@@ -10,20 +10,19 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
-// filter returns the filter in the query. If a time is wrong, the error is a [*countersign.MalformedError], and the result has the
-// other fields.
-func (r *request) filter() (ops.Filter, error) {
-	f := ops.Filter{
-		Kind:    r.query.Get("kind"),
-		State:   occurrence.State(r.query.Get("state")),
-		Name:    r.query.Get("name"),
-		Tenant:  r.query.Get("tenant"),
-		Trigger: countersign.Subject(r.query.Get("trigger")),
-		Error:   strings.TrimSpace(r.query.Get("error")), // a pasted text often ends with a space
-		After:   r.query.Get("after"),
+// filter returns the filter in the query. If a value is wrong, the error is a [*countersign.MalformedError], and the
+// result has the fields before that value.
+func (r *request) filter() (f ops.Filter, err error) {
+	f = ops.Filter{Kind: r.query.Get("kind"), After: r.query.Get("after")}
+	for _, field := range filterfield.All {
+		if text := r.query.Get(field.Name); text != "" && err == nil {
+			err = field.Parse(&f, text, func(string) (time.Time, error) { return r.timeOf(field.Name) })
+		}
 	}
+	f.Error = strings.TrimSpace(f.Error)  // a pasted text often ends with a space
 	if f.Trigger != "" || f.State != "" { // as in ops.List
 		f.Kind = cmp.Or(f.Kind, countersign.JobSubject)
 	}
@@ -31,29 +30,18 @@ func (r *request) filter() (ops.Filter, error) {
 		f.State = stateRunning
 	}
 	f.Newest = showsNewestFirst(f.State)
-	var err error
-	f.Since, f.Until, err = r.period()
-	return f, err
+	return f, cmp.Or(err, checkPeriod(f.Since, f.Until))
 }
 
 func showsNewestFirst(s occurrence.State) bool {
 	return s == occurrence.Completed || s == occurrence.Cancelled
 }
 
-// period returns the times in the query. Both are zero if one is wrong.
-func (r *request) period() (since, until time.Time, err error) {
-	since, err = r.timeOf("since")
-	if err != nil {
-		return time.Time{}, time.Time{}, err
-	}
-	until, err = r.timeOf("until")
-	if err != nil {
-		return time.Time{}, time.Time{}, err
-	}
+func checkPeriod(since, until time.Time) error {
 	if !until.IsZero() && !since.Before(until) {
-		return time.Time{}, time.Time{}, &countersign.MalformedError{Field: "until", Reason: "is not later than since. An age counts back from now, as in since 2h until 1h"}
+		return &countersign.MalformedError{Field: "until", Reason: "is not later than since. An age counts back from now, as in since 2h until 1h"}
 	}
-	return since, until, nil
+	return nil
 }
 
 // timeOf reads a parameter that is a date or an age. An age counts back from the store's time, by which records have their times.
@@ -80,27 +68,49 @@ var ageSpelling = strings.NewReplacer(" ", "", "ago", "", "min", "m")
 
 // A filterForm has the fields of a list's form, as the operator has typed them.
 type filterForm struct {
-	Kind, State, Trigger              string
-	Name, Tenant, Error, Since, Until string
-
-	NameLabel string
-	HasTenant bool
-	HasTimes  bool
-	HasError  bool   // the operator may search errors, and the records can have some
-	TriggerOf string // the words for Trigger
+	ops.Filter
+	Inputs    []filterInput
+	IsSearch  bool
+	TriggerOf string // the words for the filter's Trigger
 	ClearURL  string // empty if no field is set
 	Objection string // why the filter was not accepted
 }
 
+type filterInput struct {
+	filterfield.Field
+	Value string
+}
+
+// filterForm has an input for each field that is set, or that the list offers.
 func (r *request) filterForm(kind listKind, f ops.Filter) filterForm {
-	form := filterForm{
-		Kind: f.Kind, State: string(f.State), Name: f.Name, Tenant: f.Tenant, Error: f.Error, Since: r.query.Get("since"), Until: r.query.Get("until"),
-		NameLabel: kind.nameLabel, HasTenant: kind.hasTenant, HasTimes: kind.hasTimes,
-		HasError: r.operator.MaySeePayloads && f.Kind != countersign.TriggerSubject && f.Kind != countersign.OwnerSubject,
+	form := filterForm{Filter: f, IsSearch: filterfield.IsSearch(f), TriggerOf: jobKindLabel(f.Trigger)}
+	isNarrowed := f.Trigger != ""
+	for _, field := range filterfield.All {
+		if field.Label == "" {
+			continue
+		}
+		input := filterInput{field, r.query.Get(field.Name)}
+		preset := ""
+		isOffered := f.Kind != countersign.TriggerSubject && f.Kind != countersign.OwnerSubject // nothing to search in
+		switch field.Name {
+		case "name":
+			input.Label = kind.nameLabel
+			preset = kind.name
+			isOffered = f.Trigger == ""
+		case "tenant":
+			isOffered = kind.hasTenant && f.Trigger == ""
+		case "error":
+			input.Value = f.Error
+			isOffered = isOffered && r.operator.MaySeePayloads
+		case "since", "until":
+			isOffered = kind.hasTimes || r.query.Get("since") != "" || r.query.Get("until") != ""
+		}
+		if isOffered || input.Value != "" {
+			form.Inputs = append(form.Inputs, input)
+		}
+		isNarrowed = isNarrowed || input.Value != preset
 	}
-	form.Trigger = string(f.Trigger) // a name and a tenant can match in several queues, so the form keeps the subject
-	form.TriggerOf = jobKindLabel(f.Trigger)
-	if form.Name != kind.name || form.Trigger+form.Tenant+form.Error+form.Since+form.Until != "" {
+	if isNarrowed {
 		form.ClearURL = tabLink(ops.Filter{Kind: f.Kind, State: f.State, Name: kind.name})
 	}
 	return form

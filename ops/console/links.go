@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 // Each link is only a query. The browser keeps the path, so the console needs not know where it is mounted.
@@ -31,16 +32,22 @@ func extend(link string, pairs ...string) string {
 func listLink(kind string) string { return link("page", "list", "kind", kind) }
 
 func filterLink(page string, f ops.Filter) string {
-	return link("page", page, "kind", f.Kind, "state", string(f.State), "name", f.Name, "tenant", f.Tenant, "trigger", string(f.Trigger),
-		"error", f.Error, "since", timeParameter(f.Since), "until", timeParameter(f.Until), "after", f.After)
+	query := link("page", page, "kind", f.Kind)
+	for _, field := range filterfield.All {
+		query = extend(query, field.Name, field.Format(f, linkTimeLayout))
+	}
+	return extend(query, "after", f.After)
 }
 
-// timeParameter is never an age. So the next page and the preview of a bulk action have the bounds of the page that links to them.
+// linkTimeLayout writes a date, and never an age. So the next page and the preview of a bulk action have the bounds of
+// the page that links to them.
+const linkTimeLayout = "2006-01-02 15:04:05.999999999"
+
 func timeParameter(t time.Time) string {
 	if t.IsZero() {
 		return ""
 	}
-	return t.UTC().Format("2006-01-02 15:04:05.999999999")
+	return t.UTC().Format(linkTimeLayout)
 }
 
 func bulkLink(f ops.Filter, action ops.Action) string {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 const (
@@ -114,7 +115,8 @@ func (r *request) readPage(f ops.Filter) (ops.Page, error) {
 func objectionToFilter(err error) (string, bool) {
 	text, _ := malformedInput(err)
 	field, rest, _ := strings.Cut(text, " ")
-	isTyped := slices.Contains([]string{"name", "tenant", "error", "since", "until", "operator", "action", "record"}, field)
+	isInput := func(other filterfield.Field) bool { return other.Name == field && other.Label != "" }
+	isTyped := slices.ContainsFunc(filterfield.All, isInput) || slices.Contains([]string{"operator", "action", "record"}, field)
 	return "The filter “" + field + "” " + rest + ".", isTyped
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 )
 
 // tabs are the links above a list.
@@ -34,9 +35,9 @@ func tabLink(f ops.Filter) string {
 	return filterLink("list", f)
 }
 
-// leavesTabOpen reports whether a request opens a list, as the menu does, and asks for no certain tab, page, error or time.
+// leavesTabOpen reports whether a request opens a list, as the menu does, and asks for no certain tab, page or search.
 func (r *request) leavesTabOpen(f ops.Filter) bool {
-	return f.Kind != "" && !r.query.Has("state") && f.After+f.Error == "" && f.Since.IsZero() && f.Until.IsZero()
+	return f.Kind != "" && !r.query.Has("state") && f.After == "" && !filterfield.IsSearch(f)
 }
 
 // firstTabWithRecords is for a filter whose default tab is empty. If all tabs are, or after an error, it returns that filter.
@@ -157,10 +158,9 @@ func countOf(counts []ops.StateCount, state string) (ops.StateCount, bool) {
 	return ops.StateCount{}, false
 }
 
-// mayHaveRecords is also true if a search for an error or a time has stopped before it has found any.
+// mayHaveRecords is also true if a search has stopped before it has found any.
 func mayHaveRecords(f ops.Filter, counted ops.StateCount) bool {
-	isSearch := f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero()
-	return counted.Count > 0 || (isSearch && counted.AtLeast)
+	return counted.Count > 0 || (filterfield.IsSearch(f) && counted.AtLeast)
 }
 
 // setCount leaves a tab without a count if counting has stopped at 0, which says nothing.

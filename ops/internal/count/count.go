@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign/internal/operating/backlog"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 	"github.com/countersign/countersign/ops/internal/list"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -58,7 +59,7 @@ func ByState(ctx context.Context, s record.Store, f model.Filter) ([]model.State
 		if !isCounted {
 			continue
 		}
-		if sum.Count > 0 && (narrow.Error != "" || !narrow.Since.IsZero() || !narrow.Until.IsZero()) {
+		if sum.Count > 0 && filterfield.IsSearch(narrow) {
 			if sum, err = countMatches(ctx, v, narrow, state); err != nil {
 				return nil, err
 			}
@@ -68,14 +69,14 @@ func ByState(ctx context.Context, s record.Store, f model.Filter) ([]model.State
 	return counts, nil
 }
 
-// countMatches counts the records of a state that have the error and the time of a filter. No index has these, so it reads records. A
-// page has many tabs, so each part gets only one read.
+// countMatches counts the records of a state that match a search, for which it must read them. A page has many tabs,
+// so each part gets only one read.
 func countMatches(ctx context.Context, v *record.View, f model.Filter, state string) (model.StateCount, error) {
 	f.State = occurrence.State(state)
 	f.Newest = false
 	n := 0
 	isCut, err := list.VisitOneRead(ctx, v, f, func(i model.Item) {
-		if list.MatchesError(f, i) {
+		if list.MatchesItem(f, i) {
 			n++
 		}
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/internal/errorgroup"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -59,8 +60,9 @@ func matchesTime(f model.Filter, t time.Time) bool {
 	return f.Until.IsZero() || (!t.IsZero() && t.Before(f.Until))
 }
 
-// MatchesError reports whether the filter lets the error of an item pass.
-func MatchesError(f model.Filter, i model.Item) bool {
+// MatchesItem checks the fields of a filter that the parts of a list don't check. Pages, counts of searches and error
+// groups all call it, for each kind of records.
+func MatchesItem(f model.Filter, i model.Item) bool {
 	return f.Error == "" || errorgroup.Matches(f.Error, i.Error, record.OwnIDs(i)...)
 }
 
@@ -77,7 +79,7 @@ func matches(f model.Filter, i model.Item) bool {
 
 // mayPassOver reports whether a read for the filter can find nothing, although more records follow.
 func mayPassOver(f model.Filter) bool {
-	if f.Name != "" || f.Error != "" || !f.Since.IsZero() || !f.Until.IsZero() {
+	if f.Name != "" || filterfield.IsSearch(f) {
 		return true
 	}
 	if f.Kind != countersign.JobSubject {

@@ -62,8 +62,9 @@ func readParts(ctx context.Context, parts []part, f model.Filter, queues int) (p
 	return page, "", nil
 }
 
-// readMatches reads up to length records, and returns at most room of those that have the filter's error. A cursor exists only for
-// the end of a read. So if too many match, it reads again, and stops before the first one for which there is no room.
+// readMatches reads up to length records, and returns at most room of those that pass [MatchesItem]. A cursor exists
+// only for the end of a read. So if too many match, it reads again, and stops before the first one for which there is
+// no room.
 func (p part) readMatches(ctx context.Context, f model.Filter, after string, length, room int) ([]model.Item, string, error) {
 	for {
 		items, next, err := p.list(ctx, after, length)
@@ -72,7 +73,7 @@ func (p part) readMatches(ctx context.Context, f model.Filter, after string, len
 		}
 		var matches []model.Item
 		end := slices.IndexFunc(items, func(i model.Item) bool {
-			if MatchesError(f, i) {
+			if MatchesItem(f, i) {
 				matches = append(matches, i)
 			}
 			return len(matches) > room
