@@ -1,83 +1,93 @@
 package main
 
 import (
-	"errors"
+	"context"
+	"crypto/sha256"
 	"fmt"
-	"time"
+	"slices"
 
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/occurrence"
 )
 
-const turnsPerRound = 10
-
-// A Task is the input of each round: all that the agent must remember.
+// A Task is the input of an agent's turn. The conversation is in the table transcript, so the input stays small.
 type Task struct {
-	Messages []Message
-	Budget   int // in cents; the agent begins no turn once it has spent that much
-	Spent    int
-	Turn     int
+	Turn   int // how many turns have begun
+	Budget int // in cents; the agent begins no turn once it has spent that much
+	Spent  int
 }
 
-// Progress is the agent's status.
-type Progress struct {
-	Turn, Spent int
-	Proposal    string // the tool that waits for an approval, or empty
-}
-
-func (t Task) progress(proposal string) Progress {
-	return Progress{Turn: t.Turn, Spent: t.Spent, Proposal: proposal}
+// A Turn is one answer of the model, with the tool calls that follow it. Run is the id of the agent's flow.
+type Turn struct {
+	Run    string
+	Number int
 }
 
 var (
 	agent    = flow.Define[Task, string]("agent", flow.Options{Strict: true})
-	progress = flow.NewStatus[Progress]()
+	question = flow.Define[Turn, Answer]("question", callsModel)
 
 	errOverBudget = flow.NewError("the budget is used up")
 )
 
-// approval returns the signal for one turn. It closes after one answer, so a second click can't approve the next proposal.
-func approval(turn int) flow.Signal[bool] { return flow.NewSignal[bool](fmt.Sprint("approval-", turn)) }
-
-func handleAgents(worker *occurrence.Worker, api client) {
-	agent.Handle(worker, func(f *flow.Run, task Task) (string, error) {
-		for task.Spent < task.Budget {
-			task.Turn++
-			progress.Set(f, task.progress(""))
-			answer, err := flow.Step(f, fmt.Sprint("ask-", task.Turn), api.ask(task.Messages)) // once stored, it is never asked for again
-			if err != nil {
-				return "", err
-			}
-			task.Spent += answer.Cents
-			progress.Set(f, task.progress(""))
-			if answer.Tool == "" {
-				return answer.Text, nil
-			}
-
-			isAllowed := isHarmless(answer.Tool)
-			if !isAllowed {
-				progress.Set(f, task.progress(answer.Tool))
-				isAllowed, err = approval(task.Turn).AwaitOnly(f, "approval", 24*time.Hour)
-				if err != nil && !errors.Is(err, flow.ErrTimeout) { // no answer means no
-					return "", err
-				}
-				progress.Set(f, task.progress(""))
-			}
-			output := "This was not approved."
-			if isAllowed {
-				if output, err = flow.Step(f, fmt.Sprint("tool-", task.Turn), api.useTool(answer)); err != nil {
-					return "", err
-				}
-			}
-
-			task.Messages = append(task.Messages, answer.Message, Message{Role: "tool", Text: output})
-			if !isHarmless(answer.Tool) || task.Turn%turnsPerRound == 0 {
-				return agent.Continue(f, task) // keeps the history short; a real agent also summarises, because an input has at most 1 MiB
-			}
-		}
+// handleAgent runs one turn in each round.
+func (s *service) handleAgent(f *flow.Run, task Task) (string, error) {
+	task.Turn++
+	turn := Turn{Run: f.ID(), Number: task.Turn}
+	if _, err := flow.Tx(f, s.db, "begin", turn.begin, flow.UndoTx(markStopped)); err != nil {
+		return "", err
+	}
+	if task.Spent >= task.Budget {
 		return "", errOverBudget
-	})
+	}
+	asked, err := question.StartChild(f, "ask", turn)
+	if err != nil {
+		return "", err
+	}
+	answer, err := asked.Wait(f, "answer")
+	if err != nil {
+		return "", err
+	}
+	if len(answer.Calls) == 0 {
+		_, err := flow.Tx(f, s.db, "finish", turn.markDone, flow.Irreversible)
+		return answer.Text, err
+	}
+	if err := s.runTools(f, answer.Calls); err != nil {
+		return "", err
+	}
+	task.Spent += answer.Cents
+	return agent.Continue(f, task)
 }
 
-// isHarmless reports whether a tool needs no approval. That is for our code to say, and not for the model.
-func isHarmless(tool string) bool { return tool == "read-log" || tool == "save-report" }
+// handleQuestion asks the model. It is a flow of its own, so that the model's limit holds up no approval and no tool.
+func (s *service) handleQuestion(f *flow.Run, turn Turn) (Answer, error) {
+	answer, err := flow.Step(f, "ask", func(ctx context.Context, _ string) (Answer, error) {
+		messages, err := s.readMessages(ctx, turn.Run, 0, turn.Number-1) // a real agent also summarises old turns
+		if err != nil {
+			return Answer{}, err
+		}
+		answer, err := s.api.ask(ctx, messages, s.draftWriter(ctx, turn))
+		for i, call := range answer.Calls {
+			answer.Calls[i].ID = callID(turn, call, answer.Calls[:i])
+			answer.Calls[i].NeedsApproval = !slices.Contains(s.harmlessTools, call.Tool)
+		}
+		return answer, err
+	}, flow.Interruptible)
+	if err != nil {
+		return Answer{}, err
+	}
+	_, err = flow.Tx(f, s.db, "save", turn.saveAnswer(answer))
+	return answer, err
+}
+
+// callID derives a call's id from its content. After a restore, the model can answer a turn differently. The same call
+// must then keep its idempotency key, and another call must inherit neither that key nor its approval.
+func callID(turn Turn, call Call, earlier []Call) string {
+	repeats := 0
+	for _, other := range earlier {
+		if other.Tool == call.Tool && other.Input == call.Input {
+			repeats++
+		}
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %q %q %d", turn.Number, call.Tool, call.Input, repeats))
+	return fmt.Sprintf("%x", sum[:16])
+}

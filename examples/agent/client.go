@@ -5,59 +5,122 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign/flow"
 )
 
-// A Message is a part of the conversation.
-type Message struct {
-	Role string // "user", "model" or "tool"
-	Text string
-	Tool string `json:",omitzero"` // that the model wants to use, with Text as its input
-}
+var errRejected = flow.NewError("the request was rejected")
 
 // An Answer is the model's next message, with its price.
 type Answer struct {
-	Message
+	Text  string
+	Calls []Call
 	Cents int
 }
 
-// A client calls the model and the tools.
-type client struct{ url string }
-
-// ask sends no key, because most APIs of models know none. So a request whose answer is lost is paid for, and is made again.
-func (c client) ask(messages []Message) func(context.Context, string) (Answer, error) {
-	return func(ctx context.Context, _ string) (answer Answer, err error) {
-		err = c.post(ctx, "/messages", messages, &answer)
-		return answer, err
-	}
-}
-
-// useTool sends the step's key, by which the tools recognise a repeated request. For a tool that can't, use flow.Call.
-func (c client) useTool(answer Answer) func(context.Context, string) (string, error) {
-	return func(ctx context.Context, key string) (output string, err error) {
-		err = c.post(ctx, "/tools", toolRequest{Key: key, Tool: answer.Tool, Input: answer.Text}, &output)
-		return output, err
-	}
+// A chunk is a piece of a streamed answer. Only the last one has the calls and the price.
+type chunk struct {
+	Answer
+	IsLast bool
 }
 
 type toolRequest struct{ Key, Tool, Input string }
 
-func (c client) post(ctx context.Context, path string, body, result any) error {
+// A client calls the model and the tools. Put your provider's SDK here, with its own retries turned off.
+type client struct {
+	url  string
+	http *http.Client
+}
+
+// ask returns the model's next answer. After each chunk, show gets the whole text so far.
+func (c client) ask(ctx context.Context, messages []Message, show func(text string)) (Answer, error) {
+	return c.callModel(ctx, "/messages", messages, show)
+}
+
+func (c client) summarise(ctx context.Context, document string) (Answer, error) {
+	return c.callModel(ctx, "/summaries", document, func(string) {})
+}
+
+// callModel sends no idempotency key, because most model APIs accept none. So a lost answer is paid for again.
+func (c client) callModel(ctx context.Context, path string, body any, show func(text string)) (Answer, error) {
+	response, err := c.post(ctx, path, body)
+	if err != nil {
+		return Answer{}, err
+	}
+	defer func() { _ = response.Body.Close() }()
+	err = errorOf(response)
+	if response.StatusCode == http.StatusTooManyRequests {
+		return Answer{}, modelLimit.Throttled(retryAfter(response.Header.Get("Retry-After")), err)
+	}
+	if err != nil {
+		return Answer{}, err
+	}
+
+	var text strings.Builder
+	chunks := json.NewDecoder(response.Body)
+	for {
+		var next chunk
+		if err := chunks.Decode(&next); err != nil {
+			return Answer{}, fmt.Errorf("the model's answer is incomplete: %w", err)
+		}
+		text.WriteString(next.Text)
+		if next.IsLast {
+			return Answer{Text: text.String(), Calls: next.Calls, Cents: next.Cents}, nil
+		}
+		show(text.String())
+	}
+}
+
+// useTool sends the step's key, by which the tools recognise a repeated request. For a tool that can't, use flow.Call.
+func (c client) useTool(ctx context.Context, key string, call Call) (output string, err error) {
+	response, err := c.post(ctx, "/tools", toolRequest{Key: key, Tool: call.Tool, Input: call.Input})
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = response.Body.Close() }()
+	if err := errorOf(response); err != nil {
+		return "", err
+	}
+	err = json.NewDecoder(response.Body).Decode(&output)
+	return output, err
+}
+
+func (c client) post(ctx context.Context, path string, body any) (*http.Response, error) {
 	text, err := json.Marshal(body)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	request, err := http.NewRequestWithContext(ctx, http.MethodPost, c.url+path, bytes.NewReader(text))
 	if err != nil {
-		return err
+		return nil, err
 	}
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		return err
+	return c.http.Do(request)
+}
+
+// errorOf returns nil for a success. The error is final only if the request itself is wrong, so that an outage or an
+// expired API key fails no agent.
+func errorOf(response *http.Response) error {
+	if response.StatusCode == http.StatusOK {
+		return nil
 	}
-	defer func() { _ = response.Body.Close() }()
-	if response.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s has answered %s", path, response.Status)
+	reason, _ := io.ReadAll(io.LimitReader(response.Body, 500)) // the status is enough without it
+	reason = bytes.TrimSpace(reason)
+	if response.StatusCode == http.StatusBadRequest {
+		return fmt.Errorf("%w: %s", errRejected, reason)
 	}
-	return json.NewDecoder(response.Body).Decode(result)
+	return fmt.Errorf("status %d: %s", response.StatusCode, reason)
+}
+
+// retryAfter reads a date or a number of seconds. Throttled turns the 0 of a missing header into a second.
+func retryAfter(header string) time.Duration {
+	if at, err := http.ParseTime(header); err == nil {
+		return time.Until(at)
+	}
+	seconds, _ := strconv.ParseInt(header, 10, 32)
+	return time.Duration(seconds) * time.Second
 }

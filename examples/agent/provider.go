@@ -2,39 +2,51 @@ package main
 
 import (
 	"encoding/json"
+	"maps"
 	"net/http"
-	"net/http/httptest"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
 // script has the model's answer for each turn, whatever the tools have said.
 var script = []Answer{
-	{Message{Role: "model", Tool: "read-log", Text: "checkout"}, 2},
-	{Message{Role: "model", Tool: "roll-back", Text: "release 41"}, 3},
-	{Message{Role: "model", Tool: "save-report", Text: strings.Repeat("A line of the long report.\n", 4_500)}, 40},
-	{Message{Role: "model", Text: "Release 41 broke the checkout. See the report."}, 9},
+	{Text: "I will read the log and the metrics.", Cents: 2, Calls: []Call{
+		{Tool: "read-log", Input: "checkout"},
+		{Tool: "read-metrics", Input: "checkout"},
+	}},
+	{Text: "The errors began with release 41.", Cents: 3, Calls: []Call{{Tool: "roll-back", Input: "release 41"}}},
+	{Text: "I will write a report.", Cents: 40, Calls: []Call{{Tool: "save-report", Input: "Release 41 has a bug."}}},
+	{Text: "Release 41 broke the checkout. See the report.", Cents: 9},
 }
 
-// A provider imitates the HTTP API of a model, and that of the tools. It listens on a loopback port, and keeps its own bill.
+// A provider imitates the HTTP API of a model, and that of the tools. It keeps its own books.
 type provider struct {
-	*httptest.Server
+	http.ServeMux
 
-	stallsIn int           // the turn whose first request gets no answer, or 0
-	stalled  chan struct{} // is closed when that request has been billed
+	script    []Answer
+	wordDelay time.Duration // how long the model takes for each word
+	stallsIn  int           // the turn whose first answer hangs after one word, or 0
 
-	mu       sync.Mutex
-	requests []int // for each turn, how many were billed
-	tools    []toolRequest
+	mu        sync.Mutex
+	turns     map[int]int
+	summaries int
+	tools     map[string]string // by idempotency key
 }
 
-func startProvider(stallsIn int) *provider {
-	p := &provider{stallsIn: stallsIn, stalled: make(chan struct{}), requests: make([]int, len(script))}
-	routes := http.NewServeMux()
-	routes.HandleFunc("POST /messages", p.answer)
-	routes.HandleFunc("POST /tools", p.runTool)
-	p.Server = httptest.NewServer(routes)
+// books say what a provider has billed and done.
+type books struct {
+	turns     map[int]int // for each turn, how many answers were billed
+	summaries int         // how many were billed, at a cent each
+	tools     []string    // the tools that have run, sorted
+}
+
+func newProvider() *provider {
+	p := &provider{script: script, turns: map[int]int{}, tools: map[string]string{}}
+	p.HandleFunc("POST /messages", p.answer)
+	p.HandleFunc("POST /summaries", p.summarise)
+	p.HandleFunc("POST /tools", p.runTool)
 	return p
 }
 
@@ -42,21 +54,46 @@ func startProvider(stallsIn int) *provider {
 func (p *provider) answer(w http.ResponseWriter, r *http.Request) {
 	var messages []Message
 	err := json.NewDecoder(r.Body).Decode(&messages)
-	turn := len(messages)/2 + 1 // each turn adds an answer and a tool's output
-	if err != nil || turn > len(script) {
+	turn := 1
+	for _, m := range messages {
+		if m.Role == "model" {
+			turn++
+		}
+	}
+	lacksOutput := slices.ContainsFunc(messages, func(m Message) bool { return m.IsDraft })
+	if err != nil || lacksOutput || turn > len(p.script) {
 		http.Error(w, "the model has no answer to this", http.StatusBadRequest)
 		return
 	}
 	p.mu.Lock()
-	p.requests[turn-1]++
-	isFirst := p.requests[turn-1] == 1
+	p.turns[turn]++
+	stalls := turn == p.stallsIn && p.turns[turn] == 1
 	p.mu.Unlock()
-	if turn == p.stallsIn && isFirst {
-		close(p.stalled)
-		<-r.Context().Done() // the caller is gone
+
+	answer := p.script[turn-1]
+	for word := range strings.SplitAfterSeq(answer.Text, " ") {
+		time.Sleep(p.wordDelay)
+		sendJSON(w, chunk{Answer: Answer{Text: word}})
+		if stalls {
+			<-r.Context().Done() // the caller is gone
+			return
+		}
+	}
+	sendJSON(w, chunk{Answer: Answer{Calls: answer.Calls, Cents: answer.Cents}, IsLast: true})
+}
+
+// summarise answers with the first sentence of a document.
+func (p *provider) summarise(w http.ResponseWriter, r *http.Request) {
+	var document string
+	if err := json.NewDecoder(r.Body).Decode(&document); err != nil || document == "" {
+		http.Error(w, "the document has no text", http.StatusBadRequest)
 		return
 	}
-	_ = json.NewEncoder(w).Encode(script[turn-1])
+	p.mu.Lock()
+	p.summaries++
+	p.mu.Unlock()
+	sentence, _, _ := strings.Cut(document, ".")
+	sendJSON(w, chunk{Answer: Answer{Text: sentence, Cents: 1}, IsLast: true})
 }
 
 // runTool runs a tool once for each key.
@@ -67,19 +104,21 @@ func (p *provider) runTool(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	p.mu.Lock()
-	defer p.mu.Unlock()
-	if !slices.ContainsFunc(p.tools, func(earlier toolRequest) bool { return earlier.Key == request.Key }) {
-		p.tools = append(p.tools, request)
+	if _, isRepeated := p.tools[request.Key]; !isRepeated {
+		p.tools[request.Key] = request.Tool
 	}
-	_ = json.NewEncoder(w).Encode("Done.")
+	p.mu.Unlock()
+	sendJSON(w, "Done.")
 }
 
-// readBooks returns how many requests were billed for each turn, and the names of the tools that have run.
-func (p *provider) readBooks() (requests []int, tools []string) {
+// sendJSON ignores errors, because a provider also bills a caller that is gone.
+func sendJSON(w http.ResponseWriter, value any) {
+	_ = json.NewEncoder(w).Encode(value)
+	_ = http.NewResponseController(w).Flush()
+}
+
+func (p *provider) readBooks() books {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, request := range p.tools {
-		tools = append(tools, request.Tool)
-	}
-	return slices.Clone(p.requests), tools
+	return books{turns: maps.Clone(p.turns), summaries: p.summaries, tools: slices.Sorted(maps.Values(p.tools))}
 }

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"time"
 
-	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
@@ -63,9 +63,11 @@ func work(database, url, clock string) error {
 		return err
 	}
 	defer func() { _ = db.Close() }()
-	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
-	handleAgents(worker, client{url})
-	return worker.Run(ctx)
+	s, err := newService(ctx, db, client{url, http.DefaultClient}, app.Worker)
+	if err != nil {
+		return err
+	}
+	return s.Run(ctx)
 }
 
 // ahead is a clock that is ahead of the real one. A real worker waits until the lease of a killed one has ended, by default for up to a
