@@ -2,8 +2,9 @@ import { randomUUID } from "node:crypto";
 import { durationMs, timestampFromMs } from "@bufbuild/protobuf/wkt";
 import type { Request } from "./connection.js";
 import { CountersignError, isShutdown, isTransient, RetryableError, UnknownOutcomeError } from "./errors.js";
-import type { Run } from "./run.js";
-import { Alarm, backoffMs, now, sleep } from "./time.js";
+import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
+import type { Settings } from "./settings.js";
+import { Alarm, backoffMs, type Changes, now, sleep } from "./time.js";
 
 // A server ends the leases five seconds after a stream has ended. These two leave a handler a second to return.
 const trustAfterMessageMs = 4_000;
@@ -14,6 +15,14 @@ const drift = 1.001; // how much faster this clock can be than the server's
 
 const advice = "if a proxy holds streams back, set attend: false";
 const late = new RetryableError(`the stream's messages come too late: ${advice}`);
+
+/** What an {@link Attendance} needs of its run. */
+interface AttendedRun {
+  readonly settings: Settings;
+  readonly changes: Changes;
+  onCancelled(job: CancelledOccurrence): void;
+  onTermEnd(err: CountersignError): void;
+}
 
 /**
  * Keeps an Attend stream open, and says when the handlers must stop because a server may end their leases.
@@ -36,7 +45,7 @@ export class Attendance {
   error: CountersignError | undefined;
   readonly #termEnd = new Alarm(() => this.#endTerm());
 
-  constructor(private readonly run: Run) {}
+  constructor(private readonly run: AttendedRun) {}
 
   /** Whether handlers may run now. It looks at the clock, because the alarm can be late. */
   get isTrusted(): boolean {

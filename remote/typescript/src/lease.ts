@@ -1,5 +1,5 @@
 import { isTransient } from "./errors.js";
-import type { Settings } from "./run.js";
+import type { Settings } from "./settings.js";
 import { Alarm, now, toDuration } from "./time.js";
 
 /**

@@ -1,10 +1,17 @@
 import { setMaxListeners } from "node:events";
 import { repeat } from "./connection.js";
 import { isTransient } from "./errors.js";
-import type { Run } from "./run.js";
+import type { Settings } from "./settings.js";
+import type { Task } from "./task.js";
 import { now } from "./time.js";
 
 const doubtMs = 90_000; // for which a claim can still lease jobs after its caller has got an error
+
+/** What a {@link Recovery} needs of its run. */
+interface ClaimingRun {
+  readonly settings: Settings;
+  readonly tasks: ReadonlySet<Task>;
+}
 
 /**
  * Gives back the jobs that a claim with an unknown outcome has leased. Each would otherwise wait for its lease, and lose an attempt.
@@ -16,7 +23,7 @@ export class Recovery {
   #until = 0;
   #pauseMs = 0;
 
-  constructor(private readonly run: Run) {}
+  constructor(private readonly run: ClaimingRun) {}
 
   noteLostClaim(): void {
     this.dueAt = now();

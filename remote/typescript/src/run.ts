@@ -2,13 +2,11 @@ import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Attendance } from "./attendance.js";
-import type { Connection } from "./connection.js";
 import { CountersignError, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
 import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
-import type { Kind } from "./kind.js";
-import type { Log } from "./log.js";
 import { Recovery } from "./recovery.js";
 import { storeSchedules } from "./schedules.js";
+import type { Settings } from "./settings.js";
 import { Settler } from "./settler.js";
 import { Task } from "./task.js";
 import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
@@ -16,20 +14,6 @@ import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
 const mostJobs = 1_000; // of one claim, and of the outcomes that wait to be stored
 const claimWaitMs = 10_000;
 const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlasts one request that gets no reply
-
-/** A worker's options with their defaults, and what it derives from them for one run. */
-export interface Settings extends Record<"concurrency" | "leaseMs" | "stopTimeoutMs", number>, Record<"define" | "attend", boolean> {
-  /** Is undefined unless the program has set it. */
-  timeoutMs: number | undefined;
-  connection: Connection;
-  scope: { eventStore: string; namespace: string };
-  /** The name under which the run claims. No other run has it. */
-  worker: string;
-  /** The headers that tell operators where the worker runs. */
-  origin: Record<string, string>;
-  kinds: ReadonlyMap<string, Kind>;
-  log: Log;
-}
 
 /**
  * One call of `Worker.run`. It sends one claim at a time, for as many jobs as it can begin, and gives each job a {@link Task}.

@@ -1,5 +1,5 @@
 import { RefusedError } from "./errors.js";
-import type { Settings } from "./run.js";
+import type { Settings } from "./settings.js";
 
 /** Stores the schedules of a worker's job kinds, which the server ticks. It can be repeated after any error. */
 export async function storeSchedules(settings: Settings, capabilities: string[], signal: AbortSignal): Promise<void> {

@@ -1,5 +1,6 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
+import type { Attendance } from "./attendance.js";
 import { check, milliseconds } from "./check.js";
 import { runInJob } from "./context.js";
 import { RefusedError } from "./errors.js";
@@ -9,8 +10,9 @@ import type { Kind } from "./kind.js";
 import { Lease } from "./lease.js";
 import type { Log } from "./log.js";
 import { decodePayload } from "./payload.js";
-import type { Run } from "./run.js";
-import { Alarm, now, sleep } from "./time.js";
+import type { Settings } from "./settings.js";
+import type { Settler } from "./settler.js";
+import { Alarm, type Changes, now, sleep } from "./time.js";
 
 const defaultTimeoutMs = 300_000;
 const overtimeMs = 10_000; // after its timeout, until a handler counts as hung
@@ -19,6 +21,17 @@ const overtimeMs = 10_000; // after its timeout, until a handler counts as hung
 type Cause = "timeout" | "lease" | "cancellation" | "stop";
 
 type Outcome = "not begun" | "done" | { error: unknown; isHung?: true };
+
+/** What a {@link Task} needs of its run. The task removes itself from both sets. */
+interface TaskRun {
+  readonly settings: Settings;
+  readonly stopping: AbortSignal;
+  readonly attendance: Attendance;
+  readonly settler: Settler;
+  readonly changes: Changes;
+  readonly tasks: Set<Task>;
+  readonly running: Set<Task>;
+}
 
 /**
  * One attempt at a claimed job, from the claim until its outcome is stored.
@@ -35,7 +48,7 @@ export class Task {
   #alarm: Alarm | undefined; // for the timeout, and then for the overtime
   readonly #controller = new AbortController();
 
-  constructor(private readonly run: Run, readonly job: Claimed, leasedAt: number) {
+  constructor(private readonly run: TaskRun, readonly job: Claimed, leasedAt: number) {
     this.lease = new Lease(run.settings, job.lease, (reason, err) => {
       if (!run.running.has(this)) return; // its own settlement may have ended the lease
       this.#log("warn", reason, { err });

@@ -8,7 +8,8 @@ import { malformed } from "./errors.js";
 import type { Handler, JobOptions } from "./job.js";
 import { defineKind, type Kind } from "./kind.js";
 import { type Logger, logTo } from "./log.js";
-import { Run, type Settings } from "./run.js";
+import { Run } from "./run.js";
+import type { Settings } from "./settings.js";
 
 export interface WorkerOptions extends ConnectionOptions {
   /** How many handlers this worker runs at the same time. The default is 32. Each kind has a limit for all workers, too. */
