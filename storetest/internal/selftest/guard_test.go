@@ -28,6 +28,7 @@ import (
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/storetest/internal/cases/jobs"
 	"github.com/countersign/countersign/storetest/internal/catalogue"
+	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
@@ -255,4 +256,18 @@ func isSafeGoroutine(function ast.Expr) bool {
 	}
 	_, isLiteral := function.(*ast.FuncLit)
 	return isLiteral && onlyWaits
+}
+
+// A store refuses a malformed request before it looks at the context, and a transaction can have many of those.
+func TestSlowRefusalsInOneTransactionAreNoHang(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		slow := sends(func(*broken, *durable.Commit) { time.Sleep(2 * time.Minute) })
+		malformed := model.Transaction{Requests: []any{durable.Commit{}, durable.Commit{}, durable.Commit{}}}
+		var answer model.Answer
+		refusals := suite.Case{Run: func(t suite.T, h suite.Harness) {
+			answer = session.Ask(t.Context(), session.NewDatabase(t, h).Handle(), malformed)
+		}}
+		require.Empty(t, refusals.Try(t.Context(), slow.harness()).Failures)
+		assert.Len(t, answer.Inner, len(malformed.Requests))
+	})
 }

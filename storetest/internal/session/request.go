@@ -20,6 +20,7 @@ import (
 
 // Ask sends a request.
 func Ask(ctx context.Context, hd *Handle, req any) model.Answer {
+	suite.NoteProgress(ctx) // a store can answer without using the context
 	switch r := req.(type) {
 	case durable.CreateOwner:
 		return model.Answered(hd.CreateOwner(ctx, r))
