@@ -195,7 +195,8 @@ func (m *mover) noteRun(flow storedJob) {
 	}
 	p.idleRuns++
 	_, isInDoubt := flow.callInDoubt()
-	if hasAdvanced || flow.LastError == "" || isInDoubt || !flow.EndedAt.IsZero() {
+	isThrottled := strings.Contains(flow.LastError, jobstep.StillThrottled) // more time can end a throttle
+	if hasAdvanced || flow.LastError == "" || isInDoubt || isThrottled || !flow.EndedAt.IsZero() {
 		p.idleRuns = 0
 	}
 	if p.round > 0 {

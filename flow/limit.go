@@ -3,6 +3,7 @@ package flow
 import (
 	"context"
 	"encoding/json"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/untyped"
@@ -51,6 +52,30 @@ func (f *Run) withThrottle(v verdict, err error) verdict {
 	}
 	if pausesLimit {
 		v.throttle = throttle
+	}
+	return v
+}
+
+// longThrottle is the time after its first request from which a throttled step counts as failing.
+const longThrottle = 10 * time.Minute
+
+// withLongThrottle returns the verdict of a postponed step. If a limit without keys has throttled the step for too
+// long, as when the credit at a provider is used up, the verdict lets the flow count as failing.
+//
+// A limit per key is exempt, because one customer's endpoint is no fault of the service. So are the steps that don't
+// store when they were first sent.
+func (s *step) withLongThrottle(v verdict, err error) verdict {
+	throttle := jobstep.ThrottleOf(err)
+	sentAt := s.FirstSentAt()
+	if throttle == nil || throttle.IsPerKey || sentAt.IsZero() || s.run.now.Sub(sentAt) < longThrottle {
+		return v
+	}
+	v.FailsAgain = true // no attempt counts, so the store would take each throttle for the step's first failure
+	v.Yields = true     // a failed flow keeps its position, and would be the first to run after every pause
+
+	if v.Error == "" { // otherwise the error names a mistake in the flow's options
+		v.Error = s.String() + jobstep.StillThrottled + s.LastError
+		v.isLongThrottle = true
 	}
 	return v
 }

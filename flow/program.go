@@ -92,7 +92,7 @@ func (f *Run) settle() error {
 		live.attempt.Host().Logger().Error("worker: a flow is held", "error", v.Error)
 	case v.doubt != nil:
 		live.attempt.Host().Logger().Warn("worker: a job waits for a call that is in doubt", "error", v.Error)
-	case v.Error != "":
+	case v.Error != "" && !v.isLongThrottle:
 		live.attempt.Host().Logger().Warn("worker: an attempt has failed", "error", v.Error)
 	}
 
@@ -144,7 +144,7 @@ func (f *Run) settle() error {
 		return end
 	case v.End != nil, v.Continue != nil:
 		return nil
-	case v.Error != "" && v.doubt == nil:
+	case v.Error != "" && v.doubt == nil && !v.isLongThrottle:
 		return fmt.Errorf("flow: %s", v.Error)
 	}
 	return errSuspended

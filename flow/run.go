@@ -124,6 +124,10 @@ type verdict struct {
 
 	throttle *jobstep.Throttle // pauses a limit before the flow is released
 
+	// isLongThrottle says that Error only tells operators of a long throttle. No attempt has failed, so the log and the
+	// middleware see a postponement.
+	isLongThrottle bool
+
 	// givesWay says that the flow may be undone instead, if the rest of the history allows it.
 	givesWay bool
 

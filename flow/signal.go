@@ -77,7 +77,7 @@ func (g untypedSignal) sendOnce(ctx context.Context, db occurrence.Queue, to Rec
 	if err := countersign.CheckIdentity("signal's id", id); err != nil {
 		return false, err
 	}
-	text, err := encodeAs("signal", value)
+	text, err := encodeSignal(value)
 	if err != nil {
 		return false, err
 	}

@@ -26,7 +26,7 @@ func (f *Run) setStatus(value any) {
 	if f == nil || f.program == nil {
 		return
 	}
-	text, err := encodeAs("status", value)
+	text, err := encodeStatus(value)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {

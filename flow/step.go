@@ -269,14 +269,16 @@ func (s *step) fail(err error) error {
 	case isPostponed:
 		s.LastError = textOf(err)
 		postponed := verdict{Release: flowstore.Release{Delay: max(delay, occurrence.FirstRetry), For: "the next attempt of " + s.String()}}
-		return s.suspend(f.withThrottle(postponed, err))
+		postponed = f.withThrottle(postponed, err)
+		return s.suspend(s.withLongThrottle(postponed, err))
 	case host.IsStarved(err) && s.Kind != flowstore.KindTx: // the function of a Tx has its transaction, and can wait for that itself
 		return f.suspend(interrupted(err))
 	}
+	failsAgain := s.LastError != "" // the first failed attempt must not end the alarm of a long throttle
 	s.Attempts++
 	s.LastError = textOf(err)
 	if s.isExhausted() && s.canBeGivenUp() {
-		return s.finish(flowstore.Outcome{Failure: failureOf(fmt.Errorf("%w: %s: %s", ErrAttemptsUsedUp, s, s.LastError))})
+		return s.giveUp(err)
 	}
 	if s.isExhausted() {
 		return s.suspend(s.holdForOperator())
@@ -285,7 +287,24 @@ func (s *step) fail(err error) error {
 		Delay: s.delayAfter(s.Attempts),
 		For:   "the next attempt of " + s.String(),
 		Error: fmt.Sprintf("%s has failed: %s", s, s.LastError),
+
+		FailsAgain: failsAgain,
 	}})
+}
+
+// giveUp gives an optional step the outcome [ErrAttemptsUsedUp]. err is that of its last attempt.
+func (s *step) giveUp(err error) error {
+	return s.finish(flowstore.Outcome{Failure: failureOf(fmt.Errorf("%w: %s: %s", ErrAttemptsUsedUp, s, textOf(err)))})
+}
+
+// refuseResult ends an attempt at a [Step] or a [Tx] whose result can't be stored. Another attempt would cost as much
+// and end in the same way, so an optional step is given up at once. Any other step holds the flow.
+func (s *step) refuseResult(err error) error {
+	if !s.canBeGivenUp() {
+		return s.getStuck(err)
+	}
+	s.Attempts++
+	return s.giveUp(err)
 }
 
 // getStuck holds the flow for an operator, because another attempt can't help.

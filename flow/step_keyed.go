@@ -95,7 +95,7 @@ func (s *step) attemptStep(do stepFunc) error {
 	}
 	text, err := encodeValue(result)
 	if err != nil {
-		return s.getStuck(err)
+		return s.refuseResult(err)
 	}
 	return s.finish(flowstore.Outcome{Result: text})
 }

@@ -175,7 +175,7 @@ func (s *step) noteTx(report txReport) error {
 		s.Step = report.updated.Step
 		return nil
 	case report.unstorable != nil:
-		return s.getStuck(report.unstorable)
+		return s.refuseResult(report.unstorable)
 	case report.failure == nil && errors.Is(report.err, countersign.ErrUnknownOutcome):
 		return f.suspend(verdict{}) // the next run reads whether it has committed
 	case report.failure == nil && f.live.attempt.Host().IsStarved(report.err):

@@ -70,16 +70,28 @@ func encodeValue(value any) ([]byte, error) {
 	return jobstep.EncodeWithin(value, flowstore.MaxValueBytes)
 }
 
-// encodeAs is [encodeValue] for a signal or a status. Its errors call the value by that name.
-func encodeAs(field string, value any) ([]byte, error) {
+// encodeSignal is [encodeValue] for a signal.
+func encodeSignal(value any) ([]byte, error) {
 	text, err := encodeValue(value)
+	return text, withField("signal", err)
+}
+
+// encodeStatus is [encodeValue] for a status. A replay compares its bytes with the stored status, which another release
+// may have written. So a status keeps the escapes for HTML.
+func encodeStatus(value any) ([]byte, error) {
+	text, err := jobstep.EncodeWith(json.Marshal, value, flowstore.MaxValueBytes)
+	return text, withField("status", err)
+}
+
+// withField lets an error of encoding call the value by another name than "result". err can be nil.
+func withField(field string, err error) error {
 	if limit, isLimit := errors.AsType[*countersign.LimitError](err); isLimit {
 		limit.Field = field
 	}
 	if malformed, isMalformed := errors.AsType[*countersign.MalformedError](err); isMalformed {
 		malformed.Field = field
 	}
-	return text, err
+	return err
 }
 
 // encodeInput returns the input of a flow as JSON, if its handler will be able to read it.

@@ -17,7 +17,8 @@ import (
 // several times is there several times. The state is that after the attempt.
 //
 // A flow is in Done if it has completed, and in Postponed while it waits. It is in Failed if it has failed, was cancelled or is
-// held, or if an attempt at one of its steps has failed. It has only the receipts of its current round.
+// held, or if an attempt at one of its steps has failed. That includes a step that [Limit.Throttled] has delayed for so
+// long that it counts as failing. A flow has only the receipts of its current round.
 type Handled struct {
 	Done      []Occurrence // completed
 	Failed    []Occurrence // LastError says why; they wait for the next attempt until DueAt, are quarantined, or were cancelled, as by [Discard]

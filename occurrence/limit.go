@@ -67,15 +67,20 @@ func (l *Limit) GobDecode(data []byte) error {
 
 // Throttled returns an error with which a handler reports that the other side has asked it to slow down, as with the status 429. No job
 // of the limit begins during the delay. In a limit per key, that holds only for the key of this job. The job itself is postponed as by
-// [NotYet], and reason is only logged.
+// [NotYet]. A worker logs reason as a warning, at most once a minute for each limit.
 //
 // The delay is at least [FirstRetry] and at most [MaxThrottle]. It never shortens a pause that has begun earlier.
 //
 // You can wrap the error, and return it from a flow's step. From the function of a flow.Call, it says that the request was turned away
 // and had no effect, unless reason is a timeout. If the job's kind does not list the limit, only the job waits: the worker logs an
 // error, and stores it as the job's LastError.
+//
+// If a limit without keys still throttles a flow.Step ten minutes after the step was first sent, the flow counts as
+// failing, with reason in its LastError. The step still uses no attempt. Jobs, other kinds of steps and repeatable
+// steps never count as failing for a throttle.
 func (l *Limit) Throttled(delay time.Duration, reason error) error {
 	throttle := &jobstep.Throttle{Limit: l.Name(), Delay: min(max(delay, FirstRetry), MaxThrottle), Reason: reason}
+	throttle.IsPerKey = l != nil && l.definition.PerKey
 	return NotYet(throttle.Delay, throttle.AsRefusal())
 }
 

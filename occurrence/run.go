@@ -50,6 +50,8 @@ type run struct {
 	renames       sync.Map // the triggers whose renamed fields were logged
 	missingKeys   sync.Map // the triggers whose jobs without a limit key were logged
 
+	throttleWarnings *throttleWarnings
+
 	readsAllRounds bool // see [jobstep.Worker]
 
 	mu    sync.Mutex

@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
+	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/repeat"
 )
 
 // throttle pauses a limit, and lets the job wait. If the job can't pause that limit, it waits all the same, because the other side has
@@ -37,8 +40,32 @@ func (t *task) noteMissingLimitKey(trigger string) {
 	}
 }
 
-// checkThrottle reports whether the job pauses the limit. If a mistake prevents that, it logs and returns it.
+// throttleWarningInterval is the minimum time between two warnings about one limit.
+const throttleWarningInterval = time.Minute
+
+// throttleWarnings keeps a provider that refuses every request from flooding a worker's log.
+type throttleWarnings struct {
+	mu       sync.Mutex
+	loggedAt map[string]time.Time // by the limit's name
+}
+
+// allow reports whether a warning about the limit is due. If so, the caller must log it.
+func (w *throttleWarnings) allow(limit string) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if time.Since(w.loggedAt[limit]) < throttleWarningInterval {
+		return false
+	}
+	w.loggedAt[limit] = time.Now()
+	return true
+}
+
+// checkThrottle logs the reason of a throttle, and reports whether the job pauses the limit. If a mistake prevents
+// that, it logs and returns the mistake.
 func (t *task) checkThrottle(throttle *jobstep.Throttle) (pausesLimit bool, mistake error) {
+	if t.throttleWarnings.allow(throttle.Limit) {
+		t.log().Warn("worker: a limit is throttled", "error", repeat.WithoutURLSecrets(throttle), "delay", throttle.Delay)
+	}
 	kind := t.Trigger
 	if compensated, ok := strings.CutSuffix(kind, GiveUpTrigger("")); ok && t.claim.Definitions[compensated].GivesUp {
 		kind = compensated

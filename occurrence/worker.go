@@ -97,6 +97,8 @@ type Worker struct {
 	compensated []string              // the triggers with [Job.OnGiveUp]
 	warnedKinds *sync.Map             // the triggers that [Worker.warnOfMissingGiveUp] has logged
 
+	throttleWarnings *throttleWarnings // shared by all runs, because a program can call RunDue in a loop
+
 	flowWorker
 }
 
@@ -109,6 +111,7 @@ func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope, IsAfterRestore: o.AfterRestore})
 	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
 	w.warnedKinds = new(sync.Map)
+	w.throttleWarnings = &throttleWarnings{loggedAt: map[string]time.Time{}}
 	jobstep.WorkerOf(w).Claim = func() (any, error) { return w.claimOfKinds() }
 	return w
 }
@@ -220,6 +223,7 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 			return nil, err
 		}
 	}
+	r.throttleWarnings = w.throttleWarnings
 	r.readsAllRounds = jobstep.WorkerOf(w).ReadsAllRounds
 	r.o.Concurrency = min(cmp.Or(w.o.Concurrency, DefaultConcurrency), MaxClaims)
 	if w.o.Concurrency == 0 {

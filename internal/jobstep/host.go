@@ -28,7 +28,8 @@ type Host interface {
 	// Postponement returns the delay in an error of occurrence.NotYet.
 	Postponement(err error) (delay time.Duration, isPostponed bool)
 
-	// CheckThrottle reports whether the flow pauses the limit. If a mistake prevents that, it logs and returns it.
+	// CheckThrottle logs the reason of a throttle, and reports whether the flow pauses the limit. If a mistake prevents
+	// that, it logs and returns the mistake.
 	CheckThrottle(t *Throttle) (pausesLimit bool, mistake error)
 
 	// HasNamedRate reports whether the flow's kind lists a named limit that has a rate.

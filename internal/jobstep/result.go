@@ -1,6 +1,7 @@
 package jobstep
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,11 +19,25 @@ func Encode(result any) ([]byte, error) { return EncodeWithin(result, receipt.Ma
 
 // EncodeWithin is [Encode] with another limit.
 func EncodeWithin(result any, maxBytes int) ([]byte, error) {
+	return EncodeWith(marshalUnescaped, result, maxBytes)
+}
+
+// marshalUnescaped is [json.Marshal] without the escapes for HTML, which take six bytes for each "<", ">" and "&".
+func marshalUnescaped(value any) ([]byte, error) {
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(value)
+	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
+}
+
+// EncodeWith is [EncodeWithin] with another encoder.
+func EncodeWith(marshal func(any) ([]byte, error), result any, maxBytes int) ([]byte, error) {
 	t := untyped.TypeOf(result)
 	if err := checkExported(t); err != nil {
 		return nil, err
 	}
-	text, err := json.Marshal(result)
+	text, err := marshal(result)
 	if err == nil {
 		err = json.Unmarshal(text, untyped.New(t))
 	}

@@ -15,7 +15,12 @@ type Throttle struct {
 	Limit  string // empty if the limit was nil
 	Delay  time.Duration
 	Reason error // can be nil
+
+	IsPerKey bool // the limit counts each key separately, so the throttle concerns only one customer
 }
+
+// StillThrottled follows the step's name in the error of a flow that counts as failing only because of a long throttle.
+const StillThrottled = " is still throttled: "
 
 func (t *Throttle) Error() string {
 	if t.Reason == nil {

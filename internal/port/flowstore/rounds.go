@@ -42,7 +42,8 @@ type Round struct {
 	Closed       int `json:"closed,omitzero"`        // how many signals all earlier rounds have closed
 	ClosedBefore int `json:"closed_before,omitzero"` // the same without the previous round
 
-	Idle int `json:"idle,omitzero"` // how many rounds in a row have just ended that have neither waited nor taken a signal
+	// Idle is how many rounds in a row have just ended that have not waited, taken a signal or worked for a minute.
+	Idle int `json:"idle,omitzero"`
 
 	FiredDeadlines []time.Time `json:"fired,omitzero"` // of the previous round: see [FiredDeadlines]
 }

@@ -200,7 +200,7 @@ type Release struct {
 	Children []string      // the keys of their steps
 	IsFirst  bool          // until one of the Sources of the update's step has come, or until its Until
 
-	// Yields lets the flow go on at once, but behind the jobs that are due.
+	// Yields puts the flow behind the jobs that are due before it, also if the release has an Error or no Delay.
 	Yields bool
 
 	// NeedsRecheck says that the end of a child can decide the wait without waking the flow.

@@ -194,6 +194,23 @@ def test_throttled_pauses_only_its_key(server: Server, worker: Worker, kind: str
     assert server.job(kind, "second").epoch == 0
 
 
+def test_a_throttled_limit_is_logged_once(server: Server, kind: str, caplog: pytest.LogCaptureFixture) -> None:
+    worker = Worker(server.url, token=TOKEN)
+    endpoint = countersign.Limit(kind, concurrency=1, per_key=True)
+
+    @worker.job(kind, limits=[endpoint])
+    def handle(_: Job) -> None:
+        raise countersign.Throttled(endpoint, 3600) from OSError("no credit")
+
+    for key in "ab":
+        server.client.record(kind, 1, id=key, limit_key=key)
+    with working(worker):
+        for key in "ab":
+            server.job(kind, key, lambda job: job.epoch and job.state == "waiting")
+    assert caplog.text.count("is throttled") == 1
+    assert "OSError: no credit" in caplog.text
+
+
 def test_a_denied_throttle_postpones_its_job(server: Server, kind: str, caplog: pytest.LogCaptureFixture) -> None:
     limits = {kind: pb.LimitList(items=[pb.LimitDefinition(name=kind, concurrency=1)])}
     server.client.store.claim_occurrences(pb.ClaimOccurrencesRequest(worker=kind, triggers=[kind], limits=limits))

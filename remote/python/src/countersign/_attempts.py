@@ -27,6 +27,7 @@ _QUICK = 0.005  # for how long the handlers of a claim are awaited together
 _OVERTAKE_AFTER = 0.05  # a slow batch of completions holds up the next one only so long
 _DEFAULT_TIMEOUT = 300.0
 _OVERTIME = 10.0  # after its timeout, until a handler counts as hung
+_THROTTLE_WARNING_INTERVAL = 60.0  # the minimum time between two warnings about one limit
 
 _TIMEOUT = "its timeout has passed"
 _CANCELLED = "it was cancelled"
@@ -61,6 +62,7 @@ class Attempts:
         self._sending: asyncio.Task[None] | None = None
         self._are_gathered = asyncio.Event()
         self._given_up: set[Attempt] = set()  # whose handlers have not returned
+        self._throttle_logged_at: dict[str, float] = {}  # by the limit's name
         self.unsettled: set[Attempt] = set()
         self.running: dict[Attempt, Call] = {}
 
@@ -167,6 +169,8 @@ class Attempts:
 
     def _settle(self, attempt: Attempt, error: BaseException | None) -> None:
         self._link.changed.set()
+        if isinstance(error, Throttled):
+            self._warn_of_throttle(attempt, error)
         if error is not None:
             self._link.tasks.create_task(self._give_back(attempt, _request_after(attempt, error), error))
             return
@@ -174,6 +178,14 @@ class Attempts:
             self._batch = []
             self._sending = self._link.tasks.create_task(self._complete(self._batch, self._sending))
         self._batch.append(attempt)
+
+    def _warn_of_throttle(self, attempt: Attempt, throttle: Throttled) -> None:
+        """Logs the provider's error, which is the exception that the handler was handling, if there was one."""
+        if now() - self._throttle_logged_at.get(throttle.limit, -math.inf) < _THROTTLE_WARNING_INTERVAL:
+            return
+        self._throttle_logged_at[throttle.limit] = now()
+        reason = throttle.__cause__ or throttle.__context__
+        log.warning("the limit %r is throttled by %s", throttle.limit, attempt, exc_info=reason)
 
     async def _complete(self, batch: list[Attempt], before: asyncio.Task[None] | None) -> None:
         """Waits for the batch before it. So a lone completion is not delayed, and the batches grow with the load."""

@@ -32,8 +32,11 @@ func (b *batch) continueFlow(f *openFlow, r flowstore.Release) {
 
 	due := b.now
 	if !hasTaken && !f.head.HasWaited {
-		next.Idle = ended.Idle + 1
-		due = cmp.Or(f.job.ClaimedAt, b.now).Add(flowstore.ShortestIdleRound)
+		claimedAt := cmp.Or(f.job.ClaimedAt, b.now)
+		due = claimedAt.Add(flowstore.ShortestIdleRound)
+		if b.now.Sub(startOfWork(claimedAt, steps)) < minWorkingRound {
+			next.Idle = ended.Idle + 1
+		}
 	}
 	f.round = next
 	putReceipt(b, f, f.key(jobstep.FlowRound, flowstore.HeadName), &f.round)
@@ -53,6 +56,23 @@ func (b *batch) continueFlow(f *openFlow, r flowstore.Release) {
 
 	f.job.FailingSince = time.Time{}
 	b.wait(f, due, "its next round", r)
+}
+
+// minWorkingRound is how long a round must have worked, so that it is not idle although it has waited for nothing.
+const minWorkingRound = time.Minute
+
+// startOfWork returns the earliest known time at which a round has run. claimedAt is that of its last run.
+//
+// A round takes several runs after a retry, a deployment or under a named rate, and only its steps show the earlier
+// ones. The round's BeganAt would not do: it includes the wait for a worker, so a backlog would hide a runaway loop.
+func startOfWork(claimedAt time.Time, steps []*flowstore.Step) time.Time {
+	start := claimedAt
+	for _, step := range steps {
+		if at := cmp.Or(step.FirstSentAt(), step.At); at.Before(start) {
+			start = at
+		}
+	}
+	return start
 }
 
 // stepsOfRound returns the steps of the current round that the batch has, in the order of the history.
