@@ -38,7 +38,7 @@ var orderMachine = durable.Machine[order, add, added]{
 		}
 		return durable.Decision[added]{
 			Events:  []added{{Item: c.Item}},
-			Effects: []durable.EffectRequest{{Kind: "stock.reserve", Payload: c}},
+			Effects: []durable.EffectRequest{{Kind: "search.reindex"}}, // safe to repeat, so it needs no ID
 		}, nil
 	},
 }

@@ -99,12 +99,12 @@ type LatestState struct {
 // An EffectRequest requests an external effect. The commit puts it in the owner's
 // outbox as an [Effect], and it is published from there.
 type EffectRequest struct {
-	// ID is usually empty. The effect then gets an id that no other one of the owner has, and
-	// such effects are published in the order of the decision.
+	// ID names the effect for its receiver, and in an [EffectResult]. If the effect moves money or goods, take the id
+	// from the command, such as a payout's number. A known id with the same content adds nothing, so never reuse one
+	// within an owner. The effects of one decision are published in the order of their ids.
 	//
-	// Set it to request an effect at most once in the owner's life, or to name it in an
-	// [EffectResult]. A known id with the same content adds nothing, so never reuse it for another
-	// effect. The effects of one decision are published in the order of their ids.
+	// An empty ID is derived from the owner's position, and keeps the order of the decision. After the restore of a
+	// backup, a command can get another position, and the receiver then takes its effect for a new one.
 	ID string
 
 	// Payload is encoded with the machine's first codec. Nil becomes an empty

@@ -163,7 +163,8 @@ func (j untypedJob) checkCall(ctx context.Context, db any) error {
 type RecordOptions struct {
 	// ID makes the job unique for ever: recording it again changes nothing, even after it has ended. With
 	// another payload, that is an [*IDConflictError]. [Job.Ref] finds the job by this id.
-	// If it is empty, each call records a new job, which retention deletes completely.
+	// If it is empty, each call records a new job, which retention deletes completely. Such a job gets another
+	// idempotency key if its request is repeated after a restore, even with a UniqueKey. So set ID if it moves money.
 	ID string
 
 	// UniqueKey makes the job unique while it waits for its first attempt: recording another one with this

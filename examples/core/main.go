@@ -56,16 +56,19 @@ func open(ctx context.Context, backend, address string) (*store.Database, error)
 }
 
 type (
-	ride      struct{ minutes int } // the owner's state
-	endRide   struct{ Minutes int } // its command
-	rideEnded struct{ Minutes int } // its event
+	ride      struct{ hasEnded bool } // the owner's state
+	endRide   struct{ Minutes int }   // its command
+	rideEnded struct{ Minutes int }   // its event
 )
 
 var rideMachine = durable.Machine[ride, endRide, rideEnded]{
 	Version: 1,
-	Apply:   func(_ ride, e rideEnded) ride { return ride{e.Minutes} },
-	Decide: func(_ ride, c endRide) (durable.Decision[rideEnded], error) {
-		price := durable.EffectRequest{Kind: priceRide.Trigger(), Payload: rideEnded(c)}
+	Apply:   func(ride, rideEnded) ride { return ride{hasEnded: true} },
+	Decide: func(r ride, c endRide) (durable.Decision[rideEnded], error) {
+		if r.hasEnded {
+			return durable.Decision[rideEnded]{}, errors.New("the ride has already ended")
+		}
+		price := durable.EffectRequest{ID: "price", Kind: priceRide.Trigger(), Payload: rideEnded(c)}
 		return durable.Decision[rideEnded]{Events: []rideEnded{rideEnded(c)}, Effects: []durable.EffectRequest{price}}, nil
 	},
 }
