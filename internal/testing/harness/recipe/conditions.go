@@ -20,11 +20,16 @@ type Condition struct {
 
 var (
 	// Failures hits each commit in turn: the commit fails, its reply is lost, or the process dies before it.
-	// In make thorough, the process also dies after each commit.
+	// Only make thorough lets the process die after each commit, and lets the commits of a worker with flows fail.
 	Failures = Condition{"failures", playFailures}
 
 	// Restores takes a backup before and after the messages of each step, loses the steps of the next 24 hours, and
-	// follows "After a restore" in docs/run/databases.md. In make thorough, it also loses each shorter period.
+	// follows "After a restore" in docs/run/databases.md. The lost messages come again in their old order, with those
+	// of one step swapped, and with each one left out in turn. In make thorough, it also loses each shorter period, and
+	// combines each swap and each omission with every backup.
+	//
+	// An omission changes the story, so the only check is then that the [Books] repeat no effect. An entry may occur as
+	// often as in Want, or once if Want lacks it, like the refund of an order whose payment is lost.
 	Restores = Condition{"restores", playRestores}
 
 	// Retention deletes all finished records after each step, and then delivers all earlier messages again.
@@ -57,79 +62,13 @@ func playFault(tr *trial, kind countersigntest.Fault, nameFormat string) {
 		tr.runOnSQLite(fmt.Sprintf(nameFormat, commit), func(r *run) {
 			r.fault.kind = kind
 			r.fault.commit = commit
+			r.fault.sparesFlows = kind == countersigntest.Unavailable && !tier.IsThorough()
 			r.start(r.Deploy)
 			r.play(r.Steps...)
 			wasHit = r.fault.hasHappened()
 			require.True(r.t, wasHit || commit > 1, "the recipe commits nothing")
 		})
 	}
-}
-
-// A restore is one way to lose a database.
-type restore struct {
-	first, last int  // the indexes of the steps whose work is lost
-	hasMessages bool // the backup has the messages of the first step
-	worksFirst  bool // the workers start before the lost messages are sent again
-}
-
-func playRestores(tr *trial) {
-	for first, step := range tr.Steps {
-		isLost := func(i int) bool { return i < len(tr.Steps) && tr.Steps[i].At-step.At < Day }
-		for last := first; isLost(last); last++ {
-			if isLost(last+1) && !tier.IsThorough() {
-				continue
-			}
-			for _, hasMessages := range []bool{false, true} {
-				for _, worksFirst := range []bool{false, true} {
-					if s := (restore{first, last, hasMessages, worksFirst}); !s.isRedundant(tr.Steps) {
-						tr.runOnSQLite(fmt.Sprintf("restore %+v", s), s.play)
-					}
-				}
-			}
-		}
-	}
-}
-
-// isRedundant reports whether an option is set that changes nothing, because it concerns no message.
-func (s restore) isRedundant(steps []Step) bool {
-	hasAny := func(step Step) bool { return len(step.Messages) > 0 }
-	resent := steps[s.first : s.last+1]
-	if s.hasMessages {
-		resent = resent[1:]
-	}
-	return s.hasMessages && !hasAny(steps[s.first]) || s.worksFirst && !slices.ContainsFunc(resent, hasAny)
-}
-
-func (s restore) play(r *run) {
-	r.start(r.Deploy)
-	r.play(r.Steps[:s.first]...)
-	lost := slices.Clone(r.Steps[s.first : s.last+1])
-	if s.hasMessages {
-		r.deliver(lost[0])
-		lost[0].Messages = nil
-	}
-	backup := backUp(r.t, r.processes[0].SQL)
-	r.play(lost...)
-
-	// The runbook: stop all processes, restore, set AfterRestore, send the lost messages again, and remove the option.
-	r.stopAll()
-	now := r.database.Now()
-	r.database = newSQLite(r.t, backup, &r.fault)
-	r.database.Set(now.Add(pause))
-	r.isAfterRestore = true
-	r.start(r.Deploy)
-	for _, step := range lost {
-		if s.worksFirst {
-			r.settle()
-		}
-		r.deliver(step)
-	}
-	r.settle()
-	r.stopAll()
-	r.isAfterRestore = false
-	r.start(r.Deploy)
-
-	r.play(r.Steps[s.last+1:]...)
 }
 
 func playRetention(tr *trial) {
@@ -183,6 +122,6 @@ func playRaces(tr *trial, newDatabase func(*testing.T, Recipe) database) {
 		for _, step := range r.Steps {
 			r.race(step)
 		}
-		tr.compare(r.name, r.finish())
+		tr.check(r)
 	}
 }

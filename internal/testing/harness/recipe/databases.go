@@ -59,7 +59,7 @@ func newSQLite(t *testing.T, file []byte, f *fault) database {
 	var test *countersigntest.Database[*sqlite.Store]
 	test = countersigntest.New(t, func(ctx context.Context, o countersigntest.Options) (*sqlite.Store, error) {
 		return sqlite.Open(ctx, path, &sqlite.Options{Clock: o.Clock, Faults: func(commits bool) (refused, lost error) {
-			if commits && f.commits.Add(1) == f.commit {
+			if commits && !f.isSuspended.Load() && f.commits.Add(1) == f.commit {
 				test.FailCommits(f.kind)
 			}
 			return o.Faults(commits)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
@@ -60,8 +61,8 @@ func (r *run) repeatJobs(next occurrence.Handler) occurrence.Handler {
 }
 
 // work does all that is due. An error means that more can be due after a pause.
-func (p *Process) work(ctx context.Context) error {
-	if err := p.runJobs(ctx); err != nil {
+func (p *Process) work(ctx context.Context, f *fault) error {
+	if err := p.runJobs(ctx, f); err != nil {
 		return err
 	}
 	if p.CatchUp != nil {
@@ -76,9 +77,14 @@ func (p *Process) work(ctx context.Context) error {
 	return nil
 }
 
-func (p *Process) runJobs(ctx context.Context) error {
-	if len(jobstep.WorkerOf(p.Service.Worker).Triggers) == 0 {
+func (p *Process) runJobs(ctx context.Context, f *fault) error {
+	kinds := jobstep.WorkerOf(p.Service.Worker).Triggers
+	if len(kinds) == 0 {
 		return nil
+	}
+	if f.sparesFlows && slices.ContainsFunc(kinds, jobstep.IsFlow) {
+		f.isSuspended.Store(true)
+		defer f.isSuspended.Store(false)
 	}
 	handled, err := p.Service.Worker.RunDue(ctx)
 	if err != nil {

@@ -38,6 +38,10 @@ type Recipe struct {
 	// KeysExpire says that no sender repeats a message after the retention period, as with HTTP requests.
 	KeysExpire bool
 
+	// CancelledKinds are the kinds of jobs and flows that a message can cancel. After a restore, they are paused until
+	// the lost messages are handled.
+	CancelledKinds []string
+
 	Rows string                           // a query whose one column is added to the books at the end
 	Read func(*Process) ([]string, error) // the same for state that is in no table
 	Want []string                         // the entries of the books, in any order
@@ -93,27 +97,48 @@ type trial struct {
 	Recipe
 	t           *testing.T
 	runs        int
+	hasEffects  bool              // a run has written to the books of the other systems
 	emptyFile   []byte            // a SQLite database with all tables, so that no run has to migrate
 	differences map[string]string // each with the name of the first run that had it
 }
 
-// compare notes how the books of a run differ from Want.
-func (tr *trial) compare(runName string, books []string) {
+// check ends a run, and notes how its books differ from Want.
+func (tr *trial) check(r *run) {
 	tr.runs++
-	surplus := map[string]int{}
-	for _, entry := range books {
-		surplus[entry]++
-	}
-	for _, entry := range tr.Want {
-		surplus[entry]--
-	}
-	for entry, count := range surplus {
-		difference := "extra: " + entry
-		if count < 0 {
-			difference = "missing: " + entry
+	r.finish()
+	entries := r.books.all()
+	tr.hasEffects = tr.hasEffects || len(entries) > 0
+	wanted := countEntries(tr.Want)
+	if r.hasOmission {
+		for entry, count := range countEntries(entries) {
+			if count > max(wanted[entry], 1) {
+				tr.note("extra: "+entry, r.name)
+			}
 		}
-		if count != 0 && tr.differences[difference] == "" {
-			tr.differences[difference] = runName
+		return
+	}
+	entries = append(entries, r.readState()...)
+	found := countEntries(entries)
+	for _, entry := range slices.Concat(entries, tr.Want) {
+		switch {
+		case found[entry] > wanted[entry]:
+			tr.note("extra: "+entry, r.name)
+		case found[entry] < wanted[entry]:
+			tr.note("missing: "+entry, r.name)
 		}
 	}
+}
+
+func (tr *trial) note(difference, runName string) {
+	if tr.differences[difference] == "" {
+		tr.differences[difference] = runName
+	}
+}
+
+func countEntries(entries []string) map[string]int {
+	counts := map[string]int{}
+	for _, entry := range entries {
+		counts[entry]++
+	}
+	return counts
 }

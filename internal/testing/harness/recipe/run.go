@@ -15,6 +15,9 @@ import (
 const (
 	pause    = 11 * time.Minute // between two tries; it outlasts the default leases, timeouts and backoffs
 	maxTries = 12               // to deliver a message, or to come to rest
+
+	// triesAfterOmission is when a sender gives up, because its message may need one that is lost for good.
+	triesAfterOmission = 2
 )
 
 // A run plays the story of a recipe once.
@@ -31,6 +34,7 @@ type run struct {
 	fault          fault
 	isRace         bool
 	isAfterRestore bool
+	hasOmission    bool // a lost message never comes again
 }
 
 // A fault hits one commit of a run. The zero value hits none.
@@ -38,6 +42,9 @@ type fault struct {
 	kind    countersigntest.Fault
 	commit  int64 // counted from 1
 	commits atomic.Int64
+
+	sparesFlows bool        // the commits of a worker with flows are not counted
+	isSuspended atomic.Bool // such a worker is running
 }
 
 func (f *fault) hasHappened() bool { return f.commit > 0 && f.commits.Load() >= f.commit }
@@ -60,7 +67,7 @@ func (tr *trial) runOnSQLite(name string, play func(*run)) {
 		r.database = newSQLite(t, tr.emptyFile, &r.fault)
 		r.database.Set(Start)
 		play(r)
-		tr.compare(name, r.finish())
+		tr.check(r)
 	})
 }
 
@@ -125,7 +132,7 @@ func (r *run) send(m Message, sentAt time.Time, first int) (wasHit bool) {
 		p := r.processes[(first+try)%len(r.processes)]
 		isHit, err := r.watch(func() error { return m(r.t.Context(), p, sentAt) })
 		wasHit = wasHit || isHit
-		if err == nil {
+		if err == nil || r.hasOmission && try+1 == triesAfterOmission {
 			return wasHit
 		}
 		require.Less(r.t, try, maxTries, "%s: a message keeps failing: %v", r.name, err)
@@ -174,7 +181,7 @@ func (r *run) work() error {
 	errs := make([]error, len(r.processes))
 	var workers sync.WaitGroup
 	for i, p := range r.processes {
-		workers.Go(func() { errs[i] = p.work(r.t.Context()) })
+		workers.Go(func() { errs[i] = p.work(r.t.Context(), &r.fault) })
 		if !r.isRace {
 			workers.Wait()
 		}
@@ -183,19 +190,22 @@ func (r *run) work() error {
 	return errors.Join(errs...)
 }
 
-// finish lets the last retries run, and returns the books with the recipe's rows.
-func (r *run) finish() []string {
+// finish lets the last retries run.
+func (r *run) finish() {
 	r.database.Advance(time.Hour)
 	r.settle()
+}
+
+// readState returns the entries of the recipe's Read and Rows.
+func (r *run) readState() (entries []string) {
 	p := r.processes[0]
-	books := r.books.all()
 	if r.Read != nil {
 		state, err := r.Read(p)
 		require.NoError(r.t, err, r.name)
-		books = append(books, state...)
+		entries = append(entries, state...)
 	}
 	if r.Rows != "" {
-		books = append(books, queryColumn(r.t, p.SQL, r.Rows)...)
+		entries = append(entries, queryColumn(r.t, p.SQL, r.Rows)...)
 	}
-	return books
+	return entries
 }

@@ -66,9 +66,9 @@ func TestCorePagesWorkTogether(t *testing.T) {
 		require.NoError(t, err)
 	}
 
-	first := newCommandMessage("message-1", test.Now(), Add{Item: "book"})
+	first := newCommandMessage("message-1", test.Now(), Add{ChangeID: "a", Item: "book"})
 	assert.Equal(t, "ack", deliverCommand(ctx, orders, first))
-	require.NoError(t, changeOrderWithRows(ctx, db, newCommandMessage("message-2", test.Now(), Remove{Item: "book"}, Add{Item: "pen"})))
+	require.NoError(t, changeOrderWithRows(ctx, db, newCommandMessage("message-2", test.Now(), Remove{ChangeID: "b", Item: "book"}, Add{ChangeID: "c", Item: "pen"})))
 	enqueue("order-1")
 	runService()
 
@@ -78,7 +78,7 @@ func TestCorePagesWorkTogether(t *testing.T) {
 	assert.Equal(t, 3, pruned.Inbox)
 
 	assert.Equal(t, "reject", deliverCommand(ctx, orders, first), "nobody knows any more whether it was handled")
-	assert.Equal(t, "ack", deliverCommand(ctx, orders, newCommandMessage("message-3", test.Now(), Add{Item: "book"})))
+	assert.Equal(t, "ack", deliverCommand(ctx, orders, newCommandMessage("message-3", test.Now(), Add{ChangeID: "d", Item: "book"})))
 	require.NoError(t, changeOrderWithRows(ctx, db, newCommandMessage("message-4", test.Now(), Pay{Cents: 2249})))
 	enqueue("order-2")
 	runService()
@@ -87,7 +87,10 @@ func TestCorePagesWorkTogether(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, OrderState{Items: []string{"pen", "book"}, IsPaid: true}, order)
 	assert.EqualValues(t, 5, position)
-	assert.Equal(t, []string{`stock.reserve {"Item":"book"}`, `stock.release {"Item":"book"}`, `stock.reserve {"Item":"pen"}`, `stock.reserve {"Item":"book"}`}, published)
+	assert.Equal(t, []string{
+		`stock.reserve {"ChangeID":"a","Item":"book"}`, `stock.release {"ChangeID":"b","Item":"book"}`,
+		`stock.reserve {"ChangeID":"c","Item":"pen"}`, `stock.reserve {"ChangeID":"d","Item":"book"}`,
+	}, published)
 	assert.Equal(t, 3, queryNumber(t, db.DB(), "SELECT count(*) FROM changes"))
 	assert.Equal(t, 2249, queryNumber(t, db.DB(), "SELECT sum(cents) FROM sales"))
 	assert.Equal(t, 2, queryNumber(t, db.DB(), "SELECT sum(amount) FROM balances"))

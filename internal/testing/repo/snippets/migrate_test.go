@@ -114,6 +114,19 @@ func TestMigrateCopyOldJobs(t *testing.T) {
 	}
 }
 
+type TopUpRequest struct {
+	ID, Account string
+	Cents       int
+}
+
+var TopUp = flow.Define[int, bool]("top-up", flow.Options{Strict: true})
+
+func startTopUp(ctx context.Context, tx occurrence.Recorder, request TopUpRequest) error {
+	options := &occurrence.RecordOptions{ID: request.ID, UniqueKey: request.Account, UntilEnded: true}
+	_, err := TopUp.Start(ctx, tx, request.Cents, options)
+	return err
+}
+
 func TestMigrateRestartAFlow(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()

@@ -9,27 +9,19 @@ import (
 	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
-func TestMigrateCompleteInALateTransaction(t *testing.T) {
-	test := sqlitetest.New(t)
-	db := test.Open()
-	_, err := db.DB().ExecContext(t.Context(), "CREATE TABLE reports (id TEXT, url TEXT)")
-	require.NoError(t, err)
-	worker := newWorker(db)
-	BuildReport := occurrence.Define[string]("build-report", occurrence.JobOptions{})
-	render := func(ctx context.Context, id string) (string, error) {
-		switch id {
-		case "cancelled":
-			require.NoError(t, BuildReport.Ref(id).Cancel(context.WithoutCancel(ctx), db, ""))
-		case "lost reply":
-			test.FailCommits(countersigntest.LostReply)
-		}
-		return "/reports/" + id, nil
-	}
+const reportsTable = "CREATE TABLE reports (id TEXT, url TEXT)"
+
+var BuildReport = occurrence.Define[string]("build-report", occurrence.JobOptions{})
+
+type reportRenderer func(ctx context.Context, id string) (url string, err error)
+
+func handleReports(worker *occurrence.Worker, db once.Database[*sqlite.Tx], render reportRenderer) {
 	BuildReport.Handle(worker, func(ctx context.Context, id string, job occurrence.Claimed) error {
 		url, err := render(ctx, id) // slow, and safe to repeat
 		if err != nil {
@@ -42,6 +34,24 @@ func TestMigrateCompleteInALateTransaction(t *testing.T) {
 			return job.Complete(ctx, tx)
 		})
 	})
+}
+
+func TestMigrateCompleteInALateTransaction(t *testing.T) {
+	test := sqlitetest.New(t)
+	db := test.Open()
+	_, err := db.DB().ExecContext(t.Context(), reportsTable)
+	require.NoError(t, err)
+	worker := newWorker(db)
+	render := func(ctx context.Context, id string) (string, error) {
+		switch id {
+		case "cancelled":
+			require.NoError(t, BuildReport.Ref(id).Cancel(context.WithoutCancel(ctx), db, ""))
+		case "lost reply":
+			test.FailCommits(countersigntest.LostReply)
+		}
+		return "/reports/" + id, nil
+	}
+	handleReports(worker, db, render)
 
 	for id, wantRows := range map[string]int{"plain": 1, "lost reply": 1, "cancelled": 0} {
 		_, err := BuildReport.Record(t.Context(), db, id, &occurrence.RecordOptions{ID: id})

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
@@ -81,26 +82,27 @@ func TestJobsOwnWorker(t *testing.T) {
 	assert.Equal(t, Invoice{Order: "order-42"}, mailer.mail)
 }
 
+func enqueueReminder(ctx context.Context, tx store.Tx, order Order) error {
+	// when the order is placed
+	_, err := Remind.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID, Delay: 72 * time.Hour})
+	return err
+}
+
+func cancelReminder(ctx context.Context, tx store.Tx, order Order) error {
+	// when it is paid
+	err := Remind.Ref(order.ID).Cancel(ctx, tx, "the order was paid")
+	if _, isTooLate := errors.AsType[*occurrence.FinishedError](err); isTooLate {
+		return nil // the reminder has been sent
+	}
+	return err
+}
+
 func TestJobsReadAndCancel(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
 	order := Order{ID: "order-42"}
-	inTx := func(body func(tx *memory.Tx) error) {
-		require.NoError(t, db.InTx(ctx, func(_ context.Context, tx *memory.Tx) error { return body(tx) }))
-	}
-	inTx(func(tx *memory.Tx) error {
-		// when the order is placed
-		_, err := Remind.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID, Delay: 72 * time.Hour})
-		return err
-	})
-	inTx(func(tx *memory.Tx) error {
-		// when it is paid
-		err := Remind.Ref(order.ID).Cancel(ctx, tx, "the order was paid")
-		if _, isTooLate := errors.AsType[*occurrence.FinishedError](err); isTooLate {
-			return nil // the reminder has been sent
-		}
-		return err
-	})
+	require.NoError(t, db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return enqueueReminder(ctx, tx, order) }))
+	require.NoError(t, db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error { return cancelReminder(ctx, tx, order) }))
 	// at any time
 	job, err := Remind.Ref(order.ID).Read(ctx, db)
 	require.NoError(t, err)

@@ -52,14 +52,18 @@ func TestOwnersCopyToTheLog(t *testing.T) {
 	assert.Equal(t, []string{"order-2", "order-1"}, sources)
 }
 
+func importPaidOrder(ctx context.Context, orders *orderHost) error {
+	history := []Event{Added{Item: "book"}, Paid{Cents: 1999}} // the whole stream, read from your old store
+	err := orders.Import(ctx, "order-42", history)
+	return err
+}
+
 func TestOwnersImport(t *testing.T) {
 	ctx := t.Context()
 	db := countersigntest.Memory(t).Open()
 	orders := newOrderHost(db)
 	for range 2 {
-		history := []Event{Added{Item: "book"}, Paid{Cents: 1999}} // the whole stream, read from your old store
-		err := orders.Import(ctx, "order-42", history)
-		require.NoError(t, err)
+		require.NoError(t, importPaidOrder(ctx, orders))
 	}
 	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
 	assert.Equal(t, "reject", deliverCommand(ctx, orders, newCommandMessage("message-1", time.Now(), Pay{})))

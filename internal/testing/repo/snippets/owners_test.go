@@ -23,8 +23,8 @@ type OrderState struct {
 
 type (
 	Command any
-	Add     struct{ Item string }
-	Remove  struct{ Item string }
+	Add     struct{ ChangeID, Item string }
+	Remove  struct{ ChangeID, Item string }
 	Pay     struct{ Cents int }
 
 	Event   any
@@ -57,13 +57,13 @@ func decide(o OrderState, command Command) (d durable.Decision[Event], err error
 	switch c := command.(type) {
 	case Add:
 		if !slices.Contains(o.Items, c.Item) { // otherwise the command changes nothing
-			d.Events = []Event{Added(c)}
-			d.Effects = []durable.EffectRequest{{Kind: "stock.reserve", Payload: c}}
+			d.Events = []Event{Added{Item: c.Item}}
+			d.Effects = []durable.EffectRequest{{ID: c.ChangeID, Kind: "stock.reserve", Payload: c}}
 		}
 	case Remove:
 		if slices.Contains(o.Items, c.Item) {
-			d.Events = []Event{Removed(c)}
-			d.Effects = []durable.EffectRequest{{Kind: "stock.release", Payload: c}}
+			d.Events = []Event{Removed{Item: c.Item}}
+			d.Effects = []durable.EffectRequest{{ID: c.ChangeID, Kind: "stock.release", Payload: c}}
 		}
 	case Pay:
 		d.Events = []Event{Paid(c)}
@@ -191,18 +191,19 @@ func TestOwnersHandle(t *testing.T) {
 	deliver := func(id string, command Command) string {
 		return deliverCommand(ctx, orders, newCommandMessage(id, time.Now(), command))
 	}
-	book := Add{Item: "book"}
+	book := Add{ChangeID: "a", Item: "book"}
+	bookAgain := Add{ChangeID: "c", Item: "book"}
 	assert.Equal(t, "ack", deliver("message-1", book))
 	assert.Equal(t, "ack", deliver("message-1", book))
 	assert.Equal(t, "reject", deliver("message-2", book), "it changes nothing")
-	assert.Equal(t, "ack", deliver("message-3", Remove(book)))
-	assert.Equal(t, "ack", deliver("message-4", book))
+	assert.Equal(t, "ack", deliver("message-3", Remove{ChangeID: "b", Item: "book"}))
+	assert.Equal(t, "ack", deliver("message-4", bookAgain))
 	assert.Equal(t, "retry", deliver("message-5", "a command of the next deployment"))
 	countersigntest.Effects[Add](t, db, "order-42", "stock.reserve", 2)
 
 	page, err := showOrder(ctx, db, orders)
 	require.NoError(t, err)
-	assert.Equal(t, []any{uint64(3), OrderState{Items: []string{"book"}}, uint64(1), Added(book), uint64(2), Removed(book), uint64(3), Added(book)}, page)
+	assert.Equal(t, []any{uint64(3), OrderState{Items: []string{"book"}}, uint64(1), Added{"book"}, uint64(2), Removed{"book"}, uint64(3), Added{"book"}}, page)
 
 	_, err = orders.Acquire(ctx, "order-42")
 	require.NoError(t, err)
@@ -211,7 +212,7 @@ func TestOwnersHandle(t *testing.T) {
 	_, err = db.CloseOwner(ctx, durable.EndOwner{Owner: "order-42", Operator: "ann", Reason: "duplicate order"})
 	require.NoError(t, err)
 	assert.Equal(t, "reject", deliver("message-6", Pay{}))
-	assert.Equal(t, "ack", deliver("message-4", book))
+	assert.Equal(t, "ack", deliver("message-4", bookAgain))
 }
 
 func TestOwnersAcquire(t *testing.T) {

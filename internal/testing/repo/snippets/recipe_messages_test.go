@@ -32,6 +32,17 @@ func retryUnlessSettled(err error) error {
 	return err
 }
 
+// handledOnce returns a message whose handler runs in once.Do.
+func handledOnce(id string, handle func(context.Context, *sqlite.Tx) error) recipe.Message {
+	return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+		message := once.Message{Handler: "handler", ID: id, PublishedAt: sentAt}
+		_, err := once.Do(ctx, p.DB, message, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+			return true, handle(ctx, tx)
+		})
+		return retryUnlessSettled(err)
+	}
+}
+
 // reserveBook calls the snippet of messages.md for the database of the process.
 func reserveBook(id string) recipe.Message {
 	return func(ctx context.Context, p *recipe.Process, sentAt time.Time) (err error) {

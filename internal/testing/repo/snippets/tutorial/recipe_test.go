@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/internal/testing/harness/recipe"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 )
@@ -68,7 +69,7 @@ func newShop(t *testing.T) recipe.Recipe {
 	}
 	return recipe.Recipe{
 		Tables:         schema,
-		PostgresTables: strings.NewReplacer("id INTEGER", "id SERIAL", " AUTOINCREMENT", "", "OR IGNORE ", "").Replace(schema),
+		PostgresTables: strings.ReplaceAll(schema, "OR IGNORE ", ""),
 		Old:            deployMail,
 		Deploy: func(p *recipe.Process) error {
 			Checkout.Handle(p.Service.Worker, checkout(p.DB))
@@ -100,12 +101,43 @@ func TestRecipeTutorial(t *testing.T) {
 	r.Check(t)
 }
 
-// docs/guides/http.md says so.
+// docs/guides/http.md says so. The shop refuses the request, because the jobs of its order have already run.
 func TestRecipeLimitRequestAfterRetentionIsNew(t *testing.T) {
 	r := newShop(t)
 	r.Steps = []recipe.Step{recipe.At(0, orders("ann"))}
 	r.Want = []string{"mail to ann"}
-	r.Expect(t, recipe.Retention, "extra: mail to ann")
+	r.Expect(t, recipe.Retention, "extra: refused ann")
+}
+
+// ordersByNumber is a wrong placeOrder, which counts its ids up.
+func ordersByNumber(name string) recipe.Message {
+	const insert = "INSERT INTO orders SELECT coalesce(max(id + 1), 1), ? FROM orders RETURNING id"
+	return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+		message := once.Message{Handler: "order", ID: name, PublishedAt: sentAt}
+		_, err := once.Do(ctx, p.DB, message, func(ctx context.Context, tx *recipe.Tx) (bool, error) {
+			order := Order{Customer: name}
+			if err := tx.SQL.QueryRowContext(ctx, insert, name).Scan(&order.ID); err != nil {
+				return false, err
+			}
+			if _, err := Confirm.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}); err != nil {
+				return false, err
+			}
+			_, err := Checkout.Start(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID})
+			return true, err
+		})
+		return err
+	}
+}
+
+// Bob's lost request overtakes Ann's, so her order gets another number, and its shipment another idempotency key.
+func TestRecipeMistakeOrdersAreNumbered(t *testing.T) {
+	r := newShop(t)
+	r.Steps = []recipe.Step{
+		recipe.At(0, ordersByNumber("ann"), ordersByNumber("bob")),
+		recipe.At(3*time.Hour, pays("ann")),
+	}
+	r.Want = []string{"mail to ann", "mail to bob", "shipped to ann"}
+	r.Expect(t, recipe.Restores, "extra: shipped to ann")
 }
 
 // Ann's order is lost for good, so Bob's gets its number and its keys, unless the runbook's step about ids is followed.
@@ -114,10 +146,10 @@ func TestRecipeLimitRestoreReusesOrderNumbers(t *testing.T) {
 		if p.Now().After(sentAt) {
 			return nil
 		}
-		return orders("ann")(ctx, p, sentAt)
+		return ordersByNumber("ann")(ctx, p, sentAt)
 	}
 	r := newShop(t)
-	r.Steps = []recipe.Step{recipe.At(0, neverAgain), recipe.At(2*recipe.Day, orders("bob"))}
+	r.Steps = []recipe.Step{recipe.At(0, neverAgain), recipe.At(2*recipe.Day, ordersByNumber("bob"))}
 	r.Want = []string{"mail to ann", "mail to bob"}
 	r.Expect(t, recipe.Restores, "missing: mail to bob")
 

@@ -2,6 +2,8 @@ package tutorial
 
 import (
 	"context"
+	"crypto/sha256"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,7 +20,7 @@ import (
 )
 
 const schema = `
-CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY AUTOINCREMENT, customer TEXT);
+CREATE TABLE IF NOT EXISTS orders (id TEXT PRIMARY KEY, customer TEXT);
 CREATE TABLE IF NOT EXISTS points (customer TEXT PRIMARY KEY, points INTEGER);
 CREATE TABLE IF NOT EXISTS stock (item TEXT PRIMARY KEY, quantity INTEGER);
 INSERT OR IGNORE INTO stock VALUES ('book', 100);`
@@ -31,10 +33,20 @@ func customer(r *http.Request) string {
 	return name
 }
 
+// orderID is the same for each repetition of a request, even after you have restored a backup.
+func orderID(r *http.Request) string {
+	request := fmt.Appendf(nil, "%q %s", customer(r), r.Header.Get("Idempotency-Key"))
+	return fmt.Sprintf("%.8x", sha256.Sum256(request))
+}
+
 func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 	ctx := r.Context()
-	order := Order{Customer: customer(r)}
-	err := tx.SQL.QueryRowContext(ctx, "INSERT INTO orders (customer) VALUES (?) RETURNING id", order.Customer).Scan(&order.ID)
+	order := Order{ID: orderID(r), Customer: customer(r)}
+	const insert = "INSERT INTO orders VALUES (?, ?) ON CONFLICT DO NOTHING RETURNING id"
+	err := tx.SQL.QueryRowContext(ctx, insert, order.ID, order.Customer).Scan(&order.ID)
+	if errors.Is(err, sql.ErrNoRows) {
+		return once.Refuse(errors.New("an old order has this key"))
+	}
 	if err != nil {
 		return err // everything is rolled back, and the client gets 503
 	}

@@ -1,0 +1,45 @@
+package snippets_test
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/internal/testing/harness/recipe"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/sqlite"
+)
+
+// newReminderRecipe has two orders, and one of them is paid shortly before the reminders are due.
+func newReminderRecipe() recipe.Recipe {
+	placeBoth := handledOnce("orders", func(ctx context.Context, tx *sqlite.Tx) error {
+		if err := enqueueReminder(ctx, tx, Order{ID: "paid"}); err != nil {
+			return err
+		}
+		return enqueueReminder(ctx, tx, Order{ID: "unpaid"})
+	})
+	payOne := handledOnce("payment", func(ctx context.Context, tx *sqlite.Tx) error {
+		return cancelReminder(ctx, tx, Order{ID: "paid"})
+	})
+	return recipe.Recipe{
+		Deploy: func(p *recipe.Process) error {
+			Remind.Handle(p.Service.Worker, func(_ context.Context, order Order, job occurrence.Claimed) error {
+				p.Books.AddOnce("reminder of "+order.ID, job.GlobalID)
+				return nil
+			})
+			return nil
+		},
+		CancelledKinds: []string{Remind.Trigger()},
+		Steps:          []recipe.Step{recipe.At(0, placeBoth), recipe.At(66*time.Hour, payOne), recipe.At(75 * time.Hour)},
+		Want:           []string{"reminder of unpaid"},
+	}
+}
+
+func TestRecipeCancelledJob(t *testing.T) { newReminderRecipe().Check(t) }
+
+// Without the runbook's pause, the workers are faster than the lost payment.
+func TestRecipeMistakeRestoreWithoutAPause(t *testing.T) {
+	r := newReminderRecipe()
+	r.CancelledKinds = nil
+	r.Expect(t, recipe.Restores, "extra: reminder of paid")
+}
