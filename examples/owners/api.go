@@ -1,10 +1,12 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
-	"crypto/rand"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"log"
 	"net/http"
@@ -42,13 +44,18 @@ func newAPI(db *sqlite.Store) http.Handler {
 func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State, Request, Event]) http.Handler {
 	return idempotency.Handler(db, func(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 		owner := machine.IDPrefix + r.PathValue("id")
+		body, err := io.ReadAll(r.Body)
+		if err != nil {
+			return err
+		}
 		var command C
-		if err := json.NewDecoder(r.Body).Decode(&command); err != nil && !errors.Is(err, io.EOF) || durable.CheckOwner(owner) != nil {
+		err = json.NewDecoder(bytes.NewReader(body)).Decode(&command)
+		if err != nil && !errors.Is(err, io.EOF) || durable.CheckOwner(owner) != nil {
 			http.Error(w, "send a valid id, and the command as JSON", http.StatusBadRequest)
 			return nil
 		}
 		host := durable.NewHost(tx, machine, &durable.HostOptions{Create: true})
-		inbox := durable.Inbox{ID: rand.Text(), PublishedNow: true} // package idempotency has recognised the retries
+		inbox := durable.Inbox{ID: inboxID(r, body), PublishedNow: true}
 		meta := Meta{At: time.Now().UTC(), By: cmp.Or(r.Header.Get("X-User"), "guest")}
 		_, events, err := host.HandleEvents(r.Context(), durable.Grant{Owner: owner}, inbox, Request{meta, command})
 		switch {
@@ -64,6 +71,13 @@ func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State
 		w.WriteHeader(http.StatusNoContent)
 		return nil
 	}, idempotency.Options{})
+}
+
+// inboxID derives an id from a request. The default ids of effects depend on it, so it must be the same if the request
+// comes again after the restore of a backup. The body is included because an expired key can come with another command.
+func inboxID(r *http.Request, body []byte) string {
+	request := fmt.Appendf(nil, "%q %q %q %s", r.URL.Path, r.Header.Get("X-User"), r.Header.Get("Idempotency-Key"), body)
+	return fmt.Sprintf("%.16x", sha256.Sum256(request))
 }
 
 // reasonForClient returns the error of Decide. The library's own texts have internal ids, and the notes of operators.

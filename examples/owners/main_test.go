@@ -9,8 +9,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -61,11 +63,15 @@ func startShop(t *testing.T) shop {
 }
 
 func (s shop) send(method, path, key, body string) *httptest.ResponseRecorder {
-	r := httptest.NewRequestWithContext(s.t.Context(), method, path, strings.NewReader(body))
+	return serve(s.t.Context(), s.api, method, path, key, body)
+}
+
+func serve(ctx context.Context, api http.Handler, method, path, key, body string) *httptest.ResponseRecorder {
+	r := httptest.NewRequestWithContext(ctx, method, path, strings.NewReader(body))
 	r.Header.Set("Idempotency-Key", key)
 	r.Header.Set("X-User", "ann")
 	w := httptest.NewRecorder()
-	s.api.ServeHTTP(w, r)
+	api.ServeHTTP(w, r)
 	return w
 }
 
@@ -163,4 +169,40 @@ func TestClientsGetNoInternalTexts(t *testing.T) {
 	_, err := s.db.CloseOwner(t.Context(), durable.EndOwner{Owner: "order-42", Operator: "bob", Reason: "fraud"})
 	require.NoError(t, err)
 	assert.Contains(t, s.send(http.MethodPost, "/orders/42/pay", "3", "").Body.String(), `"detail":"no more changes are possible"`)
+}
+
+// Two databases stand for one before and after a restore.
+func TestRepeatedRequestGivesItsEffectsTheSameIDs(t *testing.T) {
+	machine := orderMachine
+	machine.Decide = func(o Order, r Request) (durable.Decision[Event], error) {
+		d, err := decideOnOrder(o, r)
+		d.Effects = []durable.EffectRequest{{Kind: "reserve", Payload: r.Command}}
+		return d, err
+	}
+	effectID := func(key string) string {
+		s := shop{t: t, db: sqlitetest.New(t).Open()}
+		routes := http.NewServeMux()
+		routes.Handle("POST /{id}", handleCommand[AddItem](s.db, machine))
+		s.api = routes
+		s.post(http.StatusNoContent, "/42", key, `{"Item":"book","Cents":1999}`)
+		return countersigntest.Effects[AddItem](t, s.db, "order-42", "reserve", 1)[0].ID
+	}
+	first := effectID("1")
+	assert.Equal(t, first, effectID("1"))
+	assert.NotEqual(t, first, effectID("2"))
+}
+
+// Each route has its own keys, and retention can delete a response before the owner's inbox record.
+func TestKeyCanBeUsedAgainForAnotherCommand(t *testing.T) {
+	test := sqlitetest.New(t)
+	db := test.Open()
+	s := shop{t, db, newAPI(db)}
+	const book = `{"Item":"book","Cents":1999}`
+	s.post(http.StatusNoContent, "/orders/42/add", "1", book)
+	s.post(http.StatusNoContent, "/orders/42/remove", "1", book)
+	test.Advance(2 * time.Hour)
+	_, err := retention.PruneAll(t.Context(), db, retention.Policy{Answers: time.Hour}, nil)
+	require.NoError(t, err)
+	s.post(http.StatusNoContent, "/orders/42/add", "1", `{"Item":"pen","Cents":250}`)
+	assert.Contains(t, s.send(http.MethodGet, "/orders/42", "", "").Body.String(), `"Items":{"pen":250}`)
 }

@@ -147,7 +147,10 @@ func decideOnOrder(o Order, r Request) (d durable.Decision[Event], err error) {
 			return d, wrongStatus
 		}
 		d.Events = []Event{Paid{r.Meta, maps.Clone(o.Items)}}
-		d.Effects = []durable.EffectRequest{{Kind: orderPaid, Payload: OrderPaid{Customer: o.Customer, Cents: o.total()}}}
+		// An effect that moves money needs an ID, because its default id can change after a restore. An order is paid
+		// once, so the command's name is enough. If a command can recur, put a number into it, such as a refund's.
+		payment := OrderPaid{Customer: o.Customer, Cents: o.total()}
+		d.Effects = []durable.EffectRequest{{ID: "pay", Kind: orderPaid, Payload: payment}}
 	case Cancel:
 		switch {
 		case o.Status == "paid":

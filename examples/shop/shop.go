@@ -2,10 +2,11 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
+	"crypto/sha256"
 	"database/sql"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 
@@ -71,6 +72,13 @@ func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, unsubscri
 // Return a customer number and no email address, because the ids of requests keep it after an erasure.
 func customer(r *http.Request) string { return r.Header.Get("X-Forwarded-User") }
 
+// orderID derives the id of an order from its request. If the request comes again after the restore of a backup, the
+// payment provider then gets the same key. With a random id, the customer would pay twice.
+func orderID(r *http.Request) string {
+	request := fmt.Appendf(nil, "%q %q", customer(r), r.Header.Get("Idempotency-Key"))
+	return fmt.Sprintf("%.16x", sha256.Sum256(request))
+}
+
 // placeOrder serves POST /orders. What it writes with tx and its response are committed together, once for each Idempotency-Key.
 func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 	var wanted struct {
@@ -81,7 +89,7 @@ func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 		http.Error(w, "send JSON with an item and a positive quantity", http.StatusBadRequest)
 		return nil
 	}
-	o := Order{ID: rand.Text(), Customer: customer(r), Item: wanted.Item, Quantity: wanted.Quantity, Status: "placed"}
+	o := Order{ID: orderID(r), Customer: customer(r), Item: wanted.Item, Quantity: wanted.Quantity, Status: "placed"}
 	var isClosing bool
 	if err := tx.SQL.QueryRowContext(r.Context(), "SELECT count(*) > 0 FROM closing WHERE customer = ?", o.Customer).Scan(&isClosing); err != nil {
 		return err
@@ -97,15 +105,26 @@ func placeOrder(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 	if err != nil {
 		return err // rolls back; the client gets status 503 and tries again
 	}
-	if err := saveOrder(r.Context(), tx, o); err != nil {
+	if err := enqueueCharge(r.Context(), tx, o); err != nil {
 		return err
 	}
-	if _, err := chargeJob.Record(r.Context(), tx, o, &occurrence.RecordOptions{ID: o.ID}); err != nil {
+	if err := saveOrder(r.Context(), tx, o); err != nil {
 		return err
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(http.StatusCreated)
 	return json.NewEncoder(w).Encode(o)
+}
+
+// enqueueCharge refuses an order whose id is taken, because that order would never be charged. A client causes this by
+// using a key again after retention has deleted its response. The job's id outlasts both retention and an erasure.
+func enqueueCharge(ctx context.Context, tx *sqlite.Tx, o Order) error {
+	charge, err := chargeJob.Record(ctx, tx, o, &occurrence.RecordOptions{ID: o.ID})
+	_, hasOtherPayload := errors.AsType[*occurrence.IDConflictError](err)
+	if charge.AlreadyRecorded || hasOtherPayload {
+		return once.Refuse(errors.New("this Idempotency-Key belongs to an earlier order"))
+	}
+	return err
 }
 
 // saveOrder stores an order and announces its status, in the caller's transaction. The messages of one order are published in order.

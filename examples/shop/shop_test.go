@@ -18,6 +18,8 @@ import (
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -157,4 +159,46 @@ func TestRetryAnHourLater(t *testing.T) {
 	assert.Len(t, countersigntest.Work(t, s.service.Worker).Done, 1)
 	assert.Equal(t, keys[0], keys[1], "the bank recognises the second attempt")
 	s.checkSold(t, 2)
+}
+
+// A second order with the key would get the id of the first one, and would never be charged.
+func TestKeyOfAnOldOrderIsRefused(t *testing.T) {
+	test := sqlitetest.New(t)
+	s := open(t, test.Open(), bank(t.TempDir()))
+	s.mustAnswer(t, http.StatusCreated, orderBooks(t.Context(), "", "key", 2))
+	countersigntest.Work(t, s.service.Worker)
+	orderAfterRetention := func(quantity int) {
+		test.Advance(2 * time.Hour)
+		_, err := retention.PruneAll(t.Context(), s.db, retention.Policy{Answers: time.Hour, Jobs: time.Hour}, nil)
+		require.NoError(t, err)
+		refusal := s.mustAnswer(t, http.StatusConflict, orderBooks(t.Context(), "", "key", quantity))
+		assert.Contains(t, refusal, "an earlier order")
+		s.checkSold(t, 2)
+	}
+	orderAfterRetention(2)
+	orderAfterRetention(1)
+
+	_, err := ops.EraseDataSubject(t.Context(), s.db, ops.Decision{Operator: "bob", Reason: "asked"}, "ann", nil)
+	require.NoError(t, err)
+	orderAfterRetention(1)
+}
+
+func TestRequestAfterARestoreIsChargedOnce(t *testing.T) {
+	folder := t.TempDir()
+	original := sqlitetest.New(t).Open()
+	backup := filepath.Join(t.TempDir(), "backup.db")
+	_, err := original.DB().ExecContext(t.Context(), "VACUUM INTO ?", backup)
+	require.NoError(t, err)
+	restored, err := sqlite.Open(t.Context(), backup, nil)
+	require.NoError(t, err)
+	defer restored.Close()
+
+	for _, db := range []*sqlite.Store{original, restored} {
+		s := open(t, db, bank(folder))
+		s.mustAnswer(t, http.StatusCreated, orderBooks(t.Context(), "", "key", 2))
+		require.Len(t, countersigntest.Work(t, s.service.Worker).Done, 1)
+	}
+	charges, err := os.ReadDir(folder)
+	require.NoError(t, err)
+	assert.Len(t, charges, 1)
 }
