@@ -146,6 +146,7 @@ func (m model) count(ctx context.Context, tx *sqlite.Tx, page []eventlog.Deliver
 
 // replay empties the table and rewinds the observer in one transaction. With two transactions, an event that is handled
 // between them would count twice. On Postgres, use TRUNCATE instead of DELETE, and keep it before the replay.
+// On MongoDB, request the replay first.
 func (m model) replay(ctx context.Context, db *sqlite.Store) error {
 	return db.InTx(ctx, func(ctx context.Context, tx *sqlite.Tx) error {
 		if _, err := tx.SQL.ExecContext(ctx, "DELETE FROM "+string(m)); err != nil {

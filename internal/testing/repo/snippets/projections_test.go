@@ -116,25 +116,27 @@ func TestProjectionsOwnTables(t *testing.T) {
 	assert.Zero(t, queryNumber(t, db.DB(), "SELECT count(*) FROM sales"))
 }
 
-func addSalesPages(service *app.Service, db *postgres.Store) *projection.Projection {
-	sales := projection.NewTxPages(db, "sales-2", func(ctx context.Context, tx *postgres.Tx, page []projection.News) error {
-		var batch pgx.Batch
-		for _, news := range page {
-			if len(news.Records) == 0 { // the owner was erased
-				batch.Queue("DELETE FROM sales_2 WHERE owner = $1", news.Owner)
+func addSales(ctx context.Context, tx *postgres.Tx, page []projection.News) error {
+	var batch pgx.Batch
+	for _, news := range page {
+		if len(news.Records) == 0 { // the owner was erased
+			batch.Queue("DELETE FROM sales_2 WHERE owner = $1", news.Owner)
+		}
+		for _, r := range news.Records {
+			event, err := orderMachine.Decode(news.Owner, r)
+			if err != nil {
+				return err
 			}
-			for _, r := range news.Records {
-				event, err := orderMachine.Decode(news.Owner, r)
-				if err != nil {
-					return err
-				}
-				if paid, ok := event.(Paid); ok {
-					batch.Queue("INSERT INTO sales_2 (owner, cents) VALUES ($1, $2)", news.Owner, paid.Cents)
-				}
+			if paid, ok := event.(Paid); ok {
+				batch.Queue("INSERT INTO sales_2 (owner, cents) VALUES ($1, $2)", news.Owner, paid.Cents)
 			}
 		}
-		return tx.PGX.SendBatch(ctx, &batch).Close() // one round trip for the whole page
-	}, projection.Options{IDPrefix: orderMachine.IDPrefix})
+	}
+	return tx.PGX.SendBatch(ctx, &batch).Close() // one round trip for the whole page
+}
+
+func addSalesPages(service *app.Service, db *postgres.Store) *projection.Projection {
+	sales := projection.NewTxPages(db, "sales-2", addSales, projection.Options{IDPrefix: orderMachine.IDPrefix})
 	service.Add(sales.Run)
 	return sales
 }
