@@ -64,7 +64,8 @@ type FlowStep struct {
 	MoreAttempts bool `json:"more_attempts,omitzero"` // as in [Item]
 
 	// From and To are the time that a step of the current round has taken so far, counted from the end of the previous
-	// step. So they include retries and the wait for a worker. They are not in the JSON.
+	// step. So they include retries and the wait for a worker. A child's time counts from its own start. They are not
+	// in the JSON.
 	From time.Time `json:"-"`
 	To   time.Time `json:"-"`
 }

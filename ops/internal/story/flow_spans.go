@@ -12,7 +12,7 @@ type span struct{ from, to time.Time }
 
 // spans returns a span for each step of the current round. The store has only the time of a step's last change, so a
 // step begins where the previous one has ended. A sleep and a step without an outcome have no stored end: they last
-// until the flow has gone on, or until now. A child runs alongside the steps that follow its start.
+// until the flow has gone on, or until now. A child begins at its own start, and runs alongside the later steps.
 func (h *history) spans() []span {
 	flowEnd := cmp.Or(h.job.EndedAt, h.now)
 	from := cmp.Or(h.Round.BeganAt, h.job.RecordedAt)
@@ -34,6 +34,9 @@ func (h *history) spans() []span {
 		}
 		if to.Before(from) {
 			to = from
+		}
+		if started := h.children[s.Key()].RecordedAt; started.After(from) && !started.After(to) {
+			from = started
 		}
 		spans[n] = span{from, to}
 		if s.Child == nil || flowstore.IsUndo(s.Name) { // a flow waits for a child that undoes a step
