@@ -220,6 +220,7 @@ func TestTimelineHasEachFactOnceAndAfterItsCause(t *testing.T) {
 }
 
 // checkTimelines generates a history for each seed, and checks the search for its order and the story of each record.
+// It then generates a cancelled flow with children, and checks their rows and bars.
 func checkTimelines[T anyTx, S storeWithTx[T]](t *testing.T, seeds int, create func(testing.TB) *countersigntest.Database[S]) {
 	for seed := range seeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -249,6 +250,7 @@ func checkTimelines[T anyTx, S storeWithTx[T]](t *testing.T, seeds int, create f
 			for _, e := range stories[0].Entries {
 				assert.False(t, e.What == "requested" && e.Payload == nil, "the copy with the payload is kept")
 			}
+			o.checkChildren(t, o.cancelFamily(t))
 		})
 	}
 }

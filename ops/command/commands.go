@@ -67,7 +67,7 @@ var commands = []command{
 		own: (*call).isRecord, min: 1, most: 1, run: printStory, flags: func(o *options, f *flag.FlagSet) {
 			printing(o, f)
 			f.BoolVar(&o.payload, "payload", false, "print payloads, answers and an owner's events, which can have personal data")
-			f.IntVar(&o.limit, "limit", 200, "of what has happened, print the last so many")
+			f.IntVar(&o.limit, "limit", 200, "of what has happened, print the last so many; -1 is all, with each step of a long flow")
 		},
 	},
 	{

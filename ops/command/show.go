@@ -29,7 +29,8 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 	}
 	numbers := map[countersign.Subject]string{}
 	problems := digest.NewProblems(s)
-	for n, i := range s.Items {
+	page := digest.NewPage(s, c.limit)
+	for n, i := range page.Items {
 		numbers[i.Subject] = fmt.Sprint(n + 1)
 		fmt.Fprintf(c.out, "%d  %s\n", n+1, clean(strings.TrimSpace(string(i.Subject)+"  "+titleWithOrigin(i))))
 		shown := i
@@ -44,19 +45,19 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 			c.printCommands(i, nil)
 		}
 	}
-	flows := s.Flows
+	flows := page.Flows
 	if len(flows) > 0 && flows[0].Subject == s.Items[0].Subject && flows[0].Round > 1 { // the story of a long flow opens on its round
-		if err := c.printFlow(numbers[flows[0].Subject], flows[0]); err != nil {
+		if err := c.printFlow(numbers[flows[0].Subject], flows[0], problems); err != nil {
 			return false, err
 		}
 		flows = flows[1:]
 	}
 	fmt.Fprintln(c.out)
-	if s.Earlier > 0 {
-		fmt.Fprintf(c.out, "%d earlier entries are left out: see -limit\n", s.Earlier)
+	if page.Earlier > 0 {
+		fmt.Fprintf(c.out, "%d earlier entries are left out: see -limit\n", page.Earlier)
 	}
 	t := c.table("TIME (UTC)", "OF", "WHAT", "BY", "DETAIL")
-	for _, e := range digest.Rows(s.Entries) {
+	for _, e := range page.Rows {
 		e.Error = problems.RowError(e.Entry)
 		t.row(e.At.UTC().Format("2006-01-02 15:04:05.000"), cmp.Or(numbers[e.Subject], string(e.Subject)), e.What, e.By, detailOfRow(e))
 	}
@@ -64,16 +65,13 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 		return false, err
 	}
 	for _, f := range flows {
-		if err := c.printFlow(numbers[f.Subject], f); err != nil {
+		if err := c.printFlow(numbers[f.Subject], f, problems); err != nil {
 			return false, err
 		}
 	}
-	for _, u := range s.Unknown {
-		fmt.Fprintf(c.out, "\n%s\n", clean(u))
-	}
 	headline, footnote := digest.Headline(s.Verdict)
-	if footnote != "" {
-		fmt.Fprintf(c.out, "\n%s\n", footnote)
+	if notes := strings.TrimSpace(footnote + " " + strings.Join(s.Unknown, " ")); notes != "" {
+		fmt.Fprintf(c.out, "\n%s\n", clean(notes))
 	}
 	if headline != "" { // it comes last, so that no line moves that a script reads
 		fmt.Fprintf(c.out, "\n%s\n", clean(headline))
@@ -83,6 +81,12 @@ func printStory(ctx context.Context, c *call) (bool, error) {
 
 // detailOfRow returns the last column of the timeline.
 func detailOfRow(row digest.Row) string {
+	if row.HasOnlyChildren {
+		return fmt.Sprintf("children started: %d (see -limit -1)", row.Folded)
+	}
+	if row.Folded > 0 {
+		return fmt.Sprintf("entries left out: %d (see -limit -1)", row.Folded)
+	}
 	if len(row.Events) > 0 {
 		var events []string
 		for _, e := range row.Events {
@@ -90,12 +94,16 @@ func detailOfRow(row digest.Row) string {
 		}
 		return strings.TrimPrefix(row.EventNames()+": "+strings.Join(events, "; "), ": ")
 	}
-	detail := row.Detail
-	if row.Error != "" {
-		detail = strings.TrimPrefix(detail+": "+firstLine(row.Error), ": ")
+	return withOutcome(row.Detail, row.Payload, row.Error)
+}
+
+// withOutcome appends an error and a payload to the last column of a table.
+func withOutcome(detail string, payload []byte, errorText string) string {
+	if errorText != "" {
+		detail = strings.TrimPrefix(detail+": "+firstLine(errorText), ": ")
 	}
-	if len(row.Payload) > 0 {
-		detail = strings.TrimSpace(detail + " " + string(row.Payload))
+	if len(payload) > 0 {
+		detail = strings.TrimSpace(detail + " " + string(payload))
 	}
 	return detail
 }
@@ -104,10 +112,15 @@ func detailOfRow(row digest.Row) string {
 // and its verdict are those of find.
 func (c *call) storyToShow(ctx context.Context, arg string) (ops.Story, error) {
 	o := ops.ShowOptions{Payloads: c.payload, Limit: c.limit}
+	if !c.json {
+		o = digest.Options(o)
+	}
 	subject, err := c.subject(ctx, arg)
 	if !isSubject(arg) {
 		// The result of a call counts as its evidence only with payloads.
-		found, locateErr := ops.Locate(ctx, c.db, arg, ops.LocateOptions{ShowOptions: ops.ShowOptions{Payloads: true, Limit: c.limit}})
+		withPayloads := o
+		withPayloads.Payloads = true
+		found, locateErr := ops.Locate(ctx, c.db, arg, ops.LocateOptions{ShowOptions: withPayloads})
 		if locateErr == nil && len(found.Stories) == 1 && (err != nil || found.Stories[0].Items[0].Subject == subject) {
 			story := found.Stories[0]
 			if c.payload {

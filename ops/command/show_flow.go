@@ -9,10 +9,11 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/digest"
 )
 
 // printFlow prints the steps, children, undos and signals of a flow. number is that of its record in the story.
-func (c *call) printFlow(number string, f ops.FlowProgress) error {
+func (c *call) printFlow(number string, f digest.Flow, problems *digest.Problems) error {
 	heading := "The flow (record " + number + ")"
 	if f.Round > 1 {
 		heading += fmt.Sprintf(", in round %d since %s,", f.Round, f.BeganAt.UTC().Format(time.RFC3339))
@@ -27,13 +28,12 @@ func (c *call) printFlow(number string, f ops.FlowProgress) error {
 	if !f.StatusAt.IsZero() {
 		c.printValue("status, set at "+f.StatusAt.UTC().Format(time.RFC3339), f.Status)
 	}
-	if f.Earlier > 0 {
-		fmt.Fprintf(c.out, "%d earlier steps and signals are left out: see -limit\n", f.Earlier)
-	}
+	c.printFlowCounts(f)
 	t := c.table("PART", "NAME", "KIND", "STATE", "DETAIL")
 	printSteps := func(part string, steps []ops.FlowStep) {
 		for _, s := range steps {
-			t.row(part, s.Name, s.Kind, s.State, detailOf(s))
+			result, errorText := f.OutcomeOf(s, problems)
+			t.row(part, s.Name, s.Kind, s.State, withOutcome(detailOf(s), result, errorText))
 		}
 	}
 	printSteps("step", f.Steps)
@@ -46,7 +46,21 @@ func (c *call) printFlow(number string, f ops.FlowProgress) error {
 	if err := t.Flush(); err != nil {
 		return err
 	}
-	return c.printEndedRounds(f)
+	return c.printEndedRounds(f, problems)
+}
+
+// printFlowCounts prints how many children of a fan-out have each state, and how many rows the flow's table lacks.
+func (c *call) printFlowCounts(f digest.Flow) {
+	var counts []string
+	for _, count := range f.ChildCounts {
+		counts = append(counts, fmt.Sprint(count.Count, " ", count.State))
+	}
+	if len(counts) > 0 {
+		fmt.Fprintf(c.out, "children: %s\n", strings.Join(counts, ", "))
+	}
+	if hidden := f.Hidden.Steps + f.Hidden.Children + f.Hidden.Undos + f.Hidden.Signals; hidden > 0 {
+		fmt.Fprintf(c.out, "rows left out: %d (see -limit -1)\n", hidden)
+	}
 }
 
 // printValue prints a line for a value, which is empty without -payload.
@@ -54,7 +68,7 @@ func (c *call) printValue(label string, value []byte) {
 	fmt.Fprintf(c.out, "%s: %s\n", label, clean(cmp.Or(string(value), "see -payload")))
 }
 
-func (c *call) printEndedRounds(f ops.FlowProgress) error {
+func (c *call) printEndedRounds(f digest.Flow, problems *digest.Problems) error {
 	if len(f.Previous)+len(f.OlderChildren) == 0 {
 		return nil
 	}
@@ -68,7 +82,8 @@ func (c *call) printEndedRounds(f ops.FlowProgress) error {
 		if s.Kind == "child" { // it need not be among the records above
 			child = fmt.Sprintf("%.16s", s.Link)
 		}
-		t.row(strconv.Itoa(s.Round), s.Name, s.Kind, s.State, child, detailOf(s))
+		result, errorText := f.OutcomeOf(s, problems)
+		t.row(strconv.Itoa(s.Round), s.Name, s.Kind, s.State, child, withOutcome(detailOf(s), result, errorText))
 	}
 	return t.Flush()
 }

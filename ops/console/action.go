@@ -86,7 +86,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	if !offered {
 		return response{}, errNoAction
 	}
-	story, err := r.store.story(r.Context(), countersign.Subject(r.query.Get("subject")), shortStory)
+	story, err := r.store.story(r.Context(), countersign.Subject(r.query.Get("subject")), ops.ShowOptions{})
 	if err != nil {
 		return response{}, err
 	}

@@ -1,31 +1,44 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/digest"
 )
 
 // A flowCard is the data of the template "flow".
 type flowCard struct {
-	ops.FlowProgress
+	digest.Flow
 	Record record
+	AllURL string // of the page with all steps
 	Groups []stepGroup
 	Ended  []stepGroup // of ended rounds
 
-	AxisStart  time.Time
-	AxisLength time.Duration
+	AxisStart   time.Time
+	AxisLength  time.Duration
+	IsShortened bool // the axis is not to scale
 
 	InputValue, StatusValue value
 }
 
 // A stepGroup is the steps, the children or the undos of a flow.
 type stepGroup struct {
-	Title string
-	Steps []stepRow
+	Title  string
+	Steps  []stepRow
+	Counts []countSegment // of a fan-out
+	Hidden int
+	AllURL string
+}
+
+// A countSegment is the part of a fan-out's bar for the children in one state.
+type countSegment struct {
+	Badge    state
+	Count    int
+	X, Width string // percentages
 }
 
 type stepRow struct {
@@ -34,6 +47,10 @@ type stepRow struct {
 	URL   string   // of its call or its child
 	Bar   *stepBar // nil in an ended round
 
+	// These are the outcome of a child.
+	Result value
+	Error  string
+
 	IsOfEndedRound bool
 }
 
@@ -41,6 +58,7 @@ type stepRow struct {
 type stepBar struct {
 	X, Width string // percentages
 	Took     time.Duration
+	Breaks   []string // the percentages at which the bar is shortened
 }
 
 // minBarWidth keeps the shortest step visible. It is a percentage.
@@ -52,18 +70,50 @@ func (c *flowCard) drawBars() {
 	if len(steps) == 0 {
 		return
 	}
-	c.AxisStart = slices.MinFunc(steps, func(a, b ops.FlowStep) int { return a.From.Compare(b.From) }).From
-	c.AxisLength = slices.MaxFunc(steps, func(a, b ops.FlowStep) int { return a.To.Compare(b.To) }).To.Sub(c.AxisStart)
-	percent := func(d time.Duration) float64 { return 100 * float64(d) / float64(max(c.AxisLength, 1)) }
+	axis := newTimeAxis(steps)
+	c.AxisStart = axis.times[0]
+	c.AxisLength = axis.duration()
+	c.IsShortened = len(axis.shortened) > 0
 	for _, group := range c.Groups {
 		for n, s := range group.Steps {
-			took := s.To.Sub(s.From)
-			width := max(percent(took), minBarWidth)
-			x := min(percent(s.From.Sub(c.AxisStart)), 100-width)
-			group.Steps[n].Bar = &stepBar{X: fmt.Sprintf("%.1f%%", x), Width: fmt.Sprintf("%.1f%%", width), Took: took}
+			group.Steps[n].Bar = drawBar(s.FlowStep, axis)
 		}
 	}
 }
+
+// maxBreaks bounds the size of a page on which many bars cross many shortened waits.
+const maxBreaks = 3
+
+func drawBar(s ops.FlowStep, axis timeAxis) *stepBar {
+	from := axis.percentAt(s.From)
+	to := axis.percentAt(s.To)
+	width := max(to-from, minBarWidth)
+	bar := &stepBar{X: svgPercent(min(from, 100-width)), Width: svgPercent(width), Took: s.To.Sub(s.From)}
+	for _, offset := range axis.shortened {
+		if x := axis.percentOf(offset); from < x && x < to && len(bar.Breaks) < maxBreaks {
+			bar.Breaks = append(bar.Breaks, svgPercent(x))
+		}
+	}
+	return bar
+}
+
+// drawCounts divides one bar among the states of a fan-out. One child among thousands is still visible.
+func drawCounts(counts []digest.StateCount) (segments []countSegment) {
+	total := 0
+	for _, c := range counts {
+		total += c.Count
+	}
+	widthOfChild := (100 - minBarWidth*float64(len(counts))) / float64(max(total, 1))
+	x := 0.0
+	for _, c := range counts {
+		width := minBarWidth + widthOfChild*float64(c.Count)
+		segments = append(segments, countSegment{Badge: stepBadge(c.State), Count: c.Count, X: svgPercent(x), Width: svgPercent(width)})
+		x += width
+	}
+	return segments
+}
+
+func svgPercent(percent float64) string { return fmt.Sprintf("%.1f%%", percent) }
 
 // FailedAttempts is empty if there were none.
 func (s stepRow) FailedAttempts() string {
@@ -76,35 +126,29 @@ var stepBadges = map[string]state{
 	"timed_out": {"Timed out", neutral},
 }
 
-func flowCards(flows []ops.FlowProgress, records map[countersign.Subject]record) []flowCard {
-	var cards []flowCard
-	for _, f := range flows {
-		card := flowCard{FlowProgress: f, Record: records[f.Subject], InputValue: valueOf(f.Input), StatusValue: valueOf(f.Status)}
-		card.Groups = slices.Concat(groupOf("Steps", f.Steps), groupOf("Children", f.Children), groupOf("Undos", f.Undos))
-		card.drawBars()
-		card.Ended = slices.Concat(groupOf("The previous round", f.Previous), groupOf("Children of older rounds", f.OlderChildren))
-		for _, group := range card.Ended {
-			for n := range group.Steps {
-				group.Steps[n].IsOfEndedRound = true
-			}
+func stepBadge(name string) state { return cmp.Or(stepBadges[name], stateOf(name)) }
+
+func (r *request) flowCard(f digest.Flow, flow record, problems *digest.Problems) flowCard {
+	card := flowCard{Flow: f, Record: flow, AllURL: r.moreLink(flow.URL), InputValue: valueOf(f.Input), StatusValue: valueOf(f.Status)}
+	groupOf := func(title string, steps []ops.FlowStep, hidden int) stepGroup {
+		group := stepGroup{Title: title, Hidden: hidden, AllURL: card.AllURL}
+		for _, s := range steps {
+			result, errorText := f.OutcomeOf(s, problems)
+			group.Steps = append(group.Steps, stepRow{
+				FlowStep: s, Badge: stepBadge(s.State), URL: storyLink(s.Link), IsOfEndedRound: s.Round < f.Round,
+				Result: valueOf(result), Error: shortError(errorText),
+			})
 		}
-		cards = append(cards, card)
+		return group
 	}
-	return cards
+	children := groupOf("Children", f.Children, f.Hidden.Children)
+	children.Counts = drawCounts(f.ChildCounts)
+	card.Groups = nonEmptyGroups(groupOf("Steps", f.Steps, f.Hidden.Steps), children, groupOf("Undos", f.Undos, f.Hidden.Undos))
+	card.Ended = nonEmptyGroups(groupOf("The previous round", f.Previous, 0), groupOf("Children of older rounds", f.OlderChildren, 0))
+	card.drawBars()
+	return card
 }
 
-// groupOf returns one group, or none if there are no steps.
-func groupOf(title string, steps []ops.FlowStep) []stepGroup {
-	if len(steps) == 0 {
-		return nil
-	}
-	group := stepGroup{Title: title}
-	for _, s := range steps {
-		badge, isOwn := stepBadges[s.State]
-		if !isOwn {
-			badge = stateOf(s.State)
-		}
-		group.Steps = append(group.Steps, stepRow{FlowStep: s, Badge: badge, URL: storyLink(s.Link)})
-	}
-	return []stepGroup{group}
+func nonEmptyGroups(groups ...stepGroup) []stepGroup {
+	return slices.DeleteFunc(groups, func(g stepGroup) bool { return len(g.Steps)+g.Hidden == 0 })
 }

@@ -29,13 +29,14 @@ func showSearch(r *request) (response, error) {
 	if id == "" {
 		return res, nil
 	}
-	found, err := r.store.locate(r.Context(), id)
+	found, err := r.store.locate(r.Context(), id, r.storyOptions())
 	if _, isNoID := malformedInput(err); err != nil && !isNoID { // what can't be an id finds nothing
 		return response{}, err
 	}
 	listed := slices.Concat(found.Matches, found.Similar)
 	if len(found.Stories) == 1 {
 		data.Story = new(r.storyPage(found.Stories[0], false))
+		data.Story.MoreURL = r.moreLink(link("page", "search", "q", id))
 		untold := slices.DeleteFunc(found.Matches, func(match ops.Item) bool {
 			return slices.ContainsFunc(found.Stories[0].Items, func(i ops.Item) bool { return i.Subject == match.Subject })
 		})
@@ -59,10 +60,10 @@ func showSearch(r *request) (response, error) {
 	return res, nil
 }
 
-func (s operatorStore) locate(ctx context.Context, text string) (ops.Location, error) {
+func (s operatorStore) locate(ctx context.Context, text string, shown ops.ShowOptions) (ops.Location, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	shown := ops.ShowOptions{Payloads: s.operator.MaySeePayloads, Limit: shortStory}
+	shown.Payloads = s.operator.MaySeePayloads
 	found, err := ops.Locate(ctx, s.db, text, ops.LocateOptions{ShowOptions: shown, Bounded: true})
 	s.hideErrors(found.Matches)
 	s.hideErrors(found.Similar)

@@ -99,10 +99,11 @@ func (s operatorStore) usage(ctx context.Context, known inspect.Usage) (inspect.
 	return reader.ReadUsage(ctx, known)
 }
 
-func (s operatorStore) story(ctx context.Context, subject countersign.Subject, entries int) (ops.Story, error) {
+func (s operatorStore) story(ctx context.Context, subject countersign.Subject, o ops.ShowOptions) (ops.Story, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	story, err := ops.Show(ctx, s.db, subject, ops.ShowOptions{Payloads: s.operator.MaySeePayloads, Limit: entries})
+	o.Payloads = s.operator.MaySeePayloads
+	story, err := ops.Show(ctx, s.db, subject, o)
 	s.hideErrors(story.Items)
 	for i := range story.Entries {
 		s.hide(&story.Entries[i].Error)

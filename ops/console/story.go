@@ -15,8 +15,7 @@ import (
 )
 
 const (
-	shortStory = 200   // entries
-	longStory  = 1_000 // with more, ops.Show reads the whole audit log
+	longStory = 1_000 // entries; with more, ops.Show reads the whole audit log
 
 	maxSummaryBytes = 160
 
@@ -39,7 +38,7 @@ type storyPage struct {
 	Began      time.Time
 	Took       time.Duration // until the last entry that has happened
 	Earlier    int
-	EarlierURL string
+	MoreURL    string // of the same page with more entries; empty if this is that page
 	Unknown    []string
 	JobsURL    string // of a trigger
 	ActsURL    string // of the audit log, for the record
@@ -57,6 +56,7 @@ type treeNode struct {
 type timelineRow struct {
 	Divider string
 	IsNow   bool
+	IsGap   bool // the divider stands for entries that are left out
 
 	*ops.Entry
 	Tag         string // its stage, or the kind of its step
@@ -93,19 +93,30 @@ func valueOf(payload []byte) value {
 	return v
 }
 
-func showStory(r *request) (response, error) {
-	limit := shortStory
+// storyOptions returns the options for the story that the page draws.
+func (r *request) storyOptions() ops.ShowOptions {
+	limit := digest.DefaultLimit
 	if r.query.Get("entries") == strconv.Itoa(longStory) {
 		limit = longStory
 	}
-	story, err := r.store.story(r.Context(), countersign.Subject(r.query.Get("subject")), limit)
+	return digest.Options(ops.ShowOptions{Limit: limit})
+}
+
+// moreLink returns the link to the long form of a page, or "" if the request asks for the long form already.
+func (r *request) moreLink(page string) string {
+	if r.storyOptions().Limit == longStory {
+		return ""
+	}
+	return extend(page, "entries", strconv.Itoa(longStory))
+}
+
+func showStory(r *request) (response, error) {
+	story, err := r.store.story(r.Context(), countersign.Subject(r.query.Get("subject")), r.storyOptions())
 	if err != nil {
 		return response{}, err
 	}
 	data := r.storyPage(story, true)
-	if limit == longStory {
-		data.EarlierURL = ""
-	}
+	data.MoreURL = r.moreLink(data.Record.URL)
 	if v := data.Verdict; v != nil && v.IsOwn && story.Verdict.State != "paused" { // each button is on the page once
 		v.Record.Buttons = data.Record.Buttons
 		data.Record.Buttons = nil
@@ -122,11 +133,9 @@ func showStory(r *request) (response, error) {
 
 // storyPage returns the page of a record if hasHeading is set, and otherwise the result of a search.
 func (r *request) storyPage(story ops.Story, hasHeading bool) storyPage {
-	data := storyPage{Record: r.record(story.Items[0]), Verdict: r.verdictOf(story), Earlier: story.Earlier, Unknown: story.Unknown}
+	shown := digest.NewPage(story, r.storyOptions().Limit)
+	data := storyPage{Record: r.record(story.Items[0]), Verdict: r.verdictOf(story), Earlier: shown.Earlier, Unknown: story.Unknown}
 	data.ActsURL = actsLink(ops.ActFilter{Record: string(data.Record.Subject)})
-	if story.Earlier > 0 {
-		data.EarlierURL = extend(data.Record.URL, "entries", strconv.Itoa(longStory))
-	}
 	if data.Record.Kind == countersign.TriggerSubject {
 		data.JobsURL = filterLink("list", ops.Filter{Kind: countersign.JobSubject, Trigger: data.Record.Subject, State: occurrence.Waiting})
 	}
@@ -138,13 +147,15 @@ func (r *request) storyPage(story ops.Story, hasHeading bool) storyPage {
 	}
 	problems := digest.NewProblems(story)
 	data.addCards(r, story, problems, hasHeading)
-	data.Flows = flowCards(story.Flows, records)
-	data.Rows = timeline(story.Entries, records, problems)
+	for _, f := range shown.Flows {
+		data.Flows = append(data.Flows, r.flowCard(f, records[f.Subject], problems))
+	}
+	data.Rows = timeline(shown.Rows, records, problems)
 	var colours map[countersign.Subject]int
 	colours, data.GraphWidth = drawGraph(data.Rows, causes)
-	data.Tree = tree(story.Items, records, colours)
+	data.Tree = tree(shown.Items, records, colours)
 	var times []time.Time
-	for _, e := range story.Entries {
+	for _, e := range story.Entries[min(shown.Earlier, len(story.Entries)):] {
 		if !e.Planned {
 			times = append(times, e.At)
 		}
@@ -166,7 +177,7 @@ func callOf(story ops.Story, call countersign.Subject) string {
 }
 
 // timeline returns what has happened, and then what is planned. A plan can be overdue, and so older than the last entry.
-func timeline(entries []ops.Entry, records map[countersign.Subject]record, problems *digest.Problems) []timelineRow {
+func timeline(shown []digest.Row, records map[countersign.Subject]record, problems *digest.Problems) []timelineRow {
 	known := func(s countersign.Subject) record {
 		if r, ok := records[s]; ok {
 			return r
@@ -175,7 +186,11 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record, probl
 	}
 	var rows []timelineRow
 	var last *ops.Entry
-	for _, folded := range digest.Rows(entries) {
+	for n, folded := range shown {
+		if folded.Folded > 0 {
+			rows = append(rows, timelineRow{Divider: describeGap(folded), IsGap: true})
+			continue
+		}
 		e := folded.Entry
 		e.Error = problems.RowError(e)
 		if e.By == reserved.Application {
@@ -200,6 +215,7 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record, probl
 		case e.Planned && (last == nil || !last.Planned):
 			rows = append(rows, timelineRow{Divider: "Not yet happened", IsNow: true})
 		case e.Planned || last == nil:
+		case shown[n-1].Folded > 0 && e.At.UTC().YearDay() == last.At.UTC().YearDay(): // a gap is no pause
 		case e.At.Sub(last.At) >= minPause:
 			rows = append(rows, timelineRow{Divider: formatDuration(e.At.Sub(last.At)) + " later, " + e.At.UTC().Format("Mon 2 Jan 2006")})
 		default:
@@ -209,6 +225,13 @@ func timeline(entries []ops.Entry, records map[countersign.Subject]record, probl
 		last = &e
 	}
 	return rows
+}
+
+func describeGap(gap digest.Row) string {
+	if gap.HasOnlyChildren {
+		return count(gap.Folded, "child has", "children have") + " started."
+	}
+	return count(gap.Folded, "entry is", "entries are") + " left out."
 }
 
 func isStep(e ops.Entry, r record) bool {

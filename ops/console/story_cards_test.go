@@ -73,6 +73,6 @@ func TestLimitOfTheSearchIsAFootnote(t *testing.T) {
 	})
 	require.NoError(t, err)
 	found := newClient(t, db, "ann").search("march")
-	assert.Contains(t, found.html, `<p class="footnote">Not all records`)
+	assert.Regexp(t, `</section>\s*<p class="footnote">Not all records`, found.html, "it is outside the card")
 	assert.Equal(t, 1, strings.Count(found.html, "Not all records"))
 }

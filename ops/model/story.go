@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/display"
 )
 
 // ShowOptions are options of ops.Show. The zero value is the default.
@@ -14,7 +15,12 @@ type ShowOptions struct {
 	// messages and effects of an owner, at the causes of more outbox messages, and at more of the audit log. It then has all that
 	// is stored of a flow's ended rounds.
 	Limit int
+
+	displayOption //nolint:unused // package display calls its method
 }
+
+// displayOption keeps the embedded field unexported. Only the console and the CLI set it.
+type displayOption = display.Option //nolint:unused // ShowOptions embeds it
 
 // A Story is what the store knows about a record, and about what belongs to it.
 type Story struct {

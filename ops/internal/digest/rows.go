@@ -10,10 +10,29 @@ import (
 	"github.com/countersign/countersign/ops/model"
 )
 
-// A Row is a line of a timeline: an entry, or a commit of an owner with its events.
+// A Row is a line of a timeline: an entry, a commit of an owner with its events, or a gap.
 type Row struct {
 	model.Entry
 	Events []model.Entry // or the snapshot; only a story with payloads has them
+
+	// Folded is the number of entries that a gap stands for, and 0 in any other row. A gap has the time of the first.
+	Folded          int
+	HasOnlyChildren bool // each of those entries is the start of a child
+}
+
+func (r Row) countEntries() int { return cmp.Or(r.Folded, 1+len(r.Events)) }
+
+func isStartOfChild(e model.Entry) bool {
+	return (e.What == "child" || e.What == "undo_child") && e.Link != ""
+}
+
+// withoutOutcome returns a child's entry with only what was true at its time, which is the child's start.
+func withoutOutcome(e model.Entry) model.Entry {
+	const state = "started"
+	return model.Entry{
+		At: e.At, Subject: e.Subject, Stage: e.Stage, What: e.What, Link: e.Link,
+		Detail: e.StepLabel + ": " + state, StepLabel: e.StepLabel, StepDetail: state,
+	}
 }
 
 // IsEventOfOwner reports whether an entry is an event or the snapshot of an owner.
@@ -21,7 +40,8 @@ func IsEventOfOwner(e model.Entry) bool {
 	return e.Stage == "event" && strings.HasPrefix(string(e.Subject), countersign.OwnerSubject+"/")
 }
 
-// Rows returns the entries in their order, with one row for each commit of an owner.
+// Rows returns the entries in their order, with one row for each commit of an owner. The row of a child says only
+// that the child has started: see [Flow.OutcomeOf].
 func Rows(entries []model.Entry) (rows []Row) {
 	type commit struct {
 		owner    countersign.Subject
@@ -29,6 +49,9 @@ func Rows(entries []model.Entry) (rows []Row) {
 	}
 	rowOf := map[commit]int{}
 	for _, e := range entries {
+		if isStartOfChild(e) {
+			e = withoutOutcome(e)
+		}
 		id := commit{e.Subject, e.Commit}
 		if !IsEventOfOwner(e) {
 			rowOf[id] = len(rows)

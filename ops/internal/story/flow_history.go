@@ -25,6 +25,9 @@ type history struct {
 	childItems map[string]model.Item            // of the same children
 	last       int                              // the position of the last step
 	lastEpoch  uint64                           // in which a step was written
+
+	// hasExactStates allows states of children that [model.FlowStep] does not promise: see package display.
+	hasExactStates bool
 }
 
 func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {

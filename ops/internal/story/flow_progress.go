@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/port/flowstore"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -130,6 +131,9 @@ func (h *history) closingOf(s flowstore.Step) string {
 
 // progressOf is [history.stateOf] for scripts and badges.
 func (h *history) progressOf(s flowstore.Step) (state, detail string) {
+	if exact := h.exactStateOfChild(s); h.hasExactStates && exact != "" {
+		return exact, ""
+	}
 	switch words := h.stateOf(s); {
 	case h.isEmptied(s):
 		return words, ""
@@ -161,6 +165,22 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 		return record.StateRetrying, ""
 	}
 	return stepRunning, ""
+}
+
+// exactStateOfChild returns what a child's own job knows better than its parent's step, or "". The step has a
+// cancellation as a failure, and gets no outcome once the parent has ended.
+func (h *history) exactStateOfChild(s flowstore.Step) string {
+	switch child := h.childItems[s.Key()]; {
+	case s.Child == nil, s.Child.IsLost, s.Outcome != nil && s.Outcome.Operator != "":
+		return ""
+	case child.IsDeadlocked:
+		return record.StateDeadlocked
+	case child.State == string(occurrence.Cancelled):
+		return child.State
+	case s.Outcome == nil && record.HasEnded(h.children[s.Key()]):
+		return h.endOfChild(s)
+	}
+	return ""
 }
 
 // progressOfChild returns the state of a child that has given its parent no outcome.

@@ -121,7 +121,7 @@ func (h *history) isEmptied(s flowstore.Step) bool {
 	return h.hasRoundEnded(s) && s.Child != nil && s.HasSucceeded() && s.Outcome.Result == nil
 }
 
-// endOfChild says how the child of an emptied step has ended, as far as its own job knows that.
+// endOfChild says how the child of a step has ended, as far as its own job knows that.
 func (h *history) endOfChild(s flowstore.Step) string {
 	switch h.childItems[s.Key()].State {
 	case string(occurrence.Completed):

@@ -3,6 +3,7 @@ package story
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/ops/model"
@@ -68,7 +70,6 @@ func (t *teller) tellTrigger(ctx context.Context, scope countersign.Scope, name 
 }
 
 func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives, error) {
-	s := countersign.NewSubject(countersign.MessageSubject, handler, id)
 	a, err := t.DB.ReadAnswer(ctx, handler, id)
 	if err != nil {
 		return relatives{}, err
@@ -85,20 +86,39 @@ func (t *teller) tellMessage(ctx context.Context, handler, id string) (relatives
 		i.Cause = record.JobSubject(id)
 	}
 	t.item(i)
-	t.add(model.Entry{At: a.PublishedAt, Subject: s, Stage: stageRequest, What: "published"})
+	t.addAnswer(*a, i)
 	if a.Refused { // and its transaction was rolled back
-		t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "refused", Error: i.Error, Failed: true})
 		return relatives{cause: i.Cause}, nil
 	}
-	t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "answered", Payload: a.Answer})
 	t.unknown("Jobs are only found if they were recorded in the last minute before their message was answered.")
-	status, body := httpResponseOf(*a)
-	t.factsOf(i.Subject).httpStatus = status
+	key, _ := inspect.CutCaller(id)
+	return relatives{cause: i.Cause, from: a.At.Add(-record.RecordedWithin), until: a.At, id: key}, nil
+}
+
+// addAnswer adds the entries of a message that was answered or refused.
+func (t *teller) addAnswer(a once.Answered, i model.Item) {
+	s := i.Subject
+	status, body := httpResponseOf(a)
+	t.factsOf(s).httpStatus = status
+	isErasedRequest := i.State == record.StateErased && inspect.IsRoute(a.Handler)
+	if t.isForDisplay && (status != 0 || isErasedRequest) {
+		e := model.Entry{At: a.At, Subject: s, Stage: stageRequest, What: "answered", Payload: body}
+		if status != 0 {
+			e.Detail = strings.TrimSpace(fmt.Sprintf("HTTP %d %s", status, http.StatusText(status)))
+			e.Failed = status >= http.StatusBadRequest
+		}
+		t.add(e)
+		return
+	}
+	t.add(model.Entry{At: a.PublishedAt, Subject: s, Stage: stageRequest, What: "published"})
+	if a.Refused {
+		t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "refused", Error: i.Error, Failed: true})
+		return
+	}
+	t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "answered", Payload: a.Answer})
 	if t.payloads && len(body) > 0 { // the answer has it in base64
 		t.add(model.Entry{At: a.At, Subject: s, Stage: stageCommit, What: "response body", Payload: body})
 	}
-	key, _ := inspect.CutCaller(id)
-	return relatives{cause: i.Cause, from: a.At.Add(-record.RecordedWithin), until: a.At, id: key}, nil
 }
 
 func withTrace(text, trace string) string {

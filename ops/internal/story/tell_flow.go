@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -55,7 +56,13 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 		t.cut("Of the children that %s has started in earlier rounds, only the last and the unfinished ones were looked at. A limit above %d looks at all.", i.Subject, pageSize)
 	}
 	withChildren := slices.Concat(steps, earlierChildren)
-	if err := t.readChildren(ctx, h, withChildren); err != nil {
+	toldSteps := steps
+	if t.isForDisplay && len(t.story.Flows) < maxFlows { // any step can have the problem that the page must show
+		toldSteps = h.Steps
+		mostSteps = math.MaxInt
+		h.hasExactStates = true
+	}
+	if err := t.readChildren(ctx, h, slices.Concat(toldSteps, earlierChildren)); err != nil {
 		return err
 	}
 	for _, s := range ended.previous {
@@ -63,7 +70,7 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 	}
 	t.add(h.beginningOfRound())
 	t.addSignals(h, signals)
-	t.addStepsOfFlow(h, steps)
+	t.addStepsOfFlow(h, toldSteps)
 	if err := t.addFailures(ctx, o, i); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/display"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
@@ -71,8 +72,10 @@ func (t *teller) readStory(ctx context.Context, subject countersign.Subject) (mo
 func (c *collector) finish(s *model.Story, o model.ShowOptions) {
 	s.Entries = mergeRepeats(s.Entries)
 	s.Entries = c.orderEntries(*s)
-	s.Earlier = max(len(s.Entries)-maxEntries(o), 0)
-	s.Entries = s.Entries[s.Earlier:]
+	if !display.IsEnabled(&o) {
+		s.Earlier = max(len(s.Entries)-maxEntries(o), 0)
+		s.Entries = s.Entries[s.Earlier:]
+	}
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
 	s.Verdict = c.judge(*s).worst().Verdict
 }
@@ -90,6 +93,7 @@ func (c *collector) newTeller(o model.ShowOptions) *teller {
 		collector: c, payloads: o.Payloads, isThorough: maxEntries(o) > pageSize, mostSteps: maxEntries(o),
 		told: map[countersign.Subject]bool{}, causes: map[countersign.Subject]relatives{},
 		story: model.Story{Entries: []model.Entry{}}, mostItems: maxItems, used: &allowance{},
+		isForDisplay: display.IsEnabled(&o),
 	}
 }
 
@@ -101,6 +105,7 @@ type teller struct {
 	mostSteps  int  // in the progress of a flow
 	mostItems  int
 
+	isForDisplay bool // see package display
 	onlyBlockers bool // leave out what the records have recorded or sent, because they don't wait for that
 
 	// These are for the story of a search.

@@ -83,6 +83,15 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("outcome", "", "Give outcome")
 	visit("abort", "", "Back to the timeline", "End without undoing")
 
+	long := countersigntest.Memory(t)
+	long.Set(time.Now().Add(-2 * time.Hour))
+	incident.HoldFanOut(t, long.Open(), 230)
+	incident.HoldLongFlow(t, long.Open(), 195, long.Advance)
+	longFlows, _ := serve(t, long.Open())
+	visit("story-fan-out", longFlows+"?page=search&q=batch-1")
+	visit("story-long", longFlows+"?page=search&q=research-1")
+	assert.Less(t, evaluate[int](b, "document.documentElement.scrollHeight"), 5_000)
+
 	troubled := countersigntest.Memory(t)
 	troubled.Set(time.Now().Add(-25 * time.Hour))
 	flows := incident.NewFlowTrouble(troubled.Open())

@@ -1,0 +1,38 @@
+package digest_test
+
+import (
+	"fmt"
+	"testing"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/digest"
+	"github.com/countersign/countersign/ops/model"
+	"github.com/stretchr/testify/assert"
+)
+
+func TestFanOutListsTheChildThatMatters(t *testing.T) {
+	for name, c := range map[string]struct {
+		others, state string
+		hasHeldChild  bool
+		listed        int
+	}{
+		"held among finished ones":  {"done", "held", false, 1},
+		"held among failed ones":    {"failed", "held", false, 10},
+		"failed among cancelled":    {"cancelled", "failed", false, 1},
+		"the last one that runs":    {"done", "running", false, 1},
+		"the parent of a held flow": {"awaiting_children", "awaiting_children", true, 1},
+	} {
+		children := make([]model.FlowStep, 2_000)
+		for n := range children {
+			children[n] = model.FlowStep{Name: fmt.Sprint(n), State: c.others, Link: countersign.Subject(fmt.Sprint("job/", n))}
+		}
+		children[500].State = c.state
+		page := digest.NewPage(model.Story{
+			Items:   []model.Item{{Subject: "job/parent"}, {Subject: "job/grandchild", Cause: "job/500"}},
+			Verdict: model.Verdict{Subject: "job/grandchild", NeedsAttention: c.hasHeldChild},
+			Flows:   []model.FlowProgress{{Subject: "job/parent", Children: children}},
+		}, 0)
+		assert.Contains(t, page.Flows[0].Children, children[500], name)
+		assert.Len(t, page.Flows[0].Children, c.listed, name)
+	}
+}
