@@ -101,7 +101,7 @@ func (s *step) prepare(problem error) error {
 // String names the step in a reason.
 func (s *step) String() string {
 	if s.isUndo() {
-		return fmt.Sprintf("the undo of step %.80q", s.undoes)
+		return fmt.Sprintf("%s%.80q", flowstore.UndoErrorPrefix, s.undoes)
 	}
 	return fmt.Sprintf("step %.80q", s.Name)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/failurelog"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/wording"
 	"github.com/countersign/countersign/ops/model"
@@ -99,6 +100,6 @@ func (p *Problems) isInCard(s countersign.Subject, text string) bool {
 
 // quotes reports whether a shown error is another one, wraps it, or is its longer form.
 func quotes(shown, other string) bool {
-	core := strings.TrimPrefix(other, "the flow has failed: ") // a parent wraps its child's error without these words
+	core := strings.TrimPrefix(other, flowstore.FailedErrorPrefix) // a parent wraps its child's error without these words
 	return strings.Contains(": "+shown+": ", ": "+core+": ") || failurelog.Shorten(shown) == other
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
@@ -259,9 +260,9 @@ func (g *causalGraph) linkUndoing(job, parent *recordEntries) {
 	undoing := g.find(job.steps, "undoing")
 	for _, n := range job.own {
 		switch e := g.entries[n]; {
-		case e.What == "attempt_failed" && strings.HasPrefix(e.Error, "the undo of step "):
+		case e.What == "attempt_failed" && strings.HasPrefix(e.Error, flowstore.UndoErrorPrefix):
 			g.link(undoing, n)
-		case n == undoing && e.Error == "its parent is being undone":
+		case n == undoing && e.Error == flowstore.ReasonParentUndone:
 			g.link(g.find(parent.steps, "undoing"), n)
 		}
 	}
@@ -271,7 +272,7 @@ func (g *causalGraph) linkUndoing(job, parent *recordEntries) {
 var resultsOfActs = map[model.Action][]string{
 	model.Cancel: {"cancelled"}, model.Abort: {"cancelled"}, model.Undo: {"undoing", "overtaken", "cancelled"},
 	model.Retry: {"completed", "applied"}, model.Run: {"completed", "applied"}, model.Skip: {"rejected"},
-	model.Found: {"evidenced"}, model.Signal: {"signal"}, model.Replay: {"marked for replay", "handled"},
+	model.Found: {"evidenced"}, model.Signal: {"signal"}, model.Replay: {whatMarkedForReplay, "handled"},
 }
 
 // maxActDelay is how long after its result an act is taken to be stamped at most.

@@ -13,6 +13,9 @@ import (
 	"github.com/countersign/countersign/ops/model"
 )
 
+// whatMarkedForReplay is the [model.Entry].What of a request to replay a dead letter.
+const whatMarkedForReplay = "marked for replay"
+
 // mostLetterBytes is how much of its letters a story reads before it stops.
 const mostLetterBytes = 16 << 20
 
@@ -61,7 +64,7 @@ func (t *teller) addLetters(ctx context.Context, letters deadletter.Reviews) err
 
 // addMark adds nothing for the zero mark, which has no time.
 func (t *teller) addMark(m deadletter.Mark) {
-	marked := model.Entry{At: m.At, Subject: record.DeliverySubject(m.Key), Stage: stageAcknowledgment, What: "marked for replay", By: m.Operator}
+	marked := model.Entry{At: m.At, Subject: record.DeliverySubject(m.Key), Stage: stageAcknowledgment, What: whatMarkedForReplay, By: m.Operator}
 	if m.IsHeld(t.Now) {
 		marked.Detail = "a consumer has taken it"
 	}

@@ -139,7 +139,7 @@ func (b *batch) cancelChild(parent, child *openFlow) {
 	if child.damage != nil || (parent.head.Undoing == nil && !mayBeBlocked) {
 		return
 	}
-	c := flowstore.Cancellation{Reason: "its parent is being undone"}
+	c := flowstore.Cancellation{Reason: flowstore.ReasonParentUndone}
 	switch reasonAgainstCancel(child) {
 	case "":
 		b.cancel(child, c)

@@ -192,7 +192,7 @@ func (b *batch) end(f *openFlow, end *flowstore.End) {
 	job.LastError = ""
 	switch {
 	case end.State == flowstore.Failed:
-		job.LastError = repeat.ErrorText("the flow has failed: "+end.Failure.Text, occurrence.MaxErrorBytes)
+		job.LastError = repeat.ErrorText(flowstore.FailedErrorPrefix+end.Failure.Text, occurrence.MaxErrorBytes)
 	case end.State == flowstore.Cancelled && head.Cancel != nil:
 		job.State = occurrence.Cancelled
 		job.CancelledBy = occurrence.Act{Operator: cmp.Or(head.Cancel.Operator, queuerules.Replacer), Reason: head.Cancel.Reason, At: b.now}
