@@ -28,6 +28,8 @@ export class Run {
   readonly tasks = new Set<Task>();
   /** The tasks whose handlers have neither returned nor been given up. */
   readonly running = new Set<Task>();
+  /** When each limit was last logged as throttled. */
+  readonly throttleLoggedAt = new Map<string, number>();
   readonly changes = new Changes();
   readonly attendance = new Attendance(this);
   readonly settler: Settler;

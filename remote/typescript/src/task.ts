@@ -5,10 +5,10 @@ import { check, milliseconds } from "./check.js";
 import { runInJob } from "./context.js";
 import { RefusedError } from "./errors.js";
 import type { Claimed } from "./gen/countersign/v1/store_pb.js";
-import { Discard, type Job, Never, NotYet, Snooze } from "./job.js";
+import { Discard, type Job, Never, NotYet, Snooze, Throttled } from "./job.js";
 import type { Kind } from "./kind.js";
 import { Lease } from "./lease.js";
-import type { Log } from "./log.js";
+import { describeError, type Log } from "./log.js";
 import { decodePayload } from "./payload.js";
 import type { Settings } from "./settings.js";
 import type { Settler } from "./settler.js";
@@ -16,6 +16,7 @@ import { Alarm, type Changes, now, sleep } from "./time.js";
 
 const defaultTimeoutMs = 300_000;
 const overtimeMs = 10_000; // after its timeout, until a handler counts as hung
+const throttleWarningIntervalMs = 60_000; // the minimum time between two warnings about one limit
 
 /** Why a handler is told to stop. After `stop`, the job is not to blame for an error. */
 type Cause = "timeout" | "lease" | "cancellation" | "stop";
@@ -31,6 +32,7 @@ interface TaskRun {
   readonly changes: Changes;
   readonly tasks: Set<Task>;
   readonly running: Set<Task>;
+  readonly throttleLoggedAt: Map<string, number>;
 }
 
 /**
@@ -147,10 +149,19 @@ export class Task {
     if (error instanceof Snooze) {
       return settler.snooze(lease, error).catch(this.#fallBack("a snooze counts as a postponement", () => settler.postpone(lease, error)));
     }
+    if (error instanceof Throttled) this.#warnOfThrottle(error);
     if (error instanceof NotYet) return settler.postpone(lease, error);
     if (this.#cause === "stop" && !isHung && !(error instanceof Never)) return settler.release(lease);
     this.#log("warn", "an attempt has failed", { err: error });
     return settler.fail(lease, error, this.#retryDelayMs());
+  }
+
+  /** Logs the provider's error, which is the throttle's cause, if it has one. */
+  #warnOfThrottle(throttle: Throttled): void {
+    const { throttleLoggedAt } = this.run;
+    if (now() - (throttleLoggedAt.get(throttle.limit) ?? -Infinity) < throttleWarningIntervalMs) return;
+    throttleLoggedAt.set(throttle.limit, now());
+    this.#log("warn", "a limit is throttled", { limit: throttle.limit, error: describeError(throttle) });
   }
 
   /** Returns a handler for the refusal of a server that is too old for an outcome. The job must not stay claimed for that. */

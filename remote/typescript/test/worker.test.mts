@@ -229,6 +229,15 @@ describe("a worker", { concurrency: true }, () => {
     assert.equal((await read(paused.id)).epoch, 0n);
   });
 
+  it("logs a throttled limit once", async (t) => {
+    const kind = newKind();
+    const limit = { name: kind, concurrency: 1, perKey: true };
+    const handler = () => Promise.reject(new Throttled(limit.name, 3_600_000));
+    const { logged } = startWorker(t, { url }, kind, handler, { limits: [limit] });
+    for (const limitKey of ["a", "b"]) await returns((await client.record(kind, 1, { limitKey })).id);
+    assert.equal(logged.filter((message) => message === "a limit is throttled").length, 1);
+  });
+
   it("fails an attempt at its timeout", async (t) => {
     const kind = newKind();
     startWorker(t, { url }, kind, async (_, { signal }) => Promise.reject(await aborted(signal)), { timeoutMs: 20, attempts: 1 });
