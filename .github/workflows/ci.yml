@@ -26,6 +26,16 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2 # for MongoDB, RabbitMQ, Node.js and the linter
         with:
           init-shell: none
+      # A saved cache never changes, so each commit has its own key, and starts from the latest cache.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/go-build
+            ~/.cache/countersign/bin
+            ~/.cache/countersign/lint/cache
+            /go/pkg/mod
+          key: build-${{ hashFiles('Makefile') }}-${{ github.sha }}
+          restore-keys: build-${{ hashFiles('Makefile') }}-
       - run: .ci/run
 
   # govulncheck reads its database from the internet, so it is not a part of .ci/run.

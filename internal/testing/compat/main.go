@@ -2,6 +2,9 @@
 // each module that users import, and in the verbs, flags and JSON fields of the command. It also
 // compiles the nested modules of the releases since 8df8771 with the current library, and checks that the
 // packages that their tests import are still there, and that the wire format of module remote has only grown. `make compat` runs it.
+//
+// By default the command compares with the newest release alone, which has passed the same comparison with the older
+// ones. `make compat THOROUGH=1` compares with all.
 package main
 
 import (
@@ -15,6 +18,7 @@ import (
 	"runtime/debug"
 	"strings"
 
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/internal/testing/release"
 )
 
@@ -32,7 +36,11 @@ func run(ctx context.Context) error {
 		return err
 	}
 	errs := []error{compareWireFormat(ctx, current)}
-	for _, commit := range release.Stable() {
+	releases := []release.Commit{release.Newest}
+	if tier.IsThorough() {
+		releases = release.Stable()
+	}
+	for _, commit := range releases {
 		errs = append(errs, compareWith(ctx, commit, current))
 	}
 	return errors.Join(errs...)

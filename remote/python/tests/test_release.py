@@ -8,14 +8,14 @@ from pathlib import Path
 import pytest
 from support import HANG, ROOT
 
-# The newest comes first. Only make thorough runs the earlier ones against the server.
+# The newest comes first. Only make thorough compares with the earlier ones.
 RELEASES = [
     "f4bb3b178eeba1e02d5f39517a5da5c5bdbb7bd7",
     "402231e667c6f59392dd3df2e20f3c1fdea07bb3",
     "5553ce6614e1e7af5eae3a1546112d6bad5fdd16",
     "6918a618cccd0176c958fdecccfc562a852cc486",
 ]
-RUNNING_RELEASES = RELEASES if os.environ.get("COUNTERSIGN_TEST_THOROUGH") == "1" else RELEASES[:1]
+COMPARED_RELEASES = RELEASES if os.environ.get("COUNTERSIGN_TEST_THOROUGH") == "1" else RELEASES[:1]
 
 # The release's own tests that use each kind of call. Most others test only the package.
 SERVER_TESTS = [
@@ -51,13 +51,13 @@ def describe_api(package: Path) -> set[str]:
     return set(run_python(package, str(Path(__file__).with_name("describe_api.py"))).splitlines())
 
 
-@pytest.mark.parametrize("released", RELEASES, indirect=True)
+@pytest.mark.parametrize("released", COMPARED_RELEASES, indirect=True)
 def test_the_released_api_is_still_there(released: Path) -> None:
     promised = describe_api(released)
     assert "Worker.__init__ takes concurrency by name" in promised
     assert promised - describe_api(ROOT / "remote/python") == set()
 
 
-@pytest.mark.parametrize("released", RUNNING_RELEASES, indirect=True)
+@pytest.mark.parametrize("released", COMPARED_RELEASES, indirect=True)
 def test_the_released_package_works_with_this_server(released: Path) -> None:
     run_python(released, "-m", "pytest", "-q", *(f"tests/{name}" for name in SERVER_TESTS))

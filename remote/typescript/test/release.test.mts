@@ -8,7 +8,7 @@ import ts from "typescript";
 import { describeApi } from "./api.mjs";
 import { temporaryFolder } from "./server.mjs";
 
-/** The newest comes first. Only make thorough runs the earlier ones against the server. */
+/** The newest comes first. Only make thorough compares with the earlier ones. */
 const releases = [
   "f4bb3b178eeba1e02d5f39517a5da5c5bdbb7bd7",
   "402231e667c6f59392dd3df2e20f3c1fdea07bb3",
@@ -50,7 +50,7 @@ function transpile(from: string, to: string, module: ts.ModuleKind): void {
   }
 }
 
-for (const commit of releases) {
+for (const commit of isThorough ? releases : releases.slice(0, 1)) {
   describe(`release ${commit.slice(0, 8)}`, () => {
     const released = checkOut(commit);
 
@@ -62,8 +62,7 @@ for (const commit of releases) {
       assert.deepEqual(lost, []);
     });
 
-    const skip = commit !== releases[0] && !isThorough && "set COUNTERSIGN_TEST_THOROUGH=1";
-    it("works with this server", { skip }, () => {
+    it("works with this server", () => {
       transpile(join(released, "src"), join(released, "dist"), ts.ModuleKind.CommonJS);
       transpile(join(released, "test"), join(released, "build"), ts.ModuleKind.ES2022);
       const patterns = serverTests.map((name) => `--test-name-pattern=^${name}$`);

@@ -2,6 +2,6 @@
 // go, by the servers' own counters, and the conversion with the real command.
 //
 // The tests use two shards. With COUNTERSIGN_TEST_THOROUGH=1 they use one, two and four, and more
-// records. With -v they print the counts of docs/reference/performance.md. With the build tag
+// records. With -v they print the counts of bench/README.md. With the build tag
 // releases, a process of the newest release also meets a conversion.
 package shards
