@@ -26,7 +26,7 @@ type history struct {
 	last       int                              // the position of the last step
 	lastEpoch  uint64                           // in which a step was written
 
-	// hasExactStates allows states of children that [model.FlowStep] does not promise: see package display.
+	// hasExactStates allows states of steps that [model.FlowStep] does not promise: see package display.
 	hasExactStates bool
 }
 

@@ -163,8 +163,18 @@ func (h *history) progressOf(s flowstore.Step) (state, detail string) {
 		return string(waitOfFirst(s)), ""
 	case s.Attempts > 0:
 		return record.StateRetrying, ""
+	case h.hasExactStates && s.LastError != "" && h.job.State == occurrence.Waiting:
+		return h.stateOfPostponedStep(), ""
 	}
 	return stepRunning, ""
+}
+
+// stateOfPostponedStep returns the state of a step that waits for its next attempt, although no attempt has counted.
+func (h *history) stateOfPostponedStep() string {
+	if h.job.FailingSince.IsZero() {
+		return string(jobwait.Scheduled)
+	}
+	return record.StateRetrying // as after a long throttle
 }
 
 // exactStateOfChild returns what a child's own job knows better than its parent's step, or "". The step has a
