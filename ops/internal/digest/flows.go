@@ -104,6 +104,9 @@ func (c *chooser) chooseOfFlow(all model.FlowProgress) Flow {
 	f.Children, f.Hidden.Children = c.chooseChildren(all.Children)
 	f.Undos, f.Hidden.Undos = choose(all.Undos, c.maxWhole, latest, c.rankStep)
 	f.Signals, f.Hidden.Signals = choose(all.Signals, c.maxWhole, latest, rankSignal)
+	previous, hidden := choose(all.Previous, c.maxWhole, latest, c.rankStep)
+	f.Previous = previous
+	f.Older += hidden
 	if len(all.Children) > min(c.maxWhole, maxShortList) {
 		f.ChildCounts = countStates(all.Children)
 	}

@@ -36,3 +36,26 @@ func TestFanOutListsTheChildThatMatters(t *testing.T) {
 		assert.Len(t, page.Flows[0].Children, c.listed, name)
 	}
 }
+
+func TestFanOutOfThePreviousRoundIsFolded(t *testing.T) {
+	const parent = "job/parent"
+	story := model.Story{Items: []model.Item{{Subject: parent}}}
+	previous := make([]model.FlowStep, 40)
+	for n := range previous {
+		child := countersign.Subject(fmt.Sprint("job/", n))
+		previous[n] = model.FlowStep{Name: fmt.Sprint(n), State: "done", Link: child}
+		story.Entries = append(story.Entries, model.Entry{Subject: parent, What: "child", StepLabel: fmt.Sprint(n, " (round 1)"), Link: child})
+	}
+	previous[3].State = "failed"
+	story.Flows = []model.FlowProgress{{Subject: parent, Round: 2, Previous: previous, Older: 60}}
+
+	page := digest.NewPage(story, 0)
+	assert.Contains(t, page.Flows[0].Previous, previous[3])
+	assert.Len(t, page.Flows[0].Previous, 11)
+	assert.Equal(t, 89, page.Flows[0].Older)
+	assert.Equal(t, []digest.Row{{Folded: 40}}, page.Rows, "100 children have started, so the gap counts only entries")
+
+	all := digest.NewPage(story, -1)
+	assert.Len(t, all.Flows[0].Previous, 40)
+	assert.Len(t, all.Rows, 40)
+}

@@ -93,7 +93,8 @@ func (c *chooser) foldRows(rows []Row) (folded []Row) {
 		gap := &folded[len(folded)-1]
 		gap.At = row.At
 		gap.Folded += row.countEntries()
-		gap.HasOnlyChildren = gap.HasOnlyChildren && isStartOfChild(row.Entry)
+		_, isOfCurrentRound := c.isShown[stepOf(row.Entry)] // a story has only the last children of an ended round
+		gap.HasOnlyChildren = gap.HasOnlyChildren && isStartOfChild(row.Entry) && isOfCurrentRound
 	}
 	slices.Reverse(folded)
 	return folded
@@ -105,6 +106,8 @@ func (c *chooser) showsRow(row Row, isLatest bool) bool {
 		return isShown
 	}
 	switch {
+	case c.isLong[row.Subject] && isStartOfChild(row.Entry): // of an ended round
+		return false
 	case isLatest, row.Failed, row.Stage == "act":
 		return true
 	case c.isLong[row.Subject]:
