@@ -27,7 +27,7 @@ func compareCommands(released, current string) ([]string, error) {
 	}
 	var breaks []string
 	for _, line := range before {
-		if !slices.Contains(after, line) {
+		if !slices.Contains(after, line) && !slices.Contains(after, asFuncFlag.Replace(line)) {
 			breaks = append(breaks, "countersign "+line+": removed or changed")
 		}
 	}
@@ -68,7 +68,12 @@ func describeCommand(root string, way packages.LoadMode) ([]string, error) {
 	var lines []string
 	for verb, literal := range verbs {
 		lines = append(lines, verb)
-		for _, line := range slices.Concat(common, source.describe(literal, map[*ast.FuncDecl]bool{})) {
+		ofSource := slices.Concat(common, source.describe(literal, map[*ast.FuncDecl]bool{}))
+		ofHelp, err := describeFuncFlags(root, verb, ofSource)
+		if err != nil {
+			return nil, err
+		}
+		for _, line := range slices.Concat(ofSource, ofHelp) {
 			lines = append(lines, verb+" "+line)
 		}
 	}

@@ -107,3 +107,23 @@ func TestCommandIsFollowedIntoItsPackage(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{"countersign list -limit (IntVar): removed or changed"}, breaks)
 }
+
+func TestFlagsOfATableAreCompared(t *testing.T) {
+	withFlag := func(name string) string {
+		dir := writeTree(t,
+			`import "flag"`, `import ("flag"; "os")`,
+			`flags.StringVar(nil, "tables", "", "")`,
+			`flags.Func("`+name+`", "help", nil); flags.SetOutput(os.Stdout); flags.Parse(os.Args[2:])`,
+		)
+		require.NoError(t, os.MkdirAll(filepath.Join(dir, flagTable), 0o700))
+		return dir
+	}
+	moved := withFlag("tables")
+	breaks, err := compareCommands(writeTree(t), moved)
+	require.NoError(t, err)
+	require.Empty(t, breaks)
+
+	breaks, err = compareCommands(moved, withFlag("schema"))
+	require.NoError(t, err)
+	require.Contains(t, breaks, "countersign list -tables (Func): removed or changed")
+}
