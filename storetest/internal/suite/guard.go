@@ -258,7 +258,11 @@ func TimeLeft(t T) (left time.Duration) {
 
 // NoteProgress tells [Guard] that the case of a context is not hanging. It calls Value, because a derived context
 // passes that call on to its parent, whereas it answers Err by itself.
-func NoteProgress(ctx context.Context) { ctx.Value(patienceKey{}) }
+func NoteProgress(ctx context.Context) {
+	if ctx != nil { // a case checks that stores refuse a nil context
+		ctx.Value(patienceKey{})
+	}
+}
 
 // A watchedContext notes that somebody uses it, also through a context that is derived from it.
 type watchedContext struct {
