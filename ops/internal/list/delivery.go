@@ -138,15 +138,32 @@ func refusedDeliveries(v *record.View, f model.Filter) part {
 	}}
 }
 
-// readRefused returns the items of at most limit refusals. For a list that leaves out old ones it reads more, so that
-// the first page gets past thousands of those.
+// readRefused returns the items of at most limit refusals. A list that leaves out old ones reads on, so that the first
+// page gets past thousands of those. The reads begin short and grow, because each refusal costs several look-ups.
 func readRefused(
 	ctx context.Context, v *record.View, f model.Filter, after string, limit int,
-) (_ []model.Item, next string, _ error) {
-	req := ack.ListRefusedDeliveries{After: after, Limit: limit}
+) (items []model.Item, _ string, _ error) {
+	const growth = 4
+	budget := limit
 	if f.State == "" || !f.Since.IsZero() {
-		req.Limit = record.MostOfOneRead
+		budget = record.MostOfOneRead
 	}
+	req := ack.ListRefusedDeliveries{After: after, Limit: limit}
+	for {
+		found, next, err := readListedRefusals(ctx, v, f, req, limit-len(items))
+		items = append(items, found...)
+		budget -= req.Limit
+		if err != nil || next == "" || len(items) >= limit || budget <= 0 {
+			return items, next, err
+		}
+		req = ack.ListRefusedDeliveries{After: next, Limit: min(growth*req.Limit, budget)}
+	}
+}
+
+// readListedRefusals returns the items of at most limit of the refusals that a request finds.
+func readListedRefusals(
+	ctx context.Context, v *record.View, f model.Filter, req ack.ListRefusedDeliveries, limit int,
+) (_ []model.Item, next string, _ error) {
 	isTooOld := func(d ack.RefusedDelivery) bool { return d.LastAt.Before(f.Since) }
 	for {
 		page, err := v.DB.ListRefusedDeliveries(ctx, req)
