@@ -3,6 +3,7 @@ package snippets_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"testing"
@@ -44,7 +45,7 @@ func importIntoLog(ctx context.Context, db receipt.Store, readOld oldEventReader
 			return nil
 		}
 		if err != nil {
-			return err
+			return fmt.Errorf("import the batch after %q: %w", after, err)
 		}
 		after = string(out.Receipt.Response)
 	}
