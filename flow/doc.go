@@ -12,7 +12,7 @@
 //		return flow.Step(f, "ship", carrier.ship(item))
 //	})
 //
-//	ref, err := Checkout.Start(ctx, tx, order, nil)
+//	ref, err := Checkout.Start(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID})
 //
 // The guide is docs/guides/flows.md.
 //

@@ -15,7 +15,7 @@
 //
 //	var SendInvoice = occurrence.Define[Order]("send-invoice", occurrence.JobOptions{Concurrency: 20})
 //
-//	_, err := SendInvoice.Record(ctx, tx, order, nil) // the job runs only if tx commits
+//	_, err := SendInvoice.Record(ctx, tx, order, &occurrence.RecordOptions{ID: order.ID}) // runs only if tx commits
 //
 //	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
 //	SendInvoice.Handle(worker, func(ctx context.Context, order Order, job occurrence.Claimed) error {
