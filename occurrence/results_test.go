@@ -56,6 +56,10 @@ func TestOnlyFailuresAreReportedAndLoggedAsSuch(t *testing.T) {
 			countersigntest.Work(t, w)
 			assert.Equal(t, c.want, countersigntest.Jobs[string](t, db, "job", 1)[0].State)
 			assert.Equal(t, []bool{c.isFailure}, reported)
+			if name == "Throttled" { // its one line is about the limit
+				line, _ := log.ReadString('\n')
+				assert.Contains(t, line, "worker: a limit is throttled")
+			}
 			assert.Equal(t, c.isFailure, log.Len() > 0, log.String())
 		})
 	}
