@@ -43,6 +43,13 @@ type pagedStore[T store.Backend] interface {
 func newRows[T store.Backend](
 	t *testing.T, db pagedStore[T], check func(context.Context, []projection.News) error,
 ) *projection.Projection {
+	return newRowsWith(t, db, silently, check)
+}
+
+// newRowsWith is [newRows] with options.
+func newRowsWith[T store.Backend](
+	t *testing.T, db pagedStore[T], o projection.Options, check func(context.Context, []projection.News) error,
+) *projection.Projection {
 	types := []eventlog.EventType{{ID: "row", Schema: []byte("true")}}
 	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "test", Types: types})
 	require.NoError(t, err)
@@ -60,7 +67,7 @@ func newRows[T store.Backend](
 			return err
 		}
 		return check(ctx, page)
-	}, silently)
+	}, o)
 }
 
 // erased is the count of an owner whose erasure was applied.
@@ -171,7 +178,11 @@ func TestFailedPageBlamesOnlyTheOwnerThatFailsAlone(t *testing.T) {
 			db := countersigntest.Memory(t).Open() // its clock stands still, so nothing is retried
 			want := seed(t, db, "a", 50, 2, "")
 			failures := 0
-			rows := newRows(t, db, func(ctx context.Context, page []projection.News) error {
+			// A function that hangs holds the store's write lock for half of the lease. The observer may save its
+			// cursor just then, and that save must not run into its own time limit.
+			options := silently
+			options.Lease = 8 * time.Second
+			rows := newRowsWith(t, db, options, func(ctx context.Context, page []projection.News) error {
 				assert.Empty(t, countersign.CauseOf(ctx))
 				if !hasOwner(page, "a7") {
 					return nil
