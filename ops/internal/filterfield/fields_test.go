@@ -3,14 +3,17 @@ package filterfield_test
 import (
 	"encoding/json"
 	"fmt"
+	"net/http"
 	"net/url"
 	"reflect"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/filterfield"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -140,4 +143,59 @@ func TestFormAndPreviewShowEachField(t *testing.T) {
 		tags := s.find(preview, `(?s)<p class="tags">(.*?)</p>`)[0]
 		assert.Equal(s, 2, strings.Count(tags, `class="tag"`), "the kind and the field: %s", tags)
 	})
+}
+
+func TestTabsKeepEachField(t *testing.T) {
+	forEachExample(t, func(s *shop, e example) {
+		currentTab := s.find(s.get(e.link()), `href="([^"]*)" `+countOfCurrentTab)[0]
+		assert.ElementsMatch(s, e.want, jobsIn(s.get(currentTab)))
+	})
+}
+
+// The shop's job kinds stand for all records other than jobs. They have neither an error nor a time.
+func TestSearchesApplyToOtherRecordsThanJobs(t *testing.T) {
+	s := newShop(t)
+	listJobKinds := func(f ops.Filter) []ops.Item {
+		f.Kind = countersign.TriggerSubject
+		page, err := ops.List(t.Context(), s.db, f)
+		require.NoError(t, err)
+		return page.Items
+	}
+	require.NotEmpty(t, listJobKinds(ops.Filter{}))
+	for name, e := range examples {
+		if filterfield.IsSearch(e.filter) {
+			assert.Empty(t, listJobKinds(e.filter), "compare Filter.%s in list.MatchesItem", name)
+		}
+	}
+}
+
+// A mistyped value that counted as no value would widen a bulk action.
+func TestMistypedValueOfEachFieldIsRefused(t *testing.T) {
+	for field := range reflect.TypeFor[ops.Filter]().Fields() {
+		e, hasExample := examples[field.Name]
+		if !hasExample || field.Type.Kind() == reflect.String {
+			continue
+		}
+		e.value = "mistyped"
+		t.Run(field.Name, func(t *testing.T) {
+			s := newShop(t)
+			code, output := s.try("cancel", "-all", "-reason", "obsolete", e.flag())
+			assert.Equal(t, 2, code, output)
+			assert.Empty(t, s.changedJobs())
+
+			res := s.serve(http.MethodGet, e.link(), nil)
+			require.Equal(t, http.StatusBadRequest, res.Code, "Parse must return a MalformedError")
+			s.find(res.Body.String(), `(The filter “`+e.name+`”)`)
+		})
+	}
+}
+
+func TestEachDeclarationIsComplete(t *testing.T) {
+	for _, field := range filterfield.All {
+		assert.NotEmpty(t, field.Help, "%s needs a Help", field.Name)
+		assert.Empty(t, field.Format(ops.Filter{}, time.RFC3339), "Format must leave out an unset %s", field.Name)
+		if field.IsSearch {
+			assert.NotEmpty(t, field.TagPrefix, "%s needs a TagPrefix, or a preview shows its bare value", field.Name)
+		}
+	}
 }

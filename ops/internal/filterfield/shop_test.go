@@ -125,14 +125,19 @@ func (s *shop) run(args ...string) string {
 	return output
 }
 
-func (s *shop) send(method, link string, form url.Values) string {
-	s.Helper()
+func (s *shop) serve(method, link string, form url.Values) *httptest.ResponseRecorder {
 	const origin = "http://shop.example"
 	req := httptest.NewRequestWithContext(s.Context(), method, origin+"/"+link, strings.NewReader(form.Encode()))
 	req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	req.Header.Set("Origin", origin)
 	res := httptest.NewRecorder()
 	s.console.ServeHTTP(res, req)
+	return res
+}
+
+func (s *shop) send(method, link string, form url.Values) string {
+	s.Helper()
+	res := s.serve(method, link, form)
 	require.Equal(s, http.StatusOK, res.Code, link)
 	return res.Body.String()
 }
