@@ -4,11 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/handlertx"
-	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/group"
 )
 
 // A gate is the driver of a store. It decides when a transaction may begin: never in the body of [InTx], and only one at a time if the
@@ -70,42 +69,12 @@ func (g *gate) Transact(ctx context.Context, body func(context.Context, driver.T
 	return g.Driver.Transact(ctx, body)
 }
 
-// slots keep the transactions of [InTx] from taking all connections of a pool. Otherwise leases could not be renewed while their
-// handlers run, and handlers that read through the store would wait for each other. Each transaction has an element in the channel.
-// Nil slots limit nothing.
-type slots chan struct{}
-
-func newSlots(connections int) slots {
+// newSlots returns the semaphore that keeps the transactions of [InTx] from taking all connections of a pool. Otherwise
+// leases could not be renewed while their handlers run, and handlers that read through the store would wait for each
+// other.
+func newSlots(connections int) group.Semaphore {
 	if connections < 2 {
 		return nil
 	}
-	return make(slots, connections-1)
-}
-
-// acquire waits for a slot until ctx ends or the timeout has passed. It gets a free one in any case.
-func (s slots) acquire(ctx context.Context, timeout time.Duration) error {
-	if s == nil {
-		return nil
-	}
-	select {
-	case s <- struct{}{}:
-		return nil
-	default:
-	}
-	expired, stopTimer := timer.Start(timeout)
-	defer stopTimer()
-	select {
-	case s <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-	case <-expired:
-		return &store.BusyError{Waited: timeout}
-	}
-}
-
-func (s slots) release() {
-	if s != nil {
-		<-s
-	}
+	return make(group.Semaphore, connections-1)
 }

@@ -109,10 +109,10 @@ func (e *failedRun) Unwrap() error { return e.failure }
 
 func (t *userTransaction) transact(ctx context.Context) error {
 	base := t.store.base
-	if err := base.slots.acquire(ctx, base.handle.BusyTimeout); err != nil {
+	if err := base.slots.Acquire(ctx, base.handle.BusyTimeout); err != nil {
 		return err
 	}
-	defer base.slots.release()
+	defer base.slots.Release()
 	return base.forInTx.Transact(ctx, func(ofDriver context.Context, open driver.Tx) error {
 		return t.run(handlertx.Enter(ctx, ofDriver, base.process), open)
 	})

@@ -55,7 +55,7 @@ type storeBase struct {
 
 	forInTx driver.Driver // without the faults, whose wrapper would hide the type of its transactions
 	faults  driver.Faults
-	slots   slots
+	slots   group.Semaphore // see [newSlots]
 
 	reporter *presence.Reporter
 

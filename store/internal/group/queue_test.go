@@ -56,7 +56,7 @@ func waitFor(t *testing.T, q *Queue[*member], n int) {
 
 func TestOneCallerFlushesForAll(t *testing.T) {
 	q := NewQueue[*member]()
-	require.NoError(t, q.leader.lock(t.Context(), patience))
+	require.NoError(t, q.leader.Acquire(t.Context(), patience))
 	var groups []int
 	var wg sync.WaitGroup
 	for i := range 10 {
@@ -70,7 +70,7 @@ func TestOneCallerFlushesForAll(t *testing.T) {
 		})
 		waitFor(t, q, i+1)
 	}
-	q.leader.unlock()
+	q.leader.Release()
 	wg.Wait()
 	assert.Equal(t, []int{10}, groups)
 }
@@ -84,19 +84,19 @@ func TestRefusalIsTheCallersOwn(t *testing.T) {
 
 func TestWaitingEndsWithTheContextOrTheTimeout(t *testing.T) {
 	q := NewQueue[*member]()
-	require.NoError(t, q.leader.lock(t.Context(), patience))
+	require.NoError(t, q.leader.Acquire(t.Context(), patience))
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	err := q.Do(ctx, request(nil), patience, accept(q))
 	require.ErrorIs(t, err, context.Canceled)
 	require.ErrorIs(t, err, countersign.ErrRetryable)
-	require.ErrorIs(t, q.leader.lock(ctx, patience), context.Canceled)
+	require.ErrorIs(t, q.leader.Acquire(ctx, patience), context.Canceled)
 
 	var busy *store.BusyError
 	require.ErrorAs(t, q.Do(t.Context(), request(nil), time.Nanosecond, accept(q)), &busy)
-	require.ErrorAs(t, q.leader.lock(t.Context(), time.Nanosecond), &busy)
+	require.ErrorAs(t, q.leader.Acquire(t.Context(), time.Nanosecond), &busy)
 	assert.Zero(t, q.Waiting(), "no trace")
-	q.leader.unlock()
+	q.leader.Release()
 }
 
 func TestRejectedRequestLeavesTheOthers(t *testing.T) {
@@ -119,7 +119,7 @@ func TestPanicLeavesAnUnknownOutcome(t *testing.T) {
 func panicLeavesAnUnknownOutcome(t *testing.T, remote bool) {
 	q := NewQueue[*member]()
 	q.Remote = remote
-	require.NoError(t, q.leader.lock(t.Context(), patience))
+	require.NoError(t, q.leader.Acquire(t.Context(), patience))
 	var wg sync.WaitGroup
 	errs := make([]error, 2)
 	panics := make([]any, 2)
@@ -135,7 +135,7 @@ func panicLeavesAnUnknownOutcome(t *testing.T, remote bool) {
 		})
 		waitFor(t, q, i+1)
 	}
-	q.leader.unlock()
+	q.leader.Release()
 	wg.Wait()
 	told := 0
 	for i := range 2 {

@@ -13,9 +13,9 @@ import (
 // A WriteLock is the lock of a database that has one writer at a time. Urgent requests, such as
 // the renewals of leases, go first, and a long transaction lets no lease expire: see [runner.Stall].
 type WriteLock struct {
-	writer timedMutex
-	queue  timedMutex // taken before writer by all but urgent requests, which so wait for one other at most
-	queued bool       // the holder of writer also holds queue
+	writer Semaphore
+	queue  Semaphore // taken before writer by all but urgent requests, which so wait for one other at most
+	queued bool      // the holder of writer also holds queue
 	stall  runner.Stall
 	holder runner.Holder
 
@@ -23,7 +23,9 @@ type WriteLock struct {
 }
 
 // NewWriteLock returns a lock that nobody holds.
-func NewWriteLock() *WriteLock { return &WriteLock{writer: newTimedMutex(), queue: newTimedMutex()} }
+func NewWriteLock() *WriteLock {
+	return &WriteLock{writer: make(Semaphore, 1), queue: make(Semaphore, 1)}
+}
 
 // Announce says that a request will need the lock. Call it in the driver's Writable, because a
 // request that shares a transaction never calls Enter itself.
@@ -35,7 +37,7 @@ func (l *WriteLock) Announce(ctx context.Context) {
 // Enter waits for the lock until ctx ends, which is a [*store.NotTakenError], or busy has passed, which is a [*store.BusyError].
 func (l *WriteLock) Enter(ctx context.Context, busy time.Duration) error {
 	if runner.IsUrgent(ctx) {
-		return l.writer.lock(ctx, busy)
+		return l.writer.Acquire(ctx, busy)
 	}
 	l.waiting.Add(1)
 	err := l.enterQueued(ctx, busy)
@@ -52,12 +54,12 @@ func (l *WriteLock) Enter(ctx context.Context, busy time.Duration) error {
 
 func (l *WriteLock) enterQueued(ctx context.Context, busy time.Duration) error {
 	started := time.Now()
-	if err := l.queue.lock(ctx, busy); err != nil {
+	if err := l.queue.Acquire(ctx, busy); err != nil {
 		return err
 	}
 	l.stall.AwaitRenewals(ctx)
-	if err := l.writer.lock(ctx, busy-time.Since(started)); err != nil {
-		l.queue.unlock()
+	if err := l.writer.Acquire(ctx, busy-time.Since(started)); err != nil {
+		l.queue.Release()
 		return err
 	}
 	l.queued = true
@@ -84,8 +86,8 @@ func (l *WriteLock) Leave() {
 	l.stall.End()
 	queued := l.queued
 	l.queued = false
-	l.writer.unlock()
+	l.writer.Release()
 	if queued {
-		l.queue.unlock()
+		l.queue.Release()
 	}
 }
