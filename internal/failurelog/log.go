@@ -8,11 +8,11 @@
 package failurelog
 
 import (
-	"bytes"
 	"encoding/json"
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/repeat"
 )
 
@@ -126,11 +126,8 @@ func encode(all []Failure) Log { return Log(Marshal(all)) }
 // Marshal is [json.Marshal] for texts and times, which can always be encoded. It leaves <, > and & as they are: their escapes take six
 // bytes each, and errors often quote HTML. Use it also for a value that contains a log, because json.Marshal would escape that again.
 func Marshal(v any) []byte {
-	var encoded bytes.Buffer
-	encoder := json.NewEncoder(&encoded)
-	encoder.SetEscapeHTML(false)
-	_ = encoder.Encode(v)
-	return bytes.TrimSuffix(encoded.Bytes(), []byte("\n"))
+	encoded, _ := jsonvalue.Marshal(v)
+	return encoded
 }
 
 // MarshalJSON implements [json.Marshaler].

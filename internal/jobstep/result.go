@@ -1,7 +1,6 @@
 package jobstep
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,16 +18,7 @@ func Encode(result any) ([]byte, error) { return EncodeWithin(result, receipt.Ma
 
 // EncodeWithin is [Encode] with another limit.
 func EncodeWithin(result any, maxBytes int) ([]byte, error) {
-	return EncodeWith(marshalUnescaped, result, maxBytes)
-}
-
-// marshalUnescaped is [json.Marshal] without the escapes for HTML, which take six bytes for each "<", ">" and "&".
-func marshalUnescaped(value any) ([]byte, error) {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false)
-	err := encoder.Encode(value)
-	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
+	return EncodeWith(jsonvalue.Marshal, result, maxBytes)
 }
 
 // EncodeWith is [EncodeWithin] with another encoder.

@@ -8,6 +8,15 @@ import (
 	"reflect"
 )
 
+// Marshal is [json.Marshal] without the escapes for HTML, which take six bytes for each "<", ">" and "&".
+func Marshal(value any) ([]byte, error) {
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false)
+	err := encoder.Encode(value)
+	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
+}
+
 // Unmarshal decodes as json.Unmarshal does, unless that would round an integer. Then values of type any get a
 // [json.Number] for each number.
 func Unmarshal(doc []byte, into any) error {

@@ -1,15 +1,14 @@
 package flows
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/store/driver"
@@ -157,11 +156,8 @@ func (f *openFlow) changedReceipts(now time.Time) (changed []receipt.Receipt, er
 }
 
 func newReceipt[T flowstore.Content](key receipt.Key, epoch uint64, at time.Time, content *T) (receipt.Receipt, error) {
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false) // a value that was not encoded in Go could grow to six times its limit
-	err := encoder.Encode(content)
-	return receiptOfText(key, epoch, at, bytes.TrimSuffix(text.Bytes(), []byte("\n"))), err
+	text, err := jsonvalue.Marshal(content) // escapes could grow a value to six times its limit
+	return receiptOfText(key, epoch, at, text), err
 }
 
 func receiptOfText(key receipt.Key, epoch uint64, at time.Time, text []byte) receipt.Receipt {
