@@ -9,7 +9,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/operating/backlog"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/ops"
 )
@@ -30,7 +29,7 @@ func printStatus(ctx context.Context, c *call) (found bool, err error) {
 
 // printWork prints what waits and who works on it. found says that something needs an operator.
 func printWork(ctx context.Context, c *call) (found bool, err error) {
-	now, err := c.storeTime(ctx)
+	now, err := inspect.ReadTime(ctx, c.db)
 	if err != nil {
 		return false, err
 	}
@@ -160,16 +159,4 @@ func (c *call) printNeedy(ctx context.Context) error {
 	}
 	fmt.Fprintf(c.out, "\n%s %s attention:\n  %s\n", number(needy.Count, needy.AtLeast), verb, c.line("list"))
 	return nil
-}
-
-// storeTime returns the time by which ages count. This machine's clock can differ from it.
-func (c *call) storeTime(ctx context.Context) (time.Time, error) {
-	p, err := inspect.ReachJobs(ctx, c.db)
-	if port.IsHidden(err) { // such a store does not tell its time
-		return time.Now(), nil
-	}
-	if err != nil {
-		return time.Time{}, err
-	}
-	return p.NewReader().Now(ctx)
 }

@@ -70,14 +70,7 @@ func (s operatorStore) errorGroups(ctx context.Context, f ops.Filter) (ops.Error
 func (s operatorStore) now(ctx context.Context) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	p, err := inspect.ReachJobs(ctx, s.db)
-	if port.IsHidden(err) {
-		return time.Now(), nil
-	}
-	if err != nil {
-		return time.Time{}, err
-	}
-	return p.NewReader().Now(ctx)
+	return inspect.ReadTime(ctx, s.db)
 }
 
 // usage is [inspect.UsageReader.ReadUsage]. It fails for a db that does not lead to exactly one store of the engine.

@@ -3,6 +3,7 @@ package inspect
 import (
 	"context"
 	"strings"
+	"time"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/audit"
@@ -54,6 +55,19 @@ func ReachJobs(ctx context.Context, db occurrence.Operations) (Port, error) {
 		_, err := db.FindOccurrences(ctx, occurrence.FindOccurrences{ID: strings.Repeat("0", 64)})
 		return err
 	})
+}
+
+// ReadTime returns the time of the store that has the jobs of db. Ages count by that time, from which this machine's
+// clock can differ. If db does not tell its time, the result is this machine's.
+func ReadTime(ctx context.Context, db occurrence.Operations) (time.Time, error) {
+	p, err := ReachJobs(ctx, db)
+	if port.IsHidden(err) {
+		return time.Now(), nil
+	}
+	if err != nil {
+		return time.Time{}, err
+	}
+	return p.NewReader().Now(ctx)
 }
 
 // ReachLedger is [port.Reach] for the store that has the ledger of db.
