@@ -37,6 +37,10 @@ jobs:
           key: build-${{ hashFiles('Makefile') }}-${{ github.sha }}
           restore-keys: build-${{ hashFiles('Makefile') }}-
       - run: .ci/run
+      # Go keeps unused builds for five days, which can fill the runner's disk. An entry's time is at most an hour
+      # before its last use, and this job takes at most 90 minutes.
+      - name: Drop the builds that this run has not used
+        run: find "$(go env GOCACHE)" -mindepth 2 -maxdepth 2 -mmin +150 -exec rm -r {} +
 
   # govulncheck reads its database from the internet, so it is not a part of .ci/run.
   vulnerabilities:
