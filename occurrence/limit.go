@@ -76,8 +76,8 @@ func (l *Limit) GobDecode(data []byte) error {
 // error, and stores it as the job's LastError.
 //
 // If a limit without keys still throttles a flow.Step ten minutes after the step was first sent, the flow counts as
-// failing, with reason in its LastError. The step still uses no attempt. Jobs, other kinds of steps and repeatable
-// steps never count as failing for a throttle.
+// failing, with reason in its LastError. The step still uses no attempt. Other kinds of steps and repeatable steps
+// never count as failing for a throttle, and a job does only after [MaxPostponements].
 func (l *Limit) Throttled(delay time.Duration, reason error) error {
 	throttle := &jobstep.Throttle{Limit: l.Name(), Delay: min(max(delay, FirstRetry), MaxThrottle), Reason: reason}
 	throttle.IsPerKey = l != nil && l.definition.PerKey

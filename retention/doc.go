@@ -25,6 +25,7 @@
 //
 // # What is never deleted
 //
-// Retention keeps the history and the snapshot of an owner, effects that are not published, events, effect receipts, and the ids
-// of jobs. To delete an owner, see [github.com/countersign/countersign/durable.Operations].
+// Retention keeps the history and the snapshot of an owner, effects that are not published, events and effect receipts.
+// [Policy].JobIDs says how long the ids of jobs stay.
+// To delete an owner, see [github.com/countersign/countersign/durable.Operations].
 package retention

@@ -35,7 +35,7 @@ func TestQueriesOfARecord(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// docs/run/mongodb.md lists this number. It adds one for a write of the handler's.
+// bench/README.md lists this number. It adds one for a write of the handler's.
 func TestCommandsOfACompletion(t *testing.T) {
 	t.Parallel()
 	var seen commands

@@ -36,7 +36,7 @@ func sendWithKey(ctx context.Context, tx *mongo.Tx, id string) error {
 // warmUps is the number of messages after which a store has cached all that their jobs need.
 const warmUps = 3
 
-// docs/run/mongodb.md lists these numbers.
+// bench/README.md lists these numbers.
 func TestRoundTripsOfAMessage(t *testing.T) {
 	t.Parallel()
 	const lock, own, rest, commit = "bulkWrite", "insert", "bulkWrite", "commitTransaction"
@@ -106,7 +106,7 @@ func TestRoundTripsOfAMessage(t *testing.T) {
 	}
 }
 
-// docs/run/mongodb.md lists these numbers.
+// bench/README.md lists these numbers.
 func TestRoundTripsOfAnOwner(t *testing.T) {
 	t.Parallel()
 	var seen commands

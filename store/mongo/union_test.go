@@ -39,7 +39,7 @@ func recordMany(t *testing.T, s *mongo.Store, scope countersign.Scope, kind stri
 	require.NoError(t, errorOf(s.RecordOccurrences(t.Context(), req)))
 }
 
-// docs/run/mongodb.md lists these numbers.
+// bench/README.md lists these numbers.
 func TestRoundTripsOfAJobDoNotGrowWithKindsAndTenants(t *testing.T) {
 	t.Parallel()
 	var seen commands

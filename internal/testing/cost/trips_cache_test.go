@@ -170,7 +170,7 @@ func deposit(ctx context.Context, host *accounts) error {
 	return errorOf(host.Handle(ctx, durable.Grant{Owner: account}, durable.Inbox{ID: rand.Text(), PublishedNow: true}, 1))
 }
 
-// docs/run/mongodb.md lists its number.
+// bench/README.md lists its number.
 func TestRoundTripsOfACommandAfterThatOfAnotherProcess(t *testing.T) {
 	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
 		d := newDeployment(t)

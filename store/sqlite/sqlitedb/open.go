@@ -106,7 +106,7 @@ var (
 // Several processes can do so at the same time. If the tables are up to date, it waits for no writer.
 //
 // path can also be what you give to sql.Open, such as "shop.db?_txlock=immediate" or
-// "file:shop.db?_busy_timeout=5000". docs/run/sqlite.md lists the parameters. If a file has that whole
+// "file:shop.db?_busy_timeout=5000". docs/run/sqlite.md has more examples. If a file has that whole
 // text as its name, Open takes that file.
 //
 // It uses the driver that your program has registered as "sqlite", which must be modernc's or
