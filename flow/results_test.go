@@ -59,6 +59,23 @@ func TestResultThatCannotBeStoredGivesUpAnOptionalStep(t *testing.T) {
 	}
 }
 
+func TestResultThatGivesUpAStepIsLoggedOnce(t *testing.T) {
+	for _, stepKind := range []string{"Step", "Tx"} {
+		w := newWorld(t)
+		kind := defineCheckout[string](flow.Options{})
+		worker, log := w.newLoggingWorker()
+		kind.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+			_, err := w.fetchAs(f, stepKind, math.NaN(), flow.Optional)
+			assert.ErrorIs(t, err, flow.ErrAttemptsUsedUp)
+			return "", flow.Sleep(f, "until a replay", time.Hour)
+		})
+		startWith(w, kind, "")
+		w.work(worker, time.Hour)
+		assert.Equal(t, 1, strings.Count(log.String(), "an optional step is given up"), stepKind)
+		assert.Contains(t, log.String(), "NaN", stepKind)
+	}
+}
+
 func TestMarkupCountsWithItsOwnSize(t *testing.T) {
 	page := strings.Repeat("<&>", (flowstore.MaxValueBytes-len(`""`))/3)
 	w := newWorld(t)
