@@ -2,6 +2,7 @@ package flow_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -213,6 +214,38 @@ func TestSleepUntilTheSameDateIsLoggedOnce(t *testing.T) {
 		w.work(worker, times(10, time.Second)...)
 		assert.Equal(t, warnings, strings.Count(log.String(), "the same past date"))
 		assert.Zero(t, w.job().HeldSince)
+	}
+}
+
+func TestSleepUntilTheSameDateIsLoggedAfterLongRoundsToo(t *testing.T) {
+	for warnings, pause := range []time.Duration{time.Second, 0} { // a flow that waits in each round is in no tight loop
+		w := newWorld(t)
+		kind := defineCheckout[int](flow.Options{})
+		worker, log := w.newLoggingWorker()
+		renews := w.Now().Add(-day)
+		isRetry := true
+		billSlowly := func(context.Context, string) (string, error) {
+			isRetry = !isRetry
+			if !isRetry {
+				return "", errTooMany
+			}
+			return "", nil
+		}
+		kind.Handle(worker, func(f *flow.Run, round int) (string, error) {
+			if err := flow.SleepUntil(f, "wait", renews); err != nil {
+				return "", err
+			}
+			if _, err := flow.Step(f, "bill", billSlowly); err != nil {
+				return "", err
+			}
+			if err := flow.Sleep(f, "pause", pause); err != nil {
+				return "", err
+			}
+			return kind.Continue(f, round+1)
+		})
+		startWith(w, kind, 1)
+		w.work(worker, times(12, 2*time.Minute)...)
+		assert.Equal(t, warnings, strings.Count(log.String(), "the same past date"))
 	}
 }
 

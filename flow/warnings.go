@@ -60,7 +60,8 @@ const mostPassedDates = 10_000
 // something else in its previous round is in no tight loop.
 func (s *step) warnOfPassedDate(date time.Time) {
 	f := s.run
-	if date.IsZero() || f.round.Idle == 0 {
+	isInLoop := f.round.Idle > 0 || f.round.FollowsWork
+	if date.IsZero() || !isInLoop {
 		return
 	}
 	dates := &f.passedDates

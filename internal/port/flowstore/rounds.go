@@ -45,6 +45,10 @@ type Round struct {
 	// Idle is how many rounds in a row have just ended that have not waited, taken a signal or worked for a minute.
 	Idle int `json:"idle,omitzero"`
 
+	// FollowsWork says that the previous round has neither waited nor taken a signal, but has worked for a minute.
+	// Release 0.8 ignores it, and counts its own such rounds as idle.
+	FollowsWork bool `json:"follows_work,omitzero"`
+
 	FiredDeadlines []time.Time `json:"fired,omitzero"` // of the previous round: see [FiredDeadlines]
 }
 

@@ -34,7 +34,8 @@ func (b *batch) continueFlow(f *openFlow, r flowstore.Release) {
 	if !hasTaken && !f.head.HasWaited {
 		claimedAt := cmp.Or(f.job.ClaimedAt, b.now)
 		due = claimedAt.Add(flowstore.ShortestIdleRound)
-		if b.now.Sub(startOfWork(claimedAt, steps)) < minWorkingRound {
+		next.FollowsWork = b.now.Sub(startOfWork(claimedAt, steps)) >= minWorkingRound
+		if !next.FollowsWork {
 			next.Idle = ended.Idle + 1
 		}
 	}
