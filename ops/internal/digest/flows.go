@@ -57,35 +57,42 @@ type stepID struct {
 
 // A chooser decides what a page shows of the long flows of a story.
 type chooser struct {
-	maxWhole  int                                 // the length of the longest list that is shown whole
-	children  map[countersign.Subject]model.Entry // the entry that starts each child
-	isInFocus map[countersign.Subject]bool        // the story's record, the verdict's problem, and their causes
-	isLong    map[countersign.Subject]bool        // has only the flows of which something is left out
+	maxWhole  int                                         // the length of the longest list that is shown whole
+	latest    int                                         // how many of its last elements a longer list shows
+	causes    map[countersign.Subject]countersign.Subject // of each item
+	children  map[countersign.Subject]model.Entry         // the entry that starts each child
+	isInFocus map[countersign.Subject]bool                // the story's record, the verdict's problem, and their causes
+	isLong    map[countersign.Subject]bool                // has only the flows of which something is left out
 	isShown   map[stepID]bool
 }
 
 func newChooser(s model.Story, limit int) *chooser {
 	c := &chooser{
-		maxWhole:  min(limit, maxShortList),
+		maxWhole:  maxShortList,
+		latest:    latestOfList,
+		causes:    map[countersign.Subject]countersign.Subject{},
 		children:  map[countersign.Subject]model.Entry{},
 		isInFocus: map[countersign.Subject]bool{},
 		isLong:    map[countersign.Subject]bool{},
 		isShown:   map[stepID]bool{},
 	}
-	if limit > DefaultLimit {
+	switch {
+	case limit > DefaultLimit:
 		c.maxWhole = math.MaxInt
+	case limit < DefaultLimit: // the operator has asked for so many
+		c.maxWhole = limit
+		c.latest = limit
 	}
 	for _, e := range s.Entries {
 		if isStartOfChild(e) {
 			c.children[e.Link] = e
 		}
 	}
-	causes := map[countersign.Subject]countersign.Subject{}
 	for _, i := range s.Items {
-		causes[i.Subject] = i.Cause
+		c.causes[i.Subject] = i.Cause
 	}
 	focusOn := func(subject countersign.Subject) {
-		for ; subject != "" && !c.isInFocus[subject]; subject = causes[subject] {
+		for ; subject != "" && !c.isInFocus[subject]; subject = c.causes[subject] {
 			c.isInFocus[subject] = true
 		}
 	}
@@ -99,12 +106,11 @@ func newChooser(s model.Story, limit int) *chooser {
 // chooseOfFlow returns what the page shows of a flow, and notes that for [chooser.foldRows].
 func (c *chooser) chooseOfFlow(all model.FlowProgress) Flow {
 	f := Flow{FlowProgress: all, children: c.children}
-	latest := min(latestOfList, c.maxWhole)
-	f.Steps, f.Hidden.Steps = choose(all.Steps, c.maxWhole, latest, c.rankStep)
+	f.Steps, f.Hidden.Steps = choose(all.Steps, c.maxWhole, c.latest, c.rankStep)
 	f.Children, f.Hidden.Children = c.chooseChildren(all.Children)
-	f.Undos, f.Hidden.Undos = choose(all.Undos, c.maxWhole, latest, c.rankStep)
-	f.Signals, f.Hidden.Signals = choose(all.Signals, c.maxWhole, latest, rankSignal)
-	previous, hidden := choose(all.Previous, c.maxWhole, latest, c.rankStep)
+	f.Undos, f.Hidden.Undos = choose(all.Undos, c.maxWhole, c.latest, c.rankStep)
+	f.Signals, f.Hidden.Signals = choose(all.Signals, c.maxWhole, c.latest, rankSignal)
+	previous, hidden := choose(all.Previous, c.maxWhole, c.latest, c.rankStep)
 	f.Previous = previous
 	f.Older += hidden
 	if len(all.Children) > min(c.maxWhole, maxShortList) {

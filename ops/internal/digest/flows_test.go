@@ -59,3 +59,37 @@ func TestFanOutOfThePreviousRoundIsFolded(t *testing.T) {
 	assert.Len(t, all.Flows[0].Previous, 40)
 	assert.Len(t, all.Rows, 40)
 }
+
+func doneSteps(count int) []model.FlowStep {
+	steps := make([]model.FlowStep, count)
+	for n := range steps {
+		steps[n] = model.FlowStep{Name: fmt.Sprint(n), State: "done"}
+	}
+	return steps
+}
+
+func TestLimitSaysHowManyStepsAreShown(t *testing.T) {
+	steps := doneSteps(50)
+	story := model.Story{
+		Items: []model.Item{{Subject: "job/long"}},
+		Flows: []model.FlowProgress{{Subject: "job/long", Steps: steps}},
+	}
+	for limit, shown := range map[int]int{0: 10, 5: 5, 30: 30, 100: 50, 1_000: 50, -1: 50} {
+		assert.Equal(t, steps[len(steps)-shown:], digest.NewPage(story, limit).Flows[0].Steps, "limit %d", limit)
+	}
+}
+
+func TestShortChildOfAFanOutKeepsTheRowsOfItsJobs(t *testing.T) {
+	for cause, rows := range map[countersign.Subject]int{"job/child": 30, "job/parent": 16} {
+		story := model.Story{
+			Items: []model.Item{{Subject: "job/child", Cause: "job/parent"}, {Subject: "job/parent"}},
+			Flows: []model.FlowProgress{{Subject: "job/parent", Children: doneSteps(50)}},
+		}
+		for n := range 30 {
+			job := countersign.Subject(fmt.Sprint("job/", n))
+			story.Items = append(story.Items, model.Item{Subject: job, Cause: cause})
+			story.Entries = append(story.Entries, model.Entry{Subject: job, What: "recorded"})
+		}
+		assert.Len(t, digest.NewPage(story, 0).Rows, rows, cause)
+	}
+}

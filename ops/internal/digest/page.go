@@ -114,5 +114,9 @@ func (c *chooser) showsRow(row Row, isLatest bool) bool {
 		return row.Stage == "job" // the flow's start, its undoing and its end
 	}
 	kind, _, _ := row.Subject.Parse()
-	return c.isInFocus[row.Subject] && kind != countersign.OwnerSubject // each step can have made a commit
+	if kind == countersign.OwnerSubject { // each step can have made a commit
+		return false
+	}
+	cause := c.causes[row.Subject] // a short child keeps its messages and jobs, however long its parent is
+	return c.isInFocus[row.Subject] || (c.isInFocus[cause] && !c.isLong[cause])
 }
