@@ -303,7 +303,7 @@ func (s *step) refuseResult(err error) error {
 	if !s.canBeGivenUp() {
 		return s.getStuck(err)
 	}
-	// The step has had its effect, and the handler may take the outcome for an ordinary failure.
+	// Unlike a Tx, a Step has had its effect, and the handler may take the outcome for an ordinary failure.
 	const text = "worker: an optional step is given up, because its result can't be stored"
 	s.run.live.attempt.Host().Logger().Error(text, "step", s.Name, "error", textOf(err))
 	s.Attempts++

@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/ops/model"
 )
 
-// These limits hold for each list of a flow: its steps, its children, its undos and its signals.
+// By default, these limits hold for each list of a flow: its steps, its children, its undos and its signals.
 const (
 	maxShortList  = 20 // a list of this length is shown whole
 	latestOfList  = 10 // are shown of a longer list, unless it has the children
