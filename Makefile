@@ -8,12 +8,6 @@ GOLANGCI  := v2.12.2
 GOTESTSUM := v1.13.0
 # The folders of the nested modules.
 MODULES   := $(sort $(patsubst ./%/go.mod,%,$(shell find . -mindepth 2 -name go.mod -not -path './.*' -not -path '*/node_modules/*')))
-# These modules need their own versions of dependencies, or their tests build other modules.
-SEPARATE  := bench $(addprefix internal/testing/,compat suites/sqlitedrivers suites/tutorial)
-# The others share a generated workspace with the library. Outside it, a nested module compiles the library again,
-# because the version that it requires is a part of the build cache's keys.
-JOINED    := . $(filter-out $(SEPARATE),$(MODULES))
-WORKSPACE := $(CURDIR)/.cache/go.work
 # Some packages of npm have Go files.
 GOFILES    = $$(find . -name node_modules -prune -o -name '*.go' -not -path './.*' -print)
 # All clones share the tools in the user's cache.
@@ -40,12 +34,6 @@ export GOFLAGS := $(filter-out $(BUILDFLAGS),$(shell $(GO) env GOFLAGS)) $(BUILD
 help:
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## /\t/' | expand -t 17
 
-# Stages run side by side, so the file gets its name only when it is complete.
-.PHONY: workspace
-workspace:
-	@mkdir -p .cache && draft='$(CURDIR)'/.cache/$$$$.work && \
-		GOWORK="$$draft" $(GO) work init $(JOINED) && mv "$$draft" '$(WORKSPACE)'
-
 include internal/testing/tests.mk remote/languages.mk
 
 .PHONY: lint
@@ -63,21 +51,19 @@ FLOCK   := $(shell command -v flock)
 LINTING := $(if $(FLOCK),$(CACHE)/lint,$(CURDIR)/.cache/lint)
 
 # The linter has a cache for each go.mod that it starts beside. So it always starts in the top folder,
-# and reaches the modules through workspaces: one for the joined modules, and one for each of the others.
-# go mod tidy checks each module alone.
+# and reaches each module through a workspace that has only that module.
 .PHONY: lint-modules
 lint-modules: export GOLANGCI_LINT_CACHE := $(LINTING)/cache
 lint-modules:
 	@rm -rf '$(LINTING)/source' && mkdir -p '$(LINTING)/source'
 	@tar -cf - --exclude .git --exclude .cache --exclude node_modules . | tar -xf - -C '$(LINTING)/source'
 	@cd '$(LINTING)/source' || exit 1; folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; failed=; \
-	for modules in '$(JOINED)' $(SEPARATE); do \
-		echo "lint $$modules"; \
-		rm -f $$folder/go.work && GOWORK=$$folder/go.work $(GO) work init $$modules && \
-		GOWORK=$$folder/go.work $(BIN)/golangci-lint-$(GOLANGCI) run $$(printf './%s/... ' $$modules) || \
-		failed="$$failed $$modules"; \
+	for module in . $(MODULES); do \
+		echo "lint $$module"; \
+		rm -f $$folder/go.work && GOWORK=$$folder/go.work $(GO) work init "$$PWD/$$module" && \
+		GOWORK=$$folder/go.work $(BIN)/golangci-lint-$(GOLANGCI) run ./$$module/... && \
+		$(GO) -C $$module mod tidy -diff || failed="$$failed $$module"; \
 	done; \
-	for module in . $(MODULES); do $(GO) -C $$module mod tidy -diff || failed="$$failed $$module"; done; \
 	test -z "$$failed" || { echo "lint failed in$$failed"; exit 1; }
 
 .PHONY: linter

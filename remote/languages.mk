@@ -16,16 +16,16 @@ generate-python: python-tools
 	@$(IN_VENV) remote/python/generate.sh remote/python/src
 
 .PHONY: test-python
-test-python: python-tools workspace
+test-python: python-tools
 	@$(RUFF) check -q --no-cache --config remote/python/pyproject.toml
 	@$(RUFF) format -q --diff --no-cache --config remote/python/pyproject.toml
 	@cd remote/python && '$(VENV)/bin/mypy' --no-error-summary --cache-dir '$(CURDIR)/.cache/mypy' src tests ../examples/python
 	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; $(IN_VENV) remote/python/generate.sh $$folder && \
 		diff -rq -x __pycache__ $$folder/countersign/v1 remote/python/src/countersign/v1 || { echo "run make generate"; exit 1; }
-	@GOBIN='$(CURDIR)/.cache/server' $(call GO_IN,remote) install ./cmd/countersign-server
+	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
 	@$(SERVERS) -tmpfs -- env $(IN_VENV) COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' \
 		pytest -q -p no:cacheprovider remote/python
-	@$(IN_VENV) COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(call GO_IN,remote) test -count 1 -run '^TestLanguages' ./examples
+	@$(IN_VENV) COUNTERSIGN_TEST_PYTHON='$(VENV)/bin/python' $(GO) -C remote test -count 1 -run '^TestLanguages' ./examples
 
 # Node.js 20 and npm must be installed.
 TYPESCRIPT := remote/typescript
@@ -45,11 +45,11 @@ generate-typescript: typescript-modules
 	@cd $(TYPESCRIPT) && npm run --silent generate
 
 .PHONY: test-typescript
-test-typescript: typescript-build workspace
+test-typescript: typescript-build
 	@cd $(TYPESCRIPT) && npm run --silent generate -- --output build/fresh && \
 		{ diff -r build/fresh/src/gen src/gen >/dev/null || { echo "run make generate"; exit 1; }; }
 	@$(TYPESCRIPT)/node_modules/.bin/eslint --config $(TYPESCRIPT)/eslint.config.mjs --max-warnings 0 --no-warn-ignored $(SCRIPTS)
-	@GOBIN='$(CURDIR)/.cache/server' $(call GO_IN,remote) install ./cmd/countersign-server
+	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
 	@COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' $(SERVERS) -tmpfs -- npm --prefix $(TYPESCRIPT) test --silent
 
 # nginx must be installed too. Each of the many workers would compile Python's modules again if it could not keep them.
@@ -57,9 +57,9 @@ NGINX ?= /usr/sbin/nginx
 
 # The short form has each kind of fault once, on SQLite. The full form adds the other version of HTTP, and Postgres.
 .PHONY: test-faults
-test-faults: python-tools typescript-build workspace
+test-faults: python-tools typescript-build
 	@$(if $(THOROUGH),$(SERVERS) -tmpfs --) env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX='$(CURDIR)/.cache/pycache' PYTHONPATH='$(CURDIR)/remote/python/src' \
-		$(call GO_IN,remote) test -count 1 -timeout 60m -run '$(value RUN)' ./internal/faults -python '$(VENV)/bin/python' -nginx '$(NGINX)' \
+		$(GO) -C remote test -count 1 -timeout 60m -run '$(value RUN)' ./internal/faults -python '$(VENV)/bin/python' -nginx '$(NGINX)' \
 		-form $(if $(THOROUGH),full,short)
 
 .PHONY: compat-python compat-typescript

@@ -16,12 +16,9 @@ REPORT = $(BIN)/gotestsum-$(GOTESTSUM) --format=pkgname --format-hide-empty-pkg 
 SKIPPED := $(GO) run ./internal/testing/tools/skipped
 # $(call TEST,NAME) is go test in the top module. Further flags and packages follow.
 TEST = $(call REPORT,$(1)) -- $(TESTFLAGS)
-# $(call GO_IN,FOLDER) is the go command in a nested module. A target that uses it depends on the target workspace.
-GO_IN = env GOWORK="$(if $(filter $(1),$(JOINED)),$(WORKSPACE),off)" $(GO) -C $(1)
 # $(call TEST_MODULES,NAME,FOLDERS) is go test of all packages in nested modules, with one summary. Further flags follow.
 TEST_MODULES = $(call REPORT,$(1)) --raw-command -- sh -c \
-	'status=0; $(foreach module,$(2),$(call GO_IN,$(module)) test -json "$$@" ./... || status=1;) exit $$status' \
-	sh $(TESTFLAGS)
+	'status=0; for module in $(2); do $(GO) -C $$module test -json "$$@" ./... || status=1; done; exit $$status' sh $(TESTFLAGS)
 
 # THOROUGH=1 gives a stage the form that it has in make thorough.
 ifdef THOROUGH
@@ -35,7 +32,6 @@ STAGES := test test-all test-race test-releases test-modules test-clusters test-
 $(STAGES): export GOGC ?= 1000
 $(STAGES): export GOMEMLIMIT ?= 2GiB
 $(filter-out test-languages test-newer-go cross-compile fuzz,$(STAGES)): $(BIN)/gotestsum-$(GOTESTSUM)
-test-race test-modules test-clusters test-brokers test-browser test-mysql test-broker-drill: workspace
 
 $(BIN)/gotestsum-$(GOTESTSUM):
 	@echo "installing gotestsum $(GOTESTSUM)"
@@ -164,8 +160,7 @@ test-broker-drill:
 	@$(SERVERS) -tmpfs -clusters -- $(call REPORT,broker-drill) --raw-command -- sh -c ' \
 		mkdir -p .cache; status=0; \
 		for broker in $(DRILLED_BROKERS); do \
-			GOWORK="$(WORKSPACE)" $(GO) -C brokers/$$broker test -json "$$@" . >.cache/drill-$$broker.json & \
-			drills="$$drills $$!"; \
+			$(GO) -C brokers/$$broker test -json "$$@" . >.cache/drill-$$broker.json & drills="$$drills $$!"; \
 		done; \
 		for drill in $$drills; do wait $$drill || status=1; done; \
 		cat $(DRILLED_BROKERS:%=.cache/drill-%.json); exit $$status' sh $(TESTFLAGS) '-run=$(or $(value RUN),^TestDrill$$)'
