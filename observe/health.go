@@ -30,13 +30,21 @@ type Limits struct {
 	// and both JobAge and EffectAge are set, it is the longer of them. Otherwise 0 is no limit, and so is a negative one.
 	Age time.Duration
 
-	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held or deadlocked
-	// flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of new_jobs, a dead letter that can be
-	// replayed, or a delivery that is in doubt or has stopped coming. It also does so for an hour after a gate has given up a message
-	// that can be reopened, and after a message was refused for its key, its age or its form, so that it has reached no
-	// handler. A handler's own refusal, such as a declined card, does not count.
-	// Flows with unread signals or a warning are only counted.
+	// Stuck makes the store unhealthy while an operator must decide about something: a quarantined or held job, a held
+	// or deadlocked flow, a quarantined partition, a parked effect, a schedule that records no jobs, a refused row of
+	// new_jobs, a dead letter that can be replayed, or a delivery that is in doubt or has stopped coming. It also does
+	// so for an hour after a consumer has given up a message that has used up its attempts, and after a message was
+	// refused for its key, its age or its form, so that it has reached no handler. A handler's own refusal, such as a
+	// declined card, does not count. Flows with unread signals or a warning are only counted.
 	Stuck bool
+
+	// FailedFlowsInARow makes the store unhealthy when so many of the latest flows of one kind have all failed, in all
+	// tenants together. That lasts until a flow of the kind completes, or until an hour has passed without another
+	// failure. Cancelled flows are not counted. Choose a number that ordinary failures, such as declined cards, don't
+	// reach. A number above 1,000 counts as 1,000.
+	//
+	// 0 or less is no limit, and then the monitor reads no finished flows.
+	FailedFlowsInARow int
 }
 
 func (l Limits) withDefaults() Limits {
