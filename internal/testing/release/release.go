@@ -45,11 +45,14 @@ const Seventh Commit = "402231e667c6f59392dd3df2e20f3c1fdea07bb3"
 // Eighth is release 0.8, which has the eighth stored format.
 const Eighth Commit = "f4bb3b178eeba1e02d5f39517a5da5c5bdbb7bd7"
 
+// Ninth is release 0.9, which has the ninth stored format.
+const Ninth Commit = "99c6fa69632db779d178905a3d2f75e0cdcfd132"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Eighth
+const Newest = Ninth
 
 // Stable returns the releases whose programs must keep working, the newest first.
-func Stable() []Commit { return []Commit{Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second} }
+func Stable() []Commit { return []Commit{Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second} }
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
 // Give it to all builds of a release or to none, so that they share their packages.
