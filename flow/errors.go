@@ -21,8 +21,8 @@ var (
 	ErrCancelled = declare(flowstore.NameCancelled, "flow: the flow was cancelled")
 	// ErrTimeout says that nothing has come in time.
 	ErrTimeout = declare(flowstore.NameTimeout, "flow: no signal has come in time")
-	// ErrAttemptsUsedUp is the outcome of an [Optional] step whose attempts have all failed. An optional [Step] or [Tx]
-	// also gets it, without another attempt, if its result is too large or can't be encoded.
+	// ErrAttemptsUsedUp is the outcome of an [Optional] step whose attempts have all failed. An optional [Tx]
+	// or [Repeatable] step also gets it, without another attempt, if its result is too large or can't be encoded.
 	ErrAttemptsUsedUp = declare(flowstore.NameExhausted, "flow: the step has used up its attempts")
 )
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -59,17 +60,32 @@ func (f *Run) withThrottle(v verdict, err error) verdict {
 // longThrottle is the time after its first request from which a throttled step counts as failing.
 const longThrottle = 10 * time.Minute
 
-// withLongThrottle returns the verdict of a postponed step. If a limit without keys has throttled the step for too
-// long, as when the credit at a provider is used up, the verdict lets the flow count as failing.
+// postpone ends an attempt that has asked for a later one, and that therefore does not count.
+//
+// The flow counts as failing if a limit without keys keeps throttling the step, as when the credit at a provider is
+// used up. That takes [longThrottle] since the step's first request, and an attempt right before this one that was
+// throttled too or has failed. So a single refusal says nothing, however long the step has polled.
 //
 // A limit per key is exempt, because one customer's endpoint is no fault of the service. So are the steps that don't
 // store when they were first sent.
-func (s *step) withLongThrottle(v verdict, err error) verdict {
+func (s *step) postpone(delay time.Duration, err error) error {
 	throttle := jobstep.ThrottleOf(err)
+	isThrottled := throttle != nil && !throttle.IsPerKey
+	followsRefusal := s.LastError != "" && !s.IsPolling
 	sentAt := s.FirstSentAt()
-	if throttle == nil || throttle.IsPerKey || sentAt.IsZero() || s.run.now.Sub(sentAt) < longThrottle {
-		return v
+	s.LastError = textOf(err)
+	s.IsPolling = !isThrottled && !sentAt.IsZero()
+
+	release := flowstore.Release{Delay: max(delay, occurrence.FirstRetry), For: "the next attempt of " + s.String()}
+	postponed := s.run.withThrottle(verdict{Release: release}, err)
+	if isThrottled && followsRefusal && !sentAt.IsZero() && s.run.now.Sub(sentAt) >= longThrottle {
+		postponed = s.withLongThrottle(postponed)
 	}
+	return s.suspend(postponed)
+}
+
+// withLongThrottle returns the verdict of a postponed step, changed so that the flow counts as failing.
+func (s *step) withLongThrottle(v verdict) verdict {
 	v.FailsAgain = true // no attempt counts, so the store would take each throttle for the step's first failure
 	v.Yields = true     // a failed flow keeps its position, and would be the first to run after every pause
 

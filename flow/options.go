@@ -36,7 +36,8 @@ var (
 	// optional.
 	Optional Option = func(s *settings) { s.isOptional = true }
 
-	// Repeatable is for a [Step] that only reads. It saves a commit.
+	// Repeatable is for a [Step] that only reads. It saves a commit, and lets an [Optional] step be given up if its
+	// result can't be stored. In return, the step never counts as failing while it is throttled.
 	Repeatable Option = func(s *settings) { s.isRepeatable = true }
 
 	// Interruptible is for a long [Step] that has no undo and is not irreversible. If the flow is cancelled, the step's context ends with

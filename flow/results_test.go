@@ -14,7 +14,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// fetchAs makes a step of the kind "Step", "Tx" or "Call". Its function books "fetch", and returns the result.
+// fetchAs makes a step of the kind "Step", "Repeatable", "Tx" or "Call". Its function books "fetch", and returns the
+// result.
 func (w *world) fetchAs(f *flow.Run, kind string, result any, option flow.Option) (any, error) {
 	fetch := func(ctx context.Context, key string) (any, error) {
 		_, err := w.book("fetch")(ctx, key)
@@ -25,14 +26,16 @@ func (w *world) fetchAs(f *flow.Run, kind string, result any, option flow.Option
 		return flow.Tx(f, w.db, kind, func(ctx context.Context, _ *memory.Tx) (any, error) { return fetch(ctx, "") }, option)
 	case "Call":
 		return flow.Call(f, kind, fetch, nil, option)
+	case "Repeatable":
+		return flow.Step(f, kind, fetch, flow.Repeatable, option)
 	default:
 		return flow.Step(f, kind, fetch, option)
 	}
 }
 
-func TestResultThatCannotBeStoredGivesUpAnOptionalStep(t *testing.T) {
+func TestResultThatCannotBeStoredGivesUpOnlyAnOptionalStepWithoutAnEffect(t *testing.T) {
 	for reason, result := range map[string]any{"bytes": strings.Repeat("x", flowstore.MaxValueBytes), "NaN": math.NaN()} {
-		for _, kind := range []string{"Step", "Tx", "Call"} {
+		for _, kind := range []string{"Step", "Repeatable", "Tx", "Call"} {
 			t.Run(kind+"/"+reason, func(t *testing.T) {
 				run := func(option flow.Option) *world {
 					w := newWorld(t)
@@ -47,7 +50,7 @@ func TestResultThatCannotBeStoredGivesUpAnOptionalStep(t *testing.T) {
 				run(flow.Attempts(3)).requireHeld()
 
 				optional := run(flow.Optional)
-				if kind == "Call" { // it has had its effect
+				if kind == "Step" || kind == "Call" { // a fallback would repeat its effect
 					optional.requireHeld()
 					return
 				}
@@ -60,7 +63,7 @@ func TestResultThatCannotBeStoredGivesUpAnOptionalStep(t *testing.T) {
 }
 
 func TestResultThatGivesUpAStepIsLoggedOnce(t *testing.T) {
-	for _, stepKind := range []string{"Step", "Tx"} {
+	for _, stepKind := range []string{"Repeatable", "Tx"} {
 		w := newWorld(t)
 		kind := defineCheckout[string](flow.Options{})
 		worker, log := w.newLoggingWorker()

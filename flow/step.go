@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/occurrence"
 )
 
 var errNoRun = &countersign.MalformedError{Field: "run", Reason: "is not the one that a handler has got"}
@@ -249,6 +248,7 @@ func (s *step) withOutcome(outcome flowstore.Outcome) flowstore.Step {
 	done := s.Step
 	done.Outcome = &outcome
 	done.LastError = ""
+	done.IsPolling = false
 	done.Mistake = ""
 	done.Misfit = 0
 	return done
@@ -267,16 +267,14 @@ func (s *step) fail(err error) error {
 	case IsFinal(err):
 		return s.finish(flowstore.Outcome{Failure: failureOf(err)})
 	case isPostponed:
-		s.LastError = textOf(err)
-		postponed := verdict{Release: flowstore.Release{Delay: max(delay, occurrence.FirstRetry), For: "the next attempt of " + s.String()}}
-		postponed = f.withThrottle(postponed, err)
-		return s.suspend(s.withLongThrottle(postponed, err))
+		return s.postpone(delay, err)
 	case host.IsStarved(err) && s.Kind != flowstore.KindTx: // the function of a Tx has its transaction, and can wait for that itself
 		return f.suspend(interrupted(err))
 	}
 	failsAgain := s.LastError != "" // the first failed attempt must not end the alarm of a long throttle
 	s.Attempts++
 	s.LastError = textOf(err)
+	s.IsPolling = false
 	if s.isExhausted() && s.canBeGivenUp() {
 		return s.giveUp(err)
 	}
@@ -298,12 +296,13 @@ func (s *step) giveUp(err error) error {
 }
 
 // refuseResult ends an attempt at a [Step] or a [Tx] whose result can't be stored. Another attempt would cost as much
-// and end in the same way, so an optional step is given up at once. Any other step holds the flow.
+// and end in the same way, so an optional step without an effect is given up at once. Any other step holds the flow. If
+// a step that has had its effect were given up, the handler's fallback would repeat that effect.
 func (s *step) refuseResult(err error) error {
-	if !s.canBeGivenUp() {
+	hasHadEffect := s.Kind == flowstore.KindStep && !s.isRepeatable
+	if hasHadEffect || !s.canBeGivenUp() {
 		return s.getStuck(err)
 	}
-	// Unlike a Tx, a Step has had its effect, and the handler may take the outcome for an ordinary failure.
 	const text = "worker: an optional step is given up, because its result can't be stored"
 	s.run.live.attempt.Host().Logger().Error(text, "step", s.Name, "error", textOf(err))
 	s.Attempts++

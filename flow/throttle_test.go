@@ -68,6 +68,47 @@ func TestLongThrottleCountsAsFailingUntilTheStepSucceeds(t *testing.T) {
 	assert.Empty(t, job().LastError)
 }
 
+func TestThrottleCountsAsFailingOnlyAfterAnotherRefusal(t *testing.T) {
+	poll := occurrence.NotYet(time.Minute, errors.New("not ready"))
+	throttle := modelLimit.Throttled(time.Minute, errTooMany)
+	failure := errors.New("503")
+	for name, test := range map[string]struct {
+		answers    []error // one for each hour, after an hour of polling
+		failingFor time.Duration
+		isFailing  bool
+	}{
+		"one throttle":            {answers: []error{throttle}},
+		"throttles between polls": {answers: []error{throttle, poll, throttle}},
+		"a failure that is over":  {answers: []error{failure, poll, throttle}},
+		"after that of a key":     {answers: []error{endpoint.Throttled(time.Minute, errTooMany), throttle}},
+		"two in a row":            {answers: []error{throttle, throttle}, isFailing: true},
+		"after a failure":         {answers: []error{failure, throttle}, isFailing: true, failingFor: time.Hour},
+		"around a failure": {
+			answers: []error{throttle, throttle, failure, throttle}, isFailing: true, failingFor: 2 * time.Hour,
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			worker := w.newWorker()
+			answer := poll
+			question.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+				return flow.Step(f, "ask", failWith(answer))
+			})
+			w.ask("1")
+			w.work(worker, time.Hour)
+			for _, answer = range test.answers {
+				w.Advance(time.Hour)
+				require.Equal(t, 1, w.work(worker))
+			}
+			var since time.Time
+			if test.isFailing {
+				since = w.Now().Add(-test.failingFor)
+			}
+			assert.Equal(t, since, w.jobOf(question.Trigger(), "1").FailingSince)
+		})
+	}
+}
+
 func TestOtherLongPostponementsAreNoFailures(t *testing.T) {
 	throttled := failWith(modelLimit.Throttled(time.Minute, errTooMany))
 	for name, h := range map[string]handler{

@@ -194,6 +194,10 @@ type Step struct {
 	EarlierAttempts int `json:"earlier_attempts,omitzero"`
 	CountedRetries  int `json:"counted_retries,omitzero"`
 
+	// IsPolling says that the latest attempt of a Step has asked for a later one, and not because a limit without keys
+	// was throttled. A release that does not know the field drops it, so a throttle can then count one attempt sooner.
+	IsPolling bool `json:"polling,omitzero"`
+
 	// InputSum is a short hash of the input of a child.
 	InputSum string `json:"input,omitzero"`
 	// IsContended says that a Tx has not got through. Its next attempts lock the flow first, so that signals can't overtake them.
