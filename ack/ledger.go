@@ -519,6 +519,10 @@ type ListRefusedDeliveries struct {
 	Key   string // of one message; empty is all
 	Limit int    // 0 is DefaultPageLimit; at most MaxPageLimit
 	After string // Next of the page before
+
+	// OmitBefore lets the ledger leave out the deliveries whose LastAt is earlier, unless their key has a dead letter
+	// that may be replayed. A page before the last can then be short or empty. A ledger can also ignore this field.
+	OmitBefore time.Time
 }
 
 // Check returns a [*countersign.MalformedError] or a [*countersign.LimitError] if the request is malformed.

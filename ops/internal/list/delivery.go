@@ -148,27 +148,32 @@ func readRefused(
 	if f.State == "" || !f.Since.IsZero() {
 		budget = record.MostOfOneRead
 	}
-	req := ack.ListRefusedDeliveries{After: after, Limit: limit}
+	req := ack.ListRefusedDeliveries{After: after, Limit: limit, OmitBefore: f.Since}
+	if shownSince := v.Now.Add(-deadletter.RefusalShownFor); f.State == "" && shownSince.After(f.Since) {
+		req.OmitBefore = shownSince
+	}
 	for {
-		found, next, err := readListedRefusals(ctx, v, f, req, limit-len(items))
+		found, page, err := readListedRefusals(ctx, v, f, req, limit-len(items))
 		items = append(items, found...)
 		budget -= req.Limit
-		if err != nil || next == "" || len(items) >= limit || budget <= 0 {
-			return items, next, err
+		hasLedgerReadOn := len(page.Deliveries) < req.Limit // it has spent the budget on refusals that it has left out
+		if err != nil || page.Next == "" || len(items) >= limit || budget <= 0 || hasLedgerReadOn {
+			return items, page.Next, err
 		}
-		req = ack.ListRefusedDeliveries{After: next, Limit: min(growth*req.Limit, budget)}
+		req.After = page.Next
+		req.Limit = min(growth*req.Limit, budget)
 	}
 }
 
-// readListedRefusals returns the items of at most limit of the refusals that a request finds.
+// readListedRefusals returns the items of at most limit of the refusals that a request finds, and their page.
 func readListedRefusals(
 	ctx context.Context, v *record.View, f model.Filter, req ack.ListRefusedDeliveries, limit int,
-) (_ []model.Item, next string, _ error) {
+) ([]model.Item, ack.RefusedPage, error) {
 	isTooOld := func(d ack.RefusedDelivery) bool { return d.LastAt.Before(f.Since) }
 	for {
 		page, err := v.DB.ListRefusedDeliveries(ctx, req)
 		if err != nil {
-			return nil, "", err
+			return nil, ack.RefusedPage{}, err
 		}
 		candidates := slices.DeleteFunc(slices.Clone(page.Deliveries), isTooOld)
 		var listed []ack.RefusedDelivery
@@ -180,7 +185,7 @@ func readListedRefusals(
 			return isListed
 		})
 		if err != nil || len(items) <= limit || req.Limit <= limit {
-			return items, page.Next, err
+			return items, page, err
 		}
 		// Only the end of a read has a cursor, so read again up to the last refusal that fits.
 		req.Limit = slices.Index(page.Deliveries, listed[limit])

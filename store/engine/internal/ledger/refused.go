@@ -73,7 +73,7 @@ func (l *Ledger) ListRefusedDeliveries(ctx context.Context, req ack.ListRefusedD
 	if err := l.check(ctx, req.Check()); err != nil {
 		return ack.RefusedPage{}, err
 	}
-	rows, next, err := l.readRefused(ctx, req)
+	rows, next, err := l.readRefusedSince(ctx, req)
 	if err != nil {
 		return ack.RefusedPage{}, err
 	}
