@@ -48,6 +48,7 @@ func (c *consumer) Describe(d Delivery, m Message) receiver.Message {
 	}
 	if isJob(d) { // its deadline is by the store's clock
 		described.AckWait = occurrence.DefaultLease
+		described.IsJob = true
 	}
 	return described
 }

@@ -24,8 +24,11 @@ func capOutageDelay(d Delivery, usual time.Duration) time.Duration {
 
 // isOutageLogged reports whether a message's try that has met an outage gets a warning. The first tries do, and then
 // one in about ten minutes. With the short delay, a thousand waiting messages would otherwise log a hundred lines a
-// second.
+// second. A silent source keeps the usual delay between its deliveries, so each of these gets one warning.
 func isOutageLogged(d Delivery, tries int) bool {
+	if h := heldOf(d); h != nil && h.IsSourceSilent() {
+		return !h.IsExtraTry()
+	}
 	const firstTries = 10
 	const triesPerWarning = int(LongestRetry / receiver.MaxOutageDelay)
 	return tries <= firstTries || tries%triesPerWarning == 0 || isJob(d)
@@ -45,7 +48,7 @@ func (h *heldDelivery) failureDelay(attempts int) time.Duration {
 		return byAttempts
 	case delivered.ReceiveCount == 0 && delivered.Deadline.IsZero():
 		return max(min(byAttempts, maxBlockingDelay), byDeliveries)
-	case h.Limit() != 0: // the deliveries may end before the attempts do
+	case h.Limit() != 0, h.IsSourceSilent(): // the deliveries may end before the attempts do
 		return max(byAttempts, byDeliveries)
 	default: // an outage may have caused any number of deliveries
 		return byAttempts

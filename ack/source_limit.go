@@ -9,6 +9,10 @@ package ack
 // They receive no more messages while all places are taken by such deliveries. When they stop, they handle what the
 // source has fetched instead of giving it back.
 //
+// The broker of any other source may have a limit too. During an outage, its deliveries therefore keep the usual,
+// growing delay between them. The consumer spends that delay extending the delivery and trying again. A LimitedSource
+// with the limit 0 gets its deliveries back at once instead, so that a consumer with a working database can take them.
+//
 // Giving a last delivery back would lose the message. So they hold it without a limit, and
 // handle it again after the usual delay, with a higher ReceiveCount. If they stop first, they list it as
 // [Exhausted]. Nothing helps if the process dies meanwhile, so they log a warning when they start.

@@ -86,9 +86,15 @@ type source struct {
 	session *session // nil before the first Receive and after Flush
 }
 
-var _ ack.BufferedSource = (*source)(nil)
+var (
+	_ ack.BufferedSource = (*source)(nil)
+	_ ack.LimitedSource  = (*source)(nil)
+)
 
 func (*source) Confirms() bool { return false }
+
+// DeliveryLimit implements [ack.LimitedSource]. Kafka has no limit: it keeps a record until its retention ends.
+func (*source) DeliveryLimit() int { return 0 }
 
 func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 	select {

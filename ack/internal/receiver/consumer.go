@@ -32,6 +32,8 @@ type Message struct {
 	AckWait        time.Duration // how long the broker waits for an answer; 0 if the Deadline says that
 	IsKeptByBroker bool          // a rejection keeps its body
 	NeedsCopy      bool          // its body is wanted, and the broker can lose it
+
+	IsJob bool // of ack.Jobs, which keeps its usual delay in an outage, also behind a wrapper
 }
 
 // A Handler is a consumer's side of one delivery that is held. It embeds a [Held], and answers the broker through that. Only ID is

@@ -45,6 +45,7 @@ func ackWaitOf(m Message) time.Duration {
 type Held struct {
 	answers
 	handler Handler
+	silence
 
 	isLast         bool
 	hasDeadline    bool
@@ -119,10 +120,11 @@ func (h *Held) Nack(ctx context.Context, reason string, delay time.Duration) err
 	if reason == ReasonOutage {
 		h.NoteOutage()
 	}
+	h.chooseToWaitOutDelay(ctx)
 	if h.stays() || h.restsHere() {
 		return nil
 	}
-	return h.release(ctx, reason, delay)
+	return h.release(ctx, reason, h.withRestOfDelay(delay))
 }
 
 // ReleaseForGood gives back a last delivery, so that the broker makes it a dead letter. It must be listed as exhausted before.
@@ -140,8 +142,8 @@ func (h *Held) NoteOutage() {
 	h.isBlameless = true
 }
 
-// HoldLonger adds to the time after which this try gives the delivery back to a broker with a limit. A consumer that
-// shortens a delay passes the difference, so that the shorter delay doesn't use up the message's deliveries sooner.
+// HoldLonger adds to the time after which this try gives the delivery back, if its broker may have a limit. A consumer
+// that shortens a delay passes the difference, so that the shorter delay doesn't use up the deliveries sooner.
 func (h *Held) HoldLonger(extra time.Duration) { h.extraHold = extra }
 
 // stays reports whether the latest try is repeated in this process.
@@ -153,7 +155,7 @@ func (h *Held) stays() bool {
 		return false
 	case h.isBlameless && h.limit == unknownLimit: // each delivery may be the last
 		return true
-	case h.turn != nil && h.limit != unknownLimit:
+	case h.turn != nil && h.limit != unknownLimit, h.waitsOutDelay:
 		return true
 	}
 	// The others go back in the end: for a consumer that can reach its database, or so that the broker can apply its limit. A source

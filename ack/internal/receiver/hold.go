@@ -14,7 +14,7 @@ func (l *loop) hold(ctx context.Context, h *Held) {
 		defer l.endTurn(h)
 	}
 	defer func() { h.stopExtending() }()
-	if h.isLast || h.hasDeadline {
+	if h.isLast || (h.hasDeadline && !h.isHeldOnlyInOutage) {
 		l.keepAlive(ctx, h)
 	}
 	if h.turn == nil || l.awaitTurn(ctx, h) {
@@ -82,10 +82,15 @@ func (l *loop) tryHeld(ctx context.Context, h *Held) {
 	h.isBlameless = false
 	h.reason = ""
 	h.extraHold = 0
+	h.isExtraTry = h.waitsOutDelay
+	h.waitsOutDelay = false
 	h.delay = h.ackWait // a try without any answer is repeated when the broker would have repeated it
 	h.tryBegan.Store(int64(time.Since(h.received)))
 	l.try(func() { h.handler.Try(ctx) })
 	h.tryBegan.Store(noTry)
+	if !h.finished && h.reason == "" && h.hasDeadline { // the broker's timeout is the usual delay
+		h.chooseToWaitOutDelay(ctx)
+	}
 	if h.finished || h.isBlameless || !h.isExpiring() {
 		return
 	}
@@ -121,11 +126,13 @@ func (l *loop) pause(h *Held) error {
 func (l *loop) letGo(ctx context.Context, h *Held) {
 	delay := h.delay
 	switch {
-	case h.reason == "" && h.outage:
+	case h.reason != "": // the try has asked for its delay
+	case h.outage && (h.hasDeadline || !h.isHeldOnlyInOutage):
 		delay = min(delay, MaxOutageDelay)
-	case h.reason == "" && h.hasDeadline:
+	case h.hasDeadline, h.isHeldOnlyInOutage:
 		return
 	}
+	delay = h.withRestOfDelay(delay)
 	if (h.turn != nil && h.reason != "") || h.MayNotComeAgain(delay) { // a delay would let later messages overtake it, or would lose it
 		delay = 0
 	}

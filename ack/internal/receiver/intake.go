@@ -98,10 +98,14 @@ func (in *intake[M, D]) newHold(d D, freePlace func()) *Held {
 	m := in.consumer.Describe(d, original)
 	canBeLost := limit != 0 || m.IsLast || !m.ExpiresAt.IsZero()
 	waitsForEver := in.buffer != nil && m.Deadline.IsZero()
-	if !in.options.HoldsAll && !canBeLost && !waitsForEver && m.OrderKey == "" {
+	needsHelp := in.options.HoldsAll || canBeLost || waitsForEver || m.OrderKey != ""
+	_, tellsLimit := in.source.(limitedSource)
+	isSilent := !tellsLimit && !m.IsJob
+	if !needsHelp && !isSilent {
 		return nil
 	}
 	h := initHeld(in.consumer.NewHandler(d, original), d, m, limit, in.options.HoldFor, freePlace)
+	h.silence = silence{isSourceSilent: isSilent, isHeldOnlyInOutage: !needsHelp}
 	if m.OrderKey != "" {
 		h.turn = in.join(h, m)
 	}

@@ -19,9 +19,12 @@ type bufferedSource[D any] interface {
 // unknownLimit is ack.UnknownLimit.
 const unknownLimit = -1
 
-// deliveryLimit returns the limit of an ack.LimitedSource, and 0 for another source.
+// A limitedSource is an ack.LimitedSource. Any other source is silent: its broker may have a limit or not.
+type limitedSource interface{ DeliveryLimit() int }
+
+// deliveryLimit returns the limit of an ack.LimitedSource, and 0 for a silent source.
 func deliveryLimit(source any) int {
-	if limited, ok := source.(interface{ DeliveryLimit() int }); ok {
+	if limited, ok := source.(limitedSource); ok {
 		return limited.DeliveryLimit()
 	}
 	return 0
