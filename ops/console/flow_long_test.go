@@ -49,6 +49,18 @@ func TestFanOutShowsItsCountsAndTheChildrenThatNeedAttention(t *testing.T) {
 	assert.NotContains(t, blind.html+blind.click("Show all").html, incident.Secret)
 }
 
+func TestChildOfALargeFanOutDoesNotCountItsSiblings(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	incident.HoldFanOut(t, db, 300)
+
+	ofParent := newClient(t, db, "ann").search("batch-1")
+	requireInOrder(t, ofParent.text(), "298 Done 1 Failed 1 Held")
+	ofChild := ofParent.click("doc-7")
+	requireInOrder(t, ofChild.text(), "Children", "299 are not listed", "doc-7 ", "Held")
+	assert.NotRegexp(t, `\d Done`, ofChild.text(), "a part is counted as if it were all")
+	requireInOrder(t, ofChild.click("Show all").text(), "298 Done 1 Failed 1 Held")
+}
+
 func TestRequestHasOneRowWithItsStatus(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	incident.HoldFanOut(t, db, 1)

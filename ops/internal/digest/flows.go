@@ -27,7 +27,7 @@ var endStates = []string{"done", "undone", "failed", "cancelled", "left", "ended
 type Flow struct {
 	model.FlowProgress
 	Hidden      struct{ Steps, Children, Undos, Signals int } // how many are left out
-	ChildCounts []StateCount                                  // of all children of a fan-out, the worst state last
+	ChildCounts []StateCount                                  // of all children of a fan-out, if all were read; the worst last
 
 	children map[countersign.Subject]model.Entry
 }
@@ -108,12 +108,14 @@ func (c *chooser) chooseOfFlow(all model.FlowProgress) Flow {
 	f := Flow{FlowProgress: all, children: c.children}
 	f.Steps, f.Hidden.Steps = choose(all.Steps, c.maxWhole, c.latest, c.rankStep)
 	f.Children, f.Hidden.Children = c.chooseChildren(all.Children)
+	unreadChildren := all.Earlier // a story for display leaves out nothing else
+	f.Hidden.Children += unreadChildren
 	f.Undos, f.Hidden.Undos = choose(all.Undos, c.maxWhole, c.latest, c.rankStep)
 	f.Signals, f.Hidden.Signals = choose(all.Signals, c.maxWhole, c.latest, rankSignal)
 	previous, hidden := choose(all.Previous, c.maxWhole, c.latest, c.rankStep)
 	f.Previous = previous
 	f.Older += hidden
-	if len(all.Children) > min(c.maxWhole, maxShortList) {
+	if len(all.Children) > min(c.maxWhole, maxShortList) && unreadChildren == 0 {
 		f.ChildCounts = countStates(all.Children)
 	}
 	if max(len(all.Steps), len(all.Children), len(all.Undos), len(all.Signals), len(all.Previous)) > c.maxWhole {

@@ -28,7 +28,11 @@ type history struct {
 
 	// hasExactStates allows states of steps that [model.FlowStep] does not promise: see package display.
 	hasExactStates bool
+	// leftOutChildren has the names of the steps whose children the story neither reads nor shows.
+	leftOutChildren map[string]bool
 }
+
+func (h *history) isLeftOut(s flowstore.Step) bool { return h.leftOutChildren[s.Name] }
 
 func newHistory(o occurrence.Occurrence, now time.Time) (*history, error) {
 	decoded, err := flowstore.Decode(o.Receipts)

@@ -48,6 +48,10 @@ func (h *history) progress(limit int, ended endedRounds, withPayloads bool) mode
 	}
 	spans := lastOf(h.spans(), limit)
 	for n, s := range steps {
+		if h.isLeftOut(s) {
+			p.Earlier++
+			continue
+		}
 		step := h.describeStep(s)
 		step.From = spans[n].from
 		step.To = spans[n].to

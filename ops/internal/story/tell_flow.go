@@ -25,6 +25,12 @@ const (
 	mostCalls             = 10 // that are told besides those in doubt
 )
 
+// maxSiblings is how many children a page reads of a flow that has only caused the page's record.
+const maxSiblings = 250
+
+// A childStep is the id of a parent's job, and the key of its step that has started a child.
+type childStep struct{ parent, step string }
+
 // stepWords are the values of [model.Entry].What for the kinds of steps.
 var stepWords = map[flowstore.Kind]string{
 	flowstore.KindTx: "tx", flowstore.KindStep: "step", flowstore.KindCall: "call", flowstore.KindSleep: "sleep",
@@ -37,6 +43,9 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 	h, err := newHistory(o, t.Now)
 	if err != nil {
 		t.unknown("The history of %s is damaged, and is not shown. Run countersign verify.", i.Subject)
+	}
+	if parent, step, isChild := jobstep.ParseChildID(o.IdempotencyID); isChild {
+		t.toldChildren = append(t.toldChildren, childStep{parent, step})
 	}
 	steps, signals := h.Steps, h.Signals
 	mostSteps := min(t.mostSteps, mostEntriesOfRelative)
@@ -58,7 +67,10 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 	withChildren := slices.Concat(steps, earlierChildren)
 	toldSteps := steps
 	if t.isForDisplay && len(t.story.Flows) < maxFlows { // any step can have the problem that the page must show
-		toldSteps = h.Steps
+		if t.isTellingCauses && t.mostSteps <= defaultEntries {
+			t.leaveOutSiblings(h)
+		}
+		toldSteps = slices.DeleteFunc(slices.Clone(h.Steps), h.isLeftOut)
 		mostSteps = math.MaxInt
 		h.hasExactStates = true
 	}
@@ -90,6 +102,22 @@ func (t *teller) addFlow(ctx context.Context, o occurrence.Occurrence, i model.I
 	}
 	t.addChildren(h, withChildren)
 	return nil
+}
+
+// leaveOutSiblings keeps the story from reading the children of a flow that has only caused the story's record. It
+// spares the last children, and those that the story has already, which lead to that record.
+func (t *teller) leaveOutSiblings(h *history) {
+	h.leftOutChildren = map[string]bool{}
+	later := 0
+	for _, s := range slices.Backward(h.Steps) {
+		if s.Child == nil || flowstore.IsUndo(s.Name) {
+			continue
+		}
+		if later >= maxSiblings && !slices.Contains(t.toldChildren, childStep{h.job.ID, s.Key()}) {
+			h.leftOutChildren[s.Name] = true
+		}
+		later++
+	}
 }
 
 // commitsOf returns when those of the steps have committed that are transactions.

@@ -108,6 +108,9 @@ type teller struct {
 	isForDisplay bool // see package display
 	onlyBlockers bool // leave out what the records have recorded or sent, because they don't wait for that
 
+	isTellingCauses bool        // the record that is told has caused one that the story has already
+	toldChildren    []childStep // the flows with a parent whose histories the story has
+
 	// These are for the story of a search.
 	hasSiblings bool
 	onlyTenant  *string  // whose effects the story of an owner has; nil is all
@@ -176,6 +179,8 @@ func (t *teller) noteAct(s countersign.Subject, action model.Action, a occurrenc
 
 // tellCauses tells what has recorded a record, what has recorded that, and so on.
 func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) error {
+	t.isTellingCauses = true
+	defer func() { t.isTellingCauses = false }()
 	for cause != "" && !t.told[cause] && len(t.story.Items) < maxItems {
 		if isHidden, err := t.hidesCause(ctx, cause); err != nil || isHidden {
 			t.unknown("%s was caused by a record of another tenant.", of)
