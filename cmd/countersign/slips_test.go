@@ -42,7 +42,7 @@ func TestSlipsChangeNothing(t *testing.T) {
 			"confirm-keys -keys keys.db -reason -dryrun":      "-reason has no value",
 			"drop-observer -reason r -tenant eu":              "the arguments are [DATABASE] OBSERVER",
 			"console -operator -read-only":                    "-operator has no value",
-			"cancel -all -reason invoice":                     `the job kind "invoice" follows`,
+			"cancel -all -reason invoice":                     `"invoice" follows it: if that is the value, write -reason=invoice`,
 			"retry -all -reason outbox":                       `the list "outbox" follows`,
 			"erase -data-subject ann -reason staging.db":      "a database follows",
 			"cancel -reason r " + job + " \u2013dry-run":      "looks like the flag -dry-run",
@@ -54,6 +54,17 @@ func TestSlipsChangeNothing(t *testing.T) {
 		}
 		assert.Equal(s, before, s.stdout("export"))
 	})
+}
+
+func TestEmptyFileIsNoLostDatabase(t *testing.T) {
+	database := filepath.Join(t.TempDir(), "shop.db")
+	t.Chdir(t.TempDir())
+	t.Setenv("COUNTERSIGN_DATABASE", database)
+	require.NoError(t, os.WriteFile("maintenance", nil, 0o600))
+	for _, words := range [][]string{{"migrate", database}, {"pause", "-all", "-reason", "maintenance"}} {
+		code, out, errs := runCommand(t, "", words...)
+		require.Zero(t, code, "%q: %s%s", words, out, errs)
+	}
 }
 
 func TestSeenIsCheckedForEachRecord(t *testing.T) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -110,9 +112,17 @@ func withoutDashes(word string) string {
 	return strings.Join(strings.FieldsFunc(word, func(r rune) bool { return isDash(r) || r == '_' }), "")
 }
 
+// plainWord matches a value that a message can repeat: it needs no quotes in a shell, and has no room for a password.
+var plainWord = regexp.MustCompile(`^[\pL\pN_./-]+$`)
+
 // lacksValue returns the error for a flag that has taken the next word. next describes that word.
 func (c *call) lacksValue(f typedFlag, next string) error {
-	return c.misused(fmt.Sprintf("-%s has no value, because %s follows it: if that is the value, write -%s=VALUE", f.name, next, f.name))
+	shown := "VALUE"
+	if plainWord.MatchString(f.value) {
+		shown = f.value
+	}
+	return c.misused(fmt.Sprintf("-%s has no value, because %s follows it: if that is the value, write -%s=%s",
+		f.name, next, f.name, shown))
 }
 
 // freeTexts returns the flags that have taken the next word, and that accept any word without selecting by it.
@@ -133,11 +143,17 @@ func (c *call) checkLostDatabase() error {
 	for _, f := range c.freeTexts() {
 		// For another backend, any URL can be a database. A reason is often the URL of a ticket.
 		isBuiltinName := c.program.isBuiltin() && c.names.IsDatabase(f.value) && !strings.Contains(f.value, " ")
-		if isBuiltinName || c.names.IsFile(f.value) {
+		if (isBuiltinName || c.names.IsFile(f.value)) && !isEmptyFile(f.value) {
 			return c.lacksValue(f, "a database")
 		}
 	}
 	return nil
+}
+
+// isEmptyFile reports whether a name is that of a file without content, such as the flag file of a maintenance page.
+func isEmptyFile(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && info.Mode().IsRegular() && info.Size() == 0
 }
 
 // checkLostArgument refuses a flag that has taken the list or the job kind of a bulk action for its value. The action
