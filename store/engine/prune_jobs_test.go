@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -258,4 +259,46 @@ func publishAll(t *testing.T, db *memory.Store) {
 	ctx, stop := context.WithTimeout(t.Context(), time.Minute)
 	defer stop()
 	require.ErrorIs(t, relay.New(db, publish, relay.Options{Kinds: []string{"mail"}}).Run(ctx), context.DeadlineExceeded)
+}
+
+// A rivalledDriver calls rival once, right after a read that has found a full page of pruning.
+type rivalledDriver struct {
+	driver.Driver
+	rival func()
+}
+
+func (d rivalledDriver) Read(ctx context.Context, reads ...*driver.Read) error {
+	const fullPage = 500
+	err := d.Driver.Read(ctx, reads...)
+	if reads[0].Found.Len() >= fullPage {
+		d.rival()
+	}
+	return err
+}
+
+func TestPruneAllGoesOnAfterAPageThatAnotherProcessHasPruned(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		defer db.Close()
+		w := quietWorker(db)
+		job := occurrence.Define[int]("mail", occurrence.JobOptions{})
+		job.Handle(w, func(context.Context, int, occurrence.Claimed) error { return nil })
+		for i := range 600 {
+			_, err := job.Record(t.Context(), db, i, nil)
+			require.NoError(t, err)
+		}
+		runAllDue(t, w)
+		time.Sleep(48 * time.Hour)
+
+		rival := sync.OnceFunc(func() {
+			firstPage := pruneCompleted
+			firstPage.Limit = 500
+			_, err := db.PruneOccurrences(t.Context(), firstPage)
+			require.NoError(t, err)
+		})
+		other := engine.New(rivalledDriver{engine.DriverOf(db.Store), rival}, engine.Options{})
+		pruned, err := retention.PruneAll(t.Context(), other, retention.Policy{Jobs: 24 * time.Hour}, nil)
+		require.NoError(t, err)
+		assert.Equal(t, 100, pruned.Jobs)
+	})
 }

@@ -20,7 +20,8 @@ func (q *Queues) PruneOccurrences(ctx context.Context, req occurrence.PruneOccur
 	if err := q.check(ctx, req.Check()); err != nil {
 		return 0, err
 	}
-	return jobprune.Prune(ctx, q.handle, req, false)
+	count, _, err = jobprune.Prune(ctx, q.handle, req, false)
+	return count, err
 }
 
 // EraseOccurrence implements [occurrence.Eraser].

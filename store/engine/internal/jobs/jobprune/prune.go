@@ -36,34 +36,40 @@ const candidateColumns = "queue_key number trigger_id phase at idempotency_id ep
 
 // Prune prunes the old jobs of a queue, and returns how many. The caller has checked the request. freesTicks says that the ids of ticks are
 // free at once.
-func Prune(ctx context.Context, h *txn.Handle, req occurrence.PruneOccurrences, freesTicks bool) (count int, err error) {
+//
+// hasMore says that further old jobs can follow. The count doesn't tell, because another process can have pruned the
+// jobs that this call has found.
+func Prune(
+	ctx context.Context, h *txn.Handle, req occurrence.PruneOccurrences, freesTicks bool,
+) (count int, hasMore bool, err error) {
 	if err := h.DB.Writable(ctx); err != nil { // also if there is nothing to prune
-		return 0, err
+		return 0, false, err
 	}
 	known, err := jobqueue.ReadAll(ctx, h.DB, req.Scope)
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	now, err := h.DB.Now(ctx)
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	const most = 1_000
 	p := newPruner(h, req.Scope, now.Add(-req.Age).UnixMicro())
 	p.freesTicks = freesTicks
-	old, err := p.findOldest(ctx, known.Triggers, jobqueue.PhasesOf[req.State][0], cmp.Or(req.Limit, most))
+	limit := cmp.Or(req.Limit, most)
+	old, err := p.findOldest(ctx, known.Triggers, jobqueue.PhasesOf[req.State][0], limit)
 	if err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	if err := p.prune(ctx, old); err != nil {
-		return 0, err
+		return 0, false, err
 	}
 	for _, row := range old {
 		if p.isDone[row.Number] {
 			count++
 		}
 	}
-	return count, nil
+	return count, len(old) == limit, nil
 }
 
 // A pruner prunes some jobs of one queue, in as many transactions as their steps and children need.
