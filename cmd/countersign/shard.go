@@ -93,7 +93,8 @@ func (c migration) printShardingPlan(ctx context.Context, client *mongodriver.Cl
 		plan := fmt.Sprintf("the database %q has no store: would create an empty one, with the sharded layout", database)
 		return c.Print(plan, result{Result: "created", DryRun: true})
 	}
-	plan := fmt.Sprintf("would close the store in the database %q, and copy it into one sharded collection, unless that is done", database)
+	plan := fmt.Sprintf("would close the store in the database %q, and copy it into one sharded collection, unless that is done; "+
+		"if a restore has left that collection unsharded, would shard it again", database)
 	return c.Print(plan, result{Result: "sharded", DryRun: true})
 }
 

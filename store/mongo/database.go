@@ -136,7 +136,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 func (d database) attempt(ctx context.Context, t *transaction, body func(context.Context, driver.Tx) error) error {
 	defer func() {
 		if t.session != nil && !t.committing { // the body failed or panicked
-			t.store.abort(ctx, t.session)
+			t.store.abort(ctx, t.session, t.failed)
 		}
 	}()
 	if err := t.relock(ctx); err != nil {
@@ -622,7 +622,7 @@ func (t *transaction) unchanged(ctx context.Context, s driver.Same) (bool, error
 // beginAgain aborts the transaction. The next command begins another one.
 func (t *transaction) beginAgain(ctx context.Context) {
 	if t.session != nil { // else it has only read aside
-		t.store.abort(ctx, t.session)
+		t.store.abort(ctx, t.session, t.failed)
 	}
 	t.session, t.failed = nil, nil
 	t.hasSent = false

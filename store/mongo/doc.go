@@ -69,6 +69,10 @@
 // fail while a whole shard is down. With [Store.Tx], the first command of your transaction takes the
 // snapshot: if that is one of your own, the snapshot can be older.
 //
+// If a router dies during a command of one of the store's transactions, the store kills that session through another
+// router, which frees its locks on all shards. After a commit was sent, it does so only once the commit has failed.
+// docs/run/mongodb.md lists the cases in which locks remain for longer.
+//
 // # Contexts
 //
 // If the context ends before the commit was sent, nothing is written. The store waits up to

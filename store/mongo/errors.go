@@ -16,6 +16,7 @@ import (
 // Codes of the server that this package tells apart.
 const (
 	codeBadValue             = 2
+	codeHostUnreachable      = 6
 	codeUnauthorized         = 13
 	codeAuthenticationFailed = 18
 	codeIllegalOperation     = 20
@@ -26,6 +27,7 @@ const (
 	codeWriteConflict        = 112
 	codeCommandNotSupported  = 115
 	codeShardHasArbiter      = 148 // ReadConcernMajorityNotEnabled, in answer to a two-phase commit
+	codeChunkTooBig          = 153
 	codeLockTimeout          = 24
 	codeSnapshotTooOld       = 239
 	codeSnapshotUnavailable  = 246
@@ -170,6 +172,10 @@ var refusingCodes = []int{
 	codeDuplicateKey,
 }
 
+// notInTransaction is the reason for codeNotInTransaction. The server's own message names the operation.
+const notInTransaction = "the transaction was rolled back, because MongoDB does not allow one of its operations there; " +
+	"a commit across shards can't create a collection, so create your collections before you write to them"
+
 // explain returns the error for a command that the server has not carried out, or nil if the
 // server has said nothing of it.
 func explain(err error) error {
@@ -179,8 +185,10 @@ func explain(err error) error {
 		return &store.StatementError{Err: err}
 	case hasCode(err, codeUnauthorized, codeAuthenticationFailed):
 		return &store.UnusableError{Reason: "the user may not do this", Err: err}
-	case hasCode(err, codeIllegalOperation, codeNotInTransaction):
+	case hasCode(err, codeIllegalOperation):
 		return &store.UnusableError{Reason: needsReplicaSet, Err: err}
+	case hasCode(err, codeNotInTransaction):
+		return &store.UnusableError{Reason: notInTransaction, Err: err}
 	case hasCode(err, codeShardHasArbiter):
 		return &store.UnusableError{Reason: "a shard has an arbiter, so no transaction can write to it and another shard: replace the arbiter with a member that has data", Err: err}
 	case hasCode(err, codeOutOfDiskSpace):

@@ -10,6 +10,8 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
 	"go.mongodb.org/mongo-driver/v2/bson"
+	mongodriver "go.mongodb.org/mongo-driver/v2/mongo"
+	mongooptions "go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // A connection string that can't be read is refused without being quoted, since
@@ -21,7 +23,25 @@ func ExampleOpen() {
 	// true
 }
 
-// An order commits on one shard with the answer to its message, if the two collections have the same zones.
+func ExampleNew() {
+	ctx := context.Background()
+	client, err := mongodriver.Connect(mongooptions.Client().ApplyURI("mongodb://localhost"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	options := &mongo.Options{Database: "shop"}
+	if err := mongo.Migrate(ctx, client, options); err != nil {
+		log.Fatal(err)
+	}
+	db, err := mongo.New(ctx, client, options)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+}
+
+// A ledger entry commits on one shard with the answer to its message, if the two collections have the same zones. Its
+// _id names the message, so no other shard can get an entry with that _id.
 func ExampleMessageShardKey() {
 	ctx := context.Background()
 	db, openErr := mongo.Open(ctx, "mongodb://router1,router2/shop", nil)
@@ -30,11 +50,11 @@ func ExampleMessageShardKey() {
 	}
 	defer db.Close()
 
-	message := once.Message{Handler: "place-order", ID: "order-1"}
+	message := once.Message{Handler: "book-payment", ID: "message-1"}
 	_, err := once.Do(ctx, db, message, func(ctx context.Context, _ *mongo.Tx) (string, error) {
-		order := bson.M{"_id": message.ID, "p": mongo.MessageShardKey(message.Handler, message.ID)}
-		_, err := db.Database().Collection("orders").InsertOne(ctx, order)
-		return "placed", err
+		entry := bson.M{"_id": message.Handler + "/" + message.ID, "p": mongo.MessageShardKey(message.Handler, message.ID)}
+		_, err := db.Database().Collection("ledger").InsertOne(ctx, entry)
+		return "booked", err
 	})
 	fmt.Println(err)
 }

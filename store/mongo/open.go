@@ -54,6 +54,10 @@ type Options struct {
 	// NoHeartbeat turns off the heartbeat, by which the stores of a database end the transactions of a dead or frozen process after
 	// about five seconds. This store then ends none, and nobody ends its own: their locks remain for the server's
 	// transactionLifetimeLimitSeconds. Set it if you stop a process in a debugger.
+	//
+	// With the heartbeat, a frozen process that comes back gets a retryable error, or an unknown outcome if it had sent
+	// its commit. Other stores never end your own queries, cursors or transactions. But don't call EndSession in a
+	// handler, because your other operations could then get a session that those stores may end.
 	NoHeartbeat bool
 
 	// Telemetry is told what the store and everything that uses it does, for metrics and traces. Nil tells nobody.
@@ -201,6 +205,9 @@ func open(ctx context.Context, uri string, opts *Options, prepare func(*Store, c
 //
 // The store keeps some sessions of the client to itself, which its NumberSessionsInProgress counts. So close the store
 // before you check that number.
+//
+// Unlike with [Open], the heartbeat shares your client, so leave room for it in maxPoolSize. If your pool is full for
+// five seconds, other stores end this store's open transactions like those of a frozen process.
 func New(ctx context.Context, client *mongo.Client, opts *Options) (*Store, error) {
 	s, err := onClient(ctx, client, opts)
 	if err != nil {

@@ -27,11 +27,17 @@ const (
 )
 
 // MessageShardKey returns the value of the shard key under which the sharded layout stores the answer to a message. It is
-// from 1 to 65535, and never changes. A document of yours commits on one shard with the answer if its collection is
-// sharded by this value, and has the same zones: see docs/run/mongodb.md.
+// from 1 to 65535, and never changes: the first two bytes of the SHA-256 of handler, a NUL byte and id, read as a
+// big-endian number, or 1 if that is 0.
+//
+// A document of yours commits on one shard with the answer if its collection is sharded by this value, and has the same
+// zones as the library's collection. But MongoDB then keeps _id unique only within each shard, and allows no unique
+// index without the shard key. So use it only for documents whose _id is made from handler and id, such as ledger
+// entries. Never use it for an order that two messages can name, because that order could then exist twice.
 func MessageShardKey(handler, id string) int32 { return int32(hashNames(handler, id)) }
 
-// OwnerShardKey is [MessageShardKey] for all records of an owner.
+// OwnerShardKey is [MessageShardKey] for all records of an owner. Use it only for documents whose _id is made from the
+// owner's id.
 func OwnerShardKey(owner string) int32 { return int32(hashNames(owner)) }
 
 // hashNames returns the number of the partition with these names. It is stored format.

@@ -19,8 +19,13 @@ import (
 // the layout by themselves. docs/run/mongodb.md says when to use it.
 //
 // Stop the processes that use the store first: from now on their writes fail. Nobody can open the store until the conversion has
-// ended. If it is interrupted, call Shard again, and it goes on. Several processes may call it at once, and it only migrates a store
-// that has the layout. Releases that don't know the layout refuse to open it.
+// ended. If it is interrupted, call Shard again, and it goes on. Several processes may call it at once.
+// Releases that don't know the layout refuse to open it.
+//
+// If the store has the layout already, Shard only migrates it, and needs no more privileges than [Migrate]. But if its
+// collection is no longer sharded, as after mongorestore, Shard also shards and spreads that collection again. That
+// needs the role clusterManager, and the store stays open. Ranges that are too large for one move are left to the
+// balancer.
 //
 // Shard first checks the user's privileges, the documents, and that the cluster commits a transaction on all its shards, which it does
 // not if one has an arbiter. If a check fails, the error is a [*store.UnusableError], and the store stays open. If such a failure comes
@@ -63,6 +68,9 @@ type shardingProgress struct {
 	Total    int64         `bson:"total"`  // an estimate of those in the old ones
 
 	Lease time.Duration `bson:"lease,omitempty"` // of the process that is undoing
+
+	// IsSpreading is set at the stage shardingDone, while a restored collection is sharded and spread again.
+	IsSpreading bool `bson:"spreading,omitempty"`
 }
 
 // nextStage returns the progress at the beginning of a stage.
@@ -80,7 +88,7 @@ type sharder struct {
 	directory directory // of the old collections
 }
 
-// spreadTimeout limits the creation of the empty sharded collection, whose ranges move one after another.
+// spreadTimeout limits the creation of the sharded collection, whose ranges move one after another.
 const spreadTimeout = 10 * time.Minute
 
 // Codes of the server that say that another process does the same, or has just done it.
@@ -154,8 +162,10 @@ func (c *sharder) step(ctx context.Context, report func(copied, total int64)) (i
 	case undoing:
 		return false, c.awaitUndo(ctx, progress)
 	default: // an earlier release may have converted the store
-		_, err := c.migrate(ctx)
-		return err == nil, err
+		if _, err := c.migrate(ctx); err != nil {
+			return false, err
+		}
+		return c.spreadRestored(ctx, progress)
 	}
 	if cause := permanentCause(ctx, err); cause != nil {
 		return false, c.giveUp(ctx, progress, cause)
@@ -226,7 +236,8 @@ func (c *sharder) begin(ctx context.Context) error {
 	return err
 }
 
-// createTarget creates the empty sharded collection. A shard without a majority would keep these commands waiting for ever.
+// createTarget creates the sharded collection, or shards one that exists. A shard without a majority would keep these
+// commands waiting for ever.
 func (c *sharder) createTarget(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, spreadTimeout)
 	defer cancel()

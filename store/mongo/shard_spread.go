@@ -1,6 +1,7 @@
 package mongo
 
 import (
+	"bytes"
 	"context"
 	"slices"
 
@@ -10,8 +11,41 @@ import (
 	"go.mongodb.org/mongo-driver/v2/mongo/readpref"
 )
 
-// spread shards an empty collection, and gives each shard an equal range of the partitions. The balancer would move nothing until
-// one shard had hundreds of megabytes more than another. From here on the placement is MongoDB's.
+// spreadRestored shards the collection of a converted store again, because mongorestore creates it unsharded. It leaves
+// a sharded collection where it is, since an operator may have chosen that placement. The stored flag tells such a
+// collection from one whose spreading was interrupted.
+func (c *sharder) spreadRestored(ctx context.Context, progress shardingProgress) (isDone bool, err error) {
+	if !c.store.isRouted {
+		return true, nil
+	}
+	if progress.IsSpreading {
+		if err := c.createTarget(ctx); err != nil {
+			return false, err
+		}
+		progress.IsSpreading = false
+		return false, c.save(ctx, progress)
+	}
+	if isSharded, err := hasShardKey(ctx, c.sharded); err != nil || isSharded {
+		return isSharded, err
+	}
+	if _, err := listShards(ctx, c.store.client); err != nil { // a user without a role for the cluster sets no flag
+		return false, err
+	}
+	progress.IsSpreading = true
+	return false, c.save(ctx, progress)
+}
+
+// hasShardKey reports whether MongoDB has sharded a collection. It asks for the plan of a query, which needs only the
+// privilege to read that collection, unlike collStats or the config database. Only the plan for a sharded collection
+// has the stage that filters out orphaned documents.
+func hasShardKey(ctx context.Context, collection *mongo.Collection) (bool, error) {
+	explain := bson.D{{Key: "explain", Value: doc("find", collection.Name())}, {Key: "verbosity", Value: "queryPlanner"}}
+	plan, err := collection.Database().RunCommand(ctx, explain).Raw()
+	return bytes.Contains(plan, []byte("SHARDING_FILTER")), err
+}
+
+// spread shards a collection, and gives each shard an equal range of the partitions. The balancer would move nothing
+// until one shard had hundreds of megabytes more than another. From here on the placement is MongoDB's.
 func spread(ctx context.Context, collection *mongo.Collection) error {
 	client := collection.Database().Client()
 	namespace := collection.Database().Name() + "." + collection.Name()
@@ -40,7 +74,8 @@ func spread(ctx context.Context, collection *mongo.Collection) error {
 				{Key: "min", Value: boundAt(from)},
 				{Key: "max", Value: boundAt(split)},
 			})
-			if err != nil {
+			// A range that is too big is in a restored collection with so much data that the balancer spreads it.
+			if err != nil && !hasCode(err, codeChunkTooBig) {
 				return err
 			}
 			from = split

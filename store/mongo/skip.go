@@ -102,7 +102,7 @@ func (s *Store) isAnyBusy(ctx context.Context, before, suspects []lockedRow) (bo
 	if _, err := probe.begin(ctx, writingOptions().SetWriteConcern(writeconcern.W1())); err != nil {
 		return false, err
 	}
-	defer s.abort(ctx, probe.session)
+	defer func() { s.abort(ctx, probe.session, probe.failed) }()
 	if err := probe.lock(ctx, before); err != nil {
 		return false, err
 	}

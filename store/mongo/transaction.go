@@ -89,7 +89,7 @@ func wrapUnlessUnknown(ctx context.Context, err error, waited time.Duration) err
 
 // once carries body out in a transaction and commits it. After an error nothing was
 // written, except after an [*unknownCommit].
-func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) error {
+func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) (err error) {
 	session, err := s.startSession(ctx)
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilde
 	committing := false
 	defer func() {
 		if !committing { // the body failed or panicked
-			s.abort(ctx, session)
+			s.abort(ctx, session, err)
 		}
 	}()
 	if err := body(mongo.NewSessionContext(ctx, session)); err != nil {
@@ -112,37 +112,6 @@ func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilde
 	}
 	committing = true
 	return s.commit(ctx, session)
-}
-
-// abort rolls back and gives the session back, also when the caller's context
-// has ended: the server would keep the owner's record locked for a minute.
-func (s *Store) abort(ctx context.Context, session *mongo.Session) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastPatience)
-	defer cancel()
-	if s.heartbeat != nil && session.TransactionRunning() {
-		_ = session.AbortTransaction(ctx) // it does not report whether the server has got the command
-		if ctx.Err() != nil && !hasLostConnection(session) {
-			s.abortLater(session)
-			return
-		}
-	}
-	s.endSession(ctx, session)
-}
-
-// abortLater rolls back a transaction whose abort has found no connection in time. The driver sends no second abort,
-// but the server also rolls back when the session begins its next transaction. Without a heartbeat, the driver's pool
-// soon causes that by itself.
-func (s *Store) abortLater(session *mongo.Session) {
-	open := s.calls.EnterAgain() // the call that it comes from is not over
-	go func() {
-		defer s.calls.Leave()
-		ctx, cancel := context.WithTimeout(open, settlingTime)
-		defer cancel()
-		if session.StartTransaction(TransactionOptions()) == nil {
-			_ = s.readNothing(mongo.NewSessionContext(ctx, session), nil)
-		}
-		s.endSession(ctx, session)
-	}()
 }
 
 // patient is the context of a command in a transaction. One that is cut off while it is under way
@@ -168,7 +137,7 @@ func (s *Store) commit(ctx context.Context, session *mongo.Session) error {
 		}
 		err = session.CommitTransaction(late)
 		if err == nil || rolledBack(err) && !hasCode(err, codeNoSuchTransaction) {
-			s.endSession(late, session)
+			s.endSettled(late, session, err)
 			return err
 		}
 		if late.Err() != nil || !hasLabel(err, labelUnknownCommit) && !lostConnection(err) && !mongo.IsTimeout(err) {
@@ -188,7 +157,10 @@ func rolledBack(err error) bool {
 	if poolCleared(err) {
 		return false // the server was not asked, and may have carried out an earlier attempt
 	}
-	return (hasLabel(err, labelTransient) && !hasLabel(err, labelUnknownCommit)) || hasCode(err, codeShardHasArbiter)
+	if hasCode(err, codeShardHasArbiter, codeNotInTransaction) {
+		return true // a shard has refused to prepare, so the coordinator has aborted on all shards
+	}
+	return hasLabel(err, labelTransient) && !hasLabel(err, labelUnknownCommit)
 }
 
 // settleLater repeats a commit of unknown result until the server says what became
@@ -201,8 +173,8 @@ func (s *Store) settleLater(session *mongo.Session) {
 		ctx, cancel := context.WithTimeout(open, settlingTime)
 		defer cancel()
 		for wait := commitPause; pause(ctx, wait); wait = min(2*wait, settlingPause) {
-			if settled(ctx, session) {
-				s.endSession(ctx, session)
+			if err := commitAgain(ctx, session); isSettled(err) {
+				s.endSettled(ctx, session, err)
 				return
 			}
 		}
@@ -212,12 +184,17 @@ func (s *Store) settleLater(session *mongo.Session) {
 	}()
 }
 
-// settled repeats a commit once, and reports whether nothing is open any more.
-func settled(ctx context.Context, session *mongo.Session) bool {
+// commitAgain repeats a commit once.
+func commitAgain(ctx context.Context, session *mongo.Session) error {
 	ctx, cancel := context.WithTimeout(ctx, settlingReply)
 	defer cancel()
-	err := session.CommitTransaction(ctx)
-	return err == nil || rolledBack(err) || hasCode(err, codeNoSuchTransaction) || errors.Is(err, mongo.ErrClientDisconnected)
+	return session.CommitTransaction(ctx)
+}
+
+// isSettled reports whether the result of a commit makes further repetitions useless.
+func isSettled(err error) bool {
+	return err == nil || rolledBack(err) || hasCode(err, codeNoSuchTransaction) ||
+		errors.Is(err, mongo.ErrClientDisconnected)
 }
 
 // pause waits, and reports whether the context goes on.

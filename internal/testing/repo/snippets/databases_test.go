@@ -12,8 +12,6 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/require"
-	mongodriver "go.mongodb.org/mongo-driver/v2/mongo"
-	mongooptions "go.mongodb.org/mongo-driver/v2/mongo/options"
 )
 
 // The code of docs/run/sqlite.md, postgres.md and mongodb.md. The examples for the two servers are only compiled.
@@ -79,23 +77,6 @@ func Example_openMongoDB() {
 	ctx := context.Background()
 	// import "github.com/countersign/countersign/store/mongo"
 	db, err := mongo.Open(ctx, "mongodb://localhost/shop", nil)
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer db.Close()
-}
-
-func Example_mongoDBOnYourClient() {
-	ctx := context.Background()
-	client, err := mongodriver.Connect(mongooptions.Client().ApplyURI(os.Getenv("DATABASE_URL")))
-	if err != nil {
-		log.Fatal(err)
-	}
-	options := &mongo.Options{Database: "shop"}
-	if err := mongo.Migrate(ctx, client, options); err != nil {
-		log.Fatal(err)
-	}
-	db, err := mongo.New(ctx, client, options)
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -68,7 +68,7 @@ func shardCollections(t *testing.T, cluster *clusters.Sharded) {
 	}
 }
 
-// killRouter leaves the router's transactions open on the shards, until their lifetime is over.
+// killRouter also hits a transaction between two commands, which stays open on the shards until the driver gives up.
 func killRouter(cluster *clusters.Sharded) step {
 	router := cluster.Routers[0]
 	return step{"kill -9 of a router", func(l *load) string {

@@ -62,6 +62,10 @@ func TestClusterShards(t *testing.T) {
 		})
 	}
 	t.Run("outdated trigger", c.testOutdatedTrigger)
+	t.Run("new collection", c.testNewCollection)
+	t.Run("dead router", c.testDeadRouter)
+	t.Run("restore", c.testRestore)
+	t.Run("restore of a large store", c.testLargeRestore)
 	t.Run("conversion", c.testConversion)
 	t.Run("arbiter", c.testArbiter)
 }

@@ -53,15 +53,18 @@ func largestShare(byShard []int) float64 {
 	return float64(slices.Max(byShard)*len(byShard)) / float64(sum)
 }
 
-// countDocuments returns the number of documents on each shard.
+// countDocuments returns the number of documents on each shard, without the orphans that a move leaves behind.
 func (c cluster) countDocuments(t *testing.T, s *mongo.Store) []int {
 	var stats struct {
-		Shards map[string]struct{ Count int }
+		Shards map[string]struct {
+			Count   int
+			Orphans int `bson:"numOrphanDocs"`
+		}
 	}
 	require.NoError(t, s.Database().RunCommand(t.Context(), bson.D{{Key: "collStats", Value: shardedCollection}}).Decode(&stats))
 	documents := make([]int, len(c.Shards))
 	for i, name := range c.Shards {
-		documents[i] = stats.Shards[name].Count
+		documents[i] = stats.Shards[name].Count - stats.Shards[name].Orphans
 	}
 	return documents
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
@@ -118,4 +119,34 @@ func (c cluster) testOtherRouter(t *testing.T, database string) {
 			}), "%s: %v", name, filter)
 		}
 	}
+}
+
+// The handler's collection would be on one shard, and it commits an owner on each.
+func (c cluster) testNewCollection(t *testing.T) {
+	s := c.newStore(t, "new_collection")
+	runs := 0
+	handle := func() error {
+		message := once.Message{Handler: handlerName, ID: "m"}
+		return errorOf(once.Do(t.Context(), s, message, func(ctx context.Context, tx *mongo.Tx) (bool, error) {
+			runs++
+			for _, owner := range []string{"a", "b", "c", "d", "e", "f", "g", "h"} {
+				if _, err := tx.CreateOwner(ctx, durable.CreateOwner{Owner: owner, Mode: durable.EventHistory}); err != nil {
+					return false, err
+				}
+			}
+			return true, errorOf(s.Database().Collection(usersCollection).InsertOne(ctx, bson.M{"_id": "order-1"}))
+		}))
+	}
+
+	err := handle()
+	require.ErrorIs(t, err, countersign.ErrRetryable)
+	assert.ErrorContains(t, err, "rolled back")
+	assert.ErrorContains(t, err, "create your collections")
+	t.Logf("after %d runs: %v", runs, err)
+
+	require.NoError(t, s.Database().CreateCollection(t.Context(), usersCollection))
+	require.NoError(t, handle())
+	orders, err := s.Database().Collection(usersCollection).CountDocuments(t.Context(), bson.D{})
+	require.NoError(t, err)
+	assert.EqualValues(t, 1, orders)
 }

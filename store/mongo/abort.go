@@ -1,0 +1,103 @@
+package mongo
+
+import (
+	"context"
+	"errors"
+
+	"github.com/countersign/countersign/store/internal/remote"
+	"go.mongodb.org/mongo-driver/v2/bson"
+	"go.mongodb.org/mongo-driver/v2/mongo"
+)
+
+// This file rolls back the store's transactions, whose locks the server would otherwise keep for a minute.
+//
+// Behind routers, an abort is not always enough. Only the router that began a transaction knows its shards. After a
+// network error, the driver turns to any router. That one answers an abort with NoSuchTransaction and asks no shard,
+// and for a repeated commit it asks only one shard. So after a lost connection, the store goes on in the background:
+//
+//  1. It kills the session. Every router passes that on to all shards.
+//  2. It begins the session's next transaction on the shards of the store. That also rolls back there, so it helps if
+//     the server refuses killSessions. And those shards now refuse a command of the old transaction that arrives late.
+//  3. It gives the session back, unless a kill may still be on its way: see sessions.go.
+//
+// The invariant is that these steps run only for a transaction that can no longer commit. Either no commit was sent, or
+// the server has said that the commit has failed. A kill could otherwise abort a commit that is under way.
+
+// abort rolls back and gives the session back, also when the caller's context has ended. cause is the error that has
+// ended the transaction, or nil.
+func (s *Store) abort(ctx context.Context, session *mongo.Session, cause error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastPatience)
+	defer cancel()
+	if (s.heartbeat != nil || s.isRouted) && session.TransactionRunning() {
+		_ = session.AbortTransaction(ctx) // it does not report whether the server has got the command
+		foundNoConnection := ctx.Err() != nil && !hasLostConnection(session)
+		mayHaveLostRouter := s.isRouted && (hasLostConnection(session) || lostConnection(cause))
+		if foundNoConnection || mayHaveLostRouter {
+			s.abortLater(session)
+			return
+		}
+	}
+	s.endSession(ctx, session)
+}
+
+// endSettled gives a session back after the server has answered its commit with this result.
+func (s *Store) endSettled(ctx context.Context, session *mongo.Session, result error) {
+	if result != nil && s.isRouted && hasLostConnection(session) {
+		s.abortLater(session)
+		return
+	}
+	s.endSession(ctx, session)
+}
+
+// abortLater rolls back a transaction whose abort may not have reached its servers. The driver sends no second abort,
+// but a server also rolls back when the session begins its next transaction. On a replica set without a heartbeat, the
+// driver's pool soon causes that by itself.
+func (s *Store) abortLater(session *mongo.Session) {
+	open := s.calls.EnterAgain() // the call that it comes from is not over
+	go func() {
+		defer s.calls.Leave()
+		ctx, cancel := context.WithTimeout(open, settlingTime)
+		defer cancel()
+		mayBeKilledLater := false
+		if s.isRouted {
+			mayBeKilledLater = s.killSession(ctx, session)
+		}
+		if session.StartTransaction(TransactionOptions()) == nil {
+			_ = s.readNothing(mongo.NewSessionContext(ctx, session), nil)
+		}
+		if mayBeKilledLater && !hasLostConnection(session) { // the driver would give its id to the next operation
+			_ = session.AbortTransaction(ctx)
+			seal(session)
+			s.abandonSession(session)
+			return
+		}
+		s.endSession(ctx, session)
+	}()
+}
+
+// killSession repeats killSessions until a router has carried it out or refused it, or until ctx ends. It reports
+// whether an attempt got no answer. Each attempt has a short limit, because the driver may pick a router that hangs.
+func (s *Store) killSession(ctx context.Context, session *mongo.Session) (wasUnanswered bool) {
+	for wait := commitPause; ; wait = min(2*wait, settlingPause) {
+		limited, cancel := remote.Patient(ctx, beatTimeout) // outlasts Close for a moment
+		err := s.admin.RunCommand(limited, doc("killSessions", []bson.Raw{session.ID()})).Err()
+		cancel()
+		if isKillOver(err) {
+			return wasUnanswered
+		}
+		wasUnanswered = true
+		if !pause(ctx, wait) {
+			return wasUnanswered
+		}
+	}
+}
+
+// isKillOver reports whether it is useless to repeat killSessions after this result. A router that misses some nodes,
+// for example a secondary that is down, has still killed the session on the others.
+func isKillOver(err error) bool {
+	if err == nil || errors.Is(err, mongo.ErrClientDisconnected) || hasCode(err, codeHostUnreachable) {
+		return true
+	}
+	_, isOfServer := errors.AsType[mongo.ServerError](err)
+	return isOfServer && !passing(err) && !mongo.IsTimeout(err)
+}
