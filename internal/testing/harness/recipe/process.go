@@ -31,6 +31,10 @@ type Process struct {
 	Publish func(relay.Publication)     // receives each outbox message, twice
 	CatchUp func(context.Context) error // of an observer or a projection
 	State   any                         // what the messages need of their process, such as a host with its cache
+
+	// Receive is Publish for a program that handles its own outbox messages, such as an owner's timers. After an error,
+	// the message is published again.
+	Receive func(context.Context, relay.Publication) error
 }
 
 func (r *run) newProcess(deploy func(*Process) error) (*Process, error) {
@@ -43,7 +47,12 @@ func (r *run) newProcess(deploy func(*Process) error) (*Process, error) {
 	if deploy == nil {
 		return p, nil
 	}
-	return p, deploy(p)
+	err := deploy(p)
+	if r.lacksPublisher {
+		p.Publish = nil
+		p.Receive = nil
+	}
+	return p, err
 }
 
 // repeatJobs drops the first success of each job, so the job runs again unless its handler has committed its end.
@@ -71,7 +80,7 @@ func (p *Process) work(ctx context.Context, f *fault) error {
 			return err
 		}
 	}
-	if p.Publish != nil {
+	if p.Publish != nil || p.Receive != nil {
 		return p.drainOutbox(ctx)
 	}
 	return nil
@@ -108,8 +117,9 @@ func (p *Process) drainOutbox(ctx context.Context) error {
 		}
 		settle := relay.SettleEffects{Lease: claimed[0].Lease}
 		for _, publication := range claimed[0].Publications {
-			p.Publish(publication)
-			p.Publish(publication)
+			if err := p.publishTwice(ctx, publication); err != nil {
+				return err
+			}
 			result := relay.Result{EffectID: publication.Effect.ID, Outcome: durable.Applied}
 			settle.Results = append(settle.Results, result)
 		}
@@ -117,4 +127,18 @@ func (p *Process) drainOutbox(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+func (p *Process) publishTwice(ctx context.Context, publication relay.Publication) error {
+	for range 2 {
+		if p.Publish != nil {
+			p.Publish(publication)
+		}
+		if p.Receive != nil {
+			if err := p.Receive(ctx, publication); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
 }

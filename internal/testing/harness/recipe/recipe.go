@@ -38,9 +38,16 @@ type Recipe struct {
 	// KeysExpire says that no sender repeats a message after the retention period, as with HTTP requests.
 	KeysExpire bool
 
-	// CancelledKinds are the kinds of jobs and flows that a message can cancel. After a restore, they are paused until
-	// the lost messages are handled.
+	// CancelledKinds are the kinds of jobs and flows that a message can cancel, or whose schedule it can end. After a
+	// restore, they are paused until the lost messages are handled.
 	CancelledKinds []string
+
+	// EndedSchedules has the id of each schedule that the story ends, with the [Step].At of its end. After a restore,
+	// the operator cancels the jobs of its later ticks.
+	EndedSchedules map[string]time.Duration
+
+	// KeepsPublisher is an operator's mistake: after a restore, the relay runs before the lost messages are handled.
+	KeepsPublisher bool
 
 	Rows string                           // a query whose one column is added to the books at the end
 	Read func(*Process) ([]string, error) // the same for state that is in no table

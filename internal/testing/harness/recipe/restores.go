@@ -5,8 +5,6 @@ import (
 	"slices"
 
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/occurrence"
-	"github.com/stretchr/testify/require"
 )
 
 // A restore is one way to lose a database.
@@ -111,33 +109,4 @@ func (s restore) loseDatabase(r *run) {
 	now := r.database.Now()
 	r.database = newSQLite(r.t, backup, &r.fault)
 	r.database.Set(now.Add(pause))
-}
-
-// followRunbook does what "After a restore" in docs/run/databases.md says.
-func (s restore) followRunbook(r *run, resent []Step) {
-	r.isAfterRestore = true
-	r.start(r.Deploy)
-	r.configureCancelledKinds(occurrence.ConfigureTrigger{Pause: true})
-	for _, step := range resent {
-		if s.worksFirst {
-			r.settle()
-		}
-		r.deliver(step)
-	}
-	r.configureCancelledKinds(occurrence.ConfigureTrigger{Resume: true})
-	r.settle()
-
-	r.stopAll()
-	r.isAfterRestore = false
-	r.start(r.Deploy)
-}
-
-func (r *run) configureCancelledKinds(request occurrence.ConfigureTrigger) {
-	request.Scope = r.Scope
-	request.Operator = "ann"
-	request.Reason = "the database was restored"
-	for _, kind := range r.CancelledKinds {
-		request.Trigger = kind
-		require.NoError(r.t, occurrence.Configure(r.t.Context(), r.processes[0].DB, request), r.name)
-	}
 }

@@ -18,6 +18,9 @@ const (
 
 	// triesAfterOmission is when a sender gives up, because its message may need one that is lost for good.
 	triesAfterOmission = 2
+
+	// triesDuringPause is when a sender puts a message aside, because it may need a job of a paused kind to end.
+	triesDuringPause = 2
 )
 
 // A run plays the story of a recipe once.
@@ -34,7 +37,18 @@ type run struct {
 	fault          fault
 	isRace         bool
 	isAfterRestore bool
+	lacksPublisher bool // processes start without their relay
 	hasOmission    bool // a lost message never comes again
+
+	pausedKinds []string
+	mayPutAside bool       // a message that keeps failing waits until the kinds are resumed
+	putAside    []delivery // those messages
+}
+
+// A delivery is a message with the time at which it was first sent.
+type delivery struct {
+	message Message
+	sentAt  time.Time
 }
 
 // A fault hits one commit of a run. The zero value hits none.
@@ -132,6 +146,10 @@ func (r *run) send(m Message, sentAt time.Time, first int) (wasHit bool) {
 		p := r.processes[(first+try)%len(r.processes)]
 		isHit, err := r.watch(func() error { return m(r.t.Context(), p, sentAt) })
 		wasHit = wasHit || isHit
+		if err != nil && r.mayPutAside && try+1 == triesDuringPause {
+			r.putAside = append(r.putAside, delivery{m, sentAt})
+			return wasHit
+		}
 		if err == nil || r.hasOmission && try+1 == triesAfterOmission {
 			return wasHit
 		}

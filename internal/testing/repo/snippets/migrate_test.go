@@ -3,6 +3,7 @@ package snippets_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -125,6 +126,51 @@ func startTopUp(ctx context.Context, tx occurrence.Recorder, request TopUpReques
 	options := &occurrence.RecordOptions{ID: request.ID, UniqueKey: request.Account, UntilEnded: true}
 	_, err := TopUp.Start(ctx, tx, request.Cents, options)
 	return err
+}
+
+// startEveryTopUp is startTopUp for requests that must each run.
+func startEveryTopUp(ctx context.Context, tx occurrence.Recorder, request TopUpRequest) error {
+	options := &occurrence.RecordOptions{ID: request.ID, UniqueKey: request.Account, UntilEnded: true}
+	ref, err := TopUp.Start(ctx, tx, request.Cents, options)
+	if err == nil && ref.ID() != request.ID {
+		return fmt.Errorf("the top-up %s has not ended yet", ref.ID())
+	}
+	return err
+}
+
+func TestMigrateEveryRequestRuns(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	worker := newWorker(db)
+	var charged []int
+	TopUp.Handle(worker, func(_ *flow.Run, cents int) (bool, error) {
+		charged = append(charged, cents)
+		return true, nil
+	})
+	ask := func(id string, cents int) error {
+		return startEveryTopUp(t.Context(), db, TopUpRequest{ID: id, Account: "ann", Cents: cents})
+	}
+
+	require.NoError(t, ask("1", 500))
+	require.NoError(t, ask("1", 500), "a repetition of the request that holds the key")
+	require.ErrorContains(t, ask("2", 700), "the top-up 1 has not ended")
+	countersigntest.Work(t, worker)
+	require.NoError(t, ask("2", 700))
+	require.NoError(t, ask("1", 500), "a repetition of a request that has ended")
+	countersigntest.Work(t, worker)
+	assert.Equal(t, []int{500, 700}, charged)
+}
+
+func TestMigrateJobKnowsThatAnotherHoldsItsKey(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	holdsKey := func(id string) bool {
+		options := &occurrence.RecordOptions{ID: id, UniqueKey: "ann", UntilEnded: true}
+		recorded, err := Reindex.Record(t.Context(), db, "ann", options)
+		require.NoError(t, err)
+		return recorded.ID == occurrence.ID(countersign.DefaultScope(), Reindex.Trigger(), id)
+	}
+	assert.True(t, holdsKey("1"))
+	assert.True(t, holdsKey("1"))
+	assert.False(t, holdsKey("2"))
 }
 
 func TestMigrateRestartAFlow(t *testing.T) {

@@ -64,3 +64,55 @@ func TestRecipeMistakeBillingWithoutAnID(t *testing.T) {
 	r.Deploy = r.Old
 	r.Expect(t, recipe.Restores, "extra: ann Feb", "extra: bob Feb", "extra: ann Mar", "extra: bob Mar")
 }
+
+// newRenewalRecipe has two customers with a daily renewal. Ann ends her plan between the first tick and the second.
+func newRenewalRecipe() recipe.Recipe {
+	const endOfAnnsPlan = 42 * time.Hour
+	renew := occurrence.Define[string]("renew", occurrence.JobOptions{})
+	planOf := func(customer string) *occurrence.ScheduleOptions {
+		return &occurrence.ScheduleOptions{ID: customer, Missed: occurrence.MissedAll}
+	}
+	subscribe := func(customer string) recipe.Message {
+		return handledOnce(customer, func(ctx context.Context, tx *sqlite.Tx) error {
+			return renew.Schedule(ctx, tx, "0 10 * * *", customer, planOf(customer))
+		})
+	}
+	unsubscribeAnn := handledOnce("end", func(ctx context.Context, tx *sqlite.Tx) error {
+		return renew.Unschedule(ctx, tx, planOf("ann"))
+	})
+	deploy := func(p *recipe.Process) error {
+		occurrence.HandleTx(renew, p.Service.Worker, p.DB,
+			func(ctx context.Context, tx *sqlite.Tx, customer string, job occurrence.Claimed) error {
+				renewal := customer + job.ScheduledAt().Format(" Jan 2")
+				p.Books.AddOnce("charged "+renewal, job.GlobalID)
+				_, err := tx.SQL.ExecContext(ctx, "INSERT INTO renewals VALUES (?)", renewal)
+				return err
+			})
+		return nil
+	}
+	return recipe.Recipe{
+		Tables:         "CREATE TABLE renewals (renewal TEXT)",
+		Deploy:         deploy,
+		CancelledKinds: []string{renew.Trigger()},
+		EndedSchedules: map[string]time.Duration{"ann": endOfAnnsPlan},
+		Steps: []recipe.Step{
+			recipe.At(0, subscribe("ann"), subscribe("bob")),
+			recipe.At(24 * time.Hour),
+			recipe.At(endOfAnnsPlan, unsubscribeAnn),
+			recipe.At(48 * time.Hour),
+		},
+		Rows: "SELECT 'renewed ' || renewal FROM renewals WHERE renewal LIKE 'bob%'",
+		Want: []string{
+			"charged ann Jan 2", "charged bob Jan 2", "charged bob Jan 3", "renewed bob Jan 2", "renewed bob Jan 3",
+		},
+	}
+}
+
+func TestRecipeEndedSchedule(t *testing.T) { newRenewalRecipe().Check(t) }
+
+// A paused kind still gets its ticks, so the worker enqueues one before the lost message ends the schedule.
+func TestRecipeMistakeTickOfAnEndedScheduleStays(t *testing.T) {
+	r := newRenewalRecipe()
+	r.EndedSchedules = nil
+	r.Expect(t, recipe.Restores, "extra: charged ann Jan 3")
+}

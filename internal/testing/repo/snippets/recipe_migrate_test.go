@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/flow"
 	"github.com/countersign/countersign/internal/testing/harness/recipe"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/sqlite"
 )
 
@@ -30,17 +31,19 @@ func TestRecipeCompleteWithRows(t *testing.T) {
 	}.Check(t)
 }
 
-// deployTopUps has a bank that carries out every repetition.
-func deployTopUps(p *recipe.Process) error {
-	TopUp.Handle(p.Service.Worker, func(f *flow.Run, cents int) (bool, error) {
-		return flow.Call(f, "charge", func(_ context.Context, key string) (bool, error) {
-			p.Books.Add(fmt.Sprint("charged ", cents), key)
-			return true, nil
-		}, func(_ context.Context, key string) (bool, bool, error) {
-			_, found := p.Books.Find(key)
-			return true, found, nil
-		})
+// chargeTopUp calls a bank that carries out every repetition.
+func chargeTopUp(p *recipe.Process, f *flow.Run, cents int) (bool, error) {
+	return flow.Call(f, "charge", func(_ context.Context, key string) (bool, error) {
+		p.Books.Add(fmt.Sprint("charged ", cents), key)
+		return true, nil
+	}, func(_ context.Context, key string) (bool, bool, error) {
+		_, found := p.Books.Find(key)
+		return true, found, nil
 	})
+}
+
+func deployTopUps(p *recipe.Process) error {
+	TopUp.Handle(p.Service.Worker, func(f *flow.Run, cents int) (bool, error) { return chargeTopUp(p, f, cents) })
 	return nil
 }
 
@@ -74,4 +77,51 @@ func TestRecipeLimitAnotherRequestGetsTheUniqueKey(t *testing.T) {
 		Steps:  []recipe.Step{recipe.At(0, topUpMessage("1", 100), topUpMessage("2", 100))},
 		Want:   []string{"charged 100"},
 	}.Expect(t, recipe.Restores, "extra: charged 100")
+}
+
+// newCreditRecipe has top-ups that can be cancelled, so a restore pauses them. A paused top-up keeps its unique key.
+func newCreditRecipe(start func(context.Context, occurrence.Recorder, TopUpRequest) error) recipe.Recipe {
+	ask := func(id string, cents int) recipe.Message {
+		return handledOnce(id, func(ctx context.Context, tx *sqlite.Tx) error {
+			return start(ctx, tx, TopUpRequest{ID: id, Account: "ann", Cents: cents})
+		})
+	}
+	deploy := func(p *recipe.Process) error {
+		TopUp.Handle(p.Service.Worker, func(f *flow.Run, cents int) (bool, error) {
+			if _, err := chargeTopUp(p, f, cents); err != nil {
+				return false, err
+			}
+			return flow.Tx(f, p.DB, "credit", func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+				_, err := tx.SQL.ExecContext(ctx, "INSERT INTO credits VALUES (?)", cents)
+				return true, err
+			})
+		})
+		return nil
+	}
+	return recipe.Recipe{
+		Tables:         "CREATE TABLE credits (cents INTEGER)",
+		Deploy:         deploy,
+		CancelledKinds: []string{"top-up"},
+		Steps:          []recipe.Step{recipe.At(0, ask("1", 500)), recipe.At(6*time.Hour, ask("2", 700))},
+		Rows:           "SELECT 'credited ' || cents FROM credits",
+		Want:           []string{"charged 500", "credited 500", "charged 700", "credited 700"},
+	}
+}
+
+func TestRecipeEveryRequestRuns(t *testing.T) { newCreditRecipe(startEveryTopUp).Check(t) }
+
+// The lost request is dropped as a duplicate, although the customer has paid for it.
+func TestRecipeMistakePaidRequestMayBeDropped(t *testing.T) {
+	newCreditRecipe(startTopUp).Expect(t, recipe.Restores, "missing: credited 700")
+}
+
+// A refusal is stored, so the request does not run when it comes again.
+func TestRecipeMistakeTakenKeyIsRefused(t *testing.T) {
+	refuse := func(ctx context.Context, tx occurrence.Recorder, request TopUpRequest) error {
+		if err := startEveryTopUp(ctx, tx, request); err != nil {
+			return once.Refuse(err)
+		}
+		return nil
+	}
+	newCreditRecipe(refuse).Expect(t, recipe.Restores, "missing: credited 700")
 }

@@ -2,9 +2,11 @@ package snippets_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/testing/harness/recipe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
@@ -42,4 +44,35 @@ func TestRecipeMistakeRestoreWithoutAPause(t *testing.T) {
 	r := newReminderRecipe()
 	r.CancelledKinds = nil
 	r.Expect(t, recipe.Restores, "extra: reminder of paid")
+}
+
+// The pause reaches only tenants that had the kind in the backup. docs/run/databases.md says so.
+func TestRecipeLimitPauseMissesANewTenant(t *testing.T) {
+	tenant := countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()
+	enqueue := func(id string, due time.Duration) recipe.Message {
+		return handledOnce(id, func(ctx context.Context, tx *sqlite.Tx) error {
+			options := &occurrence.RecordOptions{ID: id, Scope: tenant, At: recipe.Start.Add(due)}
+			_, err := Remind.Record(ctx, tx, Order{ID: id}, options)
+			return err
+		})
+	}
+	cancel := handledOnce("payment", func(ctx context.Context, tx *sqlite.Tx) error {
+		err := Remind.Ref("paid").In(tenant).Cancel(ctx, tx, "the order was paid")
+		if _, isTooLate := errors.AsType[*occurrence.FinishedError](err); isTooLate {
+			return nil
+		}
+		return err
+	})
+	const day = 2 * recipe.Day // a backup that loses this day has all that came before
+	r := newReminderRecipe()
+	r.Scope = countersign.Scope{EventStore: "shop"}
+	r.Steps = []recipe.Step{
+		recipe.At(day, enqueue("paid", day+6*time.Hour)), recipe.At(day+3*time.Hour, cancel), recipe.At(day + 9*time.Hour),
+	}
+	r.Want = nil
+	t.Run("new tenant", func(t *testing.T) { r.Expect(t, recipe.Restores, "extra: reminder of paid") })
+
+	r.Steps = append([]recipe.Step{recipe.At(0, enqueue("unpaid", 0))}, r.Steps...)
+	r.Want = []string{"reminder of unpaid"}
+	t.Run("known tenant", func(t *testing.T) { r.Expect(t, recipe.Restores) })
 }
