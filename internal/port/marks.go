@@ -76,6 +76,9 @@ type Marks struct {
 	RoughCounts bool
 	// Details receive what the engine knows about backlogs.
 	Details *Details
+	// BeforeSnapshot is called before ObserveOccurrences loads each snapshot, so that a server can wait for memory.
+	// Its error ends the observation.
+	BeforeSnapshot func() error
 
 	// Service has the settings of the service that runs a consumer. A function of Service.Add has no other parameter than its context.
 	Service Service

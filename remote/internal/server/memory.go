@@ -16,6 +16,8 @@ import (
 //  2. Before the body is inflated or decoded, it waits until its lane has room for an estimate of all that it will allocate.
 //  3. A long call then exchanges that for the size of its request, and each call for the size of a response that it sends.
 //
+// An observer repeats steps 2 and 3 for each snapshot: see [snapshotRoom]. The manual states the sum of all budgets.
+//
 // # Invariants
 //
 //   - The caller decides how long steps 1 and 3 take. So nobody waits for their memory: a call that finds none is refused, and one
@@ -34,6 +36,8 @@ const (
 	itemCost  = 256             // of a message or a list item, which can take as little as two bytes of a request
 	keptCost  = 3               // for each byte of a long call's request, or of a response
 	roomDelay = 5 * time.Second // how long a call waits in step 2
+
+	snapshotCost = 3 * readCost // for a page each of running, waiting and claimable jobs
 )
 
 // costOf estimates what a request of this size allocates until it has its response.
@@ -58,11 +62,16 @@ func (c class) isLong() bool { return c == attends || c == claims || c == observ
 // canDropResponse reports whether a call may fail instead of sending its response. A claim then gives its jobs back.
 func (c class) canDropResponse() bool { return c == reads || c == observes || c == claims }
 
+// observingBytes has room for four snapshots.
+const observingBytes = 4 * snapshotCost
+
 // budgets have the memory of a server.
 type budgets struct {
 	urgent, batches, ordinary, reading, large *lane
 	waiting, sending                          *quota
 	measuring                                 *semaphore.Weighted // limits the processors that inflate large messages to learn their size
+
+	observing *semaphore.Weighted // for the snapshots that are being loaded; first come, first served
 }
 
 func newBudgets() budgets {
@@ -75,6 +84,7 @@ func newBudgets() budgets {
 		waiting:   newQuota(48 << 20),
 		sending:   newQuota(96 << 20),
 		measuring: semaphore.NewWeighted(1),
+		observing: semaphore.NewWeighted(observingBytes),
 	}
 }
 
@@ -188,6 +198,32 @@ func acquire(ctx context.Context, s *semaphore.Weighted, n int64) error {
 		return wire.ErrOverloaded
 	}
 	return nil
+}
+
+// A snapshotRoom is step 2 of an observer. The observer holds the room only while it loads a snapshot, and not while
+// it waits for a change or for its caller. Observers have a budget of their own, so that no read queues behind them.
+type snapshotRoom struct {
+	budget *semaphore.Weighted
+	isHeld bool
+}
+
+// await takes the room, unless the observer holds it. It has no time limit, because a late snapshot is better than a
+// broken stream, and a stream that is opened again would wait at the end of the same line.
+func (r *snapshotRoom) await(ctx context.Context) error {
+	if r.isHeld {
+		return nil
+	}
+	err := r.budget.Acquire(ctx, snapshotCost)
+	r.isHeld = err == nil
+	return err
+}
+
+// release gives the room back, if the observer holds it.
+func (r *snapshotRoom) release() {
+	if r.isHeld {
+		r.budget.Release(snapshotCost)
+		r.isHeld = false
+	}
 }
 
 // chargeLongCall is step 3 for a request that stays in memory for as long as its caller wants.

@@ -60,6 +60,8 @@ func (s *site) requireFreeMemory() {
 		l.working.Release(l.capacity)
 		quotas = append(quotas, l.receiving)
 	}
+	require.True(s.t, s.memory.observing.TryAcquire(observingBytes))
+	s.memory.observing.Release(observingBytes)
 	for _, q := range quotas {
 		require.Zero(s.t, q.used)
 		require.Empty(s.t, q.byCaller)

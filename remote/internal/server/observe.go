@@ -5,6 +5,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -26,11 +27,15 @@ func (c *call) observe(ctx context.Context, m *pb.ObserveOccurrencesRequest, sen
 
 	// The store's own pause follows the one below, and ends at once if something has changed meanwhile.
 	req.Period = max(min(cmp.Or(req.Period, time.Second), time.Second)-shortestPeriod, time.Nanosecond)
-	for snapshot, err := range c.db.operations.ObserveOccurrences(ctx, req) {
+	room := snapshotRoom{budget: c.memory.observing}
+	defer room.release()
+	charging := facade.BeforeEachSnapshot(ctx, func() error { return room.await(ctx) })
+	for snapshot, err := range c.db.operations.ObserveOccurrences(charging, req) {
 		var res *pb.Snapshot
 		if err == nil {
 			res, err = c.fitSnapshot(ctx, req, snapshot)
 		}
+		room.release() // only the response is left, which send charges for as long as the caller takes to read it
 		if ctx.Err() != nil {
 			break
 		}

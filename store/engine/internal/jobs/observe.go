@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/engine/internal/claims/lease"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
@@ -29,7 +30,14 @@ func (q *Queues) ObserveOccurrences(ctx context.Context, req occurrence.ObserveO
 			yield(occurrence.Snapshot{}, err)
 			return
 		}
+		beforeSnapshot := port.MarksOf(ctx).BeforeSnapshot
 		for {
+			if beforeSnapshot != nil {
+				if err := beforeSnapshot(); err != nil {
+					yield(occurrence.Snapshot{}, err)
+					return
+				}
+			}
 			woken, leave := q.shared.Signals.Listen(jobqueue.Notice(req.Scope.EventStore))
 			s, next, err := q.snapshot(ctx, req)
 			if err != nil {
