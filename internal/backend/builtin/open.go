@@ -39,6 +39,8 @@ type Options struct {
 	Tables string               // the schema on Postgres, and the prefix elsewhere
 	Keys   countersign.KeyStore // nil encrypts nothing
 	Create bool                 // create what is missing, and update old tables
+
+	Telemetry countersign.Telemetry // nil measures nothing
 }
 
 // Open opens a store for a service. Without [Options].Create, a wrong name creates nothing, and old tables stay as they are. No error
@@ -124,7 +126,7 @@ func openPostgres(ctx context.Context, dsn string, o Options) (Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	options := &postgres.Options{Schema: o.Tables, Keys: o.Keys}
+	options := &postgres.Options{Schema: o.Tables, Keys: o.Keys, Telemetry: o.Telemetry}
 	if !o.Create {
 		config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec // it works behind every pooler
 		pool, err := pgxpool.NewWithConfig(ctx, config)
@@ -140,7 +142,7 @@ func openPostgres(ctx context.Context, dsn string, o Options) (Store, error) {
 }
 
 func openMongo(ctx context.Context, uri string, o Options) (Store, error) {
-	options := &mongo.Options{Prefix: o.Tables, Keys: o.Keys}
+	options := &mongo.Options{Prefix: o.Tables, Keys: o.Keys, Telemetry: o.Telemetry}
 	if o.Create {
 		return mongo.Open(ctx, uri, options)
 	}
@@ -155,7 +157,7 @@ func openSQLite(ctx context.Context, name string, o Options) (Store, error) {
 	if err := CheckFile(parsed.Path, true); err != nil {
 		return nil, err
 	}
-	options := &sqlite.Options{Prefix: o.Tables, Keys: o.Keys}
+	options := &sqlite.Options{Prefix: o.Tables, Keys: o.Keys, Telemetry: o.Telemetry}
 	if !o.Create {
 		if err := CheckFile(parsed.Path, false); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrNoStore, err)
