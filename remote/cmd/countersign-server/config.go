@@ -8,11 +8,15 @@ import (
 	"io"
 	"net"
 	"strings"
+	"time"
 )
 
 const (
-	defaultAddress = "127.0.0.1:7411"
-	tokenVariable  = "COUNTERSIGN_TOKEN"
+	defaultAddress      = "127.0.0.1:7411"
+	exampleAdminAddress = "127.0.0.1:9090"
+	tokenVariable       = "COUNTERSIGN_TOKEN"
+
+	consolePasswordVariable = "COUNTERSIGN_CONSOLE_PASSWORD"
 )
 
 const usage = `Usage: countersign-server [flags] [DATABASE]
@@ -27,6 +31,9 @@ The default is the variable COUNTERSIGN_DATABASE, and then DATABASE_URL.
 
 Without -tokens, COUNTERSIGN_TOKEN is the only token. It has all rights in the event store "default",
 except signal-flows, cancel-flows and read-flows, which only a tokens file can give.
+
+-admin serves /alerts and /metrics, which need no token. If COUNTERSIGN_CONSOLE_PASSWORD is set,
+it also serves the console at /.
 
 Flags:
 `
@@ -48,6 +55,10 @@ type config struct {
 
 	tokensFile string
 	token      string // only without a tokensFile
+
+	admin           string // empty without an admin server
+	jobAge          time.Duration
+	consolePassword string // empty without a console
 }
 
 func (c *config) flags() *flag.FlagSet {
@@ -67,6 +78,8 @@ func (c *config) flags() *flag.FlagSet {
 	f.StringVar(&c.keyFile, "tls-key", "", "the PEM `file` with the certificate's private key")
 	f.BoolVar(&c.plaintext, "plaintext", false, "serve without TLS on an address that is not loopback, such as behind a proxy")
 	f.IntVar(&c.maxStreams, "max-streams", 0, "the `number` of streams that each caller can have open, instead of the default")
+	f.StringVar(&c.admin, "admin", "", "the `address` for /alerts, /metrics and the console, such as "+exampleAdminAddress+"; off by default")
+	f.DurationVar(&c.jobAge, "job-age", defaultAge, "the `time` that a job may wait before /alerts reports it (JobAge), such as 90s or 2h")
 	return f
 }
 
@@ -108,6 +121,7 @@ func parseConfig(args []string, getenv func(string) string) (config, error) {
 		return config{}, fmt.Errorf("there are %d arguments, and only the database is one: put a connection string in quotes", len(databases))
 	}
 	c.keys = cmp.Or(c.keys, variable("COUNTERSIGN_KEYS"))
+	c.consolePassword = variable(consolePasswordVariable)
 	if c.tokensFile == "" { // clients use the variable too, so beside a file it must grant nothing
 		c.token = variable(tokenVariable)
 	}
@@ -146,19 +160,33 @@ func (c *config) check() error {
 		return errors.New("-keys-tables needs -keys")
 	case c.maxStreams < 0:
 		return errors.New("-max-streams is negative")
+	case c.jobAge <= 0:
+		return errors.New("-job-age must be positive, such as 90s or 2h")
+	case c.jobAge != defaultAge && c.admin == "":
+		return errors.New("-job-age needs -admin, which serves /alerts")
 	}
 	return c.checkRetention()
 }
 
 // address returns where to listen. It refuses an address on which tokens would cross a network unencrypted, unless that is meant.
 func (c *config) address() (*net.TCPAddr, error) {
-	address, err := net.ResolveTCPAddr("tcp", c.listen)
+	return c.resolve("-listen", c.listen, defaultAddress+" or :7411", "tokens")
+}
+
+// adminAddress is like address, for -admin.
+func (c *config) adminAddress() (*net.TCPAddr, error) {
+	return c.resolve("-admin", c.admin, exampleAdminAddress+" or :9090", "the metrics and the console's password")
+}
+
+// resolve returns the address that a flag has as its value. secrets says what an unencrypted connection would expose.
+func (c *config) resolve(flagName, value, examples, secrets string) (*net.TCPAddr, error) {
+	address, err := net.ResolveTCPAddr("tcp", value)
 	if err != nil {
-		return nil, fmt.Errorf("-listen must be like %s or :7411: %w", defaultAddress, err)
+		return nil, fmt.Errorf("%s must be like %s: %w", flagName, examples, err)
 	}
 	if !address.IP.IsLoopback() && !c.hasTLS() && !c.plaintext {
-		return nil, fmt.Errorf("other machines can reach %s, and tokens would travel unencrypted: "+
-			"pass -tls-cert and -tls-key, or -plaintext if a proxy or the network protects them", c.listen)
+		return nil, fmt.Errorf("other machines can reach %s %s, and %s would travel unencrypted: "+
+			"pass -tls-cert and -tls-key, or -plaintext if a proxy or the network protects them", flagName, value, secrets)
 	}
 	return address, nil
 }

@@ -7,14 +7,15 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/backend/builtin"
 )
 
 // patience is how long opening can take before the operator is told. MongoDB's client waits for a server for 30 seconds.
 const patience = 2 * time.Second
 
-// openStores opens the store and its key store, if it has one. closeAll closes both.
-func openStores(ctx context.Context, c config, log *slog.Logger) (db builtin.Store, closeAll func() error, err error) {
+// openStores opens the store and its key store, if it has one. closeAll closes both. telemetry can be nil.
+func openStores(ctx context.Context, c config, telemetry countersign.Telemetry, log *slog.Logger) (db builtin.Store, closeAll func() error, err error) {
 	slow := time.AfterFunc(patience, func() { log.WarnContext(ctx, "server: the database is not open yet, still trying") })
 	defer slow.Stop()
 
@@ -25,7 +26,7 @@ func openStores(ctx context.Context, c config, log *slog.Logger) (db builtin.Sto
 		}
 		defer logNewFiles(ctx, files, log)
 	}
-	options := builtin.Options{Tables: c.tables, Create: c.create}
+	options := builtin.Options{Tables: c.tables, Create: c.create, Telemetry: telemetry}
 	closeKeys := func() error { return nil }
 	var names []any // for the log
 	if c.keys != "" {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -58,6 +59,36 @@ func listen(ctx context.Context, address *net.TCPAddr) (net.Listener, error) {
 	config := net.ListenConfig{Control: limitUnacknowledged}
 	config.SetMultipathTCP(false) // its sockets lack that option
 	return config.Listen(context.WithoutCancel(ctx), "tcp", address.String())
+}
+
+// urlOf returns the URL under which a server answers on a listener.
+func urlOf(server *http.Server, listener net.Listener) string {
+	if server.TLSConfig != nil {
+		return "https://" + listener.Addr().String()
+	}
+	return "http://" + listener.Addr().String()
+}
+
+// acceptUntilDone serves connections, and returns when ctx ends or the listener fails. The server goes on until [drain].
+func acceptUntilDone(ctx context.Context, server *http.Server, listener net.Listener) error {
+	failed := make(chan error, 1)
+	go func() { failed <- accept(server, listener) }()
+	select {
+	case err := <-failed:
+		return err
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+// drain closes a server, after its requests have ended or stopTimeout has passed.
+func drain(ctx context.Context, server *http.Server, log *slog.Logger) {
+	draining, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
+	defer cancel()
+	if errors.Is(server.Shutdown(draining), context.DeadlineExceeded) {
+		log.WarnContext(ctx, "server: calls have outlasted the stop, and are cancelled")
+	}
+	_ = server.Close() // its only error is that of the listener, which is closed already
 }
 
 // accept serves connections until the server is closed or fails.

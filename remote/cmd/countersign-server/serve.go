@@ -13,6 +13,8 @@ import (
 	"connectrpc.com/connect/v2"
 	"connectrpc.com/connect/v2/connecthttp"
 	"connectrpc.com/grpcreflect/v2"
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/observe/otel"
 	"github.com/countersign/countersign/remote"
 	"github.com/countersign/countersign/store"
 )
@@ -44,8 +46,18 @@ func serve(ctx context.Context, c config, p process) (err error) {
 		return fmt.Errorf("%w: choose another address with -listen", err)
 	}
 	defer func() { _ = listener.Close() }() // the server closes it too, if it gets that far
+	var admin *adminServer
+	var telemetry countersign.Telemetry // without -admin, no call pays for measuring
+	if c.admin != "" {
+		admin, err = listenAsAdmin(ctx, c, certificate, log)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = admin.listener.Close() }() // likewise
+		telemetry = otel.New(admin.telemetry)
+	}
 
-	db, closeStores, err := openStores(ctx, c, log)
+	db, closeStores, err := openStores(ctx, c, telemetry, log)
 	if errors.Is(err, context.Canceled) {
 		return nil // a stop before the start is clean
 	}
@@ -53,6 +65,11 @@ func serve(ctx context.Context, c config, p process) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, closeStores()) }()
+	if admin != nil {
+		if err := admin.mount(db, c); err != nil {
+			return err
+		}
+	}
 	path, handler, err := remote.NewHandler(db, remote.Options{Authenticate: access.authenticate, Logger: log, MaxStreams: c.maxStreams, TakeNewJobs: c.newJobs})
 	if err != nil {
 		return err
@@ -60,22 +77,31 @@ func serve(ctx context.Context, c config, p process) (err error) {
 
 	logRetention(ctx, c.policy(), log)
 	var background sync.WaitGroup
-	defer background.Wait()
+	var adminErr error
+	defer func() {
+		background.Wait()
+		err = errors.Join(err, adminErr)
+	}()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	background.Go(func() { watchFiles(ctx, watched, p.hangUps, log) })
 	background.Go(func() { pruneJobs(ctx, db, c.keep, c.policy(), log) })
+	if admin != nil {
+		log.InfoContext(ctx, "server: serving alerts and metrics", "url", urlOf(admin.server, admin.listener), "console", c.consolePassword != "")
+		background.Go(func() {
+			defer stop() // a server that nobody can monitor any more must not look healthy
+			adminErr = admin.run(ctx, db)
+		})
+	}
 
 	mux := newPublicMux(db, ctx.Done())
 	mux.Handle(path, handler)
 	mux.Handle("/", refuseUnknownCalls(handler))
 	server := newHTTPServer(mux, log)
-	scheme := "http"
 	if c.hasTLS() {
 		server.TLSConfig = certificate.tlsConfig()
-		scheme = "https"
 	}
-	fmt.Fprintf(p.stdout, "listening on %s://%s\n", scheme, listener.Addr())
+	fmt.Fprintf(p.stdout, "listening on %s\n", urlOf(server, listener))
 	return serveUntilDone(ctx, server, listener, handler, log)
 }
 
@@ -128,20 +154,8 @@ func refuseUnknownCalls(handler *remote.Handler) http.HandlerFunc {
 // Shutdown makes the handler end its streams and waiting claims, and expire nobody from then on. So it must come before any connection
 // is closed, which would look like the death of a worker.
 func serveUntilDone(ctx context.Context, server *http.Server, listener net.Listener, handler *remote.Handler, log *slog.Logger) error {
-	failed := make(chan error, 1)
-	go func() { failed <- accept(server, listener) }()
-	var err error
-	select {
-	case err = <-failed:
-	case <-ctx.Done():
-	}
+	err := acceptUntilDone(ctx, server, listener)
 	log.InfoContext(ctx, "server: stopping")
-
-	draining, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
-	defer cancel()
-	if errors.Is(server.Shutdown(draining), context.DeadlineExceeded) {
-		log.WarnContext(ctx, "server: calls have outlasted the stop, and are cancelled")
-	}
-	_ = server.Close() // its only error is that of the listener, which is closed already
+	drain(ctx, server, log)
 	return errors.Join(err, handler.Close())
 }
