@@ -52,15 +52,17 @@ test-typescript: typescript-build
 	@GOBIN='$(CURDIR)/.cache/server' $(GO) -C remote install ./cmd/countersign-server
 	@COUNTERSIGN_TEST_SERVER='$(CURDIR)/.cache/server/countersign-server' $(SERVERS) -tmpfs -- npm --prefix $(TYPESCRIPT) test --silent
 
-# nginx must be installed too. Each of the many workers would compile Python's modules again if it could not keep them.
-NGINX ?= /usr/sbin/nginx
+# nginx must be installed too, and for the full form HAProxy.
+# Each of the many workers would compile Python's modules again if it could not keep them.
+NGINX   ?= /usr/sbin/nginx
+HAPROXY ?= /usr/sbin/haproxy
 
-# The short form has each kind of fault once, on SQLite. The full form adds the other version of HTTP, and Postgres.
+# The short form has each kind of fault once, on SQLite. The full form adds the other version of HTTP, Postgres and HAProxy.
 .PHONY: test-faults
 test-faults: python-tools typescript-build
 	@$(if $(THOROUGH),$(SERVERS) -tmpfs --) env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX='$(CURDIR)/.cache/pycache' PYTHONPATH='$(CURDIR)/remote/python/src' \
 		$(GO) -C remote test -count 1 -timeout 60m -run '$(value RUN)' ./internal/faults -python '$(VENV)/bin/python' -nginx '$(NGINX)' \
-		-form $(if $(THOROUGH),full,short)
+		-haproxy '$(HAPROXY)' -form $(if $(THOROUGH),full,short)
 
 .PHONY: compat-python compat-typescript
 compat-python: python-tools

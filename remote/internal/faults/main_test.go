@@ -14,11 +14,12 @@ import (
 )
 
 var (
-	form         = flag.String("form", "", "short or full; without it, only a few rows run, and only in Go")
-	python       = flag.String("python", "python3", "the interpreter that has the package")
-	nginxProgram = flag.String("nginx", "/usr/sbin/nginx", "the program")
-	tries        = flag.Int("tries", 3, "how often a row runs at most, if a slow machine can explain its failures")
-	patience     = flag.Duration("patience", 2*time.Minute, "how long a row waits for one thing; it only guards against a hang")
+	form           = flag.String("form", "", "short or full; without it, only a few rows run, and only in Go")
+	python         = flag.String("python", "python3", "the interpreter that has the package")
+	nginxProgram   = flag.String("nginx", "/usr/sbin/nginx", "the program")
+	haproxyProgram = flag.String("haproxy", "/usr/sbin/haproxy", "the program, which only the full form needs")
+	tries          = flag.Int("tries", 3, "how often a row runs at most, if a slow machine can explain its failures")
+	patience       = flag.Duration("patience", 2*time.Minute, "how long a row waits for one thing; it only guards against a hang")
 )
 
 func TestMain(m *testing.M) {
@@ -79,7 +80,7 @@ func (c cell) isPossible() bool {
 		return false
 	}
 	if c.language.isGRPC {
-		return c.httpVersion == 2 && (!c.has(needsNginx) || c.has(overGRPC))
+		return c.httpVersion == 2 && (!c.has(needsBalancer) || c.has(overGRPC))
 	}
 	return c.httpVersion == 2 || !c.has(onlyHTTP2)
 }
@@ -97,7 +98,7 @@ func (c cell) isInShortForm() bool {
 }
 
 func (c cell) isInFullForm() bool {
-	return c.database == "sqlite" || (c.database == "postgres" && c.httpVersion == 1 && !c.has(needsNginx))
+	return c.database == "sqlite" || (c.database == "postgres" && c.httpVersion == 1 && !c.has(needsBalancer))
 }
 
 func TestFaults(t *testing.T) {

@@ -5,7 +5,6 @@ package faults
 import (
 	_ "embed"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -72,14 +71,12 @@ func (r *trial) startNginx(pass passing) nginx {
 
 	folder := r.t.TempDir()
 	require.NoError(r.t, os.WriteFile(filepath.Join(folder, "nginx.conf"), fmt.Appendf(nil, nginxFrame, site), 0o600))
-	process := r.Start("nginx", exec.CommandContext(r.t.Context(), *nginxProgram, "-p", folder, "-c", "nginx.conf"))
-	r.nginx = process
-	r.await("nginx listens", func() bool {
-		r.check(defect, !process.HasEnded(), "nginx has ended")
-		c, err := new(net.Dialer).DialContext(r.t.Context(), "tcp", address)
-		return err == nil && c.Close() == nil
-	})
+	process := r.startBalancer("nginx", address, exec.CommandContext(r.t.Context(), *nginxProgram, "-p", folder, "-c", "nginx.conf"))
 	return nginx{process, "http://" + address, folder}
+}
+
+func behindNginx(pass passing) balancing {
+	return func(r *trial) string { return r.startNginx(pass).url }
 }
 
 // accessLog has a line for each call that has ended.

@@ -24,13 +24,15 @@ type row struct {
 type tag int
 
 const (
-	alsoHTTP2    tag = 1 << iota // in the short form too
-	onlyHTTP2                    // in any form
-	onlyFull                     // not in the short form
-	eachDatabase                 // with the Go worker on all databases, without a form
-	overGRPC                     // with gRPC, also outside of the full form
-	needsNginx                   // it has no use for a database other than SQLite, and passes gRPC on only with overGRPC
-	notInGo                      // where no handler can hold up its worker
+	alsoHTTP2     tag = 1 << iota // in the short form too
+	onlyHTTP2                     // in any form
+	onlyFull                      // not in the short form
+	eachDatabase                  // with the Go worker on all databases, without a form
+	overGRPC                      // with gRPC, also outside of the full form, unless the row has onlyFull
+	needsBalancer                 // it has no use for a database other than SQLite, and passes gRPC on only with overGRPC
+	notInGo                       // where no handler can hold up its worker
+
+	withHAProxy = needsBalancer | overGRPC | onlyFull // only make thorough installs HAProxy
 )
 
 var (
@@ -43,9 +45,16 @@ var (
 
 // The table has the longest rows first, so that they start first.
 var table = []row{
-	{"rolling_restart_behind_proxy_pass", rollingRestart(proxyPass), needsNginx | alsoHTTP2},
-	{"rolling_restart_behind_grpc_pass", rollingRestart(grpcPass), needsNginx | onlyHTTP2 | overGRPC},
-	{"nginx_retires_a_connection", retiredConnection, needsNginx | onlyHTTP2 | onlyFull},
+	{"server_is_off_behind_proxy_pass", switchedOffServer(behindNginx(proxyPass)), needsBalancer},
+	{"server_is_off_behind_grpc_pass", switchedOffServer(behindNginx(grpcPass)), needsBalancer | onlyHTTP2 | overGRPC | onlyFull},
+	{"server_is_frozen_behind_haproxy", frozenServer(behindHAProxy), withHAProxy},
+	{"server_is_off_behind_haproxy", switchedOffServer(behindHAProxy), withHAProxy},
+	{"rolling_restart_behind_haproxy", rollingRestartBehindHAProxy, withHAProxy},
+	{"health_checks_fail_behind_haproxy", failedHealthChecks, withHAProxy},
+	{"claim_is_abandoned_behind_haproxy", abandonedClaim, withHAProxy},
+	{"rolling_restart_behind_proxy_pass", rollingRestart(proxyPass), needsBalancer | alsoHTTP2},
+	{"rolling_restart_behind_grpc_pass", rollingRestart(grpcPass), needsBalancer | onlyHTTP2 | overGRPC},
+	{"nginx_retires_a_connection", retiredConnection, needsBalancer | onlyHTTP2 | onlyFull},
 	{"worker_moves_between_servers", movedWorker, eachDatabase | overGRPC},
 
 	{"network_goes_silent", silentNetwork, alsoHTTP2},

@@ -44,7 +44,8 @@ type trial struct {
 	jobs    []string
 	workers []*cluster.Process // that must not end by themselves
 	mayStop map[string]bool    // the jobs whose handlers a worker has a reason to stop
-	nginx   *cluster.Process   // or nil
+
+	balancer *cluster.Process // nginx, HAProxy or nil
 
 	hasStarted func() // lets another cell start its processes
 }
@@ -101,8 +102,8 @@ func (r *trial) run() (f *failure) {
 }
 
 func (r *trial) stop() {
-	if r.nginx != nil {
-		r.nginx.End(syscall.SIGTERM) // SIGKILL would leave its children behind
+	if r.balancer != nil {
+		r.balancer.End(syscall.SIGTERM) // SIGKILL would leave nginx's children behind
 	}
 	r.Stop()
 	r.proxy.stop()
