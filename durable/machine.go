@@ -72,6 +72,11 @@ type Machine[State, Command, Event any] struct {
 	// Codecs encode and decode events. The first codec encodes. Each codec decodes the
 	// payloads that have its version. The default is JSON as codec version 1.
 	//
+	// To change the encoding, add a codec with its own version. In a first deployment, put
+	// it at the end, where it only decodes. In a second one, move it to the front. A machine
+	// without codecs has Codec{Version: 1, Encode: json.Marshal, Decode: json.Unmarshal},
+	// which you must then list too.
+	//
 	// The default refuses an event that is a struct and would come back as another type,
 	// or that has data in a struct without exported fields. For any other field that JSON
 	// loses, it logs a warning once. The tag `json:"-"` says that a field need not be stored.
