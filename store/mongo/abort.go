@@ -13,7 +13,7 @@ import (
 //
 // Behind routers, an abort is not always enough. Only the router that began a transaction knows its shards. After a
 // network error, the driver turns to any router. That one answers an abort with NoSuchTransaction and asks no shard,
-// and for a repeated commit it asks only one shard. So after a lost connection, the store goes on in the background:
+// and for a repeated commit it asks only one shard. So if the router may be gone, the store does this later:
 //
 //  1. It kills the session. Every router passes that on to all shards.
 //  2. It begins the session's next transaction on the shards of the store. That also rolls back there, so it helps if
@@ -31,8 +31,7 @@ func (s *Store) abort(ctx context.Context, session *mongo.Session, cause error) 
 	if (s.heartbeat != nil || s.isRouted) && session.TransactionRunning() {
 		_ = session.AbortTransaction(ctx) // it does not report whether the server has got the command
 		foundNoConnection := ctx.Err() != nil && !hasLostConnection(session)
-		mayHaveLostRouter := s.isRouted && (hasLostConnection(session) || lostConnection(cause))
-		if foundNoConnection || mayHaveLostRouter {
+		if foundNoConnection || s.mayHaveLostRouter(session, cause) {
 			s.abortLater(session)
 			return
 		}
@@ -42,11 +41,17 @@ func (s *Store) abort(ctx context.Context, session *mongo.Session, cause error) 
 
 // endSettled gives a session back after the server has answered its commit with this result.
 func (s *Store) endSettled(ctx context.Context, session *mongo.Session, result error) {
-	if result != nil && s.isRouted && hasLostConnection(session) {
+	if result != nil && s.mayHaveLostRouter(session, result) {
 		s.abortLater(session)
 		return
 	}
 	s.endSession(ctx, session)
+}
+
+// mayHaveLostRouter reports whether the router of a transaction that has failed with err may have died. A router that
+// was restarted between two commands causes no network error, but does not know the transaction any more.
+func (s *Store) mayHaveLostRouter(session *mongo.Session, err error) bool {
+	return s.isRouted && (hasLostConnection(session) || lostConnection(err) || hasCode(err, codeNoSuchTransaction))
 }
 
 // abortLater rolls back a transaction whose abort may not have reached its servers. The driver sends no second abort,

@@ -68,7 +68,7 @@ func shardCollections(t *testing.T, cluster *clusters.Sharded) {
 	}
 }
 
-// killRouter also hits a transaction between two commands, which stays open on the shards until the driver gives up.
+// killRouter also hits a transaction between two commands, which stays open on the shards until the router is back.
 func killRouter(cluster *clusters.Sharded) step {
 	router := cluster.Routers[0]
 	return step{"kill -9 of a router", func(l *load) string {

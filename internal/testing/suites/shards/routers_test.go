@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/processes"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/mongo"
@@ -60,6 +61,24 @@ func (c cluster) testDeadRouter(t *testing.T) {
 	t.Run("without killSessions", func(t *testing.T) {
 		c.testMessagesGoOn(t, sharded, routerDeath{command: "update", isCarriedOut: true, isStrict: true})
 	})
+	t.Run("and comes back between two commands", func(t *testing.T) { c.testRestartedRouter(t, sharded) })
+}
+
+func (c cluster) testRestartedRouter(t *testing.T, database string) {
+	ctx, cancel := context.WithTimeout(t.Context(), processes.Patience)
+	defer cancel()
+	router := c.Routers[1]
+	s := open(t, router.URI(), database)
+	restart := sync.OnceFunc(func() {
+		router.Crash()
+		router.Start()
+		clusters.Await(t, "the router", func() bool { return s.Client().Ping(ctx, nil) == nil })
+	})
+	message := once.Message{Handler: handlerName, ID: t.Name(), PublishedNow: true}
+	require.NoError(t, errorOf(once.Do(ctx, s, message, func(context.Context, *mongo.Tx) (bool, error) {
+		restart() // the transaction has locked the message
+		return true, nil
+	})))
 }
 
 // setTransactionLifetime holds until the test ends.
