@@ -24,7 +24,10 @@ type answers[T once.Tx] struct {
 	responseTo func(reason string) *response
 	// isLastRun is [exchange.isLastRun], or nil.
 	isLastRun func() bool
-	// refusal is the response that the last transaction has stored in that way, or nil.
+	// answer is the encoded response of the last run. It replaces the nil that the run returns to Do, which would
+	// decode an answer twice.
+	answer []byte
+	// refusal is the response that the last transaction has stored in place of a refusal, or nil.
 	refusal *response
 }
 
@@ -99,13 +102,11 @@ func (a *answers[T]) hasContent(record once.Record) bool {
 func (t answerTx[T]) RecordAnswer(ctx context.Context, record once.Record) error {
 	if record.Refused {
 		t.answers.refusal = t.answers.responseTo(string(record.Answer))
+	} else {
+		record.Answer = t.answers.answer
 	}
 	if t.answers.refusal != nil {
-		text, err := json.Marshal(t.answers.refusal.storable(t.answers.content))
-		if err != nil {
-			return err
-		}
-		record = once.Record{Key: record.Key, Answer: text}
+		record = once.Record{Key: record.Key, Answer: t.answers.refusal.encode(t.answers.content)}
 	}
 	if t.answers.isMounted() {
 		return t.answers.recordMounted(ctx, t.tx, record)

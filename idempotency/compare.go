@@ -3,6 +3,7 @@ package idempotency
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"io"
 	"mime"
@@ -28,6 +29,8 @@ const (
 	//     white space and escapes may differ. Numbers are compared exactly: 1.0 equals 1.
 	//   - A multipart body with the same parts and their headers. The boundary and the order of
 	//     fields with different names may differ.
+	//   - A URL-encoded form with the same fields. Escapes, and the order of fields with different names,
+	//     may differ.
 	//
 	// Other types, malformed bodies and JSON that repeats a member's name are compared byte for byte.
 	// So are retries of a request whose response was stored without CompareContent.
@@ -45,6 +48,8 @@ func hashContent(r *http.Request, c content) string {
 		identity = jsonIdentity(c.body)
 	case c.hasParts:
 		identity = c.identity
+	case mediaType == "application/x-www-form-urlencoded":
+		identity = formIdentity(c.identity)
 	case strings.HasPrefix(mediaType, "multipart/"):
 		identity = partsIdentity(multipart.NewReader(bytes.NewReader(c.body), parameters["boundary"]))
 	}
@@ -52,17 +57,27 @@ func hashContent(r *http.Request, c content) string {
 		return ""
 	}
 	delete(parameters, "boundary")
-	return fmt.Sprintf("%x", sha256.Sum256(fingerprint(r, mime.FormatMediaType(mediaType, parameters), identity)))
+	sum := sha256.Sum256(fingerprint(r, mime.FormatMediaType(mediaType, parameters), identity))
+	return hex.EncodeToString(sum[:])
 }
 
 // jsonIdentity returns nil if body is not JSON, or repeats a name: parsers read that in different ways.
 func jsonIdentity(body []byte) []byte {
-	var tree jsonvalue.Tree
+	tree := jsonvalue.Tree{Nodes: make([]jsonvalue.Node, 0, 16)}
 	err := tree.Parse(body, jsonvalue.Limits{})
 	if err != nil || slices.ContainsFunc(tree.Nodes, func(n jsonvalue.Node) bool { return n.Shadowed }) {
 		return nil
 	}
-	return tree.AppendIdentity(nil, 0, false)
+	return tree.AppendIdentity(make([]byte, 0, 2*len(body)), 0, false)
+}
+
+// formIdentity returns nil if the URL-encoded form is malformed.
+func formIdentity(body []byte) []byte {
+	fields, err := url.ParseQuery(string(body))
+	if err != nil {
+		return nil
+	}
+	return []byte("form " + fields.Encode())
 }
 
 // partsIdentity returns nil if the body is malformed.

@@ -63,6 +63,9 @@ func TestCompareContent(t *testing.T) {
 		"content of a file": {asForm("x", "f; filename=f\n1"), asForm("y", "f; filename=f\n2"), false},
 		"name of a file":    {asForm("x", "f; filename=f\n1"), asForm("y", "f; filename=g\n1"), false},
 		"truncated form":    {truncated(asForm("x", "a\n1", "b\n222")), truncated(asForm("x", "a\n1", "b\n333")), false},
+		"plain form":        {typed{formType, "a=x+y&b[c]=2"}, typed{formType, "b%5Bc%5D=2&a=x%20y"}, true},
+		"plain values":      {typed{formType, "a=1&a=2"}, typed{formType, "a=2&a=1"}, false},
+		"malformed form":    {typed{formType, "a=1&b=%x1"}, typed{formType, "a=1&b=%x2"}, false},
 		"no boundary":       {typed{"multipart/form-data", "1"}, typed{"multipart/form-data", "2"}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -131,6 +134,7 @@ func TestRefusedAndErasedRequestsMatchByContent(t *testing.T) {
 func TestStoredHashesNeverChange(t *testing.T) {
 	for body, hash := range map[typed]string{
 		asJSON(`{"a":[1.5,"é",null,true]}`):     "b3d22999c04538bb7b78d1b59ddab58f05558b420e187b17458242ed6f7296b7",
+		{formType, "b=1&a=2"}:                   "2c4b50b50eb218299981acad2d6396774e794840f49a6b69b11a9f380075da6e",
 		asForm("x", "a\n1", "f; filename=f\n2"): "770e3733b1bd0403ea153e72901fde7982c5b91d54e49ab9e7e35e5c6ae071b6",
 	} {
 		db := memory.New()

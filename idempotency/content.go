@@ -2,7 +2,6 @@ package idempotency
 
 import (
 	"bytes"
-	"cmp"
 	"compress/gzip"
 	"crypto/sha256"
 	"encoding/json"
@@ -15,6 +14,7 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -36,7 +36,8 @@ var errBodyConsumed = errors.New("the body is shorter than ContentLength: middle
 // error if a part is known to be lost.
 func identifyContent(r *http.Request, body []byte) (content, error) {
 	c := content{body: body, identity: body}
-	if r.Header.Get("Idempotency-Key") == "" { // it is never compared with another request
+	isWhole := len(body) > 0 && int64(len(body)) == r.ContentLength
+	if isWhole || r.Header.Get("Idempotency-Key") == "" { // without a key, it is never compared with another request
 		return c, nil
 	}
 	mediaType, parameters, _ := mime.ParseMediaType(r.Header.Get("Content-Type")) // a malformed one has no form
@@ -44,7 +45,6 @@ func identifyContent(r *http.Request, body []byte) (content, error) {
 	hasParts := form != nil && len(form.Value)+len(form.File) > 0
 	var err error
 	switch {
-	case len(body) > 0 && int64(len(body)) == r.ContentLength:
 	case hasParts && !bytes.Contains(body, []byte("--"+parameters["boundary"])):
 		c.hasParts = true
 		c.identity, err = multipartIdentity(form)
@@ -53,7 +53,8 @@ func identifyContent(r *http.Request, body []byte) (content, error) {
 	case form != nil && !hasParts && r.ContentLength < 0: // somebody has called MultipartReader
 		c.uncertain = true
 	case r.ContentLength < 0:
-		c.uncertain = len(bytes.TrimSpace(body)) == 0 // a JSON decoder can leave a newline
+		// A JSON decoder can leave a newline. An empty body counts as empty, because clients send those in chunks too.
+		c.uncertain = len(body) > 0 && len(bytes.TrimSpace(body)) == 0
 	case int64(len(body)) < r.ContentLength && !isRewritten(r, mediaType, body):
 		err = errBodyConsumed
 	}
@@ -103,7 +104,7 @@ func hashFile(header *multipart.FileHeader) ([]byte, error) {
 	return hash.Sum(nil), errors.Join(err, file.Close())
 }
 
-func readBody(from io.Reader) ([]byte, *problem) {
+func readBody(from io.Reader) ([]byte, *Problem) {
 	body, err := io.ReadAll(from)
 	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
 		return nil, &bodyTooLarge
@@ -117,6 +118,12 @@ func readBody(from io.Reader) ([]byte, *problem) {
 // fingerprint returns all that has to be the same in a retry. The URL is the one that the client
 // has sent, before http.StripPrefix and the like.
 func fingerprint(r *http.Request, contentType string, body []byte) []byte {
-	url := cmp.Or(r.RequestURI, r.URL.RequestURI())
-	return append(fmt.Appendf(nil, "%q %q\n", url, contentType), body...)
+	url := r.RequestURI
+	if url == "" {
+		url = r.URL.RequestURI()
+	}
+	text := make([]byte, 0, len(url)+len(contentType)+len("'' ''\n")+len(body))
+	text = append(strconv.AppendQuote(text, url), ' ')
+	text = append(strconv.AppendQuote(text, contentType), '\n')
+	return append(text, body...)
 }

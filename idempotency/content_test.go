@@ -41,6 +41,7 @@ func TestBodyThatMiddlewareHasRead(t *testing.T) {
 	compared := []int{200, 200, 422}
 	refused := []int{500, 500, 500}
 	neverReplayed := []int{200, 411, 411}
+	likeEmpty := []int{200, 200, 200}
 	for name, c := range map[string]struct {
 		contentType, body string
 		middleware        func(*http.Request)
@@ -51,8 +52,9 @@ func TestBodyThatMiddlewareHasRead(t *testing.T) {
 		"file":           {uploadType, fileBody, parse, compared, compared},
 		"no form":        {"application/json", "[%d]", parse, compared, compared},
 		"rewritten":      {"application/json", "[ %d ]", compact, compared, compared},
-		"drained":        {"application/json", "[%d]", drain, refused, neverReplayed},
-		"form of a copy": {formType, "n=%d", func(r *http.Request) { parse(r.Clone(r.Context())) }, refused, neverReplayed},
+		"drained":        {"application/json", "[%d]", drain, refused, likeEmpty},
+		"newline left":   {"application/json", "[%d]\n", func(r *http.Request) { _, _ = io.CopyN(io.Discard, r.Body, 3) }, refused, neverReplayed},
+		"form of a copy": {formType, "n=%d", func(r *http.Request) { parse(r.Clone(r.Context())) }, refused, likeEmpty},
 		"partly read":    {formType, "n=%d&a=b", func(r *http.Request) { _, _ = io.CopyN(io.Discard, r.Body, 4) }, refused, nil},
 	} {
 		for chunked, want := range map[bool][]int{false: c.want, true: c.chunked} {
@@ -81,10 +83,21 @@ func TestStoredFingerprintsStillMatch(t *testing.T) {
 	h := route(db, count(new(int)), quiet)
 	assert.Equal(t, http.StatusCreated, serve(h, typedRequest(formType, "b=1&a=2")).Code)
 
+	assert.Equal(t, http.StatusCreated, serve(route(db, count(new(int)), byContent), typedRequest(formType, "b=1&a=2")).Code)
+
 	restored := typedRequest(formType, "b=1&a=2")
 	require.NoError(t, restored.ParseForm())
 	restored.Body = io.NopCloser(strings.NewReader("b=1&a=2"))
 	assert.Equal(t, http.StatusCreated, serve(h, restored).Code)
+}
+
+func TestEmptyBodyInChunksIsEmpty(t *testing.T) {
+	h := route(memory.New(), count(new(int)), byContent)
+	for _, length := range []int64{-1, -1, 0} {
+		r := typedRequest(formType, "")
+		r.ContentLength = length
+		assert.Equal(t, "1", serve(h, r).Body.String())
+	}
 }
 
 func TestNilBodyIsEmpty(t *testing.T) {

@@ -29,7 +29,11 @@
 //
 // A key belongs to the caller ([Options].Caller), the method and the route's pattern
 // ([http.Request].Pattern, or the path if there is none). You can rename the variables of a
-// pattern. After any other change, all old keys are new to the route. A retry must have the same URL and body: see [Comparison].
+// pattern. After any other change, all old keys are new to the route. Moving [Middleware] can be such a
+// change, because it may then see another pattern, or none. A retry must have the same URL and body: see [Comparison].
+//
+// Routes whose patterns differ only in the names of their variables share their keys. So if only a proxy sees the
+// host or the prefix that tells two routes apart, put it into the pattern.
 //
 // Responses are stored for ever. To delete old ones, set [github.com/countersign/countersign/retention.Policy].Answers. A retry that
 // comes after that is handled like a new request, so tell your clients how long a key is valid.
@@ -40,14 +44,26 @@
 // the body. Other middleware must put back what it has read, and set ContentLength if it changes the
 // body. A request of which a part is missing gets the problem "failed", and the handler does not run.
 //
-// Without a Content-Length, an empty body looks like one that was read before. Such a request is
-// handled, but its retries get the problem "length-required". If only the beginning of such a body
-// was read, this package can't notice it.
+// Without a Content-Length, a missing part usually goes unnoticed, and a body that middleware has drained
+// counts as empty. If only white space is left, or MultipartReader was called, the request is handled, but
+// its retries get the problem "length-required".
+//
+// # gRPC and Connect
+//
+// gRPC, gRPC-Web and the streams of Connect report a failure with status 200. Their code counts as the
+// status that a unary call of Connect has, and the client still gets the 200:
+//
+//   - unknown, deadline_exceeded, unimplemented, internal, unavailable and data_loss are 5xx, and roll back.
+//   - resource_exhausted is 429: see [Options].RetryStatuses.
+//   - The other errors are 4xx, which commit unless you call [Rollback].
+//
+// gRPC-Web and Connect can compress the frame with the code, and this package reads only gzip. With another
+// compression, a call that has sent a message counts as a success. Any other gets the problem "unavailable".
 //
 // # Problems
 //
-// Errors of this package are sent as application/problem+json (RFC 9457). The type is the address
-// of this page with one of these names, as in
+// Errors of this package are sent as application/problem+json (RFC 9457), unless you set [Options].WriteProblem.
+// The type is the address of this page with one of these names, as in
 // https://pkg.go.dev/github.com/countersign/countersign/idempotency#key-missing:
 //
 //   - key-missing (400): the request has no Idempotency-Key.
@@ -57,7 +73,7 @@
 //   - key-in-use (409): the first request with this key is still being handled. Send it again later.
 //   - refused (409): the handler has returned [once.Refuse]. The detail is the error's text.
 //   - response-erased (410): the request was handled before, and an operator has erased its response.
-//   - length-required (411): a retry has an empty body and no Content-Length.
+//   - length-required (411): middleware has read the body of a retry that has no Content-Length.
 //   - body-too-large (413): see [Options].MaxBodyBytes.
 //   - key-reused (422): the key was used with another request.
 //   - response-too-large (500): the response can't be stored. Nothing was written.

@@ -21,6 +21,8 @@ type exchange[T once.Tx] struct {
 	r      *http.Request
 	handle func(w http.ResponseWriter, r *http.Request, tx T) error
 	chain  *httpchain.Chain // what handle runs; nil in a [Handler]
+	// hasFramework says that the chain is that of gin or echo, whose handlers can report an error after a response.
+	hasFramework bool
 
 	id      messageID
 	content content
@@ -34,14 +36,14 @@ var (
 )
 
 func (x *exchange[T]) serve() {
-	var p *problem
+	var p *Problem
 	x.id, p = x.o.messageID(x.r)
 	var body []byte
 	if p == nil && x.r.Body != nil { // http.NewRequest leaves it nil
 		body, p = readBody(http.MaxBytesReader(x.w, x.r.Body, x.o.MaxBodyBytes))
 	}
 	if p != nil {
-		p.response(x.o.DocsURL).send(x.w)
+		x.send(p.response(x.o.DocsURL))
 		return
 	}
 	var err error
@@ -53,13 +55,13 @@ func (x *exchange[T]) serve() {
 		x.refuseSetup(err)
 		return
 	}
-	x.respond().send(x.w)
+	x.send(x.respond())
 }
 
 // refuseSetup responds to a request that the server is set up wrongly for.
 func (x *exchange[T]) refuseSetup(err error) {
 	x.logFailure(err)
-	failed.response(x.o.DocsURL).send(x.w)
+	x.send(failed.response(x.o.DocsURL))
 }
 
 // isNested reports whether a middleware meets another transaction of the request. One would wait for
@@ -84,12 +86,12 @@ func (x *exchange[T]) respond() response {
 	body := fingerprint(x.r, x.r.Header.Get("Content-Type"), x.content.identity)
 	message := once.Message{Handler: x.id.handler, ID: x.id.id, Body: body, PublishedNow: true}
 	stored, err := once.Do(x.context(), &x.answers, message, x.runHandler)
-	ran := x.last != nil && x.last.sent.Run == stored.Run
+	ran := x.last != nil && (stored == nil || stored.Run == x.last.sent.Run) // Do reads it back after an unknown outcome
 	_, isRefusal := errors.AsType[*once.RefusedError](err)
 	isReplay := err == nil && !ran || isRefusal && x.last == nil
 	switch {
 	case isReplay && x.content.uncertain:
-		x.logFailure(errors.New("a retry has no length and no body: middleware that reads the body must put it back"))
+		x.logFailure(errors.New("a retry has no length, and its body was read before: middleware that reads the body must put it back"))
 		return lengthRequired.response(x.o.DocsURL)
 	case isRefusal && x.answers.refusal != nil:
 		return *x.answers.refusal
@@ -99,7 +101,7 @@ func (x *exchange[T]) respond() response {
 		return x.last.sent // with the headers that are not stored
 	}
 	stored.Header.Set(replayedHeader, "true")
-	return stored
+	return *stored
 }
 
 // context returns that of the request, with its trace and its data subject.
@@ -128,16 +130,17 @@ func (x *exchange[T]) isLastRun() bool {
 	return x.chain != nil && x.last != nil && (!x.chain.CanRepeat || x.last.hasRouted())
 }
 
-// runHandler gives the handler a copy of the request, and returns the response to store.
-func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (response, error) {
+// runHandler gives the handler a copy of the request. It sets [answers.answer], and returns no response itself.
+func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (*response, error) {
 	if x.isLastRun() {
-		return response{}, errCannotRepeat
+		return nil, errCannotRepeat
 	}
-	var outer http.Header
-	if x.chain != nil {
-		outer = x.w.Header().Clone()
+	current := &run{tx: tx.tx, path: x.r.URL.Path, isChain: x.chain != nil}
+	current.recorder = recorder{o: &x.o, client: x.w, hasFramework: x.hasFramework, header: http.Header{}, endings: tx.endings}
+	if current.isChain && len(x.w.Header()) > 0 {
+		current.outer = x.w.Header().Clone()
+		current.header = current.outer.Clone()
 	}
-	current := &run{recorder: newRecorder(outer, tx.endings), o: &x.o, tx: tx.tx, path: x.r.URL.Path, isChain: x.chain != nil}
 	x.last = current
 	r := x.r.Clone(runContext{Context: ctx, run: current})
 	r.Body = io.NopCloser(bytes.NewReader(x.content.body))
@@ -146,7 +149,12 @@ func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (response,
 	}
 	current.call(func(w http.ResponseWriter) error { return x.handle(w, r, tx.tx) })
 	x.warnIfTxIsUnused(r)
-	return current.sent.storable(x.answers.content), current.verdict()
+	if err := current.verdict(); err != nil {
+		return nil, err
+	}
+	x.answers.answer = current.sent.encode(x.answers.content)
+	current.isTooLarge = len(x.answers.answer) > once.MaxAnswerBytes
+	return nil, current.verdict()
 }
 
 // removeUploads deletes the temporary files of a request's copy. net/http knows only those of the original.
@@ -159,7 +167,7 @@ func removeUploads(r *http.Request) {
 // warnIfTxIsUnused tells once for each route that its handler may still write through another handle.
 // Failing the request would be worse: those rows are committed, and each retry would add more.
 func (x *exchange[T]) warnIfTxIsUnused(r *http.Request) {
-	if x.chain == nil || x.last.isTxUsed() || x.last.err != nil || x.last.sent.Status >= 400 || x.last.isRouterRedirect() {
+	if x.chain == nil || x.last.isTxUsed() || x.last.err != nil || x.last.status >= 400 || x.last.isRouterRedirect() {
 		return
 	}
 	if _, hasWarned := x.warned.LoadOrStore(r.Pattern, true); !hasWarned {
@@ -177,12 +185,6 @@ func (x *exchange[T]) responseToRefusal(reason string) *response {
 		return new(refusal(reason).response(x.o.DocsURL))
 	}
 	return nil
-}
-
-func refusal(reason string) problem {
-	p := refused
-	p.Detail = reason
-	return p
 }
 
 // failure returns the response for an error of once.Do.
@@ -224,12 +226,14 @@ func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
 		x.logFailure(failure)
 		x.chain.Failure = x.last.err
 		return response{}
-	case x.chain != nil && x.last.err != nil:
+	case x.chain != nil && x.last.err != nil && !x.last.isTooLarge:
 		return x.leaveToFramework()
 	}
 	x.logFailure(failure)
 	switch {
-	case x.last.verdict() == nil: // the handler has succeeded, and once.Do can't store its response
+	case x.last.isTooLarge && x.last.isRolledBack:
+		return failed.response(x.o.DocsURL)
+	case x.last.isTooLarge:
 		return responseTooLarge.response(x.o.DocsURL)
 	case x.last.hasErrorResponse():
 		return x.last.sent

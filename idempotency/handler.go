@@ -39,6 +39,11 @@ type Options struct {
 	// but it is not stored, the rows are rolled back, and a retry is handled anew. If it is nil, Handler
 	// has none, and Middleware has 408, 425 and 429. Other numbers are ignored.
 	RetryStatuses []int
+
+	// WriteProblem writes the errors of this package in your API's format, in place of application/problem+json.
+	// The status is p.Status unless you write another one. Retry-After and the other headers are set before the
+	// call, except for Content-Type. What you write is not stored: a stored refusal is passed again for each retry.
+	WriteProblem func(w http.ResponseWriter, r *http.Request, p Problem)
 }
 
 // Handler returns an [http.Handler] that runs handle once for each Idempotency-Key.
@@ -59,7 +64,11 @@ type Options struct {
 // handle can run again, for example after a deadlock. Each run gets the whole body and an empty
 // response, and only one run is committed. The response is sent after the commit, so Flush and
 // Hijack are not available. Its body can have about 750 KiB: it is stored as JSON, of at most
-// [once.MaxAnswerBytes]. A larger response is rolled back, and the client gets status 500.
+// [once.MaxAnswerBytes]. A larger response is rolled back, and the client gets status 500, whatever handle
+// does when Write fails. Responses that are not stored, such as a 500, have no limit.
+//
+// SetWriteDeadline of [http.ResponseController] works. SetReadDeadline is not supported, because the body
+// has been read already.
 //
 // A replayed response has the header "Idempotent-Replayed: true". It has no Set-Cookie, because
 // cookies are secrets and are not stored, and none of the headers that belong to one connection.

@@ -31,8 +31,10 @@ const (
 // no parameters, so a semicolon is part of it. It has no comma, because a proxy joins two headers with one.
 var validKey = regexp.MustCompile(`^(?:"(` + stringCharacter + `+)"` + itemParameters + `|([!#-+\--~]+))$`)
 
+var keyUnescaper = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
+
 // messageID returns the identity of the request: its route, its caller, and the caller's key.
-func (o *Options) messageID(r *http.Request) (messageID, *problem) {
+func (o *Options) messageID(r *http.Request) (messageID, *Problem) {
 	var caller, key string
 	if o.Caller != nil {
 		if caller = o.Caller(r); caller == "" {
@@ -46,14 +48,14 @@ func (o *Options) messageID(r *http.Request) (messageID, *problem) {
 		return messageID{}, &keyMissing
 	default:
 		if match := validKey.FindStringSubmatch(fields[0]); match != nil && len(fields) == 1 {
-			key = strings.NewReplacer(`\\`, `\`, `\"`, `"`).Replace(match[1]) + match[2]
+			key = keyUnescaper.Replace(match[1]) + match[2]
 		}
 		if key == "" || len(key) > maxKeyBytes {
 			return messageID{}, &keyMalformed
 		}
 	}
 	// The quotes show where the caller ends, whatever the caller and the key contain.
-	id := strconv.Quote(caller) + " " + key
+	id := string(strconv.AppendQuote(make([]byte, 0, 64), caller)) + " " + key
 	if r.Pattern == "" { // then there can be any number of paths: too many for the names of handlers
 		return messageID{r.Method, shorten(id + " " + r.URL.EscapedPath())}, nil
 	}
@@ -61,7 +63,10 @@ func (o *Options) messageID(r *http.Request) (messageID, *problem) {
 }
 
 func routeName(r *http.Request) string {
-	return r.Method + " " + strings.TrimPrefix(r.Pattern, r.Method+" ")
+	if strings.HasPrefix(r.Pattern, r.Method+" ") {
+		return r.Pattern
+	}
+	return r.Method + " " + r.Pattern
 }
 
 // shorten replaces what is too long for an identity by its hash.

@@ -26,6 +26,8 @@ import (
 //   - 307 or 308, if the handlers have not asked for the transaction or only the path's slashes are
 //     corrected: everything is rolled back, and the key stays free for the next URL.
 //
+// A call of gRPC, gRPC-Web or Connect counts with the status of its code: see the package's documentation.
+//
 // It differs from Handler in these ways, too:
 //
 //   - Bodies are compared with [CompareContent].
@@ -39,7 +41,8 @@ import (
 //
 // gin and echo need the modules integrations/gin and integrations/echo, because their handlers can
 // fail without telling an [http.ResponseWriter]. Inside them, Middleware responds with status 500. So it
-// does if a route has it twice, or has it around a Handler.
+// does if a route has it twice, or has it around a Handler, and if you pass it to adaptor.HTTPMiddleware of
+// Fiber. In Fiber, wrap an [http.Handler], and mount the result with adaptor.HTTPHandler.
 func Middleware[T once.Tx](db once.Database[T], o Options) func(http.Handler) http.Handler {
 	o.Compare = cmp.Or(o.Compare, CompareContent)
 	if o.RetryStatuses == nil {
@@ -72,11 +75,16 @@ func (s *service[T]) serveNext(w http.ResponseWriter, r *http.Request, next http
 		r.Pattern = pattern // as the mux is about to do, so that the keys are those of a Handler on this route
 	}
 	chain, isNative := next.(*httpchain.Chain)
-	if !isNative && isOfFramework(w) {
-		x.refuseSetup(errors.New("inside gin or echo, use the module integrations/gin or integrations/echo in place of Middleware"))
+	switch {
+	case isNative:
+		x.hasFramework = true
+	case isOfFramework(w):
+		x.refuseSetup(errInsideFramework)
 		return
-	}
-	if !isNative {
+	case isFiberAdapter(next):
+		x.refuseSetup(errFiberAdapter)
+		return
+	default:
 		chain = &httpchain.Chain{CanRepeat: true, Serve: func(w http.ResponseWriter, r *http.Request) error {
 			next.ServeHTTP(w, r)
 			return nil
@@ -85,17 +93,4 @@ func (s *service[T]) serveNext(w http.ResponseWriter, r *http.Request, next http
 	x.chain = chain
 	x.handle = func(w http.ResponseWriter, r *http.Request, _ T) error { return chain.Serve(w, r) }
 	x.serve()
-}
-
-// isOfFramework reports whether w is the writer of gin or echo. Adapters for net/http's middleware lose
-// their errors, so a failure would be stored as an empty 200.
-func isOfFramework(w http.ResponseWriter) bool {
-	switch w.(type) {
-	case interface{ WriteHeaderNow() }, interface {
-		Before(func())
-		After(func())
-	}:
-		return true
-	}
-	return false
 }

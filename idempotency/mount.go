@@ -25,6 +25,9 @@ const mountsHandler = "countersign:mounts"
 // mountOf returns what outer handlers have cut from the beginning of the path, as [http.StripPrefix] does. If they
 // have changed it in another way, it returns the whole path that the client has sent.
 func mountOf(r *http.Request) string {
+	if r.RequestURI == r.URL.Path && !strings.ContainsAny(r.RequestURI, "%?") { // the usual case needs no parsing
+		return ""
+	}
 	sent, err := url.ParseRequestURI(r.RequestURI)
 	if err != nil { // no server has received the request
 		return ""

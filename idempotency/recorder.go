@@ -2,15 +2,27 @@ package idempotency
 
 import (
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign/internal/port/handlertx"
+	"github.com/countersign/countersign/once"
 )
+
+// maxStoredBodyBytes is the length above which a body is surely too large. The answer has the body in base64.
+const maxStoredBodyBytes = once.MaxAnswerBytes / 4 * 3
+
+var errTooLarge = errors.New("idempotency: the response is too large to be stored")
 
 // A recorder is the [http.ResponseWriter] of one run of the handler.
 type recorder struct {
+	o            *Options
+	client       http.ResponseWriter // only for its deadline
+	hasFramework bool                // see [exchange]
+
 	outer    http.Header // what header had when the run began
 	header   http.Header
 	sent     response // its header has the changes up to WriteHeader; later ones are not sent
@@ -18,19 +30,13 @@ type recorder struct {
 	// hasFailedLate says that a status of 500 or more came after the response had begun, as from
 	// middleware that has recovered from a panic.
 	hasFailedLate bool
+	isTooLarge    bool // the response can't be stored
 
 	endings *handlertx.Endings
 	// followsRollback says that the handler has set its status after it called Rollback on the database's own
 	// handle. A deferred call comes too late for that.
 	followsRollback bool
 	isStatusHeld    bool // followsRollback was decided before WriteHeader
-}
-
-func newRecorder(outer http.Header, endings *handlertx.Endings) *recorder {
-	if outer == nil {
-		outer = http.Header{}
-	}
-	return &recorder{outer: outer, header: outer.Clone(), endings: endings}
 }
 
 func (w *recorder) Header() http.Header { return w.header }
@@ -52,8 +58,26 @@ func (w *recorder) WriteHeader(status int) {
 
 func (w *recorder) Write(p []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
+	if w.isTooLarge || len(w.sent.Body)+len(p) > maxStoredBodyBytes && !w.mayBeSentUnstored() {
+		w.isTooLarge = true
+		w.sent.Body = nil
+		return 0, errTooLarge
+	}
 	w.sent.Body = append(w.sent.Body, p...)
 	return len(p), nil
+}
+
+// mayBeSentUnstored reports whether the response is an error page that the client can get although it is not stored.
+// In gin and echo, that includes each 4xx, because the handler can still report an error.
+func (w *recorder) mayBeSentUnstored() bool {
+	status := w.sent.Status
+	return status >= 500 || w.o.isRetryStatus(status) || status >= 400 && w.hasFramework
+}
+
+// SetWriteDeadline is for [http.ResponseController]. An Unwrap would also expose Flush and Hijack, and SetReadDeadline:
+// the body has been read, so a read deadline would only expire the server's background read and cancel the request.
+func (w *recorder) SetWriteDeadline(deadline time.Time) error {
+	return http.NewResponseController(w.client).SetWriteDeadline(deadline)
 }
 
 // changedHeaders returns what the run has set, added or deleted. Outer middleware sets its own

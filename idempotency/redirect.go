@@ -48,16 +48,12 @@ func (x *exchange[T]) storeRedirect() response {
 	if x.r.Pattern == "" { // each path has keys of its own
 		return x.last.sent
 	}
-	text, err := json.Marshal(x.last.sent.storable(""))
-	if err != nil {
-		return x.failure(err)
-	}
 	key := x.redirectKey()
-	err = x.db.InTx(x.context(), func(ctx context.Context, tx T) error {
+	err := x.db.InTx(x.context(), func(ctx context.Context, tx T) error {
 		if known, err := tx.LockMessage(ctx, key); known != nil || err != nil {
 			return err
 		}
-		return tx.RecordAnswer(ctx, once.Record{Key: key, Answer: text})
+		return tx.RecordAnswer(ctx, once.Record{Key: key, Answer: x.last.sent.encode("")})
 	})
 	if err != nil {
 		return x.failure(err)

@@ -14,8 +14,8 @@ import (
 )
 
 // Tx returns the transaction of the request whose context is ctx. A *gin.Context will do as well. T is
-// the type of the database's transactions, such as *sqlite.Tx, or an interface that it implements.
-// Use the transaction only until the handler returns.
+// the type of the database's transactions, such as *sqlite.Tx, *postgres.Tx, *postgres.SQLTx or *csgorm.Tx, or
+// an interface that it implements, such as store.Tx. Use the transaction only until the handler returns.
 //
 // Tx returns nil if ctx has no transaction: with GET, or if ctx is not derived from the request's. It
 // also does if T is another type. Only that is logged.
@@ -43,7 +43,8 @@ func Tx[T any](ctx context.Context) (tx T) {
 // success without its rows: then nothing is stored, and the client gets status 500.
 //
 // On Postgres, tx.PGX.Rollback has the same effect if the handler has not called tx.PGX.Commit before, and
-// writes a status of 400 or more afterwards. Other calls of it, such as a deferred one, have no effect.
+// writes a status of 400 or more afterwards. Other calls of it, such as a deferred one, have no effect,
+// provided that [http.TimeoutHandler], and anything else that buffers the response, comes before the middleware.
 //
 // Rollback reports whether ctx belongs to a running handler of [Handler] or [Middleware]. If not, it
 // rolls nothing back, and logs a warning to [log/slog.Default].
@@ -65,8 +66,7 @@ const (
 
 // A run is one call of the handler, in one transaction.
 type run struct {
-	*recorder
-	o       *Options
+	recorder
 	tx      any
 	path    string // of the request
 	isChain bool   // it is of [Middleware]
@@ -80,7 +80,9 @@ type run struct {
 	// These are set when the handler has returned.
 	err          error // of the handler
 	isRolledBack bool
-	isSilent     bool // the handler has written no status
+	isSilent     bool  // the handler has written no status
+	status       int   // decides what is kept; it is that of the response, unless [rpcStatus] says otherwise
+	statusErr    error // of rpcStatus
 }
 
 func runOf(ctx context.Context) *run {
@@ -98,16 +100,30 @@ func runOf(ctx context.Context) *run {
 func (r *run) call(handle func(http.ResponseWriter) error) {
 	defer func() {
 		hasCalledRollback := r.state.Swap(ended) == rollingBack
-		r.isRolledBack = hasCalledRollback || (r.followsRollback && r.sent.Status >= 400)
+		r.isRolledBack = hasCalledRollback || (r.followsRollback && r.status >= 400)
+		if !r.isTooLarge {
+			return
+		}
+		if value := recover(); value != nil { // httputil.ReverseProxy, for one, panics when Write fails
+			r.err = fmt.Errorf("panic: %v", value)
+		}
 	}()
-	var w http.ResponseWriter = r.recorder
+	var w http.ResponseWriter = &r.recorder
 	if r.isChain {
-		w = flushRecorder{r.recorder}
+		w = flushRecorder{&r.recorder}
 	}
 	r.err = handle(w)
 	r.isSilent = r.sent.Status == 0
 	r.WriteHeader(http.StatusOK)
 	r.collectTrailers()
+	r.status = r.sent.Status
+	if r.status != http.StatusOK {
+		return
+	}
+	r.status, r.statusErr = rpcStatus(r.sent, r.header.Get("Content-Type"))
+	if r.status != http.StatusOK { // the code is the last thing that a call writes
+		r.followsRollback = r.endings.WantsRollback()
+	}
 }
 
 var (
@@ -119,10 +135,18 @@ var (
 
 // verdict returns nil if the run is to be committed.
 func (r *run) verdict() error {
-	status := r.sent.Status
+	status := r.status
 	switch {
+	case errors.Is(r.err, httpchain.ErrBypassed): // the client may have another response already
+		return r.err
+	case r.isTooLarge && r.err != nil && !errors.Is(r.err, errTooLarge):
+		return fmt.Errorf("%w; the handler has then failed: %s", errTooLarge, r.err.Error()) // not wrapped: it may be a refusal
+	case r.isTooLarge:
+		return errTooLarge
 	case r.err != nil:
 		return r.err
+	case r.statusErr != nil:
+		return r.statusErr
 	case status >= 500:
 		return fmt.Errorf("the response has status %d", status)
 	case r.isChain && r.hasFailedLate:
@@ -148,7 +172,7 @@ func (r *run) mayHaveWritten() bool {
 
 // hasErrorResponse reports whether the client gets the response of this run although it has failed.
 func (r *run) hasErrorResponse() bool {
-	status := r.sent.Status
+	status := r.status
 	return status >= 500 || r.o.isRetryStatus(status) || status >= 400 && (r.isChain || r.isRolledBack)
 }
 

@@ -15,7 +15,11 @@ type shape struct {
 // /orders:ship are different routes.
 func shapeOf(route string, isEcho bool) shape {
 	s := shape{isEcho: isEcho}
+	if !strings.ContainsAny(route, "{:*") {
+		return s
+	}
 	var text strings.Builder
+	text.Grow(len(route))
 	for i := 0; i < len(route); {
 		beginsSegment := i > 0 && route[i-1] == '/'
 		isEscaped := i > 0 && route[i-1] == '\\'

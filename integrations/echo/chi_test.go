@@ -94,3 +94,23 @@ func TestChiRenamedVariableKeepsItsKeys(t *testing.T) {
 		assert.Equal(t, "200 id", routers.Summary(routers.Post(router, "/orders/1/lines")))
 	}
 }
+
+func TestChiWriter(t *testing.T) {
+	routers.RunWriter(t, func(db routers.Database, o idempotency.Options, handle http.HandlerFunc) http.Handler {
+		router := chi.NewRouter()
+		router.Use(middleware.RequestLogger(silent{}), middleware.Recoverer, middleware.Compress(5))
+		router.With(idempotency.Middleware(db, o)).Post("/orders/{id}", handle)
+		return router
+	})
+}
+
+func TestChiPanicBehindCompressIsAFailure(t *testing.T) {
+	shop := routers.NewShop(t)
+	router := chi.NewRouter()
+	router.Use(middleware.RequestLogger(silent{}), middleware.Recoverer, middleware.Compress(5))
+	router.With(idempotency.Middleware(shop.DB, routers.Quiet)).Post("/orders/{id}", func(_ http.ResponseWriter, r *http.Request) {
+		assert.NoError(t, shop.Insert(r.Context()))
+		panic("bug")
+	})
+	shop.Expect(t, routers.AcceptingGzip(router), routers.Outcome{Response: "500"})
+}

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"reflect"
 	"sync"
+	"time"
 
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/gin-gonic/gin"
@@ -79,6 +80,11 @@ func (c *connection) Flush()                      { c.target().(http.Flusher).Fl
 func (c *connection) CloseNotify() <-chan bool    { return c.inner.CloseNotify() }
 
 func (c *connection) Hijack() (net.Conn, *bufio.ReadWriter, error) { return c.inner.Hijack() }
+
+// SetWriteDeadline is for [http.ResponseController], which comes here through the Unwrap of gin's writer.
+func (c *connection) SetWriteDeadline(deadline time.Time) error {
+	return http.NewResponseController(&c.guard).SetWriteDeadline(deadline)
+}
 
 func (c *connection) WriteHeader(status int) {
 	if !c.isRedirected() {

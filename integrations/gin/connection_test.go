@@ -135,3 +135,16 @@ func TestHandlersDoNotRunAfterAResponse(t *testing.T) {
 		t.Error("the handler has run")
 	}), routers.Outcome{Response: "403 no"})
 }
+
+func TestWriterAfterHandleContext(t *testing.T) {
+	routers.RunWriter(t, func(db routers.Database, o idempotency.Options, handle http.HandlerFunc) http.Handler {
+		engine := gin.New()
+		engine.Use(csgin.Idempotent(db, o))
+		engine.POST("/orders/:id", func(c *gin.Context) {
+			c.Request.URL.Path = "/v2/orders"
+			engine.HandleContext(c)
+		})
+		engine.POST("/v2/orders", gin.WrapF(handle))
+		return engine
+	})
+}

@@ -19,6 +19,7 @@ type exchange struct {
 	writer      *writer // of the run
 	hasFinished bool    // the handlers have run and returned
 	failure     error   // of the run
+	hasReturned bool    // the middleware has returned, without a panic
 
 	// These are about the handlers that HandleContext has led to. Only [exchange.resume] can set them.
 	isResumed   atomic.Bool
@@ -30,7 +31,10 @@ type exchange struct {
 // has its own address.
 type exchangeKey struct{ _ byte }
 
-var errRecovered = errors.New("csgin: a handler has panicked after HandleContext")
+var (
+	errPanicked  = errors.New("csgin: a handler has panicked")
+	errRecovered = errors.New("csgin: a handler has panicked after HandleContext")
+)
 
 // run runs the rest of the chain with the writer and the request of the transaction.
 func (x *exchange) run(w http.ResponseWriter, r *http.Request) error {
@@ -55,6 +59,7 @@ func (x *exchange) run(w http.ResponseWriter, r *http.Request) error {
 	}
 	defer conn.remove()
 
+	x.failure = errPanicked // until the handlers return
 	c.Next()
 	x.hasFinished = true
 	x.failure = x.outcome(conn)
@@ -133,5 +138,14 @@ func (x *exchange) respond(failure error) {
 func (x *exchange) abortIfUnfinished() {
 	if !x.hasFinished {
 		x.c.Abort()
+	}
+}
+
+// failIfPanicking replaces gin's default status 200 while a panic unwinds. Deferred code of outer middleware, such as
+// gin-contrib/gzip, can send that status before the recovery sets one. And gin's recovery sets none for a broken pipe,
+// even that of another connection. The status is not sent here, so a recovery can still choose its own.
+func (x *exchange) failIfPanicking() {
+	if !x.hasReturned && !x.c.Writer.Written() {
+		x.c.Status(http.StatusInternalServerError)
 	}
 }

@@ -26,6 +26,11 @@ import (
 //   - c.Abort or c.Set without a status or a body. Outer middleware may be meant to respond then, with
 //     an outcome that is not known here. Put such middleware after this one. The reason is logged.
 //
+// After a panic, the status is 500 unless your recovery sets another one.
+//
+// Pass the result to Use, to a group or to a route, so that c.Next runs the handlers. Don't put it into the
+// Middlewares of a server from oapi-codegen: that runs its handler afterwards, when an empty 200 is stored.
+//
 // gin can't run its handlers twice. If the transaction must run again, as after a deadlock, nothing is
 // stored, and the client gets status 503.
 //
@@ -56,7 +61,9 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) gin.Handl
 			return
 		}
 		chain := &httpchain.Chain{Route: c.FullPath(), Serve: x.run}
+		defer x.failIfPanicking()
 		middleware(chain).ServeHTTP(c.Writer, requestOf(c))
+		x.hasReturned = true
 		if errors.Is(chain.Failure, errNoResponse) { // without gin's Logger, nobody would see it
 			logFailure(c, o, chain.Failure)
 		}

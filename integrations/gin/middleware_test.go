@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
+	"syscall"
 	"testing"
 
 	"github.com/countersign/countersign/idempotency"
@@ -113,8 +114,10 @@ func TestPanics(t *testing.T) {
 		"outer recovery":                  {outer: recovery, value: "bug", want: "500"},
 		"outer recovery after a response": {outer: recovery, hasResponded: true, value: "bug", want: "500"},
 		"outer recovery without abort":    {outer: withoutAbort, value: "bug", want: "500 sorry"},
+		"outer recovery of a broken pipe": {outer: recovery, value: syscall.EPIPE, want: "500"},
+		"outer recovery with its status":  {outer: gin.CustomRecoveryWithWriter(io.Discard, func(c *gin.Context, _ any) { c.AbortWithStatus(502) }), value: "bug", want: "502"},
 		"inner recovery":                  {inner: recovery, value: "bug", want: "500"},
-		"inner recovery after a response": {inner: recovery, hasResponded: true, value: "bug", want: "503…"},
+		"inner recovery after a response": {inner: recovery, hasResponded: true, value: "bug", want: "50…"}, // 500 if gin calls c.Error
 		"inner recovery of a broken pipe": {inner: recovery, hasResponded: true, value: http.ErrAbortHandler, want: "500"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -249,5 +252,30 @@ func TestRenamedVariableKeepsItsKeys(t *testing.T) {
 		engine := gin.New()
 		engine.POST(pattern, csgin.Idempotent(db, routers.Quiet), func(c *gin.Context) { c.String(http.StatusCreated, pattern) })
 		assert.Equal(t, "201 /orders/:id", routers.Summary(routers.Post(engine, "/orders/1")))
+	}
+}
+
+func TestWriter(t *testing.T) {
+	routers.RunWriter(t, func(db routers.Database, o idempotency.Options, handle http.HandlerFunc) http.Handler {
+		return route(recovery, renderErrors, csgin.Idempotent(db, o), gin.WrapF(handle))
+	})
+}
+
+func TestLargeResponses(t *testing.T) {
+	write := func(c *gin.Context) error { _, err := c.Writer.WriteString(routers.Megabyte); return err }
+	for name, c := range map[string]struct {
+		handle gin.HandlerFunc
+		want   routers.Outcome
+	}{
+		"render":         {func(c *gin.Context) { c.JSON(201, routers.Megabyte) }, routers.TooLarge},
+		"reported error": {func(c *gin.Context) { _ = c.Error(write(c)) }, routers.TooLarge},
+		"panic":          {func(c *gin.Context) { panic(c.Error(write(c))) }, routers.TooLarge},
+		"error page": {func(c *gin.Context) { c.String(400, routers.Megabyte); _ = c.Error(errMine) },
+			routers.Outcome{Response: "400 " + routers.Megabyte + " error: mine"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			shop := routers.NewShop(t)
+			shop.Expect(t, route(renderErrors, csgin.Idempotent(shop.DB, routers.Coded), c.handle), c.want)
+		})
 	}
 }

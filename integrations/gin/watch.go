@@ -1,7 +1,9 @@
 package csgin
 
 import (
+	"net/http"
 	"reflect"
+	"time"
 
 	"github.com/gin-gonic/gin"
 )
@@ -23,6 +25,11 @@ func (w *statusWatcher) WriteHeader(status int) {
 	if status == w.Status() { // a wrapper may have kept it, or changed it
 		w.inner.WriteHeader(status)
 	}
+}
+
+// SetWriteDeadline is for [http.ResponseController].
+func (w *statusWatcher) SetWriteDeadline(deadline time.Time) error {
+	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline)
 }
 
 // maxWrappers ends the search in writers that refer to each other.

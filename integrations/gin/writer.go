@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"net/http"
+	"time"
 
 	"github.com/countersign/countersign/internal/httpchain"
 	"github.com/gin-gonic/gin"
@@ -18,8 +19,9 @@ type writer struct {
 
 	ctx       context.Context
 	status    int
-	hasStatus bool // a handler has set it
-	size      int  // of the body; -1 until the status is written
+	hasStatus bool  // a handler has set it
+	size      int   // of the body; -1 until the status is written
+	writeErr  error // the response is too large
 }
 
 var _ gin.ResponseWriter = (*writer)(nil)
@@ -34,6 +36,9 @@ var errNoResponse = errors.New("csgin: the handlers have called Abort or Set, an
 // finish completes the response after the handlers, or returns why they have failed. Then outer
 // middleware may still have to respond.
 func (w *writer) finish(attached []*gin.Error, isAborted, hasSetKeys bool) error {
+	if w.writeErr != nil {
+		return w.writeErr
+	}
 	hasSucceeded := w.Written() && w.status < http.StatusBadRequest && !isAborted
 	if len(attached) > 0 && !hasSucceeded {
 		errs := make([]error, len(attached))
@@ -82,6 +87,9 @@ func (w *writer) Write(p []byte) (int, error) {
 	w.WriteHeaderNow()
 	n, err := w.ResponseWriter.Write(p)
 	w.size += n
+	if err != nil {
+		w.writeErr = err
+	}
 	return n, err
 }
 
@@ -94,6 +102,11 @@ func (w *writer) Flush()              { w.WriteHeaderNow() }
 func (w *writer) Pusher() http.Pusher { return nil }
 
 func (w *writer) Hijack() (net.Conn, *bufio.ReadWriter, error) { return nil, nil, http.ErrNotSupported }
+
+// SetWriteDeadline is for [http.ResponseController].
+func (w *writer) SetWriteDeadline(deadline time.Time) error {
+	return http.NewResponseController(w.ResponseWriter).SetWriteDeadline(deadline)
+}
 
 // CloseNotify is for c.Stream.
 func (w *writer) CloseNotify() <-chan bool {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"sync/atomic"
+	"time"
 )
 
 // ErrBypassed is the failure of handlers that have responded past the middleware.
@@ -44,6 +45,11 @@ func (g *Guard) Write(p []byte) (int, error) {
 		return 0, ErrBypassed
 	}
 	return g.ResponseWriter.Write(p)
+}
+
+// SetWriteDeadline is for [http.ResponseController]. An Unwrap would lead past the guard.
+func (g *Guard) SetWriteDeadline(deadline time.Time) error {
+	return http.NewResponseController(g.ResponseWriter).SetWriteDeadline(deadline)
 }
 
 // Flush implements [http.Flusher].

@@ -222,3 +222,24 @@ func TestErrorHandlerThatAddsToABodyRollsBack(t *testing.T) {
 	e.HTTPErrorHandler = func(c *echo.Context, _ error) { _ = c.String(http.StatusInternalServerError, "failed") }
 	shop.Expect(t, e, routers.Outcome{Response: "500 failed"})
 }
+
+func TestWriter(t *testing.T) {
+	routers.RunWriter(t, func(db routers.Database, o idempotency.Options, handle http.HandlerFunc) http.Handler {
+		return route(echo.WrapHandler(handle), middleware.Recover(), csecho.Idempotent(db, o))
+	})
+}
+
+func TestErrorOfALargeResponseIsNotRendered(t *testing.T) {
+	shop := routers.NewShop(t)
+	export := func(c *echo.Context) error { return c.JSON(http.StatusCreated, routers.Megabyte) }
+	shop.Expect(t, route(export, csecho.Idempotent(shop.DB, routers.Coded)), routers.TooLarge)
+}
+
+func TestPanicBehindGzipIsAFailure(t *testing.T) {
+	shop := routers.NewShop(t)
+	e := route(func(c *echo.Context) error {
+		assert.NoError(t, shop.Insert(c.Request().Context()))
+		panic("bug")
+	}, middleware.Recover(), middleware.Gzip(), csecho.Idempotent(shop.DB, routers.Quiet))
+	shop.Expect(t, routers.AcceptingGzip(e), routers.Outcome{Response: "500…"})
+}

@@ -88,6 +88,14 @@ func postWithKey(service http.Handler, target, key string) *httptest.ResponseRec
 	return w
 }
 
+// AcceptingGzip returns the service as a client sees it that asks for compression.
+func AcceptingGzip(service http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Set("Accept-Encoding", "gzip")
+		service.ServeHTTP(w, r)
+	})
+}
+
 // Summary returns the status and the body.
 func Summary(w *httptest.ResponseRecorder) string {
 	return strings.TrimSpace(fmt.Sprint(w.Code, " ", w.Body))
