@@ -1,6 +1,7 @@
 package csgorm
 
 import (
+	"context"
 	"database/sql"
 	"errors"
 	"sync/atomic"
@@ -13,14 +14,18 @@ import (
 // A connection runs GORM's statements in the transaction of one run of a handler.
 type connection struct {
 	tx         *sql.Tx
+	pool       *sql.DB // of tx
+	isPostgres bool
 	root       *outermost
 	savepoints handlertx.Savepoints // of the store; can be nil
 
 	begun   atomic.Int64          // savepoints so far
 	open    atomic.Int64          // savepoints that have not ended
 	failure atomic.Pointer[error] // why the transaction must not commit, whatever the handler returns
-	ledger  ledger
-	witness *gorm.Statement // see ending.go
+	witness *gorm.Statement       // see ending.go
+
+	turn   turn
+	ledger ledger // is guarded by the turn
 
 	mayHaveWritten atomic.Bool // it was used for more than plain reads
 
@@ -29,10 +34,11 @@ type connection struct {
 	isCommitted bool          // is set before that
 }
 
-func newConnection(orm *gorm.DB, tx storeTx) *connection {
-	c := &connection{tx: tx.sql, savepoints: tx.savepoints, witness: &gorm.Statement{Result: gorm.WithResult()}, settled: make(chan struct{})}
+func newConnection(orm *gorm.DB, pool *sql.DB, tx storeTx) *connection {
+	c := &connection{tx: tx.sql, pool: pool, isPostgres: tx.isPostgres, savepoints: tx.savepoints, settled: make(chan struct{})}
+	c.witness = &gorm.Statement{Result: gorm.WithResult()}
 	c.ledger.marks = map[string]mark{}
-	c.root = &outermost{handle{connection: c}}
+	c.root = &outermost{handle{connection: c, orm: orm}}
 	c.root.prepared, _ = orm.Statement.ConnPool.(*gorm.PreparedStmtDB)
 	return c
 }
@@ -66,7 +72,21 @@ func (c *connection) outcome(err error) error {
 	if c.open.Load() > 0 {
 		return errLeftOpen
 	}
+	c.turn.Lock()
+	defer c.turn.Unlock()
 	return c.ledger.err()
+}
+
+// ask runs a query of ours that returns one text. It has an argument, because the store would otherwise guard the
+// transaction against it, which takes more statements.
+func (c *connection) ask(ctx context.Context, query, argument string) (answer string, err error) {
+	c.turn.Lock()
+	defer c.turn.Unlock()
+	if err := c.turn.awaitRows(ctx); err != nil {
+		return "", err
+	}
+	err = c.tx.QueryRowContext(steady(ctx), query, argument).Scan(&answer)
+	return answer, err
 }
 
 // isConflict reports whether err is a deadlock or a serialization failure of Postgres.

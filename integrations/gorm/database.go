@@ -24,8 +24,8 @@ type Database struct {
 // A Tx is a handler's transaction. It also has the other methods of the store's own transactions:
 // the documentation of package [store] lists them under "Methods".
 type Tx struct {
-	// DB has your configuration, plugins and hooks, and the handler's context. Use it in one goroutine
-	// at a time, and only until the handler returns.
+	// DB has your configuration, plugins and hooks, and the handler's context. Use it only until the
+	// handler returns. The rules of [JoiningPool] for goroutines, isolation levels and dbresolver apply to it too.
 	//
 	// Its Transaction and Begin set a savepoint, and ignore their options. So does GORM's default
 	// transaction around each write. If you call Commit or Rollback on DB itself, also deferred,
@@ -94,7 +94,7 @@ func (d Database) InTx(ctx context.Context, body func(ctx context.Context, tx *T
 	defer func() { last.settle(isCommitted) }()
 	err = d.inSQLTx(ctx, handle, func(ctx context.Context, tx storeTx) error {
 		last.settle(false)
-		conn := newConnection(d.orm, tx)
+		conn := newConnection(d.orm, handle, tx)
 		last = conn
 		defer conn.hasReturned.Store(true)
 		ctx = context.WithValue(ctx, connectionKey{handle}, conn) // for a [JoiningPool]
@@ -113,6 +113,7 @@ type storeTx struct {
 	sql        *sql.Tx
 	records    engine.Tx
 	savepoints handlertx.Savepoints // can be nil
+	isPostgres bool
 }
 
 // inSQLTx runs a transaction of the store on a connection of handle.
@@ -120,7 +121,7 @@ func (d Database) inSQLTx(ctx context.Context, handle *sql.DB, run func(context.
 	switch db := behindWrapper(d.store).(type) {
 	case postgresStore:
 		return db.OnSQL(handle).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error {
-			return run(ctx, storeTx{sql: tx.SQL, records: tx.Tx.Tx, savepoints: handlertx.SavepointsOf(tx)})
+			return run(ctx, storeTx{sql: tx.SQL, records: tx.Tx.Tx, savepoints: handlertx.SavepointsOf(tx), isPostgres: true})
 		})
 	case sqliteStore:
 		if reflect.ValueOf(db).IsZero() {

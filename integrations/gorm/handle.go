@@ -20,6 +20,7 @@ import (
 // A handle is the connection as one *gorm.DB and its sessions use it. It is a [gorm.ConnPool].
 type handle struct {
 	*connection
+	orm      *gorm.DB             // the user's handle, for its plugins
 	owner    *savepoint           // nil for the outermost handle
 	prepared *gorm.PreparedStmtDB // nil without PrepareStmt
 }
@@ -31,8 +32,8 @@ type outermost struct{ handle }
 var _ gorm.ConnPoolBeginner = (*outermost)(nil)
 
 // BeginTx implements [gorm.ConnPoolBeginner].
-func (o *outermost) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
-	return o.begin(ctx, true)
+func (o *outermost) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {
+	return o.begin(ctx, options, true)
 }
 
 // handleIn returns the handle behind one of our pools, which sessions with PrepareStmt wrap.
@@ -70,6 +71,11 @@ func (handle) GetDBConn() (*sql.DB, error) { return nil, errOutside }
 
 // PrepareContext implements [gorm.ConnPool].
 func (h handle) PrepareContext(ctx context.Context, query string) (*sql.Stmt, error) {
+	h.turn.Lock()
+	defer h.turn.Unlock()
+	if err := h.turn.awaitRows(ctx); err != nil {
+		return nil, err
+	}
 	h.mayHaveWritten.Store(true)
 	return h.tx.PrepareContext(ctx, query)
 }
@@ -82,6 +88,8 @@ func (h handle) StmtContext(ctx context.Context, stmt *sql.Stmt) *sql.Stmt {
 
 // ExecContext implements [gorm.ConnPool].
 func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql.Result, error) {
+	h.turn.Lock()
+	defer h.turn.Unlock()
 	if name, ok := strings.CutPrefix(query, rollbackTo); ok {
 		h.ledger.noteRollback(name)
 		var result sql.Result
@@ -90,6 +98,9 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 			return err
 		})
 		return result, err
+	}
+	if err := h.turn.awaitRows(ctx); err != nil {
+		return nil, err
 	}
 	if name, ok := strings.CutPrefix(query, setSavepoint); ok {
 		h.ledger.noteSavepoint(name, h.owner)
@@ -105,21 +116,43 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 
 // QueryContext implements [gorm.ConnPool].
 func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
+	h.turn.Lock()
+	defer h.turn.Unlock()
+	if err := h.turn.awaitRows(ctx); err != nil {
+		return nil, err
+	}
 	h.noteQuery(query)
 	rows, err := h.statements().QueryContext(steady(ctx), query, args...)
-	if err == nil && mayWrite(query) {
+	if err != nil {
+		return nil, h.noteConflict(err)
+	}
+	if h.isPostgres {
+		h.turn.watchRows(rows)
+	}
+	if mayWrite(query) {
 		h.ledger.noteWrite(h.owner)
 	}
-	return rows, h.noteConflict(err)
+	return rows, nil
 }
 
 // QueryRowContext implements [gorm.ConnPool].
 func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
+	h.turn.Lock()
+	defer h.turn.Unlock()
+	if err := h.turn.awaitRows(ctx); err != nil {
+		return failedRow(h.tx, err)
+	}
 	h.noteQuery(query)
-	row := h.statements().QueryRowContext(steady(ctx), query, args...)
-	if row.Err() == nil && mayWrite(query) {
+	watched := newRowContext(steady(ctx))
+	row := h.statements().QueryRowContext(watched, query, args...)
+	if h.noteConflict(row.Err()) != nil {
+		return row
+	}
+	if h.isPostgres {
+		h.turn.hasOpenRows = watched.hasOpenRows
+	}
+	if mayWrite(query) {
 		h.ledger.noteWrite(h.owner)
 	}
-	_ = h.noteConflict(row.Err())
 	return row
 }

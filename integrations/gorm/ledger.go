@@ -4,7 +4,6 @@ import (
 	"errors"
 	"regexp"
 	"slices"
-	"sync"
 
 	"github.com/countersign/countersign/store"
 )
@@ -15,9 +14,9 @@ var errLostWrite = &store.StatementError{Err: errors.New("csgorm: the rollback o
 // A ledger notices a rollback that undoes the writes of another handle. Plain GORM keeps those, because
 // they have a connection of their own.
 type ledger struct {
-	mu           sync.Mutex
 	marks        map[string]mark // by the savepoint's name
 	writes       []write         // that no rollback has undone, oldest first
+	stack        []*savepoint    // ours that have not ended, and that the database still has; oldest first
 	now          int             // counts the savepoints
 	hasLostWrite bool
 }
@@ -34,21 +33,15 @@ type write struct {
 }
 
 func (l *ledger) noteSavepoint(name string, owner *savepoint) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.now++
 	l.marks[name] = mark{at: l.now, owner: owner}
 }
 
 func (l *ledger) noteWrite(through *savepoint) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.writes = append(l.writes, write{at: l.now, through: through})
 }
 
 func (l *ledger) noteRollback(name string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	m, ok := l.marks[name]
 	if !ok {
 		return
@@ -62,11 +55,10 @@ func (l *ledger) noteRollback(name string) {
 		l.hasLostWrite = true
 	}
 	l.writes = l.writes[:kept]
+	l.stack = slices.DeleteFunc(l.stack, func(s *savepoint) bool { return l.marks[s.name].at >= m.at })
 }
 
 func (l *ledger) err() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	if l.hasLostWrite {
 		return errLostWrite
 	}

@@ -13,20 +13,33 @@ import (
 // JoiningPool is a plugin that makes a global *gorm.DB safe to use in handlers. Install it at the start of your
 // program, after your other plugins:
 //
-//	err := gormDB.Use(csgorm.JoiningPool{})
+//	err := gormDB.Use(csgorm.JoiningPool{Strict: true})
 //
 // Then a statement whose context is derived from that of a handler runs in the handler's transaction, as if it
 // was made with [Tx].DB. That holds for every transaction of a [Database] on the same *sql.DB: those of once.Do,
 // of steps, and of HTTP requests, where a *gin.Context will do as well. Transaction and Begin set a savepoint.
 // dbresolver does not switch, as in any transaction. Other statements use the pool as before.
 //
-// The transaction is one connection, so use such a context in one goroutine at a time. After the transaction has
-// committed, the context leads to the pool again. If it has not committed, statements get [sql.ErrTxDone],
-// because the handler may run again.
+// The transaction is one connection, so the statements of several goroutines take turns. On Postgres, a statement waits
+// up to 5 seconds for the open rows of another query, and then gets a [*store.StatementError]. A failed statement or a
+// rollback in one goroutine can make the others fail, and then nothing is committed.
+//
+// After the transaction has committed, the context leads to the pool again. If it has not committed, statements get
+// [sql.ErrTxDone], because the handler may run again.
 //
 // Pass the context before you call Transaction or Begin. A statement with a handler's context in a transaction that
-// was begun without one gets a [*store.StatementError].
-type JoiningPool struct{}
+// was begun without one, or after Clauses(dbresolver.Write), gets a [*store.StatementError].
+type JoiningPool struct {
+	// Strict refuses two things that the handler's transaction can't do, with a [*store.StatementError]. It applies to
+	// [Tx].DB too. Set it in new programs.
+	//
+	//   - Transaction or Begin asks for a higher isolation level than the store's. Without Strict, it gets the store's.
+	//   - dbresolver has Sources for a statement that lead to another database or schema, or that can't be reached to
+	//     find that out. Without Strict, the statement runs on the handler's database.
+	//
+	// Without Strict, each of the two is logged as an error to [log/slog.Default], once for each *sql.DB.
+	Strict bool
+}
 
 var _ gorm.Plugin = JoiningPool{}
 
@@ -39,7 +52,7 @@ func (JoiningPool) Initialize(orm *gorm.DB) error {
 	if err != nil {
 		return err
 	}
-	p := &joiningPool{key: connectionKey{db}}
+	p := &joiningPool{orm: orm, key: connectionKey{db}}
 	if prepared, ok := orm.ConnPool.(*gorm.PreparedStmtDB); ok {
 		p.ConnPool = prepared.ConnPool
 		prepared.ConnPool = p
@@ -68,7 +81,15 @@ type connectionKey struct{ db *sql.DB }
 // statements outside, because GORM keeps those for other callers.
 type joiningPool struct {
 	gorm.ConnPool
+	orm *gorm.DB // that has the plugin
 	key connectionKey
+}
+
+// handleOn returns the outermost handle of c, with the plugins of p's own GORM handle.
+func (p *joiningPool) handleOn(c *connection) handle {
+	h := c.root.handle
+	h.orm = p.orm
+	return h
 }
 
 var errOtherTransaction = &store.StatementError{Err: errors.New("csgorm: the statement has a handler's context, and its transaction is " +
@@ -120,7 +141,7 @@ func (p *joiningPool) QueryRowContext(ctx context.Context, query string, args ..
 // BeginTx implements [gorm.ConnPoolBeginner].
 func (p *joiningPool) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {
 	if c := p.connectionOf(ctx); c != nil {
-		return c.root.BeginTx(ctx, options)
+		return p.handleOn(c).begin(ctx, options, true)
 	}
 	switch pool := p.ConnPool.(type) {
 	case gorm.TxBeginner:
@@ -144,13 +165,27 @@ func (p *joiningPool) enter(db *gorm.DB) {
 			return
 		}
 		if _, isTx := statement.ConnPool.(gorm.TxCommitter); isTx {
-			_ = db.AddError(errOtherTransaction)
+			c.refuse(db, explainOtherTransaction(statement))
 			return
 		}
-		h = c.root.handle
+		h = p.handleOn(c)
 	}
 	statement.Settings.Store(poolKey{statement}, statement.ConnPool)
 	statement.ConnPool = &statementPool{h}
+	if db.Error != nil {
+		return
+	}
+	if err := h.checkDatabase(statement, statement.SQL.String()); err != nil {
+		h.refuse(db, err)
+	}
+}
+
+// refuse makes a statement fail. GORM's Row would then return nil, whose Scan panics, so it gets a row with the error.
+func (c *connection) refuse(db *gorm.DB, err error) {
+	_ = db.AddError(err)
+	if wantsRows, _ := db.Get("rows"); wantsRows == any(false) {
+		db.Statement.Dest = failedRow(c.tx, err)
+	}
 }
 
 // leave is the last callback. A chain can go on after its statement.

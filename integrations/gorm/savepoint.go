@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -23,7 +25,14 @@ const (
 // undoTimeout bounds a rollback, which must also run after its context has ended.
 const undoTimeout = 30 * time.Second
 
+var errRolledBackPast = &store.StatementError{Err: errors.New("csgorm: the rollback of an earlier Transaction, Begin or write " +
+	"has also ended this one, because they share the handler's transaction: run them one after another")}
+
 // A savepoint is a transaction that the handler or GORM has begun.
+//
+// The database keeps savepoints on a stack, but goroutines end theirs in any order. To release one would also release
+// the later ones. So a savepoint that is not the newest commits without a statement, and stays until an earlier one or
+// the transaction ends. A rollback can't spare the later ones. They fail when they end, and so does the transaction.
 type savepoint struct {
 	handle
 	parent   *savepoint      // the owner of the handle that has begun it
@@ -40,7 +49,7 @@ var (
 )
 
 // begin sets a savepoint. GORM keeps the pool that it returns even after an error.
-func (h handle) begin(ctx context.Context, canNest bool) (gorm.ConnPool, error) {
+func (h handle) begin(ctx context.Context, options *sql.TxOptions, canNest bool) (gorm.ConnPool, error) {
 	s := &savepoint{handle: h, parent: h.owner, ctx: ctx, canNest: canNest}
 	s.owner = s
 	if h.owner != nil && !h.owner.canNest {
@@ -48,18 +57,21 @@ func (h handle) begin(ctx context.Context, canNest bool) (gorm.ConnPool, error) 
 		return s, gorm.ErrInvalidTransaction // as in any transaction of GORM
 	}
 	s.name = fmt.Sprint("countersign_gorm_", h.begun.Add(1))
-	if err := s.set(); err != nil {
+	err := h.checkIsolation(ctx, options)
+	if err == nil {
+		err = s.set()
+	}
+	if err != nil {
 		s.hasEnded.Store(true)
 		return s, err
 	}
 	h.open.Add(1)
-	h.ledger.noteSavepoint(s.name, s)
 	return s, nil
 }
 
 // BeginTx implements [gorm.ConnPoolBeginner].
-func (s *savepoint) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
-	return s.begin(ctx, true)
+func (s *savepoint) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {
+	return s.begin(ctx, options, true)
 }
 
 // isWithin reports whether s is outer, or was begun through it. s can be nil.
@@ -73,25 +85,46 @@ func (s *savepoint) isWithin(outer *savepoint) bool {
 }
 
 // set leaves GORM's default transaction to the store, which saves round trips. The store can't take the others, because a
-// handler can end them in any order.
+// handler can end them in any order. For the same reason it gets only one at a time: it gives them all the same name.
 func (s *savepoint) set() error {
-	if !s.canNest && s.savepoints != nil && s.ctx.Err() == nil {
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	if err := s.turn.awaitRows(s.ctx); err != nil {
+		return err
+	}
+	isInStore := func(other *savepoint) bool { return other.inStore != nil }
+	if !s.canNest && s.savepoints != nil && s.ctx.Err() == nil && !slices.ContainsFunc(s.ledger.stack, isInStore) {
 		s.inStore = s.savepoints.Savepoint()
 	}
-	if s.inStore != nil {
-		return nil
+	if s.inStore == nil {
+		if err := s.exec(setSavepoint); err != nil {
+			return err
+		}
 	}
-	return s.exec(setSavepoint)
+	s.ledger.noteSavepoint(s.name, s)
+	s.ledger.stack = append(s.ledger.stack, s)
+	return nil
 }
 
 func (s *savepoint) release() error {
-	if s.inStore == nil {
-		return s.exec(release)
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	err := cmp.Or(s.turn.awaitRows(s.ctx), s.ctx.Err())
+	position := slices.Index(s.ledger.stack, s)
+	switch {
+	case err != nil:
+	case position < 0:
+		err = errRolledBackPast
+	case position < len(s.ledger.stack)-1: // later ones are open
+	case s.inStore == nil:
+		err = s.exec(release)
+	default:
+		err = s.inStore.Release(s.ctx)
 	}
-	if err := s.ctx.Err(); err != nil {
-		return err
+	if err == nil {
+		s.ledger.stack = slices.Delete(s.ledger.stack, position, position+1)
 	}
-	return s.inStore.Release(s.ctx)
+	return err
 }
 
 func (s *savepoint) rollBack(ctx context.Context) error {
@@ -129,19 +162,27 @@ func (s *savepoint) Rollback() error {
 		return sql.ErrTxDone
 	}
 	s.open.Add(-1)
+	s.turn.Lock()
+	defer s.turn.Unlock()
+	if !slices.Contains(s.ledger.stack, s) {
+		return s.undo(s.ctx, func(context.Context) error { return errRolledBackPast })
+	}
 	s.ledger.noteRollback(s.name)
 	return s.undo(s.ctx, s.rollBack)
 }
 
 // undo runs a rollback to a savepoint. After a conflict it doesn't: only a new transaction helps then,
-// and the store begins one if it finds this one aborted.
+// and the store begins one if it finds this one aborted. The caller has locked the turn.
 func (c *connection) undo(ctx context.Context, rollBack func(context.Context) error) error {
 	if failure := c.failure.Load(); failure != nil {
 		return *failure
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
-	err := rollBack(ctx)
+	err := c.turn.awaitRows(ctx)
+	if err == nil {
+		err = rollBack(ctx)
+	}
 	if err != nil { // GORM and most handlers ignore it
 		var failure error = &store.UnavailableError{Reason: "not committed: a nested transaction could not be rolled back", Err: err}
 		c.failure.CompareAndSwap(nil, &failure)

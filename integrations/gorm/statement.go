@@ -20,8 +20,8 @@ var (
 )
 
 // BeginTx begins GORM's default transaction around a write.
-func (p *statementPool) BeginTx(ctx context.Context, _ *sql.TxOptions) (gorm.ConnPool, error) {
-	return p.begin(ctx, false)
+func (p *statementPool) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {
+	return p.begin(ctx, options, false)
 }
 
 // Commit implements [gorm.TxCommitter], for a hook that calls it.

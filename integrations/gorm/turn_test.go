@@ -1,0 +1,131 @@
+package csgorm_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+
+	csgorm "github.com/countersign/countersign/integrations/gorm"
+	"github.com/countersign/countersign/store"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+	"gorm.io/gorm"
+)
+
+func TestGoroutinesTakeTurns(t *testing.T) {
+	const rounds = 10
+	statements := map[string]func(db *gorm.DB, id string) error{
+		"find":   func(db *gorm.DB, _ string) error { return db.Find(&[]Order{}).Error },
+		"count":  func(db *gorm.DB, _ string) error { return db.Model(&Order{}).Count(new(int64)).Error },
+		"row":    func(db *gorm.DB, _ string) error { return db.Raw("SELECT 1, 2").Row().Scan(new(int), new(int)) },
+		"create": create,
+		"insert": create,
+		"transaction": func(db *gorm.DB, id string) error {
+			return db.Transaction(func(tx *gorm.DB) error {
+				return tx.Transaction(func(tx *gorm.DB) error { return create(tx, id) })
+			})
+		},
+	}
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.openJoining(t)
+		require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, _ *csgorm.Tx) error {
+			var running sync.WaitGroup
+			for name, run := range statements {
+				running.Go(func() {
+					for i := range rounds {
+						assert.NoError(t, run(orm.WithContext(ctx), fmt.Sprint(name, i)), name)
+					}
+				})
+			}
+			running.Wait()
+			return nil
+		}))
+		assert.Len(t, takeOrders(t, orm), 3*rounds)
+	})
+}
+
+// All statements share one wait, so the test takes it once for each kind of rows.
+func TestStatementsBesideOpenRowsFail(t *testing.T) {
+	const query = "SELECT generate_series(1, 3)"
+	for name, open := range map[string]func(db *gorm.DB) (finish func() error){
+		"rows": func(db *gorm.DB) func() error {
+			rows, err := db.Raw(query).Rows()
+			if err != nil {
+				return func() error { return err }
+			}
+			return func() error { return errors.Join(rows.Close(), rows.Err()) }
+		},
+		"row": func(db *gorm.DB) func() error {
+			row := db.WithContext(context.WithoutCancel(db.Statement.Context)).Raw(query).Row()
+			return func() error { return row.Scan(new(int)) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db, orm := setups["postgres"].openJoining(t)
+			require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+				finish := open(tx.DB)
+				for _, err := range []error{
+					tx.DB.Find(&[]Order{}).Error,
+					tx.DB.Raw(query).Row().Scan(new(int)),
+					tx.DB.Exec("DELETE FROM orders").Error,
+					create(tx.DB, "a"),
+					tx.DB.Begin().Error,
+				} {
+					assert.ErrorAs(t, err, new(*store.StatementError))
+					assert.ErrorContains(t, err, "still open")
+				}
+				require.NoError(t, finish())
+				return create(tx.DB, "b")
+			}))
+			assert.Equal(t, []string{"b"}, takeOrders(t, orm))
+		})
+	}
+}
+
+// A pausedOrder stops inside GORM's default transaction, so that a test can order the steps of two writes.
+type pausedOrder struct {
+	ID            string
+	before, after func() error
+}
+
+func (pausedOrder) TableName() string              { return "orders" }
+func (o *pausedOrder) BeforeCreate(*gorm.DB) error { return o.before() }
+func (o *pausedOrder) AfterCreate(*gorm.DB) error  { return o.after() }
+
+// The first write has its row when the second begins, and ends before the second has its own.
+func TestOverlappingWritesEndInAnyOrder(t *testing.T) {
+	onEachSetup(t, func(t *testing.T, s setup) {
+		db, orm := s.openJoining(t)
+		for _, c := range []struct {
+			first, second error
+			want          []string
+		}{{nil, nil, []string{"a", "b"}}, {nil, errMine, []string{"a"}}, {errMine, nil, []string{}}} {
+			err := csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, _ *csgorm.Tx) error {
+				hasBegun, mayGoOn := make(chan struct{}), make(chan struct{})
+				second := &pausedOrder{ID: "b", after: func() error { return c.second }, before: func() error {
+					close(hasBegun)
+					<-mayGoOn
+					return nil
+				}}
+				var running sync.WaitGroup
+				orm.WithContext(ctx).Create(&pausedOrder{ID: "a", before: func() error { return nil }, after: func() error {
+					running.Go(func() { orm.WithContext(ctx).Create(second) })
+					<-hasBegun
+					return c.first
+				}})
+				close(mayGoOn)
+				running.Wait()
+				return nil
+			})
+			if c.first == nil {
+				assert.NoError(t, err)
+			} else {
+				assert.ErrorContains(t, err, "one after another")
+			}
+			assert.Equal(t, c.want, takeOrders(t, orm))
+		}
+	})
+}
