@@ -3,6 +3,7 @@ package facade
 import (
 	"context"
 	"log/slog"
+	"sync"
 
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
@@ -37,4 +38,27 @@ const RemoteClaimBytes = port.RemoteClaimBytes
 // WithoutIsolation keeps [ForRemoteWorker] from keeping jobs apart, for a caller whose name does not stand for one process.
 func WithoutIsolation(ctx context.Context) context.Context {
 	return port.Mark(ctx, func(m *port.Marks) { m.NoIsolation = true })
+}
+
+// ErrUnattended ends a claim of [ForAttendedProcess] that has found due jobs, and has taken none.
+var ErrUnattended = port.ErrUnattended
+
+// ForAttendedProcess makes a claim of [ForRemoteWorker] depend on the [Attendance] of a process. After
+// [Workers].StopClaims, or without a stream of the process in the worker's row, the claim ends with [ErrUnattended]
+// instead of taking a job.
+func ForAttendedProcess(ctx context.Context, process string) context.Context {
+	return port.Mark(ctx, func(m *port.Marks) { m.AttendedProcess = process })
+}
+
+// WithAttemptLimits marks a claim of [ForRemoteWorker]. After the claim, limitOf returns the attempt limit under which
+// a job was leased. That is 0 if the store is not built on the engine, or a wrapper has replaced the context.
+func WithAttemptLimits(ctx context.Context) (_ context.Context, limitOf func(jobID string) int) {
+	var limits sync.Map // a wrapper can ask several stores at once
+	note := func(jobID string, limit int) { limits.Store(jobID, limit) }
+	limitOf = func(jobID string) int {
+		noted, _ := limits.Load(jobID)
+		limit, _ := noted.(int)
+		return limit
+	}
+	return port.Mark(ctx, func(m *port.Marks) { m.NoteAttemptLimit = note }), limitOf
 }

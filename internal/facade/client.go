@@ -36,6 +36,9 @@ func (r Run) Go(f func(ctx context.Context)) { r.link.Go(f) }
 // AddGuard sets a guard for the jobs of the current claim. Call it before the claim returns.
 func (r Run) AddGuard(g Guard) { r.link.AddGuard(g) }
 
+// HasStopped reports whether the run claims no more, and only looks for the jobs of its lost claims.
+func (r Run) HasStopped() bool { return r.link.HasStopped() }
+
 // OfferLeases tells the worker that claims with this context how to find the jobs of a lost response. Call it before the claim is sent.
 func OfferLeases(ctx context.Context, worker string, find func(context.Context) ([]Lease, error)) {
 	port.MarksOf(ctx).Link.OfferLeases(jobhost.Leases{Worker: worker, Find: find})

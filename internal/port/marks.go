@@ -61,6 +61,11 @@ type Marks struct {
 	RemoteBytes int
 	// NoIsolation says that such a claim is not that of a worker's process, so it gets suspect jobs like any others.
 	NoIsolation bool
+	// AttendedProcess is the [Attendance].Process of such a claim, if that must take no job after its process has gone.
+	AttendedProcess string
+	// NoteAttemptLimit learns the attempt limit of each job that such a claim leases, also if the transaction then
+	// fails.
+	NoteAttemptLimit func(jobID string, limit int)
 	// Logger is that of the worker or consumer that asks for jobs. It learns of the jobs that are quarantined on its behalf.
 	Logger *slog.Logger
 	// ScheduleWatcher learns what TickSchedules finds.

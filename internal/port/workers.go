@@ -30,6 +30,10 @@ type Workers interface {
 	// next one comes. So the end of an earlier stream can't expire a worker that relies on its leases.
 	Leave(ctx context.Context, a Attendance) error
 
+	// StopClaims keeps the attended claims of a.Process from taking jobs, at every server. It needs no ID, and ends
+	// neither a stream nor a lease. It writes nothing if the row has no stream of that process.
+	StopClaims(ctx context.Context, a Attendance) error
+
 	// FindLeases returns the jobs of a scope that are claimed under a worker's name, also if their leases have ended. The worker can be
 	// an embedded one.
 	FindLeases(ctx context.Context, scope countersign.Scope, worker string) ([]jobhost.Lease, error)
@@ -44,6 +48,10 @@ const ConfirmInterval = time.Hour
 
 // ErrSuperseded says that an attendance has arrived after a later one of the same worker. It matches [countersign.ErrConflict].
 var ErrSuperseded = fmt.Errorf("%w: a later stream has the name of this worker: give each worker a name of its own", countersign.ErrConflict)
+
+// ErrUnattended ends an attended claim whose process has stopped, or has no stream in its worker's row. The claim has
+// taken no job. The error matches [countersign.ErrRefused].
+var ErrUnattended = fmt.Errorf("%w: the process of this claim has stopped, or does not attend", countersign.ErrRefused)
 
 // An Attendance is one stream of a remote worker.
 type Attendance struct {

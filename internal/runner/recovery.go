@@ -158,6 +158,7 @@ func (r *Recovery) Finish(ctx context.Context, log *slog.Logger) {
 	if r.until.IsZero() {
 		return
 	}
+	r.Link.NoteStop() // a remote client announces the stop with the look
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lastLookPatience)
 	defer cancel()
 	err := Retry{AttemptTimeout: lookTimeout}.Do(ctx, r.releaseLost)

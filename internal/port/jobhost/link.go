@@ -37,6 +37,7 @@ type Link struct {
 	host      atomic.Pointer[Host] // nil before the first claim
 	observer  bool
 	start     func(func(ctx context.Context)) // nil unless the link is that of a run
+	isStopped atomic.Bool                     // the worker claims no more
 
 	mu       sync.Mutex
 	admitted map[Job]isolation.Risk // by the current claim, and not started yet

@@ -23,6 +23,16 @@ func (l *Link) HasRun() bool { return l != nil && l.start != nil }
 // Go calls f in a goroutine. Its context ends when the run has settled its last job, and the run then waits for it.
 func (l *Link) Go(f func(ctx context.Context)) { l.start(f) }
 
+// NoteStop says that the worker claims no more. Its handlers can still be running. l can be nil.
+func (l *Link) NoteStop() {
+	if l != nil {
+		l.isStopped.Store(true)
+	}
+}
+
+// HasStopped reports whether [Link.NoteStop] was called.
+func (l *Link) HasStopped() bool { return l.isStopped.Load() }
+
 // AddGuard sets a guard for the jobs of the current claim. There can be several, if a wrapper asks more than one store.
 func (l *Link) AddGuard(g Guard) {
 	l.mu.Lock()

@@ -42,6 +42,8 @@ func RemoteClaims(t *testing.T, open func(t *testing.T) [2]JobStore) {
 		{"a last chance runs alone", lastChanceRunsAlone},
 		{"a drain ends when another worker takes the job", drainEndsEarly},
 		{"concurrent claims give a worker one suspect", concurrentClaimsGetOneSuspect},
+		{"an attended claim takes no job after its process has gone", attendedClaimsEndWithTheirProcess},
+		{"a claim tells the attempt limit", claimTellsAttemptLimit},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := &fleet{T: t, servers: servers, scope: countersign.Namespace{EventStore: fmt.Sprint("fleet", i), Name: "n"}.Scope()}

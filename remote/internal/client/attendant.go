@@ -75,6 +75,8 @@ type attendant struct {
 	cancelled map[jobKey]bool // since the current claim began; its response can come later
 	changed   chan struct{}   // closed when a claim may have become possible or hopeless; nil while none waits
 
+	unmarkedUntil time.Time // until when the claims are not marked as attended
+
 	reachable context.Context // ends when the network seems to lose messages, and is then replaced
 	doubt     context.CancelFunc
 }

@@ -22,6 +22,7 @@ const (
 	Operations         = "operations"
 	Attendance         = "attendance"
 	Recovery           = "recovery"
+	AttendedClaims     = "attended-claims"
 	Events             = "events"
 	EffectReceipts     = "effect-receipts"
 	Limits             = "limits"

@@ -28,7 +28,10 @@ var errAbandoned = errors.New("the claim was abandoned before the server had ans
 
 // Claim polls until it has jobs, or the request's Wait is over. m is the request's message, and is changed.
 func (c *Conn) Claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb.ClaimOccurrencesRequest) ([]occurrence.Claimed, error) {
-	findLeases := func(ctx context.Context) ([]facade.Lease, error) { return c.listLeases(ctx, req) }
+	run, _ := facade.RunOf(ctx)
+	findLeases := func(ctx context.Context) ([]facade.Lease, error) {
+		return c.listLeases(ctx, attendantKey{run, req.Scope, req.Worker})
+	}
 	facade.OfferLeases(ctx, req.Worker, findLeases)
 	claimed, err := c.claim(ctx, req, m)
 	_, isStray := errors.AsType[*strayError](err)
@@ -62,7 +65,14 @@ func (c *Conn) claim(ctx context.Context, req occurrence.ClaimOccurrences, m *pb
 		wait := max(min(req.Wait-time.Since(began), untilDeadline(ctx), longestPoll), 0)
 		sent := time.Now()
 		m.HasBegun = len(m.Limits) > 0 && c.hasBegun(worker)
+		attendant.mark(m)
 		claimed, err := c.poll(ctx, permit.reachable, req, m, wait)
+		if attendant.dropMark(m, err) {
+			if err := c.Check(ctx); err != nil {
+				return nil, err
+			}
+			continue
+		}
 		if len(m.Limits) > 0 && wire.IsUnknownField(err) { // another server has advertised them, as during a deployment
 			if err := dropLimits(m); err != nil {
 				return nil, err
@@ -109,6 +119,8 @@ func (c *Conn) poll(ctx, reachable context.Context, req occurrence.ClaimOccurren
 	e := &exchange{}
 	reply, err := c.store.ClaimOccurrences(e.begin(polling), m)
 	switch {
+	case err == nil && reply.GetUnattended():
+		return nil, facade.ErrUnattended
 	case err == nil:
 		c.noteAccepted()
 		if err := reportBacklogs(ctx, reply); err != nil {

@@ -65,7 +65,7 @@ func TestIdleWorkerStopsAtOnce(t *testing.T) {
 		stop := w.work(w.client, invoice, succeed)
 		began := time.Now()
 		require.ErrorIs(t, stop(), context.Canceled)
-		assert.LessOrEqual(t, time.Since(began), 200*time.Millisecond)
+		assert.LessOrEqual(t, time.Since(began), 400*time.Millisecond, "it waits only for its claim, and for its last look")
 	})
 }
 

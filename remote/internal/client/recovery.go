@@ -11,16 +11,31 @@ import (
 	"github.com/countersign/countersign/remote/internal/wire"
 )
 
-// listLeases returns what is leased under the name and in the scope of a claim.
-func (c *Conn) listLeases(ctx context.Context, claim occurrence.ClaimOccurrences) ([]facade.Lease, error) {
+// listLeases returns what is leased under the name and in the scope of a worker. If that claims no more, the same call
+// announces its stop.
+func (c *Conn) listLeases(ctx context.Context, worker attendantKey) ([]facade.Lease, error) {
 	if err := c.Require(ctx, Recovery); err != nil {
 		return nil, err
 	}
-	return Call[*pb.ListLeasesRequest, *pb.ListLeasesResponse, []facade.Lease]{
-		Message: &pb.ListLeasesRequest{Scope: wire.EncodeScope(claim.Scope), Worker: claim.Worker},
-		Send:    Store.ListLeases,
-		Decode:  decodeLeases,
-	}.Do(ctx, c)
+	m := &pb.ListLeasesRequest{Scope: wire.EncodeScope(worker.scope), Worker: worker.worker, StoppedProcess: c.stoppedProcess(worker)}
+	call := Call[*pb.ListLeasesRequest, *pb.ListLeasesResponse, []facade.Lease]{Message: m, Send: Store.ListLeases, Decode: decodeLeases}
+	leases, err := call.Do(ctx, c)
+	if m.StoppedProcess != "" && wire.IsUnknownField(err) { // another server has advertised the field
+		m.StoppedProcess = ""
+		return call.Do(ctx, c)
+	}
+	return leases, err
+}
+
+// stoppedProcess returns "" unless the worker has marked its claims as attended, and claims no more.
+func (c *Conn) stoppedProcess(worker attendantKey) string {
+	c.mu.Lock()
+	a := c.attendants[worker]
+	c.mu.Unlock()
+	if a == nil || !a.run.HasStopped() {
+		return ""
+	}
+	return a.markedProcess()
 }
 
 func decodeLeases(m *pb.ListLeasesResponse) (leases []facade.Lease, _ error) {

@@ -84,6 +84,7 @@ type middleware func(w http.ResponseWriter, r *http.Request, next http.Handler)
 
 type server struct {
 	listener *pipeListener
+	handler  http.Handler
 	stop     func() // closes the handler, and leaves the connections open
 
 	mu     sync.Mutex
@@ -107,7 +108,7 @@ func (w *world) serveWithLog(db remote.Store, log *slog.Logger) *server {
 	mux := http.NewServeMux()
 	mux.Handle(prefix, handler)
 	mux.Handle("/api"+prefix, http.StripPrefix("/api", handler))
-	s := &server{listener: newPipeListener(), stop: func() { _ = handler.Close() }, before: map[string]middleware{}}
+	s := &server{listener: newPipeListener(), handler: mux, stop: func() { _ = handler.Close() }, before: map[string]middleware{}}
 	httpServer := &http.Server{Protocols: &http.Protocols{}, ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelError)}
 	httpServer.Protocols.SetHTTP1(true)
 	httpServer.Protocols.SetUnencryptedHTTP2(true)

@@ -71,6 +71,7 @@ const (
 	operations         capability = "operations"
 	attendance         capability = "attendance"
 	recovery           capability = "recovery"
+	attendedClaims     capability = "attended-claims"
 	events             capability = "events"
 	effectReceipts     capability = "effect-receipts"
 	namedLimits        capability = "limits"
@@ -79,11 +80,16 @@ const (
 	flows              capability = "flows"
 )
 
+var allCapabilities = []capability{
+	occurrences, operations, attendance, recovery, attendedClaims, events, effectReceipts, namedLimits, limitConfiguration,
+	schedules, flows,
+}
+
 func (b backend) has(c capability) bool {
 	switch c {
 	case operations:
 		return b.operations != nil
-	case attendance, recovery:
+	case attendance, recovery, attendedClaims:
 		return b.workers != nil
 	case events:
 		return b.events != nil
@@ -109,7 +115,7 @@ func (b backend) require(c capability) error {
 func (c *call) readCapabilities(context.Context, *pb.ReadCapabilitiesRequest) (*pb.ReadCapabilitiesResponse, error) {
 	caller := c.caller()
 	res := &pb.ReadCapabilitiesResponse{Caller: caller.Name}
-	for _, offered := range []capability{occurrences, operations, attendance, recovery, events, effectReceipts, namedLimits, limitConfiguration, schedules, flows} {
+	for _, offered := range allCapabilities {
 		// A worker that is offered Attend waits for its first message, which would never leave a buffer.
 		isUsable := offered != attendance || c.response.canFlush()
 		if isUsable && c.db.has(offered) {

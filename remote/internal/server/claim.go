@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -29,6 +30,12 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 	if err := c.admitClaim(req); err != nil {
 		return err
 	}
+	if process := m.GetProcess(); process != "" {
+		if err := countersign.CheckIdentity("process", process); err != nil {
+			return err
+		}
+		ctx = facade.ForAttendedProcess(ctx, process)
+	}
 	req = c.caller().confineClaim(req)
 	if m.GetHasBegun() {
 		req = facade.ClaimHasBegun(req)
@@ -41,7 +48,11 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 	if m.GetReportBacklogs() && req.Wait == 0 {
 		ctx, findBacklogs = facade.WithBacklogs(ctx)
 	}
+	ctx, attemptLimitOf := facade.WithAttemptLimits(ctx)
 	jobs, err := c.lease(ctx, req)
+	if errors.Is(err, facade.ErrUnattended) { // it is no error, because it follows each stop behind some proxies
+		return send(&pb.ClaimOccurrencesResponse{Unattended: true})
+	}
 	if err != nil {
 		return c.caller().explainLimitScope(req.Scope, err)
 	}
@@ -54,7 +65,7 @@ func (c *call) claim(ctx context.Context, m *pb.ClaimOccurrencesRequest, send fu
 	}
 	err = store.CheckContext(ctx)
 	if err == nil {
-		err = send(c.encodeClaimed(jobs))
+		err = send(c.encodeClaimed(jobs, attemptLimitOf))
 	}
 	if err != nil {
 		c.giveBack(ctx, jobs)
@@ -127,11 +138,12 @@ func waitBefore(deadline time.Time) time.Duration {
 	return left - min(left/4, answerMargin)
 }
 
-func (c *call) encodeClaimed(jobs []occurrence.Claimed) *pb.ClaimOccurrencesResponse {
+func (c *call) encodeClaimed(jobs []occurrence.Claimed, attemptLimitOf func(jobID string) int) *pb.ClaimOccurrencesResponse {
 	res := wire.EncodeClaimed(jobs)
 	for i, job := range jobs {
 		res.Jobs[i].Traceparent, res.Jobs[i].Tracestate = facade.TraceHeaders(job.Trace)
 		res.Jobs[i].DataSubject, res.Jobs[i].TenantHash = facade.LabelToPassOn(job)
+		res.Jobs[i].AttemptLimit = int32(min(attemptLimitOf(job.ID), math.MaxInt32))
 		if c.caller().visibleCause(job.Cause) == "" {
 			res.Jobs[i].Cause = ""
 		}

@@ -6,8 +6,10 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/facade"
 	"github.com/countersign/countersign/occurrence"
 	pb "github.com/countersign/countersign/remote/internal/gen/countersignv1"
 	"github.com/countersign/countersign/remote/internal/wire"
@@ -15,6 +17,10 @@ import (
 
 // maxListedLeases are ten full claims.
 const maxListedLeases = 10 * occurrence.MaxClaims
+
+// lastCommit is the time for a claim's transaction that has read its worker's row just before the stop. If it commits
+// within this time, its jobs are among the listed leases, and the worker gives them back.
+const lastCommit = 200 * time.Millisecond
 
 var errClaimGivenUp = errors.New("the worker has asked for its leases, so it waits for this claim no more")
 
@@ -24,6 +30,11 @@ func (c *call) listLeases(ctx context.Context, m *pb.ListLeasesRequest) (*pb.Lis
 	name := workerName{scope: wire.DecodeScope(m.GetScope()), worker: m.GetWorker()}
 	if err := c.admit(name.scope, occurrence.ExpireWorker{Scope: name.scope, Worker: name.worker}); err != nil {
 		return nil, err
+	}
+	if process := m.GetStoppedProcess(); process != "" {
+		if err := c.stopClaims(ctx, name, process); err != nil {
+			return nil, err
+		}
 	}
 	c.streams.claims.end(ctx, name)
 	leases, err := c.db.workers.FindLeases(ctx, name.scope, name.worker)
@@ -36,6 +47,16 @@ func (c *call) listLeases(ctx context.Context, m *pb.ListLeasesRequest) (*pb.Lis
 		res.Jobs = append(res.Jobs, &pb.Leased{Lease: token, Id: l.ID, Epoch: l.Epoch})
 	}
 	return res, nil
+}
+
+// stopClaims keeps the attended claims of a process from taking jobs, on whichever server they wait.
+func (c *call) stopClaims(ctx context.Context, name workerName, process string) error {
+	stop := facade.Attendance{Scope: name.scope, Worker: name.worker, Process: process}
+	if err := c.db.workers.StopClaims(ctx, stop); err != nil {
+		return err
+	}
+	sleep(ctx, lastCommit)
+	return nil
 }
 
 type workerName struct {

@@ -121,8 +121,8 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 	type narrow struct{ Store }
 	synctest.Test(t, func(t *testing.T) {
 		db := newStore(t)
-		all := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "limit-configuration", "schedules", "flows"}
-		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "events", "effect-receipts", "limits", "schedules", "flows"}
+		all := []string{"occurrences", "operations", "attendance", "recovery", "attended-claims", "events", "effect-receipts", "limits", "limit-configuration", "schedules", "flows"}
+		ofBackend := []string{"occurrences", "operations", "attendance", "recovery", "attended-claims", "events", "effect-receipts", "limits", "schedules", "flows"}
 		for i, c := range []struct {
 			db              Store
 			want            []string
@@ -132,7 +132,7 @@ func TestCapabilitiesFollowTheStore(t *testing.T) {
 			{store.Wrap(db), all, true},
 			{embedding{db}, ofBackend, false},
 			{store.Wrap(embedding{db}), all, false},
-			{narrow{db}, []string{"occurrences", "attendance", "recovery", "limits", "flows"}, false},
+			{narrow{db}, []string{"occurrences", "attendance", "recovery", "attended-claims", "limits", "flows"}, false},
 			{narrow{struct{ Store }{}}, []string{"occurrences", "limits", "flows"}, false},
 		} {
 			admin := serve(t, c.db).admin(overJSON)

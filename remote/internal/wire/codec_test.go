@@ -243,7 +243,7 @@ func TestOnlyResponsesInJSONHaveEmptyFields(t *testing.T) {
 		require.NoError(t, wire.ServerCodecs()[inJSON].MarshalWrite(t.Context(), &text, m))
 	}
 	require.NoError(t, wire.ClientCodecs()[inJSON].MarshalWrite(t.Context(), &text, &pb.ClaimOccurrencesRequest{}))
-	assert.Equal(t, `{"jobs":[],"backlogs":[]}{"sequence":"log","count":1,"first":"0","last":"0","alreadyRecorded":false}{}`, text.String())
+	assert.Equal(t, `{"jobs":[],"backlogs":[],"unattended":false}{"sequence":"log","count":1,"first":"0","last":"0","alreadyRecorded":false}{}`, text.String())
 }
 
 // FuzzJSONRequest compares the codec with protojson. It must read the same, and accept more only by taking texts as they stand.

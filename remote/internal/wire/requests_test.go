@@ -115,6 +115,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		"ClaimOccurrencesRequest.report_backlogs",    // from the context
 		"ClaimOccurrencesRequest.has_begun",          // from the context
 		"ClaimOccurrencesRequest.no_isolation",       // from the context
+		"ClaimOccurrencesRequest.process",            // from the context
 		"ReleaseOccurrenceRequest.failure",           // from the context
 		"ReleaseOccurrenceRequest.outage",            // from the context
 		"ReleaseOccurrenceRequest.in_doubt",          // from the context

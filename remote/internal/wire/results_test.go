@@ -57,8 +57,8 @@ func TestEachFieldOfAResultArrives(t *testing.T) {
 
 	assert.ElementsMatch(t, []string{
 		"ClaimOccurrencesResponse.waited", "ClaimOccurrencesResponse.backlogs", "Claimed.traceparent", "Claimed.tracestate", "Claimed.data_subject", "Claimed.tenant_hash", // the server adds them
-		"AppendEventsResponse.error", // likewise
-		"Recorded.error",             // see TestABadRecordDoesNotStopTheOthers
+		"ClaimOccurrencesResponse.unattended", "Claimed.attempt_limit", "AppendEventsResponse.error", // likewise
+		"Recorded.error", // see TestABadRecordDoesNotStopTheOthers
 	}, c.unset(), "convert each new field")
 }
 

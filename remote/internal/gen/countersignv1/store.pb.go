@@ -216,7 +216,8 @@ type ReadCapabilitiesResponse struct {
 	// - "occurrences": the calls for triggers and jobs.
 	// - "operations": ObserveOccurrences, RetryQuarantinedOccurrence and CancelOccurrence.
 	// - "attendance": Attend.
-	// - "recovery": ListLeases, and the fields process and outage.
+	// - "recovery": ListLeases, the field process of Attend, and the field outage.
+	// - "attended-claims": the field process of a claim, and the field stopped_process.
 	// - "events": the calls for events.
 	// - "effect-receipts": the calls for receipts, and the field effect_receipt. Send none without it.
 	// - "limits": named limits, with the fields limit_key, limits, has_begun and throttles.
@@ -229,7 +230,8 @@ type ReadCapabilitiesResponse struct {
 	// The scopes that the caller may use.
 	Scopes []*Scope `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
 	// The caller's rights, of "record", "work", "define", "append", "read", "register", "operate",
-	// "signal-flows", "cancel-flows" and "read-flows".
+	// "signal-flows", "cancel-flows" and "read-flows". The right "work" also permits appending events,
+	// together with a receipt.
 	Rights        []string `protobuf:"bytes,4,rep,name=rights,proto3" json:"rights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1432,8 +1434,8 @@ type ClaimOccurrencesRequest struct {
 	// How long to wait if nothing is due. More than a minute is shortened to that. The server answers
 	// before the call's deadline, and when it shuts down.
 	Wait *durationpb.Duration `protobuf:"bytes,6,opt,name=wait,proto3" json:"wait,omitempty"`
-	// The limits that the worker's code gives to triggers. They hold for all workers. A trigger that has
-	// never had any runs one job at a time.
+	// The limits that the worker's code gives to triggers. They hold in each queue separately, for all its
+	// workers together. A trigger that has never had any runs one job at a time.
 	Definitions map[string]*Definition `protobuf:"bytes,7,rep,name=definitions,proto3" json:"definitions,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// A job whose lease has ended several times may be killing its workers. So a worker gets only one of
 	// those at a time, and no other job beside one on its last attempt. This turns that off, for a caller
@@ -1451,7 +1453,12 @@ type ClaimOccurrencesRequest struct {
 	Limits map[string]*LimitList `protobuf:"bytes,10,rep,name=limits,proto3" json:"limits,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Set this together with limits, once a claim of the worker has succeeded. Without it, the worker counts
 	// as having just begun at each server that has not seen it, and old code can replace the limits of new.
-	HasBegun      bool `protobuf:"varint,11,opt,name=has_begun,json=hasBegun,proto3" json:"has_begun,omitempty"`
+	HasBegun bool `protobuf:"varint,11,opt,name=has_begun,json=hasBegun,proto3" json:"has_begun,omitempty"`
+	// Marks the claim as attended. Set it to the process of your Attend, after that stream's first message.
+	// The claim then takes no job once the process has announced its stop with ListLeases, or five seconds
+	// after its last stream has ended. A stream that its server has ended by shutting down still counts.
+	// If an older server refuses the field, claim without it.
+	Process       string `protobuf:"bytes,12,opt,name=process,proto3" json:"process,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1563,14 +1570,25 @@ func (x *ClaimOccurrencesRequest) GetHasBegun() bool {
 	return false
 }
 
+func (x *ClaimOccurrencesRequest) GetProcess() string {
+	if x != nil {
+		return x.Process
+	}
+	return ""
+}
+
 type ListLeasesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The scope of the worker's claims.
 	Scope *Scope `protobuf:"bytes,1,opt,name=scope,proto3" json:"scope,omitempty"`
 	// The name in the worker's claims.
-	Worker        string `protobuf:"bytes,2,opt,name=worker,proto3" json:"worker,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Worker string `protobuf:"bytes,2,opt,name=worker,proto3" json:"worker,omitempty"`
+	// Announces that this process of the worker claims no more. Set it in the last call of a worker that
+	// stops while a claim may still be open. Its leases and its stream go on, as do other processes with the
+	// worker's name. It can be repeated. If an older server refuses the field, ask without it.
+	StoppedProcess string `protobuf:"bytes,3,opt,name=stopped_process,json=stoppedProcess,proto3" json:"stopped_process,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *ListLeasesRequest) Reset() {
@@ -1613,6 +1631,13 @@ func (x *ListLeasesRequest) GetScope() *Scope {
 func (x *ListLeasesRequest) GetWorker() string {
 	if x != nil {
 		return x.Worker
+	}
+	return ""
+}
+
+func (x *ListLeasesRequest) GetStoppedProcess() string {
+	if x != nil {
+		return x.StoppedProcess
 	}
 	return ""
 }
@@ -1722,14 +1747,16 @@ func (x *Leased) GetEpoch() uint64 {
 	return 0
 }
 
-// A Definition has the limits of a trigger in each queue.
+// A Definition has the limits of a trigger in each queue. Each tenant has its own queue, so ten tenants can
+// together run ten times as many jobs. For a limit over all tenants, use a LimitDefinition.
 type Definition struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// After so many failed attempts a job is quarantined. The default is 10.
 	Attempts int32 `protobuf:"varint,1,opt,name=attempts,proto3" json:"attempts,omitempty"`
-	// How many jobs can run at the same time, over all workers. The default is 32. The maximum, 1,000,000, means unlimited.
-	Concurrency int32      `protobuf:"varint,2,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
-	RateLimit   *RateLimit `protobuf:"bytes,3,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
+	// How many jobs of a queue can run at the same time. The default is 32. The maximum, 1,000,000, means unlimited.
+	Concurrency int32 `protobuf:"varint,2,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
+	// How often the jobs of a queue can begin.
+	RateLimit *RateLimit `protobuf:"bytes,3,opt,name=rate_limit,json=rateLimit,proto3" json:"rate_limit,omitempty"`
 	// Records a job of the trigger "<trigger>:give-up" for each one that is quarantined.
 	GivesUp       bool `protobuf:"varint,4,opt,name=gives_up,json=givesUp,proto3" json:"gives_up,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1984,7 +2011,10 @@ type ClaimOccurrencesResponse struct {
 	Waited *durationpb.Duration `protobuf:"bytes,2,opt,name=waited,proto3" json:"waited,omitempty"`
 	// The due jobs that could not begin, if the request asks for them and has got no job. A store that
 	// can't tell has none.
-	Backlogs      []*Backlog `protobuf:"bytes,3,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
+	Backlogs []*Backlog `protobuf:"bytes,3,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
+	// The claim has left due jobs, because its process has stopped or the store knows no stream of it. A
+	// worker that still reads this is alive, so it should attend again, or claim without the field process.
+	Unattended    bool `protobuf:"varint,4,opt,name=unattended,proto3" json:"unattended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2038,6 +2068,13 @@ func (x *ClaimOccurrencesResponse) GetBacklogs() []*Backlog {
 		return x.Backlogs
 	}
 	return nil
+}
+
+func (x *ClaimOccurrencesResponse) GetUnattended() bool {
+	if x != nil {
+		return x.Unattended
+	}
+	return false
 }
 
 // A Backlog is the due jobs of one trigger in one queue that a claim has left. They wait for a rate
@@ -2161,8 +2198,11 @@ type Claimed struct {
 	Label string `protobuf:"bytes,22,opt,name=label,proto3" json:"label,omitempty"`
 	// What the jobs that its handler records inherit. Both are opaque, and can be empty. Pass the first as
 	// Record.data_subject, and the second as the header Countersign-Tenant-Hash.
-	DataSubject   string `protobuf:"bytes,23,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
-	TenantHash    string `protobuf:"bytes,24,opt,name=tenant_hash,json=tenantHash,proto3" json:"tenant_hash,omitempty"`
+	DataSubject string `protobuf:"bytes,23,opt,name=data_subject,json=dataSubject,proto3" json:"data_subject,omitempty"`
+	TenantHash  string `protobuf:"bytes,24,opt,name=tenant_hash,json=tenantHash,proto3" json:"tenant_hash,omitempty"`
+	// The number of attempts that the trigger has in this queue at the time of the claim. This attempt is the
+	// last if attempt minus uncounted_attempts has reached it. It is 0 if the server can't tell.
+	AttemptLimit  int32 `protobuf:"varint,25,opt,name=attempt_limit,json=attemptLimit,proto3" json:"attempt_limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2363,6 +2403,13 @@ func (x *Claimed) GetTenantHash() string {
 		return x.TenantHash
 	}
 	return ""
+}
+
+func (x *Claimed) GetAttemptLimit() int32 {
+	if x != nil {
+		return x.AttemptLimit
+	}
+	return 0
 }
 
 type RenewOccurrenceLeaseRequest struct {
@@ -8140,7 +8187,7 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x13CancelledOccurrence\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
-	"\x06number\x18\x03 \x01(\x04R\x06number\"\xb0\x05\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\"\xca\x05\n" +
 	"\x17ClaimOccurrencesRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
 	"\x06worker\x18\x02 \x01(\tR\x06worker\x12\x10\n" +
@@ -8153,16 +8200,18 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x0freport_backlogs\x18\t \x01(\bR\x0ereportBacklogs\x12K\n" +
 	"\x06limits\x18\n" +
 	" \x03(\v23.countersign.v1.ClaimOccurrencesRequest.LimitsEntryR\x06limits\x12\x1b\n" +
-	"\thas_begun\x18\v \x01(\bR\bhasBegun\x1aZ\n" +
+	"\thas_begun\x18\v \x01(\bR\bhasBegun\x12\x18\n" +
+	"\aprocess\x18\f \x01(\tR\aprocess\x1aZ\n" +
 	"\x10DefinitionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x120\n" +
 	"\x05value\x18\x02 \x01(\v2\x1a.countersign.v1.DefinitionR\x05value:\x028\x01\x1aT\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12/\n" +
-	"\x05value\x18\x02 \x01(\v2\x19.countersign.v1.LimitListR\x05value:\x028\x01\"X\n" +
+	"\x05value\x18\x02 \x01(\v2\x19.countersign.v1.LimitListR\x05value:\x028\x01\"\x81\x01\n" +
 	"\x11ListLeasesRequest\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x16\n" +
-	"\x06worker\x18\x02 \x01(\tR\x06worker\"@\n" +
+	"\x06worker\x18\x02 \x01(\tR\x06worker\x12'\n" +
+	"\x0fstopped_process\x18\x03 \x01(\tR\x0estoppedProcess\"@\n" +
 	"\x12ListLeasesResponse\x12*\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x16.countersign.v1.LeasedR\x04jobs\"D\n" +
 	"\x06Leased\x12\x14\n" +
@@ -8187,17 +8236,20 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\tRateLimit\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\x05R\x05count\x121\n" +
 	"\x06period\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06period\x12\x14\n" +
-	"\x05burst\x18\x03 \x01(\x05R\x05burst\"\xaf\x01\n" +
+	"\x05burst\x18\x03 \x01(\x05R\x05burst\"\xcf\x01\n" +
 	"\x18ClaimOccurrencesResponse\x12+\n" +
 	"\x04jobs\x18\x01 \x03(\v2\x17.countersign.v1.ClaimedR\x04jobs\x121\n" +
 	"\x06waited\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06waited\x123\n" +
-	"\bbacklogs\x18\x03 \x03(\v2\x17.countersign.v1.BacklogR\bbacklogs\"\xc8\x01\n" +
+	"\bbacklogs\x18\x03 \x03(\v2\x17.countersign.v1.BacklogR\bbacklogs\x12\x1e\n" +
+	"\n" +
+	"unattended\x18\x04 \x01(\bR\n" +
+	"unattended\"\xc8\x01\n" +
 	"\aBacklog\x12+\n" +
 	"\x05scope\x18\x01 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x18\n" +
 	"\atrigger\x18\x02 \x01(\tR\atrigger\x12\x12\n" +
 	"\x04jobs\x18\x03 \x01(\x05R\x04jobs\x123\n" +
 	"\anext_at\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\x06nextAt\x12-\n" +
-	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\x9a\x06\n" +
+	"\x04wait\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x04wait\"\xbf\x06\n" +
 	"\aClaimed\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12+\n" +
 	"\x05scope\x18\x02 \x01(\v2\x15.countersign.v1.ScopeR\x05scope\x12\x0e\n" +
@@ -8229,7 +8281,8 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\x05label\x18\x16 \x01(\tR\x05label\x12!\n" +
 	"\fdata_subject\x18\x17 \x01(\tR\vdataSubject\x12\x1f\n" +
 	"\vtenant_hash\x18\x18 \x01(\tR\n" +
-	"tenantHash\"f\n" +
+	"tenantHash\x12#\n" +
+	"\rattempt_limit\x18\x19 \x01(\x05R\fattemptLimit\"f\n" +
 	"\x1bRenewOccurrenceLeaseRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x121\n" +
 	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\"Y\n" +

@@ -47,8 +47,7 @@ func (cl *Claimer) Claim(ctx context.Context, req occurrence.ClaimOccurrences) (
 	}
 	who := lease.Claimant{Rounds: &search.KeyRounds{}}
 	if marks.RemoteBytes > 0 {
-		who.Remote = lease.NewRemoteWorker(req, marks.RemoteBytes)
-		who.Remote.IsIsolated = !marks.NoIsolation
+		who.Remote = lease.NewRemoteWorker(req, marks)
 		if req.Wait > 0 && !cl.handle.Joined {
 			return cl.waiting.Claim(ctx, cl.handle, cl, req, who.Remote)
 		}

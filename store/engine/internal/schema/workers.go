@@ -45,12 +45,13 @@ type Worker struct {
 
 // A WorkerStream keeps the leases of its worker from ending early. Several processes can have streams under one name.
 type WorkerStream struct {
-	ID      string    `json:"id,omitzero"`      // empty for the one that stands for all streams without room in the row
-	Process string    `json:"process,omitzero"` // as the worker has sent it
-	SeenAt  time.Time `json:"seen_at"`          // when its server has stored or confirmed it last
-	HasLeft bool      `json:"left,omitzero"`    // its server has stopped
-	Duty    *Duty     `json:"duty,omitzero"`    // what its worker claims; nil if that is unknown, also after 1d212f7b has written the row
-	Origin  Origin    `json:"origin,omitzero"`  // zero in the same case, and if the worker has sent none
+	ID         string    `json:"id,omitzero"`      // empty for the one that stands for all streams without room in the row
+	Process    string    `json:"process,omitzero"` // as the worker has sent it
+	SeenAt     time.Time `json:"seen_at"`          // when its server has stored or confirmed it last
+	HasLeft    bool      `json:"left,omitzero"`    // its server has stopped
+	HasStopped bool      `json:"stopped,omitzero"` // its process claims no more; a write of release 0.9 drops it
+	Duty       *Duty     `json:"duty,omitzero"`    // what its worker claims; nil if that is unknown, also after 1d212f7b has written the row
+	Origin     Origin    `json:"origin,omitzero"`  // zero in the same case, and if the worker has sent none
 }
 
 // An Origin is the stored form of a port.Origin.
@@ -68,6 +69,16 @@ func (w Worker) OpenStreams() []WorkerStream {
 		return []WorkerStream{{ID: w.Stream, SeenAt: w.SeenAt}}
 	}
 	return slices.Clone(w.Streams)
+}
+
+// IsClaiming reports whether a process of the worker can still be waiting for the reply to a claim. A stream whose
+// server has stopped counts, because its worker goes on. If the row had no room for all streams, it can't rule an
+// unknown process out.
+func (w Worker) IsClaiming(process string) bool {
+	if i := slices.IndexFunc(w.Streams, func(s WorkerStream) bool { return s.Process == process }); i >= 0 {
+		return !w.Streams[i].HasStopped
+	}
+	return slices.ContainsFunc(w.Streams, func(s WorkerStream) bool { return s.ID == "" })
 }
 
 // Seen returns the row with the names of its worker, for a write at this time.

@@ -367,12 +367,19 @@ type StoreClient interface {
 	// A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
 	// shutting down". The worker can then rely on its leases until it sends the next Attend.
 	//
+	// Over HTTP/1.1, the stream of a frozen worker stays open, so that worker keeps its jobs until their
+	// leases end. Over HTTP/2, countersign-server ends the stream after 20 seconds without an answer to its
+	// pings, however long the leases are.
+	//
 	// Right: work.
 	Attend(context.Context, *countersignv1.AttendRequest) (StoreAttendClientStream, error)
 	// ClaimOccurrences leases due jobs to a worker. It can return fewer than were asked for although
 	// more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
 	// unless the worker finds it with ListLeases and releases it.
 	// While workers claim from a scope or attend it, the server ticks its schedules.
+	//
+	// A proxy can keep a claim open after its worker has gone. So a worker that uses Attend should set the
+	// field process, which keeps such a claim from taking jobs.
 	//
 	// The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
 	//
@@ -383,7 +390,8 @@ type StoreClient interface {
 	// ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
 	// only between two claims, and only if no other process has the name. The lost claim can still be on
 	// its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
-	// that worker that wait at this server, without jobs.
+	// that worker that wait at this server, without jobs. With stopped_process, it also keeps the attended
+	// claims of that process from taking jobs, at all servers.
 	//
 	// Right: work.
 	ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error)
@@ -581,12 +589,19 @@ type StoreHandler interface {
 	// A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
 	// shutting down". The worker can then rely on its leases until it sends the next Attend.
 	//
+	// Over HTTP/1.1, the stream of a frozen worker stays open, so that worker keeps its jobs until their
+	// leases end. Over HTTP/2, countersign-server ends the stream after 20 seconds without an answer to its
+	// pings, however long the leases are.
+	//
 	// Right: work.
 	Attend(context.Context, *countersignv1.AttendRequest, StoreAttendServerStream) error
 	// ClaimOccurrences leases due jobs to a worker. It can return fewer than were asked for although
 	// more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
 	// unless the worker finds it with ListLeases and releases it.
 	// While workers claim from a scope or attend it, the server ticks its schedules.
+	//
+	// A proxy can keep a claim open after its worker has gone. So a worker that uses Attend should set the
+	// field process, which keeps such a claim from taking jobs.
 	//
 	// The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
 	//
@@ -597,7 +612,8 @@ type StoreHandler interface {
 	// ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
 	// only between two claims, and only if no other process has the name. The lost claim can still be on
 	// its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
-	// that worker that wait at this server, without jobs.
+	// that worker that wait at this server, without jobs. With stopped_process, it also keeps the attended
+	// claims of that process from taking jobs, at all servers.
 	//
 	// Right: work.
 	ListLeases(context.Context, *countersignv1.ListLeasesRequest) (*countersignv1.ListLeasesResponse, error)

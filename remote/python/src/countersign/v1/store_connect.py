@@ -90,6 +90,10 @@ class Store(Protocol):
         A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
         shutting down". The worker can then rely on its leases until it sends the next Attend.
 
+        Over HTTP/1.1, the stream of a frozen worker stays open, so that worker keeps its jobs until their
+        leases end. Over HTTP/2, countersign-server ends the stream after 20 seconds without an answer to its
+        pings, however long the leases are.
+
         Right: work.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
@@ -100,6 +104,9 @@ class Store(Protocol):
         more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
         unless the worker finds it with ListLeases and releases it.
         While workers claim from a scope or attend it, the server ticks its schedules.
+
+        A proxy can keep a claim open after its worker has gone. So a worker that uses Attend should set the
+        field process, which keeps such a claim from taking jobs.
 
         The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
 
@@ -114,7 +121,8 @@ class Store(Protocol):
         ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
         only between two claims, and only if no other process has the name. The lost claim can still be on
         its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
-        that worker that wait at this server, without jobs.
+        that worker that wait at this server, without jobs. With stopped_process, it also keeps the attended
+        claims of that process from taking jobs, at all servers.
 
         Right: work.
         """
@@ -833,6 +841,10 @@ class StoreClient(ConnectClient):
         A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
         shutting down". The worker can then rely on its leases until it sends the next Attend.
 
+        Over HTTP/1.1, the stream of a frozen worker stays open, so that worker keeps its jobs until their
+        leases end. Over HTTP/2, countersign-server ends the stream after 20 seconds without an answer to its
+        pings, however long the leases are.
+
         Right: work.
         """
         return self.execute_server_stream(
@@ -860,6 +872,9 @@ class StoreClient(ConnectClient):
         more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
         unless the worker finds it with ListLeases and releases it.
         While workers claim from a scope or attend it, the server ticks its schedules.
+
+        A proxy can keep a claim open after its worker has gone. So a worker that uses Attend should set the
+        field process, which keeps such a claim from taking jobs.
 
         The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
 
@@ -891,7 +906,8 @@ class StoreClient(ConnectClient):
         ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
         only between two claims, and only if no other process has the name. The lost claim can still be on
         its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
-        that worker that wait at this server, without jobs.
+        that worker that wait at this server, without jobs. With stopped_process, it also keeps the attended
+        claims of that process from taking jobs, at all servers.
 
         Right: work.
         """
@@ -1544,6 +1560,10 @@ class StoreSync(Protocol):
         A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
         shutting down". The worker can then rely on its leases until it sends the next Attend.
 
+        Over HTTP/1.1, the stream of a frozen worker stays open, so that worker keeps its jobs until their
+        leases end. Over HTTP/2, countersign-server ends the stream after 20 seconds without an answer to its
+        pings, however long the leases are.
+
         Right: work.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
@@ -1554,6 +1574,9 @@ class StoreSync(Protocol):
         more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
         unless the worker finds it with ListLeases and releases it.
         While workers claim from a scope or attend it, the server ticks its schedules.
+
+        A proxy can keep a claim open after its worker has gone. So a worker that uses Attend should set the
+        field process, which keeps such a claim from taking jobs.
 
         The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
 
@@ -1568,7 +1591,8 @@ class StoreSync(Protocol):
         ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
         only between two claims, and only if no other process has the name. The lost claim can still be on
         its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
-        that worker that wait at this server, without jobs.
+        that worker that wait at this server, without jobs. With stopped_process, it also keeps the attended
+        claims of that process from taking jobs, at all servers.
 
         Right: work.
         """
@@ -2285,6 +2309,10 @@ class StoreClientSync(ConnectClientSync):
         A server that shuts down ends the stream with the error unavailable, whose reason is "the server is
         shutting down". The worker can then rely on its leases until it sends the next Attend.
 
+        Over HTTP/1.1, the stream of a frozen worker stays open, so that worker keeps its jobs until their
+        leases end. Over HTTP/2, countersign-server ends the stream after 20 seconds without an answer to its
+        pings, however long the leases are.
+
         Right: work.
         """
         return self.execute_server_stream(
@@ -2312,6 +2340,9 @@ class StoreClientSync(ConnectClientSync):
         more are due, and returns at most 3 MiB. Each job counts an attempt, also if the response is lost,
         unless the worker finds it with ListLeases and releases it.
         While workers claim from a scope or attend it, the server ticks its schedules.
+
+        A proxy can keep a claim open after its worker has gone. So a worker that uses Attend should set the
+        field process, which keeps such a claim from taking jobs.
 
         The stored named limits of a trigger bind each claim, whatever it brings: see LimitDefinition.
 
@@ -2343,7 +2374,8 @@ class StoreClientSync(ConnectClientSync):
         ended. After a claim with an unknown outcome, release those that no claim has returned to you. Do so
         only between two claims, and only if no other process has the name. The lost claim can still be on
         its way, so ask again from time to time, for a minute and a half. The call first ends the claims of
-        that worker that wait at this server, without jobs.
+        that worker that wait at this server, without jobs. With stopped_process, it also keeps the attended
+        claims of that process from taking jobs, at all servers.
 
         Right: work.
         """

@@ -44,7 +44,6 @@ type remoteIsolation struct {
 	schema.Isolation // as the claim will leave it
 
 	stored  schema.Isolation // as step 1 has found it
-	isRead  bool             // steps 1 and 2 are done
 	hasJobs *bool            // the result of step 3, or nil before it
 
 	// picked counts the picks of the current round by risk.
@@ -60,28 +59,17 @@ var (
 )
 
 // IsIsolated reports whether the claim takes the steps of a [remoteIsolation].
-func (c *claim) isIsolated() bool { return c.Remote != nil && c.Remote.IsIsolated }
+func (c *claim) isIsolated() bool { return c.Remote != nil && c.Remote.isIsolated }
 
-// findIsolation returns the read of step 1, or nil if the round needs none.
-func (c *claim) findIsolation() *table.Read[schema.PropertyRow] {
-	if !c.isIsolated() || c.isolation.isRead {
-		return nil
-	}
-	return table.Find(schema.PropertyByName, schema.PropertyRow{Name: c.Remote.property})
-}
-
-// readIsolation has steps 2 and 3. found is the result of findIsolation.
-func (c *claim) readIsolation(ctx context.Context, tx driver.Tx, found *table.Read[schema.PropertyRow]) error {
+// readIsolation has steps 2 and 3. found is the result of step 1, and nil in later rounds.
+func (c *claim) readIsolation(ctx context.Context, tx driver.Tx, found *schema.Isolation) error {
 	if !c.isIsolated() {
 		return nil
 	}
 	s := &c.isolation
 	clear(s.picked[:])
 	if found != nil {
-		s.isRead = true
-		for row := range found.Each {
-			s.stored = schema.DecodeWorker(row.Value).Isolation
-		}
+		s.stored = *found
 		if err := c.keepCurrent(ctx, tx, s.stored); err != nil {
 			return err
 		}

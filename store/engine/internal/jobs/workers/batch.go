@@ -33,7 +33,7 @@ import (
 // limit, the row of a dead server would lock out a worker whose clock was set back.
 const supersedesFor = 5 * time.Minute
 
-// A workerRequest is an arrival or a departure.
+// A workerRequest is an arrival, a stop or a departure.
 type workerRequest struct {
 	group.Ticket
 	port.Attendance
@@ -122,6 +122,32 @@ func executeArrivals(ctx context.Context, tx driver.Tx, requests []*workerReques
 		}
 	}
 	return tx.Write(ctx, added.Write, replaced.Write)
+}
+
+func executeStops(ctx context.Context, tx driver.Tx, requests []*workerRequest) error {
+	stored, err := lockWorkers(ctx, tx, requests)
+	if err != nil {
+		return err
+	}
+	changed := map[string]schema.Worker{}
+	for _, r := range requests {
+		worker, isChanged := withStop(stored[r.property], r.Process)
+		r.Outcome = txn.Outcome{HasWrites: isChanged}
+		if isChanged {
+			stored[r.property] = worker
+			changed[r.property] = worker
+		}
+	}
+	return putWorkers(ctx, tx, changed)
+}
+
+// putWorkers replaces rows that the transaction has locked.
+func putWorkers(ctx context.Context, tx driver.Tx, byName map[string]schema.Worker) error {
+	write := table.Put(schema.PropertyTable)
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		write.Add(byName[name].Row())
+	}
+	return tx.Write(ctx, write.Write)
 }
 
 // A workerName identifies a worker.

@@ -20,6 +20,8 @@ const (
 
 // withArrival returns the row of a worker with a new stream.
 func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worker {
+	earlier := indexOfProcess(w.Streams, a.Process)
+	hasStopped := earlier >= 0 && w.Streams[earlier].HasStopped // a process attends until its handlers have finished
 	streams := slices.DeleteFunc(w.OpenStreams(), func(s schema.WorkerStream) bool {
 		isReplaced := s.ID == a.ID || (a.Process != "" && s.Process == a.Process)
 		return isReplaced || s.HasLeft || isDead(s, now)
@@ -29,7 +31,9 @@ func withArrival(w schema.Worker, a port.Attendance, now time.Time) schema.Worke
 		streams = streams[1:]
 		streams[0] = schema.WorkerStream{SeenAt: w.SeenAt}
 	}
-	streams = append(streams, schema.WorkerStream{ID: a.ID, Process: a.Process, SeenAt: w.SeenAt, Origin: schema.Origin(a.Origin)})
+	streams = append(streams, schema.WorkerStream{
+		ID: a.ID, Process: a.Process, SeenAt: w.SeenAt, HasStopped: hasStopped, Origin: schema.Origin(a.Origin),
+	})
 	w.Streams = streams
 	w.Stream = a.ID
 	w.SentAt = a.SentAt.UTC()
@@ -59,6 +63,17 @@ func withConfirmation(w schema.Worker, a port.Attendance, now time.Time) (_ sche
 	return w, true
 }
 
+// withStop returns the row of a worker after one of its processes has announced its stop.
+func withStop(w schema.Worker, process string) (_ schema.Worker, isChanged bool) {
+	i := indexOfProcess(w.Streams, process)
+	if i < 0 || w.Streams[i].HasStopped {
+		return w, false
+	}
+	w.Streams = slices.Clone(w.Streams)
+	w.Streams[i].HasStopped = true
+	return w, true
+}
+
 // withDeparture returns the row of a worker after the end of a stream. If that has no Streams, the worker is absent. isLeaving says
 // that the stream's server stops.
 func withDeparture(w schema.Worker, id string, isLeaving bool, now time.Time) (_ schema.Worker, isFound bool) {
@@ -83,6 +98,11 @@ func withDeparture(w schema.Worker, id string, isLeaving bool, now time.Time) (_
 
 func indexOfStream(streams []schema.WorkerStream, id string) int {
 	return slices.IndexFunc(streams, func(s schema.WorkerStream) bool { return s.ID == id })
+}
+
+// indexOfProcess returns -1 for an empty process, which is that of all streams that name none.
+func indexOfProcess(streams []schema.WorkerStream, process string) int {
+	return slices.IndexFunc(streams, func(s schema.WorkerStream) bool { return process != "" && s.Process == process })
 }
 
 func isDead(s schema.WorkerStream, now time.Time) bool { return now.Sub(s.SeenAt) > streamLife }

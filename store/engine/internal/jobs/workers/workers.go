@@ -3,7 +3,6 @@ package workers
 import (
 	"cmp"
 	"context"
-	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -16,7 +15,6 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/claims"
 	"github.com/countersign/countersign/store/engine/internal/jobqueue"
 	"github.com/countersign/countersign/store/engine/internal/schema"
-	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
@@ -28,6 +26,7 @@ type workers struct {
 	handle     *txn.Handle
 	claimer    *claims.Claimer
 	arrivals   txn.Executor
+	stops      txn.Executor
 	departures txn.Executor
 
 	sweeping   sync.Mutex // guards the next two fields
@@ -37,7 +36,13 @@ type workers struct {
 
 // New returns the remote workers of a handle, which must not be a joined one.
 func New(h *txn.Handle, claimer *claims.Claimer) port.Workers {
-	return &workers{handle: h, claimer: claimer, arrivals: txn.NewBatcher(h, executeArrivals), departures: txn.NewBatcher(h, executeDepartures)}
+	return &workers{
+		handle:     h,
+		claimer:    claimer,
+		arrivals:   txn.NewBatcher(h, executeArrivals),
+		stops:      txn.NewBatcher(h, executeStops),
+		departures: txn.NewBatcher(h, executeDepartures),
+	}
 }
 
 // newRequest checks a call.
@@ -146,11 +151,17 @@ func confirm(ctx context.Context, tx driver.Tx, requests []*workerRequest) error
 			confirmed[r.property] = worker
 		}
 	}
-	write := table.Put(schema.PropertyTable)
-	for _, name := range slices.Sorted(maps.Keys(confirmed)) {
-		write.Add(confirmed[name].Row())
+	return putWorkers(ctx, tx, confirmed)
+}
+
+// StopClaims implements [port.Workers].
+func (w *workers) StopClaims(ctx context.Context, a port.Attendance) error {
+	a.ID = "any" // the stop is for whichever stream the process has
+	r, err := w.newRequest(ctx, "stop claims", a)
+	if err != nil {
+		return err
 	}
-	return tx.Write(ctx, write.Write)
+	return w.stops.Execute(runner.Urgent(ctx), r) // a worker that stops waits only for seconds
 }
 
 // Leave implements [port.Workers].
