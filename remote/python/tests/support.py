@@ -114,7 +114,9 @@ def working(worker: countersign.Worker) -> Iterator[Future[None]]:
 
 
 class Proxy(http.server.ThreadingHTTPServer):
-    """Passes calls on, but no streams. `faults` has, for each method, what happens to its next calls.
+    """Passes calls on, but no streams unless `passes_streams` is set. A call goes on after its caller has gone.
+
+    `faults` has, for each method, what happens to its next calls.
 
     A number is a status that replaces the server's answer, and 0 closes the connection instead. A negative one is sent without asking
     the server.
@@ -123,6 +125,8 @@ class Proxy(http.server.ThreadingHTTPServer):
     def __init__(self, target: str) -> None:
         super().__init__(("127.0.0.1", 0), _Forwarder)
         self.target = target.removeprefix("http://")
+        self.targets: dict[str, str] = {}  # the URLs of other servers, by method
+        self.passes_streams = False
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.faults: dict[str, list[int]] = {}
         self.calls: list[str] = []
@@ -140,24 +144,43 @@ class _Forwarder(http.server.BaseHTTPRequestHandler):
         method = self.path.rpartition("/")[2]
         self.server.calls.append(method)
         self.server.headers[method] = dict(self.headers)
-        body = self.server.rewrite(method, self.rfile.read(int(self.headers["content-length"])))
-        self.headers.replace_header("content-length", str(len(body)))
+        body = self.server.rewrite(method, self._read_body())
+        del self.headers["transfer-encoding"], self.headers["content-length"]
+        self.headers["content-length"] = str(len(body))
         faults = self.server.faults.get(method)
         fault = faults.pop(0) if faults else None
         if fault is not None and fault < 0:
             self.send_error(-fault)
             return
-        with contextlib.closing(http.client.HTTPConnection(self.server.target)) as upstream:
+        target = self.server.targets.get(method, self.server.target).removeprefix("http://")
+        with contextlib.closing(http.client.HTTPConnection(target)) as upstream:
             upstream.request("POST", self.path, body, dict(self.headers))
             response = upstream.getresponse()
+            if method == "Attend" and self.server.passes_streams:
+                self._send_head(response)
+                while piece := response.read1():
+                    self.wfile.write(piece)
+                return
             content = response.read()
         if fault is None:
-            self.send_response(response.status)
-            self.send_header("content-type", response.headers["content-type"])
-            self.end_headers()
+            self._send_head(response)
             self.wfile.write(content)
         elif fault:
             self.send_error(fault)
+
+    def _read_body(self) -> bytes:
+        if "content-length" in self.headers:
+            return self.rfile.read(int(self.headers["content-length"]))
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size + 2)[:-2]
+        self.rfile.readline()
+        return body
+
+    def _send_head(self, response: http.client.HTTPResponse) -> None:
+        self.send_response(response.status)
+        self.send_header("content-type", response.headers["content-type"])
+        self.end_headers()
 
     def log_message(self, format: str, *args: object) -> None:
         pass

@@ -112,7 +112,7 @@ def test_the_guide_works(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("as_user")
 def test_the_guide_works_with_django(tmp_path: Path) -> None:
-    start_project, commands = blocks(GUIDE, "sh")[3:]
+    start_project, commands = blocks(GUIDE, "sh")[3:5]
     with following_the_guide(tmp_path, start_project, commands) as shell:
         output: list[str] = []
         while not output or output[-1] != "Welcome, ada":

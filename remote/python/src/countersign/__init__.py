@@ -1,16 +1,18 @@
 """Record and work on the jobs of a countersign store."""
 
 from . import testing
-from ._client import AsyncClient, Client, Recorded
+from ._batches import PartlyRecordedError
+from ._client import AsyncClient, Client
 from ._errors import ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError
 from ._job import UNLIMITED, Discard, Job, Limit, Never, NotYet, RateLimit, Snooze, Throttled
-from ._record import JobOptions, RecordOptions
+from ._record import JobOptions, NewJob, Recorded, RecordOptions
 from ._sql import InsertOptions, insert_flow, insert_flow_async, insert_job, insert_job_async
+from ._status import JobStatus
 from ._worker import Worker
 
 __all__ = [  # noqa: RUF022
-    "AsyncClient", "Client", "JobOptions", "Recorded", "RecordOptions",
-    "ConflictError", "CountersignError", "FlowError", "RefusedError", "RetryableError", "UnknownOutcomeError",
+    "AsyncClient", "Client", "JobOptions", "JobStatus", "NewJob", "Recorded", "RecordOptions",
+    "ConflictError", "CountersignError", "FlowError", "PartlyRecordedError", "RefusedError", "RetryableError", "UnknownOutcomeError",
     "Discard", "Job", "Limit", "Never", "NotYet", "RateLimit", "Snooze", "Throttled", "UNLIMITED", "Worker",
     "InsertOptions", "insert_flow", "insert_flow_async", "insert_job", "insert_job_async",
     "testing",

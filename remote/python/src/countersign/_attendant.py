@@ -43,6 +43,7 @@ class Attendant:
 
     def __init__(self, link: Link) -> None:
         self._link = link
+        self.process = ""  # is the same in all streams, and empty in a worker that opens none
         self.term = 0  # the number of the latest one
         self._until = math.inf  # the end of the term; it is in the past between two terms, and infinite while the leases alone decide
         self._is_open = True
@@ -70,7 +71,8 @@ class Attendant:
         return self._link.paused() - self._counted_pauses if self._is_open else 0
 
     async def attend(self, claim: pb.ClaimOccurrencesRequest) -> None:
-        request = pb.AttendRequest(scope=claim.scope, worker=claim.worker, process=secrets.token_hex(16))
+        self.process = secrets.token_hex(16)
+        request = pb.AttendRequest(scope=claim.scope, worker=claim.worker, process=self.process)
         epoch = time.time() - now()  # sent_at must grow even if the wall clock is set back
         failures = 0
         self._is_open = False

@@ -8,9 +8,11 @@ import json
 import threading
 from collections import deque
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import NamedTuple
 
 from . import _django
+from ._around import Around, await_within, call_within
 from ._job import Discard, Job, Never, NotYet, Snooze, Throttled
 from ._record import enter_job
 from ._threads import Threads
@@ -19,6 +21,7 @@ from .v1 import store_pb as pb
 
 Handler = Callable[[Job], object]
 RetryDelay = Seconds | Callable[[int], Seconds]
+_Report = Callable[[BaseException | None], None]
 
 
 class Kind(NamedTuple):
@@ -26,6 +29,7 @@ class Kind(NamedTuple):
     timeout: float | None  # None if the program has set none
     retry_delay: RetryDelay | None
     is_async: bool
+    around: Around | None
 
 
 class Interrupted(Exception):
@@ -81,7 +85,7 @@ class Handlers:
 class Call:
     """Starts a handler in a context of its own. `report` gets its error or None, exactly once and in any thread."""
 
-    def __init__(self, handlers: Handlers, job: pb.Claimed, report: Callable[[BaseException | None], None]) -> None:
+    def __init__(self, handlers: Handlers, job: pb.Claimed, report: _Report) -> None:
         self._loop = handlers.loop
         self._report = report
         self._stopped = _StopEvent()
@@ -103,27 +107,45 @@ class Call:
                 raise Interrupted
             self.has_begun = not kind.is_async
             enter_job(job)
-            tenant = job.scope.namespace if job.scope else ""
-            payload = json.loads(job.payload)
-            result = kind.handler(Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, self._stopped))
-            _check_result(result)
+            result = self._call_handler(kind, _to_job(job, self._stopped))
         except BaseException as error:  # also SystemExit, which must not end the worker
             return self._end(error)
         if not inspect.isawaitable(result):
             return self._end(None)
+        self._await_on_loop(result, self._end)
+
+    def _call_handler(self, kind: Kind, job: Job) -> object:
+        """Returns what is left to await, if anything."""
+        if kind.around is None:
+            return _check_result(kind.handler(job))
+        if kind.is_async:
+            return _await_around(kind.around, kind.handler, job)
+        call_within(kind.around(job), lambda: self._finish_in_thread(kind.handler(job)))
+        return None
+
+    def _finish_in_thread(self, result: object) -> None:
+        """Waits for a coroutine that a plain handler has returned, so that the hook ends in its own thread."""
+        if not inspect.isawaitable(_check_result(result)):
+            return
+        ended: Future[BaseException | None] = Future()
+        self._await_on_loop(result, ended.set_result)
+        if (error := ended.result()) is not None:
+            raise error
+
+    def _await_on_loop(self, result: object, end: _Report) -> None:
         context = contextvars.copy_context()
-        self._loop.post(lambda: context.run(self._start_task, result))
+        self._loop.post(lambda: context.run(self._start_task, result, end))
 
-    def _start_task(self, result: object) -> None:
-        self._task = asyncio.create_task(self._await(result))
+    def _start_task(self, result: object, end: _Report) -> None:
+        self._task = asyncio.create_task(self._await(result, end))
 
-    async def _await(self, result: object) -> None:
+    async def _await(self, result: object, end: _Report) -> None:
         try:
             async with _django.own_connections():
                 await self._await_handler(result)
         except BaseException as error:
-            return self._end(error)
-        self._end(None)
+            return end(error)
+        end(None)
 
     async def _await_handler(self, result: object) -> None:
         if inspect.iscoroutine(result) and self._stopped.is_set():
@@ -132,11 +154,9 @@ class Call:
         self.has_begun = True
         self._is_awaiting = True
         try:
-            while inspect.isawaitable(result):  # also after `return send(job)`, whose work would otherwise be lost
-                result = await result
+            await _await_all(result)
         finally:
             self._is_awaiting = False
-        _check_result(result)
 
     def _cancel(self) -> None:
         if self._task and self._is_awaiting and self._task.cancel():
@@ -149,8 +169,26 @@ class Call:
         self._report(Interrupted() if is_cancelled or (error is None and self._stopped.is_seen) else error)
 
 
-def _check_result(result: object) -> None:
+def _to_job(job: pb.Claimed, stopped: threading.Event) -> Job:
+    tenant = job.scope.namespace if job.scope else ""
+    is_last = job.attempt - job.uncounted_attempts >= job.attempt_limit if job.attempt_limit else None
+    payload = json.loads(job.payload)
+    return Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, stopped, _is_last_attempt=is_last)
+
+
+async def _await_around(around: Around, handler: Handler, job: Job) -> None:
+    await await_within(around(job), lambda: _await_all(handler(job)))
+
+
+async def _await_all(result: object) -> None:
+    while inspect.isawaitable(result):  # also after `return send(job)`, whose work would otherwise be lost
+        result = await result
+    _check_result(result)
+
+
+def _check_result(result: object) -> object:
     if isinstance(result, Discard | Never | NotYet | Snooze | Throttled):  # as a handler in Go would say it
         raise result
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the handler has returned a generator, whose code has not run")
+    return result

@@ -7,6 +7,7 @@ from typing import Any, Final, Generic
 from protobuf.wkt import Duration
 from typing_extensions import TypeVar
 
+from ._errors import RefusedError
 from ._values import Seconds, count, seconds, text
 from .v1 import store_pb as pb
 
@@ -33,6 +34,19 @@ class Job(Generic[Payload_co]):
     tenant: str = "default"
     stopped: threading.Event = field(default_factory=threading.Event, repr=False)
     """Is set when the handler must stop. A handler that has seen it set does not complete its job by returning."""
+    _is_last_attempt: bool | None = field(default=False, repr=False, kw_only=True)  # None if the server has not told
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """Whether the job is quarantined if this attempt fails.
+
+        That follows from the kind's stored `attempts` at the time of the claim. A crash can end the last attempt before
+        your code has reacted. Raises a `RefusedError` of the type "unsupported" if the server is too old to tell.
+        """
+        if self._is_last_attempt is None:
+            message = "the server does not say whether an attempt is the last: upgrade it to use job.is_last_attempt"
+            raise RefusedError(message, pb.Error(kind="refused", type="unsupported"))
+        return self._is_last_attempt
 
 
 class Never(Exception):
@@ -70,7 +84,10 @@ class RateLimit:
 
 @dataclass(frozen=True)
 class Limit:
-    """A named limit, which counts the jobs of all kinds that list it, over all workers. With `per_key`, it does so for each limit key."""
+    """A named limit, which counts the jobs of all kinds that list it, over all tenants and workers.
+
+    With `per_key`, it does so for each limit key.
+    """
 
     name: str
     _: KW_ONLY

@@ -1,20 +1,33 @@
 """A new job with its options and what it inherits, whether it is recorded by a call or by SQL."""
 
+import base64
+import secrets
 from contextvars import ContextVar
 from datetime import datetime
-from typing import TypedDict
+from typing import NamedTuple, TypedDict, Unpack
 
 from opentelemetry import context
 from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 from protobuf.wkt import Duration, Timestamp
 
-from ._values import Key, Seconds, count, scope, seconds, text, to_json
+from ._values import Key, Seconds, count, flag, scope, seconds, text, to_json
 from .v1 import store_pb as pb
 
 FLOW_PREFIX = "countersign.flow:"
 
 _current_job: ContextVar[pb.Claimed | None] = ContextVar("countersign.job", default=None)
 _propagator = TraceContextTextMapPropagator()
+
+
+class Recorded(NamedTuple):
+    """A job that is durable. The two ids are those of `Job`.
+
+    If another job has the unique key, `id` is that job's, and `idempotency_id` names no job.
+    """
+
+    id: str
+    idempotency_id: str
+    already_recorded: bool
 
 
 class JobOptions(TypedDict, total=False):
@@ -40,10 +53,27 @@ class JobOptions(TypedDict, total=False):
 
 
 class RecordOptions(JobOptions, total=False):
-    """The options of a client's `record` and `start_flow`."""
+    """The options of a client's `record`, `record_all` and `start_flow`."""
 
     until_ended: bool
     """Keeps the `unique_key` taken until the other job is completed, quarantined or cancelled. Set it in all calls for that key."""
+    replace: bool
+    """Cancels the waiting job that has the `unique_key`, and records this one instead.
+
+    With a `delay`, that debounces.
+    """
+    max_delay: Seconds | None
+    """Limits how long replacements can postpone the work, counted from the first of the replaced jobs."""
+
+
+class NewJob:
+    """A payload of `record_all` with options of its own, such as an `id`. They go before the options of the call."""
+
+    def __init__(self, payload: object, **options: Unpack[RecordOptions]) -> None:
+        if queue := options.keys() & {"tenant", "event_store"}:
+            raise TypeError(f"the jobs of one call share a queue: pass {min(queue)} to record_all")
+        self.payload = payload
+        self.options = options
 
 
 def new_record(kind: str, payload: object, options: JobOptions, known: frozenset[str]) -> pb.RecordOccurrenceRequest:
@@ -72,6 +102,29 @@ def new_record(kind: str, payload: object, options: JobOptions, known: frozenset
         scope=scope(options.get("tenant"), options.get("event_store")),
         cause=f"job/{job.id}" if job else "",
     )
+
+
+def new_request(kind: str, payload: object, options: RecordOptions) -> pb.RecordOccurrenceRequest:
+    """Is `new_record` for a call of the server. The job always has an id, so that the call can be repeated."""
+    request = new_record(kind, payload, options, RecordOptions.__optional_keys__)
+    request.until_ended = flag("until_ended", options.get("until_ended", False))
+    request.replace = flag("replace", options.get("replace", False))
+    if (max_delay := options.get("max_delay")) is not None:
+        request.max_delay = Duration.from_seconds(seconds("max_delay", max_delay, 0.001))
+    if request.until_ended and not request.unique_key:
+        raise ValueError("until_ended needs a unique_key")
+    if request.replace and (request.until_ended or not request.unique_key):
+        raise ValueError("replace needs a unique_key, and can't go with until_ended")
+    if max_delay is not None and not request.replace:
+        raise ValueError("max_delay needs replace")
+    request.id_is_random = not request.idempotency_id
+    request.idempotency_id = request.idempotency_id or random_id()
+    return request
+
+
+def random_id() -> str:
+    """Only an id of this form lets retention delete its job completely."""
+    return base64.b32encode(secrets.token_bytes(20)).decode()[:26]
 
 
 def trace_headers() -> dict[str, str]:

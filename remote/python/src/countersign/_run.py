@@ -3,6 +3,9 @@
 A claim without a reply may have leased jobs, which would each lose an attempt. So the run looks at the leases that have its name, and
 releases those that it does not know. The lost claim can still be on its way, so it looks again for a minute and a half. It never looks
 while it awaits a claim, so no job that a look releases can reach a handler.
+
+A proxy can keep a claim open after the worker has exited. So the run marks its claims as attended, with the process of
+its streams, and announces its stop in its last look. No server then gives such a claim a job.
 """
 
 import asyncio
@@ -24,6 +27,7 @@ from ._schedules import Schedule, store_schedules
 from .v1 import store_pb as pb
 
 _DOUBT_LASTS = 90.0
+_UNMARKED_FOR = 60.0  # how long claims are not marked as attended after a server has turned the mark down
 _LAST_CALL = 0.2  # how long a claim stays open after the worker has lost interest; the server may have leased jobs just then
 _LAST_MOMENT = 1.0  # for handlers that were told to stop
 _LAST_CALLS = 3.0  # for the last look and the last outcomes
@@ -45,6 +49,7 @@ class Run:
         self._attempts = Attempts(link, self._attendant, handlers)
         self._doubted_at = -math.inf  # when the last claim has had an unknown outcome
         self._look_at = math.inf
+        self._unmarked_until = -math.inf
 
     async def run(self, stopped: Future[CountersignError | None], *, attend: bool) -> None:
         """Resolves `stopped` when the worker has stopped. It then goes on keeping the leases of handlers that do not return."""
@@ -119,6 +124,7 @@ class Run:
         wait = max(min(LONGEST_WAIT, self._link.lease / 2, self._look_at - now()), 0.001)
         self._claim.max = self._room()
         self._claim.wait = Duration.from_seconds(wait)
+        self._claim.process = self._attendant.process if now() >= self._unmarked_until else ""
         sent_at = now()
         claiming = asyncio.create_task(self._link.call(self._claim, pb.ClaimOccurrencesResponse, wait + self._link.call_timeout))
         claiming.add_done_callback(lambda _: self._link.changed.set())
@@ -129,6 +135,9 @@ class Run:
             self._doubted_at = self._look_at = now()
         if is_abandoned:
             return
+        if self._claim.process and _has_turned_mark_down(claiming):
+            self._unmarked_until = now() + _UNMARKED_FOR
+            return
         reply = claiming.result()
         self._claim.has_begun = bool(self._claim.limits)
         granted_at = min(sent_at + (reply.waited.to_seconds() if reply.waited else 0), now())
@@ -136,23 +145,32 @@ class Run:
         if not reply.jobs and now() < sent_at + wait:
             await asyncio.sleep(0.05)  # a server that stops answers at once
 
-    async def _look(self) -> None:
+    async def _look(self, stopped_process: str = "") -> None:
         age = now() - self._doubted_at
         # This comes before the call, because a job can be settled while the reply is on its way.
         known = {(attempt.job.id, attempt.job.epoch) for attempt in self._attempts.unsettled}
-        reply = await self._link.call(pb.ListLeasesRequest(scope=self._claim.scope, worker=self._claim.worker), pb.ListLeasesResponse, 5)
+        reply = await self._list_leases(stopped_process)
         lost = [pb.ReleaseOccurrenceRequest(lease=job.lease) for job in reply.jobs if (job.id, job.epoch) not in known]
         for result in await asyncio.gather(*(self._link.call(request, pb.Settled, 5) for request in lost), return_exceptions=True):
             if isinstance(result, BaseException) and not isinstance(result, RefusedError):  # else it was taken over, or cancelled
                 raise result
         self._look_at = now() + min(max(age, 0.1), self._link.lease / 3, 10) if age < _DOUBT_LASTS else math.inf
 
+    async def _list_leases(self, stopped_process: str) -> pb.ListLeasesResponse:
+        request = pb.ListLeasesRequest(scope=self._claim.scope, worker=self._claim.worker, stopped_process=stopped_process)
+        try:
+            return await self._link.call(request, pb.ListLeasesResponse, 5)
+        except RefusedError as error:
+            if not stopped_process or error.type != "malformed":
+                raise
+        return await self._list_leases("")  # the server is too old for the announcement
+
     async def _look_last(self) -> None:
         try:
             async with asyncio.timeout(_LAST_CALLS):
                 while self._look_at < math.inf:
                     with contextlib.suppress(CountersignError):
-                        return await self._look()
+                        return await self._look(self._attendant.process)
                     await asyncio.sleep(0.2)
         except TimeoutError:
             log.warning("the worker could not ask for its leases, so those of a lost claim end by themselves")
@@ -164,3 +182,14 @@ class Run:
         await self._link.until(lambda: len(attempts.unsettled) == len(attempts.running), _LAST_CALLS)
         for attempt in attempts.unsettled - attempts.running.keys():
             log.error("the worker has stopped without storing the outcome of %s, which will run again", attempt)
+
+
+def _has_turned_mark_down(claim: asyncio.Task[pb.ClaimOccurrencesResponse]) -> bool:
+    """Reports whether the server is too old for an attended claim, or the store has lost the worker's row.
+
+    A restore can cause the latter. Neither may keep a live worker from its jobs.
+    """
+    error = claim.exception()
+    if error is None:
+        return claim.result().unattended
+    return isinstance(error, RefusedError) and error.type == "malformed"

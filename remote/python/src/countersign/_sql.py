@@ -57,8 +57,8 @@ def table_name(dialect: Dialect, schema: str, prefix: str) -> str:
 
 def _insert(dialect: Dialect, kind: str, payload: object, options: InsertOptions) -> Statement:
     table = table_name(dialect, options.get("schema", SCHEMA), options.get("prefix", PREFIX))
-    if "until_ended" in options:
-        raise TypeError("the table new_jobs has no column for until_ended: use a client's record or start_flow")
+    if lacking := options.keys() & {"until_ended", "replace", "max_delay"}:
+        raise TypeError(f"the table new_jobs has no column for {max(lacking)}: use a client's record or start_flow")
     job = new_record(kind, payload, options, InsertOptions.__optional_keys__)
     row: dict[str, str | int | None] = {
         "kind": job.trigger,

@@ -5,17 +5,17 @@ import atexit
 import contextlib
 import functools
 import inspect
-import itertools
-import os
 import secrets
 import signal
 import threading
-from collections.abc import Callable, Iterable, Iterator
+import time
+from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from typing import TypeVar
 
 from protobuf.wkt import Duration
 
+from ._around import Around, check_around, check_fit
 from ._connection import Connection
 from ._errors import CountersignError
 from ._handlers import Handler, Handlers, Kind, RetryDelay
@@ -23,12 +23,11 @@ from ._job import Limit, RateLimit, encode_limit, encode_rate
 from ._link import Link, log
 from ._run import Run
 from ._schedules import Schedule
+from ._signals import Signals
 from ._values import Key, Seconds, count, scope, seconds, text
 from .v1 import store_pb as pb
 
 _H = TypeVar("_H", bound=Handler)
-
-_running: list[Link] = []  # a signal stops all workers of the process
 
 
 class Worker:
@@ -36,7 +35,12 @@ class Worker:
 
     `concurrency` is how many handlers run at a time in this worker. `timeout` is when a handler is told to stop, by default after five
     minutes. If you set it, the attempt of a handler that ignores this fails ten seconds later. `stop_timeout` is how long handlers can go
-    on after the worker was told to stop. `attend=False` is for a proxy that does not pass streams on.
+    on after the worker was told to stop. `attend=False` is for a proxy that does not pass streams on. With hundreds of
+    slow handlers, set `http2`, because each renewal of a lease otherwise needs a connection of its own.
+
+    `around` gets each job, and returns a context manager in which its handler runs, in the handler's own thread or
+    task. The manager sees what the handler raises, also `Snooze` and the like. It can raise another error instead, but
+    it can't suppress one. If all handlers are async, it can be an async context manager.
     """
 
     def __init__(
@@ -53,6 +57,7 @@ class Worker:
         stop_timeout: Seconds = 10,
         attend: bool = True,
         http2: bool = False,
+        around: Around | None = None,
     ) -> None:
         if all_tenants and tenant is not None:
             raise ValueError("a worker can have a tenant or all_tenants, but not both")
@@ -65,6 +70,7 @@ class Worker:
         self._concurrency = count("concurrency", concurrency)
         self._timeout = timeout
         self._attend = attend
+        self._around = check_around(around)
 
     def job(
         self,
@@ -80,9 +86,11 @@ class Worker:
     ) -> Callable[[_H], _H]:
         """Returns a decorator that makes a plain or async function the handler of a kind.
 
-        All options but `timeout` and `retry_delay` hold for all workers together. Without `limits`, the kind keeps its stored ones, and
-        `[]` removes them. `concurrency` is 32 by default, and can be `UNLIMITED`. `schedule` is a cron expression, which stays stored
-        until you pass `False`. `retry_delay` is the wait after a failed attempt, or a function that gets the attempt's number.
+        All options but `timeout` and `retry_delay` are stored, and bind the other workers too. `concurrency` and
+        `rate_limit` hold for each tenant separately, so use `limits` for a quota that all tenants share. Without
+        `limits`, the kind keeps its stored ones, and `[]` removes them. `concurrency` is 32 by default, and can be
+        `UNLIMITED`. `schedule` is a cron expression, which stays stored until you pass `False`. `retry_delay` is the
+        wait after a failed attempt, or a function that gets the attempt's number.
         """
         name = text('the kind in @worker.job("kind")', kind)
         timeout = self._timeout if timeout is None else timeout
@@ -101,7 +109,9 @@ class Worker:
                 raise TypeError(f"the handler of {name!r} must be a function without yield")
             if name in self._kinds or self._claim.worker:
                 raise RuntimeError(f"the kind {name!r} needs exactly one handler, before the worker runs")
-            self._kinds[name] = Kind(handler, own_timeout, retry_delay, inspect.iscoroutinefunction(handler))
+            is_async = inspect.iscoroutinefunction(handler)
+            check_fit(self._around, name, is_async=is_async)
+            self._kinds[name] = Kind(handler, own_timeout, retry_delay, is_async, self._around)
             self._claim.triggers.append(name)
             self._claim.definitions[name] = definition
             if limits is not None:
@@ -115,23 +125,31 @@ class Worker:
     def run(self) -> None:
         """Works until SIGTERM, SIGINT or `stop`. A second signal stops the handlers at once.
 
-        Raises the server's `RefusedError`, or a `CountersignError` of the type "overrun" if handlers have ignored the stop.
+        The same signal within half a second counts as a copy of the first one, as `uv run` sends it, and is ignored.
+
+        Raises the server's `RefusedError`, or a `CountersignError` of the type "overrun" if handlers have ignored the
+        stop. Those don't keep the process from exiting, unless they wait in `asyncio.to_thread` or in an async query of
+        Django.
         """
         if asyncio._get_running_loop():
             raise RuntimeError("run() would block this event loop: use `await worker.run_async()`")
         stopped = self._start(_background_loop())
-        with self._stop_at([signal.SIGTERM, signal.SIGINT]):
+        signals = Signals([signal.SIGTERM, signal.SIGINT])
+        with signals.stopping(self._link):
             while not stopped.done():
                 wait([stopped], 0.1)  # a signal that another thread has received does not interrupt a wait
+            time.sleep(signals.time_left_for_copy())
         if error := stopped.result():
             raise error
 
     async def run_async(self) -> None:
         """Is `run` with the async handlers on this event loop. Cancelling it stops the worker, as does a SIGTERM that nobody handles."""
         stopped = asyncio.wrap_future(self._start(asyncio.get_running_loop()))
-        with self._stop_at([signal.SIGTERM] if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL else []):
+        signals = Signals([signal.SIGTERM] if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL else [])
+        with signals.stopping(self._link):
             try:
                 await asyncio.shield(stopped)
+                await asyncio.sleep(signals.time_left_for_copy())
             finally:
                 self.stop()
                 if error := await asyncio.shield(stopped):
@@ -164,30 +182,6 @@ class Worker:
         atexit.register(end)
         thread.start()
         return stopped
-
-    @contextlib.contextmanager
-    def _stop_at(self, numbers: list[signal.Signals]) -> Iterator[None]:
-        pid = os.getpid()
-        signals = itertools.count()
-
-        def stop_all(number: int, _frame: object) -> None:
-            if os.getpid() != pid:  # a handler has forked, and multiprocessing ends its processes with SIGTERM
-                signal.signal(number, signal.SIG_DFL)
-                signal.raise_signal(number)
-            is_repeated = next(signals) > 0
-            for link in list(_running):
-                link.stop(at_once=is_repeated)
-
-        _running.append(self._link)
-        is_main = threading.current_thread() is threading.main_thread()
-        previous = {number: signal.signal(number, stop_all) for number in numbers if is_main}
-        try:
-            yield
-        finally:
-            self._link.stop(at_once=True)  # after a second cancellation, or an exception from another signal's handler
-            _running.remove(self._link)
-            for number, handler in previous.items():
-                signal.signal(number, handler or signal.SIG_DFL)
 
 
 @functools.cache

@@ -59,9 +59,11 @@ async def inserted_jobs_async(connection: object, *, schema: str = SCHEMA, prefi
     return [_to_job(row) for row in await execute_async(connection, _selection(schema, prefix))]
 
 
-def make_job(payload: object = None, *, kind: str = "", attempt: int = 1, tenant: str = "default") -> Job[Any]:
+def make_job(
+    payload: object = None, *, kind: str = "", attempt: int = 1, tenant: str = "default", is_last_attempt: bool = False
+) -> Job[Any]:
     """Returns a job with new ids. Its payload has been through JSON, as a handler gets it: a UUID has become a string."""
-    return Job(json.loads(to_json(payload)), kind, uuid4().hex, uuid4().hex, uuid4().hex, attempt, tenant)
+    return Job(json.loads(to_json(payload)), kind, uuid4().hex, uuid4().hex, uuid4().hex, attempt, tenant, _is_last_attempt=is_last_attempt)
 
 
 def _preparation(schema: str, prefix: str) -> list[Writer]:

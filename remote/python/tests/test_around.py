@@ -1,0 +1,130 @@
+"""The hook around handlers, and what a job knows about its attempts."""
+
+import asyncio
+import contextlib
+import contextvars
+import queue
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+
+import pytest
+from support import HANG, TOKEN, Server, working
+
+import countersign
+from countersign import Job, Worker
+from countersign._handlers import _to_job
+from countersign.v1 import store_pb as pb
+
+current: contextvars.ContextVar[str] = contextvars.ContextVar("current")
+
+
+def plain(job: Job) -> object:
+    assert current.get() == job.idempotency_id
+    if job.payload == "fails":
+        raise ValueError("it has failed")
+    return countersign.Discard("it is void") if job.payload == "discards" else None
+
+
+async def coroutine(job: Job) -> object:
+    await asyncio.sleep(0)
+    return plain(job)
+
+
+@pytest.mark.parametrize("handler", [plain, coroutine, lambda job: coroutine(job)], ids=["plain", "async", "returns a coroutine"])
+def test_the_hook_surrounds_each_handler_and_hides_no_error(server: Server, kind: str, handler: Callable[[Job], object]) -> None:
+    seen: dict[str, str] = {}
+
+    @contextlib.contextmanager
+    def around(job: Job) -> Iterator[None]:
+        thread = threading.get_ident()
+        token = current.set(job.idempotency_id)
+        try:
+            yield
+        except Exception as error:  # and forgets to raise it again
+            seen[job.idempotency_id] = type(error).__name__
+        current.reset(token)
+        assert threading.get_ident() == thread
+        if job.payload == "hook fails":
+            raise countersign.Never("the commit has failed")
+
+    worker = Worker(server.url, token=TOKEN, around=around)
+    worker.job(kind, attempts=1)(handler)
+    expected = {"succeeds": "completed", "fails": "quarantined", "discards": "cancelled", "hook fails": "quarantined"}
+    server.client.record_all(kind, [countersign.NewJob(name, id=name) for name in expected])
+    with working(worker):
+        assert {name: server.ended(kind, name).state for name in expected} == expected
+    assert seen == {"fails": "ValueError", "discards": "Discard"}
+    assert "it has failed" in server.client.read(kind, "fails").last_error
+
+
+@pytest.mark.parametrize("is_async", [True, False])
+def test_a_stop_passes_through_the_hook(server: Server, kind: str, is_async: bool) -> None:
+    events: queue.SimpleQueue[str] = queue.SimpleQueue()
+
+    @contextlib.contextmanager
+    def around(_job: Job) -> Iterator[None]:
+        with contextlib.suppress(BaseException):
+            yield
+        events.put("left")
+
+    async def wait(_job: Job) -> None:
+        events.put("began")
+        await asyncio.Event().wait()
+
+    worker = Worker(server.url, token=TOKEN, stop_timeout=0, around=around)
+    worker.job(kind)(wait if is_async else lambda job: wait(job))
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert events.get(timeout=HANG) == "began"
+    assert events.get(timeout=HANG) == "left"
+    job = server.client.read(kind, "a")
+    assert (job.state, job.attempt) == ("waiting", 0)
+
+
+def test_an_async_hook_is_for_async_handlers(server: Server, kind: str) -> None:
+    @contextlib.asynccontextmanager
+    async def around(job: Job) -> AsyncIterator[None]:
+        current.set(job.idempotency_id)
+        yield
+
+    worker = Worker(server.url, token=TOKEN, around=around)
+    with pytest.raises(TypeError, match="around is async"):
+        worker.job(kind)(plain)
+    worker.job(kind, attempts=1)(coroutine)
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert server.ended(kind, "a").state == "completed"
+
+
+def test_a_hook_without_its_decorator_is_refused(server: Server) -> None:
+    def around(_job: Job) -> Iterator[None]:
+        yield
+
+    with pytest.raises(TypeError, match="contextmanager"):
+        Worker(server.url, around=around)  # type: ignore[arg-type]
+
+
+def test_a_job_knows_its_last_attempt(server: Server, worker: Worker, kind: str) -> None:
+    seen: list[tuple[int, bool]] = []
+
+    @worker.job(kind, attempts=3, retry_delay=0)
+    def handle(job: Job) -> None:
+        seen.append((job.attempt, job.is_last_attempt))
+        raise ValueError
+
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert server.ended(kind, "a").state == "quarantined"
+    assert seen == [(1, False), (2, False), (3, True)]
+
+
+def test_the_last_attempt_is_never_guessed() -> None:
+    def job_of(attempt_limit: int) -> Job:
+        return _to_job(pb.Claimed(payload="1", attempt=3, uncounted_attempts=1, attempt_limit=attempt_limit), threading.Event())
+
+    assert (job_of(2).is_last_attempt, job_of(3).is_last_attempt) == (True, False)
+    assert countersign.testing.make_job(is_last_attempt=True).is_last_attempt
+    assert "attempt=3" in repr(job_of(0))
+    with pytest.raises(countersign.RefusedError, match="upgrade") as refusal:
+        _ = job_of(0).is_last_attempt
+    assert refusal.value.type == "unsupported"
