@@ -1,4 +1,3 @@
-import { randomUUID } from "node:crypto";
 import { durationMs, timestampFromMs } from "@bufbuild/protobuf/wkt";
 import type { Request } from "./connection.js";
 import { CountersignError, isShutdown, isTransient, RetryableError, UnknownOutcomeError } from "./errors.js";
@@ -58,8 +57,7 @@ export class Attendance {
 
   /** Has one stream after another, until the signal is aborted. */
   async keep(signal: AbortSignal): Promise<void> {
-    const { connection, scope, worker } = this.run.settings;
-    const process = randomUUID();
+    const { connection, scope, worker, process } = this.run.settings;
     const isAnswered = () => connection.call("readCapabilities", {}, { signal }).then(() => true, (error: unknown) => !isTransient(error));
     let sentAt = 0; // must grow, even if the wall clock is set back
     for (let failures = 0; !signal.aborted; failures++) {

@@ -1,12 +1,12 @@
-import { randomBytes } from "node:crypto";
-import { timestampFromDate } from "@bufbuild/protobuf/wkt";
 import { abortSignal, check, checkOptions, flag, milliseconds, name, text } from "./check.js";
 import { type CallSettings, Connection, type ConnectionOptions, connectionRules } from "./connection.js";
 import type { Method, Reply, Request, StoreClient } from "./connection.js";
 import { currentJob, currentOrigin } from "./context.js";
-import { CountersignError, FlowError, isStray, isTransient, malformed, RefusedError, UnknownOutcomeError } from "./errors.js";
-import { checkNewJob, dataSubjectOf, kindOfFlow, type NewJobOptions, newJobRules } from "./new-job.js";
+import { CountersignError, FlowError, isCancelledAlready, isStray, isTransient, RefusedError, UnknownOutcomeError } from "./errors.js";
+import { kindOfFlow } from "./new-job.js";
 import { decodePayload, encodePayload } from "./payload.js";
+import { encodeBatches, encodeJob, PartlyRecordedError, randomId, type Recorded, type RecordedJobOptions, recordRules } from "./record.js";
+import { decodeStatus, type JobStatus } from "./status.js";
 import { backoffMs, now, sleep, toDuration } from "./time.js";
 
 export interface ClientOptions extends ConnectionOptions {
@@ -19,10 +19,7 @@ export interface CallOptions extends Pick<ConnectionOptions, "tenant" | "eventSt
   signal?: AbortSignal | undefined;
 }
 
-export interface RecordOptions extends NewJobOptions, CallOptions {
-  /** Keeps the `uniqueKey` taken until the other job is completed, quarantined or cancelled. Set it in all calls for that key. */
-  untilEnded?: boolean | undefined;
-}
+export interface RecordOptions extends RecordedJobOptions, CallOptions {}
 
 export interface SignalOptions extends CallOptions {
   /** Your id. The flow gets a signal with the same name and id only once. The default is a random one. */
@@ -31,22 +28,20 @@ export interface SignalOptions extends CallOptions {
   mayBeUnread?: boolean | undefined;
 }
 
-export interface Recorded {
-  /** The job's id in the store, as in `Job.id`. It also names a flow in the other calls. If another job has the `uniqueKey`, it is that job's. */
-  id: string;
-  /** The `id` that you have given, or the random one. It names no job if another one has the `uniqueKey`. */
-  idempotencyId: string;
-  /** The job existed before, perhaps from a try of this call whose reply was lost. Or another job has its `uniqueKey`. */
-  alreadyRecorded: boolean;
+/** The fields of a request that say where its jobs go, and what has led to them. */
+interface Place {
+  scope: { namespace: string; eventStore: string };
+  cause: string;
 }
 
 const callRules = { signal: abortSignal, tenant: text, eventStore: text };
 const flowWaitMs = 20_000; // proxies usually end a silent request after 30 seconds or more
+const storedId = /^[0-9a-f]{64}$/;
 
-/** Retention deletes a job completely only if its random id has this form. */
-const randomId = () => Array.from(randomBytes(26), (byte) => "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"[byte % 32]).join("");
-
-/** Records jobs and uses flows. Make one for your process. It needs no closing, because idle connections don't keep Node alive. */
+/**
+ * Records, reads and cancels jobs, and uses flows. Make one for your process. It needs no closing, because idle
+ * connections don't keep Node alive.
+ */
 export class Client {
   /** The generated client, with the token, for all other calls. It repeats nothing and sets no scope. */
   readonly store: StoreClient;
@@ -63,26 +58,54 @@ export class Client {
 
   /** Records a job, which is durable when the promise resolves. An unknown kind is registered. */
   async record(kind: string, payload: unknown, options: RecordOptions = {}): Promise<Recorded> {
-    checkOptions(options, { ...newJobRules, ...callRules, untilEnded: flag });
-    checkNewJob(kind, options);
-    const { id, delayMs, runAt, priority = 0, orderKey = "", uniqueKey = "", limitKey = "", untilEnded = false, signal } = options;
-    if (untilEnded && !uniqueKey) throw malformed("untilEnded needs a uniqueKey");
-    const { cause, ...trace } = currentOrigin();
-    const tenantHash = currentJob.getStore()?.tenantHash ?? "";
-    const headers = Object.entries({ ...trace, "countersign-tenant-hash": tenantHash }).filter(([, value]) => value);
-    const idempotencyId = id || randomId();
-    const scope = this.#scope(options);
-    const due = runAt ? { notBefore: timestampFromDate(runAt) } : { delay: toDuration(delayMs ?? 0) };
-    const job = { trigger: kind, idempotencyId, idIsRandom: !id, payload: encodePayload(payload), priority, orderKey, uniqueKey, limitKey };
-    const dataSubject = dataSubjectOf(options);
-    const send = () => this.#repeat("recordOccurrence", { ...job, ...due, scope, cause, dataSubject, untilEnded }, { signal, headers });
-    const reply = await send().catch(async (error: unknown) => {
-      if (!(error instanceof RefusedError && error.type === "unknown_trigger")) throw error;
-      const triggers = [{ id: kind, schema: "true" }];
-      await this.#repeat("registerTriggers", { eventStore: scope.eventStore, triggers, keepExisting: true }, options);
-      return send();
+    checkOptions(options, { ...recordRules, ...callRules });
+    const job = encodeJob(kind, payload, options);
+    const reply = await this.#record(kind, options, (place, settings) => this.#repeat("recordOccurrence", { ...job, ...place }, settings));
+    return { id: reply.id, idempotencyId: job.idempotencyId, alreadyRecorded: reply.alreadyRecorded };
+  }
+
+  /**
+   * Records a job for each payload, and returns their results in that order. A {@link NewJob} gives one job its own
+   * options. Up to 1,000 jobs with 12 MiB of payloads are recorded in one commit, so all or none. More take several
+   * commits, and an error after the first one is a {@link PartlyRecordedError}.
+   */
+  async recordAll(kind: string, payloads: readonly unknown[], options: Omit<RecordOptions, "id" | "uniqueKey"> = {}): Promise<Recorded[]> {
+    checkOptions(options, { ...recordRules, ...callRules });
+    const recorded: Recorded[] = [];
+    for (const records of encodeBatches(kind, payloads, options)) {
+      const send = (place: Place, settings: CallSettings) => this.#repeat("recordOccurrences", { records, ...place }, settings);
+      const { results } = await this.#record(kind, options, send).catch((error: unknown) => {
+        throw recorded.length > 0 ? new PartlyRecordedError(recorded, error) : error;
+      });
+      for (const [index, { id, alreadyRecorded }] of results.entries()) {
+        recorded.push({ id, idempotencyId: records[index]?.idempotencyId ?? "", alreadyRecorded });
+      }
+    }
+    return recorded;
+  }
+
+  /**
+   * Returns a job by your own id, or by the `id` of its {@link Recorded}. It needs the right `read`, `work` or
+   * `operate`. If the queue has no such job of this kind, the error is a `RefusedError` of the type
+   * `unknown_occurrence`.
+   */
+  async read<Payload = unknown>(kind: string, id: string, options: CallOptions = {}): Promise<JobStatus<Payload>> {
+    checkOptions(options, callRules);
+    return decodeStatus(await this.#find(kind, id, options)) as JobStatus<Payload>;
+  }
+
+  /**
+   * Ends a job for good, and aborts its handler's signal if it runs. It finds the job as {@link read} does, needs the
+   * right `operate`, and can be repeated. If the job has completed, the error is a `RefusedError` of the type
+   * `finished`.
+   */
+  async cancel(kind: string, id: string, options: CallOptions & { reason?: string | undefined } = {}): Promise<void> {
+    checkOptions(options, { ...callRules, reason: text });
+    const job = await this.#find(kind, id, options);
+    const request = { scope: this.#scope(options), id: job.id, reason: options.reason ?? "" };
+    await this.#repeat("cancelOccurrence", request, options).catch((error: unknown) => {
+      if (!isCancelledAlready(error)) throw error;
     });
-    return { id: reply.id, idempotencyId, alreadyRecorded: reply.alreadyRecorded };
   }
 
   /** Starts a flow, which a Go worker runs. */
@@ -114,6 +137,38 @@ export class Client {
       if (end.state === "completed") return decodePayload(end.result || "null") as Result;
       if (end.state !== "unfinished") throw new FlowError(end.error, end.state, end.errorNames);
       await sleep(50, options.signal); // a server that stops answers at once
+    }
+  }
+
+  /** Sends jobs with what they inherit from the running one, and registers their kind if that is new. */
+  async #record<Result>(kind: string, options: CallOptions, send: (place: Place, settings: CallSettings) => Promise<Result>): Promise<Result> {
+    const { cause, ...trace } = currentOrigin();
+    const tenantHash = currentJob.getStore()?.tenantHash ?? "";
+    const headers = Object.entries({ ...trace, "countersign-tenant-hash": tenantHash }).filter(([, value]) => value);
+    const place = { scope: this.#scope(options), cause };
+    const settings = { signal: options.signal, headers };
+    try {
+      return await send(place, settings);
+    } catch (error) {
+      if (!(error instanceof RefusedError && error.type === "unknown_trigger")) throw error;
+    }
+    const triggers = [{ id: kind, schema: "true" }];
+    await this.#repeat("registerTriggers", { eventStore: place.scope.eventStore, triggers, keepExisting: true }, options);
+    return send(place, settings);
+  }
+
+  /** Tries the caller's own id first, because that can be a hash too. */
+  async #find(kind: string, id: string, options: CallOptions): Promise<Reply<"getOccurrence">> {
+    check("the kind", kind, name);
+    check("the job's id", id, name);
+    const scope = this.#scope(options);
+    try {
+      return await this.#repeat("getOccurrence", { scope, trigger: kind, idempotencyId: id }, options);
+    } catch (error) {
+      if (!(error instanceof RefusedError && error.type === "unknown_occurrence" && storedId.test(id))) throw error;
+      const job = await this.#repeat("getOccurrence", { scope, id }, options);
+      if (job.trigger !== kind) throw error;
+      return job;
     }
   }
 

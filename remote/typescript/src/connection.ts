@@ -1,7 +1,8 @@
+import { isMessage } from "@bufbuild/protobuf";
 import { type Client, Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
 import { flag, type Rule, text } from "./check.js";
 import { CountersignError, isTransient, malformed, UnknownOutcomeError } from "./errors.js";
-import { Store } from "./gen/countersign/v1/store_pb.js";
+import { RecordOccurrencesResponseSchema, Store } from "./gen/countersign/v1/store_pb.js";
 import { http1Sockets, http2Sockets, type Sockets } from "./sockets.js";
 import { backoffMs, sleep } from "./time.js";
 
@@ -14,7 +15,11 @@ export interface ConnectionOptions {
   tenant?: string | undefined;
   /** The default is `default`. */
   eventStore?: string | undefined;
-  /** Speaks HTTP/2 instead of HTTP/1.1. */
+  /**
+   * Speaks HTTP/2 instead of HTTP/1.1. A worker with hundreds of slow jobs then needs no connection for each renewal.
+   * But if a handler blocks the event loop, the server's pings get no answer, and its job runs again after 25 seconds,
+   * whatever the lease.
+   */
   http2?: boolean | undefined;
 }
 
@@ -62,6 +67,7 @@ export class Connection {
 
 /** A server always sets these fields in the replies that have them. A proxy's empty 200 would otherwise look like a success. */
 function isEmpty(reply: object): boolean {
+  if (isMessage(reply, RecordOccurrencesResponseSchema)) return reply.results.length === 0;
   return ["id", "state", "flowId", "caller"].some((field) => Reflect.get(reply, field) === "");
 }
 

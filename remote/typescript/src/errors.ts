@@ -63,12 +63,23 @@ export function fromDetail(detail: Detail, options?: ErrorOptions): CountersignE
 
 export const malformed = (message: string) => new RefusedError(message, "malformed");
 
+/** Reports whether a request was refused as malformed, as an older server does for a field that it does not know. */
+export const isMalformed = (error: unknown) => error instanceof RefusedError && error.type === "malformed";
+
 /** Reports whether the same request may succeed later. */
 export const isTransient = (error: unknown) => error instanceof RetryableError || error instanceof UnknownOutcomeError;
 
+const detailsOf = (error: CountersignError) => ConnectError.from(error.cause).findDetails(ErrorSchema)[0]?.details;
+
+/** Reports whether a cancellation was refused only because the job is cancelled already. */
+export function isCancelledAlready(error: unknown): boolean {
+  const details = error instanceof RefusedError ? detailsOf(error) : undefined;
+  return details?.case === "finished" && details.value.state === "cancelled";
+}
+
 /** Reports whether a server has said that it stops. */
 export function isShutdown(error: CountersignError): boolean {
-  const details = ConnectError.from(error.cause).findDetails(ErrorSchema)[0]?.details;
+  const details = detailsOf(error);
   return details?.case === "unavailable" && details.value.reason === "the server is shutting down";
 }
 

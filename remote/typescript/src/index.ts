@@ -1,6 +1,9 @@
-export { type CallOptions, Client, type ClientOptions, type Recorded, type RecordOptions, type SignalOptions } from "./client.js";
+export { type CallOptions, Client, type ClientOptions, type RecordOptions, type SignalOptions } from "./client.js";
 export { ConflictError, CountersignError, FlowError, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
-export { Discard, type Handler, type Job, type JobOptions, type Limit, Never, NotYet, type RateLimit, Snooze, Throttled, UNLIMITED } from "./job.js";
+export type { Around, Handler, Job, JobOptions, Limit, RateLimit } from "./job.js";
+export { Discard, Never, NotYet, Snooze, Throttled, UNLIMITED } from "./job.js";
 export type { Logger } from "./log.js";
+export { NewJob, PartlyRecordedError, type Recorded } from "./record.js";
 export { insertFlow, insertJob, type InsertOptions, type SqlConnection } from "./sql.js";
+export type { JobState, JobStatus } from "./status.js";
 export { Worker, type WorkerOptions } from "./worker.js";

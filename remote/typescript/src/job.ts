@@ -13,6 +13,12 @@ export interface Job<Payload = unknown> {
   readonly kind: string;
   /** 1 for the first. */
   readonly attempt: number;
+  /**
+   * Whether the job is quarantined if this attempt fails, by the kind's stored `attempts` at the time of the claim. A
+   * crash can end the last attempt before your code has reacted. Reading it throws a `RefusedError` of the type
+   * `unsupported` if the server is too old to tell. It is optional only for the jobs that your tests write by hand.
+   */
+  readonly isLastAttempt?: boolean;
   readonly tenant: string;
   readonly orderKey: string;
   readonly limitKey: string;
@@ -25,17 +31,25 @@ export interface Job<Payload = unknown> {
  */
 export type Handler<Payload = unknown> = (job: Job<Payload>, context: { readonly signal: AbortSignal }) => unknown;
 
+/**
+ * Runs around every handler of a worker, and must call `next` once. That runs the handler, and rejects with what the
+ * handler throws, also with a {@link Snooze} and the like. The hook can throw another error instead, but it can't
+ * suppress one.
+ */
+export type Around = (job: Job, next: () => Promise<void>) => unknown;
+
 /** The `concurrency` of a job kind whose throughput grows with its workers. Each worker still has its own limit. */
 export const UNLIMITED = 1_000_000;
 
-/** The options of a job kind. All but `timeoutMs` and `retryDelayMs` are stored, and hold for all workers together. */
+/** The options of a job kind. All but `timeoutMs` and `retryDelayMs` are stored, and bind the other workers too. */
 export interface JobOptions {
   /** After so many failed attempts, the job is quarantined. The default is 10. */
   attempts?: number | undefined;
-  /** How many jobs of the kind can run at the same time in a queue, or {@link UNLIMITED}. The default is 32. */
+  /** How many jobs of the kind can run at the same time for each tenant, or {@link UNLIMITED}. The default is 32. */
   concurrency?: number | undefined;
   /** When the handler's signal is aborted. If it ignores that, the attempt fails ten seconds later. The default is that of the worker. */
   timeoutMs?: number | undefined;
+  /** Holds for each tenant separately, as `concurrency` does. For a quota that all tenants share, use `limits`. */
   rateLimit?: RateLimit | undefined;
   /** Limits that the kind shares with others. Without the option, those that are stored hold. An empty list removes them. */
   limits?: readonly Limit[] | undefined;
@@ -53,7 +67,10 @@ export interface RateLimit {
   burst?: number | undefined;
 }
 
-/** A named limit, which counts the jobs of all kinds that list it. It needs a concurrency, a rate limit or both. */
+/**
+ * A named limit, which counts the jobs of all kinds that list it, over all tenants. It needs a concurrency, a rate
+ * limit or both.
+ */
 export interface Limit {
   name: string;
   concurrency?: number | undefined;

@@ -1,6 +1,6 @@
 import { setMaxListeners } from "node:events";
-import { repeat } from "./connection.js";
-import { isTransient } from "./errors.js";
+import { repeat, type Reply } from "./connection.js";
+import { isMalformed, isTransient } from "./errors.js";
 import type { Settings } from "./settings.js";
 import type { Task } from "./task.js";
 import { now } from "./time.js";
@@ -32,25 +32,38 @@ export class Recovery {
   }
 
   /** Call it only between two claims, or it could release a job that is on its way to a handler. After an error, it stays due. */
-  async look(signal: AbortSignal): Promise<void> {
-    const { connection, scope, worker, leaseMs } = this.run.settings;
+  async look(signal: AbortSignal, stoppedProcess = ""): Promise<void> {
+    const { connection, leaseMs } = this.run.settings;
     const known = new Set([...this.run.tasks].map(({ job }) => `${job.id}/${job.epoch}`));
     const isLast = now() >= this.#until;
-    const listed = await connection.call("listLeases", { scope, worker }, { signal }).catch(ignoreRefusal);
+    const listed = await this.#listLeases(signal, stoppedProcess).catch(ignoreRefusal);
     const lost = listed?.jobs.filter(({ id, epoch }) => !known.has(`${id}/${epoch}`)) ?? [];
     await Promise.all(lost.map(({ lease }) => connection.call("releaseOccurrence", { lease }, { signal }).catch(ignoreRefusal)));
     this.dueAt = isLast || !listed ? Infinity : now() + this.#pauseMs;
     this.#pauseMs = Math.min(2 * this.#pauseMs, leaseMs / 3, 10_000);
   }
 
-  /** The last look of a worker that claims no more. An idle one should not wait long for a server that is away. */
+  /**
+   * The last look of a worker that claims no more. It announces the stop, so that a claim which is still open takes no
+   * job later. An idle worker should not wait long for a server that is away.
+   */
   async finish(): Promise<void> {
     if (this.dueAt === Infinity) return;
     const signal = AbortSignal.timeout(3_000);
     setMaxListeners(0, signal);
-    await repeat(() => this.look(signal), signal).catch((err: unknown) => {
+    await repeat(() => this.look(signal, this.run.settings.process), signal).catch((err: unknown) => {
       this.run.settings.log("warn", "if a lost claim has leased jobs, they wait until their leases end", { err });
     });
+  }
+
+  async #listLeases(signal: AbortSignal, stoppedProcess: string): Promise<Reply<"listLeases">> {
+    const { connection, scope, worker } = this.run.settings;
+    try {
+      return await connection.call("listLeases", { scope, worker, stoppedProcess }, { signal });
+    } catch (error) {
+      if (!stoppedProcess || !isMalformed(error)) throw error;
+      return this.#listLeases(signal, ""); // the server is too old for the announcement
+    }
   }
 }
 

@@ -2,7 +2,7 @@ import { setMaxListeners } from "node:events";
 import { setImmediate as nextTurn } from "node:timers/promises";
 import { durationMs } from "@bufbuild/protobuf/wkt";
 import { Attendance } from "./attendance.js";
-import { CountersignError, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
+import { CountersignError, isMalformed, isTransient, RefusedError, RetryableError, UnknownOutcomeError } from "./errors.js";
 import type { CancelledOccurrence } from "./gen/countersign/v1/store_pb.js";
 import { Recovery } from "./recovery.js";
 import { storeSchedules } from "./schedules.js";
@@ -13,6 +13,7 @@ import { backoffMs, Changes, now, sleep, toDuration } from "./time.js";
 
 const mostJobs = 1_000; // of one claim, and of the outcomes that wait to be stored
 const claimWaitMs = 10_000;
+const unmarkedMs = 60_000; // for which claims are not marked as attended after a server has turned the mark down
 const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlasts one request that gets no reply
 
 /**
@@ -22,6 +23,8 @@ const patienceMs = 6_000; // for a stream, and for the last outcomes; it outlast
  * - A claim must not take over one of the run's own jobs, which would cost an attempt or repeat finished work. So it comes after
  *   the look for lost jobs, and after the renewal of each lease that may have ended or is half over. It waits for at most a
  *   third of a lease.
+ * - A proxy can keep a claim open after the worker has exited. So claims are marked as attended, and the last look of
+ *   the {@link Recovery} announces the stop. No server then gives such a claim a job.
  * - Only handlers count against the concurrency. The next one does not wait for an outcome to be stored.
  */
 export class Run {
@@ -37,6 +40,7 @@ export class Run {
   readonly #closing = new AbortController();
   #isConnected = false;
   #hasBegun = false;
+  #unmarkedUntil = 0;
   #claim = new AbortController();
   /** Since the last claim was sent, whose response can still have these jobs. */
   #cancelled: CancelledOccurrence[] = [];
@@ -126,15 +130,23 @@ export class Run {
     const limits = Object.fromEntries(defined.flatMap(([name, { limits: items }]) => (items ? [[name, { items }]] : [])));
     const waitMs = Math.max(Math.min(this.#recovery.dueAt - now(), claimWaitMs, leaseMs / 3), 1);
     const what = { scope, triggers: [...kinds.keys()], definitions, limits, hasBegun: this.#hasBegun };
-    const request = { ...what, worker, max, lease: toDuration(leaseMs), wait: toDuration(waitMs) };
+    const process = now() < this.#unmarkedUntil ? "" : this.settings.process;
+    const request = { ...what, worker, process, max, lease: toDuration(leaseMs), wait: toDuration(waitMs) };
     this.#claim = new AbortController();
     this.#cancelled = [];
     const { signal } = this.#claim;
     const sentAt = now();
     const reply = await connection.call("claimOccurrences", request, { signal, timeoutMs: waitMs + 5_000 }).catch((error: unknown) => {
       if (error instanceof UnknownOutcomeError) this.#recovery.noteLostClaim();
+      if (process && isMalformed(error)) return undefined;
       throw error;
     });
+    // The server is too old for the mark, or the store has lost the worker's row, as after a restore. Neither may stall
+    // a live worker.
+    if (!reply || reply.unattended) {
+      this.#unmarkedUntil = now() + unmarkedMs;
+      return;
+    }
     this.#hasBegun = true;
     const leasedAt = Math.min(sentAt + (reply.waited ? durationMs(reply.waited) : 0), now());
     const tasks = reply.jobs.map((job) => new Task(this, job, leasedAt));

@@ -1,4 +1,5 @@
 import type { Connection } from "./connection.js";
+import type { Around } from "./job.js";
 import type { Kind } from "./kind.js";
 import type { Log } from "./log.js";
 
@@ -10,8 +11,13 @@ export interface Settings extends Record<"concurrency" | "leaseMs" | "stopTimeou
   scope: { eventStore: string; namespace: string };
   /** The name under which the run claims. No other run has it. */
   worker: string;
+  /**
+   * Names the run in its streams, its claims and the announcement of its stop. It is empty if the run opens no streams.
+   */
+  process: string;
   /** The headers that tell operators where the worker runs. */
   origin: Record<string, string>;
   kinds: ReadonlyMap<string, Kind>;
+  around: Around | undefined;
   log: Log;
 }

@@ -23,7 +23,8 @@ export async function insertJob(connection: SqlConnection, kind: string, payload
   }
   if ("totalCount" in connection) throw malformed("a Pool would insert the job outside of your transaction: pass a client of it");
   check("the options", options, object);
-  if ("untilEnded" in options) throw malformed("the table new_jobs has no column for untilEnded: use a client's record or startFlow");
+  const lacking = ["untilEnded", "replace", "maxDelayMs"].find((option) => option in options);
+  if (lacking) throw malformed(`the table new_jobs has no column for ${lacking}: use a client's record or startFlow`);
   checkOptions(options, { ...newJobRules, schema: name });
   checkNewJob(kind, options);
   const row = {

@@ -1,9 +1,10 @@
 import { setMaxListeners } from "node:events";
 import { types } from "node:util";
+import { callAround } from "./around.js";
 import type { Attendance } from "./attendance.js";
 import { check, milliseconds } from "./check.js";
 import { runInJob } from "./context.js";
-import { RefusedError } from "./errors.js";
+import { isMalformed, RefusedError } from "./errors.js";
 import type { Claimed } from "./gen/countersign/v1/store_pb.js";
 import { Discard, type Job, Never, NotYet, Snooze, Throttled } from "./job.js";
 import type { Kind } from "./kind.js";
@@ -104,11 +105,16 @@ export class Task {
         return signal;
       },
     };
-    try {
-      const result = await runInJob(this.job, () => kind.handler(toJob(this.job), context));
+    const handle = async (job: Job): Promise<void> => {
+      const result = await kind.handler(job, context);
       if (result instanceof Discard || result instanceof Never || result instanceof NotYet) throw result; // Go's handlers return these
       if (use.hasSignal) signal.throwIfAborted(); // it may have left a loop, or caught the errors of calls that were cut off
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, whose code has not run");
+    };
+    const { around } = this.run.settings;
+    try {
+      const job = toJob(this.job);
+      await runInJob(this.job, () => (around ? callAround(around, job, () => handle(job)) : handle(job)));
       return "done";
     } catch (error) {
       return { error };
@@ -167,7 +173,7 @@ export class Task {
   /** Returns a handler for the refusal of a server that is too old for an outcome. The job must not stay claimed for that. */
   #fallBack(warning: string, settle: () => Promise<string>): (err: unknown) => Promise<string> {
     return (err) => {
-      if (!(err instanceof RefusedError && err.type === "malformed")) throw err;
+      if (!isMalformed(err)) throw err;
       this.#log("warn", warning, { err });
       return settle();
     };
@@ -192,7 +198,18 @@ export class Task {
   };
 }
 
-function toJob({ payload, id, globalId, idempotencyId, trigger, attempt, scope, orderKey, limitKey }: Claimed): Job {
-  const tenant = scope?.namespace ?? "";
-  return { payload: decodePayload(payload), id, globalId, idempotencyId, kind: trigger, attempt, tenant, orderKey, limitKey };
+function toJob(claimed: Claimed): Job {
+  const { id, globalId, idempotencyId, trigger, attempt, uncountedAttempts, attemptLimit, orderKey, limitKey } = claimed;
+  const payload = decodePayload(claimed.payload);
+  const tenant = claimed.scope?.namespace ?? "";
+  const job = { payload, id, globalId, idempotencyId, kind: trigger, attempt, tenant, orderKey, limitKey };
+  if (attemptLimit === 0) return Object.defineProperty(job, "isLastAttempt", unknownLastAttempt);
+  return Object.assign(job, { isLastAttempt: attempt - uncountedAttempts >= attemptLimit });
 }
+
+/** It is not enumerable, so a handler that only logs or copies its job still works with an older server. */
+const unknownLastAttempt: PropertyDescriptor = {
+  get() {
+    throw new RefusedError("the server does not say whether an attempt is the last: upgrade it to use job.isLastAttempt", "unsupported");
+  },
+};

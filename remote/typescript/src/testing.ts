@@ -54,6 +54,6 @@ export async function insertedJobs<Payload = unknown>(db: Database, options: Tab
 /** Returns a job with new ids. Its payload has been through JSON, as a handler gets it: a `Date` has become a string. */
 export function makeJob<Payload>(payload: Payload, fields: Partial<Omit<Job, "payload">> = {}): Job<Payload> {
   const ids = { id: randomUUID(), globalId: randomUUID(), idempotencyId: randomUUID() };
-  const defaults = { ...ids, kind: "", attempt: 1, tenant: "default", orderKey: "", limitKey: "" };
+  const defaults = { ...ids, kind: "", attempt: 1, isLastAttempt: false, tenant: "default", orderKey: "", limitKey: "" };
   return { ...defaults, ...fields, payload: decodePayload(encodePayload(payload)) as Payload };
 }

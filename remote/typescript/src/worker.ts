@@ -1,20 +1,26 @@
-import { randomBytes } from "node:crypto";
+import { randomBytes, randomUUID } from "node:crypto";
 import { hostname } from "node:os";
 import { basename } from "node:path";
 import { abortSignal, check, checkOptions, flag, func, integer, milliseconds, name, object } from "./check.js";
 import { Connection, type ConnectionOptions, connectionRules } from "./connection.js";
 import { currentJob } from "./context.js";
 import { malformed } from "./errors.js";
-import type { Handler, JobOptions } from "./job.js";
+import type { Around, Handler, JobOptions } from "./job.js";
 import { defineKind, type Kind } from "./kind.js";
 import { type Logger, logTo } from "./log.js";
 import { Run } from "./run.js";
 import type { Settings } from "./settings.js";
+import { stopAtSignal } from "./signals.js";
 
 export interface WorkerOptions extends ConnectionOptions {
-  /** How many handlers this worker runs at the same time. The default is 32. Each kind has a limit for all workers, too. */
+  /**
+   * How many handlers this worker runs at the same time. The default is 32. Each kind has a limit in each queue, too.
+   */
   concurrency?: number | undefined;
-  /** How long others wait before they take over from a worker that has vanished. The default is a minute. */
+  /**
+   * How long others wait for the jobs of a worker that has vanished, or is frozen without `http2`. The default is a
+   * minute.
+   */
   leaseMs?: number | undefined;
   /**
    * When the signal of a handler is aborted. The default is five minutes. If you set it, the attempt of a handler that ignores its
@@ -29,12 +35,15 @@ export interface WorkerOptions extends ConnectionOptions {
   define?: boolean | undefined;
   /** `false` opens no stream, for a proxy that holds streams back. The jobs of a killed worker then wait for their leases. */
   attend?: boolean | undefined;
+  /** Runs around every handler, as for error reports, tracing or a tenant's context. */
+  around?: Around | undefined;
   /** The default is `console`. */
   logger?: Logger | undefined;
 }
 
 const timeRules = { leaseMs: milliseconds(100, 600_000), timeoutMs: milliseconds(1), stopTimeoutMs: milliseconds(0) };
-const workerRules = { ...connectionRules, ...timeRules, concurrency: integer(1), allTenants: flag, define: flag, attend: flag, logger: object };
+const flagRules = { allTenants: flag, define: flag, attend: flag };
+const workerRules = { ...connectionRules, ...timeRules, ...flagRules, concurrency: integer(1), around: func, logger: object };
 
 /** Claims jobs, and calls their handlers. */
 export class Worker {
@@ -75,19 +84,14 @@ export class Worker {
     if (options.signal?.aborted) return;
     const stopping = new AbortController();
     const stop = () => stopping.abort();
-    const stopListening = () => process.off("SIGTERM", onSignal).off("SIGINT", onSignal);
-    const onSignal = (): void => {
-      stop();
-      setTimeout(stopListening, 100).unref(); // a second signal kills the process, but not the copy that npm makes of a Ctrl-C
-    };
     options.signal?.addEventListener("abort", stop);
-    if (!options.signal) process.on("SIGTERM", onSignal).on("SIGINT", onSignal);
+    const stopListening = options.signal ? undefined : stopAtSignal(stop);
     this.#stopping = stopping;
     this.#work = new Run(this.#settings(), stopping.signal).work();
-    await this.#work.finally(() => {
+    await this.#work.finally(async () => {
       this.#work = undefined;
       options.signal?.removeEventListener("abort", stop);
-      stopListening();
+      await stopListening?.();
     });
   }
 
@@ -99,13 +103,14 @@ export class Worker {
 
   #settings(): Settings {
     const { concurrency = 32, leaseMs = 60_000, timeoutMs, stopTimeoutMs = 10_000, define = true, attend = true } = this.#options;
-    const { tenant, allTenants, eventStore, logger = console } = this.#options;
+    const { tenant, allTenants, eventStore, around, logger = console } = this.#options;
     const program = printable(basename(process.argv[1] ?? "node"));
     return {
-      concurrency, leaseMs, timeoutMs, stopTimeoutMs, define, attend,
+      concurrency, leaseMs, timeoutMs, stopTimeoutMs, define, attend, around,
       connection: new Connection(this.#options),
       scope: { eventStore: eventStore || "default", namespace: allTenants ? "" : tenant || "default" },
       worker: `${program}-${randomBytes(8).toString("hex")}`,
+      process: attend ? randomUUID() : "",
       origin: { "countersign-program": program, "countersign-host": printable(hostname()), "countersign-pid": String(process.pid) },
       kinds: new Map(this.#kinds),
       log: logTo(logger),

@@ -29,7 +29,7 @@ describe("a worker", { concurrency: true }, () => {
       const { stop } = startWorker(t, { url, http2, allTenants: true, timeoutMs: 2 ** 32 }, kind, got.open);
       const { id } = await client.record(kind, { a: [1] }, { id: "x", tenant: "eu", orderKey: "o", limitKey: "l" });
       const { globalId, ...job } = await got.opened;
-      const expected = { id, kind, payload: { a: [1] }, idempotencyId: "x", attempt: 1, orderKey: "o", limitKey: "l" };
+      const expected = { id, kind, payload: { a: [1] }, idempotencyId: "x", attempt: 1, isLastAttempt: false, orderKey: "o", limitKey: "l" };
       assert.deepEqual(job, { ...expected, tenant: "eu" });
       assert.notEqual(globalId, "");
       await stop();

@@ -1,0 +1,52 @@
+import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
+import { describe, it } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { type Around, Discard, type Job, Never } from "countersign-client";
+import { newKind, startServer } from "./server.mjs";
+import { startWorker } from "./workers.mjs";
+
+const { url, client, reaches } = await startServer();
+
+async function fail(): Promise<never> {
+  await nextTurn();
+  throw new Error("the handler has failed");
+}
+
+describe("the hook around handlers", { concurrency: true }, () => {
+  it("gives them its context, and sees what they throw or return as an error", async (t) => {
+    const kind = newKind();
+    const tenant = new AsyncLocalStorage<string>();
+    const seen: unknown[] = [];
+    const around: Around = (job, next) => tenant.run(job.tenant, next).catch((error: unknown) => seen.push(error));
+    const reason = new Discard("it is void");
+    const handler = (job: Job) => (assert.equal(tenant.getStore(), "default"), job.payload === "void" ? reason : undefined);
+    startWorker(t, { url, around }, kind, handler, { attempts: 1 });
+    await reaches((await client.record(kind, "good")).id, "completed");
+    await reaches((await client.record(kind, "void")).id, "cancelled");
+    assert.deepEqual(seen, [reason]);
+  });
+
+  const mistakes: [string, Around, RegExp][] = [
+    ["drops the error", (_, next) => next().catch(() => undefined), /the handler has failed/],
+    ["does not await next", (_, next) => void next(), /the handler has failed/],
+    ["does not call next", () => undefined, /without calling next/],
+    ["calls next twice", (_, next) => next().catch(next), /next once/],
+    ["throws another error", (_, next) => next().catch(() => Promise.reject(new Never("another"))), /another/],
+  ];
+  for (const [name, around, lastError] of mistakes) {
+    it(`completes no failed job if it ${name}`, async (t) => {
+      const kind = newKind();
+      startWorker(t, { url, around }, kind, fail, { attempts: 1 });
+      assert.match((await reaches((await client.record(kind, 1)).id, "quarantined")).lastError, lastError);
+    });
+  }
+});
+
+it("tells a job that its attempt is the last", async (t) => {
+  const kind = newKind();
+  const seen: unknown[] = [];
+  startWorker(t, { url }, kind, (job) => (seen.push(job.isLastAttempt), fail()), { attempts: 3, retryDelayMs: 0 });
+  await reaches((await client.record(kind, 1)).id, "quarantined");
+  assert.deepEqual(seen, [false, false, true]);
+});
