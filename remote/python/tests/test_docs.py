@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import venv
@@ -12,6 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import urllib3
 from support import HANG, ROOT, TOKEN, Server, read_line, running
 
 from countersign.v1 import store_pb as pb
@@ -119,6 +121,17 @@ def test_the_guide_works_with_django(tmp_path: Path) -> None:
             output.append(read_line(shell))
             assert len(output) < 100, output
     assert "Found 1 test(s)." in output
+
+
+@pytest.mark.usefixtures("as_user")
+def test_the_guide_ends_with_monitoring(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        admin = f"127.0.0.1:{free.getsockname()[1]}"
+    with following_the_guide(tmp_path, "", blocks(GUIDE, "sh")[-1].replace("127.0.0.1:9090", admin)) as shell:
+        assert read_line(shell).startswith("listening on ")
+        with urllib3.PoolManager() as pool:
+            statuses = [pool.request("GET", f"http://{admin}{path}", timeout=HANG).status for path in ("/alerts", "/metrics", "/")]
+    assert statuses == [200, 200, 401]
 
 
 def test_the_examples_append_each_event_once(server: Server) -> None:
