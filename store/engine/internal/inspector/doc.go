@@ -7,5 +7,5 @@
 // Lists merge the ranges of the due index, and a story looks at a limited number of jobs around the time of its cause. Lists by
 // reason or error, error groups and the search for an idempotency key read a bounded number of rows, and say where they have stopped.
 //
-// The packages counts, waits, deadlocks, history and sizes have the reads that need no list or search.
+// The packages counts, outcomes, waits, deadlocks, history and sizes have the reads that need no list or search.
 package inspector
