@@ -133,10 +133,11 @@ type waiting struct {
 // JSON with the problems, and with how much waits.
 //
 // It reads the store no more often than the monitor's interval allows, and answers after a second at the latest. The body has
-// only numbers and the names of consumers, but show it to your own network only.
+// only numbers and the names of consumers and flows, but show it to your own network only.
 func (m *Monitor) Handler(l Limits) http.Handler {
 	l = l.withDefaults()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		awaitFailedFlows := m.checkFailedFlows(r.Context(), l.FailedFlowsInARow)
 		status, err := m.Status(r.Context())
 		h := health{Problems: []string{}}
 		if err != nil {
@@ -148,6 +149,7 @@ func (m *Monitor) Handler(l Limits) http.Handler {
 				h.checkWrites(status.WriteError)
 			}
 			h.check(l)
+			h.Problems = append(h.Problems, awaitFailedFlows(status.Now())...)
 		}
 		h.Healthy = len(h.Problems) == 0
 		w.Header().Set("Content-Type", "application/json")

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -54,6 +55,10 @@ type Monitor struct {
 	limits  *reading[[]ops.NamedLimit]
 
 	processes port.Processes // nil unless the store is built on the engine
+
+	store        Store
+	interval     time.Duration
+	failingKinds *sync.Map // has a reading for each [Limits].FailedFlowsInARow in use
 }
 
 // New returns a monitor of a store.
@@ -66,6 +71,10 @@ func New(s Store, o Options) *Monitor {
 		status:  newReading(interval, func() (Status, error) { return readStatus(s) }),
 		limits:  newReading(interval, func() ([]ops.NamedLimit, error) { return readNamedLimits(s) }),
 		storage: newReading(max(storageIntervals*interval, interval), func() (ops.Storage, error) { return readStorage(s) }), // the product can overflow
+
+		store:        s,
+		interval:     interval,
+		failingKinds: &sync.Map{},
 	}
 	if p := port.Of(s); p != nil {
 		m.processes = p.Processes()
