@@ -247,7 +247,7 @@ function addSelection(form) {
     const count = boxes.filter((box) => box.checked).length;
     all.checked = count === boxes.length;
     all.indeterminate = count > 0 && !all.checked;
-    byID("picked").textContent = `${count} selected`;
+    byID("picked").textContent = count > 0 ? `${count} selected. Press “a” to reach the buttons.` : "0 selected";
     for (const button of form.querySelectorAll("button[name=action]")) button.disabled = count === 0;
   };
   all.removeAttribute("name");
@@ -264,7 +264,6 @@ function addSelection(form) {
       update();
     });
   });
-  addEventListener("pageshow", update); // after "Back", the browser restores the ticks
   update();
 }
 
@@ -281,9 +280,13 @@ function pickRow() {
   document.activeElement.closest("[data-row]")?.querySelector("[name=pick]")?.click();
 }
 
+function focusActions() {
+  document.querySelector(".picked button:enabled")?.focus();
+}
+
 function addShortcuts() {
   const showKeys = () => byID("keys").showModal();
-  const actions = new Map([["/", () => byID("search").select()], ["j", () => focusRow(1)], ["k", () => focusRow(-1)], ["x", pickRow], ["?", showKeys]]);
+  const actions = new Map([["/", () => byID("search").select()], ["j", () => focusRow(1)], ["k", () => focusRow(-1)], ["x", pickRow], ["a", focusActions], ["?", showKeys]]);
   let previous = "";
   byID("show-keys").hidden = false;
   byID("show-keys").addEventListener("click", showKeys);

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/chromedp/chromedp"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
@@ -37,6 +38,46 @@ func TestCheckBoxesChooseRecords(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, left.Items, 2)
 	assert.Equal(t, "send-invoice "+shop.OrderID(incident.Bounced), left.Items[0].Title)
+}
+
+func TestKeyboardReachesTheActionsOfASelection(t *testing.T) {
+	b := openTab(t)
+	ann, _ := serve(t, incident.New(t, "").DB)
+	b.open(ann + "?page=list&kind=job")
+	b.press("jjjxa") // the first row is a group of errors
+	assert.Equal(t, "Retry selected", evaluate[string](b, "document.activeElement.textContent"))
+
+	evaluate[bool](b, `document.querySelector("#groups li:last-child .buttons a:last-child").focus(), true`)
+	b.press("\t")
+	assert.Equal(t, "Retry selected", evaluate[string](b, "document.activeElement.textContent"))
+	b.navigate(chromedp.KeyEvent("\r"))
+	assert.Contains(t, b.text(), "send-invoice")
+}
+
+func TestBackTicksNoOtherRecords(t *testing.T) {
+	b := openTab(t)
+	shop := incident.New(t, "")
+	recordExports(t, shop, 4)
+	ann, _ := serve(t, shop.DB)
+	b.open(ann + "?page=list&kind=job&state=waiting&name=export")
+	evaluate[bool](b, `addEventListener("unload", () => {}), true`) // else the browser can keep the page as it is
+	evaluate[bool](b, `document.querySelector("tbody [name=pick]").click(), true`)
+	b.click("Cancel selected")
+	b.fill("reason", "not needed")
+	b.press("\r")
+	b.await(`document.querySelector("#bulk h2").textContent === "Finished"`)
+
+	evaluate[bool](b, "history.back(), true")
+	for { // a script fails while the page is being replaced
+		isBack, err := chromedp.Run(b.ctx, chromedp.Evaluate[bool](`document.readyState === "complete" && document.getElementById("selection") !== null`))
+		require.NoError(t, b.ctx.Err())
+		if err == nil && isBack {
+			break
+		}
+		time.Sleep(50 * time.Millisecond)
+	}
+	assert.Equal(t, 5, evaluate[int](b, `document.querySelectorAll("tbody [name=pick]").length`))
+	assert.Zero(t, evaluate[int](b, `document.querySelectorAll(":checked").length`))
 }
 
 func TestAnExpiredLoginIsNoOutage(t *testing.T) {
