@@ -94,6 +94,7 @@ type handler struct {
 	db      store.Backend
 	options Options
 	site    *site
+	hours   hourCache
 }
 
 // A request is an authenticated request.
@@ -103,6 +104,7 @@ type request struct {
 	operator Operator
 	store    operatorStore
 	maxAge   time.Duration
+	hours    *hourCache
 }
 
 // A route makes the responses of one value of the parameter "page".
@@ -152,6 +154,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		operator: operator,
 		store:    operatorStore{db: h.db, operator: operator, timeout: h.options.Timeout},
 		maxAge:   h.options.MaxAge,
+		hours:    &h.hours,
 	}
 	if isRead(r) && h.site.serveFile(w, r, req.query.Get("file")) {
 		return

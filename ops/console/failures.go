@@ -35,6 +35,9 @@ func hasFailuresToGroup(f ops.Filter, page ops.Page) bool {
 	if hasMissedError(f, page) { // grouping can find it among the newest records
 		return true
 	}
+	if f.State == stateFailed && page.Next != "" { // grouping looks at more flows than a page does
+		return true
+	}
 	isOver := f.State == occurrence.Completed || f.State == occurrence.Cancelled
 	hasSeveral := len(page.Items) > 1 || page.Next != ""
 	return !isOver && hasSeveral && slices.ContainsFunc(page.Items, func(item ops.Item) bool { return item.Error != "" })
@@ -42,7 +45,7 @@ func hasFailuresToGroup(f ops.Filter, page ops.Page) bool {
 
 // hasMissedError reports whether a page of unfinished records has ended before the first one with the filter's error.
 func hasMissedError(f ops.Filter, page ops.Page) bool {
-	isFinished := f.Newest || f.State == "failed"
+	isFinished := f.Newest || f.State == stateFailed
 	return f.Error != "" && !isFinished && len(page.Items) == 0 && page.Next != ""
 }
 

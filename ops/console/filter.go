@@ -34,7 +34,7 @@ func (r *request) filter() (f ops.Filter, err error) {
 }
 
 func showsNewestFirst(s occurrence.State) bool {
-	return s == occurrence.Completed || s == occurrence.Cancelled
+	return s == occurrence.Completed || s == occurrence.Cancelled || s == stateFailed
 }
 
 func checkPeriod(since, until time.Time) error {

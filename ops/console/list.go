@@ -2,11 +2,13 @@ package console
 
 import (
 	"cmp"
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/filterfield"
 )
@@ -14,6 +16,8 @@ import (
 const (
 	pageSize     = 50
 	longPageSize = 5 * pageSize // less than selectionWindow
+
+	maxReadsOfPage = 10 // see [request.readCompleted]
 )
 
 // A listPage is the data of list.html.
@@ -102,13 +106,41 @@ func firstPageOf(f ops.Filter) ops.Filter {
 func (r *request) readPage(f ops.Filter) (ops.Page, error) {
 	f.Limit = pageSize
 	f.Payloads = true
+	if f.State == occurrence.Completed {
+		return r.readCompleted(f)
+	}
 	page, err := r.store.list(r.Context(), f)
+	if f.State == stateFailed && errors.Is(err, errors.ErrUnsupported) { // this store can only list the oldest first
+		f.Newest = false
+		page, err = r.store.list(r.Context(), f)
+	}
 	if err != nil || !hasMissedError(f, page) {
 		return page, err
 	}
 	f.Limit = longPageSize
 	f.After = page.Next
 	return r.store.list(r.Context(), f)
+}
+
+// readCompleted returns a page of completed jobs without the failed flows, whose jobs [ops.List] calls completed too.
+// They have a tab of their own, and the overview counts them apart.
+func (r *request) readCompleted(f ops.Filter) (ops.Page, error) {
+	var page ops.Page
+	for range maxReadsOfPage {
+		part, err := r.store.list(r.Context(), f)
+		if err != nil {
+			return ops.Page{}, err
+		}
+		read := len(part.Items)
+		kept := slices.DeleteFunc(part.Items, func(item ops.Item) bool { return item.State == stateFailed })
+		page.Items = append(page.Items, kept...)
+		page.Next = part.Next
+		if len(kept) == read || len(page.Items) >= pageSize || page.Next == "" {
+			break
+		}
+		f.After = page.Next
+	}
+	return page, nil
 }
 
 // objectionToFilter returns what is wrong with a field that the operator can correct in the form.

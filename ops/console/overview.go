@@ -48,6 +48,7 @@ type overviewPage struct {
 	Urgent   int // groups
 	Concerns []concern
 	Storage  []storage.Concern
+	Hour     *hourCard // nil if the page has no job kinds
 	Sections []section // only of the kinds that the store has
 	Pager    pager
 
@@ -70,6 +71,11 @@ func showOverview(r *request) (response, error) {
 	name := r.query.Get("name")
 	byTenant := r.query.Has("name")
 	data := overviewPage{Title: "Overview", IsPart: kind != "", Now: overview.Now, MaxAge: r.maxAge}
+	var hour *lastHour
+	var hourErr error
+	if kind == "" || kind == ops.TriggerPlace {
+		hour, hourErr = r.hours.get(r.Context(), r.store, overview)
+	}
 	overview.Places = slices.DeleteFunc(overview.Places, func(p ops.Place) bool {
 		return !isOfKind(p, kind) || (byTenant && p.Name != name)
 	})
@@ -95,6 +101,9 @@ func showOverview(r *request) (response, error) {
 		if len(groups) > 0 {
 			data.addSection(r, words, groups)
 			all = append(all, groups...)
+		}
+		if len(groups) > 0 && words.kind == ops.TriggerPlace {
+			data.Hour = r.hourCard(hour, groups, data.Sections[len(data.Sections)-1], byTenant)
 		}
 	}
 	for _, p := range overview.Places {
@@ -127,15 +136,23 @@ func showOverview(r *request) (response, error) {
 		}
 		data.HasConsumer = slices.ContainsFunc(list.Processes, isConsuming)
 	}
-	return response{template: "overview", title: data.Title, section: menuLink, data: &data}, nil
+	return response{template: "overview", title: data.Title, section: menuLink, data: &data, cause: hourErr}, nil
 }
 
 // Problems returns the number in the page's verdict.
 func (p *overviewPage) Problems() int { return p.Urgent + len(p.Storage) }
 
+// Streaks returns the kinds whose latest flows have all failed. They are no problems, because declined cards can be right.
+func (p *overviewPage) Streaks() []streakCard {
+	if p.Hour == nil {
+		return nil
+	}
+	return p.Hour.Streaks
+}
+
 // Tone returns the colour of the page's verdict.
 func (p *overviewPage) Tone() tone {
-	if len(p.Storage) > 0 && p.Total.Tone == good {
+	if len(p.Storage)+len(p.Streaks()) > 0 && p.Total.Tone == good {
 		return warning
 	}
 	return p.Total.Tone

@@ -26,10 +26,13 @@ type group struct {
 	Buttons []button
 	HasCard bool // then the card has its error
 
-	noted  ops.Place   // the first place whose note has more than counts
-	paused int         // places
-	urgent []ops.Place // those that need attention
-	late   []ops.Place // of these, those whose work does not get its turn. Their Since is never a first failure
+	HasStreak bool // its latest flows have all failed
+
+	scopes []countersign.Scope // of its places
+	noted  ops.Place           // the first place whose note has more than counts
+	paused int                 // places
+	urgent []ops.Place         // those that need attention
+	late   []ops.Place         // of these, those whose work does not get its turn. Their Since is never a first failure
 }
 
 // groups returns the places of a kind. Those that need attention come first, and the others keep their order while the page is open.
@@ -122,6 +125,7 @@ func (g *group) add(p ops.Place, now time.Time, maxAge time.Duration, isUrgent b
 
 func (g *group) addCounts(p ops.Place) {
 	g.Tenants++
+	g.scopes = append(g.scopes, p.Scope)
 	(*backlog.Place)(&g.Place).AddCounts(backlog.Place(p))
 	if p.Paused {
 		g.Paused = true

@@ -41,6 +41,9 @@ const (
 // stateFailing is the state of messages and schedules that fail.
 const stateFailing = "failing"
 
+// stateFailed is the state of flows that have ended with an error.
+const stateFailed = "failed"
+
 // The states of deliveries that have a dead letter, before and after an operator has requested its replay.
 const (
 	stateDeadLetter = "dead_letter"
@@ -79,7 +82,7 @@ var states = map[string]state{
 	"terminal_failure":       {"Given up", warning},
 	"effect_indeterminate":   {"In doubt", bad},
 	"quarantined":            {Tone: bad},
-	"failed":                 {Tone: warning},
+	stateFailed:              {Tone: warning},
 	"parked":                 {Tone: bad},
 	stateFailing:             {Tone: bad},
 	stateDeadlocked:          {Tone: bad},

@@ -37,6 +37,7 @@ func TestCardsAndLimitsDoNotGrowWithFinishedRecords(t *testing.T) {
 				return cost
 			}
 			costs := func() []readCost {
+				db.clock.Advance(2 * time.Hour) // the overview counts the last hour, and outcomes_test.go has the bound of that
 				return []readCost{
 					costOfPage("page=overview", "Retry these 2", "4 jobs are failing", "3 flows have a call in doubt"),
 					costOfPage("page=overview&kind=trigger&name=ship", "This job holds the key"),

@@ -169,9 +169,11 @@ func TestNoPageOfTheConsoleGrowsWithFinishedRecords(t *testing.T) {
 			addFinished(t, db, tenants, 0, 1100)
 			db.clock.Advance(time.Hour) // the due jobs are late in both measurements, so the overview has the same cards
 			addFinished(t, db, tenants, 1100, 2200)
+			db.clock.Advance(2 * time.Hour) // the overview counts the last hour, and outcomes_test.go has the bound of that
 			before := costs()
 			db.clock.Advance(time.Hour)
 			addFinished(t, db, tenants, 2200, 3300)
+			db.clock.Advance(2 * time.Hour)
 			for name, after := range costs() {
 				assert.LessOrEqual(t, after.statements, before[name].statements, name)
 				assert.LessOrEqual(t, after.rows, before[name].rows, name)
