@@ -21,6 +21,9 @@ import (
 func serveConsole(ctx context.Context, p place, out io.Writer) error {
 	// The signals stay caught until the program ends, so that a second one does not cut off the cleanup: see runWithDrivers.
 	ctx, _ = signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
+	if err := playLastHour(ctx, p); err != nil {
+		return err
+	}
 	db, err := open(ctx, p)
 	if err != nil {
 		return err

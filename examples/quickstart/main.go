@@ -5,8 +5,8 @@
 //	go run ./examples/quickstart
 //	go run ./examples/quickstart -console
 //
-// With -console it goes on with live traffic and a few stuck records, and prints
-// the link of the console.
+// With -console it goes on with an hour of finished work, live traffic and a few
+// stuck records, and prints the link of the console.
 //
 // The flags -store, -kills and -deliveries belong to a second service, a durable
 // owner that runs on any store: see owner.go. With one of them, that service runs

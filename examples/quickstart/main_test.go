@@ -95,7 +95,7 @@ func TestConsoleHasTrafficAndStuckRecords(t *testing.T) {
 				defer res.Body.Close()
 				page, err := io.ReadAll(res.Body)
 				require.NoError(c, err)
-				for _, text := range []string{"3 jobs are quarantined", "1 effect is parked", "1 delivery needs a decision", "parcels", "sales-report"} {
+				for _, text := range []string{"3 jobs are quarantined", "1 effect is parked", "1 delivery needs a decision", "parcels", "sales-report", "The latest 10 flows have all failed"} {
 					assert.True(c, strings.Contains(string(page), text), text)
 				}
 			}, 3*time.Minute, 200*time.Millisecond)

@@ -5,17 +5,18 @@ package main
 import (
 	"context"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
 )
 
 const hasServerDrivers = true
 
-func openServer(ctx context.Context, p place) (backend, error) {
+func openServer(ctx context.Context, p place, clock countersign.Clock) (backend, error) {
 	if p.onPostgres() {
-		return postgres.Open(ctx, p.where, &postgres.Options{Schema: p.run})
+		return postgres.Open(ctx, p.where, &postgres.Options{Schema: p.run, Clock: clock})
 	}
-	return mongo.Open(ctx, p.where, &mongo.Options{Database: p.run})
+	return mongo.Open(ctx, p.where, &mongo.Options{Database: p.run, Clock: clock})
 }
 
 // dropFromServer removes the schema or database of this run. Other stores have none.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/sqlite"
@@ -37,15 +38,17 @@ func (p place) onMongo() bool { return p.scheme() == "mongodb" || p.scheme() == 
 
 func (p place) onServer() bool { return p.onPostgres() || p.onMongo() }
 
-// open and openServer are all that a program says of the store that it uses.
-func open(ctx context.Context, p place) (backend, error) {
+func open(ctx context.Context, p place) (backend, error) { return openWithClock(ctx, p, nil) }
+
+// openWithClock and openServer are all that a program says of the store that it uses. A nil clock is the real one.
+func openWithClock(ctx context.Context, p place, clock countersign.Clock) (backend, error) {
 	switch {
 	case p.onServer():
-		return openServer(ctx, p)
+		return openServer(ctx, p, clock)
 	case p.scheme() == "memory":
-		return memory.Open(medium), nil
+		return memory.OpenWith(medium, &memory.Options{Clock: clock}), nil
 	}
-	return sqlite.Open(ctx, p.where, nil)
+	return sqlite.Open(ctx, p.where, &sqlite.Options{Clock: clock})
 }
 
 // leave removes what this run has made on a server. A file stays.

@@ -1,12 +1,10 @@
 package browser_test
 
 import (
-	"bufio"
 	"flag"
 	"fmt"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -23,6 +21,7 @@ import (
 var (
 	screenshots = flag.String("screenshots", "", "a folder for a screenshot of each page")
 	picture     = flag.String("picture", "", "a file for the README's picture; timeline.png is saved in the same folder")
+	axe         = flag.String("axe", "", "the file axe.min.js of the npm package axe-core, to check each page with it")
 )
 
 const (
@@ -123,6 +122,16 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 	visit("storage-unknown", unpruned+"?page=storage")
 	visit("storage", waits+"?page=storage")
 
+	ended := countersigntest.Memory(t)
+	ended.Set(time.Now().Add(-30 * time.Minute))
+	renewals := incident.NewRenewals(t, ended.Open(), ended.Advance)
+	renewals.Complete(3)
+	renewals.Cancel(1)
+	renewals.Fail(10)
+	hour, _ := serve(t, ended.Open())
+	visit("last-hour", hour)
+	visit("list-failed", "", "See the failed flows")
+
 	limited := countersigntest.Memory(t).Open()
 	incident.FillLimits(t, limited)
 	limits, _ := serve(t, limited)
@@ -140,9 +149,13 @@ func TestEveryPageFitsItsScreen(t *testing.T) {
 }
 
 // checkLook checks that the page fits a phone. With -screenshots, it saves the page for a phone and a desktop, light and dark.
+// With -axe, it checks the page's accessibility in both colour schemes.
 func (b *tab) checkLook(name string) {
 	b.t.Helper()
 	looks := map[int64][]string{phone: {"dark"}}
+	if *axe != "" {
+		looks[desktop] = []string{"light"}
+	}
 	if *screenshots != "" {
 		looks = map[int64][]string{phone: {"light", "dark"}, desktop: {"light", "dark"}}
 	}
@@ -150,11 +163,30 @@ func (b *tab) checkLook(name string) {
 		for _, scheme := range schemes {
 			b.setLook(width, scheme)
 			assert.LessOrEqual(b.t, evaluate[int64](b, "document.documentElement.scrollWidth"), width, name)
+			if *axe != "" {
+				assert.Empty(b.t, b.axeFindings(), "%s, %d wide, %s", name, width, scheme)
+			}
 			if *screenshots != "" {
 				b.save(chromedp.FullScreenshot(100), filepath.Join(*screenshots, fmt.Sprint(name, "-", width, "-", scheme, ".png")))
 			}
 		}
 	}
+}
+
+// axeFindings runs all default rules of axe-core on the page.
+func (b *tab) axeFindings() []string {
+	b.t.Helper()
+	if !evaluate[bool](b, `"axe" in window`) {
+		source, err := os.ReadFile(*axe)
+		require.NoError(b.t, err)
+		evaluate[bool](b, string(source)+"\n;true")
+	}
+	evaluate[bool](b, `window.findings = null, axe.run({resultTypes: ["violations"], preload: false}).then(
+		({violations}) => violations.flatMap((v) => v.nodes.slice(0, 3).map((node) => v.id + ": " + node.html + " " + node.failureSummary)),
+		(error) => [String(error)],
+	).then((all) => window.findings = all), true`)
+	b.await("window.findings")
+	return evaluate[[]string](b, "window.findings")
 }
 
 func (b *tab) save(shot chromedp.Action[[]byte], file string) {
@@ -170,21 +202,7 @@ func TestPictureOfTheReadme(t *testing.T) {
 		t.Skip("it needs the flag -picture")
 	}
 	b := openTab(t)
-	program := filepath.Join(t.TempDir(), "quickstart")
-	output, err := exec.CommandContext(t.Context(), "go", "-C", "../../../..", "build", "-o", program, "./examples/quickstart").CombinedOutput()
-	require.NoError(t, err, string(output))
-	quickstart := exec.Command(program, "-console")
-	out, err := quickstart.StdoutPipe()
-	require.NoError(t, err)
-	require.NoError(t, quickstart.Start())
-	defer func() {
-		assert.NoError(t, quickstart.Process.Signal(os.Interrupt))
-		assert.NoError(t, quickstart.Wait())
-	}()
-	link := ""
-	for lines := bufio.NewScanner(out); !strings.HasPrefix(link, "http://127.0.0.1:"); link = strings.TrimSpace(lines.Text()) {
-		require.True(t, lines.Scan())
-	}
+	link := startDemo(t)
 	b.setLook(desktop, "light")
 	b.open(link)
 	for !strings.Contains(b.text(), "order-1002 is in doubt") || !evaluate[bool](b, `document.body.innerText.includes("Owners")`) {
@@ -192,8 +210,8 @@ func TestPictureOfTheReadme(t *testing.T) {
 		b.submit("q", "order-1002")
 	}
 	b.save(chromedp.FullScreenshot(100), filepath.Join(filepath.Dir(*picture), "timeline.png"))
-	b.do(chromedp.EmulateViewport(desktop, 868))
+	b.do(chromedp.EmulateViewport(desktop, 1180))
 	b.click("Overview")
-	time.Sleep(54 * time.Second) // after a minute, the charts would show two
+	time.Sleep(time.Minute) // until the last hour has the live traffic too
 	b.save(chromedp.CaptureScreenshot(), *picture)
 }

@@ -40,7 +40,11 @@ func openTab(t *testing.T) *tab {
 	}
 	program, err := exec.LookPath(name)
 	require.NoError(t, err, "install Chromium, or name it with make test-browser CHROMIUM=…")
-	ctx, stop := context.WithTimeout(context.Background(), hangLimit)
+	limit := hangLimit
+	if *axe != "" || *screenshots != "" || *picture != "" { // each page then takes several times as long
+		limit *= 6
+	}
+	ctx, stop := context.WithTimeout(context.Background(), limit)
 	t.Cleanup(stop)
 	ctx, stop = chromedp.NewExecAllocator(ctx, slices.Concat(chromedp.DefaultExecAllocatorOptions[:], []chromedp.ExecAllocatorOption{
 		chromedp.ExecPath(program),
