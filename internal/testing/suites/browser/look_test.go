@@ -196,22 +196,23 @@ func (b *tab) save(shot chromedp.Action[[]byte], file string) {
 	require.NoError(b.t, os.WriteFile(file, png, 0o644))
 }
 
-// The pictures are of the quickstart's console: the timeline of an order, and the overview after a while of traffic.
+// The pictures are of the quickstart's console: the overview, and the timeline of an order.
 func TestPictureOfTheReadme(t *testing.T) {
 	if *picture == "" {
 		t.Skip("it needs the flag -picture")
 	}
 	b := openTab(t)
-	link := startDemo(t)
 	b.setLook(desktop, "light")
+	link := startDemo(t, "-store", "memory")
+	time.Sleep(4 * time.Second) // the first orders get stuck, and the live traffic does not dwarf the past hour yet
+	b.do(chromedp.EmulateViewport(desktop, 1090))
 	b.open(link)
+	b.await(`document.getElementById("verdict").innerText.includes("3 problems")`)
+	b.save(chromedp.CaptureScreenshot(), *picture)
+	b.setLook(desktop, "light")
 	for !strings.Contains(b.text(), "order-1002 is in doubt") || !evaluate[bool](b, `document.body.innerText.includes("Owners")`) {
 		time.Sleep(time.Second)
 		b.submit("q", "order-1002")
 	}
 	b.save(chromedp.FullScreenshot(100), filepath.Join(filepath.Dir(*picture), "timeline.png"))
-	b.do(chromedp.EmulateViewport(desktop, 1180))
-	b.click("Overview")
-	time.Sleep(time.Minute) // until the last hour has the live traffic too
-	b.save(chromedp.CaptureScreenshot(), *picture)
 }
