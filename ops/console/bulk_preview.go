@@ -268,7 +268,11 @@ func previewSelection(r *request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	unchanged, changed := findPicked(page.action, picked, listed.Items)
+	current, err := withBusyFlows(r, page.action, picked, listed.Items)
+	if err != nil {
+		return response{}, err
+	}
+	unchanged, changed := findPicked(page.action, picked, current)
 	offering := page.offering(unchanged)
 	page.Preview.Unoffered = len(unchanged) - len(offering)
 	for _, item := range offering {

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"errors"
 	"net/url"
 	"slices"
 	"strings"
@@ -69,7 +70,7 @@ func pickedItems(values []string) ([]ops.Item, error) {
 func findPicked(action ops.Action, picked, listed []ops.Item) (unchanged, changed []ops.Item) {
 	for _, seen := range picked {
 		i := slices.IndexFunc(listed, func(now ops.Item) bool {
-			return now.Subject == seen.Subject && selection.IsAsSeen(string(action), seen.Seen, now.Seen) && now.State == seen.State
+			return now.Subject == seen.Subject && isAsPicked(action, seen, now)
 		})
 		if i < 0 {
 			changed = append(changed, seen)
@@ -78,4 +79,31 @@ func findPicked(action ops.Action, picked, listed []ops.Item) (unchanged, change
 		}
 	}
 	return unchanged, changed
+}
+
+func isAsPicked(action ops.Action, seen, now ops.Item) bool {
+	if selection.IsUndoOfSameCourse(string(action), seen.Seen, now.Seen) {
+		return true
+	}
+	return selection.IsAsSeen(string(action), seen.Seen, now.Seen) && now.State == seen.State
+}
+
+// withBusyFlows adds the picked flows that a list no longer has, if the action is to undo them. A busy flow moves
+// between the lists of running and waiting jobs all the time.
+func withBusyFlows(r *request, action ops.Action, picked, listed []ops.Item) ([]ops.Item, error) {
+	for _, seen := range picked {
+		isListed := slices.ContainsFunc(listed, func(now ops.Item) bool { return now.Subject == seen.Subject })
+		if isListed || !selection.IsUndoOfSameCourse(string(action), seen.Seen, seen.Seen) {
+			continue
+		}
+		story, err := r.store.story(r.Context(), seen.Subject, ops.ShowOptions{Limit: 1})
+		if _, isGone := errors.AsType[*ops.UnknownSubjectError](err); isGone {
+			continue
+		}
+		if err != nil {
+			return nil, err
+		}
+		listed = append(listed, story.Items[0])
+	}
+	return listed, nil
 }

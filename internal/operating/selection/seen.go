@@ -5,12 +5,14 @@ import (
 	"strings"
 )
 
-// A job that keeps failing gets a new epoch every few seconds, so an operator could never decide about it as it was seen. Its
-// ops.Item.Seen therefore has up to three marks, and each action compares the one that it depends on. Other records have only the first.
+// A job that keeps failing and a busy flow get a new epoch every few seconds, so an operator could never decide about
+// them as they were seen. Their ops.Item.Seen therefore has up to four marks, and each action compares the one that it
+// depends on. Other records have only the first. If a mark is missing or empty, the first one stands in for it.
 const (
 	exactMark  = iota // any attempt changes it
 	streakMark        // it stays while the job does nothing but fail, also during an attempt
 	causeMark         // it stays while the job fails with errors of one group; a job has none during an attempt
+	undoMark          // it stays while a flow advances, or while it fails at one step with errors of one group
 )
 
 const markSeparator = "."
@@ -24,24 +26,38 @@ const (
 // WithSignals returns a Seen with the mark on which a dismissal depends.
 func WithSignals(seen, mark string) string { return seen + signalsSeparator + mark }
 
+// undo is ops.Undo.
+const undo = "undo"
+
 // ending are the actions that end a job: ops.Cancel, ops.Undo and ops.Abort.
-var ending = []string{"cancel", "undo", "abort"}
+var ending = []string{"cancel", undo, "abort"}
 
 // JoinMarks returns the Seen of a job that is failing. cause can be empty.
 func JoinMarks(exact, streak, cause string) string {
 	return strings.TrimSuffix(exact+markSeparator+streak+markSeparator+cause, markSeparator)
 }
 
+// WithUndo returns a Seen with the mark on which the undoing of a flow depends. Call it before [WithSignals].
+func WithUndo(seen, mark string) string {
+	marks := make([]string, undoMark+1)
+	copy(marks, strings.Split(seen, markSeparator))
+	marks[undoMark] = mark
+	return strings.Join(marks, markSeparator)
+}
+
 // MarkFor returns the part of a Seen on which an action depends.
 func MarkFor(action, seen string) string {
 	seen, signals, hasSignals := strings.Cut(seen, signalsSeparator)
 	marks := strings.Split(seen, markSeparator)
+	has := func(mark int) bool { return mark < len(marks) && marks[mark] != "" }
 	switch {
 	case action == dismiss && hasSignals:
 		return signals
-	case action == run && len(marks) > streakMark:
+	case action == run && has(streakMark):
 		return marks[streakMark]
-	case slices.Contains(ending, action) && len(marks) > causeMark:
+	case action == undo && has(undoMark):
+		return marks[undoMark]
+	case slices.Contains(ending, action) && has(causeMark):
 		return marks[causeMark]
 	}
 	return marks[exactMark]
@@ -49,16 +65,28 @@ func MarkFor(action, seen string) string {
 
 // IsAsSeen reports whether a record is still what an operator has seen, as far as an action depends on it.
 func IsAsSeen(action, seen, now string) bool {
-	exactThen, _, _ := strings.Cut(seen, markSeparator)
-	exactNow, _, _ := strings.Cut(now, markSeparator)
-	return exactThen == exactNow || MarkFor(action, seen) == MarkFor(action, now)
+	if MarkFor(action, seen) == MarkFor(action, now) {
+		return true
+	}
+	// The two can have different sets of marks, for example if an older release has made one of them. A signal can
+	// arrive without a new epoch, so the exact mark says nothing about a dismissal.
+	return action != dismiss && MarkFor("", seen) == MarkFor("", now)
+}
+
+// IsUndoOfSameCourse reports whether the action undoes a flow that has done nothing but advance since it was seen, or
+// nothing but fail in the same way. Whether that flow runs or waits, and what it waits for, then doesn't matter.
+func IsUndoOfSameCourse(action, seen, now string) bool {
+	hasUndoMark := strings.Count(now, markSeparator) >= undoMark
+	return action == undo && hasUndoMark && MarkFor(undo, seen) == MarkFor(undo, now)
 }
 
 // Vary returns a Seen in which change has replaced each mark, so that the record has changed for every action.
 func Vary(seen string, change func(mark string) string) string {
 	marks := strings.Split(seen, markSeparator)
 	for n, mark := range marks {
-		marks[n] = change(mark)
+		if mark != "" {
+			marks[n] = change(mark)
+		}
 	}
 	return strings.Join(marks, markSeparator)
 }

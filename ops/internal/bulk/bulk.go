@@ -100,6 +100,9 @@ func hasChanged(action model.Action, seen, now model.Item) bool {
 	if action == model.Erase && deadletter.IsVersion(now.Seen) { // its data must go, whatever has become of its letters
 		return false
 	}
+	if selection.IsUndoOfSameCourse(string(action), seen.Seen, now.Seen) {
+		return false
+	}
 	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State
 	return !selection.IsAsSeen(string(action), seen.Seen, now.Seen) || hasOtherState || hasOtherWait(jobwait.Wait(seen.Wait), jobwait.Wait(now.Wait))
 }

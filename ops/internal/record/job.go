@@ -55,16 +55,37 @@ func (v *View) jobItem(o occurrence.Occurrence) model.Item {
 	if v.waitOfJob(o).Reason == jobwait.Retrying && (o.State == occurrence.Waiting || o.State == occurrence.InProgress) {
 		i.Seen = seenOfFailing(i, o)
 	}
+	if slices.Contains(i.Actions, model.Undo) {
+		i.Seen = withUndoMark(i, o, v.waitOfJob(o).Reason)
+	}
 	return i
+}
+
+// withUndoMark returns the Seen of an unfinished flow with the mark for [model.Undo]. Undoing is safe wherever a flow
+// has got to, and an operator often wants it because the flow keeps going. So that mark changes only if the flow gets
+// into trouble, or out of the trouble for which the operator has chosen it.
+func withUndoMark(i model.Item, o occurrence.Occurrence, wait jobwait.Wait) string {
+	switch wait {
+	case jobwait.Held, jobwait.InDoubt:
+		return i.Seen
+	case jobwait.Retrying:
+		return selection.WithUndo(i.Seen, Mark(string(wait), fmt.Sprint(beginOfStreak(o), errorgroup.Pattern(i.Error, OwnIDs(i)...))))
+	default:
+		return selection.WithUndo(i.Seen, Mark("advancing", o.ID))
+	}
+}
+
+// beginOfStreak returns a number that stays the same while a job does nothing but fail.
+func beginOfStreak(o occurrence.Occurrence) int64 {
+	if o.FailingSince.IsZero() { // older releases don't store it, but each sleep and postponement is a claim that is no attempt
+		return int64(o.Epoch) - int64(o.Attempt)
+	}
+	return o.FailingSince.UnixMicro() // a stored step, a sleep and a postponement each remove it
 }
 
 // seenOfFailing returns the Seen of a job that is retrying, or in the attempt after that: see [selection.MarkFor].
 func seenOfFailing(i model.Item, o occurrence.Occurrence) string {
-	began := o.FailingSince.UnixMicro() // a stored step, a sleep and a postponement each remove it
-	if o.FailingSince.IsZero() {        // older releases don't store it, but each sleep and postponement is a claim that is no attempt
-		began = int64(o.Epoch) - int64(o.Attempt)
-	}
-	streak := Mark(string(jobwait.Retrying), fmt.Sprint(began, o.UncountedAttempts))
+	streak := Mark(string(jobwait.Retrying), fmt.Sprint(beginOfStreak(o), o.UncountedAttempts))
 	if o.State == occurrence.InProgress { // this attempt may be succeeding, so it has no known cause
 		return selection.JoinMarks(i.Seen, streak, "")
 	}
