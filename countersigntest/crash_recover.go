@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/occurrence"
 )
@@ -103,12 +104,5 @@ func (r *crashRun) confirmCall(store flowStore, victim storedJob, step flowstore
 // evidenceFor returns texts of which the ledger accepts one as the evidence of a call. That must have the form of the call's result, and
 // is much shorter than a result can be.
 func evidenceFor(result []byte) []string {
-	all := []string{string(result), operator, "[]", "{}"}
-	var fields map[string]json.RawMessage
-	_ = json.Unmarshal(result, &fields) // only an object has any
-	for name := range fields {
-		oneField, _ := json.Marshal(map[string]any{name: nil}) // it can always be encoded
-		all = append(all, string(oneField))
-	}
-	return all
+	return []string{string(result), operator, "[]", jobstep.NoResult}
 }

@@ -28,6 +28,9 @@ import (
 // Then the flow asks lookUp at growing intervals. If that finds the call, its result counts. If it finds none, the call is repeated once
 // the request can't be under way any more. If lookUp is nil or keeps failing, an operator decides.
 //
+// An operator who confirms the call gives its result as JSON. If T has several fields, the call's id will do only with
+// a lookUp. The flow is then held until lookUp finds the call, or the step is given its outcome.
+//
 // A restored database has forgotten the latest calls: see [occurrence.WorkerOptions].AfterRestore.
 func Call[T any](f *Run, name string,
 	do func(ctx context.Context, key string) (T, error),

@@ -26,7 +26,8 @@ type Call struct {
 
 // A Policy has the decisions that are the caller's.
 type Policy struct {
-	// IsOfFlow says that the call has the limits of a flow's step, and that the text of its error is stored.
+	// IsOfFlow says that the call has the limits of a flow's step, that the text of its error is stored, and that an
+	// operator's evidence must not leave fields of its result unset.
 	IsOfFlow bool
 	// ReadSteps replaces the read of all the job's receipts, unless it is nil.
 	ReadSteps func(ctx context.Context) ([]receipt.Receipt, error)

@@ -13,7 +13,8 @@
 //  4. The function runs, and the ledger gets its answer: a result, no effect, a refusal, or that nobody knows. Only the last goes on.
 //  5. The look-up is asked. If it finds the call, its result counts. If it finds none, and the request can't arrive any more, the
 //     call has had no effect. Otherwise the attempt halts, and the job waits.
-//  6. The stored outcome is read. An operator's evidence is made into a result, and stored.
+//  6. The stored outcome is read. An operator's evidence is made into a result, and stored. For a flow, the evidence
+//     or the look-up must supply all fields of that result.
 //
 // # Invariants
 //

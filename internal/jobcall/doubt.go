@@ -9,7 +9,9 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/clockjump"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -58,6 +60,30 @@ func (m *machine) ask(ctx context.Context) (result any, found bool, err error) {
 		return err
 	})
 	return result, found && err == nil, err
+}
+
+// resultOfEvidence returns the result of a call that an operator has confirmed. For an id, it prefers what the look-up
+// finds. A flow gets an error instead of a result with fields that nobody has set. That error holds the flow, and each
+// replay of the held flow asks the look-up again.
+func (m *machine) resultOfEvidence(ctx context.Context, stored jobstep.Step) (any, error) {
+	aboutLookUp := ""
+	if !jobstep.IsWhole(stored.Evidence) && m.LookUp != nil {
+		result, found, err := m.ask(ctx)
+		if found {
+			return result, nil
+		}
+		aboutLookUp = "; its look-up has not found the call"
+		if err != nil {
+			aboutLookUp = "; its look-up has failed: " + repeat.ErrorText(repeat.WithoutURLSecrets(err), occurrence.MaxErrorBytes)
+		}
+	}
+	if m.Policy.IsOfFlow && stored.Evidence != "" {
+		if err := jobstep.CheckEvidenceOfFlow(m.resultType, stored.Evidence); err != nil {
+			return nil, fmt.Errorf("%w%s", err, aboutLookUp)
+		}
+	}
+	result := untyped.New(m.resultType)
+	return result, jobstep.Decode(stored, result)
 }
 
 // deny records that the look-up has found nothing. Each such call costs the job an attempt, or one that always fails would be made for

@@ -13,7 +13,6 @@ import (
 	"github.com/countersign/countersign/internal/redact"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/untyped"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 )
@@ -211,14 +210,11 @@ func (m *machine) readResult(ctx context.Context) Outcome {
 	case stored.Result != nil:
 		return done(stored)
 	}
-	var result any
-	found := false
-	if !jobstep.IsWhole(stored.Evidence) {
-		result, found, _ = m.ask(ctx)
-	}
-	if !found {
-		result = untyped.New(m.resultType)
-		err = jobstep.Decode(stored, result)
+	result, err := m.resultOfEvidence(ctx, stored)
+	if err != nil && m.Policy.IsOfFlow {
+		if interruption := m.attempt.Interrupted(ctx); interruption != nil { // the look-up was cut off, so the next run asks again
+			return m.end(Interrupted, interruption)
+		}
 	}
 	if err == nil {
 		stored.Result, err = m.encode(result)

@@ -37,6 +37,7 @@ type Step struct {
 	Error    string    // with which a call has come into doubt; empty after a crash
 	Record   string    // the key of a call in the ledger
 	Evidence string    // with which an operator has confirmed a call
+	Form     Form      // of a call's result
 }
 
 // List returns the steps among the receipts of one job, the oldest first.
@@ -75,6 +76,7 @@ func withNote(result, note Step) Step {
 	result.Kind = Call
 	result.Record = note.Record
 	result.Evidence = note.Evidence
+	result.Form = note.Form
 	return result
 }
 
@@ -93,6 +95,7 @@ func StepOf(r receipt.Receipt) Step {
 		s.State = note.State
 		s.Evidence = note.Evidence
 		s.Error = note.Error
+		s.Form = note.Form
 	case kind == Sleep:
 		var length time.Duration
 		_ = json.Unmarshal(r.Response, &length) // only shown

@@ -45,6 +45,16 @@ type Form struct {
 
 // FormOf returns the form of a result, or an error if no value of the type can be stored.
 func FormOf(t reflect.Type) (Form, error) {
+	const longest = 2 << 10 // a form is stored with each call
+	form, err := wholeFormOf(t)
+	if len(form.Zero) > longest {
+		form.Zero = nil
+	}
+	return form, err
+}
+
+// wholeFormOf is [FormOf] with a zero value of any length.
+func wholeFormOf(t reflect.Type) (Form, error) {
 	if err := checkExported(t); err != nil {
 		return Form{}, err
 	}
@@ -62,10 +72,6 @@ func FormOf(t reflect.Type) (Form, error) {
 	zero, err := json.Marshal(empty.Interface())
 	if _, isHopeless := errors.AsType[*json.UnsupportedTypeError](err); isHopeless {
 		return Form{}, &countersign.MalformedError{Field: "result", Reason: "can't be stored as JSON: " + err.Error()}
-	}
-	const longest = 2 << 10
-	if len(zero) > longest {
-		zero = nil
 	}
 	err = decodeEvidence("id", untyped.New(t))
 	return Form{Zero: zero, Fields: jsonfields.Of(shown), TakesID: err == nil}, nil

@@ -37,6 +37,8 @@ func act(a ops.Action) func(ctx context.Context, c *call) (refused bool, err err
 			return false, c.misused("-reason must say why")
 		case c.evidence == placeholderEvidence:
 			return false, c.misused("-evidence must be the id that the effect has in the other system")
+		case c.evidence == placeholderResult:
+			return false, c.misused("-evidence must be the call's result as JSON, in the form that show prints")
 		}
 		isBulk, err := c.isBulk(ctx, a)
 		if err != nil {

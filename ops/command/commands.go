@@ -109,7 +109,7 @@ var commands = []command{
 		name: "resolve", args: "SUBJECT", about: "Say whether a call in doubt has happened, after you have asked the other system.", example: `-evidence ch_1234 -seen 5f0a7c21 -reason "found in the provider's list" delivery/shop%2Fpayments:order-42`,
 		access: Write, own: (*call).isSubject, min: 1, most: 1, run: resolve, flags: func(o *options, f *flag.FlagSet) {
 			selecting(o, f)
-			f.StringVar(&o.evidence, "evidence", "", "it has happened, and this is its `id` in the other system")
+			f.StringVar(&o.evidence, "evidence", "", "it has happened, and this is its `id` in the other system, or its result as JSON. A flow's result with several fields needs the JSON, unless a look-up can supply it. For a result over 512 bytes, pass {} and then use outcome")
 			f.BoolVar(&o.absent, "absent", false, "it has not happened: the message is handled again when it comes")
 			f.BoolVar(&o.giveUp, "give-up", false, "nobody knows, or nobody may try again")
 		},

@@ -205,6 +205,10 @@ func meaningOf(i ops.Item, a ops.Action) string {
 	switch {
 	case a == ops.Run && kindOf(i.Subject) == countersign.EffectSubject:
 		return "to send it now"
+	case a == ops.Found && i.ResultForm != "" && i.HasLookUp:
+		return meanings[a] + ", with its result in the form " + clean(i.ResultForm) + " (with only its id, the flow is held until its look-up finds the call)"
+	case a == ops.Found && i.ResultForm != "":
+		return meanings[a] + ", with its result in the form " + clean(i.ResultForm)
 	case actionrule.RisksOldStep(i, a):
 		return meanings[a] + ", which can repeat the effect of its step"
 	case reopensDelivery(i, a):
@@ -231,6 +235,9 @@ func (c *call) suggest(i ops.Item, a ops.Action) string {
 	switch a {
 	case ops.Found:
 		name, flags = "resolve", []string{"-evidence", placeholderEvidence}
+		if i.ResultForm != "" {
+			flags = []string{"-evidence", placeholderResult}
+		}
 	case ops.Absent:
 		name, flags = "resolve", []string{"-absent"}
 	case ops.GiveUp:

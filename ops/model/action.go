@@ -40,12 +40,20 @@ type Decision struct {
 	// because these can change at any time. For a job or an effect, and for [Replay] and [Withdraw], it is optional.
 	//
 	// A job or an effect that was retrying is still as it was seen after further failures: for [Run] whatever their errors are, and for
-	// [Cancel], [Undo] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a sleep or a
-	// postponement is always a change.
+	// [Cancel] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a sleep or a
+	// postponement is a change.
+	//
+	// For [Undo], a flow is as it was seen however far it has advanced, and also while it keeps failing at the same
+	// step with errors of one group. It has changed if it has become held, in doubt or failing, or has recovered from
+	// that.
 	Seen string
 
-	Evidence string // for [Found]: the id under which the other system knows the effect
-	DryRun   bool   // do everything in a transaction, and roll it back
+	// Evidence is for [Found]: the id under which the other system knows the effect, or the result of a job's call as
+	// JSON. The call of a flow can need that JSON: see [Item].ResultForm. Evidence has at most 512 bytes. For a longer
+	// result, pass "{}", which holds the flow until you use [GiveOutcome].
+	Evidence string
+
+	DryRun bool // do everything in a transaction, and roll it back
 
 	// These are for [GiveOutcome]. Step is the name of a step: see [Story].OpenSteps. It gets either a result or a final error, which
 	// says that it has had no effect. With neither, the decision says that the undo of the step was done by hand.

@@ -74,6 +74,12 @@ type Item struct {
 	// rounds in a row without waiting or taking a signal. It goes away with its cause.
 	Warning string `json:"warning,omitzero"`
 
+	// ResultForm is the JSON of a result with zero values, if the record is a flow's call in doubt and its result has
+	// several fields. [Decision].Evidence must then be the result in that form, or else an id if HasLookUp is set. With
+	// an id, the flow is held until its look-up finds the call. Only the items of a [Story] have these two fields.
+	ResultForm string `json:"result_form,omitzero"`
+	HasLookUp  bool   `json:"has_look_up,omitzero"`
+
 	// The remaining fields are not in the JSON, where Title and Note say the same in words.
 
 	// CallerTitle is the Title of the job that has made a call. It is empty if Title doesn't name that job.

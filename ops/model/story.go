@@ -69,7 +69,8 @@ type Entry struct {
 }
 
 // A Verdict says in a sentence how the records of a story are. The one in the worst state decides. A replaced job, a reminder that was
-// cancelled before its time, and a child whose end its parent has waited for don't decide for others: the text only mentions them.
+// cancelled before its time, and a child whose parent is unfinished or has waited for its end don't decide for others
+// by ending without success: the text only mentions them.
 type Verdict struct {
 	// State is, from the worst to the best: "in_doubt", "held", "deadlocked", "quarantined", "parked", "failing", "paused", "unread",
 	// "warned", "retrying", "failed", "running", "waiting", "unknown", "cancelled", "erased" or "done".

@@ -170,10 +170,14 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 		}
 	}
 	var items []model.Item
+	parent := t.factsOf(record.JobSubject(h.job.ID))
+	mayStillDecide := !record.HasEnded(h.job) // what a child's failure means
 	for _, s := range steps {
 		if child, isKnown := h.childItems[s.Key()]; isKnown {
-			t.factsOf(child.Subject).isAwaited = h.hasRoundEnded(s) || s.Position < lastWait || hasWon[s.Name]
+			t.factsOf(child.Subject).isAwaited = mayStillDecide || h.hasRoundEnded(s) || s.Position < lastWait || hasWon[s.Name]
 			items = append(items, child)
+		} else if s.Child != nil {
+			parent.hasGoneChildren = true
 		}
 	}
 	j := t.judge(model.Story{Items: items})
@@ -192,6 +196,7 @@ func (t *teller) addChildren(h *history, steps []flowstore.Step) {
 		}
 		t.item(i)
 	}
+	parent.omittedChildren = items[shown:]
 	if shown < len(items) {
 		t.cut("Only %d children of %s are among the records, the held ones first. Its steps lead to the others.", shown, record.JobSubject(h.job.ID))
 	}
@@ -220,6 +225,7 @@ func (t *teller) addCallsOfFlow(ctx context.Context, steps []flowstore.Step, i *
 		}
 		if record.IsInDoubt(call) {
 			t.noteMissingError(s.Call)
+			t.noteResultForm(call, s.Call.Form)
 			if i.Wait != string(jobwait.InDoubt) { // else its note says so
 				record.AddNote(i, wording.JobInDoubt)
 			}

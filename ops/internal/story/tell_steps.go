@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/occurrence"
@@ -80,5 +81,24 @@ func (t *teller) addCall(d record.Delivery) {
 func (t *teller) noteMissingError(call jobstep.Step) {
 	if call.Error == "" {
 		t.unknown("No error is stored for a call in doubt if its worker has died during the call, or if an earlier release has run its job.")
+	}
+}
+
+// noteResultForm notes which evidence a flow's call in doubt needs. Only the flow's history knows that, and the story
+// can have the call's item before or after the flow's. So [collector.addResultForms] completes the items at the end.
+func (t *teller) noteResultForm(call ack.Record, form jobstep.Form) {
+	if form.HasSeveralFields() {
+		f := t.factsOf(record.DeliverySubject(call.Key))
+		f.resultForm = form.Sample()
+		f.hasLookUp = call.Terms.Effect == ack.ExternalWithKey
+	}
+}
+
+// addResultForms gives the items of calls what [teller.noteResultForm] has noted.
+func (c *collector) addResultForms(items []model.Item) {
+	for n, i := range items {
+		f := c.factsOf(i.Subject)
+		items[n].ResultForm = f.resultForm
+		items[n].HasLookUp = f.hasLookUp
 	}
 }

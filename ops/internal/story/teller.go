@@ -77,6 +77,7 @@ func (c *collector) finish(s *model.Story, o model.ShowOptions) {
 		s.Entries = s.Entries[s.Earlier:]
 	}
 	s.Flows = s.Flows[:min(len(s.Flows), maxFlows)]
+	c.addResultForms(s.Items)
 	s.Verdict = c.judge(*s).worst().Verdict
 }
 

@@ -101,9 +101,12 @@ func (j judge) worst() (worst finding) {
 	worst.Text = j.behindOrderKey(worst.Subject) + worst.Text
 	// The store does not know the cause of every record, so no sentence speaks of all that belongs to an order.
 	others := judged - 1
+	isUnderWay := worst.urgency == stillWaiting || worst.urgency == stillRunning
 	switch {
 	case len(asides) > 0 && worst.urgency == allDone:
-		worst.Text += mention(asides)
+		worst.Text += j.mention(asides)
+	case isUnderWay && slices.ContainsFunc(asides, func(a finding) bool { return a.urgency == hasFailed }):
+		worst.Text += j.mentionSoFar(asides)
 	case j.isCut, len(asides) > 0, others <= 0:
 	case worst.urgency == allDone && others == 1:
 		worst.Text += " So is the other record that was found."
@@ -120,28 +123,11 @@ func (j judge) worst() (worst finding) {
 	return worst
 }
 
-// isAside reports whether a job has ended without success in a way that is normal for an order that succeeds.
-func (j judge) isAside(i model.Item) bool {
-	f := j.factsOf(i.Subject)
-	isUnsuccessful := i.State == record.StateFailed || i.State == record.StateEnded || i.State == string(occurrence.Cancelled)
-	why := j.CancellationOf(i.Subject)
-	return isUnsuccessful && i.Unread == 0 && !f.isErased && (why.IsReplaced || why.IsCalledOff || f.isAwaited)
-}
-
 // hasSuccessor reports whether a job was replaced, and the story has one of its kind that was not.
 func (j judge) hasSuccessor(i model.Item) bool {
 	return j.CancellationOf(i.Subject).IsReplaced && slices.ContainsFunc(j.items, func(other model.Item) bool {
 		return other.Name == i.Name && !record.IsSetting(other) && !j.CancellationOf(other.Subject).IsReplaced
 	})
-}
-
-// mention returns the sentences about jobs that don't decide.
-func mention(asides []finding) string {
-	worst := slices.MaxFunc(asides, func(a, b finding) int { return cmp.Compare(a.urgency, b.urgency) })
-	if len(asides) == 1 {
-		return " " + worst.Text
-	}
-	return fmt.Sprintf(" %s In all, %d of its jobs have not completed.", worst.Text, len(asides))
 }
 
 // behindOrderKey returns the sentence that leads to a record of another order, or "".

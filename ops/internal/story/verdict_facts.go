@@ -18,7 +18,7 @@ import (
 // facts are what a verdict must know about a record, and what its item does not say.
 type facts struct {
 	isErased   bool
-	isAwaited  bool // it is a child, and its parent has gone on after a wait, or to another round
+	isAwaited  bool // it is a child whose parent is unfinished, or has gone on after a wait or to another round
 	httpStatus int  // of the stored response, if it is a request of package idempotency
 	isFull     bool // it is a job kind, and as many jobs are running as its concurrency allows
 
@@ -27,6 +27,12 @@ type facts struct {
 	laterRound  int       // of an unfinished flow that has continued; else 0
 	isOvertaken bool      // it is an unfinished flow that ends with its round: see [history.isOvertaken]
 	deadline    time.Time // of the First in which a flow waits
+
+	omittedChildren []model.Item // of a flow: those that were read, and for which the story has no room
+	hasGoneChildren bool         // retention has deleted some children of this flow
+
+	resultForm string // of a flow's call in doubt: see [model.Item].ResultForm
+	hasLookUp  bool
 
 	isSearched     bool // a story has looked for what it has caused
 	isFoundByCause bool // it is an outbox message, and a story has reached it from what has sent it

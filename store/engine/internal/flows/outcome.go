@@ -89,6 +89,11 @@ func (g *giveOutcome) decide(b *batch) error {
 	if reason := g.reasonAgainst(f, *step); reason != "" {
 		return g.notOpen(reason)
 	}
+	if call := f.calls()[step.Key()]; call.Evidence != "" { // the outcome stands in for evidence that was not enough
+		if err := call.Form.CheckComplete("result", g.Outcome.Result); err != nil {
+			return err
+		}
+	}
 	if f.job.State == occurrence.InProgress { // its worker may still be alive, and must store nothing more
 		b.wait(f, b.now, "", flowstore.Release{})
 		f.job.Epoch++

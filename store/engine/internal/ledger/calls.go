@@ -49,6 +49,15 @@ type call struct {
 
 func (c call) key(kind jobstep.Kind) receipt.Key { return jobstep.Key(c.ref.Scope, c.id, kind, c.name) }
 
+// checkEvidence returns an error unless the evidence that an operator has put into a record can become the call's
+// result.
+func (c call) checkEvidence(form jobstep.Form, record ack.Record) error {
+	if c.job.IsFlow() {
+		return form.CheckForFlow(record.Evidence, record.Terms.Effect == ack.ExternalWithKey)
+	}
+	return form.Check(record.Evidence)
+}
+
 // jobCall returns what the request says about its job. It is zero for an operator.
 func (r *ledgerRequest) jobCall() ack.JobCall {
 	if r.admit != nil {
@@ -166,7 +175,7 @@ func (b *callBatch) decide(r *ledgerRequest, known *ack.Record, now time.Time) (
 	}
 	isFoundByHand := record.Evidence != known.Evidence && r.advance.Job == ack.JobCall{}
 	if isFoundByHand {
-		if err := note.Form.Check(record.Evidence); err != nil {
+		if err := c.checkEvidence(note.Form, record); err != nil {
 			return *known, false, err
 		}
 	}
