@@ -22,6 +22,8 @@ type actionPage struct {
 	Call           string // how the other system knows the call
 	IsOffered      bool
 	NeedsEvidence  bool
+	ResultForm     string // see [ops.Item]
+	HasLookUp      bool
 	Warning        string    // about an old step
 	OutcomeURL     string    // of the action that avoids its risk
 	OpenSteps      openSteps // only for an outcome
@@ -67,7 +69,7 @@ func decisionFormOf(r *request, action ops.Action) decisionForm {
 	case isMalformed:
 		form.Objection = "The " + text + "."
 	case action == ops.Found && form.Evidence == "":
-		form.Objection = "Give the id under which the other system knows the call."
+		form.Objection = "Give the id under which the other system knows the call, or its result."
 	case v.NeedsTick && r.PostForm.Get("without_undo") == "":
 		form.Objection = "Tick the box to confirm that nothing is undone."
 	case action == ops.GiveOutcome && !form.Outcome.isComplete():
@@ -98,6 +100,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	}
 	data := actionPage{
 		Verb: v, Record: r.record(item), IsOffered: slices.Contains(item.Actions, action), NeedsEvidence: action == ops.Found,
+		ResultForm: item.ResultForm, HasLookUp: item.HasLookUp,
 		Seen: item.Seen, FormURL: extend(actionLink(item.Subject, action), "known", knownUntil(story)), Form: form,
 	}
 	if actionrule.RisksOldStep(item, action) {
@@ -143,7 +146,8 @@ func doAction(r *request) (response, error) {
 	if action == ops.Signal {
 		return sendSignal(r, form, item)
 	}
-	outcome, err := r.store.do(r.Context(), form.Outcome.addTo(ops.Decision{Action: action, Reason: form.Reason, Evidence: form.Evidence}), item)
+	decision := form.Outcome.addTo(ops.Decision{Action: action, Reason: form.Reason, Evidence: form.Evidence})
+	outcome, err := r.store.do(r.Context(), decision, item)
 	text, isMalformed := malformedInput(err)
 	switch {
 	case isMalformed:
@@ -151,17 +155,23 @@ func doAction(r *request) (response, error) {
 		return actionResponse(r, http.StatusBadRequest, form)
 	case err != nil:
 		return response{}, err
-	case outcome.Done > 0 && inspect.IsNewJob(item.Subject): // its story has ended with its letter
-		return response{redirect: actsLink(ops.ActFilter{Record: string(item.Subject)})}, nil
-	case outcome.Done > 0:
-		if action == ops.Abort { // as the audit log has it
-			action = ops.Cancel
-		}
-		return response{redirect: extend(storyLink(item.Subject), "done", string(action))}, nil
+	case outcome.Done > 0, r.store.hasJustDone(r.Context(), decision, item, parseKnown(r.query.Get("known"))):
+		return response{redirect: doneLink(item.Subject, action)}, nil
 	case len(outcome.Refused) > 0:
 		form.Objection = "Nothing was done. " + cmp.Or(outcome.Refused[0].Error, "The store has refused it.")
 	default:
 		form.Objection = objectionOfChange
 	}
 	return actionResponse(r, http.StatusConflict, form)
+}
+
+// doneLink leads to the page that confirms an action.
+func doneLink(subject countersign.Subject, action ops.Action) string {
+	if inspect.IsNewJob(subject) { // its story has ended with its letter
+		return actsLink(ops.ActFilter{Record: string(subject)})
+	}
+	if action == ops.Abort { // as the audit log has it
+		action = ops.Cancel
+	}
+	return extend(storyLink(subject), "done", string(action))
 }

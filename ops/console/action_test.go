@@ -46,7 +46,7 @@ func TestEachActionIsDoneAndRecorded(t *testing.T) {
 			if c.list == "kind=partition" && c.button == "Retry" { // it still offers a retry of the same event
 				return
 			}
-			again := preview.submit("reason", "I have checked", "evidence", "ch_1")
+			again := preview.submit("reason", "I have checked again", "evidence", "ch_1")
 			assert.Equal(t, http.StatusConflict, again.status)
 			assert.Contains(t, again.text(), "Nothing was done")
 			assert.Len(t, actsOf(t, shop.DB), 1)

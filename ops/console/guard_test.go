@@ -70,6 +70,8 @@ func TestChangesMustComeFromTheSameOrigin(t *testing.T) {
 		{"another port", http.Header{"Origin": {"http://shop.example:81"}}, false},
 		{"a hidden origin", http.Header{"Origin": {"null"}}, false},
 		{"another origin through a proxy", http.Header{"Origin": {"http://other.example"}, "X-Forwarded-Host": {"ops.example"}}, false},
+		{"a proxy that drops the port", http.Header{"Origin": {"http://ops.example:8080"}, "X-Forwarded-Host": {"ops.example"}}, false},
+		{"a proxy that keeps the port", http.Header{"Origin": {"http://ops.example:8080"}, "X-Forwarded-Host": {"ops.example:8080"}}, true},
 		{"HTTPS through a proxy", http.Header{"Sec-Fetch-Site": {"same-origin"}, "Origin": {"https://ops.example"}}, true},
 		{"HTTP", http.Header{"Origin": {"http://shop.example"}}, true},
 		{"HTTP through proxies", http.Header{"Origin": {"http://ops.example"}, "X-Forwarded-Host": {"ops.example, inner"}}, true},

@@ -36,9 +36,10 @@ func limitsLink(subject countersign.Subject) string {
 
 // A limitsPage is the data of limits.html. It has either one job kind with its form, or several to choose from.
 type limitsPage struct {
-	Kind    *kindLimits
-	Form    limitsForm
-	IsSaved bool
+	Kind      *kindLimits
+	Form      limitsForm
+	IsSaved   bool
+	IsResumed bool // the operator has ended the pause
 
 	Choices []kindLimits
 	Pager   pager
@@ -119,6 +120,7 @@ func showLimits(r *request) (response, error) {
 	if len(kinds) == 1 {
 		data := limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: limitsFormFor(kinds[0].KindLimits)}
 		data.IsSaved = r.query.Get("done") == kinds[0].Seen // an old link must not confirm a later change
+		data.IsResumed = r.query.Has("resumed") && kinds[0].PausedUntil.IsZero()
 		return limitsResponse(http.StatusOK, data), nil
 	}
 	var data limitsPage
@@ -149,9 +151,9 @@ func changeLimits(r *request) (response, error) {
 	form := postedLimitsForm(r, limitsFormFor(kinds[0].KindLimits))
 	change, objection := form.change(kinds[0].KindLimits)
 	if objection == "" {
-		changed, err := r.store.changeLimits(r.Context(), change)
+		done, err := carryOutLimits(r, form, change)
 		if err == nil {
-			return response{redirect: extend(limitsLink(subject), "done", changed.Seen)}, nil
+			return response{redirect: done}, nil
 		}
 		if _, isStale := errors.AsType[*ops.ChangedError](err); isStale {
 			return staleLimits(r, subject, form)
@@ -164,6 +166,37 @@ func changeLimits(r *request) (response, error) {
 	}
 	form.Objection = objection // the form keeps the mark of what the operator has seen
 	return limitsResponse(http.StatusBadRequest, limitsPage{Kind: new(kindLimitsOf(kinds[0])), Form: form}), nil
+}
+
+// carryOutLimits makes the change of a form, and returns the link that confirms it. It ends a pause after it has saved
+// the values, so that the waiting jobs begin under the new limits.
+func carryOutLimits(r *request, form limitsForm, change ops.LimitsChange) (done string, err error) {
+	seen, err := saveLimits(r, form, change)
+	if err != nil {
+		return "", err
+	}
+	if change.Resume && seen == change.Seen { // the form has no new values, and the change has ended the pause
+		return extend(limitsLink(change.Subject), "resumed", "yes"), nil
+	}
+	done = extend(limitsLink(change.Subject), "done", seen)
+	if !form.IsResume {
+		return done, nil
+	}
+	_, err = r.store.changeLimits(r.Context(), ops.LimitsChange{Subject: change.Subject, Resume: true, Reason: change.Reason})
+	return extend(done, "resumed", "yes"), err
+}
+
+// saveLimits makes a change unless the same form has just made it. It returns the Seen of the limits afterwards.
+func saveLimits(r *request, form limitsForm, change ops.LimitsChange) (seen string, err error) {
+	changed, err := r.store.changeLimits(r.Context(), change)
+	if _, isStale := errors.AsType[*ops.ChangedError](err); !isStale {
+		return changed.Seen, err
+	}
+	kinds, readErr := r.store.limitUses(r.Context(), ops.Filter{Trigger: change.Subject})
+	if readErr != nil || !form.isSavedBy(r.operator.Name, kinds[0]) {
+		return "", err
+	}
+	return kinds[0].Seen, nil
 }
 
 // staleLimits answers a form that came too late, with a new one for the limits as they are now.

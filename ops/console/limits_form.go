@@ -61,14 +61,15 @@ func postedLimitsForm(r *request, form limitsForm) limitsForm {
 }
 
 // change returns the request for the values that differ from the limits in effect, or else what is wrong with the form.
+// One request can't both set values and end a pause. So the request ends the pause only if no value differs.
 func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection string) {
-	c := ops.LimitsChange{Subject: now.Subject, Reset: f.IsReset, Resume: f.IsResume, Reason: f.Reason, Seen: f.Seen}
+	c := ops.LimitsChange{Subject: now.Subject, Reset: f.IsReset, Reason: f.Reason, Seen: f.Seen}
 	switch {
 	case f.Seen == "":
 		return c, "The form is incomplete. Load this page again."
 	case f.Reason == "":
 		return c, "Give a reason. It is kept in the audit log."
-	case f.IsReset, f.IsResume:
+	case f.IsReset:
 		return c, ""
 	}
 	concurrency, isValid := ratetext.ParseConcurrency(f.Concurrency)
@@ -89,6 +90,10 @@ func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection st
 	if c.Concurrency != 0 || rate != now.RateLimit {
 		return c, ""
 	}
+	if f.IsResume {
+		c.Resume = true
+		return c, ""
+	}
 	if f.Seen == now.Seen {
 		return c, "Nothing was changed, because these are the limits in effect."
 	}
@@ -97,6 +102,21 @@ func (f limitsForm) change(now ops.KindLimits) (_ ops.LimitsChange, objection st
 	c.Reset = c.Concurrency == 0 // a named limit can have none to repeat
 	c.DryRun = true              // it must not become an override
 	return c, ""
+}
+
+// isSavedBy reports whether the limits in effect are those of this form, because the operator has sent it before, as
+// with a double click.
+func (f limitsForm) isSavedBy(operator string, now ops.LimitUse) bool {
+	last := now.LastChange
+	if last == nil || last.Operator != operator || !hasReason(*last, f.Reason) {
+		return false
+	}
+	if f.IsReset {
+		return !kindLimitsOf(now).HasOverride()
+	}
+	concurrency, _ := ratetext.ParseConcurrency(f.Concurrency)
+	rate, _ := f.rateLimit()
+	return (f.Concurrency == "" || concurrency == now.Concurrency) && rate == now.RateLimit
 }
 
 func (f limitsForm) rateLimit() (_ occurrence.RateLimit, objection string) {

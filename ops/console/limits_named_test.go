@@ -2,6 +2,7 @@ package console_test
 
 import (
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -40,4 +41,42 @@ func TestOperatorSeesAndChangesNamedLimits(t *testing.T) {
 	assert.NotContains(t, raised.submit("resume", "yes", "reason", "they are back").text(), "paused until")
 	assert.Contains(t, lee.get("?page=audit").text(), "paid plan (concurrency from 2 to 5)")
 	assert.Contains(t, lee.get("?page=limits&subject=limit/default/provider").submit("rate", "9", "period", "1h0m0s", "reason", "r").text(), "9 per hour override")
+}
+
+func TestEndingAPauseSavesTheTypedLimits(t *testing.T) {
+	for name, c := range map[string]struct {
+		typed []string
+		want  string
+		acts  int
+	}{
+		"no new value": {[]string{"concurrency", "2"}, "The pause has ended. Concurrency 2 from the code", 1},
+		"concurrency":  {[]string{"concurrency", "1"}, "The limits are saved, and in effect. The pause has ended. Concurrency 1 override", 2},
+		"rate":         {[]string{"rate", "9", "period", "1h0m0s"}, "Rate limit 9 per hour override", 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			db := countersigntest.Memory(t).Open()
+			incident.FillLimits(t, db)
+			form := newLimiter(t, db, "lee").get("?page=limits&subject=limit/default/endpoint/busy")
+			wrong := form.submit("concurrency", "few", "resume", "yes", "reason", "they are back")
+			requireInOrder(t, wrong.text(), "must be a whole number", "paused until")
+
+			for range 2 { // a double click
+				text := form.submit(append(c.typed, "resume", "yes", "reason", "they are back")...).text()
+				assert.Contains(t, text, c.want)
+				assert.NotContains(t, text, "paused until")
+				assert.Equal(t, c.acts == 2, strings.Contains(text, "are saved"))
+			}
+			assert.Len(t, actsOf(t, db), c.acts)
+		})
+	}
+}
+
+func TestStaleFormEndsNoPause(t *testing.T) {
+	db := countersigntest.Memory(t).Open()
+	incident.FillLimits(t, db)
+	const limit = "?page=limits&subject=limit/default/endpoint/busy"
+	form := newLimiter(t, db, "lee").get(limit)
+	newLimiter(t, db, "kim").get(limit).submit("concurrency", "5", "reason", "same words")
+	late := form.submit("concurrency", "1", "resume", "yes", "reason", "same words")
+	requireInOrder(t, late.text(), "Nothing was changed", "Concurrency 5", "paused until")
 }

@@ -49,8 +49,11 @@ var (
 	}
 	errOtherOrigin = &problem{
 		status: http.StatusForbidden, Icon: "lock", Title: "The request does not come from this console",
-		Text:    "Nothing was changed. Only the console's own forms can change something.",
-		Hints:   []string{"If you have used one, a proxy is in the way. Let it pass on the header Host, or set X-Forwarded-Host, or use HTTPS."},
+		Text: "Nothing was changed. Only the console's own forms can change something.",
+		Hints: []string{
+			"If you have used one, a proxy is in the way. Let it pass on the browser's host with its port, in Host or X-Forwarded-Host, or use HTTPS.",
+			"In nginx, that is: proxy_set_header Host $http_host. The usual $host has no port.",
+		},
 		Buttons: toOverview,
 	}
 	errLargeValue = &problem{

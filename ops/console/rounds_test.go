@@ -61,7 +61,7 @@ func TestFormOfAnOutcomeHasItsRound(t *testing.T) {
 	assert.Contains(t, form.submit(outcome...).text(), "Outcome given by ann")
 	app.Work(t)
 	app.Send(t, "plan", "unpaid")
-	assert.Equal(t, http.StatusConflict, form.submit(outcome...).status)
+	assert.Equal(t, http.StatusConflict, form.submit(append(outcome, "reason", "paid again")...).status)
 	current := ann.get(story).click("Give outcome")
 	assert.Contains(t, current.submit(append(outcome, "round", "1")...).text(), "the flow is in round 2")
 }
