@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"regexp"
 	"slices"
 
 	"github.com/countersign/countersign/flow"
@@ -81,6 +82,9 @@ func (s *service) handleQuestion(f *flow.Run, turn Turn) (Answer, error) {
 
 // callID derives a call's id from its content. After a restore, the model can answer a turn differently. The same call
 // must then keep its idempotency key, and another call must inherit neither that key nor its approval.
+//
+// The id begins with the tool, so that the console shows what an approval is for. It is stored with the model's answer,
+// so a deployment that changes its format renames no approval for which an agent waits.
 func callID(turn Turn, call Call, earlier []Call) string {
 	repeats := 0
 	for _, other := range earlier {
@@ -89,5 +93,8 @@ func callID(turn Turn, call Call, earlier []Call) string {
 		}
 	}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%d %q %q %d", turn.Number, call.Tool, call.Input, repeats))
-	return fmt.Sprintf("%x", sum[:16])
+	return fmt.Sprintf("%.40s-%x", unsafeInID.ReplaceAllString(call.Tool, "_"), sum[:16])
 }
+
+// unsafeInID matches what must not get from the model into a step's name or a URL.
+var unsafeInID = regexp.MustCompile(`[^A-Za-z0-9_-]`)

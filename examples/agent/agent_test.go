@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -101,6 +102,16 @@ func TestModelCanRepeatACallWithMalformedJSON(t *testing.T) {
 	w.mustPut("")
 	w.FinishFlows(w.Worker)
 	assert.Equal(t, []string{"read-log", "read-log"}, w.provider.readBooks().tools)
+}
+
+func TestCallIDBeginsWithItsTool(t *testing.T) {
+	w := newWorld(t)
+	assert.Regexp(t, `^roll-back-[0-9a-f]{32}$`, w.propose())
+
+	w = newWorld(t)
+	w.provider.script = []Answer{{Calls: []Call{{Tool: "../ä?" + strings.Repeat("x", 300)}}}, {Text: "It works."}}
+	w.approveAndFinish()
+	assert.Equal(t, "done", w.storedState(), "the model can name any tool")
 }
 
 func TestOnlyAHarmlessToolIsGivenUp(t *testing.T) {

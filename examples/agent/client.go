@@ -5,16 +5,9 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net/http"
-	"strconv"
 	"strings"
-	"time"
-
-	"github.com/countersign/countersign/flow"
 )
-
-var errRejected = flow.NewError("the request was rejected")
 
 // An Answer is the model's next message, with its price.
 type Answer struct {
@@ -53,11 +46,7 @@ func (c client) callModel(ctx context.Context, path string, body any, show func(
 		return Answer{}, err
 	}
 	defer func() { _ = response.Body.Close() }()
-	err = errorOf(response)
-	if response.StatusCode == http.StatusTooManyRequests {
-		return Answer{}, modelLimit.Throttled(retryAfter(response.Header.Get("Retry-After")), err)
-	}
-	if err != nil {
+	if err := modelErrorOf(response); err != nil {
 		return Answer{}, err
 	}
 
@@ -65,7 +54,7 @@ func (c client) callModel(ctx context.Context, path string, body any, show func(
 	chunks := json.NewDecoder(response.Body)
 	for {
 		var next chunk
-		if err := chunks.Decode(&next); err != nil {
+		if err := chunks.Decode(&next); err != nil { // also io.EOF: a stream that ends early is no answer
 			return Answer{}, fmt.Errorf("the model's answer is incomplete: %w", err)
 		}
 		text.WriteString(next.Text)
@@ -100,27 +89,4 @@ func (c client) post(ctx context.Context, path string, body any) (*http.Response
 		return nil, err
 	}
 	return c.http.Do(request)
-}
-
-// errorOf returns nil for a success. The error is final only if the request itself is wrong, so that an outage or an
-// expired API key fails no agent.
-func errorOf(response *http.Response) error {
-	if response.StatusCode == http.StatusOK {
-		return nil
-	}
-	reason, _ := io.ReadAll(io.LimitReader(response.Body, 500)) // the status is enough without it
-	reason = bytes.TrimSpace(reason)
-	if response.StatusCode == http.StatusBadRequest {
-		return fmt.Errorf("%w: %s", errRejected, reason)
-	}
-	return fmt.Errorf("status %d: %s", response.StatusCode, reason)
-}
-
-// retryAfter reads a date or a number of seconds. Throttled turns the 0 of a missing header into a second.
-func retryAfter(header string) time.Duration {
-	if at, err := http.ParseTime(header); err == nil {
-		return time.Until(at)
-	}
-	seconds, _ := strconv.ParseInt(header, 10, 32)
-	return time.Duration(seconds) * time.Second
 }

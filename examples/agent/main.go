@@ -5,9 +5,10 @@
 //	go run ./examples/agent -serve localhost:8080   # serves a page on which you start, approve and stop an agent
 //
 // With -serve, the data is kept in agent.db, and ROLE=web or ROLE=worker runs only that half of the service.
+// Add -admin localhost:9090 to serve /alerts for your monitoring.
 //
-// The flows are in agent.go, tools.go and pipeline.go. When you copy the service, adapt client.go to your provider,
-// and leave out demo.go, worker.go and provider.go.
+// The flows are in agent.go, tools.go and pipeline.go. When you copy the service, adapt client.go and errors.go to
+// your provider, and leave out demo.go, worker.go and provider.go.
 package main
 
 import (
@@ -27,13 +28,14 @@ import (
 
 func main() {
 	address := flag.String("serve", "", "serve the agent's page at this `address`, such as localhost:8080")
+	admin := flag.String("admin", "", "with -serve, also serve /alerts at this `address`, such as localhost:9090")
 	flag.Parse()
 	var err error
 	switch {
 	case isWorkerProcess():
 		err = work(os.Args[2], os.Args[3], os.Args[4])
 	case *address != "":
-		err = serve(context.Background(), *address)
+		err = serve(context.Background(), *address, *admin)
 	default:
 		err = runDemo(context.Background(), os.Stdout)
 	}
@@ -43,7 +45,7 @@ func main() {
 }
 
 // serve runs the service until the process is told to stop.
-func serve(ctx context.Context, address string) error {
+func serve(ctx context.Context, address, admin string) error {
 	ctx, stop := signal.NotifyContext(ctx, os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	db, err := sqlite.Open(ctx, "agent.db", nil)
@@ -61,6 +63,9 @@ func serve(ctx context.Context, address string) error {
 		return err
 	}
 	s.Serve(s.newServer(address, func(*http.Request) string { return "demo" })) // put your authentication here
+	if admin != "" {
+		s.ServeAdmin(s.newAdminServer(admin))
+	}
 	log.Printf("serving http://%s", address)
 	return s.Run(ctx)
 }

@@ -2,6 +2,8 @@ package main
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 	"fmt"
 
 	"github.com/countersign/countersign/flow"
@@ -20,12 +22,14 @@ type Batch struct {
 	Folder        string
 	Budget, Spent int // in cents
 	After         int // the id of the last document that was tried
-	Failed        int // how many documents were tried in vain
+	Failed        int // how many documents were rejected or deleted
 }
 
 var (
 	pipeline = flow.Define[Batch, Batch]("pipeline", flow.Options{Strict: true})
 	summary  = flow.Define[int, int]("summary", callsModel) // from a document's id to the price of its summary
+
+	errDeleted = flow.NewError("the document was deleted")
 )
 
 // handlePipeline summarises one page of documents in each round.
@@ -88,15 +92,20 @@ func (s *service) listDocuments(ctx context.Context, batch Batch) ([]int, error)
 	return ids, rows.Err()
 }
 
-// handleSummary summarises one document. Its call is optional, so that one bad document can't hold the pipeline.
+// handleSummary summarises one document. If the model rejects the document, this flow fails and the pipeline goes on.
+// The call is not optional, because an outage would then use up its attempts and skip the document without an alarm.
 func (s *service) handleSummary(f *flow.Run, id int) (int, error) {
 	answer, err := flow.Step(f, "summarise", func(ctx context.Context, _ string) (Answer, error) {
 		var text string
-		if err := s.db.DB().QueryRowContext(ctx, "SELECT text FROM documents WHERE id = ?", id).Scan(&text); err != nil {
+		err := s.db.DB().QueryRowContext(ctx, "SELECT text FROM documents WHERE id = ?", id).Scan(&text)
+		if errors.Is(err, sql.ErrNoRows) {
+			return Answer{}, errDeleted
+		}
+		if err != nil {
 			return Answer{}, err
 		}
 		return s.api.summarise(ctx, text)
-	}, flow.Optional)
+	})
 	if err != nil {
 		return 0, err
 	}

@@ -2,10 +2,12 @@ package main
 
 import (
 	"context"
+	"net/http"
 	"time"
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/flow"
+	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/sqlite"
 )
@@ -65,4 +67,15 @@ func newService(ctx context.Context, db *sqlite.Store, api client, role app.Role
 	pipeline.Handle(s.Worker, s.handlePipeline)
 	summary.Handle(s.Worker, s.handleSummary)
 	return s, nil
+}
+
+// newAdminServer returns the server for your monitoring. Keep its port inside your own network.
+//
+// JobAge outlasts one page of documents at the model's concurrency, if each call takes its whole timeout.
+// FailedFlowsInARow reports a refusal of every request that errors.go takes for final.
+func (s *service) newAdminServer(address string) *http.Server {
+	limits := observe.Limits{Age: 10 * time.Minute, JobAge: 30 * time.Minute, Stuck: true, FailedFlowsInARow: 10}
+	routes := http.NewServeMux()
+	routes.Handle("GET /alerts", s.Alerts(limits))
+	return &http.Server{Addr: address, Handler: routes}
 }
