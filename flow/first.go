@@ -82,6 +82,9 @@ func decoderInto(into any) func(text []byte) (func(*Run), error) {
 
 // First is the step that waits for the first of several signals and children. The other signals stay, and the other children go on. A
 // child that has failed wins with its final error. If [After] or [Until] comes first, there is no winner, and the error is [ErrTimeout].
+//
+// What came first wins, also if no worker has run in between. You can add and remove sources while flows are running,
+// but a flow is held if your code no longer lists its stored winner.
 func First(f *Run, name string, sources ...Source) (Winner, error) {
 	w, problem := newFirstWait(sources)
 	s := f.newStep(name, flowstore.KindFirst, "")
