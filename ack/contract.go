@@ -135,8 +135,8 @@ type LeasePolicy struct {
 	Cap    time.Duration // the longest time for one delivery, with all extensions
 }
 
-// A RetryPolicy says when a message is handled again. After an outage of the database, the delay is at most ten
-// seconds, unless the message is a job of [Jobs].
+// A RetryPolicy says when a message is handled again. After an outage of the database, that is usually within
+// ten seconds: see [LimitedSource]. A job of [Jobs] keeps its usual delay.
 type RetryPolicy struct {
 	AttemptLimit int           // how many attempts a message has before it is given up
 	First        time.Duration // the delay after the first failure; 0 is FirstRetry

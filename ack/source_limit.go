@@ -10,8 +10,9 @@ package ack
 // source has fetched instead of giving it back.
 //
 // The broker of any other source may have a limit too. During an outage, its deliveries therefore keep the usual,
-// growing delay between them. The consumer spends that delay extending the delivery and trying again. A LimitedSource
-// with the limit 0 gets its deliveries back at once instead, so that a consumer with a working database can take them.
+// growing delay between them. The consumer spends that delay extending the delivery, and tries again every ten seconds.
+// If Extend fails or the consumer stops, the message waits at the broker for the rest of the delay. A LimitedSource
+// with the limit 0 gets its deliveries back at once instead, each with a delay of at most ten seconds.
 //
 // Giving a last delivery back would lose the message. So they hold it without a limit, and
 // handle it again after the usual delay, with a higher ReceiveCount. If they stop first, they list it as

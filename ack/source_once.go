@@ -31,8 +31,8 @@ import (
 //     deferred constraint. It also includes a transaction that is lost in two runs in a row while the database answers.
 //   - A failing message is stored as [Exhausted], and becomes a dead letter, at [Options].AttemptLimit, at the limit of a
 //     [LimitedSource], or shortly before its ExpiresAt.
-//   - If the database fails, the message is tried again within ten seconds, unless it is a job of [Jobs]. Its
-//     delivery is held meanwhile if the broker may limit deliveries: see [LimitedSource].
+//   - If the database fails, the message is usually tried again within ten seconds, unless it is a job of [Jobs].
+//     Its delivery is held meanwhile if the broker may limit deliveries: see [LimitedSource].
 //   - A dead letter that an operator has marked for replay is handled again, if s is a [ReplaySource]. Such letters are handled one at
 //     a time, within the Concurrency, and in no order.
 //

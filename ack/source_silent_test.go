@@ -33,6 +33,19 @@ type fixedDelivery struct{ ack.Delivery }
 
 func (fixedDelivery) Extend(context.Context) error { return errors.ErrUnsupported }
 
+// An idleDelivery accepts extensions without making them.
+type idleDelivery struct{ ack.Delivery }
+
+func (idleDelivery) Extend(context.Context) error { return nil }
+
+// Nack ignores a delivery that the broker has taken back.
+func (d idleDelivery) Nack(ctx context.Context, reason string, delay time.Duration) error {
+	if !time.Now().Before(d.Message().Deadline) {
+		return nil
+	}
+	return d.Delivery.Nack(ctx, reason, delay)
+}
+
 // usualDeliveries returns how often a message comes within a time if it goes back with the usual, doubling delay.
 func usualDeliveries(within time.Duration) (count int) {
 	for delay := ack.FirstRetry; within >= 0; delay = min(2*delay, ack.LongestRetry) {
@@ -76,6 +89,51 @@ func TestOutageUsesUpNoMoreDeliveriesOfASilentSourceThanTheUsualDelay(t *testing
 			}
 		})
 	}
+}
+
+func TestSourceThatOnlyPretendsToExtendKeepsTheUsualDelay(t *testing.T) {
+	onBothConsumers(t, func(t *testing.T, run consumer) {
+		const outage = 7 * time.Minute
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		pretending := silentSource{b, func(d *leasedDelivery) ack.Delivery { return idleDelivery{d} }}
+		(&script{}).start(t, run, pretending, newOutage(), ack.Options{})
+		time.Sleep(outage)
+		assert.Equal(t, usualDeliveries(outage), b.deliveries("a"))
+	})
+}
+
+func TestDeliveryThatWaitsOutItsDelayHoldsUpNoOther(t *testing.T) {
+	onBothConsumers(t, func(t *testing.T, run consumer) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		(&script{}).start(t, run, silentSource{Source: b}, newOutage(), ack.Options{Concurrency: 1})
+		time.Sleep(5 * time.Minute)
+		b.send("", "b")
+		synctest.Wait()
+		assert.Equal(t, 1, b.deliveries("b"))
+	})
+}
+
+func TestConsumerHoldsABoundedNumberOfDeliveriesInAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", numbered(10)...)
+		payload := make([]byte, 16<<20)
+		large := silentSource{b, func(d *leasedDelivery) ack.Delivery {
+			d.message.Payload = payload
+			return d
+		}}
+		g, err := ack.NewGate(newOutage(), payments(), ack.Options{Logger: quiet, Concurrency: 1})
+		require.NoError(t, err)
+		startConsumer(t, func(ctx context.Context) error {
+			return g.Run(ctx, large, func(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{}, nil })
+		})
+		time.Sleep(3 * time.Minute)
+		b.send("", "late")
+		time.Sleep(time.Second)
+		assert.Zero(t, b.deliveries("late"))
+	})
 }
 
 func TestRestartsDuringAnOutageKeepTheDelayOfASilentSource(t *testing.T) {

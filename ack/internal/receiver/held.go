@@ -180,6 +180,7 @@ func (h *Held) release(ctx context.Context, reason string, delay time.Duration) 
 
 func (h *Held) finish() {
 	h.stopExtending()
+	h.room.leave(h) // before the broker is told, because the message can then come again
 	h.finished = true
 }
 

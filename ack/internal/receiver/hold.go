@@ -14,6 +14,7 @@ func (l *loop) hold(ctx context.Context, h *Held) {
 		defer l.endTurn(h)
 	}
 	defer func() { h.stopExtending() }()
+	defer l.room.leave(h)
 	if h.isLast || (h.hasDeadline && !h.isHeldOnlyInOutage) {
 		l.keepAlive(ctx, h)
 	}
@@ -25,7 +26,7 @@ func (l *loop) hold(ctx context.Context, h *Held) {
 // keepTrying handles a delivery, and again for as long as it [Held.stays].
 //
 // During an outage the delivery keeps its place, so receiving stops when all places are taken. It frees the place if it waits for
-// a reason of its own.
+// a reason of its own, or in the [waitingRoom].
 func (l *loop) keepTrying(ctx context.Context, h *Held) {
 	var backoff runner.Backoff
 	reached := l.reached.Load()
@@ -46,12 +47,16 @@ func (l *loop) keepTrying(ctx context.Context, h *Held) {
 			return
 		}
 		l.keepAlive(ctx, h)
-		if h.outage {
+		switch {
+		case h.waitsOutDelay && l.room.enter(h):
+			h.freePlace()
+			_ = runner.Sleep(l.receiving, MaxOutageDelay)
+		case h.outage:
 			_ = backoff.Sleep(l.receiving)
 			if l.reached.Load()-reached >= uint64(l.options.Concurrency) { //nolint:gosec // it is positive
 				h.freePlace() // more have succeeded than were under way, so only this message fails
 			}
-		} else if !l.rest(ctx, h) {
+		case !l.rest(ctx, h):
 			return
 		}
 		h.renewDeadline()
@@ -88,7 +93,7 @@ func (l *loop) tryHeld(ctx context.Context, h *Held) {
 	h.tryBegan.Store(int64(time.Since(h.received)))
 	l.try(func() { h.handler.Try(ctx) })
 	h.tryBegan.Store(noTry)
-	if !h.finished && h.reason == "" && h.hasDeadline { // the broker's timeout is the usual delay
+	if !h.finished && h.reason == "" && h.hasDeadline && !h.isLeftToTimeout() { // its timeout is the usual delay
 		h.chooseToWaitOutDelay(ctx)
 	}
 	if h.finished || h.isBlameless || !h.isExpiring() {
@@ -127,9 +132,11 @@ func (l *loop) letGo(ctx context.Context, h *Held) {
 	delay := h.delay
 	switch {
 	case h.reason != "": // the try has asked for its delay
-	case h.outage && (h.hasDeadline || !h.isHeldOnlyInOutage):
+	case h.isLeftToTimeout():
+		return
+	case h.outage:
 		delay = min(delay, MaxOutageDelay)
-	case h.hasDeadline, h.isHeldOnlyInOutage:
+	case h.hasDeadline:
 		return
 	}
 	delay = h.withRestOfDelay(delay)

@@ -105,7 +105,9 @@ func (in *intake[M, D]) newHold(d D, freePlace func()) *Held {
 		return nil
 	}
 	h := initHeld(in.consumer.NewHandler(d, original), d, m, limit, in.options.HoldFor, freePlace)
-	h.silence = silence{isSourceSilent: isSilent, isHeldOnlyInOutage: !needsHelp}
+	if isSilent {
+		h.silence = silence{room: &in.room, size: m.Size, isHeldOnlyInOutage: !needsHelp, dueAt: in.room.noteArrival(h)}
+	}
 	if m.OrderKey != "" {
 		h.turn = in.join(h, m)
 	}

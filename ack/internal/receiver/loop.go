@@ -18,6 +18,7 @@ type loop struct {
 	reached atomic.Uint64 // counts the tries of held deliveries that have met no outage
 	lines   *order.Lines
 	window  window
+	room    waitingRoom
 	// copying has an element for each call of keepCopy that writes.
 	copying chan struct{}
 
