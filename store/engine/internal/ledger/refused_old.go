@@ -62,7 +62,7 @@ func (l *Ledger) omitOldRefusals(
 }
 
 // findKeysToReplay returns a set that has each of some sorted keys with a letter that may be replayed. It judges a
-// letter only by itself and by the refusals that were read, so a full review can still find an obstacle.
+// letter only by itself, by the refusals that were read and by its answer, so a full review can still find an obstacle.
 //
 // Letters and refusals are both in the order of their keys. So one read finds the letters of many keys, and the next
 // read begins at the first key that it has not reached.
@@ -70,6 +70,7 @@ func (l *Ledger) findKeysToReplay(
 	ctx context.Context, refused []schema.RefusedRow, keys []string,
 ) (map[string]bool, error) {
 	mayBeReplayed := map[string]bool{}
+	var candidates []deadletter.Head
 	for len(keys) > 0 {
 		found := table.Find(lettersAfter, headOfKey(keys[0]))
 		found.Limit = min(max(len(keys)+1, mostLettersOfKey), ack.MaxPageLimit)
@@ -79,8 +80,8 @@ func (l *Ledger) findKeysToReplay(
 		lastKey := ""
 		for h := range found.Each {
 			lastKey = h.Key
-			if obstacleWithoutLookUp(h, refused) == "" {
-				mayBeReplayed[h.Key] = true
+			if _, isWanted := slices.BinarySearch(keys, h.Key); isWanted && obstacleWithoutLookUp(h, refused) == "" {
+				candidates = append(candidates, h)
 			}
 		}
 		if found.Found.Len() < found.Limit {
@@ -89,7 +90,30 @@ func (l *Ledger) findKeysToReplay(
 		mayBeReplayed[lastKey] = true // it can have further letters
 		keys = slices.DeleteFunc(keys, func(key string) bool { return key <= lastKey })
 	}
-	return mayBeReplayed, nil
+	unanswered, err := l.deleteAnswered(ctx, candidates)
+	for _, h := range unanswered {
+		mayBeReplayed[h.Key] = true
+	}
+	return mayBeReplayed, err
+}
+
+// deleteAnswered deletes the letters from a slice whose messages ack.Once has handled after all.
+func (l *Ledger) deleteAnswered(ctx context.Context, heads []deadletter.Head) ([]deadletter.Head, error) {
+	if len(heads) == 0 {
+		return nil, nil
+	}
+	answers := newLookUps(answerTimes, answerOf)
+	for _, h := range heads {
+		answers.add(messageOf(h))
+	}
+	if err := l.db.Read(ctx, &answers.found.Read); err != nil {
+		return nil, err
+	}
+	known := outcomes{answers: make(map[deadletter.Message]schema.AnswerRow, len(heads))}
+	for a := range answers.found.Each {
+		known.answers[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a
+	}
+	return slices.DeleteFunc(heads, func(h deadletter.Head) bool { return !known.answeredAt(h).IsZero() }), nil
 }
 
 // obstacleWithoutLookUp is [outcomes.obstacleTo] for one who knows only a letter and some sorted refusals.
