@@ -56,7 +56,8 @@ func TestChildOfALargeFanOutDoesNotCountItsSiblings(t *testing.T) {
 	ofParent := newClient(t, db, "ann").search("batch-1")
 	requireInOrder(t, ofParent.text(), "298 Done 1 Failed 1 Held")
 	ofChild := ofParent.click("doc-7")
-	requireInOrder(t, ofChild.text(), "Children", "299 are not listed", "doc-7 ", "Held")
+	requireInOrder(t, ofChild.text(), "Children", "299 are not listed", "doc-7 ", "Held",
+		"Timeline", "299 children have started")
 	assert.NotRegexp(t, `\d Done`, ofChild.text(), "a part is counted as if it were all")
 	requireInOrder(t, ofChild.click("Show all").text(), "298 Done 1 Failed 1 Held")
 }

@@ -64,6 +64,8 @@ type chooser struct {
 	isInFocus map[countersign.Subject]bool                // the story's record, the verdict's problem, and their causes
 	isLong    map[countersign.Subject]bool                // has only the flows of which something is left out
 	isShown   map[stepID]bool
+
+	unreadChildren map[countersign.Subject]int // of each flow; they have no entries
 }
 
 func newChooser(s model.Story, limit int) *chooser {
@@ -75,6 +77,8 @@ func newChooser(s model.Story, limit int) *chooser {
 		isInFocus: map[countersign.Subject]bool{},
 		isLong:    map[countersign.Subject]bool{},
 		isShown:   map[stepID]bool{},
+
+		unreadChildren: map[countersign.Subject]int{},
 	}
 	switch {
 	case limit > DefaultLimit:
@@ -110,6 +114,7 @@ func (c *chooser) chooseOfFlow(all model.FlowProgress) Flow {
 	f.Children, f.Hidden.Children = c.chooseChildren(all.Children)
 	unreadChildren := all.Earlier // a story for display leaves out nothing else
 	f.Hidden.Children += unreadChildren
+	c.unreadChildren[f.Subject] = unreadChildren
 	f.Undos, f.Hidden.Undos = choose(all.Undos, c.maxWhole, c.latest, c.rankStep)
 	f.Signals, f.Hidden.Signals = choose(all.Signals, c.maxWhole, c.latest, rankSignal)
 	previous, hidden := choose(all.Previous, c.maxWhole, c.latest, c.rankStep)

@@ -81,6 +81,7 @@ func stepOf(e model.Entry) stepID {
 // foldRows replaces each run of rows that a long flow's timeline leaves out with one row that counts them.
 func (c *chooser) foldRows(rows []Row) (folded []Row) {
 	shown := 0
+	firstGapOf := map[countersign.Subject]int{} // the earliest gap with a child of each flow
 	for _, row := range slices.Backward(rows) {
 		if c.showsRow(row, shown < latestRows) {
 			folded = append(folded, row)
@@ -95,6 +96,12 @@ func (c *chooser) foldRows(rows []Row) (folded []Row) {
 		gap.Folded += row.countEntries()
 		_, isOfCurrentRound := c.isShown[stepOf(row.Entry)] // a story has only the last children of an ended round
 		gap.HasOnlyChildren = gap.HasOnlyChildren && isStartOfChild(row.Entry) && isOfCurrentRound
+		if isStartOfChild(row.Entry) {
+			firstGapOf[row.Subject] = len(folded) - 1
+		}
+	}
+	for flow, gap := range firstGapOf {
+		folded[gap].Folded += c.unreadChildren[flow]
 	}
 	slices.Reverse(folded)
 	return folded
