@@ -188,6 +188,9 @@ test-newest-drivers:
 	$(GO) list -modfile $$folder/go.mod -m $(DRIVERS) && \
 	$(SERVERS) -tmpfs -- $(call TEST,drivers) -modfile=$$folder/go.mod -short $(BACKENDS:%=%/...) && \
 	$(SERVERS) -tmpfs -- $(call TEST,driver-cases) -modfile=$$folder/go.mod $(DRIVER_CASES)
+	@folder=$$(mktemp -d); trap 'rm -rf "$$folder"' EXIT; cp integrations/gin/go.mod integrations/gin/go.sum $$folder && \
+	$(GO) -C integrations/gin get -modfile $$folder/go.mod github.com/gin-gonic/gin@latest && \
+	$(SERVERS) -tmpfs -- $(GO) -C integrations/gin test -count=1 -mod=mod -modfile $$folder/go.mod ./...
 
 # These tests depend on the toolchain: on private fields of the standard library, on the frames of a stack, or on package json.
 OF_TOOLCHAIN := ./store/postgres/internal/unexported ./store/memory $(addprefix ./internal/,errorgroup jobstep jsonvalue port timer)
@@ -198,6 +201,7 @@ test-newer-go:
 		$(GO) version; \
 		$(GO) test -count=1 $(OF_TOOLCHAIN); \
 		$(GO) test -count=1 -run="Panic|Recovers|Inside" ./flow; \
+		$(GO) -C integrations/gorm test -count=1 -run="Turns|OpenRows" .; \
 		$(GO) -C remote test -count=1 -run="^Test(PrivateFields|ServerThatStops|Shutdown)" ./internal/server'
 
 # Nobody runs the result, so it is not optimised.
