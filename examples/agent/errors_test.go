@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"testing"
 	"time"
 
@@ -105,6 +106,15 @@ func TestTooLargeOrDeletedDocumentIsSkipped(t *testing.T) {
 	batch, err := pipeline.Wait(t.Context(), w.db)
 	require.NoError(t, err)
 	assert.Equal(t, 2, batch.Failed)
+}
+
+func TestUnknownRefusalOfEveryDocumentRaisesTheAlarm(t *testing.T) {
+	w := newWorld(t)
+	w.faults["/summaries"] = refuseWith(http.StatusBadRequest, "invalid_request_error", "max_tokens: must be positive")
+	w.addDocuments(slices.Repeat([]string{"Text."}, 10)...)
+	_, err := w.finishPipeline("first", 100)
+	require.NoError(t, err)
+	assert.NotEmpty(t, w.problems())
 }
 
 func TestPageThatWaitsForTheLimitRaisesNoAlarm(t *testing.T) {
