@@ -77,6 +77,12 @@ func (c *connection) outcome(err error) error {
 	return c.ledger.err()
 }
 
+// preventCommit makes the transaction fail with err, whatever the handler does with it. It returns err.
+func (c *connection) preventCommit(err error) error {
+	c.failure.CompareAndSwap(nil, &err)
+	return err
+}
+
 // ask runs a query of ours that returns one text. It has an argument, because the store would otherwise guard the
 // transaction against it, which takes more statements.
 func (c *connection) ask(ctx context.Context, query, argument string) (answer string, err error) {

@@ -27,7 +27,7 @@ type Tx struct {
 	// DB has your configuration, plugins and hooks, and the handler's context. Use it only until the
 	// handler returns. The rules of [JoiningPool] for goroutines, isolation levels and dbresolver apply to it too.
 	//
-	// Its Transaction and Begin set a savepoint, and ignore their options. So does GORM's default
+	// Its Transaction and Begin set a savepoint, which can't apply their options. So does GORM's default
 	// transaction around each write. If you call Commit or Rollback on DB itself, also deferred,
 	// nothing is written, and InTx returns an error. Its methods DB and Connection would lead out of the
 	// transaction, and return a [*store.StatementError]: use [SQLTx].

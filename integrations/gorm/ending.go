@@ -18,11 +18,7 @@ import (
 var errEnded = fmt.Errorf("csgorm: the handler has called Commit or Rollback on its own handle; return from it instead: %w", store.ErrTxDone)
 
 // refuseEnding is called for a Commit or a Rollback of the handler's own transaction.
-func (c *connection) refuseEnding() error {
-	failure := errEnded
-	c.failure.CompareAndSwap(nil, &failure)
-	return failure
-}
+func (c *connection) refuseEnding() error { return c.preventCommit(errEnded) }
 
 // noticeEnding refuses a Commit or a Rollback that the witness has seen.
 func (c *connection) noticeEnding() {

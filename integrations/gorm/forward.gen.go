@@ -17,18 +17,14 @@ func (c *connection) forwardTo(p processor) func(*gorm.DB) {
 		}
 		defer c.suspendWitness(db.Statement)()
 		before := db.Statement.ConnPool
-		h, isJoined := handleIn(before)
-		if !isJoined {
-			p.Execute(db)
-			return
+		if h, ok := handleIn(before); ok {
+			db.Statement.ConnPool = &statementPool{h}
+			defer func() { db.Statement.ConnPool = before }()
+			// The check can need the connection, which the statement may leave with open rows, or aborted.
+			if _, hasPlugin := pluginOf(h.orm); !hasPlugin {
+				_ = h.checkDatabase(db.Statement) // without the plugin, a fault is only logged
+			}
 		}
-		db.Statement.ConnPool = &statementPool{h}
-		defer func() { db.Statement.ConnPool = before }()
-		query := db.Statement.SQL.String()
-		executed := p.Execute(db)
-		// Without the plugin, a fault is only logged. That can wait until GORM has applied the scopes.
-		if _, hasPlugin := pluginOf(h.orm); !hasPlugin {
-			_ = h.checkDatabase(executed.Statement, query)
-		}
+		p.Execute(db)
 	}
 }

@@ -99,7 +99,7 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 		})
 		return result, err
 	}
-	if err := h.turn.awaitRows(ctx); err != nil {
+	if err := h.awaitRowsFor(ctx, query); err != nil {
 		return nil, err
 	}
 	if name, ok := strings.CutPrefix(query, setSavepoint); ok {
@@ -118,7 +118,7 @@ func (h handle) ExecContext(ctx context.Context, query string, args ...any) (sql
 func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*sql.Rows, error) {
 	h.turn.Lock()
 	defer h.turn.Unlock()
-	if err := h.turn.awaitRows(ctx); err != nil {
+	if err := h.awaitRowsFor(ctx, query); err != nil {
 		return nil, err
 	}
 	h.noteQuery(query)
@@ -139,7 +139,7 @@ func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*s
 func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row {
 	h.turn.Lock()
 	defer h.turn.Unlock()
-	if err := h.turn.awaitRows(ctx); err != nil {
+	if err := h.awaitRowsFor(ctx, query); err != nil {
 		return failedRow(h.tx, err)
 	}
 	h.noteQuery(query)

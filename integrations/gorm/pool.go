@@ -21,8 +21,9 @@ import (
 // dbresolver does not switch, as in any transaction. Other statements use the pool as before.
 //
 // The transaction is one connection, so the statements of several goroutines take turns. On Postgres, a statement waits
-// up to 5 seconds for the open rows of another query, and then gets a [*store.StatementError]. A failed statement or a
-// rollback in one goroutine can make the others fail, and then nothing is committed.
+// up to 5 seconds for the open rows of another query, and then gets a [*store.StatementError]. If it is a write or
+// begins a transaction, nothing is committed, even if the handler ignores that error. A failed statement or a rollback
+// in one goroutine can make the others fail, and then nothing is committed either.
 //
 // After the transaction has committed, the context leads to the pool again. If it has not committed, statements get
 // [sql.ErrTxDone], because the handler may run again.
@@ -35,7 +36,8 @@ type JoiningPool struct {
 	//
 	//   - Transaction or Begin asks for a higher isolation level than the store's. Without Strict, it gets the store's.
 	//   - dbresolver has Sources for a statement that lead to another database or schema, or that can't be reached to
-	//     find that out. Without Strict, the statement runs on the handler's database.
+	//     find that out. Then nothing is committed, even if the handler ignores the error. Without Strict, the
+	//     statement runs on the handler's database.
 	//
 	// Without Strict, each of the two is logged as an error to [log/slog.Default], once for each *sql.DB.
 	Strict bool
@@ -175,8 +177,8 @@ func (p *joiningPool) enter(db *gorm.DB) {
 	if db.Error != nil {
 		return
 	}
-	if err := h.checkDatabase(statement, statement.SQL.String()); err != nil {
-		h.refuse(db, err)
+	if err := h.checkDatabase(statement); err != nil {
+		h.refuse(db, h.preventCommit(err)) // GORM does not even log a statement that it has not built
 	}
 }
 

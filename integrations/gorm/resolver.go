@@ -48,8 +48,8 @@ func explainOtherTransaction(statement *gorm.Statement) error {
 }
 
 // checkDatabase reports an [otherDatabase] if plain GORM would run a statement on another database than the handler's.
-// query is the SQL of Raw or Exec.
-func (h handle) checkDatabase(statement *gorm.Statement, query string) error {
+// The statement must not have run yet.
+func (h handle) checkDatabase(statement *gorm.Statement) error {
 	toSource := h.orm.Callback().Create().Get(resolverCallback)
 	if toSource == nil || statement.DryRun || h.ignores(otherDatabase) {
 		return nil
@@ -61,7 +61,7 @@ func (h handle) checkDatabase(statement *gorm.Statement, query string) error {
 		probe.Statement.Table = statement.Table
 		probe.Statement.Model = statement.Model
 		probe.Statement.Schema = statement.Schema
-		probe.Statement.SQL.WriteString(query)
+		probe.Statement.SQL.WriteString(statement.SQL.String()) // of Raw or Exec
 	} else if _, hasUse := statement.Clauses[resolverUse]; !hasUse {
 		return nil
 	}

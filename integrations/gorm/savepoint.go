@@ -89,7 +89,7 @@ func (s *savepoint) isWithin(outer *savepoint) bool {
 func (s *savepoint) set() error {
 	s.turn.Lock()
 	defer s.turn.Unlock()
-	if err := s.turn.awaitRows(s.ctx); err != nil {
+	if err := s.awaitRowsFor(s.ctx, setSavepoint); err != nil {
 		return err
 	}
 	isInStore := func(other *savepoint) bool { return other.inStore != nil }
@@ -184,8 +184,7 @@ func (c *connection) undo(ctx context.Context, rollBack func(context.Context) er
 		err = rollBack(ctx)
 	}
 	if err != nil { // GORM and most handlers ignore it
-		var failure error = &store.UnavailableError{Reason: "not committed: a nested transaction could not be rolled back", Err: err}
-		c.failure.CompareAndSwap(nil, &failure)
+		_ = c.preventCommit(&store.UnavailableError{Reason: "not committed: a nested transaction could not be rolled back", Err: err})
 	}
 	return err
 }

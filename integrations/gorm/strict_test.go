@@ -137,6 +137,10 @@ func TestStrictRefusesAnotherDatabase(t *testing.T) {
 			for _, use := range forSecondDatabase {
 				assertRefused(t, withBothHandles(t, db, orm, use), "open a separate handle")
 			}
+			assertRefused(t, withBothHandles(t, db, orm, func(db *gorm.DB) error {
+				_ = create(inEurope(db), "ignored")
+				return create(db, "b")
+			}), "open a separate handle")
 			assert.Empty(t, takeOrders(t, orm))
 			for name, use := range map[string]func(*gorm.DB) error{
 				"default source": func(db *gorm.DB) error { return db.Find(&[]Order{}).Error },
@@ -163,6 +167,16 @@ func TestAnotherDatabaseIsLoggedOnce(t *testing.T) {
 		}
 		assert.Equal(t, 1, strings.Count(logged.String(), "open a separate handle"), name)
 	}
+}
+
+// Scan leaves its rows open when GORM's callbacks return.
+func TestOwnSourceIsNoFaultWithoutThePlugin(t *testing.T) {
+	db, orm := setups["postgres"].openResolving(t)
+	logged := captureLog(t)
+	require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+		return tx.DB.Raw("SELECT 1").Scan(new(int)).Error
+	}))
+	assert.Empty(t, logged.String())
 }
 
 func TestTransactionOnASourceNamesItsClause(t *testing.T) {

@@ -60,6 +60,16 @@ func (t *turn) awaitRows(ctx context.Context) error {
 	return nil
 }
 
+// awaitRowsFor is [turn.awaitRows] before a statement of the handler. A write that fails here would have worked on a
+// pool, so its handler may never look at the error. The server has not seen the write, and would commit without it.
+func (c *connection) awaitRowsFor(ctx context.Context, query string) error {
+	err := c.turn.awaitRows(ctx)
+	if errors.Is(err, errOpenRows) && !isPlainRead(query) {
+		return c.preventCommit(err)
+	}
+	return err
+}
+
 // watchRows makes the next statement wait for rows.
 func (t *turn) watchRows(rows *sql.Rows) {
 	t.hasOpenRows = func() bool {

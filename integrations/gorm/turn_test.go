@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	csgorm "github.com/countersign/countersign/integrations/gorm"
-	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"gorm.io/gorm"
@@ -47,7 +46,7 @@ func TestGoroutinesTakeTurns(t *testing.T) {
 }
 
 // All statements share one wait, so the test takes it once for each kind of rows.
-func TestStatementsBesideOpenRowsFail(t *testing.T) {
+func TestReadsBesideOpenRowsFail(t *testing.T) {
 	const query = "SELECT generate_series(1, 3)"
 	for name, open := range map[string]func(db *gorm.DB) (finish func() error){
 		"rows": func(db *gorm.DB) func() error {
@@ -67,20 +66,37 @@ func TestStatementsBesideOpenRowsFail(t *testing.T) {
 			db, orm := setups["postgres"].openJoining(t)
 			require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
 				finish := open(tx.DB)
-				for _, err := range []error{
-					tx.DB.Find(&[]Order{}).Error,
-					tx.DB.Raw(query).Row().Scan(new(int)),
-					tx.DB.Exec("DELETE FROM orders").Error,
-					create(tx.DB, "a"),
-					tx.DB.Begin().Error,
-				} {
-					assert.ErrorAs(t, err, new(*store.StatementError))
-					assert.ErrorContains(t, err, "still open")
-				}
+				assertRefused(t, []error{tx.DB.Find(&[]Order{}).Error, tx.DB.Raw("SELECT 1").Row().Scan(new(int))}, "still open")
 				require.NoError(t, finish())
 				return create(tx.DB, "b")
 			}))
 			assert.Equal(t, []string{"b"}, takeOrders(t, orm))
+		})
+	}
+}
+
+func TestIgnoredWriteBesideOpenRowsCommitsNothing(t *testing.T) {
+	for name, write := range map[string]func(db *gorm.DB) error{
+		"create":    func(db *gorm.DB) error { return create(db, "b") },
+		"exec":      func(db *gorm.DB) error { return db.Exec("DELETE FROM orders").Error },
+		"returning": func(db *gorm.DB) error { return db.Raw("DELETE FROM orders RETURNING id").Scan(new(string)).Error },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			db, orm := setups["postgres"].openJoining(t)
+			var ignored error
+			err := csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
+				require.NoError(t, create(tx.DB, "a"))
+				rows, err := tx.DB.Model(&Order{}).Rows()
+				require.NoError(t, err)
+				defer rows.Close()
+				for rows.Next() {
+					ignored = write(tx.DB)
+				}
+				return rows.Err()
+			})
+			assertRefused(t, []error{ignored, err}, "still open")
+			assert.Empty(t, takeOrders(t, orm))
 		})
 	}
 }
