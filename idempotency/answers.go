@@ -29,6 +29,7 @@ type answers[T once.Tx] struct {
 	answer []byte
 	// refusal is the response that the last transaction has stored in place of a refusal, or nil.
 	refusal *response
+	endings handlertx.Endings // of the current transaction
 }
 
 // Telemetry returns that of the store.
@@ -42,26 +43,24 @@ func (a *answers[T]) InTx(ctx context.Context, body func(context.Context, answer
 	if err := a.loadFirstNames(ctx); err != nil {
 		return err
 	}
-	endings := new(handlertx.Endings)
 	ctx = port.Mark(ctx, func(m *port.Marks) {
-		m.Endings = endings
+		m.Endings = &a.endings
 		m.IsLastRun = a.isLastRun
 	})
 	return a.db.InTx(ctx, func(ctx context.Context, tx T) error {
 		a.refusal = nil
-		endings.Forget()
+		a.endings.Forget()
 		ctx = port.Mark(ctx, func(m *port.Marks) { // other transactions of the handler are its own business
 			m.Endings = nil
 			m.IsLastRun = nil
 		})
-		return body(ctx, answerTx[T]{answers: a, tx: tx, endings: endings})
+		return body(ctx, answerTx[T]{answers: a, tx: tx})
 	})
 }
 
 type answerTx[T once.Tx] struct {
 	answers *answers[T]
 	tx      T
-	endings *handlertx.Endings
 }
 
 // LockMessage implements [once.Tx]. A record with the request's content gets the request's BodySum.

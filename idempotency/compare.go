@@ -57,8 +57,11 @@ func hashContent(r *http.Request, c content) string {
 		return ""
 	}
 	delete(parameters, "boundary")
-	sum := sha256.Sum256(fingerprint(r, mime.FormatMediaType(mediaType, parameters), identity))
-	return hex.EncodeToString(sum[:])
+	if len(parameters) > 0 {
+		mediaType = mime.FormatMediaType(mediaType, parameters)
+	}
+	sum := sha256.Sum256(fingerprint(r, mediaType, identity))
+	return string(hex.AppendEncode(make([]byte, 0, 2*sha256.Size), sum[:]))
 }
 
 // jsonIdentity returns nil if body is not JSON, or repeats a name: parsers read that in different ways.

@@ -136,7 +136,7 @@ func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (*response
 		return nil, errCannotRepeat
 	}
 	current := &run{tx: tx.tx, path: x.r.URL.Path, isChain: x.chain != nil}
-	current.recorder = recorder{o: &x.o, client: x.w, hasFramework: x.hasFramework, header: http.Header{}, endings: tx.endings}
+	current.recorder = recorder{o: &x.o, client: x.w, hasFramework: x.hasFramework, header: http.Header{}, endings: &x.answers.endings}
 	if current.isChain && len(x.w.Header()) > 0 {
 		current.outer = x.w.Header().Clone()
 		current.header = current.outer.Clone()
@@ -231,7 +231,7 @@ func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
 	}
 	x.logFailure(failure)
 	switch {
-	case x.last.isTooLarge && x.last.isRolledBack:
+	case x.last.isTooLarge && x.last.isRolledBack && x.last.sent.Status >= 400: // a refusal that can't be stored
 		return failed.response(x.o.DocsURL)
 	case x.last.isTooLarge:
 		return responseTooLarge.response(x.o.DocsURL)

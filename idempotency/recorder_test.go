@@ -36,6 +36,15 @@ func TestErrorOfWriteCannotBecomeARefusal(t *testing.T) {
 	assertProblem(t, post(h, "key", ""), http.StatusInternalServerError, "response-too-large")
 }
 
+func TestRollbackAfterAnErrorOfWriteKeepsTheProblem(t *testing.T) {
+	h := route(memory.New(), func(w http.ResponseWriter, r *http.Request, _ *memory.Tx) error {
+		_, err := io.WriteString(w, routers.Megabyte)
+		idempotency.Rollback(r.Context())
+		return err
+	}, quiet)
+	assertProblem(t, post(h, "key", ""), http.StatusInternalServerError, "response-too-large")
+}
+
 // This body passes the writer, but its answer also has the status and the headers.
 func TestResponseJustOverTheLimit(t *testing.T) {
 	h := route(memory.New(), func(w http.ResponseWriter, _ *http.Request, _ *memory.Tx) error {
