@@ -104,6 +104,21 @@ def test_a_hook_without_its_decorator_is_refused(server: Server) -> None:
         Worker(server.url, around=around)  # type: ignore[arg-type]
 
 
+def test_a_hook_that_cannot_take_a_job_is_refused(server: Server) -> None:
+    @contextlib.contextmanager
+    def scope() -> Iterator[None]:
+        yield
+
+    def middleware(_job: Job, call_next: Callable[[], None]) -> None:
+        call_next()
+
+    for hook in (scope, scope(), middleware):
+        with pytest.raises(TypeError, match="around must"):
+            Worker(server.url, around=hook)  # type: ignore[arg-type]
+    for fitting in (lambda _job: scope(), contextlib.nullcontext):
+        Worker(server.url, around=fitting)
+
+
 def test_a_job_knows_its_last_attempt(server: Server, worker: Worker, kind: str) -> None:
     seen: list[tuple[int, bool]] = []
 

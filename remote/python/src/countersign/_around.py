@@ -16,11 +16,29 @@ Around = Callable[[Job], Manager]
 
 
 def check_around(around: Around | None) -> Around | None:
-    if around is not None and not callable(around):
+    """Refuses a hook that would fail each job of the worker."""
+    if around is None:
+        return None
+    is_manager = isinstance(around, contextlib.ContextDecorator | contextlib.AsyncContextDecorator)  # it is callable too
+    if is_manager or not callable(around):
         raise TypeError(f"around must be a function that gets a job and returns a context manager, not {around!r}")
     if inspect.isgeneratorfunction(around) or inspect.isasyncgenfunction(around) or inspect.iscoroutinefunction(around):
         raise TypeError("around must return a context manager: write it with yield, and decorate it with @contextlib.contextmanager")
+    if not _takes_a_job(around):
+        raise TypeError("around must take the job as its only argument, and return a context manager, as in lambda job: scope()")
     return around
+
+
+def _takes_a_job(around: Around) -> bool:
+    try:
+        signature = inspect.signature(around)
+    except (TypeError, ValueError):  # native code need not tell its parameters
+        return True
+    try:
+        signature.bind(None)
+    except TypeError:
+        return False
+    return True
 
 
 def check_fit(around: Around | None, kind: str, *, is_async: bool) -> None:
