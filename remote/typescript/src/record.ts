@@ -50,6 +50,11 @@ export class NewJob {
     if (queue) throw malformed(`the jobs of one call share a queue: pass ${queue} to recordAll`);
     checkOptions(options, recordRules);
   }
+
+  /** Keeps a `NewJob` from becoming a payload itself, as in `record`, which would drop its options in silence. */
+  toJSON(): never {
+    throw new TypeError("a NewJob can only be an item of recordAll");
+  }
 }
 
 /** `recordAll` has failed after its first batch. `cause` is the error of the next one. No later batch was sent. */

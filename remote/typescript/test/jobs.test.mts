@@ -53,6 +53,13 @@ describe("recordAll", { concurrency: true }, () => {
     assert.deepEqual(await client.recordAll(kind, []), []);
   });
 
+  it("is the only call that takes a NewJob", async () => {
+    const job = new NewJob(1, { id: "own" });
+    for (const payload of [job, [job]]) {
+      await assert.rejects(client.record(newKind(), payload), { name: "RefusedError", message: /item of recordAll/ });
+    }
+  });
+
   it("records a batch whole or not at all", async () => {
     const kind = newKind();
     await client.record(kind, 1, { id: "taken" });
