@@ -56,7 +56,7 @@ func (f Form) zeroObject() (fields map[string]any) {
 // CheckForFlow is [Form.Check] for the call of a flow. If the result has several fields, an id will do only with a
 // look-up, which must then supply the result.
 func (f Form) CheckForFlow(evidence string, hasLookUp bool) error {
-	if evidence == NoResult && f.zeroObject() != nil {
+	if isNoResult(evidence) && f.zeroObject() != nil {
 		return nil
 	}
 	if f.HasSeveralFields() && !IsWhole(evidence) && !hasLookUp {
@@ -123,8 +123,16 @@ func CheckEvidenceOfFlow(t reflect.Type, evidence string) error {
 	if form.HasSeveralFields() && !IsWhole(evidence) {
 		return &countersign.MalformedError{Field: "evidence", Reason: "is only an id, and the result has the form " + form.Sample()}
 	}
-	if form.HasSeveralFields() && evidence == NoResult {
-		return &countersign.MalformedError{Field: "evidence", Reason: "has no fields, and the result has the form " + form.Sample()}
+	isEmptyStruct := form.Fields != nil && len(form.Fields) == 0
+	if isNoResult(evidence) && !isEmptyStruct { // a map would take it for an empty result
+		reason := "has no fields, so the step needs its outcome"
+		if form.HasSeveralFields() {
+			reason += ". The result has the form " + form.Sample()
+		}
+		return &countersign.MalformedError{Field: "evidence", Reason: reason}
 	}
 	return form.CheckComplete("evidence", []byte(evidence))
 }
+
+// isNoResult reports whether evidence is [NoResult], with or without spaces.
+func isNoResult(evidence string) bool { return strings.Join(strings.Fields(evidence), "") == NoResult }

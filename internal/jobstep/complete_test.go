@@ -71,7 +71,8 @@ func TestFlowGetsOnlyCompleteJSON(t *testing.T) {
 	checkForFlow[transfer](t, string(encoded), true)
 	checkForFlow[transfer](t, `{"id":"a","amount":{"cents":1,"currency":"EUR"},"tags":["x"]}`, true)
 	checkForFlow[sparse](t, `{"id":"a"}`, true)
-	checkForFlow[map[string]int](t, `{}`, true)
+	checkForFlow[map[string]int](t, `{"cents":1}`, true)
+	checkForFlow[struct{}](t, `{}`, true)
 	for evidence, lacking := range map[string]string{
 		`{"ID":"a"}`: "lacks Amount, Tags,",
 		`{"ID":"a","Amount":{"Cents":1},"Tags":null}`:                     "lacks Amount.Currency,",
@@ -84,11 +85,19 @@ func TestFlowGetsOnlyCompleteJSON(t *testing.T) {
 
 func TestEvidenceWithoutAResultIsAcceptedAndGivesNone(t *testing.T) {
 	type nested struct{ Amount amount }
-	for _, resultType := range []reflect.Type{reflect.TypeFor[transfer](), reflect.TypeFor[sparse](), reflect.TypeFor[nested]()} {
+	type single struct {
+		ID string `json:"id,omitempty"`
+	}
+	for _, resultType := range []reflect.Type{
+		reflect.TypeFor[transfer](), reflect.TypeFor[sparse](), reflect.TypeFor[nested](), reflect.TypeFor[single](),
+		reflect.TypeFor[map[string]any](), reflect.TypeFor[any](), reflect.TypeFor[json.RawMessage](),
+	} {
 		form, err := FormOf(resultType)
 		require.NoError(t, err)
-		assert.NoError(t, form.CheckForFlow(NoResult, false), resultType)
-		assert.Error(t, CheckEvidenceOfFlow(resultType, NoResult), resultType)
+		for _, evidence := range []string{NoResult, "{ }"} {
+			assert.NoError(t, form.CheckForFlow(evidence, false), resultType)
+			assert.ErrorContains(t, CheckEvidenceOfFlow(resultType, evidence), "needs its outcome", resultType)
+		}
 	}
 }
 
