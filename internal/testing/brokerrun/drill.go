@@ -77,22 +77,22 @@ func RunDrill(t *testing.T, d Drill) {
 	t.Run("one node", func(t *testing.T) {
 		t.Parallel()
 		startRun(t, d, test, 1).meet(t,
-			fault{"SIGTERM of each process", (*run).redeploy},
 			fault{"SIGKILL of a worker", (*run).killWorker},
 			fault{"SIGKILL of all processes", (*run).killService},
 			fault{"restart of the broker", (*run).restartBroker},
 			fault{"freeze of the broker", (*run).freezeBroker},
 			fault{"outage of the database", (*run).restartDatabase},
+			fault{"SIGTERM of each process", (*run).redeploy},
 		)
 	})
 	t.Run("three nodes", func(t *testing.T) {
 		t.Parallel()
 		startRun(t, d, test, 3).meet(t,
-			fault{"SIGTERM of each process", (*run).redeploy},
 			fault{"SIGKILL of a worker", (*run).killWorker},
 			fault{"kill of the leader", (*run).killLeader},
 			fault{"freeze of the leader", (*run).freezeLeader},
 			fault{"outage of the database", (*run).restartDatabase},
+			fault{"SIGTERM of each process", (*run).redeploy},
 		)
 	})
 }
@@ -130,8 +130,8 @@ func Hosts(nodes []serverenv.Node) []string {
 	return hosts
 }
 
-// meet goes through the faults, and then through the bad messages. Those come last, because their alarms stay. It stops
-// at the first failure, which would spoil the books of the later parts.
+// meet goes through the faults, and then through the bad messages. Those come last, because their alarms stay, and they
+// need [run.redeploy] before them. It stops at the first failure, which would spoil the books of the later parts.
 func (r *run) meet(t *testing.T, faults ...fault) {
 	t.Helper()
 	part := func(name string, test func(t *testing.T)) {

@@ -47,9 +47,22 @@ func (r *run) awaitAlerts(t *testing.T, isExpected func(alerts) bool) alerts {
 	return latest
 }
 
+// awaitEarlyAlarm waits until the alerts with the limit [alarmAge] answer with a status.
+func (r *run) awaitEarlyAlarm(t *testing.T, want int) {
+	t.Helper()
+	r.awaitSuccess(t, func(ctx context.Context) error {
+		status, answer, err := r.askWeb(ctx, http.MethodGet, "/alerts/early", nil)
+		if err == nil && status != want {
+			return fmt.Errorf("the early alerts answer %d instead of %d: %s", status, want, answer)
+		}
+		return err
+	})
+}
+
 // checkNoAlarm requires that the faults have left nothing for an operator.
 func (r *run) checkNoAlarm(t *testing.T) {
 	r.alerts = r.awaitAlerts(t, func(a alerts) bool { return !a.isRed })
+	r.awaitEarlyAlarm(t, http.StatusOK)
 	r.awaitDeadLetters(t, 0)
 }
 

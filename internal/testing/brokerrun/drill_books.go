@@ -17,6 +17,16 @@ const (
 	insertEntry   = `INSERT INTO entries (consumer, key, number, kind, pid) VALUES ($1, $2, $3, $4, $5)`
 )
 
+// The lock with which the drill holds chosen messages up. The sequence counts the failures there, whatever rolls back.
+const (
+	createFailures = `CREATE SEQUENCE failures MINVALUE 0`
+	countFailures  = `SELECT last_value FROM failures`
+	takeLock       = `SELECT pg_advisory_lock(4711)`
+	waitAtLock     = `SELECT pg_advisory_xact_lock_shared(4711)`
+	tryLock        = `SELECT CASE WHEN pg_try_advisory_xact_lock_shared(4711) THEN true ELSE nextval('failures') < 0 END`
+	countWaiters   = `SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 4711 AND NOT granted`
+)
+
 // A message is what a client gives to the web process.
 type message struct {
 	key string
@@ -64,9 +74,26 @@ func openBooks(t *testing.T, dsn string) *books {
 	pool, err := pgxpool.New(t.Context(), dsn)
 	require.NoError(t, err)
 	t.Cleanup(pool.Close)
-	_, err = pool.Exec(t.Context(), createEntries)
+	_, err = pool.Exec(t.Context(), createEntries+";"+createFailures)
 	require.NoError(t, err)
 	return &books{pool: pool}
+}
+
+// lock holds up the orders with FailsAtLock or WaitsAtLock, until unlock is called or the database ends.
+func (b *books) lock(t *testing.T) (unlock func()) {
+	t.Helper()
+	pooled, err := b.pool.Acquire(t.Context())
+	require.NoError(t, err)
+	conn := pooled.Hijack()
+	_, err = conn.Exec(t.Context(), takeLock)
+	require.NoError(t, err)
+	return func() { _ = conn.Close(t.Context()) } // the database may be gone
+}
+
+// count returns the number that a query selects.
+func (b *books) count(ctx context.Context, query string) (count int, err error) {
+	err = b.pool.QueryRow(ctx, query).Scan(&count)
+	return count, err
 }
 
 func (b *books) add(sent ...message) {

@@ -2,6 +2,7 @@ package brokerrun
 
 import (
 	"context"
+	"net/http"
 	"slices"
 	"testing"
 	"time"
@@ -23,13 +24,19 @@ const (
 	outageTime = max(ack.DefaultLease, relay.DefaultLease, relay.DefaultTimeout) + 5*time.Second
 	// freezeTime also outlasts the session of a Kafka client, which is 45 seconds.
 	freezeTime = outageTime + 15*time.Second
+	// resumeTime is how soon after the database's outage its consumers must go on. They promise ten seconds. With a delay
+	// that doubles from a second, the next try would come 28 seconds after that outage.
+	resumeTime = 18 * time.Second
+	// stalledRequests is the length of the line behind a message that keeps failing.
+	stalledRequests = 4
 )
 
-// redeploy replaces one process after the other.
+// redeploy replaces one process after the other, with one that gives failing messages up soon.
 func (r *run) redeploy(t *testing.T) {
 	r.duringTraffic(t, func() {
 		for _, p := range slices.Backward(r.service.all()) {
 			p.stop(t)
+			p.attemptLimit = lowAttemptLimit
 			p.start(t)
 		}
 	})
@@ -60,17 +67,58 @@ func (r *run) killService(t *testing.T) {
 	})
 }
 
-func (r *run) restartBroker(t *testing.T) { r.restart(t, r.nodes[0]) }
-
-func (r *run) restartDatabase(t *testing.T) { r.restart(t, r.database) }
-
-func (r *run) restart(t *testing.T, node serverenv.Node) {
-	t.Helper()
+// restartBroker also has a key whose first message fails throughout the outage. So the consumers hold the later
+// messages of that key when they lose the broker, and must keep their order.
+func (r *run) restartBroker(t *testing.T) {
+	unlock := r.books.lock(t)
+	defer unlock()
+	var line []message
+	for request := range stalledRequests {
+		line = append(line, pairOf("stalled", request)...)
+	}
+	line[0].FailsAtLock = true
 	r.duringTraffic(t, func() {
-		node.Kill(t)
-		time.Sleep(outageTime)
-		node.Start(t)
+		r.sendAndAwaitCount(t, line, countFailures)
+		r.killForOutage(t, r.nodes[0])
+		r.nodes[0].Start(t)
+		unlock()
 	})
+}
+
+// restartDatabase also has a message without a key in the handlers. No line keeps such a message in its consumer, so it
+// goes back to the broker again and again, and its delay decides when the work resumes.
+func (r *run) restartDatabase(t *testing.T) {
+	unlock := r.books.lock(t)
+	defer unlock()
+	r.duringTraffic(t, func() {
+		keyless := []message{{order: order{WaitsAtLock: true}}}
+		r.sendAndAwaitCount(t, keyless, countWaiters)
+		r.killForOutage(t, r.database)
+		r.database.Start(t)
+		restarted := time.Now()
+		r.awaitHandled(t, keyless)
+		require.Less(t, time.Since(restarted), resumeTime, "the consumers have resumed late")
+	})
+}
+
+// sendAndAwaitCount sends messages, and waits until a query counts as many as there are consumers.
+func (r *run) sendAndAwaitCount(t *testing.T, sent []message, query string) {
+	t.Helper()
+	require.NoError(t, r.send(t.Context(), sent...))
+	r.books.add(sent...)
+	r.await(t, func(ctx context.Context) (int, error) {
+		count, err := r.books.count(ctx, query)
+		return max(len(consumers)-count, 0), err
+	})
+}
+
+// killForOutage kills a node, and returns after [outageTime]. Work stands still meanwhile, which must raise the alarm.
+func (r *run) killForOutage(t *testing.T, node serverenv.Node) {
+	t.Helper()
+	node.Kill(t)
+	outageEnd := time.After(outageTime)
+	r.awaitEarlyAlarm(t, http.StatusServiceUnavailable)
+	<-outageEnd
 }
 
 func (r *run) freezeBroker(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -29,6 +30,8 @@ const (
 	dsnVariable   = "BROKERRUN_DSN"
 	hostsVariable = "BROKERRUN_HOSTS" // of the broker, with commas between them
 
+	attemptsVariable = "BROKERRUN_ATTEMPTS"
+
 	addressDescriptor = 3 // a pipe, to which the process writes the address of its HTTP server
 )
 
@@ -36,8 +39,11 @@ const (
 	kindPlaced    = "orders.placed"
 	kindCancelled = "orders.cancelled"
 
-	// attemptLimit is the only option that differs from the guide, whose 20 attempts take hours.
-	attemptLimit = 3
+	// The guide's attempts last for hours, so the last deployment lowers the limit for the messages that always fail.
+	attemptLimitOfGuide = 20
+	lowAttemptLimit     = 3
+	// alarmAge is the limit of the route /alerts/early. The default of ten minutes outlasts each fault.
+	alarmAge = 10 * time.Second
 	// handlerTime keeps each transaction open for a while, so that a fault meets some.
 	handlerTime = 10 * time.Millisecond
 )
@@ -47,6 +53,10 @@ type order struct {
 	Number  int    // counts the messages of a key
 	FailsIn string `json:",omitempty"` // the consumer whose handler always fails
 	Padding []byte `json:",omitempty"`
+
+	// These say what the handlers do while the drill holds its lock: see [books.lock].
+	FailsAtLock bool `json:",omitempty"`
+	WaitsAtLock bool `json:",omitempty"`
 }
 
 // runService is one process of the service that the guide teaches. It returns after SIGTERM.
@@ -62,6 +72,9 @@ func runService(t *testing.T, d Drill, role string) {
 	defer func() { require.NoError(t, db.Close()) }()
 	clients := d.Connect(t, strings.Split(os.Getenv(hostsVariable), ","))
 
+	attemptLimit, err := strconv.Atoi(os.Getenv(attemptsVariable))
+	require.NoError(t, err)
+
 	service := app.New(db, app.Options{Role: app.Role(role), Publisher: clients.Publisher, Keep: 30 * 24 * time.Hour, Logger: logger})
 	for _, consumer := range consumers {
 		service.Add(func(ctx context.Context) error {
@@ -73,6 +86,7 @@ func runService(t *testing.T, d Drill, role string) {
 	mux := http.NewServeMux()
 	mux.Handle("POST /orders", takeOrders(db))
 	mux.Handle("GET /alerts", service.Alerts(observe.Limits{}))
+	mux.Handle("GET /alerts/early", service.Alerts(observe.Limits{Age: alarmAge, Stuck: true}))
 	service.Serve(&http.Server{Addr: "127.0.0.1:0", Handler: mux, BaseContext: reportAddress})
 	require.NoError(t, service.Run(ctx))
 }
@@ -109,9 +123,28 @@ func handleOrder(consumer string) func(context.Context, *postgres.Tx, ack.Messag
 			return struct{}{}, err
 		}
 		time.Sleep(handlerTime)
+		if err := passLock(ctx, tx, o); err != nil {
+			return struct{}{}, err
+		}
 		if o.FailsIn == consumer { // after the insert, which must be rolled back
 			return struct{}{}, ack.Safe(errors.New("this order always fails"))
 		}
 		return struct{}{}, nil
 	}
+}
+
+// passLock fails or waits while the drill holds its lock, if the order says so.
+func passLock(ctx context.Context, tx *postgres.Tx, o order) error {
+	switch {
+	case o.WaitsAtLock:
+		_, err := tx.PGX.Exec(ctx, waitAtLock)
+		return err
+	case o.FailsAtLock:
+		var hasPassed bool
+		if err := tx.PGX.QueryRow(ctx, tryLock).Scan(&hasPassed); err != nil || hasPassed {
+			return err
+		}
+		return ack.Safe(errors.New("this order fails for now"))
+	}
+	return nil
 }

@@ -28,6 +28,7 @@ func startService(t *testing.T, test, dsn string, hosts []string) *service {
 	folder := t.TempDir()
 	newProcess := func(name string, role app.Role) *process {
 		p := &process{name: name, test: test, role: role, dsn: dsn, hosts: hosts, log: filepath.Join(folder, name)}
+		p.attemptLimit = attemptLimitOfGuide
 		t.Cleanup(func() {
 			p.kill()
 			if t.Failed() {
@@ -76,6 +77,8 @@ type process struct {
 	hosts []string
 	log   string // the file with the output of all its starts
 
+	attemptLimit int
+
 	cmd     *exec.Cmd // nil while it is stopped
 	exited  chan struct{}
 	address atomic.Value // a string; the senders read it while the process restarts
@@ -93,6 +96,7 @@ func (p *process) start(t *testing.T) {
 
 	cmd := exec.Command(os.Args[0], "-test.run="+patternOf(p.test)) //nolint:gosec // the test itself
 	cmd.Env = append(os.Environ(), roleVariable+"="+string(p.role), dsnVariable+"="+p.dsn, hostsVariable+"="+strings.Join(p.hosts, ","))
+	cmd.Env = append(cmd.Env, fmt.Sprint(attemptsVariable, "=", p.attemptLimit))
 	cmd.Stdout = log
 	cmd.Stderr = log
 	cmd.ExtraFiles = []*os.File{addressWriter}
