@@ -49,11 +49,13 @@ func (s *Service) Health() http.Handler {
 
 // Alerts returns the handler for your monitoring. It answers 503 if the store does not answer or can't write, or if work is late or
 // stuck by the limits. The zero limits allow work to wait for 10 minutes, and nothing to be stuck, such as a quarantined job.
+// Limits that have only FailedFlowsInARow keep these defaults.
 //
 // The body is JSON with the problems and the amounts of waiting work: see [observe.Monitor.Handler].
 func (s *Service) Alerts(limits observe.Limits) http.Handler {
-	if limits == (observe.Limits{}) {
-		limits = observe.Limits{Age: defaultAlertAge, Stuck: true}
+	if limits == (observe.Limits{FailedFlowsInARow: limits.FailedFlowsInARow}) {
+		limits.Age = defaultAlertAge
+		limits.Stuck = true
 	}
 	var monitor *observe.Monitor
 	if s != nil {

@@ -43,6 +43,7 @@ func TestOnlyAlertsHaveLimits(t *testing.T) {
 			time.Sleep(wait)
 			assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, alerts), name)
 			assert.Equal(t, http.StatusOK, statusOf(t, service.Alerts(observe.Limits{Age: time.Hour})), name)
+			assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, service.Alerts(observe.Limits{FailedFlowsInARow: 10})), name)
 			assert.Equal(t, http.StatusOK, statusOf(t, service.Health()), name)
 		})
 	}
