@@ -29,7 +29,8 @@ linters:
         - fmt.Fprintf
     misspell:
       locale: UK
-      ignore-rules: [serialization, materialized, sanitize, initialize] # the names of an isolation level, a kind of CTE, and methods of pgx and GORM
+      # The names of an isolation level, a kind of CTE, methods of pgx and GORM, and a web framework.
+      ignore-rules: [serialization, materialized, sanitize, initialize, fiber]
     nolintlint:
       require-explanation: true
       require-specific: true

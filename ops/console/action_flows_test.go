@@ -85,7 +85,7 @@ func TestDoubleClickSaysThatItWasDone(t *testing.T) {
 		t.Run(c.button, func(t *testing.T) {
 			d := newDesk(t)
 			form := d.start(c.id).click(c.button)
-			typed := append(c.typed, "reason", "asked")
+			typed := append([]string{"reason", "asked"}, c.typed...)
 			for range 2 {
 				assert.Contains(t, form.submit(typed...).text(), c.done+" by ann: asked")
 				d.pass(time.Second)
