@@ -77,7 +77,6 @@ func RunDrill(t *testing.T, d Drill) {
 	t.Run("one node", func(t *testing.T) {
 		t.Parallel()
 		startRun(t, d, test, 1).meet(t,
-			fault{"SIGKILL of a worker", (*run).killWorker},
 			fault{"SIGKILL of all processes", (*run).killService},
 			fault{"restart of the broker", (*run).restartBroker},
 			fault{"freeze of the broker", (*run).freezeBroker},

@@ -24,6 +24,9 @@ const (
 	outageTime = max(ack.DefaultLease, relay.DefaultLease, relay.DefaultTimeout) + 5*time.Second
 	// freezeTime also outlasts the session of a Kafka client, which is 45 seconds.
 	freezeTime = outageTime + 15*time.Second
+	// longOutageTime outlasts the wait of a line for a failing message that the broker has taken back. That message
+	// leaves its consumer after 15 seconds, with a delay of 16, and is overdue 30 seconds later.
+	longOutageTime = 2 * outageTime
 	// resumeTime is how soon after the database's outage its consumers must go on. They promise ten seconds. With a delay
 	// that doubles from a second, the next try would come 28 seconds after that outage.
 	resumeTime = 18 * time.Second
@@ -67,9 +70,11 @@ func (r *run) killService(t *testing.T) {
 	})
 }
 
-// restartBroker also has a key whose first message fails throughout the outage. So the consumers hold the later
-// messages of that key when they lose the broker, and must keep their order.
+// restartBroker also has a key whose first message keeps failing. So the consumers hold the later messages of that key
+// when they lose the broker, and must keep their order. Only one worker runs, so that all come back to the same process.
 func (r *run) restartBroker(t *testing.T) {
+	spare := r.service.workers[1]
+	spare.stop(t)
 	unlock := r.books.lock(t)
 	defer unlock()
 	var line []message
@@ -80,9 +85,11 @@ func (r *run) restartBroker(t *testing.T) {
 	r.duringTraffic(t, func() {
 		r.sendAndAwaitCount(t, line, countFailures)
 		r.killForOutage(t, r.nodes[0])
+		unlock() // another failure would make the message's delay outlast the outage
+		time.Sleep(longOutageTime - outageTime)
 		r.nodes[0].Start(t)
-		unlock()
 	})
+	spare.start(t)
 }
 
 // restartDatabase also has a message without a key in the handlers. No line keeps such a message in its consumer, so it
