@@ -53,7 +53,7 @@ describe("an adapter", () => {
       await transact(async (db) => {
         const [first, second, ...more] = await insertedJobs(db, { schema });
         const ids = { id: first?.id, globalId: first?.globalId, idempotencyId: "a" };
-        assert.deepEqual(first, { ...ids, ...options, kind: "mail", payload, attempt: 1, delayMs: 0 });
+        assert.deepEqual(first, { ...ids, ...options, kind: "mail", payload, attempt: 1, isLastAttempt: false, delayMs: 0 });
         assert.deepEqual([second?.kind, second?.payload, second?.delayMs, second?.tenant, more], ["later", [], 1_500, "default", []]);
       });
     });
