@@ -56,7 +56,7 @@ func (s *busyShop) look() ops.Item {
 	return s.item(listAll(s.t, s.db, ops.Filter{Kind: "job", State: "waiting", Name: "busy"})[0].Subject)
 }
 
-func TestUndoToleratesThatAFlowHasAdvanced(t *testing.T) {
+func TestUndoToleratesThatAFlowHasAdvancedOnlyOnRequest(t *testing.T) {
 	then := func(next func(*flow.Run) error) func(*busyShop) { return func(s *busyShop) { s.run(next) } }
 	claim := func(s *busyShop) {
 		s.Advance(time.Hour)
@@ -88,12 +88,30 @@ func TestUndoToleratesThatAFlowHasAdvanced(t *testing.T) {
 			s.run(c.before)
 			seen := s.look()
 			c.meanwhile(s)
-			assert.Equal(t, c.undo, s.tryOn(ops.Undo, seen))
-			assert.Equal(t, "changed", s.tryOn(ops.Abort, seen))
-
-			err := s.do(seen.Subject, ops.Decision{Action: ops.Undo, Seen: seen.Seen})
-			_, isChanged := errors.AsType[*ops.ChangedError](err)
-			assert.Equal(t, c.undo == "changed", isChanged, "a single decision: %v", err)
+			assert.Equal(t, c.undo == "changed", s.hasChanged(ops.Undo, seen, true))
+			assert.True(t, s.hasChanged(ops.Undo, seen, false), "a sweeper of unpaid orders must spare one that was just paid")
+			assert.True(t, s.hasChanged(ops.Abort, seen, true))
 		})
 	}
+}
+
+// hasChanged tries an action in bulk and as a single decision, which must agree.
+func (s *busyShop) hasChanged(action ops.Action, seen ops.Item, mayHaveAdvanced bool) bool {
+	s.t.Helper()
+	d := decide(action)
+	d.MayHaveAdvanced = mayHaveAdvanced
+	d.DryRun = true
+	outcome, err := ops.DoAll(s.t.Context(), s.db, d, []ops.Item{seen}, nil)
+	require.NoError(s.t, err)
+	require.Empty(s.t, outcome.Refused)
+
+	d.Subject = seen.Subject
+	d.Seen = seen.Seen
+	_, err = ops.Do(s.t.Context(), s.db, d)
+	if outcome.Done == 1 {
+		require.NoError(s.t, err)
+		return false
+	}
+	require.ErrorAs(s.t, err, new(*ops.ChangedError))
+	return true
 }

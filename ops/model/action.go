@@ -40,13 +40,15 @@ type Decision struct {
 	// because these can change at any time. For a job or an effect, and for [Replay] and [Withdraw], it is optional.
 	//
 	// A job or an effect that was retrying is still as it was seen after further failures: for [Run] whatever their errors are, and for
-	// [Cancel] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a sleep or a
-	// postponement is a change.
-	//
-	// For [Undo], a flow is as it was seen however far it has advanced, and also while it keeps failing at the same
-	// step with errors of one group. It has changed if it has become held, in doubt or failing, or has recovered from
-	// that.
+	// [Cancel], [Undo] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a
+	// sleep or a postponement is a change.
 	Seen string
+
+	// MayHaveAdvanced lets [Undo] take a busy flow. The flow is then as it was seen however far it has advanced, and
+	// also while it keeps failing at the same step with errors of one group. It has changed if it has become held, in
+	// doubt or failing, or has recovered from that. Don't set it if you have chosen the flow for what it waits for,
+	// such as a payment, because that can have come since. Other actions ignore it.
+	MayHaveAdvanced bool
 
 	// Evidence is for [Found]: the id under which the other system knows the effect, or the result of a job's call as
 	// JSON. The call of a flow can need that JSON: see [Item].ResultForm. Evidence has at most 512 bytes. For a longer

@@ -7,7 +7,8 @@ import (
 
 // A job that keeps failing and a busy flow get a new epoch every few seconds, so an operator could never decide about
 // them as they were seen. Their ops.Item.Seen therefore has up to four marks, and each action compares the one that it
-// depends on. Other records have only the first. If a mark is missing or empty, the first one stands in for it.
+// depends on. Other records have only the first. If a mark is missing or empty, the first one stands in for it. The
+// last mark counts only for a decision that asks for it: see [IsUndoOfSameCourse].
 const (
 	exactMark  = iota // any attempt changes it
 	streakMark        // it stays while the job does nothing but fail, also during an attempt
@@ -37,7 +38,7 @@ func JoinMarks(exact, streak, cause string) string {
 	return strings.TrimSuffix(exact+markSeparator+streak+markSeparator+cause, markSeparator)
 }
 
-// WithUndo returns a Seen with the mark on which the undoing of a flow depends. Call it before [WithSignals].
+// WithUndo returns a Seen with the mark for [IsUndoOfSameCourse]. Call it before [WithSignals].
 func WithUndo(seen, mark string) string {
 	marks := make([]string, undoMark+1)
 	copy(marks, strings.Split(seen, markSeparator))
@@ -55,8 +56,6 @@ func MarkFor(action, seen string) string {
 		return signals
 	case action == run && has(streakMark):
 		return marks[streakMark]
-	case action == undo && has(undoMark):
-		return marks[undoMark]
 	case slices.Contains(ending, action) && has(causeMark):
 		return marks[causeMark]
 	}
@@ -74,10 +73,20 @@ func IsAsSeen(action, seen, now string) bool {
 }
 
 // IsUndoOfSameCourse reports whether the action undoes a flow that has done nothing but advance since it was seen, or
-// nothing but fail in the same way. Whether that flow runs or waits, and what it waits for, then doesn't matter.
+// nothing but fail in the same way. That is enough for a decision with ops.Decision.MayHaveAdvanced. Whether the flow
+// runs or waits, and what it waits for, then doesn't matter.
 func IsUndoOfSameCourse(action, seen, now string) bool {
-	hasUndoMark := strings.Count(now, markSeparator) >= undoMark
-	return action == undo && hasUndoMark && MarkFor(undo, seen) == MarkFor(undo, now)
+	mark := undoMarkOf(seen)
+	return action == undo && mark != "" && mark == undoMarkOf(now)
+}
+
+// undoMarkOf returns "" if a Seen has no such mark.
+func undoMarkOf(seen string) string {
+	seen, _, _ = strings.Cut(seen, signalsSeparator)
+	if marks := strings.Split(seen, markSeparator); len(marks) > undoMark {
+		return marks[undoMark]
+	}
+	return ""
 }
 
 // Vary returns a Seen in which change has replaced each mark, so that the record has changed for every action.

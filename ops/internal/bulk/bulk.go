@@ -76,7 +76,7 @@ func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Ite
 		return seen, err
 	case d.Action == model.Run && hasNoDelayLeft(seen, now, v.Now):
 		return now, decision.NotOffered(model.Run, model.Item{Note: "Its next attempt is due or under way already, so there is no delay to end."})
-	case hasChanged(d.Action, seen, now):
+	case hasChanged(d, seen, now):
 		return now, v.ChangedError(seen.Subject)
 	case !slices.Contains(now.Actions, d.Action) && !explainsItself(d.Action, now):
 		return now, decision.NotOffered(d.Action, now)
@@ -96,11 +96,12 @@ func explainsItself(action model.Action, i model.Item) bool {
 }
 
 // hasChanged reports whether a record is no longer what the operator has chosen.
-func hasChanged(action model.Action, seen, now model.Item) bool {
+func hasChanged(d model.Decision, seen, now model.Item) bool {
+	action := d.Action
 	if action == model.Erase && deadletter.IsVersion(now.Seen) { // its data must go, whatever has become of its letters
 		return false
 	}
-	if selection.IsUndoOfSameCourse(string(action), seen.Seen, now.Seen) {
+	if d.MayHaveAdvanced && selection.IsUndoOfSameCourse(string(action), seen.Seen, now.Seen) {
 		return false
 	}
 	hasOtherState := now.Seen == "" && seen.State != "" && now.State != seen.State

@@ -96,10 +96,14 @@ func checkSeen(ctx context.Context, v *record.View, d model.Decision) error {
 		return nil
 	}
 	now, err := v.Read(ctx, d.Subject)
-	if err == nil && now.Seen != "" && !selection.IsAsSeen(string(d.Action), d.Seen, now.Seen) {
+	if err != nil {
+		return err
+	}
+	isTolerated := d.MayHaveAdvanced && selection.IsUndoOfSameCourse(string(d.Action), d.Seen, now.Seen)
+	if now.Seen != "" && !isTolerated && !selection.IsAsSeen(string(d.Action), d.Seen, now.Seen) {
 		return v.ChangedError(d.Subject)
 	}
-	return err
+	return nil
 }
 
 // do carries out a decision, and then calls after, which can be nil. In a dry run, after still sees the change.

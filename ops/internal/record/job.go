@@ -61,9 +61,9 @@ func (v *View) jobItem(o occurrence.Occurrence) model.Item {
 	return i
 }
 
-// withUndoMark returns the Seen of an unfinished flow with the mark for [model.Undo]. Undoing is safe wherever a flow
-// has got to, and an operator often wants it because the flow keeps going. So that mark changes only if the flow gets
-// into trouble, or out of the trouble for which the operator has chosen it.
+// withUndoMark returns the Seen of an unfinished flow with the mark for [model.Decision].MayHaveAdvanced. An operator
+// often undoes a flow because it keeps going. So that mark changes only if the flow gets into trouble, or out of the
+// trouble for which the operator has chosen it.
 func withUndoMark(i model.Item, o occurrence.Occurrence, wait jobwait.Wait) string {
 	switch wait {
 	case jobwait.Held, jobwait.InDoubt:
