@@ -31,7 +31,10 @@ type desk struct {
 	ann    client
 }
 
-var payout = flow.Define[string, transfer]("payout", flow.Options{Attempts: 1})
+var (
+	payout            = flow.Define[string, transfer]("payout", flow.Options{Attempts: 1})
+	errDeclinedPayout = flow.NewError("the payout is declined")
+)
 
 func newDesk(t *testing.T) *desk {
 	d := &desk{Database: countersigntest.Memory(t), t: t}
@@ -45,6 +48,8 @@ func newDesk(t *testing.T) *desk {
 			return flow.Call(f, "transfer", lose, nil)
 		case "look-up-fails":
 			return flow.Call(f, "transfer", lose, func(context.Context, string) (transfer, bool, error) { return transfer{}, false, errors.New("down") })
+		case "declined":
+			return transfer{}, errDeclinedPayout
 		case "held":
 			return flow.Step(f, "transfer", lose)
 		}
@@ -138,4 +143,15 @@ func TestBusyFlowsAreUndoneInBulk(t *testing.T) {
 			assert.Contains(t, preview.submit("reason", "too expensive").text(), "Cancelled with undoing 2")
 		})
 	}
+}
+
+func TestUnreadSignalsOfFailedFlowsAreDismissedInBulk(t *testing.T) {
+	d := newDesk(t)
+	ref, err := payout.Start(t.Context(), d.db, "declined", nil)
+	require.NoError(t, err)
+	require.NoError(t, flow.NewSignal[int]("topped-up").Send(t.Context(), d.db, ref, 1))
+	d.pass(0)
+
+	preview := d.ann.get("?page=list&kind=job&state=failed").click("Dismiss all")
+	assert.Contains(t, preview.submit("reason", "refunded").text(), "Dismissed 1")
 }

@@ -188,7 +188,7 @@ func previewBulk(r *request) (response, error) {
 func (p *bulkPage) collect(r *request) (next string, err error) {
 	f := p.Filter
 	f.After = r.query.Get("after")
-	if f.Newest { // these jobs have ended, and offer nothing
+	if f.Newest && f.State != stateFailed { // these jobs have ended, and offer nothing; a failed flow can have signals
 		return "", nil
 	}
 	f.Limit = maxPreviewItems // each page costs a look at all triggers, and mostly one is enough

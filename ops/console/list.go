@@ -2,7 +2,6 @@ package console
 
 import (
 	"cmp"
-	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -110,10 +109,6 @@ func (r *request) readPage(f ops.Filter) (ops.Page, error) {
 		return r.readCompleted(f)
 	}
 	page, err := r.store.list(r.Context(), f)
-	if f.State == stateFailed && errors.Is(err, errors.ErrUnsupported) { // this store can only list the oldest first
-		f.Newest = false
-		page, err = r.store.list(r.Context(), f)
-	}
 	if err != nil || !hasMissedError(f, page) {
 		return page, err
 	}

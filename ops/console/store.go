@@ -42,6 +42,10 @@ func (s operatorStore) list(ctx context.Context, f ops.Filter) (ops.Page, error)
 	defer cancel()
 	f.Payloads = f.Payloads && s.operator.MaySeePayloads
 	page, err := ops.List(ctx, s.db, f)
+	if f.State == stateFailed && errors.Is(err, errors.ErrUnsupported) { // this store can only list the oldest first
+		f.Newest = false
+		page, err = ops.List(ctx, s.db, f)
+	}
 	s.hideErrors(page.Items)
 	return page, err
 }
