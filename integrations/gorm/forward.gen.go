@@ -18,7 +18,7 @@ func (c *connection) forwardTo(p processor) func(*gorm.DB) {
 		defer c.suspendWitness(db.Statement)()
 		before := db.Statement.ConnPool
 		if h, ok := handleIn(before); ok {
-			db.Statement.ConnPool = &statementPool{h}
+			db.Statement.ConnPool = newStatementPool(h, db)
 			defer func() { db.Statement.ConnPool = before }()
 			// The check can need the connection, which the statement may leave with open rows, or aborted.
 			if _, hasPlugin := pluginOf(h.orm); !hasPlugin {

@@ -23,6 +23,8 @@ type handle struct {
 	orm      *gorm.DB             // the user's handle, for its plugins
 	owner    *savepoint           // nil for the outermost handle
 	prepared *gorm.PreparedStmtDB // nil without PrepareStmt
+
+	handsOutRows bool // the running statement is GORM's Row or Rows, whose caller closes the rows
 }
 
 // outermost is the connection as the handler gets it. Handlers are written for a *gorm.DB that is no
@@ -127,7 +129,7 @@ func (h handle) QueryContext(ctx context.Context, query string, args ...any) (*s
 		return nil, h.noteConflict(err)
 	}
 	if h.isPostgres {
-		h.turn.watchRows(rows)
+		h.watchRows(func() bool { return isOpen(rows) })
 	}
 	if mayWrite(query) {
 		h.ledger.noteWrite(h.owner)
@@ -149,7 +151,7 @@ func (h handle) QueryRowContext(ctx context.Context, query string, args ...any) 
 		return row
 	}
 	if h.isPostgres {
-		h.turn.hasOpenRows = watched.hasOpenRows
+		h.watchRows(watched.hasOpenRows)
 	}
 	if mayWrite(query) {
 		h.ledger.noteWrite(h.owner)

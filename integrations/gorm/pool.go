@@ -173,7 +173,7 @@ func (p *joiningPool) enter(db *gorm.DB) {
 		h = p.handleOn(c)
 	}
 	statement.Settings.Store(poolKey{statement}, statement.ConnPool)
-	statement.ConnPool = &statementPool{h}
+	statement.ConnPool = newStatementPool(h, db)
 	if db.Error != nil {
 		return
 	}

@@ -19,6 +19,12 @@ var (
 	_ gorm.ConnPoolBeginner = (*statementPool)(nil)
 )
 
+// newStatementPool returns the pool for the statement that db is about to run.
+func newStatementPool(h handle, db *gorm.DB) *statementPool {
+	_, h.handsOutRows = db.Get("rows") // Row and Rows set it
+	return &statementPool{h}
+}
+
 // BeginTx begins GORM's default transaction around a write.
 func (p *statementPool) BeginTx(ctx context.Context, options *sql.TxOptions) (gorm.ConnPool, error) {
 	return p.begin(ctx, options, false)

@@ -70,12 +70,24 @@ func (c *connection) awaitRowsFor(ctx context.Context, query string) error {
 	return err
 }
 
-// watchRows makes the next statement wait for rows.
-func (t *turn) watchRows(rows *sql.Rows) {
-	t.hasOpenRows = func() bool {
-		_, err := rows.Columns() // it fails once they are closed
-		return err == nil
+// A busyReporter is what the store's savepoints are on pgx's driver.
+type busyReporter interface{ IsBusy() bool }
+
+// watchRows makes the next statement wait while hasOpenRows reports true. The caller holds the lock.
+//
+// pgx reads a result without rows at once, as that of a CALL. So a handler can leave such rows open, and nothing waits
+// for them. The rows of Find are awaited even then: GORM may still ask for the types of their columns, which pgx
+// overwrites in the next statement.
+func (h handle) watchRows(hasOpenRows func() bool) {
+	h.turn.hasOpenRows = hasOpenRows
+	if wire, ok := h.savepoints.(busyReporter); ok && h.handsOutRows {
+		h.turn.hasOpenRows = func() bool { return hasOpenRows() && wire.IsBusy() }
 	}
+}
+
+func isOpen(rows *sql.Rows) bool {
+	_, err := rows.Columns() // it fails once they are closed
+	return err == nil
 }
 
 // A rowContext tells when a [sql.Row] has closed its rows, to which it gives no access. As the last step of a query,

@@ -16,9 +16,15 @@ import (
 func TestGoroutinesTakeTurns(t *testing.T) {
 	const rounds = 10
 	statements := map[string]func(db *gorm.DB, id string) error{
-		"find":   func(db *gorm.DB, _ string) error { return db.Find(&[]Order{}).Error },
-		"count":  func(db *gorm.DB, _ string) error { return db.Model(&Order{}).Count(new(int64)).Error },
-		"row":    func(db *gorm.DB, _ string) error { return db.Raw("SELECT 1, 2").Row().Scan(new(int), new(int)) },
+		"find":  func(db *gorm.DB, _ string) error { return db.Find(&[]Order{}).Error },
+		"count": func(db *gorm.DB, _ string) error { return db.Model(&Order{}).Count(new(int64)).Error },
+		"row":   func(db *gorm.DB, _ string) error { return db.Raw("SELECT 1, 2").Row().Scan(new(int), new(int)) },
+		"scan": func(db *gorm.DB, _ string) error {
+			return db.Raw("SELECT 1, 2 LIMIT 0").Scan(&[]map[string]any{}).Error
+		},
+		"maps": func(db *gorm.DB, _ string) error {
+			return db.Raw("SELECT 1, 2, 3 LIMIT 0").Find(&[]map[string]any{}).Error
+		},
 		"create": create,
 		"insert": create,
 		"transaction": func(db *gorm.DB, id string) error {
@@ -72,6 +78,33 @@ func TestReadsBesideOpenRowsFail(t *testing.T) {
 			}))
 			assert.Equal(t, []string{"b"}, takeOrders(t, orm))
 		})
+	}
+}
+
+func TestOpenResultWithoutRowsHoldsUpNoStatement(t *testing.T) {
+	const update = "UPDATE orders SET id = id WHERE id = ?"
+	for _, isPrepared := range []bool{false, true} {
+		s := setups["postgres"]
+		s.isPrepared = isPrepared
+		db, orm := s.openJoining(t)
+		require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(ctx context.Context, tx *csgorm.Tx) error {
+			require.NoError(t, tx.DB.Raw(update, "a").Row().Err())
+			require.NoError(t, create(tx.DB, "a"))
+
+			updated, err := orm.WithContext(ctx).Raw(update, "a").Rows()
+			require.NoError(t, err)
+			defer updated.Close()
+			require.NoError(t, create(tx.DB, "b"))
+
+			empty, err := tx.DB.Raw("SELECT * FROM orders LIMIT 0").Rows()
+			require.NoError(t, err)
+			defer empty.Close()
+			require.NoError(t, create(tx.DB, "c"))
+			columns, err := empty.Columns()
+			assert.Contains(t, columns, "id")
+			return errors.Join(err, updated.Err(), empty.Err())
+		}))
+		assert.Equal(t, []string{"a", "b", "c"}, takeOrders(t, orm))
 	}
 }
 

@@ -32,6 +32,12 @@ func (r *sqlRun) Savepoint() (p handlertx.Savepoint) {
 	return p
 }
 
+// IsBusy reports whether the connection has an unfinished result. Package csgorm looks for this method.
+func (r *sqlRun) IsBusy() (isBusy bool) {
+	r.locked(func() { isBusy = r.buffer.conn.PgConn().IsBusy() })
+	return isBusy
+}
+
 // hold adds a statement to the pending ones, unless it would fail if it was sent now. The caller holds both locks.
 func (r *sqlRun) hold(text string) (isPending bool) {
 	wire := r.buffer.conn.PgConn()
