@@ -33,7 +33,8 @@ import (
 
 var allBackends = []string{"memory", "sqlite", "postgres", "mongo"}
 
-// A meteredDB is a driver that counts what the engine reads and writes. Its clock stands still.
+// A meteredDB is a driver that counts what the engine reads and writes. Its clock stands still. It leaves out what
+// depends on the machine's speed: see [isTimerDriven] and [meteredCall].
 type meteredDB struct {
 	driver.Driver
 	clock interface {
@@ -90,12 +91,17 @@ func openMetered(t testing.TB, backend string) *meteredDB {
 	return m
 }
 
+// meteredCall is the context key that tells MongoDB's command monitor that a command belongs to a counted call of the
+// driver. The store's heartbeats and its change stream use the same client, in the background. The stream opens when a
+// worker first polls for cancellations, and from then on it sends a getMore after each notice.
+type meteredCall struct{}
+
 func (m *meteredDB) connectMongo(t testing.TB) *mongodriver.Database {
 	t.Helper()
 	m.countsCommands = true
-	monitor := &event.CommandMonitor{Started: func(_ context.Context, e *event.CommandStartedEvent) {
+	monitor := &event.CommandMonitor{Started: func(ctx context.Context, e *event.CommandStartedEvent) {
 		isRead := e.CommandName == "find" || e.CommandName == "aggregate" || e.CommandName == "getMore"
-		if collection, _ := e.Command.Lookup(e.CommandName).StringValueOK(); isRead && collection != "countersign_coordination" { // heartbeats
+		if isRead && ctx.Value(meteredCall{}) != nil {
 			m.statements.Add(1)
 		}
 	}}
@@ -119,7 +125,22 @@ func (m *meteredDB) Read(ctx context.Context, reads ...*driver.Read) error {
 }
 
 func (m *meteredDB) read(ctx context.Context, from driver.Reader, reads []*driver.Read) error {
+	isCounted := !isTimerDriven(ctx)
+	if isCounted {
+		ctx = context.WithValue(ctx, meteredCall{}, true)
+	}
 	err := from.Read(ctx, reads...)
+	if isCounted {
+		m.countRead(reads)
+	}
+	if f := m.afterRead.Load(); f != nil {
+		(*f)()
+	}
+	runtime.KeepAlive(reads)
+	return err
+}
+
+func (m *meteredDB) countRead(reads []*driver.Read) {
 	if !m.countsCommands {
 		m.statements.Add(1)
 	}
@@ -130,15 +151,14 @@ func (m *meteredDB) read(ctx context.Context, from driver.Reader, reads []*drive
 		m.rows.Add(int64(r.Found.Len()))
 		m.bytes.Add(int64(driver.BytesOf(r.Found.Values...)))
 	}
-	if f := m.afterRead.Load(); f != nil {
-		(*f)()
-	}
-	runtime.KeepAlive(reads)
-	return err
 }
 
 func (m *meteredDB) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+	if isTimerDriven(ctx) {
+		return m.Driver.Transact(ctx, body)
+	}
 	m.commits.Add(1)
+	ctx = context.WithValue(ctx, meteredCall{}, true)
 	return m.Driver.Transact(ctx, func(ctx context.Context, tx driver.Tx) error { return body(ctx, meteredTx{tx, m}) })
 }
 

@@ -167,11 +167,21 @@ func (s *subscription) costsUntilEnd() map[string]wholeCost {
 	return costs
 }
 
+// postponeRecounts raises the limits of both flows beyond the claims of a test on a server. A claim counts the leases
+// once in as many claims as the limit has slots. That takes a query on MongoDB, in any round, early or late.
+func (b *biller) postponeRecounts() {
+	for _, trigger := range []string{subscriptionFlow.Trigger(), childFlow.Trigger()} {
+		allowLeases(b, b.store, countersign.DefaultScope(), trigger)
+	}
+}
+
 // requireSameCosts compares a flow in its 10th round with one in a later round. Nothing is pruned.
 func requireSameCosts(t *testing.T, db *meteredDB, laterRound int) {
 	b := newBiller(t, db)
 	costsIn := func(round int) map[string]wholeCost {
 		s := b.start()
+		s.playRound() // registers the child's job kind
+		b.postponeRecounts()
 		s.playUntil(round)
 		return s.costsUntilEnd()
 	}
@@ -187,11 +197,7 @@ func requireSameCosts(t *testing.T, db *meteredDB, laterRound int) {
 		assert.Equal(t, want.commits, got.commits, name)
 		assert.Equal(t, want.read.rows, got.read.rows, name)
 		assert.Equal(t, want.written.rows, got.written.rows, name)
-		if db.countsCommands { // the driver sends some of its own
-			assert.InDelta(t, want.read.statements, got.read.statements, 3, name)
-		} else {
-			assert.Equal(t, want.read.statements, got.read.statements, name)
-		}
+		assert.Equal(t, want.read.statements, got.read.statements, name)
 		// The numbers in keys and values get more digits.
 		assert.LessOrEqual(t, got.read.bytes, want.read.bytes*11/10, name)
 		assert.LessOrEqual(t, got.written.bytes, want.written.bytes*11/10, name)

@@ -2,6 +2,7 @@ package cost_test
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -19,6 +20,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -43,7 +45,7 @@ type process struct {
 	*tripCounter
 }
 
-// A tripCounter counts the round trips of a process.
+// A tripCounter counts the round trips of a process, except those for which [isTimerDriven] holds.
 type tripCounter struct {
 	trips    atomic.Int64
 	nextTrip atomic.Pointer[func()] // is called once, before the next round trip
@@ -65,11 +67,24 @@ func onBothServers(t *testing.T, test func(t *testing.T, newDeployment func(t *t
 type countedConn struct {
 	net.Conn
 	counter *tripCounter
+	isMuted atomic.Bool // a timer-driven request has the connection
 }
 
-func (c countedConn) Write(data []byte) (int, error) {
-	c.counter.count()
+func (c *countedConn) Write(data []byte) (int, error) {
+	if !c.isMuted.Load() {
+		c.counter.count()
+	}
 	return c.Conn.Write(data)
+}
+
+// muteIfTimerDriven is a pool's PrepareConn. A write has no context, so the connection notes who has acquired it.
+func muteIfTimerDriven(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	socket := conn.PgConn().Conn()
+	if encrypted, ok := socket.(*tls.Conn); ok {
+		socket = encrypted.NetConn()
+	}
+	socket.(*countedConn).isMuted.Store(isTimerDriven(ctx))
+	return true, nil
 }
 
 func deployOnPostgres(t *testing.T) deployment {
@@ -94,8 +109,11 @@ func deployOnPostgres(t *testing.T) deployment {
 			if err != nil {
 				return nil, err
 			}
-			return countedConn{conn, counter}, nil
+			counted := &countedConn{Conn: conn, counter: counter}
+			counted.isMuted.Store(isTimerDriven(ctx))
+			return counted, nil
 		}
+		config.PrepareConn = muteIfTimerDriven
 		pool, err := pgxpool.NewWithConfig(ctx, config)
 		if err != nil {
 			return nil, err
@@ -123,7 +141,11 @@ func deployOnMongo(t *testing.T) deployment {
 	require.NoError(t, mongo.Migrate(t.Context(), admin, &mongo.Options{Database: name}))
 	open := func(ctx context.Context, o countersigntest.Options) (*process, error) {
 		counter := &tripCounter{}
-		monitor := &event.CommandMonitor{Started: func(context.Context, *event.CommandStartedEvent) { counter.count() }}
+		monitor := &event.CommandMonitor{Started: func(ctx context.Context, _ *event.CommandStartedEvent) {
+			if !isTimerDriven(ctx) {
+				counter.count()
+			}
+		}}
 		client, err := mongodriver.Connect(options.Client().ApplyURI(address).SetMonitor(monitor))
 		if err != nil {
 			return nil, err
