@@ -8,6 +8,7 @@ require (
 	github.com/countersign/countersign v0.0.0-20270102230457-fa8568efd357
 	github.com/countersign/countersign/remote v0.0.0-20270102230457-fa8568efd357
 	github.com/dbos-inc/dbos-transact-golang v1.9.0
+	github.com/hallgren/eventsourcing v0.9.1
 	github.com/hallgren/eventsourcing/core v0.5.2
 	github.com/hallgren/eventsourcing/eventstore/sql v0.7.0
 	github.com/jackc/pgx/v5 v5.13.0

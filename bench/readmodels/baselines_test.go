@@ -31,8 +31,8 @@ type baseline struct {
 	save     func(ctx context.Context, cart string, version int, content []byte) error
 }
 
-func newBaseline(b *testing.B, side, kind string) *baseline {
-	s := &baseline{side: side, database: newDatabase(b, kind)}
+func openBaseline(b *testing.B, side string, d database) *baseline {
+	s := &baseline{side: side, database: d}
 	s.db = s.openSQL(b)
 	s.db.SetMaxIdleConns(poolSize)
 	b.Cleanup(func() { must(b, s.db.Close()) })
@@ -49,13 +49,16 @@ func (s *baseline) fill(b *testing.B, events int, columns, values string) {
 	s.updateStatistics(b)
 }
 
+// A hallgrenStore is the peer's store for SQLite or for Postgres.
+type hallgrenStore interface {
+	core.EventStore
+	All(start core.Version) core.Fetcher
+}
+
 // newHallgren uses the peer's SQL store directly, without its package for aggregates.
 func newHallgren(b *testing.B, kind string, events int) *baseline {
-	s := newBaseline(b, "hallgren", kind)
-	var peer interface {
-		core.EventStore
-		All(start core.Version) core.Fetcher
-	}
+	s := openBaseline(b, "hallgren", newDatabase(b, kind))
+	var peer hallgrenStore
 	var err error
 	if kind == "sqlite" {
 		peer, err = hallgren.NewSQLite(s.db)
@@ -64,6 +67,12 @@ func newHallgren(b *testing.B, kind string, events int) *baseline {
 	}
 	must(b, err)
 	s.fill(b, events, "reason, type, timestamp", "'Added', 'Cart', '2026-01-01T00:00:00Z'")
+	s.useHallgren(peer)
+	return s
+}
+
+// useHallgren lets the baseline read and save its events with the peer's store.
+func (s *baseline) useHallgren(peer hallgrenStore) {
 	iterate := func(fetch core.Fetcher, visit visitor) error {
 		found, err := fetch()
 		if err != nil {
@@ -90,12 +99,11 @@ func newHallgren(b *testing.B, kind string, events int) *baseline {
 			AggregateID: cart, AggregateType: "Cart", Version: core.Version(version), Reason: "Added", Timestamp: time.Now(), Data: content,
 		}})
 	}
-	return s
 }
 
 // newPlain uses one table, whose unique keys refuse a conflict and a repeated command.
 func newPlain(b *testing.B, kind string, events int) *baseline {
-	s := newBaseline(b, "plain", kind)
+	s := openBaseline(b, "plain", newDatabase(b, kind))
 	s.exec(b, "CREATE TABLE events (seq "+map[string]string{"sqlite": "integer", "postgres": "bigserial"}[kind]+
 		" PRIMARY KEY, id text, version int, data bytea, command text UNIQUE, UNIQUE (id, version))")
 	s.fill(b, events, "command", "'first-' || n")

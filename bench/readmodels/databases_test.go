@@ -28,6 +28,8 @@ const (
 type database struct {
 	Kind string // sqlite or postgres
 	Name string // of the file, or of the database on the server
+
+	meter *meter.Postgres // only on Postgres, in the process that has created the database
 }
 
 func onEachKind(b *testing.B, run func(b *testing.B, kind string)) {
@@ -38,7 +40,7 @@ func onEachKind(b *testing.B, run func(b *testing.B, kind string)) {
 
 // newDatabase creates a database with the table of the read model, and that for a baseline's cursor.
 func newDatabase(b *testing.B, kind string) database {
-	d := database{kind, filepath.Join(b.TempDir(), "shop.db")}
+	d := database{Kind: kind, Name: filepath.Join(b.TempDir(), "shop.db")}
 	if kind == "postgres" {
 		if os.Getenv(postgresVariable) == "" {
 			b.Skip(postgresVariable, "names no server")
@@ -47,6 +49,7 @@ func newDatabase(b *testing.B, kind string) database {
 		must(b, err)
 		b.Cleanup(func() { must(b, created.Drop()) })
 		d.Name = created.Config().ConnConfig.Database
+		d.meter = created
 	}
 	d.exec(b, "CREATE TABLE sales (cart text, cents int); CREATE TABLE cursors (seq bigint); INSERT INTO cursors VALUES (0)")
 	return d
@@ -123,10 +126,14 @@ func (d database) postgresConfig(t testing.TB) *pgxpool.Config {
 // isDistant delays all connections to Postgres.
 var isDistant atomic.Bool
 
-// A delayedConn delays each write, because the driver makes one for each round trip.
+// roundTrips counts those of all connections to Postgres, except the meter's.
+var roundTrips atomic.Int64
+
+// A delayedConn counts and delays each write, because the driver makes one for each round trip.
 type delayedConn struct{ net.Conn }
 
 func (c delayedConn) Write(data []byte) (int, error) {
+	roundTrips.Add(1)
 	if isDistant.Load() {
 		time.Sleep(distance)
 	}

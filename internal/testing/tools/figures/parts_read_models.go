@@ -63,6 +63,14 @@ func duringRebuild(builder string) row {
 	return line("`"+builder+"`", cellOf("sqlite"), cellOf("postgres"))
 }
 
+var livePart = part{
+	name: "live", group: timed,
+	runs: []run{bench("bench/readmodels", "Live$", 1)},
+	tables: []table{costsOf("Five live projections", []string{"`NewTx`", "`NewTxPages`", "hallgren"},
+		[]lifeCost{{label: "round trips", unit: "trips"}, serverCost, clientCost, {label: "median lag, in ms", unit: "ms-p50"}},
+		"readmodels/Live/NewTx", "readmodels/Live/NewTxPages", "readmodels/Live/hallgren")},
+}
+
 var rebuildPart = part{
 	name: "rebuild", group: timed,
 	runs: []run{bench("bench/readmodels", "Rebuild$", 1)},
