@@ -73,7 +73,7 @@ type Cart struct{ aggregate.Root }
 // Register implements the peer's interface for aggregates.
 func (*Cart) Register(register aggregate.RegisterFunc) { register(&Added{}) }
 
-// Transition implements the peer's interface for aggregates. The commands use the SQL store directly, and don't call it.
+// Transition implements the peer's interface for aggregates. Nothing calls it, because commands use the SQL store.
 func (*Cart) Transition(eventsourcing.Event) {}
 
 // hallgrenPace is how often the peer's projections poll. It only matters if a trigger has found a projection busy,
@@ -81,7 +81,8 @@ func (*Cart) Transition(eventsourcing.Event) {}
 const hallgrenPace = time.Second
 
 // openLiveHallgren triggers the peer's projections after each command, which works only within one process. Their
-// cursors are safe because commands arrive one by one: concurrent commands could commit out of the order of their numbers.
+// cursors are safe because commands arrive one by one. Concurrent commands could commit out of the order of their
+// numbers.
 func openLiveHallgren(b *testing.B, d database) liveService {
 	aggregate.Register(&Cart{})
 	s := openBaseline(b, "hallgren", d)
