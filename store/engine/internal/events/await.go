@@ -53,7 +53,14 @@ func (e *Events) awaitOnce(ctx context.Context, req eventlog.AwaitEvents, wait *
 
 // lookForEvents reports whether the events exist, and otherwise when to look again.
 func (e *Events) lookForEvents(ctx context.Context, req eventlog.AwaitEvents) (exist bool, pause time.Duration, err error) {
-	tail, err := e.ReadTail(ctx, eventlog.ReadTail{Sequence: req.Sequence})
+	var tail eventlog.Tail
+	var look feedLook
+	if req.Sequence == Feed {
+		look, err = e.lookForWait(ctx, req)
+		tail = look.sequence.Tail()
+	} else {
+		tail, err = e.ReadTail(ctx, eventlog.ReadTail{Sequence: req.Sequence})
+	}
 	if err == nil {
 		err = eventrules.CheckNumber(req.Sequence, req.From, req.Incarnation, tail)
 	}
@@ -61,14 +68,7 @@ func (e *Events) lookForEvents(ctx context.Context, req eventlog.AwaitEvents) (e
 		return err == nil, 0, err
 	}
 	pause, err = e.db.Watch(ctx, e.shared.Heard)
-	if err != nil || req.Sequence != Feed {
-		return false, pause, err
-	}
-	left, err := e.unlisted(ctx)
-	if left { // a commit had locked them, and it tells nobody when it ends, since they had moved before
-		pause = min(pause, 50*time.Millisecond)
-	}
-	return false, pause, err
+	return false, look.shorten(pause), err
 }
 
 // wake wakes the callers that wait for events of the sequence.

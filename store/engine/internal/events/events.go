@@ -22,7 +22,7 @@ type Events struct {
 	port       port.Port
 	rows       *txn.RowCache
 	keyMaker   txn.KeyMaker
-	batcher    txn.Executor
+	batcher    txn.Executor            // of appends
 	settlement *countersign.Settlement // of a transaction, or nil
 	appended   func(notice string)     // called after an append
 	telemetry  countersign.Telemetry   // or nil
@@ -34,17 +34,23 @@ type Events struct {
 	busy       txn.BusyOwners   // that the feed has skipped
 	leases     clockjump.Leases // of observers
 
+	// The readers of the feed share these. Both are nil if isJoined is set: see [txn.Handle].Joined.
+	looks    *sharedLooks
+	cursors  txn.Executor
+	isJoined bool
+
 	contendedAt atomic.Pointer[time.Time] // when numbering the feed last failed as busy, or nil
 }
 
 // New returns the event log of a handle.
 func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Events {
-	return &Events{
+	e := &Events{
 		db:         h.DB,
 		port:       h.Port,
 		rows:       h.Rows,
 		keyMaker:   h.KeyMaker(),
 		batcher:    txn.NewOptimisticBatcher(h, executeAppends(h)),
+		isJoined:   h.Joined,
 		settlement: h.Settlement,
 		appended:   h.Changed,
 		telemetry:  h.Telemetry,
@@ -54,6 +60,11 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Events {
 		shared:     h.Shared,
 		cache:      cache,
 	}
+	if !h.Joined {
+		e.looks = &sharedLooks{}
+		e.cursors = txn.NewOptimisticBatcher(h, executeCursors)
+	}
+	return e
 }
 
 func (e *Events) check(ctx context.Context, err error) error {

@@ -81,7 +81,7 @@ func readPendingMoves(ctx context.Context, db driver.Reader, backlogs []*observe
 	for _, b := range backlogs {
 		if cursor := b.row.Cursor(); !cursors[cursor] {
 			cursors[cursor] = true
-			listed.Add(schema.OwnerRow{Number: cmp.Or(int64(cursor), -1)}) //nolint:gosec // numbers are stored plus one
+			listed.Add(beforeNumber(cursor))
 		}
 	}
 	if err := db.Read(ctx, &listed.Read, &unlisted.Read); err != nil {

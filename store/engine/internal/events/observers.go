@@ -37,6 +37,9 @@ func (e *Events) SaveObserver(ctx context.Context, req eventlog.SaveObserver) (e
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.ObserverState{}, err
 	}
+	if !e.isJoined && movesOnlyFeedCursor(req) {
+		return e.saveFeedCursor(ctx, req)
+	}
 	sources := make([]string, len(req.Partitions))
 	for i, p := range req.Partitions {
 		sources[i] = p.Source
@@ -110,34 +113,20 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 ) (plan eventrules.ObserverPlan, err error) {
 	key = key.Named()
 	err = e.change(ctx, op, key.Sequence, func(ctx context.Context, tx driver.Tx) error {
-		slice := eventrules.ObserverSlice{Partitions: map[string]eventlog.Partition{}}
-		row, err := readObserver(ctx, tx, schema.LockObserver, key)
+		observer := table.Find(schema.LockObserver, schema.ObserverRow{State: eventlog.ObserverState{Key: key}})
+		slice, err := lockObservers(ctx, tx, observer, key.Sequence)
 		if err != nil {
 			return err
 		}
-		if row != nil {
-			row.State.Next = row.PagedCursor()
-			slice.State = &row.State
-			partitions := table.Find(partitionOf)
-			for _, source := range sources {
-				partitions.Add(schema.PartitionRow{Observer: row.Key, Partition: eventlog.Partition{Source: source}})
-			}
-			sequence := table.Find(schema.SequenceByName, schema.SequenceRow{Sequence: key.Sequence})
-			if err := tx.Read(ctx, &partitions.Read, &sequence.Read); err != nil {
+		var row *schema.ObserverRow
+		if observer.Found.Len() > 0 {
+			row = new(observer.Row(0))
+			slice.State = stateOf(row)
+			if slice.Partitions, err = readPartitionsOf(ctx, tx, row.Key, sources); err != nil {
 				return err
 			}
-			for s := range sequence.Each {
-				slice.Tail = s.Next
-			}
-			for p := range partitions.Each {
-				slice.Partitions[p.Source] = p.Partition
-			}
 		}
-		now, err := tx.Now(ctx)
-		if err != nil {
-			return err
-		}
-		slice.Now = eventrules.Microseconds(now)
+		now := slice.Now
 		plan, err = rule(slice)
 		if err != nil || !plan.Writes {
 			return err
@@ -152,11 +141,8 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 			row = &schema.ObserverRow{Key: e.keyMaker.NewKey(now, key.Sequence.Namespace.EventStore, key.Sequence.Namespace.Name)}
 			write = table.Insert[schema.ObserverRow]
 		}
-		row.State = plan.State
+		*row = withState(*row, plan.State)
 		row.State.Key = key
-		if row.PagedNext > 0 {
-			*row = row.WithPagedCursor()
-		}
 		gone := table.Delete(schema.PartitionTable)
 		put := table.Put(schema.PartitionTable)
 		skipped := table.Put(schema.SkipTable)
@@ -179,4 +165,61 @@ func (e *Events) observe(ctx context.Context, op string, key eventlog.ObserverKe
 		return eventrules.ObserverPlan{}, err
 	}
 	return plan, nil
+}
+
+// lockObservers carries out the locking read of some observers of a sequence. It returns the slice that they have in
+// common: the sequence's end, which the same round trip reads, and the time.
+func lockObservers(
+	ctx context.Context, tx driver.Tx, observers *table.Read[schema.ObserverRow], name eventlog.Sequence,
+) (slice eventrules.ObserverSlice, err error) {
+	sequence := table.Find(schema.SequenceByName, schema.SequenceRow{Sequence: name})
+	if err := tx.Read(ctx, &observers.Read, &sequence.Read); err != nil {
+		return slice, err
+	}
+	for row := range sequence.Each {
+		slice.Tail = row.Next
+	}
+	now, err := tx.Now(ctx)
+	slice.Now = eventrules.Microseconds(now)
+	return slice, err
+}
+
+// readPartitionsOf returns the partitions that an observer has for some sources.
+func readPartitionsOf(
+	ctx context.Context, tx driver.Tx, observer int64, sources []string,
+) (map[string]eventlog.Partition, error) {
+	bySource := make(map[string]eventlog.Partition, len(sources))
+	if len(sources) == 0 {
+		return bySource, nil
+	}
+	partitions := table.Find(partitionOf)
+	for _, source := range sources {
+		partitions.Add(schema.PartitionRow{Observer: observer, Partition: eventlog.Partition{Source: source}})
+	}
+	if err := tx.Read(ctx, &partitions.Read); err != nil {
+		return nil, err
+	}
+	for row := range partitions.Each {
+		bySource[row.Source] = row.Partition
+	}
+	return bySource, nil
+}
+
+// stateOf returns the state of an observer as the rules see it, or nil if there is no row.
+func stateOf(row *schema.ObserverRow) *eventlog.ObserverState {
+	if row == nil {
+		return nil
+	}
+	state := row.State
+	state.Next = row.PagedCursor()
+	return &state
+}
+
+// withState is the inverse of [stateOf].
+func withState(row schema.ObserverRow, state eventlog.ObserverState) schema.ObserverRow {
+	row.State = state
+	if row.PagedNext > 0 {
+		return row.WithPagedCursor()
+	}
+	return row
 }

@@ -3,13 +3,11 @@ package events
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"slices"
 
 	"github.com/countersign/countersign/eventlog"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
-	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -23,25 +21,18 @@ func (e *Events) ReadEvents(ctx context.Context, req eventlog.ReadEvents) (event
 	}
 	req.Sequence = req.Sequence.Named()
 	req.Limit = cmp.Or(req.Limit, eventlog.DefaultPageLimit)
-	if req.Sequence == Feed {
-		port.Offer(ctx, port.ReadFeed, e.port)
-		err := e.list(ctx)
-		isTolerated := errors.Is(err, port.ErrReadOnly) && port.MarksOf(ctx).FeedAsListed
-		if err != nil && !isTolerated {
-			return eventlog.Page{}, err
-		}
-	}
+	var row schema.SequenceRow
 	var found []eventlog.Recorded
-	var through uint64
-	row, err := e.view(ctx, req.Sequence, func(r driver.Reader, key int64) (err error) {
-		through = math.MaxUint64
-		if req.Sequence == Feed {
-			found, err = findMoves(ctx, r, req.Filter, req.From, req.Limit+1)
+	var err error
+	through := uint64(math.MaxUint64)
+	if req.Sequence == Feed {
+		row, found, err = e.readMoves(ctx, req)
+	} else {
+		row, err = e.view(ctx, req.Sequence, func(r driver.Reader, key int64) (err error) {
+			found, through, err = findEvents(ctx, r, key, req.Filter, req.From, req.Limit+1)
 			return err
-		}
-		found, through, err = findEvents(ctx, r, key, req.Filter, req.From, req.Limit+1)
-		return err
-	})
+		})
+	}
 	if err != nil {
 		return eventlog.Page{}, err
 	}
@@ -76,7 +67,7 @@ func (e *Events) ReadTail(ctx context.Context, req eventlog.ReadTail) (eventlog.
 	}
 	req.Sequence = req.Sequence.Named()
 	if req.Sequence == Feed {
-		if err := e.list(ctx); err != nil {
+		if _, err := e.lookForRead(ctx, nil); err != nil {
 			return eventlog.Tail{}, err
 		}
 		return e.tailOfFeed(ctx, req.Filter)

@@ -11,7 +11,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/table"
 )
 
-// A CachedRow is a row that requests begin with: of an owner, a sequence or an event store.
+// A CachedRow is a row that requests begin with: of an owner, a sequence, an event store or an observer.
 type CachedRow struct {
 	Query *driver.Query // that finds it
 	Row   []any
@@ -197,6 +197,26 @@ func RecallKey[R any](r *RowCache, q *table.Query[R], lookUp R) (key int64, ok b
 	return Recall(r, q, lookUp).Key()
 }
 
+// RecallOwner returns an owner as the process has seen it last, or the zero row.
+func RecallOwner(r *RowCache, id string) (schema.OwnerRow, Recalled) {
+	cached := Recall(r, schema.LockOwner, schema.OwnerRow{ID: id})
+	if cached.row == nil {
+		return schema.OwnerRow{}, cached
+	}
+	found := driver.Rows{Width: len(cached.row), Values: cached.row}
+	return table.Typed(schema.OwnerTable, driver.Read{Query: &schema.LockOwner.Query, Found: found}).Row(0), cached
+}
+
+// RememberLaterOwners keeps those owners of a read that are further than the cached ones. The read must have found
+// whole rows, and need not have locked them.
+func RememberLaterOwners(r *RowCache, read *table.Read[schema.OwnerRow]) {
+	for i, owner := range read.Rows() {
+		if known, cached := RecallOwner(r, owner.ID); known.Position < owner.Position {
+			cached.Refresh(slices.Clone(read.Found.Row(i))) // a clone, so that the other rows can be freed
+		}
+	}
+}
+
 // Remember keeps the rows that a query has found.
 func Remember[R any](r *RowCache, read *table.Read[R]) {
 	for row := range slices.Chunk(read.Found.Values, len(read.Table.Columns)) {
@@ -206,6 +226,9 @@ func Remember[R any](r *RowCache, read *table.Read[R]) {
 
 // cachedQueries are those whose rows are cached after a write. They are compared by pointer. They return whole
 // rows, and each table has a primary key of one column.
-var cachedQueries = []*driver.Query{&schema.LockOwner.Query, &schema.LockSequence.Query, &schema.EventStoreByName.Query}
+var cachedQueries = []*driver.Query{
+	&schema.LockOwner.Query, &schema.LockSequence.Query, &schema.SequenceByName.Query, &schema.EventStoreByName.Query,
+	&schema.LockObserver.Query,
+}
 
 func isCached(q *driver.Query) bool { return slices.Contains(cachedQueries, q) }

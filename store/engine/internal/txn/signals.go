@@ -9,6 +9,7 @@ import (
 type Signals struct {
 	mu      sync.Mutex
 	waiting map[string]*signal
+	wakes   map[string]uint64 // of the notices that [Signals.CountWakes] was asked for
 }
 
 // A signal is shared by all goroutines that wait for the same notice.
@@ -42,10 +43,23 @@ func (s *Signals) Listen(notice string) (woken <-chan struct{}, leave func()) {
 	}
 }
 
+// CountWakes returns a number that grows with each wake of a notice, also while nobody listens. The notice takes memory
+// for ever, so it must be one of a fixed set.
+func (s *Signals) CountWakes(notice string) uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	count := s.wakes[notice]
+	Put(&s.wakes, notice, count)
+	return count
+}
+
 // Wake wakes those who wait for a notice.
 func (s *Signals) Wake(notice string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if _, isCounted := s.wakes[notice]; isCounted {
+		s.wakes[notice]++
+	}
 	if one := s.waiting[notice]; one != nil {
 		close(one.woken)
 		delete(s.waiting, notice)
@@ -56,6 +70,9 @@ func (s *Signals) Wake(notice string) {
 func (s *Signals) WakeAll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	for notice := range s.wakes {
+		s.wakes[notice]++
+	}
 	for notice, one := range s.waiting {
 		close(one.woken)
 		delete(s.waiting, notice)

@@ -55,6 +55,7 @@ func (t *trackingTx) Write(ctx context.Context, writes ...driver.Write) error {
 		for _, q := range cachedQueries {
 			if q.Table == w.Table {
 				t.written(q, w)
+				break // the cached queries of a table use the same index
 			}
 		}
 	}
