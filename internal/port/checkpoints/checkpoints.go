@@ -38,8 +38,9 @@ type Change struct {
 
 // Store reads and saves the progress of many owners.
 type Store interface {
-	// ReadBacklogs returns the backlogs without their records, in the order of owners. It can leave out unusual owners,
-	// such as those whose checkpoint is split, and the entries of the checkpoints unless withEntries is set.
+	// ReadBacklogs returns the backlogs in the order of owners. It can leave out unusual owners, such as those whose
+	// checkpoint is split, and the entries of the checkpoints unless withEntries is set. The backlogs have no records,
+	// except that the backlog of a call for one owner can have all.
 	ReadBacklogs(ctx context.Context, projection string, owners []string, withEntries bool) ([]*Backlog, error)
 
 	// ReadRecords gives each backlog its next records, up to limit. The backlogs must lack records and have none yet.

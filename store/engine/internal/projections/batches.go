@@ -12,14 +12,18 @@ import (
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/engine/internal/txn"
 )
 
 var (
 	checkpointHead = table.With(checkpointOf, table.Show("projection owner_id through version"))
 	ownerClosing   = table.With(schema.OwnerByID, table.Show("owner_id closed"))
 	recordsAfter   = table.NewQuery(schema.HistoryTable, "owner_key", "position", table.Confirmed,
-		table.Show("owner_key position schema_version codec_version bytes"), table.MaxBytes(durable.MaxPageBytes))
+		table.Show(recordColumns), table.MaxBytes(durable.MaxPageBytes))
+	recordAt = table.NewQuery(schema.HistoryTable, "owner_key position", "", table.Confirmed, table.Show(recordColumns))
 )
+
+const recordColumns = "owner_key position schema_version codec_version bytes"
 
 // batches implements [checkpoints.Store], for checkpoints without pages.
 type batches struct{ *Projections }
@@ -28,11 +32,20 @@ type batches struct{ *Projections }
 func Batches(p *Projections) checkpoints.Store { return batches{p} }
 
 // ReadBacklogs implements [checkpoints.Store].
+//
+// When commands come one by one, a projection usually lacks one record of one owner. The row cache says where that
+// record probably is, so the same round trip reads it. The rows of that read decide whether the guess was right.
 func (b batches) ReadBacklogs(
 	ctx context.Context, name string, ids []string, withEntries bool,
 ) ([]*checkpoints.Backlog, error) {
 	if err := b.check(ctx, nil); err != nil {
 		return nil, err
+	}
+	newest := table.Find(recordAt)
+	if len(ids) == 1 { // many owners share the round trip of ReadRecords
+		if seen, _ := txn.RecallOwner(b.rows, ids[0]); seen.Position > 0 {
+			newest.Add(schema.RecordRow{Owner: seen.Key, Record: durable.Record{Position: seen.Position}})
+		}
 	}
 	queries := checkpointQueries{paged: schema.PagedOf, whole: checkpointHead, owner: schema.OwnerByID}
 	if withEntries { // the row of a checkpoint with pages can have megabytes, so find those first
@@ -43,7 +56,7 @@ func (b batches) ReadBacklogs(
 		ids = slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return stored[id].paged.Projection != "" })
 		queries = readUnpaged
 	}
-	stored, err := queries.readMany(ctx, b.db, name, ids)
+	stored, err := queries.readMany(ctx, b.db, name, ids, &newest.Read)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +67,13 @@ func (b batches) ReadBacklogs(
 		if err != nil || c.paged.Projection != "" {
 			continue // ReadProgress handles this owner, or reports its error
 		}
-		backlogs = append(backlogs, &checkpoints.Backlog{Head: head, Checkpoint: c.newest(), OwnerKey: c.owner.Key})
+		backlog := &checkpoints.Backlog{Head: head, Checkpoint: c.newest(), OwnerKey: c.owner.Key}
+		for row := range newest.Each {
+			if row.Owner == c.owner.Key && row.Position == head.Position && backlog.CountRecords() == 1 {
+				backlog.Records = []durable.Record{row.Record}
+			}
+		}
+		backlogs = append(backlogs, backlog)
 	}
 	return backlogs, nil
 }
@@ -134,8 +153,9 @@ func (b batches) SaveCheckpoints(ctx context.Context, name string, fence uint64,
 }
 
 // readMany is [checkpointQueries.read] for many owners, with the same order of locks. It reads no pages.
+// The same round trip carries out the further reads.
 func (q checkpointQueries) readMany(
-	ctx context.Context, r driver.Reader, name string, ids []string,
+	ctx context.Context, r driver.Reader, name string, ids []string, further ...*driver.Read,
 ) (map[string]*storedCheckpoint, error) {
 	if len(ids) == 0 {
 		return nil, nil
@@ -149,7 +169,7 @@ func (q checkpointQueries) readMany(
 		return schema.CheckpointRow{Projection: name, Owner: id}
 	})
 	owners := findEach(&reads, q.owner, ids, func(id string) schema.OwnerRow { return schema.OwnerRow{ID: id} })
-	if err := r.Read(ctx, reads...); err != nil {
+	if err := r.Read(ctx, append(reads, further...)...); err != nil {
 		return nil, err
 	}
 	observerRow := firstRow(observer)

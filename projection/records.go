@@ -1,0 +1,59 @@
+package projection
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign/durable"
+)
+
+// recordsAtOnce is how many records are read and applied together.
+const recordsAtOnce = 500
+
+// An ownerProgress is what a delivery has read about its owner.
+type ownerProgress struct {
+	Progress
+	records []durable.Record // all after the checkpoint, or nil if they were not read yet
+}
+
+// readOwner is [Store.ReadProgress], except that the engine can bring the owner's new record along. A user's wrapper
+// gets the public calls. The checkpoint can lack its entries unless withEntries is set.
+func readOwner(ctx context.Context, s Store, req ReadProgress, withEntries bool) (ownerProgress, error) {
+	if batches := batchesOf(s); batches != nil {
+		backlogs, err := batches.ReadBacklogs(ctx, req.Projection, []string{req.Owner}, withEntries)
+		if err != nil {
+			return ownerProgress{}, err
+		}
+		if len(backlogs) == 1 { // else the owner is unusual
+			b := backlogs[0]
+			return ownerProgress{Progress{Head: b.Head, Checkpoint: b.Checkpoint}, b.Records}, nil
+		}
+	}
+	progress, err := s.ReadProgress(ctx, req)
+	return ownerProgress{Progress: progress}, err
+}
+
+// next returns the owner's records after a position.
+func (p ownerProgress) next(ctx context.Context, s durable.Store, after uint64) ([]durable.Record, error) {
+	if p.records != nil && after == p.Checkpoint.Through {
+		return p.records, nil
+	}
+	return next(ctx, s, p.Head, after)
+}
+
+// next returns the records of an owner after a position.
+func next(ctx context.Context, s durable.Store, head durable.Head, after uint64) ([]durable.Record, error) {
+	if after >= head.Position {
+		return nil, nil
+	}
+	records, err := s.ReadHistory(ctx, durable.ReadHistory{Owner: head.Owner, After: after, Limit: recordsAtOnce})
+	if err == nil && len(records) == 0 {
+		err = missingRecordsError(head, after)
+	}
+	return records, err
+}
+
+func missingRecordsError(head durable.Head, after uint64) error {
+	detail := fmt.Sprintf("no record after %d, the owner is at position %d", after, head.Position)
+	return &durable.CorruptImageError{Owner: head.Owner, Reason: durable.HistoryNotContiguous, Detail: detail}
+}
