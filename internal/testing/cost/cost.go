@@ -1,7 +1,7 @@
 // Package cost lets tests check how much memory a verdict on some input takes. Its own tests send the most
 // expensive inputs that we know through the public API. They also count what operations read, and
 // measure the heap, on a store and on one that is ten times as large. On the servers, they count the round trips
-// of batches, and those of operations whose cached rows another process has changed.
+// of batches, of requests that come alone, and of operations whose cached rows another process has changed.
 package cost
 
 import (
