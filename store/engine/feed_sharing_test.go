@@ -30,6 +30,7 @@ const (
 type feedDriver struct {
 	driver.Driver
 	reads, transactions atomic.Int64
+	nextStall           atomic.Int64                                // the nanoseconds for which the next transaction hangs
 	afterRead           atomic.Pointer[func(context.Context) error] // replaces the latency of each read
 }
 
@@ -47,7 +48,7 @@ func (d *feedDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 
 func (d *feedDriver) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
 	d.transactions.Add(1)
-	time.Sleep(feedLatency)
+	time.Sleep(feedLatency + time.Duration(d.nextStall.Swap(0)))
 	return d.Driver.Transact(ctx, body)
 }
 
@@ -127,8 +128,10 @@ func TestWaitsShareOneLookAndOneNumbering(t *testing.T) {
 
 func TestReadsShareALookAndGetTheirOwnPages(t *testing.T) {
 	onFeedBench(t, func(b *feedBench) {
-		owners := []string{"owner-1", b.createOwner(b.other), b.createOwner(b.other)}
-		b.read(0)
+		b.createOwner(b.other)
+		b.createOwner(b.other)
+		owners := b.read(0)
+		require.Len(b, owners, 3)
 		b.driver.reads.Store(0)
 		froms := []uint64{2, 1, 1, 2, 0}
 		inOrder(len(froms), func(i int) { assert.Equal(b, owners[froms[i]:], b.read(froms[i])) })
@@ -195,10 +198,10 @@ func TestBusyFeedIsPolledSooner(t *testing.T) {
 	})
 }
 
-func TestLookThatHangsHoldsUpOthersForASecondAtMost(t *testing.T) {
+func TestLookThatHangsHoldsUpOthersOnlyBriefly(t *testing.T) {
 	cases := map[string]struct{ timeout, want time.Duration }{
 		"until its context ends": {100 * time.Millisecond, 100*time.Millisecond + feedLatency},
-		"for an hour":            {time.Hour, time.Second + feedLatency},
+		"for an hour":            {time.Hour, 250*time.Millisecond + feedLatency},
 	}
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -213,6 +216,8 @@ func TestLookThatHangsHoldsUpOthersForASecondAtMost(t *testing.T) {
 					if i > 0 {
 						assert.Len(b, b.read(0), 1)
 						assert.Equal(b, c.want, time.Since(began))
+						assert.Len(b, b.read(0), 1)
+						assert.LessOrEqual(b, time.Since(began), c.want+2*feedLatency, "the next read doesn't wait again")
 						return
 					}
 					ctx, cancel := context.WithTimeout(b.Context(), c.timeout)
@@ -225,15 +230,21 @@ func TestLookThatHangsHoldsUpOthersForASecondAtMost(t *testing.T) {
 	}
 }
 
+// claimObservers returns the saves that move the cursors of some new observers past the first owner.
+func (b *feedBench) claimObservers(n int) []eventlog.SaveObserver {
+	saves := make([]eventlog.SaveObserver, n)
+	for i := range saves {
+		key := projection.Key(fmt.Sprint(i))
+		state, err := b.reader.ClaimObserver(b.Context(), eventlog.ClaimObserver{Key: key, Holder: "a"})
+		require.NoError(b, err)
+		saves[i] = eventlog.SaveObserver{Key: key, Fence: state.Fence, Next: 1}
+	}
+	return saves
+}
+
 func TestCursorsShareACommitAndGetTheirOwnVerdicts(t *testing.T) {
 	onFeedBench(t, func(b *feedBench) {
-		saves := make([]eventlog.SaveObserver, 5)
-		for i := range saves {
-			key := projection.Key(fmt.Sprint(i))
-			state, err := b.reader.ClaimObserver(b.Context(), eventlog.ClaimObserver{Key: key, Holder: "a"})
-			require.NoError(b, err)
-			saves[i] = eventlog.SaveObserver{Key: key, Fence: state.Fence, Next: 1}
-		}
+		saves := b.claimObservers(5)
 		saves[1].Fence--
 		saves[2].Next = 2
 		saves[3].Key = projection.Key("dropped")
@@ -258,6 +269,31 @@ func TestCursorsShareACommitAndGetTheirOwnVerdicts(t *testing.T) {
 			require.NoError(b, err)
 			assert.Equal(b, want, state.Next, i)
 		}
+	})
+}
+
+func TestCursorThatHangsHoldsUpOthersOnlyBriefly(t *testing.T) {
+	onFeedBench(t, func(b *feedBench) {
+		const stall = 30 * time.Second
+		saves := b.claimObservers(3)
+		b.driver.nextStall.Store(int64(stall))
+		began := time.Now()
+		inOrder(len(saves), func(i int) {
+			for range 2 {
+				state, err := b.reader.SaveObserver(b.Context(), saves[i])
+				assert.NoError(b, err)
+				assert.EqualValues(b, 1, state.Next)
+			}
+		})
+		assert.Equal(b, 250*time.Millisecond+2*feedLatency, time.Since(began))
+
+		time.Sleep(stall)
+		b.driver.transactions.Store(0)
+		inOrder(len(saves), func(i int) {
+			_, err := b.reader.SaveObserver(b.Context(), saves[i])
+			assert.NoError(b, err)
+		})
+		assert.EqualValues(b, 1, b.driver.transactions.Load(), "the cursors share a commit again")
 	})
 }
 

@@ -47,7 +47,7 @@ var liveCases = []liveCase{
 // bound, and the cheapest round counts. A round has several requests, because a runner's last look can come late.
 func TestRequestThatComesAloneTakesFewRoundTrips(t *testing.T) {
 	tier.Slow(t)
-	const rounds, requests = 300, 3
+	const rounds, requests = 1000, 3
 	onBothServers(t, func(t *testing.T, newDeployment func(*testing.T) deployment) {
 		for _, c := range liveCases {
 			t.Run(c.name, func(t *testing.T) {

@@ -34,10 +34,8 @@ type Events struct {
 	busy       txn.BusyOwners   // that the feed has skipped
 	leases     clockjump.Leases // of observers
 
-	// The readers of the feed share these. Both are nil if isJoined is set: see [txn.Handle].Joined.
-	looks    *sharedLooks
-	cursors  txn.Executor
-	isJoined bool
+	isJoined bool         // see [txn.Handle].Joined
+	sharing  *feedSharing // nil if isJoined is set
 
 	contendedAt atomic.Pointer[time.Time] // when numbering the feed last failed as busy, or nil
 }
@@ -61,8 +59,7 @@ func New(h *txn.Handle, cache *Cache, sealer *seal.Sealer) *Events {
 		cache:      cache,
 	}
 	if !h.Joined {
-		e.looks = &sharedLooks{}
-		e.cursors = txn.NewOptimisticBatcher(h, executeCursors)
+		e.sharing = &feedSharing{cursors: txn.NewOptimisticBatcher(h, executeCursors)}
 	}
 	return e
 }

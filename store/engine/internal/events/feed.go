@@ -74,9 +74,10 @@ func findMoves(ctx context.Context, r driver.Reader, f eventlog.Filter, from uin
 	return movesOf(owners.Rows(), from), nil
 }
 
-// beforeNumber returns the look-up that finds the listed owners from a number on.
+// beforeNumber returns the look-up that finds the listed owners from a number on. Numbers are stored plus one, since 0
+// is no number.
 func beforeNumber(from uint64) schema.OwnerRow {
-	return schema.OwnerRow{Number: cmp.Or(int64(from), -1)} //nolint:gosec // they are stored plus one, since 0 is no number
+	return schema.OwnerRow{Number: cmp.Or(int64(from), -1)} //nolint:gosec // numbers are below 2^63
 }
 
 // movesOf returns the events of those owners whose numbers are from a number on.

@@ -31,7 +31,16 @@ func movesOnlyFeedCursor(save eventlog.SaveObserver) bool {
 func (e *Events) saveFeedCursor(ctx context.Context, save eventlog.SaveObserver) (eventlog.ObserverState, error) {
 	save.Key = save.Key.Named()
 	request := &cursorRequest{save: save}
-	if err := e.cursors.Execute(ctx, request); err != nil {
+	patient, cancel := context.WithTimeout(ctx, sharingPatience)
+	defer cancel()
+	err := e.sharing.cursors.Execute(patient, request)
+	if err != nil && patient.Err() != nil && ctx.Err() == nil {
+		// The batch may still commit. That does no harm, because a save never moves a cursor back.
+		e.sharing.pause()
+		request = &cursorRequest{save: save}
+		err = e.sharing.cursors.ExecuteAlone(ctx, request)
+	}
+	if err != nil {
 		return eventlog.ObserverState{}, err
 	}
 	return request.state, nil

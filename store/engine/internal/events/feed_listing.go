@@ -38,6 +38,18 @@ var (
 // errNothingToList rolls a batch back, because MongoDB would write the feed's row only to have locked it.
 var errNothingToList = errors.New("engine: no owner is left to list")
 
+// A feedLocking says when a listing locks the feed's row.
+type feedLocking int
+
+const (
+	// lockFeedAtOnce locks the row together with the owners, which saves a round trip. If another process is listing the
+	// same owners, this one also waits for that commit, of which no notice would tell, and learns the feed's new end.
+	// The wait is brief, because a user's long transaction can hold the row too.
+	lockFeedAtOnce feedLocking = iota
+	// lockFeedIfNeeded locks the row only if the listing has got an owner.
+	lockFeedIfNeeded
+)
+
 // A listing gives numbers to the owners that have moved, for one look at the feed.
 type listing struct {
 	*Events
@@ -65,8 +77,16 @@ func (l *listing) list(ctx context.Context, moved []schema.OwnerRow) error {
 	if since := l.contendedAt.Load(); since != nil && time.Since(*since) < contentionTime {
 		return l.listInSmallBatches(ctx, moved)
 	}
-	err := l.listInLargeBatches(ctx, moved)
-	if _, isBusy := errors.AsType[*store.BusyError](err); !isBusy || !l.batcher.IsRemote() {
+	isFinal := func(err error) bool {
+		_, isBusy := errors.AsType[*store.BusyError](err)
+		return !isBusy || !l.batcher.IsRemote()
+	}
+	if len(moved) <= smallBatch && !l.isJoined {
+		if err := l.listInLargeBatches(ctx, moved, lockFeedAtOnce); isFinal(err) {
+			return err
+		}
+	}
+	if err := l.listInLargeBatches(ctx, moved, lockFeedIfNeeded); isFinal(err) {
 		return err
 	}
 	l.contendedAt.Store(new(time.Now()))
@@ -74,11 +94,11 @@ func (l *listing) list(ctx context.Context, moved []schema.OwnerRow) error {
 }
 
 // listInLargeBatches is the usual way of [listing.list].
-func (l *listing) listInLargeBatches(ctx context.Context, moved []schema.OwnerRow) error {
+func (l *listing) listInLargeBatches(ctx context.Context, moved []schema.OwnerRow, locking feedLocking) error {
 	for len(moved) > 0 {
 		batch := table.Find(movedOwners, schema.OwnerRow{Moved: 1})
 		batch.Limit = listedAtOnce
-		listed, err := l.listUnlocked(ctx, batch)
+		listed, err := l.listUnlocked(ctx, batch, locking)
 		if err != nil {
 			return err
 		}
@@ -102,7 +122,7 @@ func (l *listing) listInSmallBatches(ctx context.Context, moved []schema.OwnerRo
 	}
 	var listed []schema.OwnerRow
 	for batch := range slices.Chunk(moved, smallBatch) {
-		some, err := l.listUnlocked(ctx, table.Find(unlockedOwnerByKey, batch...))
+		some, err := l.listUnlocked(ctx, table.Find(unlockedOwnerByKey, batch...), lockFeedIfNeeded)
 		if err != nil {
 			return err
 		}
@@ -113,11 +133,8 @@ func (l *listing) listInSmallBatches(ctx context.Context, moved []schema.OwnerRo
 }
 
 // listUnlocked lists the owners that a locking read finds and that have moved, and returns them.
-//
-// The same round trip locks the feed's row. If another process is listing the same owners, this one therefore waits for
-// its commit, and learns the feed's new end. No notice would tell it of that commit.
 func (l *listing) listUnlocked(
-	ctx context.Context, batch *table.Read[schema.OwnerRow],
+	ctx context.Context, batch *table.Read[schema.OwnerRow], locking feedLocking,
 ) (listed []schema.OwnerRow, err error) {
 	if !l.isJoined { // else others of this process may wait for this transaction
 		unlock, err := l.shared.Claims.Lock(ctx, feedNotice, time.Minute)
@@ -131,12 +148,17 @@ func (l *listing) listUnlocked(
 	}
 	var sequence schema.SequenceRow
 	err = l.change(ctx, opListOwners, Feed, func(ctx context.Context, tx driver.Tx) (err error) {
-		if sequence, err = lockFeed(ctx, tx, &batch.Read); err != nil {
+		if sequence, err = readFeedRow(ctx, tx, locking, &batch.Read); err != nil {
 			return err
 		}
 		listed = slices.DeleteFunc(batch.Rows(), func(owner schema.OwnerRow) bool { return owner.Moved != 1 })
 		if len(listed) == 0 {
 			return errNothingToList
+		}
+		if locking == lockFeedIfNeeded {
+			if sequence, err = lockFeed(ctx, tx); err != nil {
+				return err
+			}
 		}
 		sequence, err = l.number(ctx, tx, sequence, listed)
 		return err
@@ -193,10 +215,26 @@ func (e *Events) listWhenLocked(key int64) (gotLock bool) {
 	return gotLock
 }
 
-// lockFeed carries out the reads of owners, and then locks the feed's row. The row is zero if no owner was ever listed.
-func lockFeed(ctx context.Context, tx driver.Tx, owners ...*driver.Read) (schema.SequenceRow, error) {
+// readFeedRow carries out the locking read of some owners, and reads the feed's row in the same round trip. That row is
+// zero if no owner was ever listed.
+func readFeedRow(
+	ctx context.Context, tx driver.Tx, locking feedLocking, owners *driver.Read,
+) (schema.SequenceRow, error) {
+	sequence := table.Find(schema.SequenceByName, schema.SequenceRow{Sequence: Feed})
+	if locking == lockFeedAtOnce {
+		sequence = table.Find(schema.LockSequence, schema.SequenceRow{Sequence: Feed})
+		sequence.Brief = true
+	}
+	if err := tx.Read(ctx, owners, &sequence.Read); err != nil || sequence.Found.Len() == 0 {
+		return schema.SequenceRow{}, err
+	}
+	return sequence.Row(0), nil
+}
+
+// lockFeed waits for the lock of the feed's row. The row is zero if no owner was ever listed.
+func lockFeed(ctx context.Context, tx driver.Tx) (schema.SequenceRow, error) {
 	sequence := table.Find(schema.LockSequence, schema.SequenceRow{Sequence: Feed})
-	if err := tx.Read(ctx, append(owners, &sequence.Read)...); err != nil || sequence.Found.Len() == 0 {
+	if err := tx.Read(ctx, &sequence.Read); err != nil || sequence.Found.Len() == 0 {
 		return schema.SequenceRow{}, err
 	}
 	return sequence.Row(0), nil

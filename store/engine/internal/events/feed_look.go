@@ -27,11 +27,10 @@ import (
 //     since it began. Such a look says what the wait's own look would have said if the call had come a moment earlier.
 //
 // Errors are not shared, because an error can be due to the context of one caller. If a look fails or takes long, those
-// who wait for it take their own looks, all at once. So an outage costs each caller two timeouts at most.
+// who wait for it take their own looks, all at once: see [feedSharing].
 
 const (
 	lookTurn     = "look at the feed"    // a name in [txn.Shared].Claims
-	lookPatience = time.Second           // how long a caller waits for its turn
 	lookLifetime = 10 * time.Millisecond // how long a wait relies on a look that has found nothing
 	ownersInLook = 16                    // a read that finds so many listed owners reads its page separately
 )
@@ -95,19 +94,21 @@ func (e *Events) lookForWait(ctx context.Context, req eventlog.AwaitEvents) (fee
 func (e *Events) shareLook(
 	ctx context.Context, page *eventlog.ReadEvents, isEnough func(earlier sharedLook, wasUnderWay bool) bool,
 ) (feedLook, error) {
-	if e.isJoined { // a transaction sees its own writes, and others of this process may wait for it
+	if !e.sharing.isOn() {
 		return e.takeLook(ctx, page)
 	}
-	ended := e.looks.ended.Load() // first, so that it is not above begun
-	begun := e.looks.begun.Load()
-	endTurn, err := e.shared.Claims.Lock(ctx, lookTurn, lookPatience)
+	looks := &e.sharing.looks
+	ended := looks.ended.Load() // first, so that it is not above begun
+	begun := looks.begun.Load()
+	endTurn, err := e.shared.Claims.Lock(ctx, lookTurn, sharingPatience)
 	if err != nil && ctx.Err() != nil {
 		return feedLook{}, store.CheckContext(ctx)
 	}
 	if err != nil {
+		e.sharing.pause()
 		return e.takeLook(ctx, page)
 	}
-	latest := e.looks.latest
+	latest := looks.latest
 	if latest.hasFailed && latest.serial > ended {
 		endTurn()
 		return e.takeLook(ctx, page)
@@ -116,7 +117,7 @@ func (e *Events) shareLook(
 	if latest.serial > begun || isEnough(latest, latest.serial > ended) {
 		return latest.feedLook, nil
 	}
-	next := sharedLook{serial: e.looks.begun.Add(1), wakes: e.shared.Signals.CountWakes(feedNotice)}
+	next := sharedLook{serial: looks.begun.Add(1), wakes: e.shared.Signals.CountWakes(feedNotice)}
 	next.feedLook, err = e.takeLook(ctx, page)
 	next.endedAt = time.Now()
 	next.hasFailed = err != nil
@@ -124,8 +125,8 @@ func (e *Events) shareLook(
 	if !next.isQuiet && !latest.isQuiet && latest.serial > 0 {
 		next.busyAt = next.endedAt
 	}
-	e.looks.latest = next
-	e.looks.ended.Store(next.serial)
+	looks.latest = next
+	looks.ended.Store(next.serial)
 	return next.feedLook, err
 }
 
@@ -181,7 +182,7 @@ func (l feedLook) shorten(pause time.Duration) time.Duration {
 	switch {
 	case l.hasUnlisted: // a commit had locked them, and it tells nobody when it ends, since they had moved before
 		return min(pause, lockedPause)
-	case time.Since(l.busyAt) < busyTime: // else, without notices, each gap in a stream of commits would cost a whole pause
+	case time.Since(l.busyAt) < busyTime: // without notices, each gap between two commits would cost a whole pause
 		return min(pause, busyPause)
 	}
 	return pause

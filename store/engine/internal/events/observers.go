@@ -37,7 +37,7 @@ func (e *Events) SaveObserver(ctx context.Context, req eventlog.SaveObserver) (e
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.ObserverState{}, err
 	}
-	if !e.isJoined && movesOnlyFeedCursor(req) {
+	if movesOnlyFeedCursor(req) && e.sharing.isOn() {
 		return e.saveFeedCursor(ctx, req)
 	}
 	sources := make([]string, len(req.Partitions))
