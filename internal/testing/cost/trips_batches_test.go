@@ -54,6 +54,10 @@ var queryForEach = map[string]excess{
 	"mongo": {manyKeys + extraTrips, "a query has one limit, so it ends in the first key that has more than a claim takes"},
 }
 
+var shortcutsForOne = map[string]excess{
+	"mongo": {extraTrips + 2, "a single owner comes with the look at the feed, and its record with its checkpoint"},
+}
+
 var batchCases = []batchCase{
 	{name: "Send with new keys", measure: func(b batchBench, n int) int { return b.tripsOfSend(newKeys(n)) }},
 	{name: "Send without keys", measure: func(b batchBench, n int) int { return b.tripsOfSend(make([]string, n)) }},
@@ -99,7 +103,7 @@ var batchCases = []batchCase{
 	{name: "append to the logs of tenants", measure: appendToTenants},
 	{name: "append events of sources", measure: func(b batchBench, n int) int { return b.appendEvents(n) }},
 
-	{name: "page of a projection", measure: pageOfProjection},
+	{name: "page of a projection", excess: shortcutsForOne, measure: pageOfProjection},
 	{name: "page of an observer", measure: pageOfObserver},
 	{name: "page of jobs", measure: pageOfJobs},
 	{name: "page of parked messages", measure: pageOfParked},
