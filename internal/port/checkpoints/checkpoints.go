@@ -40,7 +40,7 @@ type Change struct {
 type Store interface {
 	// ReadBacklogs returns the backlogs in the order of owners. It can leave out unusual owners, such as those whose
 	// checkpoint is split, and the entries of the checkpoints unless withEntries is set. The backlogs have no records,
-	// except that the backlog of a call for one owner can have all.
+	// except that a call for one owner can bring the only record that this owner's checkpoint lacks.
 	ReadBacklogs(ctx context.Context, projection string, owners []string, withEntries bool) ([]*Backlog, error)
 
 	// ReadRecords gives each backlog its next records, up to limit. The backlogs must lack records and have none yet.

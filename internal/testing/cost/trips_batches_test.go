@@ -55,7 +55,7 @@ var queryForEach = map[string]excess{
 }
 
 var shortcutsForOne = map[string]excess{
-	"mongo": {extraTrips + 2, "a single owner comes with the look at the feed, and its record with its checkpoint"},
+	"mongo": {extraTrips + 1, "a single owner comes with the look at the feed, and its record with its checkpoint"},
 }
 
 var batchCases = []batchCase{
