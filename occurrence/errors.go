@@ -122,11 +122,29 @@ func (e *FinishedError) Error() string {
 // Is reports whether target is the error's kind.
 func (e *FinishedError) Is(target error) bool { return target == countersign.ErrRefused }
 
+// The operations that an [UnknownOutcomeError] names in Op. An adapter returns the one of the method whose commit is in
+// doubt. The built-in backends also name other operations, such as those of flows and schedules.
+const (
+	OpRecord   = "record"   // RecordOccurrences
+	OpClaim    = "claim"    // ClaimOccurrences
+	OpRenew    = "renew"    // RenewLease
+	OpComplete = "complete" // CompleteOccurrence
+	OpFail     = "fail"     // FailOccurrence
+	OpRelease  = "release"  // ReleaseOccurrence
+
+	OpCancel           = "cancel"            // CancelOccurrence
+	OpConfigure        = "configure"         // ConfigureTrigger, and the requests that configure limits
+	OpExpireWorker     = "expire worker"     // ExpireWorker
+	OpPrune            = "prune"             // PruneOccurrences
+	OpRetry            = "retry"             // RetryQuarantined of a backend
+	OpRetryQuarantined = "retry quarantined" // RetryQuarantined of a remote client
+)
+
 // UnknownOutcomeError says that a request may or may not have been carried out. Repeat it. A job that was enqueued without an id can then
 // exist twice. After a claim, a [Worker] gives its jobs back, and other leases that you have not seen end by themselves. The error matches
 // [countersign.ErrUnknownOutcome].
 type UnknownOutcomeError struct {
-	Op  string // what was asked for, as in "complete"
+	Op  string // what was asked for, such as [OpComplete]
 	Err error
 }
 
