@@ -93,13 +93,37 @@ func TestOutageUsesUpNoMoreDeliveriesOfASilentSourceThanTheUsualDelay(t *testing
 
 func TestSourceThatOnlyPretendsToExtendKeepsTheUsualDelay(t *testing.T) {
 	onBothConsumers(t, func(t *testing.T, run consumer) {
-		const outage = 7 * time.Minute
 		b := newLeasingBroker(&leasingBroker{})
 		b.send("", "a")
 		pretending := silentSource{b, func(d *leasedDelivery) ack.Delivery { return idleDelivery{d} }}
 		(&script{}).start(t, run, pretending, newOutage(), ack.Options{})
-		time.Sleep(outage)
-		assert.Equal(t, usualDeliveries(outage), b.deliveries("a"))
+		began := time.Now()
+		for _, outage := range []time.Duration{7 * time.Minute, 5 * time.Hour} {
+			time.Sleep(outage - time.Since(began))
+			assert.Equal(t, usualDeliveries(outage), b.deliveries("a"), "within %v", outage)
+		}
+	})
+}
+
+func TestDuplicateInOneOutageDoesNotSlowTheNext(t *testing.T) {
+	onBothConsumers(t, func(t *testing.T, run consumer) {
+		b := newLeasingBroker(&leasingBroker{})
+		b.send("", "a")
+		db := newOutage()
+		s := &script{}
+		s.start(t, run, silentSource{Source: b}, db, ack.Options{})
+		time.Sleep(90 * time.Second)
+		b.send("", "a")
+		time.Sleep(time.Minute)
+		db.down.Store(false)
+		time.Sleep(30 * time.Minute)
+
+		db.down.Store(true)
+		b.send("", "b")
+		time.Sleep(9 * time.Minute)
+		db.down.Store(false)
+		time.Sleep(resumesWithin)
+		assert.Contains(t, s.succeeded(), "b")
 	})
 }
 

@@ -16,7 +16,8 @@ import (
 //     broker doesn't extend it.
 //
 // So the broker counts the next delivery no sooner than with the usual delay. If it does, the source only pretends to
-// extend. That delivery then makes up for the time that it came early, and no further one waits here.
+// extend. That delivery then makes up for the time that it came early, and no further one waits here during this
+// outage. The next outage begins with trust, because a sender's duplicate looks just like an early delivery.
 
 // silence is the part of a [Held] that concerns a silent source.
 type silence struct {
@@ -56,6 +57,7 @@ func (h *Held) chooseToWaitOutDelay(ctx context.Context) {
 	if h.delayEnd.IsZero() {
 		h.delayEnd = time.Now().Add(max(time.Until(h.dueAt), 0) + h.delay + h.extraHold)
 	}
+	h.room.prolongDistrust(h.delayEnd)
 	if time.Until(h.delayEnd) <= MaxOutageDelay || isClosed(h.lapsed) || !h.room.trustsExtend() {
 		return
 	}

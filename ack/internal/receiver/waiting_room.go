@@ -11,6 +11,10 @@ const (
 	minWaitingBytes  = 64 << 10
 )
 
+// distrustMargin is how long the distrust of Extend outlasts the last delay of an outage. The margin bridges a delivery
+// that comes late, or that goes to another consumer, so that the distrust does not end in the middle of the outage.
+const distrustMargin = 15 * time.Minute
+
 // A waitingRoom has the deliveries of a silent source that wait out their delay: see silence.go.
 //
 // A delivery in the room frees its place, because the outage may concern only some messages, as with one dead shard.
@@ -20,9 +24,9 @@ type waitingRoom struct {
 	waiting map[string]*Held // by the ids of their messages
 	bytes   int
 
-	// isExtendUseless says that a message has come again while it waited here. Its source then accepts extensions without
-	// making them, or its broker's timeout is unknown and short.
-	isExtendUseless bool
+	// distrustEnd is set when a message comes again while it waits here, and no delivery waits here until that time.
+	// The source may accept extensions without making them, or its broker's timeout may be unknown and short.
+	distrustEnd time.Time
 }
 
 // enter reports whether a delivery is in the room, or has found space there.
@@ -66,12 +70,30 @@ func (r *waitingRoom) noteArrival(h *Held) (dueAt time.Time) {
 	if earlier == nil {
 		return time.Time{}
 	}
-	r.isExtendUseless = true
-	return earlier.delayEnd // it has not changed since that delivery has entered
+	dueAt = earlier.delayEnd // it has not changed since that delivery has entered
+	r.distrustPast(dueAt)
+	return dueAt
+}
+
+// prolongDistrust notes that the outage goes on: a delivery has met it, and is due again at delayEnd. A distrust that
+// has ended does not begin again.
+func (r *waitingRoom) prolongDistrust(delayEnd time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if time.Now().Before(r.distrustEnd) {
+		r.distrustPast(delayEnd)
+	}
+}
+
+// distrustPast lets the distrust last until at least [distrustMargin] after delayEnd. The caller holds the lock.
+func (r *waitingRoom) distrustPast(delayEnd time.Time) {
+	if end := delayEnd.Add(distrustMargin); end.After(r.distrustEnd) {
+		r.distrustEnd = end
+	}
 }
 
 func (r *waitingRoom) trustsExtend() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return !r.isExtendUseless
+	return !time.Now().Before(r.distrustEnd)
 }
