@@ -85,14 +85,15 @@ func (f Form) CheckComplete(field string, result []byte) error {
 }
 
 // findMissing returns the paths of the fields of zero that given lacks. Each path begins with prefix. Like package
-// json, findMissing ignores the case of names, and takes null for no value unless the zero value is null too.
+// json, findMissing ignores the case of names. A field that is null is given, because that is how providers write an
+// empty field.
 func findMissing(zero, given map[string]any, prefix string) (paths []string) {
 	for _, name := range slices.Sorted(maps.Keys(zero)) {
 		value, isGiven := findField(given, name)
 		innerZero, _ := zero[name].(map[string]any)
 		innerGiven, isObject := value.(map[string]any)
 		switch {
-		case !isGiven, value == nil && zero[name] != nil:
+		case !isGiven:
 			paths = append(paths, prefix+name)
 		case isObject:
 			paths = append(paths, findMissing(innerZero, innerGiven, prefix+name+".")...)

@@ -70,13 +70,15 @@ func TestFlowGetsOnlyCompleteJSON(t *testing.T) {
 	require.NoError(t, err)
 	checkForFlow[transfer](t, string(encoded), true)
 	checkForFlow[transfer](t, `{"id":"a","amount":{"cents":1,"currency":"EUR"},"tags":["x"]}`, true)
+	checkForFlow[transfer](t, `{"ID":"a","Amount":{"Cents":null,"Currency":null},"Tags":null}`, true)
+	checkForFlow[transfer](t, `{"ID":"a","Amount":null,"Tags":null}`, true)
 	checkForFlow[sparse](t, `{"id":"a"}`, true)
 	checkForFlow[map[string]int](t, `{"cents":1}`, true)
 	checkForFlow[struct{}](t, `{}`, true)
 	for evidence, lacking := range map[string]string{
 		`{"ID":"a"}`: "lacks Amount, Tags,",
-		`{"ID":"a","Amount":{"Cents":1},"Tags":null}`:                     "lacks Amount.Currency,",
-		`{"ID":"a","Amount":{"Cents":null,"Currency":"EUR"},"Tags":null}`: "lacks Amount.Cents,",
+		`{"ID":"a","Amount":{"Cents":1},"Tags":null}`:        "lacks Amount.Currency,",
+		`{"ID":null,"Amount":{"Currency":null},"Tags":null}`: "lacks Amount.Cents,",
 	} {
 		checkForFlow[transfer](t, evidence, false)
 		assert.ErrorContains(t, storedForm[transfer](t).CheckForFlow(evidence, true), lacking)
