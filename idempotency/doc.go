@@ -57,6 +57,8 @@
 //   - resource_exhausted is 429: see [Options].RetryStatuses.
 //   - The other errors are 4xx, which commit unless you call [Rollback].
 //
+// After a rollback, the client of a stream gets only the code, and none of the messages that the handler has sent.
+//
 // gRPC-Web and Connect can compress the frame with the code, and this package reads only gzip. With another
 // compression, a call that has sent a message counts as a success. Any other gets the problem "unavailable".
 //

@@ -180,7 +180,7 @@ func (x *exchange[T]) warnIfTxIsUnused(r *http.Request) {
 func (x *exchange[T]) responseToRefusal(reason string) *response {
 	switch {
 	case x.last.err == nil: // it has called Rollback
-		return &x.last.sent
+		return new(x.last.responseAfterRollback())
 	case x.answers.content != "":
 		return new(refusal(reason).response(x.o.DocsURL))
 	}
@@ -221,7 +221,7 @@ func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
 	case errors.Is(failure.Err, errNotFinal) && x.last.isRouterRedirect():
 		return x.storeRedirect()
 	case errors.Is(failure.Err, errNotFinal):
-		return x.last.sent
+		return x.last.responseAfterRollback()
 	case errors.Is(failure.Err, httpchain.ErrBypassed):
 		x.logFailure(failure)
 		x.chain.Failure = x.last.err
@@ -236,7 +236,7 @@ func (x *exchange[T]) handlerFailure(failure *once.HandlerError) response {
 	case x.last.isTooLarge:
 		return responseTooLarge.response(x.o.DocsURL)
 	case x.last.hasErrorResponse():
-		return x.last.sent
+		return x.last.responseAfterRollback()
 	case errors.Is(failure.Err, errSuccessRolledBack):
 		return failed.response(x.o.DocsURL)
 	}
@@ -248,7 +248,7 @@ func (x *exchange[T]) leaveToFramework() response {
 	x.chain.Failure = x.last.err
 	switch {
 	case x.last.hasErrorResponse():
-		return x.last.sent
+		return x.last.responseAfterRollback()
 	case x.last.isSilent:
 		return response{Header: x.last.sent.Header}
 	}

@@ -115,6 +115,32 @@ func statusOfLastFrame(body []byte, endFlag byte) (int, error) {
 	return http.StatusOK, nil
 }
 
+// withoutMessages returns the body of a failed call without its messages. What is left is the frame with the call's
+// code, unless the protocol has the code in a trailer. The body of another protocol is returned as it is.
+func withoutMessages(body []byte, contentType string) []byte {
+	switch {
+	case strings.HasPrefix(contentType, "application/grpc-web-text"):
+		return base64.StdEncoding.AppendEncode(nil, endFrame(decodeWebText(body), webTrailerFlag))
+	case strings.HasPrefix(contentType, "application/grpc-web"):
+		return endFrame(body, webTrailerFlag)
+	case strings.HasPrefix(contentType, "application/connect+"):
+		return endFrame(body, connectEndFlag)
+	case strings.HasPrefix(contentType, "application/grpc"):
+		return nil
+	}
+	return body
+}
+
+// endFrame returns the last frame of body if that frame has endFlag, and otherwise nil.
+func endFrame(body []byte, endFlag byte) []byte {
+	flags, data, _ := lastFrame(body)
+	if flags&endFlag == 0 {
+		return nil
+	}
+	header := binary.BigEndian.AppendUint32([]byte{flags}, uint32(len(data))) //nolint:gosec // it was read from 32 bits
+	return append(header, data...)
+}
+
 // lastFrame returns the last whole frame of body, and reports whether other frames come before it.
 func lastFrame(body []byte) (flags byte, data []byte, hasMessages bool) {
 	for frames := 0; len(body) >= frameHeaderBytes; frames++ {

@@ -5,8 +5,10 @@ import (
 	"encoding/binary"
 	"io"
 	"net/http"
+	"strconv"
 	"testing"
 
+	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 )
@@ -49,5 +51,61 @@ func TestCodeOfACallDecidesWhatIsKept(t *testing.T) {
 		}, quiet)
 		assert.Equal(t, c.status, serve(h, newRequest("key", "/orders/1", "")).Code, name)
 		assert.Equal(t, c.isStored, serve(h, newRequest("key", "/orders/1", "")).Header().Get(replayed) == "true", name)
+	}
+}
+
+// A stream has sent two receipts, and then ends with a code. Its retry must get the same body.
+func TestStreamSendsItsMessagesOnlyIfItsRowsAreCommitted(t *testing.T) {
+	receipts := frame(0, "first") + frame(0, "second")
+	asBytes := func(frames string) string { return frames }
+	webEnd := func(number, _ string) string { return frame(0x80, "grpc-status: "+number+"\r\n") }
+	for contentType, protocol := range map[string]struct {
+		end    func(number, name string) string
+		encode func(frames string) string
+	}{
+		"application/grpc+proto":     {func(_, _ string) string { return "" }, asBytes},
+		"application/grpc-web+proto": {webEnd, asBytes},
+		"application/grpc-web-text":  {webEnd, asText},
+		"application/connect+proto": {
+			func(_, name string) string { return frame(0x02, `{"error":{"code":"`+name+`"}}`) }, asBytes,
+		},
+	} {
+		for _, c := range []struct {
+			number, name               string
+			callsRollback, isCommitted bool
+		}{
+			{number: "13", name: "internal"},
+			{number: "8", name: "resource_exhausted"},
+			{number: "5", name: "not_found", callsRollback: true},
+			{number: "5", name: "not_found", isCommitted: true},
+		} {
+			end := protocol.end(c.number, c.name)
+			whole := protocol.encode(receipts + end)
+			h := behind(memory.New(), func(w http.ResponseWriter, r *http.Request) {
+				if c.callsRollback {
+					idempotency.Rollback(r.Context())
+				}
+				w.Header().Set("Content-Type", contentType)
+				if end != "" {
+					w.Header().Set("Content-Length", strconv.Itoa(len(whole)))
+				}
+				_, _ = io.WriteString(w, whole)
+				if end == "" {
+					w.Header().Set(http.TrailerPrefix+"Grpc-Status", c.number)
+				}
+			}, quiet)
+			want := protocol.encode(end)
+			if c.isCommitted {
+				want = whole
+			}
+			for range 2 {
+				got := serve(h, newRequest("key", "/orders/1", ""))
+				assert.Equal(t, want, got.Body.String(), "%s, %+v", contentType, c)
+				assert.Contains(t, []string{"", strconv.Itoa(len(want))}, got.Header().Get("Content-Length"))
+				if end == "" {
+					assert.Equal(t, c.number, got.Header().Get(http.TrailerPrefix+"Grpc-Status"))
+				}
+			}
+		}
 	}
 }

@@ -176,6 +176,19 @@ func (r *run) hasErrorResponse() bool {
 	return status >= 500 || r.o.isRetryStatus(status) || status >= 400 && (r.isChain || r.isRolledBack)
 }
 
+// responseAfterRollback returns what the client gets of this run's response if its rows are not committed. A failed
+// stream keeps only its code, because each of its messages can be the receipt for one of those rows.
+func (r *run) responseAfterRollback() response {
+	res := r.sent
+	if isFailedCall := res.Status == http.StatusOK && r.status != http.StatusOK; !isFailedCall {
+		return res
+	}
+	res.Body = withoutMessages(res.Body, r.header.Get("Content-Type"))
+	res.Header = res.Header.Clone()
+	res.Header.Del("Content-Length")
+	return res
+}
+
 // hasRouted reports whether the run has changed the state of a router. chi would go on from there in
 // another run, and could find another handler.
 func (r *run) hasRouted() bool {
