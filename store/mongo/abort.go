@@ -65,7 +65,7 @@ func (s *Store) abortLater(session *mongo.Session) {
 		defer cancel()
 		mayBeKilledLater := false
 		if s.isRouted {
-			mayBeKilledLater = s.killSession(ctx, session)
+			mayBeKilledLater = s.killSession(ctx, open, session)
 		}
 		if session.StartTransaction(TransactionOptions()) == nil {
 			_ = s.readNothing(mongo.NewSessionContext(ctx, session), nil)
@@ -81,12 +81,11 @@ func (s *Store) abortLater(session *mongo.Session) {
 }
 
 // killSession repeats killSessions until a router has carried it out or refused it, or until ctx ends. It reports
-// whether an attempt got no answer. Each attempt has a short limit, because the driver may pick a router that hangs.
-func (s *Store) killSession(ctx context.Context, session *mongo.Session) (wasUnanswered bool) {
+// whether an attempt got no answer. Each attempt is shared with the other sessions that wait for one, so it runs in
+// open, which ends only when the store is closed.
+func (s *Store) killSession(ctx, open context.Context, session *mongo.Session) (wasUnanswered bool) {
 	for wait := commitPause; ; wait = min(2*wait, settlingPause) {
-		limited, cancel := remote.Patient(ctx, beatTimeout) // outlasts Close for a moment
-		err := s.admin.RunCommand(limited, doc("killSessions", []bson.Raw{session.ID()})).Err()
-		cancel()
+		err := s.kills.kill(session.ID(), func(ids []bson.Raw) error { return s.sendKill(open, ids) })
 		if isKillOver(err) {
 			return wasUnanswered
 		}
@@ -95,6 +94,13 @@ func (s *Store) killSession(ctx context.Context, session *mongo.Session) (wasUna
 			return wasUnanswered
 		}
 	}
+}
+
+// sendKill sends one killSessions. The command has a short limit, because the driver may pick a router that hangs.
+func (s *Store) sendKill(open context.Context, ids []bson.Raw) error {
+	limited, cancel := remote.Patient(open, beatTimeout) // outlasts Close for a moment
+	defer cancel()
+	return s.admin.RunCommand(limited, doc("killSessions", ids)).Err()
 }
 
 // isKillOver reports whether it is useless to repeat killSessions after this result. A router that misses some nodes,

@@ -131,6 +131,7 @@ type Store struct {
 	watching     watching
 	teller       remote.Teller
 	calls        remote.Calls
+	kills        killQueue
 	heartbeat    *heartbeat // nil while the store is being opened, and with Options.NoHeartbeat
 }
 
