@@ -31,6 +31,7 @@ type actionPage struct {
 	NeedsSignal    bool
 	AwaitedSignals []string
 	Seen           string
+	SeenWait       string // only for the undo of a flow that waits for a signal
 	FormURL        string
 	Form           decisionForm
 	First          []ops.Act // of another operator, if that is why the action is not possible
@@ -103,6 +104,9 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 		ResultForm: item.ResultForm, HasLookUp: item.HasLookUp,
 		Seen: item.Seen, FormURL: extend(actionLink(item.Subject, action), "known", knownUntil(story)), Form: form,
 	}
+	if isUndoOfWaitingFlow(action, item) {
+		data.SeenWait = item.Wait
+	}
 	if actionrule.RisksOldStep(item, action) {
 		data.Verb.IsFinal = true
 		data.Warning = "This flow has a step that was " + oldStepWarning
@@ -123,6 +127,7 @@ func actionResponse(r *request, status int, form decisionForm) (response, error)
 	data.Call = callOf(story, item.Subject)
 	if status == http.StatusBadRequest { // the operator has decided about the record as it was, and only corrects the form
 		data.Seen = r.PostForm.Get("seen")
+		data.SeenWait = r.PostForm.Get("wait")
 		data.Round = cmp.Or(form.Outcome.Round, data.Round)
 		data.FormURL = extend(actionLink(item.Subject, action), "known", r.query.Get("known"))
 	}
@@ -143,6 +148,7 @@ func doAction(r *request) (response, error) {
 		return actionResponse(r, http.StatusBadRequest, form)
 	}
 	item := ops.Item{Subject: countersign.Subject(r.query.Get("subject")), Seen: r.PostForm.Get("seen")}
+	item.Wait = r.PostForm.Get("wait")
 	if action == ops.Signal {
 		return sendSignal(r, form, item)
 	}

@@ -3,8 +3,10 @@ package console_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -33,6 +35,7 @@ type desk struct {
 
 var (
 	payout            = flow.Define[string, transfer]("payout", flow.Options{Attempts: 1})
+	approval          = flow.NewSignal[int]("approval")
 	errDeclinedPayout = flow.NewError("the payout is declined")
 )
 
@@ -50,6 +53,11 @@ func newDesk(t *testing.T) *desk {
 			return flow.Call(f, "transfer", lose, func(context.Context, string) (transfer, bool, error) { return transfer{}, false, errors.New("down") })
 		case "declined":
 			return transfer{}, errDeclinedPayout
+		case "waits", "waits-too":
+			if _, err := approval.AwaitOnly(f, "approval", time.Hour); err != nil {
+				return transfer{}, err
+			}
+			return payout.Continue(f, id)
 		case "held":
 			return flow.Step(f, "transfer", lose)
 		}
@@ -142,6 +150,70 @@ func TestBusyFlowsAreUndoneInBulk(t *testing.T) {
 			d.Advance(time.Second)
 			assert.Contains(t, preview.submit("reason", "too expensive").text(), "Cancelled with undoing 2")
 		})
+	}
+}
+
+// The flow "waits" gets its signal at some point after the operator has seen it waiting. If a worker then runs it, it
+// waits for the next signal, and so looks just as before.
+func TestFlowThatWasSeenWaitingIsNotUndoneAfterItsSignal(t *testing.T) {
+	const list = "?page=list&kind=job&state=waiting&name=payout"
+	for name, undo := range map[string]func(d *desk, story page, signal func()) page{
+		"in its form": func(_ *desk, story page, signal func()) page {
+			form := story.click("Cancel and undo")
+			signal()
+			return form.submit("reason", "unpaid")
+		},
+		"in a form that is corrected": func(_ *desk, story page, signal func()) page {
+			form := story.click("Cancel and undo")
+			signal()
+			return form.submit("reason", "").submit("reason", "unpaid")
+		},
+		"in the preview of all": func(d *desk, _ page, signal func()) page {
+			preview := d.ann.get(list).click("Cancel and undo all")
+			signal()
+			return preview.submit("reason", "unpaid")
+		},
+		"in the list": func(d *desk, _ page, signal func()) page {
+			listed := d.ann.get(list)
+			signal()
+			return listed.tick("undo", listed.picks()...).submit("reason", "unpaid")
+		},
+		"in the preview of a selection": func(d *desk, _ page, signal func()) page {
+			listed := d.ann.get(list)
+			preview := listed.tick("undo", listed.picks()...)
+			signal()
+			return preview.submit("reason", "unpaid")
+		},
+	} {
+		for _, hasRun := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s, has run: %t", name, hasRun), func(t *testing.T) {
+				d := newDesk(t)
+				d.start("waits-too")
+				answer := undo(d, d.start("waits"), func() {
+					require.NoError(t, approval.Send(t.Context(), d.db, payout.Ref("waits"), 1900))
+					if hasRun {
+						d.pass(time.Second)
+					}
+				})
+				isBulk := !strings.Contains(name, "form")
+				if isBulk {
+					assert.Contains(t, answer.text(), "Cancelled with undoing 1")
+				} else {
+					assert.Contains(t, answer.text(), "the record has changed")
+				}
+				d.pass(time.Second)
+				_, hasEnded, err := payout.Ref("waits").Result(t.Context(), d.db)
+				require.NoError(t, err)
+				assert.False(t, hasEnded)
+
+				if !isBulk {
+					d.start("waits-too").click("Cancel and undo").submit("reason", "unpaid")
+					d.pass(time.Second)
+				}
+				_, _, err = payout.Ref("waits-too").Result(t.Context(), d.db)
+				assert.ErrorIs(t, err, flow.ErrCancelled, "this flow was still waiting")
+			})
+		}
 	}
 }
 

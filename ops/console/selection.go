@@ -47,15 +47,21 @@ func (p *listPage) addSelection(r *request, f ops.Filter, items []ops.Item) {
 // pickOf returns the value of a record's check box: which record it is, and how it was seen. The value is ASCII without white space, so
 // browsers send it back unchanged, and the box for a whole page can have several.
 func pickOf(item ops.Item) string {
-	return url.Values{"subject": {string(item.Subject)}, "seen": {item.Seen}, "state": {item.State}, "title": {item.Title}}.Encode()
+	fields := url.Values{"subject": {string(item.Subject)}, "seen": {item.Seen}, "state": {item.State}, "title": {item.Title}}
+	if isUndoOfWaitingFlow(ops.Undo, item) {
+		fields.Set("wait", item.Wait)
+	}
+	return fields.Encode()
 }
 
 // pickedItems reads the values of the check boxes of one page. The items have a Subject, a Seen, a State and a Title.
+// A flow that was waiting for a signal also has its Wait.
 func pickedItems(values []string) ([]ops.Item, error) {
 	var picked []ops.Item
 	for _, pick := range strings.Fields(strings.Join(values, " ")) {
 		fields, err := url.ParseQuery(pick)
 		item := ops.Item{Subject: countersign.Subject(fields.Get("subject")), Seen: fields.Get("seen"), State: fields.Get("state"), Title: fields.Get("title")}
+		item.Wait = fields.Get("wait")
 		if !slices.ContainsFunc(picked, func(other ops.Item) bool { return other.Subject == item.Subject }) {
 			picked = append(picked, item)
 		}
@@ -82,6 +88,9 @@ func findPicked(action ops.Action, picked, listed []ops.Item) (unchanged, change
 }
 
 func isAsPicked(action ops.Action, seen, now ops.Item) bool {
+	if isUndoOfWaitingFlow(action, seen) {
+		return selection.IsAsSeen(string(action), seen.Seen, now.Seen) && now.Wait == seen.Wait
+	}
 	if selection.IsUndoOfSameCourse(string(action), seen.Seen, now.Seen) {
 		return true
 	}

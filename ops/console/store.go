@@ -122,7 +122,8 @@ func (s operatorStore) do(ctx context.Context, d ops.Decision, items ...ops.Item
 	timeout := timer.AfterFunc(s.timeout, cancel)
 	defer timeout.Stop()
 	d.Operator = s.operator.Name
-	d.MayHaveAdvanced = true // a busy flow runs again while the operator types a reason
+	d.MayHaveAdvanced = true // see undo.go
+	items = pinWaitingFlows(d.Action, items)
 	outcome, err := ops.DoAll(ctx, s.db, d, items, func(ops.Outcome) { timeout.Reset(s.timeout) })
 	if !s.operator.MaySeePayloads {
 		for i := range outcome.Refused {
