@@ -81,6 +81,68 @@ def test_a_stop_passes_through_the_hook(server: Server, kind: str, is_async: boo
     assert (job.state, job.attempt) == ("waiting", 0)
 
 
+def returns_at_the_stop(job: Job) -> None:
+    job.stopped.wait(HANG)
+
+
+async def swallows_the_cancellation(_job: Job) -> None:
+    with contextlib.suppress(asyncio.CancelledError):
+        await asyncio.Event().wait()
+
+
+@pytest.mark.parametrize("cause", ["deployment", "timeout"])
+@pytest.mark.parametrize(
+    "handler",
+    [returns_at_the_stop, swallows_the_cancellation, lambda job: swallows_the_cancellation(job)],
+    ids=["plain", "async", "returns a coroutine"],
+)
+def test_the_hook_sees_no_success_after_the_handler_has_seen_its_stop(
+    server: Server, kind: str, handler: Callable[[Job], object], cause: str
+) -> None:
+    events: queue.SimpleQueue[str] = queue.SimpleQueue()
+
+    @contextlib.contextmanager
+    def transaction(_job: Job) -> Iterator[None]:
+        events.put("began")
+        try:
+            yield
+        except countersign.Interrupted:
+            events.put("rolled back")
+        else:
+            events.put("committed")
+
+    worker = Worker(server.url, token=TOKEN, stop_timeout=0, around=transaction)
+    worker.job(kind, attempts=1, timeout=1 if cause == "timeout" else None)(handler)
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert events.get(timeout=HANG) == "began"
+        if cause == "timeout":
+            assert server.ended(kind, "a").state == "quarantined"
+    assert events.get(timeout=HANG) == "rolled back"
+    if cause == "deployment":
+        job = server.client.read(kind, "a")
+        assert (job.state, job.attempt) == ("waiting", 0)
+
+
+def test_the_hook_sees_the_success_of_a_handler_that_never_looked_at_its_stop(server: Server, kind: str) -> None:
+    committed: list[str] = []
+
+    @contextlib.contextmanager
+    def transaction(job: Job) -> Iterator[None]:
+        yield
+        committed.append(job.idempotency_id)
+
+    def outlasts_its_timeout(job: Job) -> None:
+        assert threading.Event.wait(job.stopped, HANG)  # the method of the base class does not count as a look
+
+    worker = Worker(server.url, token=TOKEN, around=transaction)
+    worker.job(kind, attempts=1, timeout=1)(outlasts_its_timeout)
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert server.ended(kind, "a").state == "completed"
+    assert committed == ["a"]
+
+
 def test_an_async_hook_is_for_async_handlers(server: Server, kind: str) -> None:
     @contextlib.asynccontextmanager
     async def around(job: Job) -> AsyncIterator[None]:

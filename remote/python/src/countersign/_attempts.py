@@ -16,8 +16,8 @@ from protobuf.wkt import Duration
 
 from ._attendant import Attendant
 from ._errors import CountersignError
-from ._handlers import Call, Handlers, Interrupted, Kind, Mailbox
-from ._job import Discard, Never, NotYet, Snooze, Throttled
+from ._handlers import Call, Handlers, Kind, Mailbox
+from ._job import Discard, Interrupted, Never, NotYet, Snooze, Throttled
 from ._link import Link, backoff, log
 from ._values import seconds
 from .v1 import store_pb as pb

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from . import _django
 from ._around import Around, await_within, call_within
-from ._job import Discard, Job, Never, NotYet, Snooze, Throttled
+from ._job import Discard, Interrupted, Job, Never, NotYet, Snooze, Throttled
 from ._record import enter_job
 from ._threads import Threads
 from ._values import Seconds
@@ -30,10 +30,6 @@ class Kind(NamedTuple):
     retry_delay: RetryDelay | None
     is_async: bool
     around: Around | None
-
-
-class Interrupted(Exception):
-    """The outcome of a handler that has not begun, or has returned after it had learnt of a stop."""
 
 
 class _StopEvent(threading.Event):
@@ -119,18 +115,30 @@ class Call:
         if kind.around is None:
             return _check_result(kind.handler(job))
         if kind.is_async:
-            return _await_around(kind.around, kind.handler, job)
+            return self._await_around(kind.around, kind.handler, job)
         call_within(kind.around(job), lambda: self._finish_in_thread(kind.handler(job)))
         return None
 
     def _finish_in_thread(self, result: object) -> None:
         """Waits for a coroutine that a plain handler has returned, so that the hook ends in its own thread."""
-        if not inspect.isawaitable(_check_result(result)):
-            return
-        ended: Future[BaseException | None] = Future()
-        self._await_on_loop(result, ended.set_result)
-        if (error := ended.result()) is not None:
-            raise error
+        if inspect.isawaitable(_check_result(result)):
+            ended: Future[BaseException | None] = Future()
+            self._await_on_loop(result, ended.set_result)
+            if (error := ended.result()) is not None:
+                raise error
+        self._raise_if_interrupted()
+
+    async def _await_around(self, around: Around, handler: Handler, job: Job) -> None:
+        async def work() -> None:
+            await _await_all(handler(job))
+            self._raise_if_interrupted()
+
+        await await_within(around(job), work)
+
+    def _raise_if_interrupted(self) -> None:
+        """The job of a handler that has seen its stop runs again, so a hook must not commit what the handler has done."""
+        if self._stopped.is_seen:
+            raise Interrupted("the handler has returned after it had seen that it must stop")
 
     def _await_on_loop(self, result: object, end: _Report) -> None:
         context = contextvars.copy_context()
@@ -174,10 +182,6 @@ def _to_job(job: pb.Claimed, stopped: threading.Event) -> Job:
     is_last = job.attempt - job.uncounted_attempts >= job.attempt_limit if job.attempt_limit else None
     payload = json.loads(job.payload)
     return Job(payload, job.trigger, job.id, job.idempotency_id, job.global_id, job.attempt, tenant, stopped, _is_last_attempt=is_last)
-
-
-async def _await_around(around: Around, handler: Handler, job: Job) -> None:
-    await await_within(around(job), lambda: _await_all(handler(job)))
 
 
 async def _await_all(result: object) -> None:

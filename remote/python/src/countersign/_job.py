@@ -49,6 +49,10 @@ class Job(Generic[Payload_co]):
         return self._is_last_attempt
 
 
+class Interrupted(Exception):
+    """What the hook `around` sees if the handler returns after it has seen its stop or its timeout. Don't raise it yourself."""
+
+
 class Never(Exception):
     """Raise it if trying again can't help. The job is quarantined at once."""
 
