@@ -48,11 +48,16 @@ const Eighth Commit = "f4bb3b178eeba1e02d5f39517a5da5c5bdbb7bd7"
 // Ninth is release 0.9, which has the ninth stored format.
 const Ninth Commit = "99c6fa69632db779d178905a3d2f75e0cdcfd132"
 
+// Tenth is release 0.10, which has the tenth stored format.
+const Tenth Commit = "970ce01345e6235bf4f5b2c701232fc9d733a95f"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Ninth
+const Newest = Tenth
 
 // Stable returns the releases whose programs must keep working, the newest first.
-func Stable() []Commit { return []Commit{Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second} }
+func Stable() []Commit {
+	return []Commit{Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second}
+}
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
 // Give it to all builds of a release or to none, so that they share their packages.
