@@ -88,7 +88,7 @@ else ifdef THOROUGH
 	$(SERVERS) -tmpfs -- $(call TEST,race-drivers) $(RACE) $(DRIVER_CASES) || status=1; \
 	COUNTERSIGN_TEST_REPEATABLE= $(call TEST,race-simulation) $(RACE) '-run=^TestSimulation$$' ./internal/testing/suites/simulation/... -args -seeds=24 || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST_MODULES,race-modules,$(filter brokers/% integrations/% observe/otel,$(MODULES))) $(RACE) $(UNFIT_FOR_RACE) || status=1; \
-	$(SERVERS) -tmpfs -- $(RACE_REMOTE) ./cmd/... || status=1; \
+	$(SERVERS) -tmpfs -- $(RACE_REMOTE) ./cmd/countersign-server || status=1; \
 	exit $$status
 else
 	@status=0; \
@@ -106,7 +106,7 @@ test-releases: ## open the data of all releases, run the newest one alongside th
 # These modules have stages of their own.
 WITH_OWN_STAGE := examples/mysql internal/testing/suites/browser internal/testing/suites/endtoend
 OTHER_DRIVERS  := internal/testing/suites/sqlitedrivers
-MODULE         := $(if $(THOROUGH),remote $(OTHER_DRIVERS),$(filter-out $(WITH_OWN_STAGE) $(OTHER_DRIVERS),$(MODULES)))
+MODULE         := $(if $(THOROUGH),remote remote/cmd/countersign-server $(OTHER_DRIVERS),$(filter-out $(WITH_OWN_STAGE) $(OTHER_DRIVERS),$(MODULES)))
 
 test-modules: ## run the tests of the nested modules, or of one MODULE
 	@$(SERVERS) -tmpfs -- $(call TEST_MODULES,modules,$(MODULE))

@@ -66,6 +66,7 @@ func TestExamplesOfTheRelease(t *testing.T) {
 				args := append([]string{"test", "-mod=mod", "-vet=off", "-ldflags=-s", "-timeout=1h", "-run", run.tests}, packages...)
 				cmd := exec.CommandContext(t.Context(), "go", args...) //nolint:gosec // folders of the release
 				cmd.Dir = filepath.Join(dir, run.module)
+				cmd.Env = append(cmd.Environ(), "GOWORK=off") // the workspace in remote would refuse -mod=mod
 				out, err := cmd.CombinedOutput()
 				t.Logf("%s", out)
 				assert.NoError(t, err, run.module)

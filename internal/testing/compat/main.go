@@ -31,6 +31,10 @@ func main() {
 }
 
 func run(ctx context.Context) error {
+	// Users get each module alone. The workspace in remote would also refuse -mod=mod.
+	if err := os.Setenv("GOWORK", "off"); err != nil {
+		return err
+	}
 	current, err := release.Root(ctx)
 	if err != nil {
 		return err

@@ -18,6 +18,8 @@ import (
 
 const rootModule = "github.com/countersign/countersign"
 
+const serverModule = rootModule + "/remote/cmd/countersign-server"
+
 // unoptimised is a flag for the builds of HEAD's version of the library, which nothing else shares. It saves a third of their time.
 const unoptimised = "-gcflags='" + rootModule + "/...=-dwarf=false -N -l'"
 
@@ -38,6 +40,7 @@ func TestModulesInstall(t *testing.T) {
 	fromGit := t.Run("from a clone, as the README says", func(t *testing.T) {
 		user.run(t, user.newModule(t), readmeCommands(t, root, clone))
 		checkInstallation(t, user, modules, commit)
+		checkUpdateOfServerTool(t, user, root, commit)
 	})
 	require.True(t, fromGit)
 
@@ -78,6 +81,34 @@ func checkInstallation(t *testing.T, user *machine, modules map[string][]string,
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "shop.go"), []byte(program), 0o600))
 		user.run(t, dir, "go get "+module+"@latest && go mod tidy && go build .")
 	}
+
+	t.Logf("%s: if it needs a newer library, run make pin", serverModule)
+	tool := user.newModule(t)
+	user.run(t, tool, "go get -tool "+serverModule+" && go mod tidy && go build -o server "+serverModule)
+	require.Contains(t, user.run(t, tool, "./server -h 2>&1"), "-tokens")
+}
+
+// checkUpdateOfServerTool runs the manual's command in a module that has the server of release 0.10 as a tool. In that
+// release, the server was a part of the module remote.
+func checkUpdateOfServerTool(t *testing.T, user *machine, root, commit string) {
+	pages, err := filepath.Glob(filepath.Join(root, "docs", "run", "upgrading*.md"))
+	require.NoError(t, err)
+	var manual []byte
+	for _, page := range pages {
+		text, err := os.ReadFile(page)
+		require.NoError(t, err)
+		manual = append(manual, text...)
+	}
+	update := regexp.MustCompile("go get [^`\n]*" + regexp.QuoteMeta(serverModule) + "[^`\n]*").Find(manual)
+	require.NotNil(t, update)
+
+	dir := user.newModule(t)
+	user.run(t, dir, "go get "+rootModule+"/remote@"+string(release.Tenth))
+	user.run(t, dir, "go mod edit -tool "+serverModule+" && go mod tidy")
+	moduleOfTool := "go list -f '{{.Module.Path}} {{.Module.Version}}' " + serverModule
+	require.Contains(t, user.run(t, dir, moduleOfTool), rootModule+"/remote v")
+	user.run(t, dir, string(update))
+	require.Regexp(t, "^"+regexp.QuoteMeta(serverModule)+" v.*"+commit, user.run(t, dir, moduleOfTool))
 }
 
 // notImported matches the paths of files that no user imports.
