@@ -163,7 +163,7 @@ func NewTxObserver[T Observers](s TxLog[T], handler func(ctx context.Context, tx
 func commitWithProgress[T Observers](ctx context.Context, s TxLog[T], b *batch, last Recorded, body func(context.Context, T) error) error {
 	var failure error
 	var saved ObserverState
-	err := s.InTx(ctx, func(ctx context.Context, tx T) (err error) {
+	err := runner.InLeasedTx(ctx, s.InTx, func(ctx context.Context, tx T) (err error) {
 		if failure = body(ctx, tx); failure != nil {
 			return failure
 		}

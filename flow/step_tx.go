@@ -148,7 +148,7 @@ func (s *step) attemptTx(do txFunc) error {
 	}
 	report, err := callAside(f.live.ctx, s, func(ctx context.Context) (report txReport, _ error) {
 		err := f.live.attempt.Host().GuardTx(runner.ForHandler(ctx), func(ctx context.Context, check func() error) error {
-			return open.database.InTx(ctx, func(ctx context.Context, tx stepTx) error {
+			return runner.InLeasedTx(ctx, open.database.InTx, func(ctx context.Context, tx stepTx) error {
 				if err := check(); err != nil {
 					return err
 				}

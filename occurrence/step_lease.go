@@ -68,10 +68,10 @@ func inJobTx[Tx once.Tx](ctx context.Context, db once.Database[Tx], job Claimed,
 	ctx = runner.ForHandler(ctx)
 	t := taskOf(ctx)
 	if t == nil || t.Lease != job.Lease {
-		return db.InTx(ctx, body)
+		return runner.InLeasedTx(ctx, db.InTx, body)
 	}
 	return t.guardTx(ctx, func(ctx context.Context, check func() error) error {
-		return db.InTx(ctx, func(ctx context.Context, tx Tx) error {
+		return runner.InLeasedTx(ctx, db.InTx, func(ctx context.Context, tx Tx) error {
 			if err := check(); err != nil {
 				return err
 			}

@@ -64,7 +64,7 @@ func NewTxPages[T Tx](
 		batches: batchesOf(s), name: name, logger: p.logger(),
 		sizer: runner.NewPageSizer(s, timeout, p.logger()), timeout: timeout,
 		inTx: func(ctx context.Context, body func(context.Context, Tx) error) error {
-			return s.InTx(ctx, func(ctx context.Context, tx T) error { return body(ctx, tx) })
+			return runner.InLeasedTx(ctx, s.InTx, func(ctx context.Context, tx T) error { return body(ctx, tx) })
 		},
 		apply: func(ctx context.Context, tx Tx, page []News) error { return apply(ctx, tx.(T), page) },
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 // A TxStore is a backend whose transactions can settle effects. Every backend is one. T is its own type of
@@ -41,7 +42,7 @@ func NewTx[T Store](s TxStore[T], publish func(ctx context.Context, tx T, p Publ
 	// together publishes some effects in one transaction, and settles them.
 	together := func(ctx context.Context, t *task, some []Publication, settle SettleEffects) error {
 		var failure error
-		err := s.InTx(ctx, func(ctx context.Context, tx T) error {
+		err := runner.InLeasedTx(ctx, s.InTx, func(ctx context.Context, tx T) error {
 			failure = t.publishEach(ctx, some, func(ctx context.Context, p Publication) error { return publish(ctx, tx, p) })
 			if failure != nil {
 				return failure

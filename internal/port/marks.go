@@ -31,6 +31,9 @@ type Marks struct {
 	// ForHandler is for a transaction that the library begins for one message or job. A sharded store gives it no snapshot of all
 	// shards, whose cost would grow with their number.
 	ForHandler bool
+	// IsLeased tells InTx that another process may take its work over after the context's deadline, so a server may end
+	// the transaction then. Only runner.InLeasedTx sets it.
+	IsLeased bool
 	// Endings learns whether a handler has called Commit or Rollback on the handle of its transaction.
 	Endings *handlertx.Endings
 	// IsLastRun reports whether the running handler can't be repeated. Its requests then make no guess that another run would correct.

@@ -230,6 +230,20 @@ func TestLookThatHangsHoldsUpOthersOnlyBriefly(t *testing.T) {
 	}
 }
 
+func TestNumberingThatHangsHoldsUpOthersOnlyForSeconds(t *testing.T) {
+	onFeedBench(t, func(b *feedBench) {
+		owner := b.createOwner(b.other)
+		b.driver.nextStall.Store(int64(30 * time.Second))
+		var hanging sync.WaitGroup
+		defer hanging.Wait()
+		hanging.Go(func() { assert.Equal(b, []string{owner}, b.read(1)) })
+		time.Sleep(time.Second)
+		began := time.Now()
+		assert.Equal(b, []string{owner}, b.read(1))
+		assert.Less(b, time.Since(began), 5*time.Second)
+	})
+}
+
 // claimObservers returns the saves that move the cursors of some new observers past the first owner.
 func (b *feedBench) claimObservers(n int) []eventlog.SaveObserver {
 	saves := make([]eventlog.SaveObserver, n)

@@ -20,6 +20,10 @@ type retryState struct {
 	conflicts  int     // how many runs have lost a conflict above READ COMMITTED
 	isRepeated bool    // an earlier run has failed for another reason than a locked message, so no insert is deferred
 
+	// See idle.go.
+	leasedUntil     time.Time     // the deadline of a runner that holds a lease; otherwise zero
+	serverIdleLimit time.Duration // as the latest opening has found it; 0 if there is none
+
 	// See deferred_conflict.go.
 	suspect    *deferred.Duplicate         // of the insert on which the last run may have failed
 	idConflict *occurrence.IDConflictError // that a run must have got before it commits
@@ -94,7 +98,7 @@ func (t *Tx) setUp() []*pgsql.Statement {
 	run := t.body
 	guard := &pgsql.Statement{Text: run.guard.set}
 	if run.guard == settingGuard { // all else would take a snapshot
-		return []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout), guard}
+		return append(run.openWithoutSnapshot(), guard)
 	}
 	first := []*pgsql.Statement{t.newOpening()}
 	if !run.lacksGuard {

@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/countersign/countersign/store/driver"
@@ -17,8 +16,7 @@ var _ contended.Tx = (*guesser)(nil)
 var (
 	// A server that can't get a large reply out to a frozen process is not idle, so TCP gets the same limit. On other systems than Linux,
 	// the server would log each time that it can't set that.
-	setContendedSettings = setOwnSettings + ", " + setTCPTimeout("$2")
-	setIdleLimit         = "SELECT pg_catalog.set_config('idle_in_transaction_session_timeout', $1::text, true), " + setTCPTimeout("$1")
+	setContendedSettings = setSlowSettings + ", " + setTCPTimeout("$2")
 
 	// The server evaluates the columns from left to right, so the state is that from before the change of the setting.
 	stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous_commit', 'off', true)")
@@ -28,12 +26,22 @@ func setTCPTimeout(parameter string) string {
 	return "CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', " + parameter + "::text, true) END"
 }
 
-// LimitIdleTime implements [contended.Tx]. Pods that start together meet each other's locks, so the first attempt waits longer than
-// usual. Otherwise the server would log a lock timeout for each.
+// LimitIdleTime implements [contended.Tx].
 func (g *guesser) LimitIdleTime(limit time.Duration) {
-	g.idleLimit = min(limit, answerTimeout)
-	g.begin = beginOwn(max(g.wait, min(pgsql.ContendedWait, g.store.options.BusyTimeout)), g.idleLimit)
-	g.begin[1].Text = setContendedSettings
+	g.isContended = true
+	g.idle.limit = min(limit, answerTimeout)
+	g.ExpectRivals()
+}
+
+// ExpectRivals implements [contended.Tx]. With the usual wait, the server would log a lock timeout for each lost race.
+func (g *guesser) ExpectRivals() {
+	g.lockWait = max(g.wait, min(pgsql.ContendedWait, g.store.options.BusyTimeout))
+}
+
+// ExpectSlowWork implements [contended.Tx].
+func (g *guesser) ExpectSlowWork() {
+	g.isSlow = true
+	g.idle.limit = answerTimeout
 }
 
 // slowestUplink is 1 Mbit/s, in bytes.
@@ -44,11 +52,16 @@ const slowestUplink = 125_000
 func (g *guesser) allowUpload(ctx context.Context) error {
 	upload := time.Duration(g.unsentBytes) * time.Second / slowestUplink
 	g.unsentBytes = 0
-	if g.idleLimit == 0 || upload < g.idleLimit/2 || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
+	if upload < g.idle.limit/2 || g.idle.limit == answerTimeout || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
 		return nil
 	}
-	g.idleLimit = min(g.idleLimit+upload, answerTimeout)
-	g.failed = g.s.run(ctx, &pgsql.Statement{Text: setIdleLimit, Args: []any{strconv.FormatInt(lockMilliseconds(g.idleLimit), 10)}})
+	g.idle.limit = min(g.idle.limit+upload, answerTimeout)
+	g.idle.restart()
+	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(g.idle.limit)}}
+	if g.isContended {
+		lengthen.Text += ", " + setTCPTimeout("$1")
+	}
+	g.failed = g.s.run(ctx, lengthen)
 	return g.failed
 }
 
@@ -63,7 +76,7 @@ func (g *guesser) Enqueue(names []string) {
 
 // Reserve implements [driver.Tx]. A whole fleet can queue for the name of a contended transaction, which takes more than a moment.
 func (g *guesser) Reserve(ctx context.Context, name string) error {
-	if g.idleLimit == 0 || g.wait != briefly {
+	if !g.isContended || g.wait != briefly {
 		return g.transaction.Reserve(ctx, name)
 	}
 	g.queued = append(g.queued, &pgsql.Statement{Text: pgsql.EnterQueues, Args: g.store.queueArguments([]string{name})})
@@ -77,7 +90,7 @@ func (s *Store) queueArguments(names []string) []any {
 		numbers[i] = s.lockNumberOf(name)
 	}
 	slices.Sort(numbers)
-	return []any{strconv.FormatInt(lockMilliseconds(s.options.BusyTimeout), 10), numbers}
+	return []any{formatTimeout(s.options.BusyTimeout), numbers}
 }
 
 // Require implements [contended.Tx]. It takes two statements, because only the second sees what was committed during the wait for the locks.

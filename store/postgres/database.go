@@ -7,7 +7,6 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -169,9 +168,10 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	}
 	defer d.s.calls.Leave()
 	var own *bodyError
-	err := d.carryOut(ctx, briefly, body)
+	work := &ownWork{body: body}
+	err := d.carryOut(ctx, briefly, work)
 	if errors.Is(err, errWaits) {
-		err = d.carryOutWaiting(runner.NotUrgent(ctx), body) // a wait for a lock must not block the reserve
+		err = d.carryOutWaiting(runner.NotUrgent(ctx), work) // a wait for a lock must not block the reserve
 	}
 	if errors.As(err, &own) {
 		return own.error
@@ -179,12 +179,18 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	return err
 }
 
+// ownWork is what the attempts at one of the library's own transactions share.
+type ownWork struct {
+	body              func(context.Context, driver.Tx) error
+	hasLostConnection bool // so the later attempts may be idle for longer: see idle.go
+}
+
 // retryLockAfter is the pause of a transaction that needs a lock and may not wait for it.
 const retryLockAfter = 100 * time.Millisecond
 
 // carryOutWaiting carries out a transaction that has met a lock. While other stores of the pool have all
 // slots for such transactions, it tries again from time to time: its lock may be free long before theirs.
-func (d database) carryOutWaiting(ctx context.Context, body func(context.Context, driver.Tx) error) error {
+func (d database) carryOutWaiting(ctx context.Context, work *ownWork) error {
 	if err := d.s.enterWaiting(ctx); err != nil {
 		return err
 	}
@@ -194,12 +200,12 @@ func (d database) carryOutWaiting(ctx context.Context, body func(context.Context
 		select {
 		case d.s.shared.waiters <- struct{}{}:
 			defer func() { <-d.s.shared.waiters }()
-			return d.carryOut(ctx, d.s.options.BusyTimeout, body)
+			return d.carryOut(ctx, d.s.options.BusyTimeout, work)
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
 		case <-time.After(retryLockAfter):
 		}
-		if err := d.carryOut(ctx, briefly, body); !errors.Is(err, errWaits) {
+		if err := d.carryOut(ctx, briefly, work); !errors.Is(err, errWaits) {
 			return err
 		}
 		if elapsed := time.Since(started); elapsed >= d.s.options.BusyTimeout {
@@ -214,7 +220,7 @@ type bodyError struct{ error }
 // errWaits says that the transaction must wait for another one.
 var errWaits = errors.New("postgres: another transaction has locked a row")
 
-func (d database) carryOut(ctx context.Context, wait time.Duration, body func(context.Context, driver.Tx) error) error {
+func (d database) carryOut(ctx context.Context, wait time.Duration, work *ownWork) error {
 	return d.s.repeat(ctx, func(started time.Time) error {
 		conn, release, err := d.acquireFor(ctx, wait)
 		if err != nil {
@@ -223,7 +229,7 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 		defer release()
 		defer d.s.watchLastServer(conn.Conn())()
 		t := &transaction{store: d.s, s: boundSession{ownSession{conn}, d.s, conn.Conn()}}
-		err = d.s.within(ctx, conn.Conn(), t, wait, body)
+		err = d.s.within(ctx, conn.Conn(), t, wait, work)
 		var own *bodyError
 		switch {
 		case isUnknown(err):
@@ -235,7 +241,9 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, body func(co
 		case wasDemoted(conn.Conn(), err):
 			d.s.leaveServer()
 		}
-		return d.s.readError(ctx, err, started)
+		err = d.s.readError(ctx, err, started)
+		work.hasLostConnection = work.hasLostConnection || isConnectionLost(err)
+		return err
 	})
 }
 
@@ -249,9 +257,13 @@ func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpoo
 }
 
 // within carries out a transaction on the connection.
-func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, body func(context.Context, driver.Tx) error) error {
-	g := &guesser{transaction: t, conn: conn, wait: wait, begin: beginOwn(wait, answerTimeout)}
-	err := body(ctx, g)
+func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, work *ownWork) error {
+	g := &guesser{transaction: t, conn: conn, wait: wait, lockWait: wait}
+	g.idle.limit = min(firstIdleLimit, answerTimeout)
+	if work.hasLostConnection {
+		g.ExpectSlowWork()
+	}
+	err := work.body(ctx, g)
 	if err == nil && !g.done {
 		err = g.allowUpload(ctx)
 	}
@@ -276,7 +288,7 @@ func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait
 	if g.ownRow != nil {
 		return s.commitUnlockingEarly(ctx, conn, t.queued, g.ownRow, t.told)
 	}
-	return s.commit(ctx, conn, append(g.begin, t.queued...), completeWAL, t.told)
+	return s.commit(ctx, conn, g.timerForCommit(), append(g.takeBegin(), t.queued...), completeWAL, t.told)
 }
 
 // endUnwritten rolls back a transaction that leaves nothing behind. refused is the error of its body, or
@@ -304,21 +316,42 @@ func (s *Store) endUnwritten(ctx context.Context, conn *pgx.Conn, t *transaction
 // statements.
 type guesser struct {
 	*transaction
-	conn  *pgx.Conn
-	begin []*pgsql.Statement // nil after they were sent
-	done  bool               // a guess was right, and everything is committed
+	conn     *pgx.Conn
+	hasBegun bool // the statements of [guesser.begin] were sent, or are about to be
+	done     bool // a guess was right, and everything is committed
 
-	wait        time.Duration // for a lock
-	idleLimit   time.Duration // 0 unless [guesser.LimitIdleTime] was called
-	unsentBytes int           // of the queued writes
-	ownRow      *driver.Read  // of [guesser.UnlockEarly], or nil
+	wait        time.Duration // for a lock, as [database.Transact] has chosen it
+	lockWait    time.Duration // is wait, or longer after [guesser.ExpectRivals]
+	idle        idleTimer
+	isSlow      bool         // [guesser.ExpectSlowWork] was called
+	isContended bool         // [guesser.LimitIdleTime] was called
+	unsentBytes int          // of the queued writes
+	ownRow      *driver.Read // of [guesser.UnlockEarly], or nil
 }
 
 // prepareSending comes before each round trip of the body.
 func (g *guesser) prepareSending(ctx context.Context) error {
-	g.queued = append(g.begin, g.queued...)
-	g.begin = nil
+	g.queued = append(g.takeBegin(), g.queued...)
+	g.idle.restart()
 	return g.allowUpload(ctx)
+}
+
+// takeBegin returns the statements of [guesser.begin] at its first call, and nil at later ones.
+func (g *guesser) takeBegin() []*pgsql.Statement {
+	if g.hasBegun {
+		return nil
+	}
+	g.hasBegun = true
+	return g.begin(g.lockWait)
+}
+
+// timerForCommit returns nil for a contended transaction. That may have spent its time in a queue, and must not keep
+// its locks for another round trip.
+func (g *guesser) timerForCommit() *idleTimer {
+	if g.isContended {
+		return nil
+	}
+	return &g.idle
 }
 
 // Write implements [driver.Tx].
@@ -385,7 +418,8 @@ func (g *guesser) Guess(ctx context.Context, same []driver.Same, writes ...drive
 	var err error
 	g.store.unlessStuck(g.conn, g.store.options.BusyTimeout/8, func() {
 		if !belong(writes, same) || g.store.expectsStandby.Load() {
-			err = g.store.commit(ctx, g.conn, []*pgsql.Statement{{Text: beginReadCommitted}, lockTimeout(briefly), st}, noWAL, nil)
+			st.Planning = pgsql.AnyPlan // the transaction has all settings
+			err = g.store.commit(ctx, g.conn, g.timerForCommit(), append(g.begin(briefly), st), noWAL, nil)
 			return
 		}
 		// The statement is a transaction of its own. Its new rows belong to those that it
@@ -489,20 +523,29 @@ func lockTimeout(d time.Duration) *pgsql.Statement {
 	return &pgsql.Statement{Text: fmt.Sprintf("SET LOCAL lock_timeout = %d", lockMilliseconds(d))}
 }
 
-// beginOwn begins a transaction that runs no statement of a user. Its settings are one statement, because each costs the server more than
-// all these calls.
-//
-// It bounds the waits for locks, and makes the server end the transaction if our process is frozen or cut off for longer than idle.
-// Otherwise its locks would stay. The transactions of InTx have no such limit.
-func beginOwn(wait, idle time.Duration) []*pgsql.Statement {
-	return []*pgsql.Statement{{Text: beginReadCommitted}, {Text: setOwnSettings, Args: []any{
-		strconv.FormatInt(lockMilliseconds(wait), 10),
-		strconv.FormatInt(lockMilliseconds(idle), 10),
-	}}}
+// begin returns the statements that begin the transaction. Its settings are one statement, because each costs the
+// server more than all these calls. They bound the waits for locks, and the idle time: see idle.go.
+func (g *guesser) begin(lockWait time.Duration) []*pgsql.Statement {
+	settings := &pgsql.Statement{Args: []any{formatTimeout(lockWait), formatTimeout(g.idle.limit)}}
+	switch {
+	case g.isContended:
+		settings.Text = setContendedSettings
+	case g.isSlow:
+		settings.Text = setSlowSettings
+	default:
+		settings.Text = setUsualSettings
+		settings.Types = []driver.Type{driver.Text}
+		settings.OnRow = func(row []any) { g.idle.limit = parseTimeout(row[0]) }
+	}
+	return []*pgsql.Statement{{Text: beginReadCommitted}, settings}
 }
 
-var setOwnSettings = "SELECT " + pgsql.PlannerSettings[pgsql.AllSettings].Set + ", pg_catalog.set_config('lock_timeout', $1::text, true)" +
-	", pg_catalog.set_config('idle_in_transaction_session_timeout', $2::text, true)"
+var (
+	ownSettings = pgsql.PlannerSettings[pgsql.AllSettings].Set + ", pg_catalog.set_config('lock_timeout', $1::text, true)"
+
+	setUsualSettings = "SELECT " + shortenIdleLimit("$2") + ", " + ownSettings
+	setSlowSettings  = "SELECT " + setIdleLimit("$2") + ", " + ownSettings
+)
 
 // patient is the context of what must not be cut off while it is under way.
 func patient(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -514,13 +557,15 @@ var errRolledBack = &store.UnavailableError{Reason: "not committed", Err: errors
 
 // commit runs the statements and COMMIT, and lets the server answer for a while after the
 // caller's context has ended. Then it tells others. That is one round trip, or two with a
-// synchronous standby.
-func (s *Store) commit(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, wal walWrite, told []string) (err error) {
+// synchronous standby. After a long silence it is one more: see [idleTimer.checkSession].
+func (s *Store) commit(
+	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite, told []string,
+) (err error) {
 	ctx, cancel := patient(ctx)
 	defer cancel()
 	if s.expectsStandby.Load() {
-		err = s.commitSeparately(ctx, conn, statements, wal)
-	} else {
+		err = s.commitSeparately(ctx, conn, idle, statements, wal)
+	} else if err = idle.checkSession(ctx, conn); err == nil {
 		var state sessionState
 		err = s.commitInBatch(ctx, conn, append(statements, s.askState(&state)), &state)
 	}
@@ -541,11 +586,17 @@ func (s *Store) commitWithoutStandby(ctx context.Context, conn *pgx.Conn, statem
 	return err
 }
 
-func (s *Store) commitSeparately(ctx context.Context, conn *pgx.Conn, statements []*pgsql.Statement, wal walWrite) error {
+func (s *Store) commitSeparately(
+	ctx context.Context, conn *pgx.Conn, idle *idleTimer, statements []*pgsql.Statement, wal walWrite,
+) error {
 	defer rollback(conn)
 	var state sessionState
+	idle.restart()
 	if err := (pgxSession{conn}).run(ctx, append(statements, s.askState(&state))...); err != nil {
 		return lostConnection(err)
+	}
+	if err := idle.checkSession(ctx, conn); err != nil {
+		return err
 	}
 	if !state.hasStandby {
 		wal = noWAL

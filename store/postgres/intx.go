@@ -120,6 +120,10 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // same owners in opposite orders do not deadlock: one of them runs again, with the
 // rows locked in the order of their ids.
 //
+// A process that freezes inside body keeps its locks until the server's idle_in_transaction_session_timeout, so set
+// that. Without it, only the transactions of workers, flows, observers, projections and relays have a limit, which is
+// the time until their context's deadline.
+//
 // Only InTx commits. tx.PGX refuses COMMIT and ROLLBACK. If body gets one to the server in
 // another way, the transaction is rolled back, later statements fail, and InTx returns
 // [store.ErrTxDone]. If the connection is lost during the commit, or a synchronous standby does
@@ -148,6 +152,9 @@ var errMessageLocked = errors.New("postgres: another transaction handles the mes
 func (s *Store) repeatBody(ctx context.Context, attempt func(*retryState) (repeat bool, err error)) error {
 	const longestPause = 50 * time.Millisecond
 	runs := &retryState{knownLocks: lockSet{}, guard: cursorGuard}
+	if port.MarksOf(ctx).IsLeased {
+		runs.leasedUntil, _ = ctx.Deadline()
+	}
 	release := func() {}
 	defer func() { release() }()
 	hasPriority := false
@@ -253,7 +260,9 @@ func (t *Tx) commitBuffered(ctx context.Context, buffer *bufferedSession, releas
 	if t.hasJustSeenNoStandby() {
 		err = t.store.commitWithoutStandby(ctx, buffer.conn, last, t.told)
 	} else {
-		err = t.store.commit(ctx, buffer.conn, last, t.neededWAL(), t.told)
+		// The body's own statements are not all seen, so it may have been silent from the beginning.
+		idle := &idleTimer{limit: t.body.serverIdleLimit, since: t.snapshot.began}
+		err = t.store.commit(ctx, buffer.conn, idle, last, t.neededWAL(), t.told)
 	}
 	release.Done = len(last) == 0 || last[len(last)-1].Done // also if there is no guard to release
 	return err

@@ -2,29 +2,59 @@ package postgres
 
 import (
 	"errors"
-	"strconv"
+	"time"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/deferred"
 	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 )
 
-// The opening is the statement with which a body's transaction asks for its state, limits its waits for locks, and
-// reserves its message. Each further statement would cost the server more than the work that it does.
+// The opening is the statement with which a body's transaction asks for its state, limits its waits for locks and
+// perhaps its idle time, and reserves its message. Each further statement would cost the server more than the work that
+// it does.
 
 // tryReserve is 0 if another transaction has the advisory lock $1. Otherwise it has got the lock, or $1 is NULL.
 const tryReserve = "CASE WHEN NOT pg_catalog.pg_try_advisory_xact_lock($1::bigint) THEN 0::bigint END"
 
-var opening = newStateQuery(", "+tryReserve+", pg_catalog.set_config('lock_timeout', $2::text, true)", driver.Integer, driver.Text)
+const openingColumns = ", " + tryReserve + ", " + showIdleLimit + ", pg_catalog.set_config('lock_timeout', $2::text, true)"
+
+var (
+	opening       = newStateQuery(openingColumns, driver.Integer, driver.Text)
+	leasedOpening = newStateQuery(
+		openingColumns+", CASE WHEN "+showIdleLimit+" = '0' THEN "+setIdleLimit("$3")+" END", driver.Integer, driver.Text)
+)
 
 // newOpening returns the opening of a body. It reserves nothing unless [bodyRun.reserve] is called before it is sent.
 func (t *Tx) newOpening() *pgsql.Statement {
-	t.body.opening = t.store.ask(opening, func(row []any) {
+	run := t.body
+	query := opening
+	args := []any{nil, formatTimeout(t.store.options.BusyTimeout)}
+	if !run.leasedUntil.IsZero() {
+		query = leasedOpening
+		args = append(args, run.leasedIdleLimit())
+	}
+	run.opening = t.store.ask(query, func(row []any) {
 		t.noteBodyState(row)
-		t.body.noteReservation(row[stateColumns])
+		run.noteReservation(row[stateColumns])
+		run.serverIdleLimit = parseTimeout(row[stateColumns+1])
 	})
-	t.body.opening.Args = []any{nil, strconv.FormatInt(lockMilliseconds(t.store.options.BusyTimeout), 10)}
-	return t.body.opening
+	run.opening.Args = args
+	return run.opening
+}
+
+// openWithoutSnapshot returns the settings of the opening for a body that begins with SET TRANSACTION. The opening of
+// its first run has found out the server's idle limit.
+func (run *bodyRun) openWithoutSnapshot() []*pgsql.Statement {
+	settings := []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
+	if !run.leasedUntil.IsZero() && run.serverIdleLimit == 0 {
+		settings = append(settings, &pgsql.Statement{Text: "SET LOCAL " + idleSetting + " = " + run.leasedIdleLimit()})
+	}
+	return settings
+}
+
+// leasedIdleLimit returns the idle limit of a runner's transaction in milliseconds: see idle.go.
+func (run *bodyRun) leasedIdleLimit() string {
+	return formatTimeout(time.Until(run.leasedUntil.Add(deadlineMargin)))
 }
 
 // reserve returns the statement that tries to take an advisory lock, or nil if the opening will do that.

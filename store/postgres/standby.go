@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,12 +48,18 @@ func (s *Store) commitOnStandby(ctx context.Context, conn *pgx.Conn, server serv
 	wire.Frontend().Send(&pgproto3.Query{String: "SET LOCAL client_min_messages = warning; " + script})
 	if err := wire.Frontend().Flush(); err != nil {
 		abandon(wire)
+		if pgconn.SafeToRetry(err) { // no byte was written, as to a Unix socket that the server has closed
+			return nil, lostConnection(err)
+		}
 		return nil, unconfirmed(err.Error())
 	}
 	for {
 		message, failed := wire.ReceiveMessage(ctx)
 		if failed != nil {
 			abandon(wire)
+			if cause := cmp.Or(err, failed); idledOut(cause) && len(tags) == 0 {
+				return nil, lostConnection(cause)
+			}
 			return nil, unconfirmed(failed.Error())
 		}
 		switch m := message.(type) {

@@ -22,6 +22,14 @@ type Tx interface {
 	// runs the body again. The first attempt also waits longer for its locks than usual. Call it before the first read.
 	LimitIdleTime(time.Duration)
 
+	// ExpectRivals makes the first attempt wait longer for its locks, as LimitIdleTime does, and keeps the usual idle
+	// time. Call it before the first read.
+	ExpectRivals()
+
+	// ExpectSlowWork gives the transaction the longest idle time, for a body that reads much or calls a user's code.
+	// Call it before the first read.
+	ExpectSlowWork()
+
 	// Enqueue makes the next read wait until all transactions have ended that have asked for one of the names earlier. Row locks are
 	// not fair in this way. From then on, Now returns the time of its call.
 	Enqueue(names []string)

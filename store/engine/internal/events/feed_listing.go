@@ -12,11 +12,16 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/engine/internal/txn"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 const (
 	listedAtOnce = 500
 	opListOwners = "list owners"
+
+	// listingPatience is how long a listing waits for another one of its process, whose connection may have gone
+	// silent. The listing then goes ahead: taking turns only saves conflicts, and the feed's row keeps the order.
+	listingPatience = 4 * time.Second
 )
 
 // On MongoDB, a transaction that numbers owners fails if a command commits to any of them meanwhile. Under steady
@@ -137,17 +142,18 @@ func (l *listing) listUnlocked(
 	ctx context.Context, batch *table.Read[schema.OwnerRow], locking feedLocking,
 ) (listed []schema.OwnerRow, err error) {
 	if !l.isJoined { // else others of this process may wait for this transaction
-		unlock, err := l.shared.Claims.Lock(ctx, feedNotice, time.Minute)
-		switch {
-		case err != nil && ctx.Err() != nil:
+		unlock, err := l.shared.Claims.Lock(ctx, feedNotice, listingPatience)
+		if err == nil {
+			defer unlock()
+		} else if ctx.Err() != nil {
 			return nil, store.CheckContext(ctx)
-		case err != nil:
-			return nil, &store.BusyError{Waited: time.Minute}
 		}
-		defer unlock()
 	}
 	var sequence schema.SequenceRow
 	err = l.change(ctx, opListOwners, Feed, func(ctx context.Context, tx driver.Tx) (err error) {
+		if server, ok := tx.(contended.Tx); ok {
+			server.ExpectRivals() // one commit wakes the readers of all processes
+		}
 		if sequence, err = readFeedRow(ctx, tx, locking, &batch.Read); err != nil {
 			return err
 		}

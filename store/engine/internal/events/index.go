@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/seal"
 	"github.com/countersign/countersign/store/engine/internal/table"
+	"github.com/countersign/countersign/store/internal/contended"
 )
 
 var (
@@ -45,6 +46,9 @@ func (e *Events) BuildIndex(ctx context.Context, s eventlog.Sequence) (progress 
 			return eventlog.IndexProgress{}, err
 		}
 		err = e.change(ctx, eventlog.OpIndex, s, func(ctx context.Context, tx driver.Tx) (err error) {
+			if server, ok := tx.(contended.Tx); ok {
+				server.ExpectSlowWork() // a page of events can travel for long, and the key store is asked for their keys
+			}
 			progress, stale, err = buildIndex(ctx, tx, e.sealer.Within(tx), s, catalog)
 			return err
 		})
