@@ -45,7 +45,8 @@ type Message struct {
 	// try again themselves: see [LimitedSource].
 	LastDelivery bool
 	// ExpiresAt is when the broker's retention deletes the message; zero if the source can't tell. If the message still fails shortly
-	// before that, it is listed as [Exhausted] and rejected.
+	// before that, it is listed as [Exhausted] and rejected. In a last delivery of SQS, it is at most 12 hours away,
+	// because no consumer can hold the message for longer.
 	ExpiresAt time.Time
 	// Keeper says who keeps the body if the message is rejected or exhausted. By default, the store does.
 	Keeper Keeper

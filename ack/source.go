@@ -65,7 +65,7 @@ type Options struct {
 	// AttemptLimit is how often the handler of Once may fail for a message; 0 is no limit. The message is then listed as
 	// [Exhausted], and becomes a dead letter. The store counts the failures of all processes, but no outages, stops or crashes. With
 	// a limit, the handler's context ends after MaxExtension, so that a handler that hangs fails too. A gate ignores it, and takes the
-	// AttemptLimit of its contract.
+	// AttemptLimit of its contract. If the broker allows fewer deliveries, its limit wins, and Once logs a warning.
 	AttemptLimit int
 
 	// StoreErrorText stores the text of a handler's latest error with the body of its dead letter, after the contract's Redact. Only

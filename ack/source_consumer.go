@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"sync"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -70,7 +71,11 @@ func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Co
 	c.subjectOf = func(m Message) countersign.Subject {
 		return countersign.NewSubject(countersign.DeliverySubject, g.c.key(m))
 	}
+	var keyWarning sync.Once
 	c.handle = func(ctx context.Context, d Delivery) {
+		if h := heldOf(d); h != nil && h.losesKeyInRedrive() {
+			keyWarning.Do(func() { g.o.Logger.WarnContext(ctx, warnOfBrokersKey, "gate", g.c.OperationScope) })
+		}
 		keyed, err := g.withStoredKey(ctx, d)
 		if err == nil {
 			handle(ctx, keyed)

@@ -83,6 +83,9 @@ type recorder interface {
 	// forgetFailures stops reporting a message as failing. It is called after the broker has let go of it.
 	forgetFailures(ctx context.Context, h *heldDelivery) error
 
+	// mustKeepKey reports whether an exhausted message needs the source's copy, instead of the broker's dead letter.
+	mustKeepKey(ctx context.Context, h *heldDelivery) bool
+
 	// storeCopy stores the provisional letter of a message that has not failed.
 	storeCopy(ctx context.Context, h *heldDelivery) error
 	// sweepCopies has the provisional letters of handled messages deleted soon.
@@ -108,8 +111,15 @@ func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, w
 	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
 	rejecting := withLetterFallback(ctx, log, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })
+	isForPolicy := why == Exhausted && h.reachesBrokersQueue()
+	needsCopy := isForPolicy && keeper == KeptByBroker && c.recorder.mustKeepKey(ctx, h)
+	isCopied := needsCopy && c.copyWithKey(rejecting, log, h, reason)
 	err := receiver.CallBroker(rejecting, func(ctx context.Context) error {
-		if why == Exhausted && h.reachesBrokersQueue() {
+		switch {
+		case isCopied:
+			_, err := h.Ack(ctx)
+			return err
+		case isForPolicy:
 			return h.ReleaseForGood(ctx, reason)
 		}
 		return h.Reject(ctx, reason)

@@ -112,10 +112,24 @@ type onceConsumer[Answer any, T once.Tx] struct {
 	consumer *consumer
 	letters  letters.Store
 	failures *letters.FailureLog
+
+	limitWarning sync.Once
+}
+
+// warnOfLowerLimit logs once that the broker ends the attempts of a message before AttemptLimit does. It is called for
+// each delivery, because some sources learn their limit only when they receive.
+func (c *onceConsumer[Answer, T]) warnOfLowerLimit(ctx context.Context, limit int) {
+	if limit <= 0 || limit >= c.options.AttemptLimit {
+		return
+	}
+	const text = "ack: the broker allows fewer deliveries than Options.AttemptLimit, so a failing message is given up much " +
+		"sooner: raise the broker's limit, or lower the option"
+	c.limitWarning.Do(func() { c.options.Logger.WarnContext(ctx, text, "handler", c.name, "limit", limit) })
 }
 
 // handle makes one try, and answers the delivery.
 func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
+	c.warnOfLowerLimit(ctx, d.Limit())
 	m := d.Message()
 	ctx = withOrigin(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key), d)
 	tried := c.tryTwice(ctx, d)

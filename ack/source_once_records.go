@@ -60,6 +60,9 @@ func (c *onceConsumer[Answer, T]) forgetFailures(ctx context.Context, h *heldDel
 // dropBody does nothing, because Once has no destination of its own.
 func (*onceConsumer[Answer, T]) dropBody(context.Context, *heldDelivery, string) error { return nil }
 
+// mustKeepKey is false, because a message without an answer has had no effect.
+func (*onceConsumer[Answer, T]) mustKeepKey(context.Context, *heldDelivery) bool { return false }
+
 func (c *onceConsumer[Answer, T]) storeRefusal(
 	ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string,
 ) error {

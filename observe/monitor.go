@@ -26,6 +26,8 @@ const (
 
 	// idleShare limits the load of a large store: after a read, the next one begins only after this many times its duration.
 	idleShare = 20
+	// longestPause caps that pause, because a read's duration includes any time for which the process was frozen.
+	longestPause = 10 * time.Minute
 )
 
 // Store is what a [Monitor] reads. Every backend implements it.

@@ -92,6 +92,29 @@ func TestSlowStore(t *testing.T) {
 	})
 }
 
+// A frozenStore stands for a process that is frozen during its first read, so that no timeout ends it.
+type frozenStore struct{ *slowStore }
+
+func (s frozenStore) CountEvidence(ctx context.Context) (map[ack.State]int, error) {
+	counts, err := s.slowStore.CountEvidence(ctx)
+	if s.reads.Load() == 1 {
+		time.Sleep(5 * time.Minute)
+	}
+	return counts, err
+}
+
+func TestPauseAfterAFreezeIsCapped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &slowStore{Store: memory.New()}
+		m := observe.New(frozenStore{s}, observe.Options{})
+		for minute := range 11 {
+			_, _ = m.Status(t.Context())
+			assert.Equal(t, int64(1+minute/10), s.reads.Load(), "in minute %d", minute)
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
 // A store that hangs does not answer, and is asked again soon.
 func TestStoreHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -56,7 +56,7 @@ func (r *reading[T]) refresh(done chan struct{}) {
 	r.result, r.err, r.done = result, err, nil
 	pause := r.interval
 	if err == nil {
-		pause = max(pause, idleShare*time.Since(began))
+		pause = max(pause, min(idleShare*time.Since(began), longestPause))
 	}
 	r.next = began.Add(pause)
 	close(done)

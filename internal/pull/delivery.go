@@ -60,12 +60,22 @@ func (d *delivery) Reject(ctx context.Context, reason string) error {
 	defer d.mu.Unlock()
 	d.beginAnswer()
 	defer d.settle(ctx)
-	if d.message.DeadLetter != nil {
-		if err := d.message.DeadLetter(ctx, reason); err != nil {
-			return d.source.broker.explain("the dead letter was not stored", err)
-		}
+	if err := d.CopyToDeadLetters(ctx, reason); err != nil {
+		return err
 	}
 	return d.acknowledge(ctx)
+}
+
+// HasBrokersKey tells a gate that the key is the broker's id, which a redrive from the dead letters changes.
+func (d *delivery) HasBrokersKey() bool { return d.message.Key == d.message.ID }
+
+// CopyToDeadLetters copies the message with its key, if the source has a destination. It is no answer: a gate then
+// acknowledges the delivery, or gives it back to the broker's policy if the copy has failed.
+func (d *delivery) CopyToDeadLetters(ctx context.Context, reason string) error {
+	if d.message.DeadLetter == nil {
+		return nil
+	}
+	return d.source.broker.explain("the dead letter was not stored", d.message.DeadLetter(ctx, reason))
 }
 
 // Nack gives the followers back too, because they must not overtake the message. After its last delivery

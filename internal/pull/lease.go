@@ -28,6 +28,19 @@ func (s *Source) allowedLease(d *delivery, wanted time.Duration) time.Duration {
 	return max(allowed.Truncate(time.Second), 0)
 }
 
+// expiryOf returns when a consumer loses a message for good. A last delivery ends with the broker's MaxTotalLease, and
+// the broker then makes the dead letter, without the key and without a record in the store.
+func (s *Source) expiryOf(m Message, fetched time.Time) time.Time {
+	if !m.LastDelivery || s.broker.MaxTotalLease == 0 {
+		return m.ExpiresAt
+	}
+	end := fetched.Add(s.broker.MaxTotalLease)
+	if m.ExpiresAt.IsZero() || end.Before(m.ExpiresAt) {
+		return end
+	}
+	return m.ExpiresAt
+}
+
 // extend renews the leases of deliveries from one batch. It returns the error of the first one, because
 // a follower that runs out only comes again.
 func (s *Source) extend(ctx context.Context, group []*delivery) error {

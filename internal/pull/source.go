@@ -189,6 +189,7 @@ func (s *Source) newDeliveries(batch Batch, began time.Time) []*delivery {
 	groups := map[string]*delivery{}
 	for _, m := range batch.Messages {
 		m.Deadline = leased.Add(batch.Lease)
+		m.ExpiresAt = s.expiryOf(m, began)
 		if m.DeadLetter == nil && m.Keeper == ack.KeptByBroker { // a released module that was told to drop rejected messages
 			m.Keeper = ack.KeptByNobody
 		}

@@ -58,8 +58,16 @@ func waitingSince(r ack.Record) time.Time {
 		return r.EvidencedAt
 	case r.IsReserved():
 		return time.Time{}
+	case isBetweenAttempts(r): // attempts that fail don't make it younger either
+		return latest(r.ReceivedAt, r.OperatorAt)
 	}
 	return lastHandled(r)
+}
+
+// isBetweenAttempts reports whether a gate has tried a message that no worker holds, and must try it again. The calls
+// of jobs and flows don't count, because their jobs raise the alarm.
+func isBetweenAttempts(r ack.Record) bool {
+	return r.State == ack.Reserved && r.Attempts > 0 && !strings.HasPrefix(r.Key, jobstep.CallPrefix)
 }
 
 // lastHandled returns when a record that no worker holds was reserved last, or when that reservation was lost.

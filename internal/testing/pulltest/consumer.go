@@ -2,6 +2,7 @@
 package pulltest
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"slices"
@@ -70,7 +71,7 @@ func Consume(tb testing.TB, s ack.Source, o ack.Options, handle func(ctx context
 		running.Wait()
 	}
 	tb.Cleanup(c.stop)
-	o.Logger = slog.New(slog.DiscardHandler)
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	running.Go(func() {
 		err := ack.Once(ctx, s, forgetful{c.ledger}, "test", func(_ context.Context, _ forgetful, m ack.Message) (bool, error) {
 			return true, c.handle(ctx, m, handle)

@@ -1,0 +1,72 @@
+package ack
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/runner"
+)
+
+// SQS and Pub/Sub give a dead letter a new id when it is sent back to its queue, which is called a redrive. If that id
+// is the key, a gate takes the message for a new one, and repeats its effect. The source's own copy has the key in a
+// header. So a gate has the source copy a message that may have had its effect. It leaves any other message to the
+// broker's policy, because SQS can redrive only those to their source.
+
+// A redrivableDelivery is a [Delivery] of a broker with such dead letters. Package pull implements it.
+type redrivableDelivery interface {
+	// HasBrokersKey reports whether the message's key is the broker's id.
+	HasBrokersKey() bool
+	// CopyToDeadLetters copies the message as Reject does, but leaves the delivery without an answer.
+	CopyToDeadLetters(ctx context.Context, reason string) error
+}
+
+const warnOfBrokersKey = "ack: a gate takes the broker's id as a message's key, and the broker has or may have a dead-letter policy. " +
+	"A redrive changes that id, so an effect can happen twice: let SourceOptions.Key return the sender's own id"
+
+// copyAttempts is how often a copy is tried. A passing error must not cost the key, and a missing permission lasts.
+const copyAttempts = 4
+
+// losesKeyInRedrive reports whether the broker's policy may take the message, and it would come back with another key.
+func (h *heldDelivery) losesKeyInRedrive() bool {
+	d, ok := h.original.(redrivableDelivery)
+	return ok && d.HasBrokersKey() && h.Limit() != 0
+}
+
+// mustKeepKey reports whether the message would lose its key in the broker's dead letters, and may have had its effect.
+// If the ledger does not answer, it may have.
+func (g *Gate) mustKeepKey(ctx context.Context, h *heldDelivery) bool {
+	if !h.losesKeyInRedrive() {
+		return false
+	}
+	d, err := g.withStoredKey(ctx, h)
+	if err != nil {
+		return true
+	}
+	r, err := g.ledger.GetEvidence(ctx, g.c.key(d.Message()))
+	return err != nil || r.mayHaveHadEffect()
+}
+
+// mayHaveHadEffect is false if no attempt was made, or if each one has certainly had no effect. r can be zero.
+func (r Record) mayHaveHadEffect() bool {
+	isBeforeEffect := r.Key == "" || r.State == Received || r.State == Reserved || r.State == TerminalFailure
+	return !isBeforeEffect || r.Unanswered || r.Doubtful || r.isHandedOver()
+}
+
+// copyWithKey has the source make the dead letter of a redrivable delivery, and reports whether that has worked.
+func (c *consumer) copyWithKey(ctx context.Context, log *slog.Logger, h *heldDelivery, reason string) bool {
+	err := receiver.CallBroker(ctx, func(ctx context.Context) error {
+		var backoff runner.Backoff
+		for attempt := 1; ; attempt++ {
+			err := h.original.(redrivableDelivery).CopyToDeadLetters(ctx, reason)
+			if err == nil || attempt == copyAttempts || backoff.Sleep(ctx) != nil {
+				return err
+			}
+		}
+	})
+	if err != nil {
+		log.ErrorContext(ctx, "ack: a message that may have had its effect becomes a dead letter without its key, so a redrive can "+
+			"repeat the effect: let the gate send to the dead-letter destination", "error", c.options.Redact(err))
+	}
+	return err == nil
+}
