@@ -100,8 +100,7 @@ type checker struct {
 
 	known map[finding]bool // as of the last check; nil before the first
 
-	snapshot        *inspect.OldSnapshot // as of the last check
-	hasNotedForEver bool
+	snapshot *inspect.OldSnapshot // as of the last check
 }
 
 // keepChecking checks the store until ctx ends.

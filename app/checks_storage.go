@@ -11,10 +11,10 @@ import (
 
 // noteForEver tells the store once which records the service keeps on purpose, so that the end of an earlier policy raises no alarm.
 // After a failure, the next check tries again.
-func (c *checker) noteForEver(ctx context.Context) {
-	noter, canNote := port.Of(c.db).(inspect.ForEverNoter)
-	if kinds := c.keptForEver(); canNote && len(kinds) > 0 && !c.hasNotedForEver {
-		c.hasNotedForEver = noter.NoteForEver(ctx, kinds...) == nil
+func (s *Service) noteForEver(ctx context.Context) {
+	noter, canNote := port.Of(s.db).(inspect.ForEverNoter)
+	if kinds := s.keptForEver(); canNote && len(kinds) > 0 && !s.hasNotedForEver.Load() {
+		s.hasNotedForEver.Store(noter.NoteForEver(ctx, kinds...) == nil)
 	}
 }
 
@@ -32,7 +32,7 @@ func (s *Service) keptForEver() (kinds []inspect.RecordKind) {
 			kinds = append(kinds, kind)
 		}
 	}
-	if len(kinds) > 0 && !s.prunes() {
+	if len(kinds) > 0 && !s.options.hasPolicy() {
 		kinds = append(kinds, inspect.EvidenceRecords)
 	}
 	return kinds

@@ -145,6 +145,12 @@ func (o Options) policy() retention.Policy {
 	}
 }
 
+// hasPolicy reports whether retention has anything to delete.
+func (o Options) hasPolicy() bool {
+	policy := o.policy()
+	return policy != retention.Policy{Interval: policy.Interval}
+}
+
 // hasRetention reports whether the user has decided how long to keep the records that most services have, if only for ever.
 func (o Options) hasRetention() bool {
 	r := o.Retention

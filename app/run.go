@@ -3,7 +3,6 @@ package app
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
@@ -83,6 +82,20 @@ func (s *Service) Run(ctx context.Context) error {
 
 // begin returns what is wrong with the call or the set-up. It ends the time in which the service can be set up.
 func (s *Service) begin(ctx context.Context) error {
+	if err := s.checkCall(ctx); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.hasBegun {
+		return &countersign.MalformedError{Field: "Service.Run", Reason: "was called twice: make a new service with app.New"}
+	}
+	s.hasBegun = true
+	return s.checkSetUp(s.options)
+}
+
+// checkCall returns an error if the service or the context can't be used at all.
+func (s *Service) checkCall(ctx context.Context) error {
 	switch {
 	case !s.isMade():
 		return &countersign.MalformedError{Field: "service", Reason: "is not initialised: make it with app.New"}
@@ -93,13 +106,12 @@ func (s *Service) begin(ctx context.Context) error {
 	case s.Worker == nil:
 		return &countersign.MalformedError{Field: "Service.Worker", Reason: "is nil: keep the one that app.New has made"}
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.hasBegun {
-		return &countersign.MalformedError{Field: "Service.Run", Reason: "was called twice: make a new service with app.New"}
-	}
-	s.hasBegun = true
-	if err := cmp.Or(s.options.check(), s.checkKinds()); err != nil {
+	return nil
+}
+
+// checkSetUp returns the first mistake of the service, if it runs with these options. The caller holds s.mu.
+func (s *Service) checkSetUp(o Options) error {
+	if err := cmp.Or(o.check(), s.checkKinds()); err != nil {
 		return err
 	}
 	for _, srv := range s.servers {
@@ -107,7 +119,7 @@ func (s *Service) begin(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, canPrune := s.db.(retention.Store); !canPrune && s.prunes() {
+	if _, canPrune := s.db.(retention.Store); !canPrune && o.Role.doesWork() && o.hasPolicy() {
 		return &countersign.MalformedError{Field: "app.Options.Keep", Reason: "needs a store that can delete old records: " + port.Remedy(s.db)}
 	}
 	return s.failure.get()
@@ -132,11 +144,6 @@ func (s *Service) markForConsumers(ctx context.Context) context.Context {
 	return port.Mark(ctx, func(m *port.Marks) { m.Service = settings })
 }
 
-func (s *Service) prunes() bool {
-	policy := s.options.policy()
-	return s.options.Role.doesWork() && policy != retention.Policy{Interval: policy.Interval}
-}
-
 // startWork starts the parts that the role Web leaves out.
 func (s *Service) startWork(intake, handlers, outbox *stage) {
 	if s.options.Publisher != nil {
@@ -144,19 +151,9 @@ func (s *Service) startWork(intake, handlers, outbox *stage) {
 		outbox.start("the relay", relay.New(s.db, &s.publisher, s.options.Relay).Run)
 	}
 	for i, p := range s.pools() {
-		name := "the worker"
-		if i > 0 {
-			name = fmt.Sprintf("worker %d of Service.NewWorker", i)
-		}
-		handlers.start(name, func(ctx context.Context) error {
-			err := p.Run(ctx)
-			if errors.Is(err, jobstep.ErrNoHandlers) { // a service need not have jobs
-				return nil
-			}
-			return err
-		})
+		handlers.start(nameOfWorker(i), func(ctx context.Context) error { return unlessWithoutHandlers(p.Run(ctx)) })
 	}
-	if pruned, canPrune := s.db.(retention.Store); canPrune && s.prunes() {
+	if pruned, canPrune := s.db.(retention.Store); canPrune && s.options.hasPolicy() {
 		intake.start("retention", func(ctx context.Context) error {
 			return retention.Run(ctx, pruned, s.options.policy(), s.options.Logger)
 		})

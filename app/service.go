@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -15,6 +16,7 @@ import (
 )
 
 // A Service runs the parts of one process. Make it with [New], set it up, and call [Service.Run] once.
+// A process that can't keep running calls [Service.RunDue] from time to time instead.
 type Service struct {
 	// Worker handles jobs, schedules and flows. Give it your handlers before you call Run. [Service.NewWorker] adds further workers.
 	Worker *occurrence.Worker
@@ -28,6 +30,8 @@ type Service struct {
 	publisher watchedPublisher
 
 	failure firstError // of a part, or of a call that sets the service up
+
+	hasNotedForEver atomic.Bool // see [Service.noteForEver]
 
 	mu        sync.Mutex
 	hasBegun  bool // Run was called, so the fields below no longer change

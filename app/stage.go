@@ -109,12 +109,21 @@ func (s *stage) stop(timeout time.Duration) {
 	limit := min(timeout, runner.LongestCall) + windingUp
 	due, stopTimer := timer.Start(limit)
 	defer stopTimer()
+	if late := s.await(due); late != "" {
+		s.failure.set(&OverrunError{Part: late, Waited: limit})
+	}
+}
+
+// await waits for the parts until due is closed. It returns the name of one that is still running, or "".
+func (s *stage) await(due <-chan struct{}) (late string) {
 	for _, p := range s.parts {
 		select {
 		case <-p.done:
 		case <-due:
-			s.failure.set(&OverrunError{Part: p.name, Waited: limit})
-			return
+		}
+		if !isClosed(p.done) {
+			return p.name
 		}
 	}
+	return ""
 }

@@ -2,6 +2,7 @@ package app
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"time"
 
@@ -78,4 +79,20 @@ func (s *Service) checkKinds() error {
 		}
 	}
 	return nil
+}
+
+// nameOfWorker names the worker with this index in [Service.pools].
+func nameOfWorker(i int) string {
+	if i == 0 {
+		return "the worker"
+	}
+	return fmt.Sprintf("worker %d of Service.NewWorker", i)
+}
+
+// unlessWithoutHandlers returns the error of a worker, except that it has no handlers. A service need not have jobs.
+func unlessWithoutHandlers(err error) error {
+	if errors.Is(err, jobstep.ErrNoHandlers) {
+		return nil
+	}
+	return err
 }

@@ -87,6 +87,11 @@ func (f *Run) settle() error {
 	defer f.mu.Unlock()
 	v := *f.verdict
 	live := f.live
+	if v.isPlainRelease() {
+		cut := live.attempt.Host().CutOff()
+		v.Yields = cut.Yields
+		v.Error = cut.Error
+	}
 	switch {
 	case v.IsHeld:
 		live.attempt.Host().Logger().Error("worker: a flow is held", "error", v.Error)

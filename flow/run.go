@@ -134,6 +134,13 @@ type verdict struct {
 	putOff *putOff // with it, the verdict only lasts until the handler has ended
 }
 
+// isPlainRelease reports whether the verdict only gives the flow back, as it does after the worker has ended the run.
+func (v *verdict) isPlainRelease() bool {
+	isEnd := v.End != nil || v.Continue != nil
+	waits := v.Delay > 0 || v.IsSleep || v.IsFirst || v.Signal != "" || len(v.Children) > 0 || v.doubt != nil
+	return !isEnd && !waits && !v.Yields && v.Error == ""
+}
+
 // ID returns the flow's id, for [Flow.Ref].
 func (f *Run) ID() string { return f.ref.ID }
 
@@ -314,6 +321,9 @@ func (f *Run) noteUpdate(req flowstore.Update, updated flowstore.Updated) error 
 		f.match(req.Step.Name)
 	}
 	f.noteStep(updated.Step)
+	if f.live != nil && (updated.Step.Outcome != nil || updated.Step.Child != nil) {
+		f.live.attempt.NoteProgress()
+	}
 	return nil
 }
 

@@ -3,6 +3,7 @@ package occurrence
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -42,14 +43,15 @@ type Backlog struct {
 
 // RunDue handles everything that is due now, and returns: one occurrence after another, in the caller's
 // goroutine, with the handlers and options of the worker. Schedules tick first. What the handlers record is
-// handled too, if it is due at once. It is for tests, and for programs that are started from time to time,
-// for example by cron.
+// handled too, if it is due at once. It is for tests, and for small programs. A scheduled function or a program that
+// cron starts calls app.Service.RunDue, which also publishes the outbox, and lets running jobs finish in time.
 //
 // A rate limit or a throttled [Limit] can hold due jobs back. RunDue reports them in [Handled].Left, and waits for them if you set
 // [WorkerOptions].RateLimitWait.
 //
-// If ctx ends, the context of the running handler ends too, and its attempt does not count. After an error of
-// the database, RunDue returns it with what was handled until then.
+// If ctx ends, the context of the running handler ends too, and its attempt does not count. If the deadline cuts off
+// the first job of its kind in this call, and that has stored no step in it, the job goes behind the other due jobs.
+// After an error of the database, RunDue returns it with what was handled until then.
 func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	var all Handled
 	r, err := w.prepare(ctx)
@@ -70,6 +72,7 @@ func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 		}
 	}
 	r.claim.Max, r.claim.Wait = 1, 0
+	r.deadline = newDeadline(func() bool { return errors.Is(ctx.Err(), context.DeadlineExceeded) })
 	hasLookedAgain := false
 	for {
 		all.Left = nil

@@ -31,5 +31,6 @@ func (r *run) takeNewJobs(ctx context.Context) error {
 	if r.newJobs == nil {
 		return nil
 	}
-	return runner.TakeNewJobs(ctx, r.newJobs, r.o.Logger)
+	_, err := runner.TakeNewJobs(ctx, r.newJobs, r.o.Logger)
+	return err
 }

@@ -25,7 +25,7 @@ var (
 	errNotStarted = errors.New("occurrence: the lease has ended before the handler could begin")
 )
 
-// A run is one call of [Worker.Run] or [Worker.RunDue].
+// A run is one call of [Worker.Run], [Worker.RunDue] or [Worker.drain].
 type run struct {
 	ctx      context.Context // of Run, without its end
 	stopping <-chan struct{} // closed when the context of Run has ended
@@ -41,6 +41,10 @@ type run struct {
 	watching sync.WaitGroup   // for cancellations, and for the goroutines of a store in another process
 
 	newJobs port.NewJobs // nil unless the worker takes them
+
+	part      *runner.Part // nil unless the run is a drain
+	deadline  *deadline    // nil in Run
+	nextToken time.Time    // when a rate limit lets a due job begin, as of the last claim that got jobs
 
 	pace      pace
 	gathering gathering
@@ -79,7 +83,7 @@ func (r *run) begin(ctx context.Context) (end func()) {
 func (r *run) claimTasks(ctx context.Context, req ClaimOccurrences, p place) ([]*task, *jobhost.Report, error) {
 	defer r.link.Withdraw(nil)
 	r.gathering.beforeClaim()
-	linked := port.Mark(ctx, func(m *port.Marks) {
+	linked := port.Mark(r.part.ForClaim(ctx), func(m *port.Marks) {
 		m.Link = r.link
 		m.Logger = r.o.Logger
 	})
@@ -98,6 +102,10 @@ func (r *run) claimTasks(ctx context.Context, req ClaimOccurrences, p place) ([]
 			tasks[i].guardWith(guard)
 		}
 	}
+	if report != nil {
+		r.nextToken = time.Now().Add(report.UntilToken)
+	}
+	r.deadline.noteClaim(tasks)
 	r.recovery.AfterClaim(ctx, err)
 	return tasks, report, err
 }
@@ -134,6 +142,11 @@ func (r *run) claimSome(ctx context.Context) (found bool, err error) {
 		r.waitOut(ctx, pause, length, hurry)
 	}
 	return len(claimed) > 0, err
+}
+
+// warnOfClaim logs the error of a claim that is going to be repeated.
+func (r *run) warnOfClaim(err error) {
+	r.o.Logger.WarnContext(r.ctx, "worker: claiming again", "error", err)
 }
 
 func startTasks(ctx context.Context, claimed []*task) {

@@ -46,6 +46,8 @@ func (t *task) settle(out outcome) error {
 	case isPostponed && t.logsPostponed:
 		t.log().Info("worker: a job is postponed", "reason", fmt.Sprint(out.err))
 	case isPostponed, isDiscard(out.err):
+	case out.err != nil && out.wasStopped && t.cutOff().Error != "":
+		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(errCutOff, ": ", out.err))
 	case out.err != nil:
 		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
 	}
@@ -79,7 +81,9 @@ func (t *task) report(ctx context.Context, out outcome) error {
 	case reason != "":
 		t.log().Error("worker: a job is held", "error", reason)
 		_, err = t.queue.FailOccurrence(ctx, FailOccurrence{Scope: t.Scope, Lease: t.Lease, Error: reason, Hold: true})
-	case halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked && t.steps.HasProgress():
+	case halt.Reason == jobstep.Stopping:
+		err = t.releaseStopped(ctx)
+	case halt.Reason == jobstep.Blocked && t.steps.HasProgress():
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
 	case halt.Reason == jobstep.Blocked: // as in other attempts, or a call that always loses its answer would be made for ever
 		const text = "a call that was in doubt has ended without a result"
@@ -92,8 +96,10 @@ func (t *task) report(ctx context.Context, out outcome) error {
 		err = t.release(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease, Delay: early.delay, Uncounted: early.isSnooze}, out.err)
 	case isDiscard(out.err):
 		err = t.discard(ctx, repeat.WithoutURLSecrets(out.err))
-	case errors.Is(out.err, errNotStarted), !isHopeless && out.wasStopped: // by no fault of its own
+	case errors.Is(out.err, errNotStarted):
 		_, err = t.queue.ReleaseOccurrence(ctx, ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease})
+	case !isHopeless && out.wasStopped: // by no fault of its own
+		err = t.releaseStopped(ctx)
 	case !isHopeless && t.steps.IsOutage() && !t.starvation.IsOwnFault():
 		err = t.backOff(ctx, out.err)
 	case !isHopeless && t.state.get().hasReturned() && t.starvation.Explains(out.err):

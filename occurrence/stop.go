@@ -15,24 +15,42 @@ func (r *run) stop() error {
 	if r.wait(r.o.StopTimeout) {
 		return nil
 	}
-	r.mu.Lock()
-	for t := range r.tasks {
-		t.stop(errStopped)
-	}
-	r.mu.Unlock()
+	r.stopTasks()
 	if r.wait(lastMoment) {
 		return nil
 	}
+	return overrunOf(r.runningTasks())
+}
+
+// stopTasks ends the contexts of all handlers.
+func (r *run) stopTasks() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	overrun := &OverrunError{}
+	for t := range r.tasks {
+		t.stop(errStopped)
+	}
+}
+
+// runningTasks returns the tasks whose handlers have not returned.
+func (r *run) runningTasks() (running []*task) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	for t := range r.tasks {
 		if t.state.get() == taskRunning {
-			overrun.Occurrences = append(overrun.Occurrences, t.Claimed)
+			running = append(running, t)
 		}
 	}
-	if len(overrun.Occurrences) == 0 {
+	return running
+}
+
+// overrunOf returns the [*OverrunError] for tasks that are still running, or nil if there are none.
+func overrunOf(running []*task) error {
+	if len(running) == 0 {
 		return nil
+	}
+	overrun := &OverrunError{}
+	for _, t := range running {
+		overrun.Occurrences = append(overrun.Occurrences, t.Claimed)
 	}
 	return overrun
 }
@@ -41,6 +59,11 @@ func (r *run) stop() error {
 func (r *run) wait(most time.Duration) bool {
 	due, stopTimer := timer.Start(most)
 	defer stopTimer()
+	return r.waitUntil(due)
+}
+
+// waitUntil reports whether all tasks are settled before due is closed.
+func (r *run) waitUntil(due <-chan struct{}) bool {
 	for {
 		r.mu.Lock()
 		var next *task

@@ -67,6 +67,8 @@ type task struct {
 	placedAt  time.Time // since when
 	isFragile bool      // its completion must not wait for others: see gather.go
 
+	isFirstInLine bool // see deadline.go
+
 	lacksLimitKey atomic.Bool // see [task.noteMissingLimitKey]
 
 	hasFlowBegun atomic.Bool
@@ -101,6 +103,7 @@ func (t *task) timeout() time.Duration {
 // newTask adds a claimed job to the run, and begins to renew its lease. The caller must call [task.work].
 func (r *run) newTask(o Claimed, p place) *task {
 	t := &task{Claimed: o, run: r, place: p, placedAt: time.Now(), done: make(chan struct{})}
+	r.part.BeginTask()
 	r.recovery.Keep(o.ID, o.Epoch)
 	t.leaveHost = r.link.Start(t.job())
 	t.leaseCtx, t.lease = runner.Hold(r.ctx, o.AskedAt, runner.Terms{
@@ -128,7 +131,7 @@ func (t *task) work() {
 	}
 	var err error
 	defer func() { t.handlerReturned(err) }() // also after runtime.Goexit
-	stopWatchdog := runner.Watchdog(t.ctx, t.timeout(), runner.Overtime, t.abandon)
+	stopWatchdog := runner.Watchdog(t.ctx, t.timeout(), runner.Overtime, func() { t.abandon(runner.Overtime) })
 	defer stopWatchdog() // before the outcome is stored, which can take long
 	runner.Call(t.starvation.Watch(t.ctx), t.timeout(), &err, func(ctx context.Context) error {
 		ctx = context.WithValue(ctx, taskKey{}, t)
@@ -140,11 +143,11 @@ func (t *task) work() {
 	})
 }
 
-// abandon finishes a task whose handler does not return.
-func (t *task) abandon() {
+// abandon finishes a task whose handler has not returned, although its context has ended so long ago.
+func (t *task) abandon(waited time.Duration) {
 	t.log().Error("worker: a handler does not return")
 	if t.state.move(taskRunning, taskAbandoned) {
-		t.finish(t.outcomeOf(fmt.Errorf("the handler did not return within %v after its context had ended", runner.Overtime)))
+		t.finish(t.outcomeOf(fmt.Errorf("the handler did not return within %v after its context had ended", waited)))
 	}
 }
 
@@ -187,6 +190,7 @@ func (t *task) finish(out outcome) {
 	delete(t.tasks, t)
 	t.mu.Unlock()
 	t.signalRoom()
+	t.part.EndTask()
 	close(t.done)
 }
 

@@ -30,6 +30,8 @@ func (h flowHost) PauseRenewals(ctx context.Context) (resume func(), err error) 
 
 func (h flowHost) IsInterrupted() bool { return h.t.ctx.Err() != nil }
 
+func (h flowHost) CutOff() jobstep.CutOff { return h.t.cutOff() }
+
 func (flowHost) Postponement(err error) (delay time.Duration, isPostponed bool) {
 	early, isPostponed := errors.AsType[*notYet](err)
 	if !isPostponed {

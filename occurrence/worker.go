@@ -48,7 +48,7 @@ type WorkerOptions struct {
 	StopTimeout time.Duration
 
 	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit or a throttled [Limit] holds
-	// back. With 0, it returns as soon as no job can begin. [Worker.Run] ignores it.
+	// back. With 0, it returns as soon as no job can begin. app.Service.RunDue waits as long, and [Worker.Run] ignores it.
 	RateLimitWait time.Duration
 
 	// TakeNewJobs makes the worker turn the rows of the table new_jobs into jobs, of all kinds and queues. Other programs and database
@@ -100,6 +100,7 @@ type Worker struct {
 	throttleWarnings *throttleWarnings // shared by all runs, because a program can call RunDue in a loop
 
 	flowWorker
+	drainer
 }
 
 // NewWorker returns a worker for a queue. q is a backend, whose [Schedules] the worker
@@ -110,6 +111,7 @@ func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	scope = queueOf(scope)
 	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope, IsAfterRestore: o.AfterRestore})
 	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
+	w.drainer = runner.NewDrainer(w.drain)
 	w.warnedKinds = new(sync.Map)
 	w.throttleWarnings = &throttleWarnings{loggedAt: map[string]time.Time{}}
 	jobstep.WorkerOf(w).Claim = func() (any, error) { return w.claimOfKinds() }
@@ -296,9 +298,7 @@ func (w *Worker) Run(ctx context.Context) error {
 	end := r.begin(ctx)
 	defer end()
 	defer r.startRecording(ctx)()
-	err = runner.Poll(ctx, r.claimSome, func(err error) {
-		r.o.Logger.WarnContext(ctx, "worker: claiming again", "error", err)
-	})
+	err = runner.Poll(ctx, r.claimSome, r.warnOfClaim)
 	overrun := r.stop()
 	if overrun != nil {
 		return overrun

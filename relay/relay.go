@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/runner"
 )
 
 // Defaults of [Options].
@@ -47,11 +48,14 @@ type Relay struct {
 	o       Options
 	publish func(t *task) // publishes what a task has, and settles it
 	err     error
+
+	drainer
 }
 
 // New returns a relay. s is a backend. If anything is malformed, [Relay.Run] returns the error.
 func New(s Store, p Publisher, o Options) *Relay {
 	r := &Relay{store: s, o: o, publish: func(t *task) { t.publishAll(p.Publish) }}
+	r.drainer = runner.NewDrainer(r.drain)
 	if p == nil {
 		r.err = &countersign.MalformedError{Field: "publisher", Reason: "is nil"}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 )
 
-// A run is one call of [Relay.Run].
+// A run is one call of [Relay.Run] or [Relay.drain].
 type run struct {
 	*Relay
 	ctx      context.Context // of the publications: it ends some time after that of Run
@@ -21,6 +21,8 @@ type run struct {
 	claim    ClaimEffects
 	bulkhead *bulkhead
 	settling *settling
+	tasks    sync.WaitGroup
+	part     *runner.Part // nil unless the run is a drain
 
 	lastFull int // the owners of the last claim, or 0 if that was not full; only the goroutine that claims uses it
 }
@@ -50,7 +52,7 @@ func (r *Relay) prepare(ctx context.Context) (*run, error) {
 		id = o.ID + "/" + id[:8]
 	}
 	o.Logger = o.Logger.With("relay", id)
-	claim := ClaimEffects{Relay: id, Kinds: o.Kinds, Lease: o.Lease, AttemptLimit: o.AttemptLimit, SeparateSuspects: true, Wait: time.Minute}
+	claim := ClaimEffects{Relay: id, Kinds: o.Kinds, Lease: o.Lease, AttemptLimit: o.AttemptLimit, SeparateSuspects: true, Wait: claimWait}
 	return &run{
 		Relay:    &prepared,
 		claim:    claim,
@@ -71,27 +73,67 @@ func (r *Relay) Run(ctx context.Context) error {
 	}
 	leave := runner.Report(ctx, run.store, port.Duty{Kind: port.RelayDuty, Names: run.o.Kinds, All: len(run.o.Kinds) == 0}, "")
 	defer leave()
-	ctx = port.Mark(ctx, func(m *port.Marks) { m.Parked = run.logParked })
-	publishing, end := runner.WithGrace(ctx, run.o.StopTimeout)
+	publishing, endPublishing := runner.WithGrace(ctx, run.o.StopTimeout)
+	defer endPublishing()
+	end := run.begin(publishing)
 	defer end()
-	publishing, closePool := withHTTPPool(publishing, run.o.Concurrency)
-	defer closePool()
-	run.ctx = withTelemetry(publishing, run.store)
-	var tasks sync.WaitGroup
-	defer tasks.Wait()
 	claim := func(ctx context.Context) (bool, error) {
-		err := run.claimSome(ctx, &tasks)
+		_, err := run.claimSome(ctx)
 		return err == nil, err
 	}
-	return runner.Poll(ctx, claim, func(err error) {
-		run.o.Logger.WarnContext(ctx, "relay: claiming again", "error", err)
-	})
+	return runner.Poll(ctx, claim, run.warnOfClaim)
+}
+
+// drainer keeps the embedded field of [Relay] unexported.
+type drainer = runner.Drainer
+
+// drain is the relay's part in app.Service.RunDue.
+func (r *Relay) drain(part *runner.Part) error {
+	run, err := r.prepare(part.Claiming)
+	if err != nil {
+		return err
+	}
+	run.part = part
+	run.claim.Wait = 0
+	end := run.begin(part.Handling)
+	defer end()
+	claim := func() (time.Duration, error) {
+		mayHaveMore, err := run.claimSome(part.Claiming)
+		if mayHaveMore {
+			return 0, err
+		}
+		return runner.Idle, err
+	}
+	return part.Run(claim, run.warnOfClaim)
+}
+
+// begin starts a run whose publications end with ctx. end waits for them.
+func (r *run) begin(ctx context.Context) (end func()) {
+	ctx, closePool := withHTTPPool(r.withParkedLog(ctx), r.o.Concurrency)
+	r.ctx = withTelemetry(ctx, r.store)
+	return func() {
+		r.tasks.Wait()
+		closePool()
+	}
+}
+
+// warnOfClaim logs the error of a claim that is going to be repeated.
+func (r *run) warnOfClaim(err error) {
+	r.o.Logger.WarnContext(r.ctx, "relay: claiming again", "error", err)
+}
+
+// withParkedLog returns the context for the requests that can park an effect.
+func (r *run) withParkedLog(ctx context.Context) context.Context {
+	return port.Mark(ctx, func(m *port.Marks) { m.Parked = r.logParked })
 }
 
 func (r *run) logParked(owner, effect, reason string) {
 	r.o.Logger.Error("relay: an outbox message is parked, and is not published until you act: fix the cause and run countersign retry, or countersign skip to drop it",
 		"subject", countersign.NewSubject(countersign.EffectSubject, owner, effect), "owner", owner, "error", reason)
 }
+
+// claimWait is how long one call of a relay waits for work, or for room.
+const claimWait = time.Minute
 
 // gathering is how long a relay waits after a claim that found something, so that the next one finds more. What has
 // become of effects is stored together in the same rhythm. A transaction costs much more than an effect.
@@ -104,16 +146,17 @@ const refillWait = time.Millisecond
 // free place would not end that wait.
 const excludedPoll = 100 * time.Millisecond
 
-// claimSome claims as many owners as there is room for, and begins to publish their effects.
-func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
+// claimSome claims as many owners as there is room for, and begins to publish their effects. mayHaveMore is false if
+// the claim has found nothing.
+func (r *run) claimSome(ctx context.Context) (mayHaveMore bool, err error) {
 	hasRoom := r.settling.awaitRoom(ctx)
 	if !hasRoom {
-		return nil
+		return true, nil
 	}
 	offer := r.awaitOffer(ctx)
 	if offer.owners == 0 {
-		r.bulkhead.awaitRelease(ctx, r.claim.Wait)
-		return nil
+		r.bulkhead.awaitRelease(ctx, claimWait)
+		return true, nil
 	}
 	req := r.claim
 	req.Owners = offer.owners
@@ -125,24 +168,28 @@ func (r *run) claimSome(ctx context.Context, tasks *sync.WaitGroup) error {
 		req.Wait = gathering
 	}
 	began := time.Now()
-	claimed, err := r.store.ClaimEffects(ctx, req)
+	claimed, err := r.store.ClaimEffects(r.withParkedLog(r.part.ForClaim(ctx)), req)
 	places, isFull := r.bulkhead.admit(offer, claimed)
 	r.lastFull = 0
 	if isFull {
 		r.lastFull = len(claimed)
 	}
 	for i, c := range claimed {
-		tasks.Go(func() { r.hold(c, places[i]) })
+		r.part.BeginTask()
+		r.tasks.Go(func() {
+			defer r.part.EndTask()
+			r.hold(c, places[i])
+		})
 	}
 	switch {
 	case len(claimed) > 0 && !isFull:
 		_ = runner.Sleep(ctx, time.Until(began.Add(gathering)))
 	case len(claimed) > 0 && r.bulkhead.hasNoRoom(): // a busy relay need not look for other kinds after each claim
 		r.bulkhead.awaitRelease(ctx, excludedPoll)
-	case len(claimed) == 0 && err == nil && req.Wait == 0:
+	case len(claimed) == 0 && err == nil && offer.excludesKind():
 		r.bulkhead.awaitRelease(ctx, excludedPoll)
 	}
-	return err
+	return len(claimed) > 0, err
 }
 
 // awaitOffer returns the terms of the next claim.

@@ -22,7 +22,8 @@ func NewJobsOf(db any) (*NewJobs, error) {
 
 // Take takes the rows that are there now.
 func (n *NewJobs) Take(ctx context.Context, log *slog.Logger) error {
-	return runner.TakeNewJobs(ctx, n.table, log)
+	_, err := runner.TakeNewJobs(ctx, n.table, log)
+	return err
 }
 
 // KeepTaking takes rows until ctx ends or the store is closed.

@@ -25,6 +25,9 @@ type Host interface {
 	// IsInterrupted reports whether the worker has ended the handler's context: it is stopping, or has lost the job.
 	IsInterrupted() bool
 
+	// CutOff returns what follows for an interrupted run if the deadline of a RunDue has passed, or the zero value.
+	CutOff() CutOff
+
 	// Postponement returns the delay in an error of occurrence.NotYet.
 	Postponement(err error) (delay time.Duration, isPostponed bool)
 
@@ -41,6 +44,12 @@ type Host interface {
 	// SettleWith replaces what the worker stores after the handler has returned. settle must end the lease. It is repeated until the
 	// store accepts or refuses it.
 	SettleWith(settle func(ctx context.Context) error)
+}
+
+// A CutOff is what follows for a job whose attempt the deadline of a RunDue has ended.
+type CutOff struct {
+	Yields bool   // the job goes behind the others that are due
+	Error  string // with which it counts as failing; empty if it does not
 }
 
 // A Transact runs a transaction. Its body must begin with check, and return the error of that.

@@ -42,6 +42,10 @@ type Setback struct {
 	// IsOutage says that the job's function could not begin, because a store was unavailable. The release counts as no postponement.
 	IsOutage bool
 
+	// Yields puts the job behind those that are due, in place of the release's delay. The job stays due, and stays
+	// failing if it was.
+	Yields bool
+
 	Wait  Wait   // Retrying or InDoubt; empty if there is no setback
 	Error string // required with Retrying, and optional with InDoubt
 }

@@ -18,6 +18,7 @@ type NewJobs interface {
 
 // Taken is the result of [NewJobs].TakeNewJobs.
 type Taken struct {
+	HasRows bool                // it has found some
 	Refused []deadletter.Letter // what was kept of the rows that could not become jobs
 	HasMore bool                // there may be more rows than it has read
 }

@@ -31,7 +31,7 @@ func KeepTakingNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger
 	var logged string // a failure that lasts is logged once
 	for {
 		woken, leave := table.ListenForNewJobs(ctx)
-		err := TakeNewJobs(ctx, table, log)
+		_, err := TakeNewJobs(ctx, table, log)
 		switch {
 		case err == nil:
 			logged = ""
@@ -64,19 +64,20 @@ func awaitNewJobs(ctx context.Context, woken <-chan struct{}, pause time.Duratio
 	}
 }
 
-// TakeNewJobs turns the rows that new_jobs has now into jobs.
-func TakeNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) error {
+// TakeNewJobs turns the rows that new_jobs has now into jobs, and reports whether it had any.
+func TakeNewJobs(ctx context.Context, table port.NewJobs, log *slog.Logger) (hasRows bool, _ error) {
 	for {
 		taken, err := table.TakeNewJobs(ctx)
 		if err != nil {
-			return err
+			return hasRows, err
 		}
+		hasRows = hasRows || taken.HasRows
 		for _, letter := range taken.Refused {
 			log.ErrorContext(ctx, "worker: a row of new_jobs is no job, and was kept as a dead letter",
 				"kind", letter.Content.Subject, "id", letter.MessageID, "key", letter.Key, "error", letter.Reason)
 		}
 		if !taken.HasMore {
-			return nil
+			return hasRows, nil
 		}
 	}
 }

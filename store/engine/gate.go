@@ -40,10 +40,16 @@ func (g *gate) Writable(ctx context.Context) error {
 	return nil
 }
 
+// pollInterval is how often a caller that waits looks again, while the store must not begin to listen.
+const pollInterval = 250 * time.Millisecond
+
 // Watch implements [driver.Driver].
 func (g *gate) Watch(ctx context.Context, heard func(text string)) (time.Duration, error) {
 	if err := g.checkNesting(ctx); err != nil {
 		return 0, err
+	}
+	if g.process.pollOnlyCalls.Load() > 0 {
+		return pollInterval, g.Driver.Writable(ctx) // which has the errors of Watch
 	}
 	return g.Driver.Watch(ctx, heard)
 }

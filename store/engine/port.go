@@ -31,8 +31,9 @@ var (
 	_ flowstore.Port = (*storePort)(nil)
 	_ flowstore.Port = (*txPort)(nil)
 
-	_ port.Setup   = (*storePort)(nil)
-	_ port.NewJobs = (*storePort)(nil)
+	_ port.Freezable = (*storePort)(nil)
+	_ port.Setup     = (*storePort)(nil)
+	_ port.NewJobs   = (*storePort)(nil)
 )
 
 // carrier keeps the embedded field unexported.
@@ -80,6 +81,18 @@ func (p *storePort) ListenForNewJobs(ctx context.Context) (woken <-chan struct{}
 // TakeNewJobs implements [port.NewJobs].
 func (p *storePort) TakeNewJobs(ctx context.Context) (port.Taken, error) {
 	return jobs.TakeNewJobs(ctx, p.queues, ledger.KeepIn)
+}
+
+// AvoidListening implements [port.Freezable].
+func (p *storePort) AvoidListening() (resume func()) {
+	calls := &p.store.base.process.pollOnlyCalls
+	calls.Add(1)
+	return func() { calls.Add(-1) }
+}
+
+// ReleasePasses implements [port.Freezable].
+func (p *storePort) ReleasePasses(ctx context.Context) error {
+	return prune.ReleasePasses(ctx, p.store.Retention)
 }
 
 // A txPort is the port of a [Tx].

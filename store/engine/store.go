@@ -2,6 +2,7 @@ package engine
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -75,6 +76,8 @@ type processState struct {
 	backfill backfill.Progress
 
 	writeLock *group.WriteLock // nil unless the database has one writer
+
+	pollOnlyCalls atomic.Int64 // see [storePort.AvoidListening]
 }
 
 // Telemetry returns that of the options, or nil. Workers, relays and gates use it.

@@ -3,6 +3,7 @@ module github.com/countersign/countersign/internal/testing/suites/stack
 go 1.26.0
 
 require (
+	github.com/aws/aws-lambda-go v1.55.1
 	github.com/countersign/countersign v0.0.0-20270103103244-eff17cb67997
 	github.com/stretchr/testify v1.12.1
 	google.golang.org/protobuf v1.36.12

@@ -84,6 +84,7 @@ func TakeNewJobs(ctx context.Context, q *Queues, keep KeepLetter) (port.Taken, e
 	for range txn.DefinitionAttempts {
 		taken, err := q.takeRows(ctx, rows, keep)
 		if !errors.Is(err, jobqueue.ErrTriggerChanged) {
+			taken.HasRows = true
 			taken.HasMore = len(rows) == newJobsAtOnce || first.Read.Cut()
 			return taken, err
 		}

@@ -1,0 +1,164 @@
+package app
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
+	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/retention"
+)
+
+// RunDue does all the work that is due, and returns. It is for a process that is frozen between requests, as on AWS
+// Lambda and Cloud Run, and for a program that cron starts.
+//
+// RunDue ticks the schedules, runs the jobs and flows of all workers with their concurrency, publishes the outbox, and
+// deletes old records if that is due. These parts make work for each other, so it returns only when all are idle. It
+// waits for a rate limit that allows the next job within a second, and longer with a worker's RateLimitWait. It does not
+// wait for a retry or a sleep. It works in every [Role], and serves no HTTP.
+//
+// If ctx has a deadline, RunDue returns before that. It stops beginning work so early that running work gets
+// [Options].StopTimeout, or a quarter of the time if that is less. What is left waits for the next call, and is no
+// error. A job that still runs is cut off. That costs it no attempt, but it counts as failing. If it was among the
+// first jobs of its kind in the call, and has stored no step, it also goes behind the other due jobs.
+//
+// You can call RunDue again and again, also in several processes at once. Calls that overlap each have the workers'
+// full concurrency. Between calls, the service holds no lock or lease, and RunDue leaves no connection that listens.
+//
+// A job or a publication that fails is no error of RunDue. The errors are:
+//
+//   - A [*countersign.MalformedError] if the set-up is wrong, or if the service has a function of [Service.Add].
+//   - The store's error, if a request keeps failing. The other parts still do their work.
+//   - An [*OverrunError] or an occurrence.OverrunError, if the store or a handler has not returned in time.
+//   - The context's error, if ctx had ended before the call, or is cancelled. Running work then gets its time too.
+func (s *Service) RunDue(ctx context.Context) error {
+	if err := s.checkCall(ctx); err != nil {
+		return err
+	}
+	parts, stopTimeout, err := s.dueParts()
+	if err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return countersign.ContextError(ctx)
+	}
+	if engine, ok := port.Of(s.db).(port.Freezable); ok {
+		defer engine.AvoidListening()()
+	}
+	phases, release := runner.NewPhases(ctx, stopTimeout)
+	defer release()
+	err = drain(phases, parts)
+	if err == nil && errors.Is(ctx.Err(), context.Canceled) {
+		return countersign.ContextError(ctx)
+	}
+	return err
+}
+
+// A duePart is what one runner does in [Service.RunDue].
+type duePart struct {
+	name string
+	run  func(p *runner.Part) error
+}
+
+// dueParts checks the set-up. It returns the parts of [Service.RunDue], and the longest of their stop timeouts.
+func (s *Service) dueParts() (parts []duePart, stopTimeout time.Duration, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.functions) > 0 {
+		const reason = "can't run the functions of Service.Add, which never end: " +
+			"give them a service of their own, and call its Run with a timeout"
+		return nil, 0, &countersign.MalformedError{Field: "Service.RunDue", Reason: reason}
+	}
+	o := s.options
+	if o.Role == Web { // its Run leaves the work to this call
+		o.Role = Both
+	}
+	if err := s.checkSetUp(o); err != nil {
+		return nil, 0, err
+	}
+	stopTimeout = max(o.Worker.StopTimeout, s.longestStop)
+	parts = []duePart{{"the tick of the schedules", s.tickSchedules}, {"retention", s.pruneDue}}
+	for i, p := range s.pools() {
+		parts = append(parts, duePart{nameOfWorker(i), runner.DrainOf(p.Worker)})
+	}
+	if o.Publisher != nil {
+		parts = append(parts, duePart{"the relay", runner.DrainOf(relay.New(s.db, o.Publisher, o.Relay))})
+		stopTimeout = max(stopTimeout, o.Relay.StopTimeout)
+	}
+	return parts, stopTimeout, nil
+}
+
+// drain runs the parts together, and returns the first error. It leaves a part behind that outlasts the phases.
+func drain(phases runner.Phases, parts []duePart) error {
+	d := &runner.Drain{Phases: phases}
+	joined := make([]*runner.Part, len(parts))
+	for i := range parts {
+		joined[i] = d.NewPart()
+	}
+	failure := firstError{occurred: make(chan struct{})}
+	all := newStage(context.Background(), &failure)
+	defer all.cancel()
+	for i, p := range parts {
+		all.start(p.name, func(context.Context) error {
+			defer joined[i].End()
+			return unlessWithoutHandlers(p.run(joined[i]))
+		})
+	}
+	if late := all.await(phases.Storing.Done()); late != "" {
+		failure.set(&OverrunError{Part: late, Waited: phases.Stopping})
+	}
+	return failure.get()
+}
+
+// tickSchedules records the ticks that are due at the beginning of the call. With the later ones too, a schedule whose
+// job lasts as long as its interval would keep the call from ever returning.
+func (s *Service) tickSchedules(p *runner.Part) error {
+	schedules, ok := port.As[runner.Schedules](s.db)
+	if !ok {
+		return nil
+	}
+	log := cmp.Or(s.options.Worker.Logger, s.warnings())
+	ctx := port.Mark(p.Storing, func(m *port.Marks) { m.Logger = log })
+	tick := func() (time.Duration, error) {
+		defer p.NoteProgress()
+		_, err := schedules.TickSchedules(ctx, jobstep.WorkerOf(s.Worker).Scope)
+		return runner.Finished, err
+	}
+	return p.Run(tick, func(err error) {
+		log.WarnContext(ctx, "worker: schedules could not be looked at", "error", err)
+	})
+}
+
+// pruneDue makes the passes that the store's schedule asks for. The next call goes on with a pass that is unfinished.
+func (s *Service) pruneDue(p *runner.Part) error {
+	s.noteForEver(p.Storing)
+	db, canPrune := s.db.(retention.Store)
+	if !canPrune || !s.options.hasPolicy() {
+		return nil
+	}
+	policy := s.options.policy()
+	policy.OnlyDue = port.FlagIf(true)
+	var step retention.Pruned
+	prune := func() (_ time.Duration, err error) {
+		step, err = db.Prune(p.Storing, policy)
+		if step.Ends {
+			return runner.Finished, err
+		}
+		return prunePause, err
+	}
+	err := p.Run(prune, func(err error) {
+		s.warnings().WarnContext(p.Storing, "retention: old records could not be deleted", "error", err)
+	})
+	if engine, ok := port.Of(s.db).(port.Freezable); ok && !step.Ends {
+		return cmp.Or(err, engine.ReleasePasses(p.Storing))
+	}
+	return err
+}
+
+// prunePause lets other writers have the database between two steps of retention.
+const prunePause = time.Millisecond

@@ -1,0 +1,251 @@
+package runner
+
+import (
+	"context"
+	"math"
+	"sync"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/timer"
+)
+
+// A Drain runs several runners until none of them has work. It is one call of app.Service.RunDue. Each runner is a
+// [Part], and each job or publication that a part has begun is a task.
+//
+// # Steps
+//
+//  1. A part repeats its [Step], which claims work without waiting in the store. So an idle call is short, and no
+//     claim has to be cancelled, which could lose its leases.
+//  2. After a step that finds nothing, the part rests. Any task can make work for any part, so the end of a task counts
+//     as progress, and progress ends the rest. A running task can make work too, so the part also polls.
+//  3. The drain is over when no task runs, and each part has found nothing in a step that began after the latest
+//     progress. It is also over when the [Phases] let no more work begin.
+//
+// # Invariants
+//
+//   - A part begins tasks only during its step, and is not idle then. So nothing can begin once the drain is over.
+//   - All parts exist before the first one runs. Otherwise the early ones could end the drain.
+type Drain struct {
+	Phases
+
+	mu       sync.Mutex
+	parts    map[*Part]bool // that have not ended
+	tasks    int            // of all parts
+	progress uint64         // how often there has been some
+	isOver   bool
+}
+
+// A Step claims the work that is due, and begins it. It returns how soon it expects more: 0 for at once, or else a
+// pause, [Idle] or [Finished]. A pause keeps the drain open.
+type Step func() (next time.Duration, err error)
+
+// The results of a [Step] that expects no more work.
+const (
+	Idle     time.Duration = math.MaxInt64 // until a task makes some
+	Finished time.Duration = -1            // in this drain
+)
+
+const (
+	idlePoll = 500 * time.Millisecond // between the steps of an idle part, while tasks run and none ends
+	busyPoll = 50 * time.Millisecond  // the same while the tasks of other parts keep ending
+
+	// maxFailures is how often a step can fail in a row before its part gives up. That outlasts a connection which has
+	// died while the process was frozen, and takes less than a second.
+	maxFailures = 6
+)
+
+// A Part is one runner of a [Drain]. The methods for tasks do nothing if the part is nil.
+type Part struct {
+	*Drain
+	changed chan struct{} // has a value if the part must look at the drain again
+
+	// Drain.mu guards these.
+	seen         uint64 // the progress before its latest step
+	isIdle       bool   // that step has returned Idle
+	hasEndedTask bool   // since that step began
+}
+
+// NewPart adds a part. Call its End when it has stopped.
+func (d *Drain) NewPart() *Part {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.parts == nil {
+		d.parts = map[*Part]bool{}
+	}
+	p := &Part{Drain: d, changed: make(chan struct{}, 1)}
+	d.parts[p] = true
+	return p
+}
+
+// End removes the part from its drain.
+func (p *Part) End() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.parts, p)
+	p.endIfIdle()
+}
+
+// BeginTask counts a task. Only the part's step may call it.
+func (p *Part) BeginTask() {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.tasks++
+}
+
+// EndTask says that the outcome of a task is stored.
+func (p *Part) EndTask() {
+	if p == nil {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.tasks--
+	p.hasEndedTask = true
+	p.progress++
+	p.wakeAll()
+}
+
+// NoteProgress says that a step itself has made work, as the tick of a schedule does.
+func (d *Drain) NoteProgress() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.progress++
+	d.wakeAll()
+}
+
+// HasTasks reports whether a task of any part runs.
+func (d *Drain) HasTasks() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.tasks > 0
+}
+
+// ForClaim returns the context for a claim of a runner that stops with ctx. In a drain, a claim outlasts that stop,
+// so that the runner learns of its leases and gives them back. Without a part, ForClaim returns ctx.
+func (p *Part) ForClaim(ctx context.Context) context.Context {
+	if p == nil {
+		return ctx
+	}
+	return p.Storing
+}
+
+// Run calls step at least once, and then until the drain is over. It does not wait for the part's tasks. It returns
+// the error of the last step.
+//
+// After an error, Run calls warn and tries again. It gives up if the error [IsFinal], or after [maxFailures] if no
+// task runs.
+func (p *Part) Run(step Step, warn func(err error)) error {
+	var backoff Backoff
+	failures := 0
+	for p.beginStep() {
+		next, err := step()
+		if err == nil {
+			failures = 0
+			backoff.Reset()
+			if next == Finished || !p.rest(next) {
+				return nil
+			}
+			continue
+		}
+		failures++
+		if IsFinal(err) || (failures >= maxFailures && !p.HasTasks()) {
+			return err
+		}
+		warn(err)
+		if backoff.Sleep(p.Claiming) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// beginStep returns false if the drain is over.
+func (p *Part) beginStep() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.seen = p.progress
+	p.isIdle = false
+	p.hasEndedTask = false
+	return !p.isOver
+}
+
+// rest waits after a step that has returned next. It returns false if no more work may begin.
+func (p *Part) rest(next time.Duration) bool {
+	p.mu.Lock()
+	p.isIdle = next == Idle
+	p.endIfIdle()
+	p.mu.Unlock()
+	for began := time.Now(); p.Claiming.Err() == nil; {
+		left := min(next, p.longestRest()) - time.Since(began)
+		if left <= 0 {
+			return true
+		}
+		due, stopTimer := timer.Start(left)
+		select {
+		case <-due:
+		case <-p.changed:
+		case <-p.Claiming.Done():
+		}
+		stopTimer()
+	}
+	return false
+}
+
+// longestRest returns how long the part can rest, by what has happened since its step began.
+func (p *Part) longestRest() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch hasMissedProgress := p.seen != p.progress; {
+	case p.isOver, p.hasEndedTask, hasMissedProgress && p.tasks == 0:
+		return 0
+	case hasMissedProgress:
+		return busyPoll
+	}
+	return idlePoll
+}
+
+// endIfIdle is step 3. The caller holds d.mu.
+func (d *Drain) endIfIdle() {
+	if d.tasks > 0 {
+		return
+	}
+	for p := range d.parts {
+		if !p.isIdle || p.seen != d.progress {
+			return
+		}
+	}
+	d.isOver = true
+	d.wakeAll()
+}
+
+// wakeAll makes the resting parts look at the drain again. The caller holds d.mu.
+func (d *Drain) wakeAll() {
+	for p := range d.parts {
+		select {
+		case p.changed <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// A Drainer lets package app run the type that embeds it as a [Part], without an exported method.
+type Drainer struct{ run func(p *Part) error }
+
+// NewDrainer returns the drainer of a runner. run must return only when the part's tasks have ended.
+func NewDrainer(run func(p *Part) error) Drainer { return Drainer{run} }
+
+func (d Drainer) drainer() Drainer { return d }
+
+var errNotMade = &countersign.MalformedError{Field: "worker", Reason: "is not initialised: keep the one that app.New has made"}
+
+// DrainOf returns the function with which a runner takes part in a drain.
+func DrainOf(r interface{ drainer() Drainer }) func(p *Part) error {
+	if run := r.drainer().run; run != nil {
+		return run
+	}
+	return func(*Part) error { return errNotMade }
+}

@@ -1,0 +1,80 @@
+package occurrence
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port"
+)
+
+// A job that a shutdown stops keeps its position, because the next worker has all the time it needs. The deadline of a
+// RunDue comes again in each call, so a job that outlasts it would stay first, and stop its kind for ever.
+//
+//   - A job that was cut off goes behind the other due jobs, if it had as much time as a call can give it, and has
+//     stored no step. A job that has only begun late keeps its position, and so is first in the next call.
+//   - No attempt counts. Nobody can tell whether the job hangs, or advances by a cursor of its own.
+//   - For the same reason, only app.Service.RunDue lets the job count as failing. That call gives running jobs time to
+//     finish, whereas [Worker.RunDue] cuts off a healthy job whenever it has a backlog.
+
+var errCutOff = errors.New("it was cut off at the deadline of Service.RunDue: " +
+	"if that happens in each call, set a Timeout that is shorter than a call, or give the calls more time")
+
+// A deadline is what a run of a RunDue knows about the end of its time. Only the goroutine that claims uses begun.
+type deadline struct {
+	hasPassed func() bool
+	begun     map[line]bool // of which a claim has got a job
+}
+
+// A line is the jobs that wait behind each other: those of one kind in one queue.
+type line struct {
+	scope   countersign.Scope
+	trigger string
+}
+
+func newDeadline(hasPassed func() bool) *deadline {
+	return &deadline{hasPassed: hasPassed, begun: map[line]bool{}}
+}
+
+// noteClaim finds the tasks that are the first of their lines in this call. All tasks of one claim begin together.
+func (d *deadline) noteClaim(tasks []*task) {
+	if d == nil {
+		return
+	}
+	for _, t := range tasks {
+		t.isFirstInLine = !d.begun[line{t.Scope, t.Trigger}]
+	}
+	for _, t := range tasks {
+		d.begun[line{t.Scope, t.Trigger}] = true
+	}
+}
+
+// cutOff returns what follows for the job if the deadline has ended its attempt, and otherwise the zero value.
+func (t *task) cutOff() (cut jobstep.CutOff) {
+	if t.deadline == nil || !t.deadline.hasPassed() {
+		return cut
+	}
+	cut.Yields = t.isFirstInLine && !t.steps.HasProgress()
+	if t.part != nil {
+		cut.Error = errCutOff.Error()
+	}
+	return cut
+}
+
+// releaseStopped gives back a job whose handler the worker has stopped. No attempt counts.
+func (t *task) releaseStopped(ctx context.Context) error {
+	cut := t.cutOff()
+	req := ReleaseOccurrence{Scope: t.Scope, Lease: t.Lease}
+	setback := jobwait.Setback{Yields: cut.Yields, Error: cut.Error}
+	if cut.Error != "" {
+		setback.Wait = jobwait.Retrying
+	}
+	if cut.Yields { // a server or an adapter doesn't see the mark, and requeues only a job that has a delay
+		req.Delay = time.Microsecond
+		req.Uncounted = true
+	}
+	return t.release(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), req, errStopped)
+}
