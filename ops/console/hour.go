@@ -42,7 +42,7 @@ type hourRow struct {
 
 // An hourNumber is a count with the link to its list.
 type hourNumber struct {
-	inspect.OutcomeSeries
+	inspect.OutcomeTotal
 	URL string
 }
 
@@ -60,7 +60,7 @@ func (r *request) hourCard(h *lastHour, groups []*group, shown section, byTenant
 	card := &hourCard{Until: h.until, Period: h.until.Sub(h.since), Streaks: r.streakCards(h, groups, byTenant)}
 	all := ops.Filter{Kind: countersign.JobSubject}
 	kinds := groups
-	if byTenant { // only all tenants together are a sample
+	if byTenant { // an estimate can be right only for all tenants together
 		all.Name = inspect.ExactName(groups[0].Name)
 		kinds = []*group{mergeTenants(groups)}
 	}
@@ -75,7 +75,7 @@ func (r *request) hourCard(h *lastHour, groups []*group, shown section, byTenant
 			card.noteAccuracy(row.Completed, row.Failed, row.Cancelled)
 		}
 	}
-	slices.SortStableFunc(card.Rows, func(a, b hourRow) int { return cmp.Compare(b.Failed.count(), a.Failed.count()) })
+	slices.SortStableFunc(card.Rows, func(a, b hourRow) int { return cmp.Compare(b.Failed.Jobs, a.Failed.Jobs) })
 	if len(card.Rows) > maxSectionRows && shown.AllURL != "" {
 		card.Rows = card.Rows[:maxSectionRows]
 		card.AllURL = shown.AllURL
@@ -98,16 +98,16 @@ func (c *hourCard) addTotals(h *lastHour, kinds []*group, all ops.Filter) {
 	failed := map[occurrence.State]*inspect.OutcomeSeries{}
 	for _, kind := range kinds {
 		counts := h.countsOf(kind)
-		addCounts(&sum, &counts, 1)
+		addCounts(&sum, &counts)
 		state := failedStateOf(kind.Name)
 		if failed[state] == nil {
 			failed[state] = &inspect.OutcomeSeries{}
 		}
-		addSeries(failed[state], &counts[inspect.Failed], 1)
+		failed[state].Add(&counts[inspect.Failed])
 	}
 	add := func(label string, t tone, series *inspect.OutcomeSeries, state occurrence.State) {
 		if series != nil {
-			number := h.number(*series, all, state)
+			number := hourNumber{series.Total(), h.listLink(all, state)}
 			c.Totals = append(c.Totals, hourTotal{label, t, number})
 			c.noteAccuracy(number)
 		}
@@ -136,16 +136,20 @@ func failedStateOf(trigger string) occurrence.State {
 
 func (h *lastHour) rowOf(g *group) hourRow {
 	counts := h.countsOf(g)
+	number := func(outcome inspect.Outcome, state occurrence.State) hourNumber {
+		series := &counts[outcome]
+		total := series.Total()
+		if series.IsBorrowed && len(g.scopes) == 1 { // a tenant must not show the failures of others
+			total = series.LowerBound()
+		}
+		return hourNumber{total, h.listLink(g.filter(), state)}
+	}
 	return hourRow{
 		Group:     g,
-		Completed: h.number(counts[inspect.Completed], g.filter(), occurrence.Completed),
-		Failed:    h.number(counts[inspect.Failed], g.filter(), failedStateOf(g.Name)),
-		Cancelled: h.number(counts[inspect.Cancelled], g.filter(), occurrence.Cancelled),
+		Completed: number(inspect.Completed, occurrence.Completed),
+		Failed:    number(inspect.Failed, failedStateOf(g.Name)),
+		Cancelled: number(inspect.Cancelled, occurrence.Cancelled),
 	}
-}
-
-func (h *lastHour) number(series inspect.OutcomeSeries, f ops.Filter, state occurrence.State) hourNumber {
-	return hourNumber{series, h.listLink(f, state)}
 }
 
 func (h *lastHour) listLink(f ops.Filter, state occurrence.State) string {
@@ -154,72 +158,49 @@ func (h *lastHour) listLink(f ops.Filter, state occurrence.State) string {
 	return filterLink("list", f)
 }
 
-// countsOf returns the sum of a group's tenants. If some were skipped, it extrapolates from the others.
+// countsOf returns the sum of a group's tenants. A tenant that was not read can have any size, so it makes the sum a
+// lower bound.
 func (h *lastHour) countsOf(g *group) inspect.OutcomeCounts {
-	var read, skipped int
+	var sum inspect.OutcomeCounts
 	var lacksTenant bool
-	var sample inspect.OutcomeCounts
 	for _, scope := range g.scopes {
 		key := inspect.QueueTrigger{Scope: scope, Trigger: g.Name}
 		switch counts := h.Counts[key]; {
-		case !h.scopes[scope]:
+		case !h.scopes[scope] || h.Skipped[key]:
 			lacksTenant = true
-		case h.Skipped[key]:
-			skipped++
-		case counts == nil: // nothing had ended, or the tenant had no such job yet
-			read++
-		default:
-			read++
-			addCounts(&sample, counts, 1)
+		case counts != nil: // otherwise nothing had ended, or the tenant had no such job yet
+			addCounts(&sum, counts)
 		}
 	}
-	var sum inspect.OutcomeCounts
-	addCounts(&sum, &sample, float64(read+skipped)/float64(max(read, 1)))
 	for i := range sum {
-		sum[i].IsEstimate = sum[i].IsEstimate || (skipped > 0 && read > 0)
-		sum[i].IsPartial = sum[i].IsPartial || lacksTenant || read == 0
+		sum[i].IsPartial = sum[i].IsPartial || lacksTenant
 	}
 	return sum
 }
 
-func addCounts(sum, counts *inspect.OutcomeCounts, weight float64) {
+func addCounts(sum, counts *inspect.OutcomeCounts) {
 	for i := range sum {
-		addSeries(&sum[i], &counts[i], weight)
+		sum[i].Add(&counts[i])
 	}
-}
-
-func addSeries(sum, series *inspect.OutcomeSeries, weight float64) {
-	for i, n := range series.Buckets {
-		sum.Buckets[i] += n * weight
-	}
-	sum.IsEstimate = sum.IsEstimate || series.IsEstimate
-	sum.IsPartial = sum.IsPartial || series.IsPartial
-}
-
-func (n hourNumber) count() (sum float64) {
-	for _, jobs := range n.Buckets {
-		sum += jobs
-	}
-	return sum
 }
 
 // IsZero reports whether it is certain that no job has ended in this way.
-func (n hourNumber) IsZero() bool { return n.count() == 0 && !n.IsEstimate && !n.IsPartial }
+func (n hourNumber) IsZero() bool { return n.Jobs == 0 && !n.IsEstimate && !n.IsPartial }
 
 // HasSome reports whether a job was seen.
-func (n hourNumber) HasSome() bool { return n.count() > 0 }
+func (n hourNumber) HasSome() bool { return n.Jobs > 0 }
 
 // Label returns the count as it is shown.
-func (n hourNumber) Label() string { return formatOutcomes(n.count(), &n.OutcomeSeries) }
+func (n hourNumber) Label() string { return formatOutcomes(n.OutcomeTotal) }
 
-// formatOutcomes formats a number of jobs that is as accurate as a series. An estimate has two significant digits.
-func formatOutcomes(jobs float64, series *inspect.OutcomeSeries) string {
+// formatOutcomes formats a number of jobs with the marks of its accuracy. An estimate has two significant digits.
+func formatOutcomes(n inspect.OutcomeTotal) string {
 	switch {
-	case jobs == 0 && (series.IsEstimate || series.IsPartial):
+	case n.Jobs == 0 && (n.IsEstimate || n.IsPartial):
 		return "?"
-	case series.IsEstimate:
-		unit := math.Pow10(max(int(math.Log10(jobs))-1, 0))
-		return "~" + formatCount(max(int(math.Round(jobs/unit)*unit), 1), series.IsPartial)
+	case n.IsEstimate:
+		unit := math.Pow10(max(int(math.Log10(n.Jobs))-1, 0))
+		return "~" + formatCount(max(int(math.Round(n.Jobs/unit)*unit), 1), n.IsPartial)
 	}
-	return formatCount(int(jobs), series.IsPartial)
+	return formatCount(int(n.Jobs), n.IsPartial)
 }

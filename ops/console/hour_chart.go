@@ -73,7 +73,8 @@ func newChartBar(counts *inspect.OutcomeCounts, bucket int, top float64, start t
 		height := max(int(math.Round(jobs/top*chartSize)), minBlockHeight)
 		y -= height
 		bar.Blocks = append(bar.Blocks, chartBlock{X: bucket*barPitch + 1, Y: y, Height: height, Tone: s.tone, IsEstimate: series.IsEstimate})
-		clauses = append(clauses, formatOutcomes(jobs, series)+" "+s.word)
+		total := inspect.OutcomeTotal{Jobs: jobs, IsEstimate: series.IsEstimate, IsPartial: series.IsPartial}
+		clauses = append(clauses, formatOutcomes(total)+" "+s.word)
 	}
 	bar.Title = fmt.Sprintf("From %s UTC: %s", start.UTC().Format(time.TimeOnly), strings.Join(clauses, ", "))
 	return bar

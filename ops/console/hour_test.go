@@ -140,7 +140,7 @@ func TestTenantsDoNotShareTheirLastHour(t *testing.T) {
 	assert.Contains(t, ann.get("?page=overview&kind=trigger").text(), "flow:renewal 2 tenants 3 10 0")
 }
 
-func TestLastHourOfManyTenantsIsAnEstimate(t *testing.T) {
+func TestLastHourOfTooManyTenantsIsALowerBound(t *testing.T) {
 	const tenants = 4_100
 	db := countersigntest.Memory(t).Open()
 	for n := range tenants {
@@ -152,12 +152,28 @@ func TestLastHourOfManyTenantsIsAnEstimate(t *testing.T) {
 	}
 	ann := newClient(t, db, "ann")
 	overview := ann.get("").text()
-	assert.Contains(t, overview, "Completed ? Failed jobs ? Cancelled ~4,100")
-	assert.Contains(t, overview, "~ marks an estimate")
+	assert.Contains(t, overview, "Completed ? Failed jobs ? Cancelled 3,200+")
+	assert.Contains(t, overview, "+ means “at least”")
 	byTenant := ann.get("?page=overview&kind=trigger&name=export").text()
-	assert.Contains(t, byTenant, "Cancelled ~4,100")
+	assert.Contains(t, byTenant, "Cancelled 3,200+")
 	assert.Regexp(t, `export \d+ 0 0 1 `, byTenant)
 	assert.Regexp(t, `export \d+ \? \? \? `, byTenant)
+}
+
+func TestFailedFlowsAreFoundBehindCompletedOnes(t *testing.T) {
+	database := countersigntest.Memory(t)
+	db := database.Open()
+	flows := incident.NewRenewals(t, db, database.Advance)
+	flows.Fail(3)
+	flows.Complete(1_100)
+	ann := newClient(t, db, "ann")
+	assert.Equal(t, 3, strings.Count(ann.get("").click("3").html, "<tr data-row"))
+
+	const tick = `<use href="#i-check"`
+	cut := ann.get("?page=list&kind=job&state=completed&error=rare") // it ends after 1,000 jobs
+	assert.Contains(t, cut.text(), "Next page")
+	assert.NotContains(t, cut.html, tick)
+	assert.Contains(t, ann.get("?page=list&kind=job&state=cancelled").html, tick)
 }
 
 // withoutEndedJobs is a database that fails to read the ends of jobs.

@@ -16,8 +16,8 @@ import (
 // A driver can't count, so each job costs a row. Count spends a budget of rows in four steps:
 //
 //  1. It reads the first row of each range in the period, where a range is one phase of a kind in a queue. An empty
-//     range costs no row, so idle tenants are free. If too many tenants are busy, it skips the remaining ones. Their
-//     order makes those that were read a sample of each kind.
+//     range costs no row, so idle tenants are free. If too many tenants are busy, it skips the remaining ones. The
+//     kinds take turns, so each kind has some tenants that were read.
 //  2. It looks for streaks of failed flows. They come this early because they must not depend on what is left.
 //  3. It reads on in all ranges that have more rows, with equal shares. So a small range, such as the quarantined jobs
 //     of a busy kind, is counted exactly beside a large one.
@@ -230,4 +230,5 @@ func (c *counter) count(s *span, job endedJob) {
 	}
 	bucket := (job.endedAt - c.period.start) * inspect.OutcomeBuckets / c.period.length()
 	counts[outcome].Buckets[bucket]++
+	counts[outcome].Counted++
 }

@@ -3,6 +3,8 @@ package outcomes
 import (
 	"context"
 	"fmt"
+	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"sort"
@@ -12,6 +14,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
 	"github.com/countersign/countersign/store/engine/internal/table"
@@ -27,9 +30,10 @@ var (
 // A fakeIndex is a due index of a million jobs that takes no time to write. Like most drivers, it ignores Until.
 type fakeIndex struct {
 	driver.Reader
-	ends     map[dueRange][]time.Duration // after start, sorted; a job's number is its place plus 1
-	failFrom time.Duration                // flows that end from then on have failed; 0 is never
-	rows     int
+	ends      map[dueRange][]time.Duration      // after start, sorted; a job's number is its place plus 1
+	failFrom  time.Duration                     // flows that end from then on have failed; 0 is never
+	hasFailed func(queue int64, place int) bool // chooses further failed flows; can be nil
+	rows      int
 }
 
 func (f *fakeIndex) Read(_ context.Context, reads ...*driver.Read) error {
@@ -48,7 +52,7 @@ func (f *fakeIndex) Read(_ context.Context, reads ...*driver.Read) error {
 					n = len(ends) - 1 - taken
 				}
 				row := r.lookUp(positionOf(n))
-				if f.failFrom > 0 && ends[n] >= f.failFrom {
+				if (f.failFrom > 0 && ends[n] >= f.failFrom) || (f.hasFailed != nil && f.hasFailed(r.Queue, n)) {
 					row.LastError = "no credit"
 				}
 				table.Expect(typed, row)
@@ -95,12 +99,10 @@ func sum(report inspect.OutcomeReport, trigger string, outcome inspect.Outcome) 
 		if key.Trigger != trigger || counts == nil {
 			continue
 		}
-		all.IsEstimate = all.IsEstimate || counts[outcome].IsEstimate
-		all.IsPartial = all.IsPartial || counts[outcome].IsPartial
-		for i, n := range counts[outcome].Buckets {
-			all.Buckets[i] += n
-			total += n
-		}
+		all.Add(&counts[outcome])
+	}
+	for _, n := range all.Buckets {
+		total += n
 	}
 	return all, total
 }
@@ -157,7 +159,7 @@ func TestEstimatesFollowTheShapeOfTheLoad(t *testing.T) {
 
 func TestTenThousandJobsAreCountedExactly(t *testing.T) {
 	ends := scattered(newRandom(), 10_000, 100, 0, time.Hour)
-	var want inspect.OutcomeSeries
+	want := inspect.OutcomeSeries{Counted: len(ends)}
 	for _, end := range ends {
 		want.Buckets[end/time.Minute]++
 	}
@@ -217,4 +219,147 @@ func TestBusyTenantsAreSampled(t *testing.T) {
 		assert.InEpsilon(t, 50*len(report.Counts), total, 0.2)
 	}
 	assert.Len(t, report.Streaks, 1)
+}
+
+// A population gives each tenant its jobs in an hour.
+type population struct {
+	name           string
+	tenants, kinds int
+	jobsOf         func(random *rand.Rand, queue int) int
+	batch          int // jobs that end together
+}
+
+func fewLarge(large, jobsOfLarge, jobsOfSmall int) func(*rand.Rand, int) int {
+	return func(_ *rand.Rand, queue int) int {
+		if queue < large {
+			return jobsOfLarge
+		}
+		return jobsOfSmall
+	}
+}
+
+func zipf(largest int) func(*rand.Rand, int) int {
+	return func(_ *rand.Rand, queue int) int { return largest / (queue + 1) }
+}
+
+func logNormal(median float64) func(*rand.Rand, int) int {
+	return func(random *rand.Rand, _ int) int { return int(min(median*math.Exp(2*random.NormFloat64()), 100_000)) }
+}
+
+var unequalPopulations = []population{
+	{"one giant", 2_000, 1, fewLarge(1, 150_000, 7), 1},
+	{"one giant among few", 300, 1, fewLarge(1, 150_000, 60), 1},
+	{"some large", 1_500, 1, fewLarge(20, 5_000, 20), 1},
+	{"zipf", 1_000, 1, zipf(40_000), 1},
+	{"zipf with a long tail", 3_000, 1, zipf(30_000), 1},
+	{"zipf of several kinds", 300, 8, zipf(6_000), 1},
+	{"zipf in batches", 500, 1, zipf(40_000), 3},
+	{"log-normal", 1_500, 1, logNormal(15), 1},
+	{"more than are read", 6_000, 1, zipf(20_000), 1},
+}
+
+// fill adds steady traffic of jobs or flows to an index, and returns the true numbers of each kind. Half of the flows
+// of every tenth tenant fail, and so does one in a hundred of the others.
+func (p population) fill(index *fakeIndex, random *rand.Rand, hasFlows bool) map[string]*[inspect.NumOutcomes]float64 {
+	hasFailed := func(queue int64, n int) bool { return hasFlows && (n%100 == 99 || (queue%10 == 3 && n%2 == 1)) }
+	index.hasFailed = hasFailed
+	truths := map[string]*[inspect.NumOutcomes]float64{}
+	for kind := range p.kinds {
+		trigger := fmt.Sprint("kind-", kind)
+		if hasFlows {
+			trigger = jobstep.FlowTrigger(trigger)
+		}
+		truth := new([inspect.NumOutcomes]float64)
+		truths[trigger] = truth
+		for rank, queue := range random.Perm(p.tenants) {
+			ends := scattered(random, p.jobsOf(random, rank), p.batch, 0, time.Hour)
+			index.add(queue, trigger, schema.Completed, ends)
+			for n := range ends {
+				if hasFailed(int64(queue), n) {
+					truth[inspect.Failed]++
+				} else {
+					truth[inspect.Completed]++
+				}
+			}
+		}
+	}
+	return truths
+}
+
+func TestTotalsOfUnequalTenantsAreTrue(t *testing.T) {
+	tier.Slow(t)
+	seeds := uint64(2)
+	if tier.IsThorough() {
+		seeds = 20
+	}
+	for _, p := range unequalPopulations {
+		t.Run(p.name, func(t *testing.T) {
+			var totals, estimates int
+			var worstError, leastShare = 0.0, 1.0
+			for seed := range seeds {
+				index := &fakeIndex{}
+				truths := p.fill(index, rand.New(rand.NewPCG(seed, 1)), seed%2 == 1)
+				report := index.count(t, p.tenants, slices.Sorted(maps.Keys(truths))...)
+				for trigger, truth := range truths {
+					for _, outcome := range []inspect.Outcome{inspect.Completed, inspect.Failed} {
+						series, _ := sum(report, trigger, outcome)
+						series.IsPartial = series.IsPartial || len(report.Skipped) > 0
+						total, want := series.Total(), truth[outcome]
+						about := fmt.Sprintf("seed %d, %s, outcome %d: %+v for %.0f", seed, trigger, outcome, total, want)
+						switch {
+						case total.IsEstimate && total.IsPartial:
+							assert.LessOrEqual(t, total.Jobs, 1.2*want, about)
+						case total.IsEstimate: // the console's rounding can add a twentieth
+							assert.InEpsilon(t, want, total.Jobs, 0.2, about)
+							worstError = max(worstError, math.Abs(total.Jobs/want-1))
+							estimates++
+						case total.IsPartial:
+							assert.LessOrEqual(t, total.Jobs, want, about)
+						default:
+							assert.Equal(t, want, total.Jobs, about)
+						}
+						if outcome == inspect.Completed {
+							leastShare = min(leastShare, total.Jobs/want)
+						}
+						if want > 0 {
+							totals++
+						}
+					}
+				}
+			}
+			t.Logf("%d of %d totals are plain estimates, at most %.0f%% off. At least %.0f%% of the completed are shown.",
+				estimates, totals, 100*worstError, 100*leastShare)
+		})
+	}
+}
+
+func TestFailuresOfOtherTenantsAreMarkedAsBorrowed(t *testing.T) {
+	random := newRandom()
+	index := &fakeIndex{hasFailed: func(queue int64, place int) bool { return queue%10 == 3 && place >= 20 }}
+	for queue := range 500 {
+		index.add(queue, checkout, schema.Completed, scattered(random, 30, 1, 0, time.Hour))
+	}
+	report := index.count(t, 500, checkout)
+	var borrowers int
+	for queue := range 500 {
+		failed := report.Counts[inspect.QueueTrigger{Scope: tenant(queue), Trigger: checkout}][inspect.Failed]
+		if queue%10 != 3 && slices.Max(failed.Buckets[:]) > 0 {
+			borrowers++
+			assert.True(t, failed.IsBorrowed)
+			assert.Zero(t, failed.Counted)
+		}
+	}
+	assert.Positive(t, borrowers)
+}
+
+func TestLargeTenantIsEstimatedAndNotOnlyBounded(t *testing.T) {
+	random := newRandom()
+	index := &fakeIndex{}
+	for queue := range 2_000 {
+		index.add(queue, "mail", schema.Completed, scattered(random, 7, 1, 0, time.Hour))
+	}
+	index.add(2_000, "mail", schema.Completed, scattered(random, 100_000, 1, 42*time.Minute, 18*time.Minute))
+	series, _ := sum(index.count(t, 2_001, "mail"), "mail", inspect.Completed)
+	assert.False(t, series.Total().IsPartial)
+	assert.InEpsilon(t, 114_000, series.Total().Jobs, 0.2)
 }

@@ -68,6 +68,14 @@ func (r dueRange) outcome() inspect.Outcome {
 	return inspect.Completed
 }
 
+// outcomes returns all that the range's jobs can have.
+func (r dueRange) outcomes() []inspect.Outcome {
+	if r.hasFlowResults() {
+		return []inspect.Outcome{inspect.Completed, inspect.Failed}
+	}
+	return []inspect.Outcome{r.outcome()}
+}
+
 // A position is the place of a row in its range. No job has the number 0.
 type position struct {
 	at     int64
@@ -92,6 +100,7 @@ type span struct {
 	scope  countersign.Scope
 	cursor position // the rows up to here are counted
 	isDone bool
+	size   int // the size class of its range: see [counter.sizeOf]
 
 	// These describe the rows that were read, which are the sample for the rest of the span.
 	rows         int
@@ -118,6 +127,14 @@ func (s *span) add(job endedJob) {
 	if job.isFailedFlow {
 		s.failedFlows++
 	}
+}
+
+// rowsWith returns how many rows of the sample have one of the range's outcomes.
+func (s *span) rowsWith(outcome inspect.Outcome) int {
+	if outcome == s.outcome() {
+		return s.rows - s.failedFlows
+	}
+	return s.failedFlows
 }
 
 func openSpans(spans []*span) []*span {
