@@ -51,7 +51,7 @@ func jobParts(ctx context.Context, v *record.View, f model.Filter) ([]part, erro
 	case f.State == record.StateFailed:
 		req.State = occurrence.Completed
 		req.Flows = true
-		return []part{jobPart(v, countersign.JobSubject, req, f).onlyIn(record.StateFailed)}, nil
+		return []part{jobPart(v, countersign.JobSubject, req, f)}, nil
 	case f.State == record.StateHeld:
 		return []part{jobPart(v, record.StateHeld, held, f)}, nil
 	case f.State == record.StateDeadlocked:
@@ -142,11 +142,18 @@ func runningJobs(v *record.View, claimed inspect.ListJobs, f model.Filter) part 
 	}}
 }
 
+func readJobs(ctx context.Context, v *record.View, req inspect.ListJobs, f model.Filter) (occurrence.Page, error) {
+	if f.State == record.StateFailed {
+		return searchFailedFlows(ctx, v.Reader, req, reachOf(req, f))
+	}
+	return v.Reader.ListJobs(ctx, req)
+}
+
 func jobPart(v *record.View, place string, req inspect.ListJobs, f model.Filter) part {
 	return part{place, func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
 		req.After = after
 		req.Limit = limit
-		page, err := v.Reader.ListJobs(ctx, req)
+		page, err := readJobs(ctx, v, req, f)
 		if err != nil {
 			return nil, "", err
 		}

@@ -1,0 +1,57 @@
+package list
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
+	"github.com/countersign/countersign/ops/model"
+)
+
+// No index has the failed flows, so a list finds them among the completed ones.
+const (
+	// reachOfPage is as many flows as the console's last hour counts exactly, so that its number leads to them.
+	reachOfPage = occurrence.MaxPageLimit
+
+	searchGrowth = 16 // from one read of a search to the next
+)
+
+// reachOf returns how many flows a read may look at. In a short page of the newest flows, the first read goes far.
+// Other reads keep to their limit, so that the cost of a page stays bounded.
+func reachOf(req inspect.ListJobs, f model.Filter) int {
+	_, startOfPage, _ := strings.Cut(f.After, " ")
+	if req.Newest && req.After == startOfPage && f.Limit > 0 && f.Limit < record.MostOfOneRead {
+		return reachOfPage
+	}
+	return req.Limit
+}
+
+// searchFailedFlows returns at most req.Limit failed flows from the next reach flows. It begins with a short read,
+// which is enough if most flows fail, and repeats it with more flows. A cursor exists only for the end of a read. So if
+// a read has too many failed flows, the next one stops before the first for which there is no room.
+func searchFailedFlows(ctx context.Context, r inspect.Reader, req inspect.ListJobs, reach int) (occurrence.Page, error) {
+	room := req.Limit
+	for {
+		page, err := r.ListJobs(ctx, req)
+		if err != nil {
+			return occurrence.Page{}, err
+		}
+		var failed []occurrence.Occurrence
+		end := slices.IndexFunc(page.Occurrences, func(o occurrence.Occurrence) bool {
+			if o.LastError != "" && o.LastError != inspect.UnknownEnd {
+				failed = append(failed, o)
+			}
+			return len(failed) > room
+		})
+		switch {
+		case end >= 0:
+			reach = end // less than before, and at least room
+		case len(failed) == room || page.Next == "" || req.Limit >= reach:
+			return occurrence.Page{Occurrences: failed, Next: page.Next}, nil
+		}
+		req.Limit = min(req.Limit*searchGrowth, reach)
+	}
+}

@@ -1,0 +1,64 @@
+package list
+
+import (
+	"context"
+	"strconv"
+	"testing"
+
+	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/model"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// endedFlows lists 30,000 flows, of which those from firstFailed to just before endOfFailed have failed.
+type endedFlows struct {
+	inspect.Reader
+	firstFailed, endOfFailed int
+	read                     int
+}
+
+func (e *endedFlows) ListJobs(_ context.Context, req inspect.ListJobs) (page occurrence.Page, err error) {
+	const flows = 30_000
+	from, _ := strconv.Atoi(req.After)
+	end := min(from+req.Limit, flows)
+	page.Occurrences = make([]occurrence.Occurrence, end-from)
+	for n := max(from, e.firstFailed); n < min(end, e.endOfFailed); n++ {
+		page.Occurrences[n-from].LastError = "declined"
+	}
+	if end < flows {
+		page.Next = strconv.Itoa(end)
+	}
+	e.read += end - from
+	return page, nil
+}
+
+func TestFirstReadOfAPageReachesFailedFlows(t *testing.T) {
+	for name, c := range map[string]struct {
+		firstFailed, endOfFailed, want int
+		next                           string
+		maxRead                        int
+	}{
+		"all have failed":        {0, 30_000, 50, "50", 50},
+		"a few, long ago":        {9_000, 9_003, 3, "10000", 11_000},
+		"more than a page holds": {9_000, 9_060, 50, "9050", 20_000},
+		"beyond the reach":       {20_000, 20_003, 0, "10000", 11_000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			flows := &endedFlows{firstFailed: c.firstFailed, endOfFailed: c.endOfFailed}
+			req := inspect.ListJobs{Newest: true, Limit: 50}
+			page, err := searchFailedFlows(t.Context(), flows, req, reachOf(req, model.Filter{Limit: 50}))
+			require.NoError(t, err)
+			assert.Len(t, page.Occurrences, c.want)
+			assert.Equal(t, c.next, page.Next)
+			assert.LessOrEqual(t, flows.read, c.maxRead)
+		})
+	}
+}
+
+func TestOnlyTheFirstReadOfAPageGoesFar(t *testing.T) {
+	second := model.Filter{Limit: 50, After: "job 7"}
+	assert.Equal(t, reachOfPage, reachOf(inspect.ListJobs{Newest: true, Limit: 50, After: "7"}, second))
+	assert.Equal(t, 50, reachOf(inspect.ListJobs{Newest: true, Limit: 50, After: "8"}, second))
+}
