@@ -16,6 +16,8 @@ import (
 // declinedFor is for how many minutes the payment provider has been declining every renewal.
 const declinedFor = 14
 
+const renewalsPerMinute = 4
+
 var (
 	sendReminder      = occurrence.Define[struct{}]("send-reminder", occurrence.JobOptions{})
 	renewSubscription = flow.Define[struct{}, struct{}]("renew-subscription", flow.Options{Strict: true})
@@ -53,10 +55,11 @@ func playLastHour(ctx context.Context, p place) (err error) {
 	})
 	for ; clock.minutes.Load() >= 0; clock.minutes.Add(-1) {
 		wave := math.Sin(float64(clock.minutes.Load()) / 5)
-		if _, err := sendReminder.RecordAll(ctx, db, make([]struct{}, int(6+3*wave)), nil); err != nil {
+		ended := int(2 * ordersPerMinute * (1 + wave/4)) // as many as the live shop ends, so the chart has one scale
+		if _, err := sendReminder.RecordAll(ctx, db, make([]struct{}, ended-renewalsPerMinute), nil); err != nil {
 			return err
 		}
-		for range 2 {
+		for range renewalsPerMinute {
 			if _, err := renewSubscription.Start(ctx, db, struct{}{}, nil); err != nil {
 				return err
 			}

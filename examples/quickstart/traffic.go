@@ -32,6 +32,9 @@ const (
 	parkedOrder   = 1004 // the broker refuses its message
 )
 
+// ordersPerMinute is the average pace of the shop, now and in its past. Each order ends a flow and a job.
+const ordersPerMinute = 40
+
 var bouncingOrders = []string{orderID(1001), orderID(1003), orderID(1005)} // the mail server refuses their invoices
 
 func orderID(n int) string { return fmt.Sprint("order-", n) }
@@ -86,9 +89,10 @@ func (s *liveShop[T]) placeOrders(ctx context.Context) error {
 		if err := s.placeOrder(ctx, Order{ID: orderID(n), Item: "teapot"}); err != nil {
 			return err
 		}
-		const ordersInWave = 50
+		const ordersInWave = 20
 		lull := 1 - math.Cos(2*math.Pi*float64(n-firstOrder)/ordersInWave) // from 0 to 2
-		if err := sleep(ctx, time.Duration(30+200*lull*lull)*time.Millisecond); err != nil {
+		pause := lull * lull / 1.5 * float64(time.Minute/ordersPerMinute)  // 1.5 is the average square of lull
+		if err := sleep(ctx, time.Duration(pause)); err != nil {
 			return err
 		}
 	}

@@ -204,7 +204,7 @@ func TestPictureOfTheReadme(t *testing.T) {
 	b := openTab(t)
 	b.setLook(desktop, "light")
 	link := startDemo(t, "-store", "memory")
-	time.Sleep(4 * time.Second) // the first orders get stuck, and the live traffic does not dwarf the past hour yet
+	time.Sleep(4 * time.Second) // the first orders get stuck
 	b.do(chromedp.EmulateViewport(desktop, 1090))
 	b.open(link)
 	b.await(`document.getElementById("verdict").innerText.includes("3 problems")`)
