@@ -32,6 +32,18 @@ groups:
           description: >-
             No other alert can fire now. Look whether the services run and are scraped. Until then, `countersign status` shows what waits.
 
+      # CountersignSilent stays quiet while any service reports. This is only a warning, because it also fires for a
+      # service that was retired.
+      - alert: CountersignServiceSilent
+        expr: group by (job) (last_over_time(countersign_store_up[1d])) unless group by (job) (countersign_store_up)
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "No process of {{ $labels.job }} reports the state of its store any more"
+          description: >-
+            No other alert can fire for this service. Look whether it runs and is scraped. Until then, `countersign status` shows what
+            waits. The alert ends a day after the last report, so silence it if you have retired or renamed the service.
+
       # A busy service always has a job that is tried again, so failures count only while their job kind is late.
       - alert: CountersignJobsFail
         expr: >-

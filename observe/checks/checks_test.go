@@ -155,6 +155,7 @@ func TestAlerts(t *testing.T) {
 			assert.Regexp(t, command, r.Annotations.Description, r.Alert)
 			assert.Contains(t, string(guide), "`"+r.Alert+"`")
 		}
+		assert.Regexp(t, `by \(job\) .*\[1d\].* unless .*by \(job\)`, alerts["countersign_store_up"], "one service can be silent")
 		for metric := range known {
 			switch {
 			case strings.HasSuffix(metric, "_oldest_age_seconds"): // the limit of ops.Overview.NeedsAttention
@@ -167,6 +168,25 @@ func TestAlerts(t *testing.T) {
 				assert.Contains(t, alerts[metric], "> 0", "%s has no alert", metric)
 			}
 		}
+	})
+}
+
+// checkSums refuses a sum of the maxima of named series. Each process has its own 200 names, and counts the rest as
+// _OTHER, so such a sum has the same jobs under a name and in _OTHER.
+func checkSums(t *testing.T, expr string) {
+	t.Helper()
+	parsed, err := parser.NewParser(parser.Options{}).ParseExpr(variables.Replace(expr))
+	require.NoError(t, err, expr)
+	isSum := func(n parser.Node) bool {
+		aggregate, ok := n.(*parser.AggregateExpr)
+		return ok && aggregate.Op == parser.SUM
+	}
+	parser.Inspect(parsed, func(n parser.Node, above []parser.Node) error {
+		if aggregate, ok := n.(*parser.AggregateExpr); ok && aggregate.Op == parser.MAX && slices.ContainsFunc(above, isSum) {
+			assert.False(t, aggregate.Without, expr)
+			assert.Subset(t, []string{"job", "state"}, aggregate.Grouping, "add up each process before you take the maximum: %s", expr)
+		}
+		return nil
 	})
 }
 
@@ -189,6 +209,7 @@ func TestDashboard(t *testing.T) {
 				for _, metric := range check(t, known, target.Expr) {
 					shown[metric] = true
 				}
+				checkSums(t, target.Expr)
 				for _, l := range regexp.MustCompile(`{{(\w+)}}`).FindAllStringSubmatch(target.LegendFormat, -1) {
 					assert.Regexp(t, `by \([^)]*\b`+l[1]+`\b`, target.Expr, p.Title)
 				}
