@@ -40,3 +40,30 @@ func TestEraseDataSubjectLeavesNoDataAndListsWhatHasNoSubject(t *testing.T) {
 		assert.Contains(s, s.run(0, "acts"), preview.Hash)
 	})
 }
+
+func TestEraseRefusesTheMarksOfASavedList(t *testing.T) {
+	onEachBackend(t, func(s *shell) {
+		s.recordMarked(countersign.WithDataSubject(s.Context(), "customer-7"), occurrence.Record{Trigger: "hook", IdempotencyID: "1"})
+		s.recordMarked(s.Context(), occurrence.Record{Trigger: "hook", IdempotencyID: "customer-7"})
+		for _, flag := range []string{"-data-subject", "-id"} {
+			erase := func(mode, name string) (code int, output string) {
+				code, out, errs := runCommand(s.T, "", "-tables", s.tables, "erase", mode, flag, name)
+				return code, out + errs
+			}
+			for name, fault := range map[string]string{
+				"\ufeffcustomer-7":         "a byte order mark",
+				"customer-7\ncustomer-8":   "a line break",
+				"customer-7\rcustomer-8\r": "a line break",
+				"ren\xe9":                  "invalid UTF-8",
+				"\xff\xfecustomer-7":       "invalid UTF-8",
+			} {
+				code, output := erase("-reason=asked", name)
+				assert.Equal(s, exitError, code, output)
+				assert.Contains(s, output, flag+" has "+fault)
+			}
+			code, output := erase("-dry-run", "customer-7\r")
+			assert.Zero(s, code, output)
+			assert.Regexp(s, `(?is)would erase.* 1 `, output)
+		}
+	})
+}

@@ -1,12 +1,14 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ops"
@@ -56,7 +58,25 @@ func singleFlag(f *flag.FlagSet, target *string, name, usage string) {
 	})
 }
 
+// checkErasedName refuses the marks that a saved list leaves in the value of a flag. Such a name would find nothing,
+// which counts as success. White space at the ends, such as a CR, does no harm, because the erasure ignores it.
+func (c *call) checkErasedName(flagName, name string) error {
+	const lineBreaks = "\n\r\u0085\u2028\u2029"
+	switch {
+	case !utf8.ValidString(name):
+		return c.misused(flagName + " has invalid UTF-8: save the list in UTF-8")
+	case strings.Contains(name, "\ufeff"):
+		return c.misused(flagName + " has a byte order mark: save the list without one")
+	case strings.ContainsAny(strings.TrimSpace(name), lineBreaks):
+		return c.misused(flagName + " has a line break: run the command once for each line")
+	}
+	return nil
+}
+
 func erase(ctx context.Context, c *call) (isIncomplete bool, err error) {
+	if err := cmp.Or(c.checkErasedName("-data-subject", c.dataSubject), c.checkErasedName("-id", c.eraseID)); err != nil {
+		return false, err
+	}
 	query := ops.ErasureQuery{ID: c.eraseID, Tenant: c.tenant, Scan: c.scan, WholeID: c.wholeID, Limit: c.limit}
 	isOfSubject := c.dataSubject != "" || c.listsWithoutSubject
 	switch {

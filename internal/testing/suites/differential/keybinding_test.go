@@ -70,6 +70,32 @@ func TestOnlyTheBoundKeyStoreIsAccepted(t *testing.T) {
 	})
 }
 
+func TestKeyIsNotDestroyedInTheWrongStore(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
+		ctx := t.Context()
+		keys := memory.New()
+		shop := anotherProcess(db, engine.Options{Keys: keys})
+		require.NoError(t, shop.DestroySubjectKey(ctx, "ann"), "nothing is encrypted yet")
+		registerNote(t, shop)
+		require.NoError(t, errorOf(shop.AppendEvents(ctx, notes("ann", 1))))
+		for _, s := range []engine.Store{shop, engineOf(db)} {
+			err := s.DestroySubjectKey(ctx, "ann")
+			require.ErrorIs(t, err, countersign.ErrRefused)
+			require.ErrorContains(t, err, "Options.Keys")
+		}
+		require.NoError(t, keys.DestroySubjectKey(ctx, "stranger"))
+
+		own := countersign.ConfirmKeyStore{Keys: engineOf(db), Operator: "op", Replace: true}
+		require.NoError(t, shop.ConfirmKeyStore(ctx, own))
+		shop = anotherProcess(db, engine.Options{Keys: own.Keys})
+		require.NoError(t, errorOf(shop.AppendEvents(ctx, notes("bob", 1))))
+		for _, subject := range []string{"bob", "bob", "stranger"} {
+			require.NoError(t, shop.DestroySubjectKey(ctx, subject), "the database keeps its own keys")
+		}
+	})
+}
+
 func TestExistingDatabaseIsBoundByItsDataOrByAnOperator(t *testing.T) {
 	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {

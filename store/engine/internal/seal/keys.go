@@ -56,7 +56,8 @@ func (k *Keys) SubjectKey(ctx context.Context, subject string, create bool) (key
 	})
 }
 
-// DestroySubjectKey implements [countersign.KeyStore].
+// DestroySubjectKey implements [countersign.KeyStore]. If this database is bound to a key store and is none itself, an
+// unknown subject gets a [*countersign.MalformedError], because its key can only be in the store of Options.Keys.
 func (k *Keys) DestroySubjectKey(ctx context.Context, subject string) error {
 	if err := txn.CheckCall(ctx, k == nil, countersign.CheckIdentity("subject", subject)); err != nil {
 		return err
@@ -64,13 +65,35 @@ func (k *Keys) DestroySubjectKey(ctx context.Context, subject string) error {
 	if subject == bindingSubject {
 		return &countersign.MalformedError{Field: "subject", Reason: "is reserved: its key identifies the key store"}
 	}
-	return k.change(ctx, subject, func(tx driver.Tx, row schema.KeyRow, now time.Time) error {
+	var isKnown bool
+	err := k.change(ctx, subject, func(tx driver.Tx, row schema.KeyRow, now time.Time) error {
+		isKnown = len(row.Key) > 0 || !row.DestroyedAt.IsZero()
 		if len(row.Key) == 0 {
 			return nil
 		}
 		row.Key, row.DestroyedAt = nil, now
 		return tx.Write(ctx, table.Put(schema.KeyTable, row).Write)
 	})
+	if err != nil || isKnown {
+		return err
+	}
+	return k.refuseIfKeysAreElsewhere(ctx)
+}
+
+// refuseIfKeysAreElsewhere returns an error if this database is bound to a key store, and no database is bound to it.
+func (k *Keys) refuseIfKeysAreElsewhere(ctx context.Context) error {
+	boundTo, err := txn.ReadProperty(ctx, k.db, schema.PropertyByName, bindingProperty)
+	if err != nil || boundTo == "" {
+		return err
+	}
+	ownKey, err := k.SubjectKey(ctx, bindingSubject, false)
+	if err != nil || len(ownKey) > 0 {
+		return err
+	}
+	return &countersign.MalformedError{
+		Field:  "subject",
+		Reason: "has no key here, because this database keeps its keys in another store: call DestroySubjectKey on the store in Options.Keys",
+	}
 }
 
 // change calls f with the row of a subject, which nobody else can change meanwhile.
