@@ -23,6 +23,6 @@
 //  3. [Slice.Apply] adds the plan to the slice, so that the next append of the same
 //     transaction sees it. [Slice.Changes] returns what to write for all of them.
 //
-// Package [github.com/countersign/countersign/store] takes these steps for every
-// backend.
+// Package [github.com/countersign/countersign/store/engine] takes these steps for
+// every backend.
 package rules
