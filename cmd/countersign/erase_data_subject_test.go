@@ -63,7 +63,7 @@ func TestEraseRefusesTheMarksOfASavedList(t *testing.T) {
 			}
 			code, output := erase("-dry-run", "customer-7\r")
 			assert.Zero(s, code, output)
-			assert.Regexp(s, `(?is)would erase.* 1 `, output)
+			assert.Regexp(s, `  1 job\n|would erase 1 of 1 record`, output)
 		}
 	})
 }
