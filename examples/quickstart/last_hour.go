@@ -16,7 +16,7 @@ import (
 // declinedFor is for how many minutes the payment provider has been declining every renewal.
 const declinedFor = 14
 
-const renewalsPerMinute = 4
+const renewalsPerMinute = 2
 
 var (
 	sendReminder      = occurrence.Define[struct{}]("send-reminder", occurrence.JobOptions{})

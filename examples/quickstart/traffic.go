@@ -33,7 +33,7 @@ const (
 )
 
 // ordersPerMinute is the average pace of the shop, now and in its past. Each order ends a flow and a job.
-const ordersPerMinute = 40
+const ordersPerMinute = 20
 
 var bouncingOrders = []string{orderID(1001), orderID(1003), orderID(1005)} // the mail server refuses their invoices
 
