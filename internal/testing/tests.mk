@@ -112,7 +112,8 @@ test-modules: ## run the tests of the nested modules, or of one MODULE
 	@$(SERVERS) -tmpfs -- $(call TEST_MODULES,modules,$(MODULE))
 
 # The tests of chaos load both cores and have time limits, so one package runs at a time.
-CLUSTERS = $(SERVERS) -tmpfs -clusters -- $(call TEST,clusters) -p=1 '-run=$(or $(value RUN),^TestCluster)' ./store/postgres ./store/mongo ./internal/testing/suites/chaos
+CLUSTERS = $(SERVERS) -tmpfs -clusters -- $(call TEST,clusters) -p=1 '-run=$(or $(value RUN),^TestCluster)' ./store/postgres ./store/mongo ./internal/testing/suites/chaos \
+	./internal/testing/suites/frozen
 
 test-clusters: ## test failover on a Postgres standby and on three MongoDB nodes
 ifdef THOROUGH
