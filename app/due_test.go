@@ -468,6 +468,31 @@ func TestClaimThatEndsAfterTheStopIsGivenBack(t *testing.T) {
 	})
 }
 
+// A contendedStore lets the first two claims find nothing, as if another instance had locked the kind.
+type contendedStore struct {
+	store.Wrapper
+	claims atomic.Int64
+}
+
+func (s *contendedStore) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
+	claimed, err := s.Wrapper.ClaimOccurrences(ctx, req)
+	if err != nil || s.claims.Add(1) > 2 {
+		return claimed, err
+	}
+	_, err = s.ReleaseOccurrence(ctx, occurrence.ReleaseOccurrence{Scope: claimed[0].Scope, Lease: claimed[0].Lease})
+	return nil, err
+}
+
+func TestRunDueLooksAgainBeforeItLeavesDueJobs(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
+		service := app.New(&contendedStore{Wrapper: store.Wrap(db)}, app.Options{})
+		chore.Handle(service.Worker, doChore)
+		recordChores(t, db, chore, "", 1, 0)
+		require.NoError(t, service.RunDue(t.Context()))
+		assert.Equal(t, occurrence.Completed, readChore(t, db, "0").State)
+	})
+}
+
 // A slowPruner takes a second for each step of retention.
 type slowPruner struct{ store.Wrapper }
 

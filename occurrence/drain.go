@@ -12,6 +12,13 @@ import (
 // second spreads its jobs out, so a call that never waited would run only one of them.
 const shortGap = time.Second
 
+// A claim that doesn't wait finds nothing while another instance has locked the kind. So before a drain leaves due jobs
+// behind, it looks again.
+const (
+	maxExtraLooks  = 2
+	extraLookPause = 25 * time.Millisecond
+)
+
 // drainer keeps the embedded field of [Worker] unexported.
 type drainer = runner.Drainer
 
@@ -39,9 +46,9 @@ func (w *Worker) drain(part *runner.Part) error {
 // A draining has what the steps of a worker's drain remember.
 type draining struct {
 	*run
-	began          time.Time
-	foundAt        time.Time // when a claim has last got a job
-	hasLookedAgain bool      // since then, for a job that a rate limit seemed to allow
+	began      time.Time
+	foundAt    time.Time // when a claim has last got a job
+	extraLooks int       // in a row, for due jobs that no rate limit holds back
 }
 
 // step is the [runner.Step] of a worker.
@@ -61,17 +68,17 @@ func (d *draining) step() (next time.Duration, err error) {
 	found, err := d.claimSome(d.part.Claiming)
 	if found {
 		d.foundAt = time.Now()
-		d.hasLookedAgain = false
+		d.extraLooks = 0
 	}
 	if found || err != nil {
 		return 0, err
 	}
-	return d.untilRateAllows()
+	return d.untilNextLook()
 }
 
-// untilRateAllows follows a claim that has found nothing. It returns how long to wait for the jobs that a rate limit
-// holds back, or [runner.Idle].
-func (d *draining) untilRateAllows() (time.Duration, error) {
+// untilNextLook follows a claim that has found nothing. It returns how long to wait for the due jobs that are
+// left, or [runner.Idle].
+func (d *draining) untilNextLook() (time.Duration, error) {
 	if pause := time.Until(d.nextToken); pause > 0 && d.mayWait(pause) {
 		return pause, nil
 	}
@@ -79,12 +86,22 @@ func (d *draining) untilRateAllows() (time.Duration, error) {
 		return runner.Idle, nil
 	}
 	left, err := d.link.FindBacklogs(d.part.Storing)
-	pause, ok := untilNextJob(left, d.hasLookedAgain)
-	if !ok || !d.mayWait(pause) {
+	if len(left) == 0 {
 		return runner.Idle, err
 	}
-	d.hasLookedAgain = pause == 0
-	return pause, nil
+	pause, isLimited := untilNextJob(left, d.extraLooks > 0)
+	switch {
+	case isLimited && pause == 0: // the limit may allow the job only since the claim
+		d.extraLooks++
+		return 0, nil
+	case isLimited && d.mayWait(pause):
+		d.extraLooks = 0
+		return pause, nil
+	case d.extraLooks < maxExtraLooks:
+		d.extraLooks++
+		return extraLookPause, nil
+	}
+	return runner.Idle, nil
 }
 
 // mayWait reports whether the drain stays open for a job that can begin after a pause.

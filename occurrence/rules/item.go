@@ -39,7 +39,8 @@ type Item struct {
 	HasPlaces, IsVoided bool
 
 	// IsRequeued says that the item waits because its handler has asked for that: it was postponed or throttled, or is a flow that
-	// waits or continues. It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
+	// waits or continues. The deadline of a RunDue can also requeue it.
+	// It is claimed as if it had been recorded at DueAt, or it would keep all later items out.
 	IsRequeued bool
 }
 
