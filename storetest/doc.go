@@ -67,6 +67,10 @@
 // space and key order. Every field, order and page must equal that of package store/memory.
 // It also sends filters with cursors, puts bounds at their edges, and reads pages of over 1,000 records.
 //
+// The suite also stops each kind of write halfway. It ends the write's context at each point where the store checks it, and
+// then reads the store before it repeats the request. It finds a statement outside of the transaction in every run if the
+// store passes that context to its database, and only by timing if the store derives a context of its own.
+//
 // The group "limits" has no model, because a store can choose among the jobs that may start. It keeps its own count of running jobs
 // and of starts, and checks that no claim exceeds a named limit, or returns nothing while a job could start.
 //
@@ -106,6 +110,8 @@
 //   - If the store is slow, set [Harness.Parallel] and [Harness.Rounds].
 //   - Read the summary. With -v, the subtest suite/not_implemented lists the cases that did
 //     not run.
+//   - Check the error of each statement, and Err of each [database/sql.Rows]. The suite can't make
+//     a single statement fail, so it may miss an error that the store drops.
 //   - Go by the failures, and not by the log. Cases provoke warnings and errors, which the library
 //     writes to the default logger of package slog.
 //   - Run the suite with the race detector, and once with GOMAXPROCS=1, which
@@ -131,22 +137,4 @@
 //   - Waiting for a server after the caller's context has ended.
 //   - Taking a statement's snapshot before waiting for a lock: the transaction then misses what
 //     the last holder has written.
-//
-// # Where a new case goes
-//
-// The cases are in storetest/internal/cases, with a package for each subject. A new list of them goes into internal/catalogue.
-//
-// A new method, or a new field of a result or of a read's request, goes into a script in cases/results.
-// TestEveryDamageIsNoticed fails until it is there. Like the mutants, it runs only with COUNTERSIGN_TEST_THOROUGH=1.
-//
-// For a rule, first see whether a random history can find the fault: add the missing value or request to
-// cases/random, to cases/outbox/relay.go for effects, or to cases/ledger/evidence.go for the evidence of messages. If the fault needs a
-// certain value, add it to a list in cases/values or internal/sample. A test of callers that disturb each other goes into the package
-// of its subject. In each case, add a store with the fault to mutants_*_test.go in internal/selftest. A fault that only flows meet
-// is one of the driver: see concurrent_driver_test.go there.
-//
-// A new mishap of a handler is an entry of outcomes in cases/rows/rows.go. A case of [RunDriver] goes into the file of its subject in
-// internal/drivers, and into the list in driver.go. The needs of a case are the least that it can't run without,
-// and a new combination of them gets an adapter in narrow_test.go. Each goroutine of a case defers FailOnPanic, and
-// internal/catalogue/causes.go has the likely causes of failures.
 package storetest

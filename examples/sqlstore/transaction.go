@@ -125,7 +125,7 @@ func queryUntil[R any](t *txn, fields func(*R) []any, isLast func(R) bool, state
 	if err != nil {
 		return nil, err
 	}
-	defer rows.Close()
+	defer rows.Close() //nolint:errcheck // Err reports the failures that matter
 	var found []R
 	for rows.Next() {
 		var row R

@@ -12,14 +12,14 @@ import (
 )
 
 // suspecting returns a harness that gives the case its likely cause when it opens a backend. If that is built on
-// package engine, the rules are ours, so the fault is the driver's. An adapter has more likely left out a feature.
+// package engine, the rules are ours, so the fault is the driver's. An adapter has faults of its own.
 func suspecting(h suite.Harness, g *suite.GuardedT, c suite.Case) suite.Harness {
 	newDatabase := h.New
 	if newDatabase == nil {
 		return h
 	}
 	suspectDriver := sync.OnceFunc(func() { g.Suspect(likelyCauseOf(c)) })
-	suspectAdapter := sync.OnceFunc(func() { g.Suspect(missingFeatureCauseOf(c)) })
+	suspectAdapter := sync.OnceFunc(func() { g.Suspect(adapterCauseOf(c)) })
 	h.New = func(t suite.T) suite.Opener {
 		open := newDatabase(t)
 		return func(ctx context.Context, o suite.OpenOptions) (suite.Backend, error) {
@@ -40,6 +40,15 @@ func suspecting(h suite.Harness, g *suite.GuardedT, c suite.Case) suite.Harness 
 // likelyCauseOf returns what usually makes a case fail on a driver, or "".
 func likelyCauseOf(c suite.Case) string {
 	return cmp.Or(LikelyCauses[c.String()], LikelyCauses[c.Group])
+}
+
+// adapterCauseOf returns what usually makes a case fail on an adapter that is not built on package engine. It is never empty.
+func adapterCauseOf(c suite.Case) string {
+	cause := cmp.Or(LikelyCauses[c.String()], AdapterCauses[c.Group], causeStatement)
+	if missing := missingFeatureCauseOf(c); missing != "" {
+		return missing + " If it has the feature: " + cause
+	}
+	return cause
 }
 
 // missingFeatureCauseOf says how an adapter can leave out the optional features of a case. It is empty without any.
@@ -66,11 +75,33 @@ const (
 	causeClock = " If times differ, the opener may ignore OpenOptions.Clock."
 	causeLock  = "a row that is read before it is locked, an isolation level that reads an old snapshot, " +
 		"or a conflict that is not retried."
+	causeStatement = "a statement that lacks a condition, its order or its limit, a part of a rule's result that is not " +
+		"written, or a column that changes its values." + causeClock
+	causeKey = "a statement without the condition on one part of a key, or a part of a rule's result that is not written, " +
+		"such as Plan.Republished. Otherwise " + CauseText
+	causeTransaction = "a statement runs outside of the request's transaction, there is no transaction, or the error of the " +
+		"commit is ignored. A mutex is not enough. If the commit fails, return the UnknownOutcomeError of the request's package."
 )
+
+// AdapterCauses are by group. An entry of [LikelyCauses] for a single case holds for adapters too.
+var AdapterCauses = map[string]string{
+	"values":       CauseText,
+	"results":      LikelyCauses["results"],
+	"handle":       LikelyCauses["handle"],
+	"transactions": LikelyCauses["transactions"],
+	"recover":      LikelyCauses["recover"],
+	"wire":         LikelyCauses["wire"],
+	"kill":         LikelyCauses["kill"],
+	"concurrency": "a row that is read before it is locked, a missing unique key, a conflict that is not retried, " +
+		"or a read whose statements don't share one snapshot.",
+}
 
 // LikelyCauses are by group/name, or by group.
 var LikelyCauses = map[string]string{
 	"values":                                 CauseText,
+	"values/each_part_of_a_key_counts":       causeKey,
+	"values/pages_begin_and_end_exactly":     "a query with a wrong comparison, order or limit. A page begins after its cursor, not at it.",
+	"handle/context_that_ends_during_a_call": causeTransaction,
 	"values/contents_come_back_byte_by_byte": "a JSON or text column for bytes, a character set that replaces bytes, a column that is too short, or empty bytes that are stored as NULL.",
 	"values/numbers_and_times_are_exact":     "a floating-point, unsigned or 32-bit column for 64-bit integers, or a column for times without microseconds." + causeClock,
 	"values/largest_requests_are_accepted":   "a column that is too short, or a limit of the server or its client on the size of a packet or the number of parameters.",

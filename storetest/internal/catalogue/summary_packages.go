@@ -49,6 +49,7 @@ func (s *summary) proof() []string {
 	if s.met.Meets(suite.NeedReceipts, suite.NeedEvents) {
 		lines = append(lines, "Receipts were tested together with their events. To test that under crashes too, call storetest.CrashAppends.")
 	}
+	lines = append(lines, s.notProved()...)
 
 	var usable []string
 	for _, f := range features {
@@ -58,6 +59,26 @@ func (s *summary) proof() []string {
 	}
 	if len(usable) > 0 {
 		lines = append(lines, "You can use it with: "+strings.Join(usable, ", ")+".")
+	}
+	return lines
+}
+
+// notProved names the promises that the run has left open, each with the call or the field of the harness that proves it.
+func (s *summary) notProved() (lines []string) {
+	switch {
+	case s.met[suite.NeedOwners] || s.met[suite.NeedEvents]:
+		lines = append(lines, "Not proved: that a crash before a commit leaves nothing of it. "+
+			"To prove that for owners and events, call storetest.CrashLadder.")
+	case !s.met[suite.NeedKill]:
+		lines = append(lines, "Not proved: that a crash before a commit leaves nothing of it. "+
+			"If the store has a server, set Kill of the harness to prove that.")
+	}
+	if !s.met[suite.NeedWire] && !s.met[suite.NeedFaults] {
+		lines = append(lines, "Not proved: what a request returns if the reply to its commit is lost. "+
+			"If the store has a server, set Wire of the harness to prove that.")
+	}
+	if s.met[suite.NeedOwners] && !s.met[suite.NeedPlant] {
+		lines = append(lines, "Not proved: that positions beyond 32 bits are kept. To prove that, set Plant of the harness.")
 	}
 	return lines
 }

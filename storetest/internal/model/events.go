@@ -172,6 +172,7 @@ func (m *Model) Violations(q eventlog.Sequence, events []eventlog.Event) ([]even
 			for k, r := range d.Rules {
 				if h, refused := r.conflictWith(held[k], e); refused {
 					v := eventlog.Violation{Event: i, Kind: eventlog.UniqueValueViolation, EventType: e.Type, Generation: e.Generation, Constraint: r.Name, Holder: h.number, InBatch: h.inBatch}
+					v.Message = "what must be unique is taken"
 					if r.Kind == eventlog.UniqueEventType {
 						v.Kind = eventlog.UniqueEventTypeViolation
 					}
@@ -192,7 +193,9 @@ func (m *Model) Violations(q eventlog.Sequence, events []eventlog.Event) ([]even
 func (d definitions) schemaViolations(i int, e eventlog.Event) ([]eventlog.Violation, error) {
 	n := d.typeOf(e.Type, e.Generation)
 	if n < 0 {
-		return []eventlog.Violation{{Event: i, Kind: eventlog.UnknownEventType, EventType: e.Type, Generation: e.Generation}}, nil
+		v := eventlog.Violation{Event: i, Kind: eventlog.UnknownEventType, EventType: e.Type, Generation: e.Generation}
+		v.Message = "its type is not registered"
+		return []eventlog.Violation{v}, nil
 	}
 	if string(d.Types[n].Schema) == "true" {
 		return nil, nil
@@ -207,7 +210,7 @@ func (d definitions) schemaViolations(i int, e eventlog.Event) ([]eventlog.Viola
 	}
 	var found []eventlog.Violation
 	for _, p := range problems {
-		found = append(found, eventlog.Violation{Event: i, Kind: eventlog.SchemaViolation, EventType: e.Type, Generation: e.Generation, Pointer: p.Pointer, Keyword: p.Keyword})
+		found = append(found, eventlog.Violation{Event: i, Kind: eventlog.SchemaViolation, EventType: e.Type, Generation: e.Generation, Pointer: p.Pointer, Keyword: p.Keyword, Message: p.Message})
 	}
 	return found, nil
 }

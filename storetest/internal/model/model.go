@@ -100,6 +100,9 @@ func (m *Model) Ask(req any) Answer {
 	case receipt.AppendWithReceipt:
 		return m.appendWithReceipt(r)
 	case receipt.RecordEffect:
+		if r.Step.Sleep > 0 {
+			return m.sleep(r)
+		}
 		return m.recordEffect(r)
 	case receipt.Key:
 		if known := m.Receipts[r]; known != nil {
@@ -195,6 +198,9 @@ func (m *Model) reads() []any {
 	var all []any
 	for owner := range m.Owners {
 		all = append(all, durable.LoadOwner{Owner: owner})
+		if m.Owners[owner] != nil { // a store can keep the pending effects apart from the image
+			all = append(all, durable.ReadPending{Owner: owner})
+		}
 	}
 	for name := range m.Stores {
 		all = append(all, ReadDefinitions{name})

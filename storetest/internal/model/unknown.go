@@ -14,10 +14,17 @@ import (
 
 // QueueOps are the names of the requests of the work queue in errors.
 var QueueOps = map[reflect.Type]string{
-	reflect.TypeFor[occurrence.RecordOccurrences](): "record", reflect.TypeFor[occurrence.ClaimOccurrences](): "claim", reflect.TypeFor[occurrence.RenewLease](): "renew",
-	reflect.TypeFor[occurrence.CompleteOccurrence](): "complete", reflect.TypeFor[occurrence.FailOccurrence](): "fail", reflect.TypeFor[occurrence.ReleaseOccurrence](): "release",
-	reflect.TypeFor[occurrence.RetryQuarantined](): "retry quarantined", reflect.TypeFor[occurrence.CancelOccurrence](): "cancel", reflect.TypeFor[occurrence.ConfigureTrigger](): "configure",
-	reflect.TypeFor[occurrence.ExpireWorker](): "expire worker", reflect.TypeFor[occurrence.PruneOccurrences](): "prune",
+	reflect.TypeFor[occurrence.RecordOccurrences]():  occurrence.OpRecord,
+	reflect.TypeFor[occurrence.ClaimOccurrences]():   occurrence.OpClaim,
+	reflect.TypeFor[occurrence.RenewLease]():         occurrence.OpRenew,
+	reflect.TypeFor[occurrence.CompleteOccurrence](): occurrence.OpComplete,
+	reflect.TypeFor[occurrence.FailOccurrence]():     occurrence.OpFail,
+	reflect.TypeFor[occurrence.ReleaseOccurrence]():  occurrence.OpRelease,
+	reflect.TypeFor[occurrence.RetryQuarantined]():   occurrence.OpRetryQuarantined,
+	reflect.TypeFor[occurrence.CancelOccurrence]():   occurrence.OpCancel,
+	reflect.TypeFor[occurrence.ConfigureTrigger]():   occurrence.OpConfigure,
+	reflect.TypeFor[occurrence.ExpireWorker]():       occurrence.OpExpireWorker,
+	reflect.TypeFor[occurrence.PruneOccurrences]():   occurrence.OpPrune,
 }
 
 // UnknownDiffers returns what is wrong with the error that says that a request's outcome is
@@ -36,6 +43,9 @@ func (m *Model) UnknownDiffers(req any, err error) string {
 	case receipt.AppendWithReceipt:
 		want = receipt.UnknownOutcomeError{Key: r.Key()}
 	case receipt.RecordEffect:
+		if r.Step != (receipt.Step{}) && Is[*occurrence.UnknownOutcomeError](err) { // a step is also a request to the queue
+			return ""
+		}
 		want = receipt.UnknownOutcomeError{Key: r.Key}
 	case trigger.RegisterTriggers:
 		want = trigger.UnknownOutcomeError{}
@@ -50,7 +60,8 @@ func (m *Model) UnknownDiffers(req any, err error) string {
 		want = occurrence.UnknownOutcomeError{Op: op}
 	}
 	if got, wanted := fmt.Sprintf("%T%s", Typed(err), deep.Text(Typed(err))), fmt.Sprintf("%T%s", want, deep.Text(want)); got != wanted {
-		return fmt.Sprintf("want the error %s, got %s", wanted, got)
+		return fmt.Sprintf("want the error %s, got %s (%v). Its fields tell the caller how to find out the outcome, "+
+			"and the package of the error has a constant for each Op", wanted, got, err)
 	}
 	return ""
 }

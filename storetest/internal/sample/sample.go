@@ -135,6 +135,9 @@ const Day = 24 * time.Hour
 
 const Year = 365 * Day
 
+// Century takes a case's clock, which begins in 1970, to a time that a signed 32-bit column can't hold in any unit.
+const Century = 100 * Year
+
 // PayloadOf returns a payload for cases that don't look at its versions.
 func PayloadOf(text string) durable.Payload {
 	return durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(text)}

@@ -125,7 +125,8 @@ func TestLaterFeatureIsTestedOnlyIfItIsDeclared(t *testing.T) {
 	assert.Contains(t, strings.Join(run().Failures, ""), "Harness.Lacks has")
 }
 
-// An adapter that passes today must pass in later releases. So a new case about jobs needs a feature that adapters declare in Supports.
+// A sound adapter that passes today must pass in later releases. So a case about a new rule for jobs needs a feature that
+// adapters declare in Supports. The list takes only cases that test the existing rules more closely.
 func TestBaseContractOfTheQueueDoesNotGrow(t *testing.T) {
 	frozen, err := os.ReadFile("testdata/queue_cases.txt")
 	require.NoError(t, err)
@@ -182,7 +183,8 @@ func TestFailureNamesTheFieldAndTheSection(t *testing.T) {
 	assert.Contains(t, failure, "Value[0].Cause: want ")
 	assert.Contains(t, failure, suite.ContractLabel+"IV. Triggers and occurrences > Claims.")
 	assert.Less(t, len(failure), 3000)
-	assert.NotContains(t, failure, suite.CauseLabel, "an adapter has no driver")
+	assert.Contains(t, failure, suite.CauseLabel)
+	assert.NotContains(t, failure, "RunDriver", "an adapter has no driver")
 	assert.Contains(t, failureOn(forgetful.harness()), suite.CauseLabel)
 }
 

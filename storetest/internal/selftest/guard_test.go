@@ -6,6 +6,7 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -202,7 +203,9 @@ func TestCollationIsNamed(t *testing.T) {
 }
 
 func TestLikelyCausesBelongToCases(t *testing.T) {
-	for name := range catalogue.LikelyCauses {
+	causes := maps.Clone(catalogue.LikelyCauses)
+	maps.Copy(causes, catalogue.AdapterCauses)
+	for name := range causes {
 		assert.True(t, slices.ContainsFunc(catalogue.Cases(), func(c suite.Case) bool { return c.Group == name || c.String() == name }), name)
 	}
 }

@@ -61,6 +61,7 @@ func TestSummaryOfAWholeRunSaysWhatIsProved(t *testing.T) {
 	assert.Regexp(t, `Proved: the backend has passed \d\d cases for durable.Store. Of these, 4 replay JSON fixtures.`, text)
 	assert.Contains(t, text, "You can use it with: durable (owners).\n")
 	assert.Contains(t, text, "For receipt (receipts without events), implement receipt.Store.")
+	assert.Regexp(t, `Not proved: that a crash before a commit .* call storetest.CrashLadder`, text)
 	assert.NotContains(t, text, "No job was run", "it has no queue")
 	assert.NotContains(t, text, "Set WriteRow", "that would not help without transactions")
 

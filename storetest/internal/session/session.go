@@ -154,7 +154,8 @@ func (c tWithContext) Context() context.Context { return c.ctx }
 // UntilAnswered repeats a request until the store answers it without a retryable error. A server may
 // hold the locks of a lost client for a while.
 func (s *Session) UntilAnswered(req any) model.Answer {
-	const patience, pause = 150 * time.Second, 5 * time.Millisecond
+	const pause = 5 * time.Millisecond
+	patience := suite.Patience(s) * 5 / 2
 	for end := time.Now().Add(patience); ; time.Sleep(pause) {
 		a := Ask(s.Context(), s.Store, deep.Clone(req))
 		if !a.IsTransient() || errors.Is(a.Err, countersign.ErrUnknownOutcome) || s.Context().Err() != nil || time.Now().After(end) {

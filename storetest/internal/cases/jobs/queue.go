@@ -25,6 +25,7 @@ import (
 var Cases = append([]suite.Case{
 	{Group: "queues", Name: "pages_have_everything_once", Needs: []suite.Need{suite.NeedQueues}, Run: pageThroughWork},
 	{Group: "queues", Name: "much_delayed_work_keeps_its_order", Needs: []suite.Need{suite.NeedJobs}, Run: claimDelayed},
+	{Group: "queues", Name: "each_claim_takes_the_next_due_job", Needs: []suite.Need{suite.NeedJobs}, Run: claimOneByOne},
 	{Group: "queues", Name: "backlog_of_an_order_key_holds_up_no_others", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys}, Run: claimBehindOrderKey},
 	{Group: "queues", Name: "startup_and_shutdown_are_recorded_once", Needs: []suite.Need{suite.NeedJobs}, Run: recordLifecycle},
 	{Group: "queues", Name: "waiting_workers_are_woken", Needs: []suite.Need{suite.NeedJobs}, Run: waitForWork},

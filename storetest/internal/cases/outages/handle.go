@@ -123,46 +123,6 @@ func newWriter(s *session.Session, name string) func(id string) any {
 	}
 }
 
-// cancelDuringCalls cancels contexts at different times while requests are under way.
-func cancelDuringCalls(t suite.T, h suite.Harness) {
-	rounds := h.LimitRounds(30)
-	s := session.New(t, h)
-	s.PrepareWrites()
-	began := time.Now()
-	for _, req := range s.Writes("before") {
-		s.Exchange(req)
-	}
-	usual := time.Since(began) / 3
-	outcomes := map[string]int{}
-	for round := range rounds {
-		all := s.Writes(fmt.Sprint("message ", round))
-		req := all[round%len(all)]
-		ctx, cancel := context.WithCancel(t.Context())
-		cancelled := make(chan struct{})
-		go func() {
-			defer close(cancelled)
-			defer cancel()
-			defer suite.FailOnPanic(t)
-			until := time.Now().Add(usual * time.Duration(round) * 2 / time.Duration(rounds)) // a little later each time
-			for time.Now().Before(until) {
-				runtime.Gosched()
-			}
-		}()
-		got := session.Ask(ctx, s.Store, deep.Clone(req))
-		<-cancelled
-		outcomes[got.Outcome()]++
-		if errors.Is(got.Err, countersign.ErrUnknownOutcome) { // it may still be running; closing the handles ends it
-			if err := s.DB.Close(); err != nil {
-				t.Errorf("close: %v", err)
-			}
-			s.Store = s.DB.Handle()
-		}
-		s.Settle(req, got)
-	}
-	t.Logf("cancelled requests: %v", outcomes)
-	s.Reopen()
-}
-
 // closeDuringCalls closes handles while several goroutines write through them and one waits for
 // events. Afterwards nothing of a handle may be left in the process.
 func closeDuringCalls(t suite.T, h suite.Harness) {

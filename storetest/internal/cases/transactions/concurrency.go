@@ -25,7 +25,7 @@ import (
 
 // ConcurrencyCases send requests from several goroutines and handles at once.
 var ConcurrencyCases = []suite.Case{
-	{Group: "concurrency", Name: "owners_are_linearizable", Needs: []suite.Need{suite.NeedOwners}, Run: func(t suite.T, h suite.Harness) { race(t, h, ownerRivals) }},
+	{Group: "concurrency", Name: "owners_are_linearizable", Needs: []suite.Need{suite.NeedOwners}, Run: raceForOwners},
 	{Group: "concurrency", Name: "events_are_linearizable", Needs: []suite.Need{suite.NeedEventLog}, Run: func(t suite.T, h suite.Harness) { race(t, h, eventRivals) }},
 	{Group: "concurrency", Name: "claims_are_linearizable", Needs: []suite.Need{suite.NeedJobs}, Run: func(t suite.T, h suite.Harness) { race(t, h, claimRivals) }},
 	{Group: "concurrency", Name: "ends_of_attempts_are_linearizable", Needs: []suite.Need{suite.NeedJobs}, Run: func(t suite.T, h suite.Harness) { race(t, h, leaseRivals) }},
@@ -38,6 +38,21 @@ var ConcurrencyCases = []suite.Case{
 // rivals returns requests that compete for the same things, and those that must be sent before. All
 // names contain the suffix.
 type rivals func(suffix string) (before, all []any)
+
+// raceForOwners has rounds of their own for the creation of an owner, which the other rivals rarely meet in.
+func raceForOwners(t suite.T, h suite.Harness) {
+	race(t, h, ownerRivals)
+	h.Rounds = h.LimitRounds(10)
+	race(t, h, creationRivals)
+}
+
+// creationRivals create one owner with different fences. It has no row yet that a store could lock.
+func creationRivals(suffix string) (before, all []any) {
+	for fence := range uint64(3) {
+		all = append(all, durable.CreateOwner{Owner: "new" + suffix, Mode: durable.Snapshot, Fence: fence})
+	}
+	return nil, all
+}
 
 // ownerRivals compete for positions, inbox ids, receipts and the fence of an owner.
 func ownerRivals(suffix string) (before, all []any) {
@@ -127,7 +142,7 @@ func takeoverRivals(suffix string) (before, all []any) {
 	return append(before, occurrence.ExpireWorker{Scope: scope, Worker: "one"}), []any{
 		occurrence.ClaimOccurrences{Scope: scope, Worker: "two"}, occurrence.ClaimOccurrences{Scope: scope, Worker: "three"},
 		occurrence.CompleteOccurrence{Scope: scope, Lease: late}, occurrence.RenewLease{Scope: scope, Lease: late},
-		occurrence.FailOccurrence{Scope: scope, Lease: late, Error: "no"},
+		occurrence.FailOccurrence{Scope: scope, Lease: late, Error: "no"}, sample.Sleep(scope, late),
 	}
 }
 
@@ -229,6 +244,11 @@ func race(t suite.T, h suite.Harness, rivals rivals) {
 			one.SetUp(req)
 		}
 		all = model.Offered(s.Met, all)
+		for i, req := range all {
+			if step, isReceipt := req.(receipt.RecordEffect); isReceipt && step.Step.Sleep > 0 {
+				all[i] = one.WithJobNumber(step)
+			}
+		}
 		each := min(most, len(all))
 		r := suite.NewRand(seed, round)
 		r.Shuffle(len(all), func(i, k int) { all[i], all[k] = all[k], all[i] })
@@ -263,10 +283,32 @@ func race(t suite.T, h suite.Harness, rivals rivals) {
 			ops = append(ops, some...)
 		}
 		if !isLinearizable(one.Model, ops) {
-			t.Fatalf("round %d: the answers are not linearizable:%s", round, showOperations(ops))
+			t.Fatalf("round %d: want answers that the requests could get one after another, got these, which are not linearizable:%s", round, showOperations(ops))
 		}
+		checkJobNumbers(s, all[:each])
 	}
 	t.Logf("ran %d rounds", rounds)
+}
+
+// checkJobNumbers checks that racing records have given their jobs different numbers. The model does not know the numbers, but
+// jobs with the same one have no order. All records are for one queue.
+func checkJobNumbers(s *session.Session, requests []any) {
+	s.Helper()
+	byNumber := map[uint64]string{}
+	for _, req := range requests {
+		batch, _ := req.(occurrence.RecordOccurrences)
+		for _, r := range batch.Records {
+			read := occurrence.ReadOccurrence{Scope: batch.Scope, ID: occurrence.ID(batch.Scope, r.Trigger, r.IdempotencyID)}
+			job, err := s.Store.ReadOccurrence(s.Context(), read)
+			if err != nil {
+				s.Failf(read, "want the job that was recorded, got the error %v", err)
+			}
+			if other, isTaken := byNumber[job.Number]; isTaken && other != r.IdempotencyID {
+				s.Failf(req, "want a number of its own for each job of a queue, got %d for both %q and %q", job.Number, other, r.IdempotencyID)
+			}
+			byNumber[job.Number] = r.IdempotencyID
+		}
+	}
 }
 
 // operate sends a request and repeats it after a transient error, as every caller under load must.

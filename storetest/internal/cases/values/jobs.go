@@ -8,6 +8,7 @@ import (
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/trigger"
 )
 
 // These are the parts of the value cases about triggers and jobs.
@@ -61,6 +62,13 @@ func sendJobNumbers(s *session.Session) {
 		jobs.Records[i].Priority = []int{occurrence.MaxPriority, -occurrence.MaxPriority}[i%2]
 	}
 	s.Send(model.Accepted, jobs)
+}
+
+func sendLargestTrigger(s *session.Session) {
+	s.Helper()
+	schema := `{"description":"` + sample.RandomLetters(over16Bits) + `"}`
+	largest := trigger.Trigger{ID: "largest", Name: sample.LongText("name", trigger.MaxNameBytes), Schema: []byte(schema)}
+	s.Send(model.Accepted, sample.RegisterTriggers(largest))
 }
 
 func sendLargestJobs(s *session.Session, both func(at, above any)) {

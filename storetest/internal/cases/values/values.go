@@ -24,6 +24,8 @@ import (
 // sends as many of them as it can in one request.
 var Cases = []suite.Case{
 	{Group: "values", Name: "names_are_compared_byte_by_byte", Run: sendNames},
+	{Group: "values", Name: "each_part_of_a_key_counts", Run: sendKeys},
+	{Group: "values", Name: "pages_begin_and_end_exactly", Needs: []suite.Need{suite.NeedOwners}, Run: readEachPage},
 	{Group: "values", Name: "longest_names_are_kept", Run: sendLongestNames},
 	{Group: "values", Name: "contents_come_back_byte_by_byte", Run: sendContents},
 	{Group: "values", Name: "numbers_and_times_are_exact", Run: sendNumbers},
@@ -338,6 +340,9 @@ func sendNumbers(t suite.T, h suite.Harness) {
 	s.Reopen()
 }
 
+// over16Bits is a length that the default column for text or bytes of some databases can't hold.
+const over16Bits = 1<<16 + 1
+
 // sendLargest sends requests that are exactly at each limit, and requests that are one above it.
 func sendLargest(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
@@ -362,6 +367,10 @@ func sendLargest(t suite.T, h suite.Harness) {
 		r := sample.Applied("r", "pending of heavy")
 		r.Payload = randomPayload(durable.MaxPayloadBytes + 1)
 		s.Send(model.Malformed, durable.RecordReceipt{Owner: "orders", Fence: sample.FirstFence, Receipt: r})
+
+		c = s.Commit("orders", "long fingerprint") // only the size of the commit limits it
+		c.Inbox.Fingerprint = randomPayload(over16Bits).Bytes
+		s.Send(model.Accepted, c)
 
 		s.Create("basket", durable.EventHistory)
 		c = s.Commit("basket", "many")
@@ -415,6 +424,9 @@ func sendLargest(t suite.T, h suite.Harness) {
 		s.Send(model.Accepted, eventlog.ClaimObserver{Key: sample.Mailer, Holder: "one"})
 		both(eventlog.SaveObserver{Key: sample.Mailer, Fence: 1, Partitions: partitions}, eventlog.SaveObserver{Key: sample.Mailer, Fence: 1, Partitions: make([]eventlog.PartitionProgress, eventlog.MaxPartitionSave+1)})
 		s.Send(model.Accepted, eventlog.ReadPartitions{Key: sample.Mailer})
+	}
+	if s.Met[suite.NeedTriggers] {
+		sendLargestTrigger(s)
 	}
 	if s.Met.Meets(suite.NeedJobs) {
 		sendLargestJobs(s, both)

@@ -1,0 +1,234 @@
+package outages
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/storetest/internal/deep"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
+)
+
+// cancelDuringCalls stops each kind of write halfway, and checks that the store holds what the answer says.
+//
+// A client checks its context before each statement and before the commit. So each call ends the context at one of the store's
+// checks that no earlier call has ended it at, until a call meets no new check. That stops a write between any two statements,
+// whatever the speed of the machine. The case reads the store before it repeats the request, because the repetition could mend
+// what the first call has left.
+//
+// A store that derives a context of its own checks that one, which the case can't see. Its writes are cancelled after growing
+// delays instead.
+func cancelDuringCalls(t suite.T, h suite.Harness) {
+	const (
+		maxChecks = 300 // a store that polls its context has no last check
+		fewChecks = 16  // a store with fewer may have derived a context
+	)
+	s := session.New(t, h)
+	delays := h.LimitRounds(8)
+	outcomes := map[string]int{}
+	for _, kind := range writeKinds {
+		if !s.Met.Meets(kind.needs...) {
+			continue
+		}
+		w := &cancelledWrite{parent: s, kind: kind, outcomes: outcomes}
+		tried := &triedChecks{tried: map[contextCheck]bool{}}
+		checks := 0
+		for checks < maxChecks && w.send(tried.endAtNext) {
+			checks++
+		}
+		if checks < fewChecks {
+			usual := w.took
+			for step := 1; step <= delays && w.send(endAfter(t, usual*time.Duration(step)/time.Duration(delays+1))); {
+				step++
+			}
+		}
+		if w.req != nil { // the last call may have left something that only a repetition shows
+			w.send(context.WithCancel)
+		}
+	}
+	t.Logf("cancelled requests: %v", outcomes)
+}
+
+// An interruption returns a context that ends by itself during a call.
+type interruption func(parent context.Context) (context.Context, context.CancelFunc)
+
+// endAfter ends the context after a delay, which is too short for a timer.
+func endAfter(t suite.T, delay time.Duration) interruption {
+	return func(parent context.Context) (context.Context, context.CancelFunc) {
+		ctx, cancel := context.WithCancel(parent)
+		until := time.Now().Add(delay)
+		go func() {
+			defer cancel()
+			defer suite.FailOnPanic(t)
+			for ctx.Err() == nil && time.Now().Before(until) {
+				runtime.Gosched()
+			}
+		}()
+		return ctx, cancel
+	}
+}
+
+// A cancelledWrite sends requests of one kind. It sends the same request until that may have been written, and then prepares
+// another one under new names.
+type cancelledWrite struct {
+	parent   *session.Session
+	kind     writeKind
+	outcomes map[string]int
+	prepared int           // how many requests there were
+	took     time.Duration // by the last call
+
+	*session.Session     // its model has only the names of req, and the state before req
+	req              any // nil if the next call needs a new one
+}
+
+// send makes one call, checks what it has left, and reports whether the context ended during the call.
+func (w *cancelledWrite) send(interrupt interruption) (wasInterrupted bool) {
+	w.parent.Helper()
+	if w.req == nil {
+		w.prepared++
+		w.Session = w.parent.Apart(w.parent.Store)
+		w.req = w.kind.prepare(w.Session, fmt.Sprint(w.kind.name, " ", w.prepared))
+		w.Model.Name(w.req)
+	}
+	ctx, cancel := interrupt(w.Context())
+	began := time.Now()
+	got := session.Ask(ctx, w.Store, deep.Clone(w.req))
+	w.took = time.Since(began)
+	if checked, isChecked := ctx.(*checkedContext); isChecked {
+		ctx = checked.Context // the next line is no check of the store's
+	}
+	wasInterrupted = ctx.Err() != nil
+	cancel()
+	if !wasInterrupted && errors.Is(got.Err, countersign.ErrRetryable) { // an earlier call can have broken a connection
+		got = w.UntilAnswered(w.req)
+		if errors.Is(got.Err, countersign.ErrRetryable) {
+			w.Failf(w.req, "want the request to succeed after earlier calls were cancelled, got %s", got)
+		}
+	}
+	w.outcomes[got.Outcome()]++
+	w.check(got)
+	return wasInterrupted
+}
+
+func (w *cancelledWrite) check(got model.Answer) {
+	w.Helper()
+	if err := model.CheckKind(got.Err); err != nil {
+		w.Failf(w.req, "%v", err)
+	}
+	after := w.Model.Clone()
+	want := after.Ask(deep.Clone(w.req))
+	switch claim, isClaim := w.req.(occurrence.ClaimOccurrences); {
+	case errors.Is(got.Err, countersign.ErrRetryable):
+		w.expect(w.Model, after, got, "nothing of it, because the error is retryable")
+		return
+	case errors.Is(got.Err, countersign.ErrUnknownOutcome):
+		w.checkUnknown(got, want, after)
+	case isClaim && got.Err == nil:
+		w.checkClaim(claim, got)
+	case got.Differs(want) != "":
+		w.Failf(w.req, "a request that is cancelled must succeed, or return ErrRetryable or ErrUnknownOutcome: %s", got.Differs(want))
+	default:
+		w.expect(after, after, got, "all of it, because the call has succeeded")
+	}
+	w.req = nil
+}
+
+// checkUnknown allows for a commit that is still under way. It becomes visible only once, so if any read differs from the
+// state before the request, all later reads must show the state after it.
+func (w *cancelledWrite) checkUnknown(got, want model.Answer, after *model.Model) {
+	w.Helper()
+	if diff := w.Model.UnknownDiffers(w.req, got.Err); diff != "" {
+		w.Failf(w.req, "%s", diff)
+	}
+	switch req := w.req.(type) {
+	case occurrence.ClaimOccurrences: // it may have leased any of the jobs, and a repetition is another claim
+		w.claimTheRest(req)
+		return
+	case occurrence.RecordOccurrences: // each record has its own outcome
+		w.UntilAnswered(w.req)
+	default:
+		isWritten := w.difference(w.Model, after) != ""
+		if isWritten {
+			w.expect(after, after, got, "all of it or nothing")
+		}
+		again := w.UntilAnswered(w.req)
+		diff := again.Differs(after.Clone().Ask(deep.Clone(w.req)))
+		if diff != "" && (isWritten || again.Differs(want) != "") {
+			w.Failf(w.req, "the answer was %s; after repeating the request: %s", got, diff)
+		}
+	}
+	w.expect(after, after, got, "all of it, because the request was repeated")
+}
+
+// checkClaim claims until it has all the jobs. A claim can pass over jobs that a cancelled claim has still locked, but not for
+// ever, as it would if that claim had used up the tokens of the rate limit.
+func (w *cancelledWrite) checkClaim(claim occurrence.ClaimOccurrences, got model.Answer) {
+	w.Helper()
+	left := claim.Max
+	for began := time.Now(); ; got = w.UntilAnswered(claim) {
+		taken, _ := got.Value.([]occurrence.Claimed)
+		if got.Err != nil || len(taken) > 0 {
+			if diff := got.Differs(w.Model.AskRivalClaim(claim, taken)); diff != "" {
+				w.Failf(claim, "%s", diff)
+			}
+		}
+		w.expect(w.Model, w.Model, got, "a lease for exactly the jobs that it has returned")
+		if left -= len(taken); left == 0 {
+			return
+		}
+		if time.Since(began) > suite.Patience(w) {
+			w.Failf(claim, "want %d more jobs, got none. A claim that was cancelled must use no token of a rate limit", left)
+		}
+		time.Sleep(10 * time.Millisecond)
+	}
+}
+
+// claimTheRest claims until each token of the rate limit has begun an attempt, in this claim or in one whose outcome is unknown.
+func (w *cancelledWrite) claimTheRest(claim occurrence.ClaimOccurrences) {
+	w.Helper()
+	jobs := w.Model.List(claim.Scope, "", "")
+	for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+		w.UntilAnswered(claim)
+		claims := 0
+		for _, job := range jobs {
+			read := occurrence.ReadOccurrence{Scope: claim.Scope, ID: job.ID}
+			stored, _ := w.UntilAnswered(read).Value.(occurrence.Occurrence)
+			claims += int(stored.Epoch)
+		}
+		if claims >= len(jobs) {
+			return
+		}
+		if time.Since(began) > suite.Patience(w) {
+			w.Failf(claim, "a claim was cancelled halfway.\nWanted: a lease for each of the %d tokens of the rate limit.\nFound: %d leases.",
+				len(jobs), claims)
+		}
+	}
+}
+
+// expect fails unless the store is in a state. The model named has all names that the request writes.
+func (w *cancelledWrite) expect(state, named *model.Model, got model.Answer, wanted string) {
+	w.Helper()
+	if diff := w.difference(state, named); diff != "" {
+		w.Failf(w.req, "%s was cancelled halfway, and returned %s.\nWanted: %s.\nFound: %s", w.kind.name, got, wanted, diff)
+	}
+}
+
+// difference describes the first read whose answer differs from a state, or returns "".
+func (w *cancelledWrite) difference(state, named *model.Model) string {
+	_, isClaim := w.req.(occurrence.ClaimOccurrences)
+	for _, read := range named.ReadsFor(w.Met) {
+		if _, isSettings := read.(countersign.Scope); isSettings && isClaim { // the model knows no rate limits
+			continue
+		}
+		if diff := w.UntilAnswered(read).Differs(state.Clone().Ask(read)); diff != "" {
+			return model.Describe(read) + ": " + diff
+		}
+	}
+	return ""
+}

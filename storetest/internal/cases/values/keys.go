@@ -1,0 +1,303 @@
+package values
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
+	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
+	"github.com/countersign/countersign/storetest/internal/session"
+	"github.com/countersign/countersign/storetest/internal/suite"
+	"github.com/countersign/countersign/trigger"
+)
+
+// sendKeys writes records whose keys differ in one part only, and then changes each of them. Each part can have a column with
+// its own collation and length, and each statement can lack the condition on it. Records that differ in two parts show neither.
+func sendKeys(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	s.DB.Clock.Pass(sample.Century)
+	if s.Has.Owners {
+		sendOwnerKeys(s.Apart(s.Store), durable.EventHistory)
+		sendOwnerKeys(s.Apart(s.Store), durable.Snapshot)
+		sendRecordKeys(s.Apart(s.Store))
+	}
+	if s.Has.Receipts {
+		sendReceiptKeys(s.Apart(s.Store))
+	}
+	if s.Met[suite.NeedTriggers] {
+		sendTriggerKeys(s)
+	}
+	if s.Met.Meets(suite.NeedJobs) {
+		sendJobKeys(s)
+	}
+}
+
+// twinsOf returns names that differ only in letter case, in an accent, in a trailing space, in their Unicode normal form, or in
+// the last of maxBytes bytes. They begin with the stem, which must be in lower case. In the order of bytes, neither the first nor
+// the last one is at an end, so a comparison that is too wide in either direction meets another twin.
+func twinsOf(stem string, maxBytes int) []string {
+	long := strings.ToUpper(stem) + sample.RandomLetters(maxBytes-len(stem)-1)
+	capitalised := strings.ToUpper(stem[:1]) + stem[1:]
+	return []string{capitalised + "e", long + "2", long + "1", stem + "\u00e9", stem + "e\u0301", stem + "e ", stem + "e"}
+}
+
+// twins are the twins of each name other than an owner's id.
+var twins = twinsOf("nam", countersign.MaxIdentityBytes)
+
+// keysOf returns a key with the last twin in all parts, after all keys that differ from it in one part.
+func keysOf(parts int) (keys [][]string) {
+	base := slices.Repeat(twins[len(twins)-1:], parts)
+	for part := range parts {
+		for _, twin := range twins[:len(twins)-1] {
+			key := slices.Clone(base)
+			key[part] = twin
+			keys = append(keys, key)
+		}
+	}
+	return append(keys, base)
+}
+
+// payloadOf returns a payload whose versions and bytes all depend on n. Both versions need more than 16 bits.
+func payloadOf(what string, n int) durable.Payload {
+	return durable.Payload{SchemaVersion: uint32(1<<20 + n), CodecVersion: uint32(1<<21 + n), Bytes: fmt.Append(nil, what, n)}
+}
+
+// sendOwnerKeys gives twin owners records with the same ids and different contents.
+func sendOwnerKeys(s *session.Session, mode durable.Mode) {
+	s.Helper()
+	owners := twinsOf(string(mode), durable.MaxOwnerBytes)
+	commit := func(i int, id string, n int) durable.Commit {
+		c := s.Commit(owners[i], id)
+		c.Inbox.Fingerprint = fmt.Append(nil, n)
+		c.Inbox.PublishedAt = s.Model.Now().Add(time.Duration(n) * time.Second)
+		c.State = durable.Append(payloadOf("event", n))
+		if mode == durable.Snapshot {
+			c.State = durable.Replace(payloadOf("snapshot", n))
+		}
+		c.Effects[0].Payload, c.Effects[1].Payload, c.Receipts[0].Payload = payloadOf("done", n), payloadOf("pending", n), payloadOf("receipt", n)
+		return c
+	}
+	for i, owner := range owners {
+		s.Send("unknown_owner", durable.LoadOwner{Owner: owner})
+		s.Send("unknown_owner", durable.AdvanceFence{Owner: owner, Fence: 1})
+		s.Send(model.Accepted, durable.CreateOwner{Owner: owner, Mode: mode, Fence: uint64(i)})
+	}
+	steps := []func(i int) any{
+		func(i int) any { return commit(i, "m1", i) },
+		func(i int) any { return durable.AdvanceFence{Owner: owners[i], Fence: uint64(1<<40 + i)} },
+		func(i int) any { return commit(i, "m2", 100+i) },
+		func(i int) any {
+			r := sample.Applied(fmt.Sprint("later ", i), "pending of m1")
+			return durable.RecordReceipt{Owner: owners[i], Fence: uint64(1<<40 + i), Receipt: r}
+		},
+		func(i int) any {
+			republished := commit(i, "m1", i)
+			republished.Inbox.PublishedAt = republished.Inbox.PublishedAt.Add(time.Hour)
+			return republished
+		},
+	}
+	for _, step := range steps {
+		for i := range owners {
+			s.Exchange(step(i))
+			if i == 0 { // the same step of another twin would hide what this one has done to that twin
+				s.CompareAll()
+			}
+		}
+	}
+	s.CompareAll()
+	parts := durable.Parts{Inbox: []string{"m1"}, Receipts: []string{"receipt of m2"}, State: true, Pending: true}
+	for _, owner := range owners {
+		s.Send(model.Accepted, durable.LoadOwner{Owner: owner, Parts: &parts})
+		s.Send(model.Accepted, durable.ReadHistory{Owner: owner})
+	}
+}
+
+// sendRecordKeys gives one owner inbox records, effects and receipts with twin ids.
+func sendRecordKeys(s *session.Session) {
+	s.Helper()
+	const owner = "twin records"
+	s.Create(owner, durable.EventHistory)
+	commits := make([]durable.Commit, len(twins))
+	for i, id := range twins {
+		commits[i] = s.Commit(owner, id)
+		commits[i].Inbox.PublishedAt = s.Model.Now()
+		commits[i].Effects, commits[i].Receipts = []durable.Intent{{ID: id, Kind: id, Payload: payloadOf("effect", i)}}, nil
+		s.Send(model.Accepted, commits[i])
+	}
+	for i, id := range twins {
+		done := durable.RecordReceipt{Owner: owner, Fence: sample.FirstFence, Receipt: sample.Applied(id, id)}
+		s.Send(model.Accepted, done)
+		s.Send(model.Duplicate, done)
+		done.Receipt.ID = "second"
+		s.Send("effect_already_receipted", done)
+		commits[i].Inbox.PublishedAt = s.Model.Now().Add(time.Duration(i+1) * time.Hour)
+		s.Send(model.Duplicate, commits[i])
+		s.Send(model.Accepted, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{Inbox: []string{id}, Receipts: []string{id}}})
+		s.CompareAll()
+	}
+	commits[0].Inbox.PublishedAt = s.Model.Now()
+	s.Send(model.Duplicate, commits[0]) // an earlier publication must not set the time back
+	s.Send(model.Accepted, durable.LoadOwner{Owner: owner, Parts: &durable.Parts{Inbox: twins, Receipts: twins}})
+}
+
+func sendReceiptKeys(s *session.Session) {
+	s.Helper()
+	var keys []receipt.Key
+	for _, k := range keysOf(4) {
+		keys = append(keys, receipt.Key{Namespace: countersign.Namespace{EventStore: k[0], Name: k[1]}, Occurrence: k[2], Effect: k[3]})
+	}
+	s.Exchange(receipt.RecordEffect{Effect: receipt.Effect{Key: keys[len(keys)-1]}})
+	for i, key := range keys[:len(keys)-1] {
+		s.Send("unknown_receipt", key)
+		refusal := receipt.RecordEffect{Effect: receipt.Effect{Key: key}, Response: fmt.Append(nil, i), Reasons: []string{"no"}}
+		answer := receipt.AppendWithReceipt{Occurrence: key.Occurrence, Effect: key.Effect, Response: refusal.Response}
+		answer.Sequence.Namespace, answer.Sequence.Name = key.Namespace, "orders"
+		writes := []any{refusal, answer}
+		s.Send(model.Accepted, writes[i%2])
+		s.Send(model.Duplicate, writes[1-i%2])
+	}
+	for _, key := range keys {
+		s.Send(model.Duplicate, key)
+		s.Send(model.Accepted, receipt.ListReceipts{Namespace: key.Namespace, Occurrences: []string{key.Occurrence}})
+	}
+	s.CompareAll()
+}
+
+// sendTriggerKeys gives twin triggers different numbers of revisions, and renames their newest ones. Each schema accepts any
+// object. The last trigger has the fewest revisions, so those of any twin would hide its newest one.
+func sendTriggerKeys(s *session.Session) {
+	s.Helper()
+	keys := keysOf(2)
+	register := func(i, revision int, name string) {
+		s.Helper()
+		one := trigger.Trigger{ID: keys[i][1], Name: name, Schema: fmt.Appendf(nil, `{"maxLength":%d}`, 100*i+revision)}
+		s.Send(model.Accepted, trigger.RegisterTriggers{EventStore: keys[i][0], Triggers: []trigger.Trigger{one}})
+	}
+	for i := range keys {
+		revisions := 3
+		switch i {
+		case 0:
+			revisions = 10 // as text, it would come before 2
+		case len(keys) - 1:
+			revisions = 2
+		}
+		for revision := 1; revision <= revisions; revision++ {
+			register(i, revision, "first name")
+		}
+		register(i, revisions, twins[i%len(twins)])
+	}
+	s.CompareAll()
+}
+
+// A lane is one trigger in one queue.
+type lane struct {
+	scope   countersign.Scope
+	trigger string
+}
+
+// sendJobKeys gives twin lanes jobs with the same ids and the same order key, and different limits. It needs the triggers of
+// [sendTriggerKeys]. The lane whose jobs were recorded last is claimed first, so the jobs of any twin would get in its way.
+func sendJobKeys(s *session.Session) {
+	s.Helper()
+	base := twins[len(twins)-1]
+	lanes := []lane{{countersign.Application(base), base}}
+	for _, k := range keysOf(3) {
+		lanes = append(lanes, lane{countersign.Namespace{EventStore: k[0], Name: k[1]}.Scope(), k[2]})
+	}
+	for i, l := range lanes {
+		limit := 2
+		if i == len(lanes)-1 || l.scope.EventStore == twins[1] || l.scope.Namespace == twins[1] || l.trigger == twins[1] {
+			limit = 1 // the last lane differs from most twins, and the two longest twins differ from each other
+		}
+		s.SetUp(occurrence.ConfigureTrigger{Scope: l.scope, Trigger: l.trigger, LiveLeases: 2, AttemptLimit: limit})
+		jobs := sample.WorkOf(l.scope, l.trigger, "first", "second")
+		jobs.Records[0].OrderKey, jobs.Records[1].OrderKey = "key", "key"
+		s.Send(model.Accepted, s.Met.FitAll(jobs))
+	}
+	claim := func(l lane) []occurrence.Claimed {
+		s.Helper()
+		req := occurrence.ClaimOccurrences{Scope: l.scope, Worker: "w", Triggers: []string{l.trigger}}
+		return s.Send(model.Accepted, req).Value.([]occurrence.Claimed)
+	}
+	leases := make([]occurrence.Lease, len(lanes))
+	for i, l := range slices.Backward(lanes) {
+		leases[i] = claim(l)[0].Lease
+	}
+	last := len(lanes) - 1
+	for _, l := range lanes { // a job is unknown in the queues of its twins
+		s.Exchange(occurrence.ReadOccurrence{Scope: l.scope, ID: leases[last].ID})
+		s.Exchange(occurrence.RenewLease{Scope: l.scope, Lease: leases[last]})
+	}
+	for i, l := range lanes {
+		s.Send(model.Accepted, occurrence.FailOccurrence{Scope: l.scope, Lease: leases[i], Error: fmt.Sprint("failure ", i)})
+	}
+	s.DB.Clock.Pass(occurrence.FirstRetry)
+	for _, l := range slices.Backward(lanes) {
+		claim(l)
+	}
+	if s.Has.Receipts {
+		sendReceiptsOfJobs(s, leases[0].ID, leases[last].ID)
+	}
+	s.CompareAll()
+	sendCounterKeys(s)
+	sendOrderKeys(s)
+}
+
+// sendReceiptsOfJobs records receipts for jobs in twin namespaces and event stores. A job shows only those of its own queue, or
+// those of its whole event store if its queue is the application's.
+func sendReceiptsOfJobs(s *session.Session, ofApplication, ofNamespace string) {
+	s.Helper()
+	for i, k := range keysOf(3) {
+		for _, id := range []string{ofApplication, ofNamespace} {
+			key := receipt.Key{Namespace: countersign.Namespace{EventStore: k[0], Name: k[1]}, Occurrence: id, Effect: k[2]}
+			s.Send(model.Accepted, receipt.RecordEffect{Effect: receipt.Effect{Key: key, Epoch: uint64(i)}})
+		}
+	}
+	base := twins[len(twins)-1]
+	s.Send(model.Accepted, occurrence.ReadOccurrence{Scope: countersign.Application(base), ID: ofApplication})
+	s.Send(model.Accepted, occurrence.ReadOccurrence{Scope: countersign.Namespace{EventStore: base, Name: base}.Scope(), ID: ofNamespace})
+}
+
+// sendCounterKeys records jobs in twin event stores between two requests to one of them, all at the same time. Only the
+// store's counter of jobs then keeps them in order.
+func sendCounterKeys(s *session.Session) {
+	s.Helper()
+	base := twins[len(twins)-1]
+	queueIn := func(eventStore string) countersign.Scope {
+		return countersign.Namespace{EventStore: eventStore, Name: "counted"}.Scope()
+	}
+	for n, eventStore := range []string{twins[0], base} {
+		s.DB.Clock.Pass(time.Second)
+		scope := countersign.Namespace{EventStore: eventStore, Name: "ordered"}.Scope()
+		batch := sample.Numbered("job", 2*len(twins))
+		s.SetUp(occurrence.ConfigureTrigger{Scope: scope, Trigger: base, LiveLeases: 2 * len(batch)})
+		s.Send(model.Accepted, sample.WorkOf(scope, base, batch...))
+		for _, other := range twins {
+			if other != eventStore {
+				s.Send(model.Accepted, sample.WorkOf(queueIn(other), base, fmt.Sprint(n)))
+			}
+		}
+		s.Send(model.Accepted, sample.WorkOf(scope, base, "after the batch"))
+		s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 2 * len(batch)})
+	}
+}
+
+// sendOrderKeys claims jobs with twin order keys one at a time. None of them waits for another.
+func sendOrderKeys(s *session.Session) {
+	s.Helper()
+	jobs := newJobs(s, twins...)
+	for i, key := range twins {
+		jobs.Records[i].OrderKey = key
+	}
+	s.SetUp(occurrence.ConfigureTrigger{Scope: sample.Queue, Trigger: "a", LiveLeases: len(twins)})
+	s.Send(model.Accepted, s.Met.FitAll(jobs))
+	for range twins {
+		s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w"})
+	}
+}

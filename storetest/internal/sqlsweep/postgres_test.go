@@ -1,0 +1,96 @@
+package sqlsweep
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"flag"
+	"net/url"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/countersign/countersign/examples/sqlstore"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/storetest"
+)
+
+var runs = flag.Int("sweep.runs", 5, "how often each mutant of Postgres is tried")
+
+// onPostgres gives each case a schema of its own.
+func onPostgres(t *testing.T) func(*mutant) storetest.Harness {
+	server, err := url.Parse(serverenv.Postgres.Address(t))
+	require.NoError(t, err)
+	admin, err := sql.Open("pgx", server.String())
+	require.NoError(t, err)
+	t.Cleanup(func() { assert.NoError(t, admin.Close()) })
+	return func(m *mutant) storetest.Harness {
+		return storetest.Harness{Lacks: lackedFeatures, New: func(c storetest.T) storetest.Opener {
+			schema := "sweep_" + strings.ToLower(rand.Text())
+			_, err := admin.ExecContext(t.Context(), "CREATE SCHEMA "+schema)
+			assert.NoError(t, err)
+			c.Cleanup(func() { _, _ = admin.ExecContext(t.Context(), "DROP SCHEMA "+schema+" CASCADE") })
+			address, options := *server, server.Query()
+			options.Set("search_path", schema)
+			address.RawQuery = options.Encode()
+			return func(ctx context.Context, o storetest.OpenOptions) (storetest.Backend, error) {
+				db := sql.OpenDB(connector{stdlib.GetDefaultDriver(), address.String(), m})
+				db.SetMaxIdleConns(10)
+				return sqlstore.New(ctx, db, sqlstore.Postgres, o.Clock)
+			}
+		}}
+	}
+}
+
+// lockMutants drop the lock of each method that takes one, and the snapshot of each method that reads more than once.
+func lockMutants(uses []use) (all []mutant) {
+	const lock = " FOR UPDATE"
+	for _, u := range uses {
+		if strings.Contains(u.text, lock) {
+			rewrite := func(text string) string { return strings.Replace(text, lock, "", 1) }
+			all = append(all, mutant{name: u.method + ": drop the lock", target: u.statement, method: u.method, rewrite: rewrite})
+		}
+	}
+	for _, method := range []string{"LoadOwner", "ReadHistory", "ReadPending", "ReadOccurrence"} {
+		all = append(all, mutant{name: method + ": drop the snapshot", method: method, lacksSnapshot: true})
+	}
+	return all
+}
+
+// These mutants need a race, so the test logs in how many runs each is found. A harmful one must be found in at least one.
+func TestDroppedLocksAndKeysAreFound(t *testing.T) {
+	tier.Thorough(t)
+	harness := onPostgres(t)
+	isChosen := regexp.MustCompile(*onlyCases)
+	s := newSurvey(t, harness, func(c storetest.Case) bool {
+		return (c.Group == "concurrency" || c.Name == "each_part_of_a_key_counts") && isChosen.MatchString(c.String())
+	})
+	all := append(lockMutants(s.uses()), keyMutants(s.ddl)...)
+	checkSurvivorsExist(t, postgresSurvivors, all)
+	for _, m := range all {
+		t.Run(m.name, func(t *testing.T) {
+			if reason := reasonFor(postgresSurvivors, m); reason != "" {
+				finder, failure := find(t, s.cases, m, harness(&m))
+				require.Empty(t, finder, "a mutant that is listed as harmless is found:\n%s", failure)
+				t.Logf("survives: %s", reason)
+				return
+			}
+			found := 0
+			finders := map[string]int{}
+			for range *runs {
+				if finder, _ := find(t, s.cases, m, harness(&m)); finder != "" {
+					found++
+					finders[finder]++
+				}
+			}
+			t.Logf("found in %d of %d runs: %v", found, *runs, finders)
+			assert.Positive(t, found)
+		})
+	}
+	t.Logf("%d mutants", len(all))
+}
