@@ -197,6 +197,36 @@ func TestRunDueWorksThroughABacklog(t *testing.T) {
 	})
 }
 
+// The store has one writer, so the handlers' transactions keep it busy for the relay's claims.
+func TestOwnTransactionsThatKeepTheStoreBusyAreNoError(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
+		service := app.New(db, app.Options{Publisher: nowhere, Logger: quiet, Worker: occurrence.WorkerOptions{Concurrency: 2}})
+		handle := func(ctx context.Context, tx *memory.Tx, length time.Duration, job occurrence.Claimed) error {
+			return errors.Join(relay.Send(ctx, tx, relay.Message{Kind: "done", Key: job.ID}), work(ctx, length))
+		}
+		occurrence.HandleTx(chore, service.Worker, db, handle)
+		recordChores(t, db, chore, "", 100, 8*time.Second)
+		for range 3 {
+			took, err := invoke(t, service, invocation)
+			require.NoError(t, err)
+			time.Sleep(time.Minute - took)
+		}
+		assert.NotZero(t, countJobs(t, db, occurrence.Completed))
+	})
+}
+
+func TestFurtherWorkerInheritsRateLimitWait(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
+		service := app.New(db, app.Options{Worker: occurrence.WorkerOptions{RateLimitWait: time.Minute}})
+		rate := occurrence.RateLimit{Count: 1, Period: 2 * time.Second}
+		limited := occurrence.Define[time.Duration]("limited", occurrence.JobOptions{RateLimit: rate})
+		limited.Handle(service.NewWorker(occurrence.WorkerOptions{}), doChore)
+		recordChores(t, db, limited, "", 5, 0)
+		everyMinute(t, db, service, 1)
+		assert.Equal(t, 5, countJobs(t, db, occurrence.Completed))
+	})
+}
+
 func TestInstancesShareTheWork(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
 		var mails tally

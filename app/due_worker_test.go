@@ -3,6 +3,7 @@ package app_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -141,4 +142,43 @@ func TestWorkerRunDueLeavesTheAlarmAsItIs(t *testing.T) {
 			assert.Equal(t, hasFailed, isAlarmRed(t, db))
 		})
 	}
+}
+
+// A report fits into a call only if it is first. Mails keep coming, so it begins late whenever it has gone behind them.
+func TestRareJobThatBeginsLateIsFirstInALaterCall(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
+		service := app.New(db, app.Options{Logger: quiet})
+		report := occurrence.Define[time.Duration]("report", occurrence.JobOptions{})
+		chore.Handle(service.Worker, doChore)
+		report.Handle(service.Worker, doChore)
+		sendMails := func(minute int) { recordChores(t, db, chore, fmt.Sprint(minute, "-"), 20, time.Second) }
+		sendMails(0)
+		recordChores(t, db, report, "", 1, 35*time.Second)
+		for minute := range 3 {
+			time.AfterFunc(40*time.Second, func() { sendMails(minute + 1) })
+			runWorkerEveryMinute(t, service, 1)
+		}
+		job, err := report.Ref("0").Read(t.Context(), db)
+		require.NoError(t, err)
+		assert.Equal(t, occurrence.Completed, job.State)
+		assert.EqualValues(t, 3, job.Epoch, "it was cut off twice, and went behind the mails once")
+	})
+}
+
+// Urgent jobs of another kind come first in each call, so the job that hangs always begins late.
+func TestJobThatAlwaysBeginsLateDoesNotStopItsKind(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
+		service := app.New(db, app.Options{Logger: quiet})
+		urgent := occurrence.Define[time.Duration]("urgent", occurrence.JobOptions{})
+		chore.Handle(service.Worker, doChore)
+		urgent.Handle(service.Worker, doChore)
+		recordChores(t, db, chore, "hangs", 1, time.Hour)
+		recordChores(t, db, chore, "healthy", 1, time.Second)
+		for range 2 {
+			_, err := urgent.Record(t.Context(), db, 20*time.Second, &occurrence.RecordOptions{Priority: 1})
+			require.NoError(t, err)
+			runWorkerEveryMinute(t, service, 1)
+		}
+		assert.Equal(t, occurrence.Completed, readChore(t, db, "healthy0").State)
+	})
 }

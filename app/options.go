@@ -40,7 +40,7 @@ type Options struct {
 	Publisher relay.Publisher
 
 	// Keep is how long answers, finished jobs and flows, and published outbox messages are kept. Choose a time that is longer
-	// than any sender goes on retrying. With 0, nothing is deleted, and the service warns of that. [Forever] ends the warning.
+	// than any sender goes on retrying. With 0, nothing is deleted, and Run warns of that. [Forever] ends the warning.
 	//
 	// It holds for the whole store, also for the records of other services that use the same tables.
 	Keep time.Duration

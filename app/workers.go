@@ -31,6 +31,7 @@ func (s *Service) NewWorker(o occurrence.WorkerOptions) *occurrence.Worker {
 	o.Lease = cmp.Or(o.Lease, main.Lease)
 	o.Timeout = cmp.Or(o.Timeout, main.Timeout)
 	o.StopTimeout = cmp.Or(o.StopTimeout, main.StopTimeout)
+	o.RateLimitWait = cmp.Or(o.RateLimitWait, main.RateLimitWait)
 	o.Logger = cmp.Or(o.Logger, main.Logger)
 	o.AfterRestore = o.AfterRestore || main.AfterRestore
 	if o.Middleware == nil {

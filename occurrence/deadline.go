@@ -14,14 +14,19 @@ import (
 // A job that a shutdown stops keeps its position, because the next worker has all the time it needs. The deadline of a
 // RunDue comes again in each call, so a job that outlasts it would stay first, and stop its kind for ever.
 //
-//   - A job that was cut off goes behind the other due jobs, if it had as much time as a call can give it, and has
-//     stored no step. A job that has only begun late keeps its position, and so is first in the next call.
+//   - A job that was cut off goes behind the other due jobs, if it was the first of its kind in the call, and has
+//     stored no step. A job that has begun after others of its kind keeps its position, and is first in the next call.
+//   - The job of a rare kind is always the first of its kind, however late it begins. If it always went behind, a
+//     steady stream of other kinds would let it begin late in each call, and it would never complete. If it never did,
+//     other kinds with a higher priority would let it stop its own kind. So a job that has begun after other kinds
+//     keeps its position at every second claim.
 //   - No attempt counts. Nobody can tell whether the job hangs, or advances by a cursor of its own.
 //   - For the same reason, only app.Service.RunDue lets the job count as failing. That call gives running jobs time to
 //     finish, whereas [Worker.RunDue] cuts off a healthy job whenever it has a backlog.
 
 var errCutOff = errors.New("it was cut off at the deadline of Service.RunDue: " +
-	"if that happens in each call, set a Timeout that is shorter than a call, or give the calls more time")
+	"if it hangs, set a Timeout that is shorter than a call; " +
+	"if it is only long, split it into steps, or raise StopTimeout and the time of a call")
 
 // A deadline is what a run of a RunDue knows about the end of its time. Only the goroutine that claims uses begun.
 type deadline struct {
@@ -39,13 +44,15 @@ func newDeadline(hasPassed func() bool) *deadline {
 	return &deadline{hasPassed: hasPassed, begun: map[line]bool{}}
 }
 
-// noteClaim finds the tasks that are the first of their lines in this call. All tasks of one claim begin together.
+// noteClaim finds the tasks that may go behind the others. All tasks of one claim begin together.
 func (d *deadline) noteClaim(tasks []*task) {
 	if d == nil {
 		return
 	}
+	followsOthers := len(d.begun) > 0
 	for _, t := range tasks {
-		t.isFirstInLine = !d.begun[line{t.Scope, t.Trigger}]
+		isSpared := followsOthers && t.Epoch%2 == 0
+		t.mayYield = !d.begun[line{t.Scope, t.Trigger}] && !isSpared
 	}
 	for _, t := range tasks {
 		d.begun[line{t.Scope, t.Trigger}] = true
@@ -57,7 +64,7 @@ func (t *task) cutOff() (cut jobstep.CutOff) {
 	if t.deadline == nil || !t.deadline.hasPassed() {
 		return cut
 	}
-	cut.Yields = t.isFirstInLine && !t.steps.HasProgress()
+	cut.Yields = t.mayYield && !t.steps.HasProgress()
 	if t.part != nil {
 		cut.Error = errCutOff.Error()
 	}

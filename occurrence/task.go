@@ -67,7 +67,7 @@ type task struct {
 	placedAt  time.Time // since when
 	isFragile bool      // its completion must not wait for others: see gather.go
 
-	isFirstInLine bool // see deadline.go
+	mayYield bool // see deadline.go
 
 	lacksLimitKey atomic.Bool // see [task.noteMissingLimitKey]
 

@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"errors"
 	"math"
 	"sync"
 	"time"
@@ -137,11 +138,13 @@ func (p *Part) ForClaim(ctx context.Context) context.Context {
 // the error of the last step.
 //
 // After an error, Run calls warn and tries again. It gives up if the error [IsFinal], or after [maxFailures] if no
-// task runs.
+// task runs. If the time ends while the store is busy alongside the drain's own tasks, that is no error: a store with
+// one writer is busy during each transaction of a handler, and what is left waits for the next call.
 func (p *Part) Run(step Step, warn func(err error)) error {
 	var backoff Backoff
 	failures := 0
 	for p.beginStep() {
+		hadTasks := p.HasTasks()
 		next, err := step()
 		if err == nil {
 			failures = 0
@@ -156,9 +159,13 @@ func (p *Part) Run(step Step, warn func(err error)) error {
 			return err
 		}
 		warn(err)
-		if backoff.Sleep(p.Claiming) != nil {
-			return err
+		if backoff.Sleep(p.Claiming) == nil {
+			continue
 		}
+		if errors.Is(err, ErrBusy) && (hadTasks || p.HasTasks()) {
+			return nil
+		}
+		return err
 	}
 	return nil
 }
