@@ -55,6 +55,9 @@ func (g *guesser) allowUpload(ctx context.Context) error {
 	if upload < g.idle.limit/2 || g.idle.limit == answerTimeout || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
 		return nil
 	}
+	if !g.isContended { // the link may be slower still, and the COMMIT that follows the upload is not repeated
+		upload = answerTimeout
+	}
 	g.idle.limit = min(g.idle.limit+upload, answerTimeout)
 	g.idle.restart()
 	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(g.idle.limit)}}

@@ -83,9 +83,9 @@ func TestIdleLimitsOfTheLibrarysTransactions(t *testing.T) {
 	large := noted("log", "a")
 	large.Events[0].Content = fmt.Appendf(nil, `"%0*d"`, 500_000, 0) // four seconds at 1 Mbit/s
 	require.NoError(t, errorOf(d.AppendEvents(t.Context(), noted("log", "a"))))
-	assert.GreaterOrEqual(t, d.shortestLimit(t, 1, func() {
+	assert.Equal(t, 30*time.Second, d.shortestLimit(t, 1, func() {
 		require.NoError(t, errorOf(wiredTo(t, d.dsn, &wire{}, "exec", nil).AppendEvents(t.Context(), large)))
-	}), 8*time.Second)
+	}))
 
 	require.NoError(t, errorOf(d.RegisterConstraints(t.Context(), eventlog.RegisterConstraints{
 		EventStore:  "shop",
