@@ -59,7 +59,7 @@ func singleFlag(f *flag.FlagSet, target *string, name, usage string) {
 }
 
 // checkErasedName refuses the marks that a saved list leaves in the value of a flag. Such a name would find nothing,
-// which counts as success. White space at the ends, such as a CR, does no harm, because the erasure ignores it.
+// which counts as success. White space at the ends, such as a CR, is left to the erasure.
 func (c *call) checkErasedName(flagName, name string) error {
 	const lineBreaks = "\n\r\u0085\u2028\u2029"
 	switch {

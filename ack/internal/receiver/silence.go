@@ -17,7 +17,7 @@ import (
 //
 // So the broker counts the next delivery no sooner than with the usual delay. If it does, the source only pretends to
 // extend. That delivery then makes up for the time that it came early, and no further one waits here during this
-// outage. The next outage begins with trust, because a sender's duplicate looks just like an early delivery.
+// outage. The distrust then ends after [distrustMargin], because a sender's duplicate looks like an early delivery.
 
 // silence is the part of a [Held] that concerns a silent source.
 type silence struct {
