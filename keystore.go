@@ -18,7 +18,7 @@ type KeyStore interface {
 	SubjectKey(ctx context.Context, subject string, create bool) ([]byte, error)
 
 	// DestroySubjectKey destroys the key of a subject. It does nothing if there is none. Processes that have used the key forget it
-	// within a minute. Data that is stored for the subject later gets a new key. A key must not change in any other way.
+	// within a minute. Data that is stored for the subject later gets a new key. A key must not change otherwise.
 	//
 	// Call it on the store in Options.Keys. A backend that is bound to a key store, and is none itself, refuses an
 	// unknown subject with a [*MalformedError].

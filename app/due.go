@@ -19,8 +19,8 @@ import (
 //
 // RunDue ticks the schedules, runs the jobs and flows of all workers with their concurrency, publishes the outbox, and
 // deletes old records if that is due. These parts make work for each other, so it returns only when all are idle. It
-// waits for a rate limit that allows the next job within a second, and longer with a worker's RateLimitWait. It does not
-// wait for a retry or a sleep. It works in every [Role], and serves no HTTP.
+// waits for a rate limit that allows the next job within a second, and longer with a worker's RateLimitWait. It does
+// not wait for a retry or a sleep. It works in every [Role], and serves no HTTP.
 //
 // If ctx has a deadline, RunDue returns before that. It stops beginning work so early that running work gets
 // [Options].StopTimeout, or a quarter of the time if that is less. What is left waits for the next call, and is no

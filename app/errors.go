@@ -8,8 +8,9 @@ import (
 )
 
 // OverrunError says that a function of [Service.Add] or an HTTP handler was still running when [Service.Run] returned. Nothing is lost:
-// what it has not committed is delivered or requested again. Return when the context ends, or raise [Options].StopTimeout.
-// [Service.RunDue] returns it for a part that is still waiting for the store or the broker. The error matches [countersign.ErrRetryable].
+// what it has not committed is delivered or requested again. Return when the context ends, or raise
+// [Options].StopTimeout. [Service.RunDue] returns it for a part that is still waiting for the store or the broker. The
+// error matches [countersign.ErrRetryable].
 type OverrunError struct {
 	Part   string        // in words
 	Waited time.Duration // since it was told to stop

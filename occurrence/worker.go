@@ -48,7 +48,7 @@ type WorkerOptions struct {
 	StopTimeout time.Duration
 
 	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit or a throttled [Limit] holds
-	// back. With 0, it returns as soon as no job can begin. app.Service.RunDue waits as long, and [Worker.Run] ignores it.
+	// back. With 0, it returns as soon as no job can begin. app.Service.RunDue waits too. [Worker.Run] ignores it.
 	RateLimitWait time.Duration
 
 	// TakeNewJobs makes the worker turn the rows of the table new_jobs into jobs, of all kinds and queues. Other programs and database

@@ -67,9 +67,9 @@
 // space and key order. Every field, order and page must equal that of package store/memory.
 // It also sends filters with cursors, puts bounds at their edges, and reads pages of over 1,000 records.
 //
-// The suite also stops each kind of write halfway. It ends the write's context at each point where the store checks it, and
-// then reads the store before it repeats the request. It finds a statement outside of the transaction in every run if the
-// store passes that context to its database, and only by timing if the store derives a context of its own.
+// The suite also stops each kind of write halfway. It ends the write's context at each point where the store checks it,
+// and then reads the store before it repeats the request. It finds a statement outside of the transaction in every run
+// if the store passes that context to its database, and only by timing if the store derives a context of its own.
 //
 // The group "limits" has no model, because a store can choose among the jobs that may start. It keeps its own count of running jobs
 // and of starts, and checks that no claim exceeds a named limit, or returns nothing while a job could start.

@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A gate is deployed anew while the charge of a last delivery is in doubt. The dead letter then comes back with a new id.
+// A gate is deployed anew while the charge of a last delivery is in doubt. The dead letter comes back with a new id.
 func TestRedriveOfAMessageInDoubtChargesOnce(t *testing.T) {
 	s := newServer(t)
 	dead := s.newQueue("dead", nil)

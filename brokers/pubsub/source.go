@@ -57,8 +57,8 @@ type SourceOptions struct {
 //     and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-" before their name.
 //   - With a DeadLetterPolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no attempts. If the subscription
 //     may be ordered too, each pull asks for one message, so that none loses an attempt to an earlier one of its key.
-//   - A redrive from the dead letters gives a message a new id. If that id is the key and the effect may have happened, a
-//     gate copies the message itself, with [HeaderID]. After a crash it can't, so set [SourceOptions].Key for a gate.
+//   - A redrive from the dead letters gives a message a new id. If that id is the key and the effect may have happened,
+//     a gate copies the message itself, with [HeaderID]. After a crash it can't, so set [SourceOptions].Key for a gate.
 //   - A message that still fails shortly before the end of the MessageRetentionDuration is rejected.
 //
 // The source reads the subscription before the first message, and then every minute. Receive returns a

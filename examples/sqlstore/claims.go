@@ -60,12 +60,13 @@ func (s *Store) claimOnce(ctx context.Context, req occurrence.ClaimOccurrences) 
 	return plan.Claimed, nil
 }
 
-// decideClaim gives the rule only the jobs that can affect the claim, so a long backlog is never loaded. For each lane in which
-// something is due, these are the running jobs, and the first waiting jobs that no earlier job with their order key holds up.
+// decideClaim gives the rule only the jobs that can affect the claim, so a long backlog is never loaded. For each lane
+// in which something is due, these are the running jobs, and the first waiting jobs that no earlier job with their
+// order key holds up.
 //
-// The rule quarantines a job whose attempts are used up, which frees its order key for a job that was not read. So the claim
-// reads and decides again, passing over the quarantined jobs, until the rule finds no more of them. Each of them adds two to
-// the limit, because it and its successor may be read without being claimed.
+// The rule quarantines a job whose attempts are used up, which frees its order key for a job that was not read. So the
+// claim reads and decides again, passing over the quarantined jobs, until the rule finds no more of them. Each of them
+// adds two to the limit, because it and its successor may be read without being claimed.
 func (t *txn) decideClaim(backlog rules.Backlog, lanes []lane, req occurrence.ClaimOccurrences) (rules.ClaimPlan, error) {
 	backlog.Triggers = map[rules.TriggerKey]rules.TriggerState{}
 	var due []rules.TriggerKey
@@ -110,8 +111,8 @@ func (t *txn) runningJobs(key rules.TriggerKey) ([]rules.Item, error) {
 		key.Scope.EventStore, key.Scope.Namespace, key.Trigger)
 }
 
-// nextJobs returns the waiting jobs that a claim would take first, if the jobs in passedOver had ended. The database still
-// steps over the index entries of the jobs that are held up or not yet due.
+// nextJobs returns the waiting jobs that a claim would take first, if the jobs in passedOver had ended. The database
+// still steps over the index entries of the jobs that are held up or not yet due.
 func (t *txn) nextJobs(key rules.TriggerKey, now time.Time, passedOver []string, limit int) ([]rules.Item, error) {
 	return query(t, jobFields, `SELECT item FROM jobs
 		WHERE `+inLane+` AND state = 'waiting' AND due_at <= $4 AND (order_key = '' OR NOT EXISTS (

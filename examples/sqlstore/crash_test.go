@@ -27,7 +27,8 @@ func TestCrashesOnPostgres(t *testing.T) {
 	})
 }
 
-// The steps are the statements that write. So a kill also comes just before each commit, and before the next write after it.
+// The steps are the statements that write. So a kill also comes just before each commit, and before the next write
+// after it.
 func TestCrashesOnSQLite(t *testing.T) {
 	storetest.CrashLadder(t, storetest.Ladder{
 		New: newFile,

@@ -18,11 +18,12 @@ type request interface{ Check() error }
 // check refuses a request that is malformed, or that needs an optional feature other than order keys.
 func check(req request) error { return rules.CheckRequest(req, rules.OrderKeys) }
 
-// lockEventStore takes the lock that protects the triggers, lanes and jobs of an event store, and returns the number of its
-// latest job.
+// lockEventStore takes the lock that protects the triggers, lanes and jobs of an event store, and returns the number of
+// its latest job.
 //
-// A claim counts the running jobs and compares the queues, so locking single jobs would not be enough. With one lock, the
-// writes of an event store's queues run one at a time. Handlers still run concurrently, because they hold no transaction.
+// A claim counts the running jobs and compares the queues, so locking single jobs would not be enough. With one lock,
+// the writes of an event store's queues run one at a time. Handlers still run concurrently, because they hold no
+// transaction.
 func (t *txn) lockEventStore(name string) (lastNumber uint64, err error) {
 	fields := func(number *uint64) []any { return []any{number} }
 	stored, err := queryRow(t, fields, `SELECT last_number FROM event_stores WHERE name = $1 FOR UPDATE`, name)
@@ -49,9 +50,9 @@ func (s *Store) changeQueue(ctx context.Context, op string, req request, scope c
 
 // RecordOccurrences implements [store.OccurrenceQueue].
 //
-// Jobs are numbered under the lock, so the order of their numbers is that of their commits. With a sequence, a job could
-// become visible after a later job with its order key has begun. A number is at least the time in microseconds, so that the
-// lease of a job that was lost with a restored backup fits no new job.
+// Jobs are numbered under the lock, so the order of their numbers is that of their commits. With a sequence, a job
+// could become visible after a later job with its order key has begun. A number is at least the time in microseconds,
+// so that the lease of a job that was lost with a restored backup fits no new job.
 func (s *Store) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
 	scope := cmp.Or(req.Scope, countersign.DefaultScope())
 	results := make([]occurrence.Recorded, len(req.Records))
@@ -90,7 +91,8 @@ func (s *Store) RecordOccurrences(ctx context.Context, req occurrence.RecordOccu
 	return results, nil
 }
 
-// compileTriggers returns the newest revisions of the records' triggers, by id. A busy store would cache the compiled ones.
+// compileTriggers returns the newest revisions of the records' triggers, by id. A busy store would cache the compiled
+// ones.
 func (t *txn) compileTriggers(eventStore string, records []occurrence.Record) (map[string]rules.Trigger, error) {
 	isUsed := map[string]bool{}
 	for _, record := range records {
@@ -223,13 +225,14 @@ func (t *txn) saveJob(job rules.Item) error {
 		job.ID, job.State, dueAt(job), queuedAt(job), jsonColumn{job})
 }
 
-// dueAt returns when a claim can take a job. A waiting job has only DueAt, a running one only LeaseUntil, and others neither.
+// dueAt returns when a claim can take a job. A waiting job has only DueAt, a running one only LeaseUntil, and others
+// neither.
 func dueAt(job rules.Item) timeColumn {
 	return timeColumn{new(cmp.Or(job.DueAt, job.LeaseUntil))}
 }
 
-// queuedAt orders the waiting jobs of one priority as the rule does. A job that its handler has postponed goes behind all that
-// were recorded until it was due. The unit is half a microsecond, which leaves room for that.
+// queuedAt orders the waiting jobs of one priority as the rule does. A job that its handler has postponed goes behind
+// all that were recorded until it was due. The unit is half a microsecond, which leaves room for that.
 func queuedAt(job rules.Item) int64 {
 	if job.IsRequeued {
 		return 2*job.DueAt.UnixMicro() + 1

@@ -13,8 +13,8 @@ import (
 
 var _ store.ReceiptStore = (*Store)(nil)
 
-// AppendWithReceipt implements [store.ReceiptStore]. Without [store.EventStore], nobody can register an event type. So the
-// rule refuses every event, and only a request without events gets a receipt.
+// AppendWithReceipt implements [store.ReceiptStore]. Without [store.EventStore], nobody can register an event type. So
+// the rule refuses every event, and only a request without events gets a receipt.
 func (s *Store) AppendWithReceipt(ctx context.Context, req receipt.AppendWithReceipt) (receipt.Result, error) {
 	return s.recordReceipt(ctx, req.Key(), req.Check(), false, func(_ *txn, found rules.Found) (rules.Plan, error) {
 		noEventTypes, err := eventrules.Compile(eventlog.Definitions{})
@@ -29,7 +29,8 @@ func (s *Store) AppendWithReceipt(ctx context.Context, req receipt.AppendWithRec
 	})
 }
 
-// RecordEffect implements [store.ReceiptStore]. The receipt of a job's step needs the job's lease, and can change the job.
+// RecordEffect implements [store.ReceiptStore]. The receipt of a job's step needs the job's lease, and can change the
+// job.
 func (s *Store) RecordEffect(ctx context.Context, req receipt.RecordEffect) (receipt.Result, error) {
 	isStep := req.Step != (receipt.Step{})
 	return s.recordReceipt(ctx, req.Key, req.Check(), isStep, func(t *txn, found rules.Found) (rules.Plan, error) {
@@ -53,8 +54,9 @@ func (s *Store) RecordEffect(ctx context.Context, req receipt.RecordEffect) (rec
 // A receiptRule decides a request. found has the receipt with the request's key, if there is one.
 type receiptRule func(t *txn, found rules.Found) (rules.Plan, error)
 
-// recordReceipt stores the receipt that the rule decides on. A receipt never changes, so it needs no lock: the primary key
-// lets the first writer win. If the receipt exists, it answers even a malformed request, as long as the key is valid.
+// recordReceipt stores the receipt that the rule decides on. A receipt never changes, so it needs no lock: the primary
+// key lets the first writer win. If the receipt exists, it answers even a malformed request, as long as the key is
+// valid.
 func (s *Store) recordReceipt(ctx context.Context, key receipt.Key, malformed error, isStep bool, rule receiptRule) (receipt.Result, error) {
 	unknown := func(err error) error { return &receipt.UnknownOutcomeError{Key: key, Err: err} }
 	var plan rules.Plan

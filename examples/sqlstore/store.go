@@ -1,13 +1,13 @@
-// Package sqlstore is an adapter on tables of its own, written with package database/sql for SQLite and Postgres. Copy it to
-// begin an adapter for your database. It implements [store.Store] in owners.go, [store.ReceiptStore] in receipts.go, and
-// [store.TriggerStore] and [store.OccurrenceQueue] in triggers.go, jobs.go and claims.go.
+// Package sqlstore is an adapter on tables of its own, written with package database/sql for SQLite and Postgres. Copy
+// it to begin an adapter for your database. It implements [store.Store] in owners.go, [store.ReceiptStore] in
+// receipts.go, and [store.TriggerStore] and [store.OccurrenceQueue] in triggers.go, jobs.go and claims.go.
 //
 // Start with [Open]:
 //
 //	db, err := sqlstore.Open(ctx, "orders.db", nil)
 //
-// The packages named rules decide what a request does. The adapter locks, reads, calls the rule and writes its result, all in
-// one transaction. transaction.go has that part, and says which error each failure gets.
+// The packages named rules decide what a request does. The adapter locks, reads, calls the rule and writes its result,
+// all in one transaction. transaction.go has that part, and says which error each failure gets.
 //
 // The guide is docs/core/backends.md. The adapter stores no events. If you need them, write a driver instead.
 package sqlstore
@@ -37,8 +37,8 @@ const (
 	SQLite
 )
 
-// toSQLite translates the statements, which are written for Postgres. SQLite compares text byte by byte anyway. It needs no
-// row locks, because a transaction that writes holds the lock of the whole file.
+// toSQLite translates the statements, which are written for Postgres. SQLite compares text byte by byte anyway. It
+// needs no row locks, because a transaction that writes holds the lock of the whole file.
 var toSQLite = strings.NewReplacer(
 	` COLLATE "C"`, "",
 	" FOR UPDATE", "",
@@ -62,8 +62,8 @@ type Store struct {
 	isClosed atomic.Bool
 }
 
-// Open opens a database, and creates the tables if they are missing. address is a URL of Postgres, or the path of a SQLite
-// file. With a nil clock, the store uses the time of this host, so the clocks of all your hosts must agree.
+// Open opens a database, and creates the tables if they are missing. address is a URL of Postgres, or the path of a
+// SQLite file. With a nil clock, the store uses the time of this host, so the clocks of all your hosts must agree.
 func Open(ctx context.Context, address string, clock countersign.Clock) (*Store, error) {
 	if strings.HasPrefix(address, "postgres://") || strings.HasPrefix(address, "postgresql://") {
 		db, err := sql.Open("pgx", address)

@@ -27,7 +27,8 @@ var isThorough = os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1"
 // newFile returns the address of an empty SQLite database.
 func newFile(t storetest.T) string { return filepath.Join(t.TempDir(), "store.db") }
 
-// onPostgres returns a function that creates an empty schema, and returns its address. It skips the test without a server.
+// onPostgres returns a function that creates an empty schema, and returns its address. It skips the test without a
+// server.
 func onPostgres(t *testing.T) func(storetest.T) string {
 	const variable = "COUNTERSIGN_TEST_POSTGRES_DSN"
 	server := os.Getenv(variable)

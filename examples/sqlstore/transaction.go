@@ -11,8 +11,8 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// A txn is the transaction of one request. Every statement must go through it: one that is sent to the pool would commit by
-// itself, and stay even if the request fails.
+// A txn is the transaction of one request. Every statement must go through it: one that is sent to the pool would
+// commit by itself, and stay even if the request fails.
 type txn struct {
 	ctx        context.Context
 	tx         *sql.Tx
@@ -20,8 +20,8 @@ type txn struct {
 	hasWritten bool
 }
 
-// read runs body on one snapshot, so that its statements never see half of another request. refusal is the result of the
-// request's Check.
+// read runs body on one snapshot, so that its statements never see half of another request. refusal is the result of
+// the request's Check.
 func (s *Store) read(ctx context.Context, refusal error, body func(*txn) error) error {
 	if err := cmp.Or(refusal, store.CheckContext(ctx)); err != nil {
 		return err
@@ -36,8 +36,8 @@ func (s *Store) read(ctx context.Context, refusal error, body func(*txn) error) 
 
 // write runs body and commits. unknown wraps the error of a commit in the UnknownOutcomeError of the request's package.
 //
-// A row that does not exist can't be locked, so two requests may both decide to insert it. The primary key stops the second
-// one, whose body then runs again and finds the row.
+// A row that does not exist can't be locked, so two requests may both decide to insert it. The primary key stops the
+// second one, whose body then runs again and finds the row.
 func (s *Store) write(ctx context.Context, refusal error, unknown func(error) error, body func(*txn) error) error {
 	if err := cmp.Or(refusal, store.CheckContext(ctx)); err != nil {
 		return err
@@ -46,7 +46,8 @@ func (s *Store) write(ctx context.Context, refusal error, unknown func(error) er
 	for attempt := 1; ; attempt++ {
 		isCommitSent, err := s.attempt(ctx, body)
 		if err != nil && isCommitSent {
-			// The server may have committed, and only its reply is lost. So neither run body again, nor say that it failed.
+			// The server may have committed, and only its reply is lost. So neither run body again, nor say that it
+			// failed.
 			return unknown(err)
 		}
 		if !isLostRace(err) || attempt == maxAttempts {
@@ -76,8 +77,8 @@ func isLostRace(err error) bool {
 	return errors.As(err, &failure) && (failure.SQLState() == uniqueViolation || failure.SQLState() == deadlock)
 }
 
-// notWritten returns the error of a request that has ended before its commit. The error of a rule stays as it is. All others
-// become retryable, which promises the caller that nothing was written.
+// notWritten returns the error of a request that has ended before its commit. The error of a rule stays as it is. All
+// others become retryable, which promises the caller that nothing was written.
 func (s *Store) notWritten(ctx context.Context, err error) error {
 	switch {
 	case err == nil || countersign.KindOf(err) != nil:

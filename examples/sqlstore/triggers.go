@@ -47,7 +47,8 @@ func (s *Store) RegisterTriggers(ctx context.Context, req trigger.RegisterTrigge
 	return result, nil
 }
 
-// ReadTriggers implements [store.TriggerStore]. It returns all revisions of one trigger, or the newest revision of each.
+// ReadTriggers implements [store.TriggerStore]. It returns all revisions of one trigger, or the newest revision of
+// each.
 func (s *Store) ReadTriggers(ctx context.Context, req trigger.ReadTriggers) (found []trigger.Definition, err error) {
 	eventStore := cmp.Or(req.EventStore, countersign.DefaultScope().EventStore)
 	err = s.read(ctx, req.Check(), func(t *txn) error {

@@ -14,8 +14,8 @@ func ForHandler(ctx context.Context) context.Context {
 // IsForHandler reports whether the context has the mark of [ForHandler].
 func IsForHandler(ctx context.Context) bool { return port.MarksOf(ctx).ForHandler }
 
-// InLeasedTx runs a transaction of a runner that holds a lease, with the mark [port.Marks].IsLeased. The context of body
-// lacks the mark: no lease protects a transaction that a handler begins on another store.
+// InLeasedTx runs a transaction of a runner that holds a lease, with the mark [port.Marks].IsLeased. The context of
+// body lacks the mark: no lease protects a transaction that a handler begins on another store.
 func InLeasedTx[T any](
 	ctx context.Context,
 	inTx func(ctx context.Context, body func(ctx context.Context, tx T) error) error,

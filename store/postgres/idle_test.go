@@ -46,7 +46,7 @@ func newWatchedDatabase(t *testing.T) watchedDatabase {
 	return d
 }
 
-// shortestLimit returns the shortest idle limit of some calls. A call that a slow machine has held up gets a longer one.
+// shortestLimit returns the shortest idle limit of some calls. A call that a slow machine holds up gets a longer one.
 func (d watchedDatabase) shortestLimit(t *testing.T, calls int, call func()) time.Duration {
 	t.Helper()
 	require.NoError(t, errorOf(d.Pool().Exec(t.Context(), "DELETE FROM limits")))

@@ -42,7 +42,8 @@ func likelyCauseOf(c suite.Case) string {
 	return cmp.Or(LikelyCauses[c.String()], LikelyCauses[c.Group])
 }
 
-// adapterCauseOf returns what usually makes a case fail on an adapter that is not built on package engine. It is never empty.
+// adapterCauseOf returns what usually makes a case fail on an adapter that is not built on package engine. It is never
+// empty.
 func adapterCauseOf(c suite.Case) string {
 	cause := cmp.Or(LikelyCauses[c.String()], AdapterCauses[c.Group], causeStatement)
 	if missing := missingFeatureCauseOf(c); missing != "" {

@@ -63,7 +63,8 @@ func (s *summary) proof() []string {
 	return lines
 }
 
-// notProved names the promises that the run has left open, each with the call or the field of the harness that proves it.
+// notProved names the promises that the run has left open, each with the call or the field of the harness that proves
+// it.
 func (s *summary) notProved() (lines []string) {
 	switch {
 	case s.met[suite.NeedOwners] || s.met[suite.NeedEvents]:

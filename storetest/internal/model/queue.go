@@ -403,7 +403,8 @@ func (w *work) change(req any, lease occurrence.Lease, limit int, now time.Time)
 	return false, nil
 }
 
-// sleep stores the receipt of a step and releases its job, both only under the job's lease. The model knows no other steps.
+// sleep stores the receipt of a step and releases its job, both only under the job's lease. The model knows no other
+// steps.
 func (m *Model) sleep(r receipt.RecordEffect) Answer {
 	if known := m.Receipts[r.Key]; known != nil && known.Epoch == r.Epoch {
 		return m.recordEffect(r)

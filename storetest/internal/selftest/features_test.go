@@ -125,8 +125,8 @@ func TestLaterFeatureIsTestedOnlyIfItIsDeclared(t *testing.T) {
 	assert.Contains(t, strings.Join(run().Failures, ""), "Harness.Lacks has")
 }
 
-// A sound adapter that passes today must pass in later releases. So a case about a new rule for jobs needs a feature that
-// adapters declare in Supports. The list takes only cases that test the existing rules more closely.
+// A sound adapter that passes today must pass in later releases. So a case about a new rule for jobs needs a feature
+// that adapters declare in Supports. The list takes only cases that test the existing rules more closely.
 func TestBaseContractOfTheQueueDoesNotGrow(t *testing.T) {
 	frozen, err := os.ReadFile("testdata/queue_cases.txt")
 	require.NoError(t, err)

@@ -41,7 +41,8 @@ type statement struct{ function, text string }
 // helpers are the functions of the example that send the statements of others.
 var helpers = []string{"exec", "query", "queryRow", "queryUntil"}
 
-// The name of an inlined closure has that of each function around it, as in "(*Store).LoadOwner.(*Store).readOwner.func2".
+// The name of an inlined closure has that of each function around it, as in
+// "(*Store).LoadOwner.(*Store).readOwner.func2".
 var (
 	closurePattern  = regexp.MustCompile(`\(\*\w+\)|\.(func|deferwrap)?\d+`)
 	functionPattern = regexp.MustCompile(`\w+`)

@@ -82,8 +82,8 @@ func (s statement) conditionMutants() (all []mutant) {
 	return all
 }
 
-// orderMutants also reverse each term. That is one of the orders which a database may choose without the term, whereas a
-// mere omission can be hidden by an index.
+// orderMutants also reverse each term. That is one of the orders which a database may choose without the term, whereas
+// a mere omission can be hidden by an index.
 func (s statement) orderMutants() (all []mutant) {
 	if at := orderPattern.FindStringSubmatchIndex(s.text); at != nil {
 		all = append(all, s.replacing(at[0], at[1], "", "drop the order"))
@@ -121,8 +121,8 @@ func (s statement) assignmentMutants() (all []mutant) {
 	return all
 }
 
-// narrowings are what a column that is too small makes of a value, in a database that does not refuse it. That is harder to
-// find than an error.
+// narrowings are what a column that is too small makes of a value, in a database that does not refuse it. That is
+// harder to find than an error.
 var narrowings = map[string]string{
 	"TEXT":   "substr(%s, 1, 255)",
 	"BLOB":   "substr(%s, 1, 65535)",

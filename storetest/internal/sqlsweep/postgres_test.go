@@ -62,7 +62,8 @@ func lockMutants(uses []use) (all []mutant) {
 	return all
 }
 
-// These mutants need a race, so the test logs in how many runs each is found. A harmful one must be found in at least one.
+// These mutants need a race, so the test logs in how many runs each is found. A harmful one must be found in at least
+// one.
 func TestDroppedLocksAndKeysAreFound(t *testing.T) {
 	tier.Thorough(t)
 	harness := onPostgres(t)

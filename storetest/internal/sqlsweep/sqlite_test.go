@@ -66,7 +66,8 @@ func likeliestFirst(cases []surveyedCase, m mutant) []surveyedCase {
 	return append(first, rest...)
 }
 
-// sqliteSweep returns the mutants that need no race, and those of the cases with a matching name that leave nothing to chance.
+// sqliteSweep returns the mutants that need no race, and those of the cases with a matching name that leave nothing to
+// chance.
 func sqliteSweep(t *testing.T, pattern string) (all []mutant, cases []surveyedCase) {
 	isChosen := regexp.MustCompile(pattern)
 	s := newSurvey(t, onSQLite, func(c storetest.Case) bool {
@@ -90,8 +91,8 @@ func sqliteSweep(t *testing.T, pattern string) (all []mutant, cases []surveyedCa
 	return append(all, columnMutants(s.ddl)...), cases
 }
 
-// Each mutant is found without luck, or is listed as harmless. A harmless one that is found shows that its reason is wrong, or
-// that the suite accuses a sound adapter.
+// Each mutant is found without luck, or is listed as harmless. A harmless one that is found shows that its reason is
+// wrong, or that the suite accuses a sound adapter.
 func TestEveryHarmfulMutantIsFound(t *testing.T) {
 	tier.Thorough(t)
 	all, cases := sqliteSweep(t, *onlyCases)

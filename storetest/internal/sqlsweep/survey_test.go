@@ -16,8 +16,8 @@ import (
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// A survey is a run of some cases on the unchanged example. It yields the statements to mutate, and spares each mutant the
-// cases that never reach it.
+// A survey is a run of some cases on the unchanged example. It yields the statements to mutate, and spares each mutant
+// the cases that never reach it.
 type survey struct {
 	ddl   string
 	cases []surveyedCase // the quickest first
@@ -36,7 +36,8 @@ type use struct {
 	method string
 }
 
-// isBeyondPlainRun reports whether a need is one that only [storetest.Run] checks, and that a plain adapter does not meet.
+// isBeyondPlainRun reports whether a need is one that only [storetest.Run] checks, and that a plain adapter does not
+// meet.
 func isBeyondPlainRun(need storetest.Need) bool {
 	return need == storetest.NeedFlows || strings.HasSuffix(string(need), suite.OfHarness)
 }
@@ -93,10 +94,11 @@ func (c surveyedCase) reaches(m mutant) bool {
 	return false
 }
 
-// find returns the name of the first case that fails on the mutant, and its failure. Both are empty if the mutant survives.
+// find returns the name of the first case that fails on the mutant, and its failure. Both are empty if the mutant
+// survives.
 //
-// A mutant can keep a case retrying for minutes, so the cases get less patience than usual. A mutant that still reaches its
-// deadline fails the test, because it would prove nothing about the suite.
+// A mutant can keep a case retrying for minutes, so the cases get less patience than usual. A mutant that still reaches
+// its deadline fails the test, because it would prove nothing about the suite.
 func find(t *testing.T, cases []surveyedCase, m mutant, h storetest.Harness) (name, failure string) {
 	const patience, deadline = 10 * time.Second, 10 * time.Minute
 	ctx, cancel := context.WithTimeout(suite.WithPatience(t.Context(), patience), deadline)

@@ -56,7 +56,8 @@ type work struct {
 // A trial freezes a pod once.
 type trial struct {
 	operation
-	// isWarm says that the pod which freezes has prepared the scene. It then knows the rows, and commits optimistically.
+	// isWarm says that the pod which freezes has prepared the scene. It then knows the rows, and commits
+	// optimistically.
 	isWarm    bool
 	roundTrip int // before which the pod freezes; with 0 it never does
 	// usualTime is what the work took when nothing froze. The bounds are for the wait, so it does not count.

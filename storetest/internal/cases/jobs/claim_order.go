@@ -14,8 +14,9 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// claimOneByOne claims single jobs, a microsecond before and exactly at each time that matters. A store reads only the first
-// few jobs for such a claim. So a wrong condition or order shows here, although the rule would correct it in a large claim.
+// claimOneByOne claims single jobs, a microsecond before and exactly at each time that matters. A store reads only the
+// first few jobs for such a claim. So a wrong condition or order shows here, although the rule would correct it in a
+// large claim.
 func claimOneByOne(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
 	s.DB.Clock.Pass(sample.Century)
@@ -108,7 +109,8 @@ func claimAtDueTimes(c claimScript) {
 	}
 }
 
-// claimPostponed checks that a postponed job goes behind those that were recorded until it was due, and before later ones.
+// claimPostponed checks that a postponed job goes behind those that were recorded until it was due, and before later
+// ones.
 func claimPostponed(c claimScript) {
 	c.record(occurrence.Record{IdempotencyID: "postponed"}, occurrence.Record{IdempotencyID: "given back"})
 	jobs := c.claim(2)
@@ -135,7 +137,8 @@ func claimUpToTheLimits(c claimScript) {
 	c.claim(5) // it takes each ended lease over once
 }
 
-// claimAcrossLanes claims from several triggers and queues at once. Each has room for one more job, and must get exactly that.
+// claimAcrossLanes claims from several triggers and queues at once. Each has room for one more job, and must get
+// exactly that.
 func claimAcrossLanes(s *session.Session) {
 	s.Helper()
 	const eventStore, maxClaims = "several queues", 5
@@ -185,7 +188,8 @@ func claimByOrderKey(c claimScript) {
 	c.drain()
 }
 
-// claimBehindQuarantines loses the last lease of a key's first job. The claim that quarantines it takes the next job of the key.
+// claimBehindQuarantines loses the last lease of a key's first job. The claim that quarantines it takes the next job of
+// the key.
 func claimBehindQuarantines(c claimScript) {
 	c.SetUp(occurrence.ConfigureTrigger{Scope: c.scope, Trigger: "a", AttemptLimit: 1})
 	c.record(

@@ -17,13 +17,13 @@ import (
 
 // cancelDuringCalls stops each kind of write halfway, and checks that the store holds what the answer says.
 //
-// A client checks its context before each statement and before the commit. So each call ends the context at one of the store's
-// checks that no earlier call has ended it at, until a call meets no new check. That stops a write between any two statements,
-// whatever the speed of the machine. The case reads the store before it repeats the request, because the repetition could mend
-// what the first call has left.
+// A client checks its context before each statement and before the commit. So each call ends the context at one of the
+// store's checks that no earlier call has ended it at, until a call meets no new check. That stops a write between any
+// two statements, whatever the speed of the machine. The case reads the store before it repeats the request, because
+// the repetition could mend what the first call has left.
 //
-// A store that derives a context of its own checks that one, which the case can't see. Its writes are cancelled after growing
-// delays instead.
+// A store that derives a context of its own checks that one, which the case can't see. Its writes are cancelled after
+// growing delays instead.
 func cancelDuringCalls(t suite.T, h suite.Harness) {
 	const (
 		maxChecks = 300 // a store that polls its context has no last check
@@ -74,8 +74,8 @@ func endAfter(t suite.T, delay time.Duration) interruption {
 	}
 }
 
-// A cancelledWrite sends requests of one kind. It sends the same request until that may have been written, and then prepares
-// another one under new names.
+// A cancelledWrite sends requests of one kind. It sends the same request until that may have been written, and then
+// prepares another one under new names.
 type cancelledWrite struct {
 	parent   *session.Session
 	kind     writeKind
@@ -139,8 +139,8 @@ func (w *cancelledWrite) check(got model.Answer) {
 	w.req = nil
 }
 
-// checkUnknown allows for a commit that is still under way. It becomes visible only once, so if any read differs from the
-// state before the request, all later reads must show the state after it.
+// checkUnknown allows for a commit that is still under way. It becomes visible only once, so if any read differs from
+// the state before the request, all later reads must show the state after it.
 func (w *cancelledWrite) checkUnknown(got, want model.Answer, after *model.Model) {
 	w.Helper()
 	if diff := w.Model.UnknownDiffers(w.req, got.Err); diff != "" {
@@ -166,8 +166,8 @@ func (w *cancelledWrite) checkUnknown(got, want model.Answer, after *model.Model
 	w.expect(after, after, got, "all of it, because the request was repeated")
 }
 
-// checkClaim claims until it has all the jobs. A claim can pass over jobs that a cancelled claim has still locked, but not for
-// ever, as it would if that claim had used up the tokens of the rate limit.
+// checkClaim claims until it has all the jobs. A claim can pass over jobs that a cancelled claim has still locked, but
+// not for ever, as it would if that claim had used up the tokens of the rate limit.
 func (w *cancelledWrite) checkClaim(claim occurrence.ClaimOccurrences, got model.Answer) {
 	w.Helper()
 	left := claim.Max
@@ -189,7 +189,8 @@ func (w *cancelledWrite) checkClaim(claim occurrence.ClaimOccurrences, got model
 	}
 }
 
-// claimTheRest claims until each token of the rate limit has begun an attempt, in this claim or in one whose outcome is unknown.
+// claimTheRest claims until each token of the rate limit has begun an attempt, in this claim or in one whose outcome is
+// unknown.
 func (w *cancelledWrite) claimTheRest(claim occurrence.ClaimOccurrences) {
 	w.Helper()
 	jobs := w.Model.List(claim.Scope, "", "")

@@ -6,9 +6,9 @@ import (
 	"sync"
 )
 
-// A contextCheck is one call of a context's Done or Err during a request. It is known by its call stack, and by how often that
-// stack has come up in the request. A plain count would not do: the goroutines of a database's client check the context too, at
-// times that vary, so a count could skip the check before a commit.
+// A contextCheck is one call of a context's Done or Err during a request. It is known by its call stack, and by how
+// often that stack has come up in the request. A plain count would not do: the goroutines of a database's client check
+// the context too, at times that vary, so a count could skip the check before a commit.
 type contextCheck struct {
 	stack      callStack
 	repetition int
@@ -49,8 +49,8 @@ func (c *checkedContext) endIfUntried() {
 	}
 }
 
-// noteCheck reports whether this check or an earlier one was untried. The goroutine of an earlier one may not have cancelled
-// yet, and the request must not slip past its remaining checks meanwhile.
+// noteCheck reports whether this check or an earlier one was untried. The goroutine of an earlier one may not have
+// cancelled yet, and the request must not slip past its remaining checks meanwhile.
 func (c *checkedContext) noteCheck(stack callStack) (isEnding bool) {
 	c.checks.mu.Lock()
 	defer c.checks.mu.Unlock()

@@ -20,8 +20,8 @@ type writeKind struct {
 	name  string
 	needs []suite.Need
 
-	// prepare writes what the request needs, and returns the request. It uses name as the owner or the event store. Except for a
-	// claim, a repetition of the request changes nothing.
+	// prepare writes what the request needs, and returns the request. It uses name as the owner or the event store.
+	// Except for a claim, a repetition of the request changes nothing.
 	prepare func(s *session.Session, name string) any
 }
 

@@ -290,8 +290,8 @@ func race(t suite.T, h suite.Harness, rivals rivals) {
 	t.Logf("ran %d rounds", rounds)
 }
 
-// checkJobNumbers checks that racing records have given their jobs different numbers. The model does not know the numbers, but
-// jobs with the same one have no order. All records are for one queue.
+// checkJobNumbers checks that racing records have given their jobs different numbers. The model does not know the
+// numbers, but jobs with the same one have no order. All records are for one queue.
 func checkJobNumbers(s *session.Session, requests []any) {
 	s.Helper()
 	byNumber := map[uint64]string{}

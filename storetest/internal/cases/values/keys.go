@@ -17,8 +17,9 @@ import (
 	"github.com/countersign/countersign/trigger"
 )
 
-// sendKeys writes records whose keys differ in one part only, and then changes each of them. Each part can have a column with
-// its own collation and length, and each statement can lack the condition on it. Records that differ in two parts show neither.
+// sendKeys writes records whose keys differ in one part only, and then changes each of them. Each part can have a
+// column with its own collation and length, and each statement can lack the condition on it. Records that differ in two
+// parts show neither.
 func sendKeys(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
 	s.DB.Clock.Pass(sample.Century)
@@ -38,9 +39,10 @@ func sendKeys(t suite.T, h suite.Harness) {
 	}
 }
 
-// twinsOf returns names that differ only in letter case, in an accent, in a trailing space, in their Unicode normal form, or in
-// the last of maxBytes bytes. They begin with the stem, which must be in lower case. In the order of bytes, neither the first nor
-// the last one is at an end, so a comparison that is too wide in either direction meets another twin.
+// twinsOf returns names that differ only in letter case, in an accent, in a trailing space, in their Unicode normal
+// form, or in the last of maxBytes bytes. They begin with the stem, which must be in lower case. In the order of bytes,
+// neither the first nor the last one is at an end, so a comparison that is too wide in either direction meets another
+// twin.
 func twinsOf(stem string, maxBytes int) []string {
 	long := strings.ToUpper(stem) + sample.RandomLetters(maxBytes-len(stem)-1)
 	capitalised := strings.ToUpper(stem[:1]) + stem[1:]
@@ -169,8 +171,8 @@ func sendReceiptKeys(s *session.Session) {
 	s.CompareAll()
 }
 
-// sendTriggerKeys gives twin triggers different numbers of revisions, and renames their newest ones. Each schema accepts any
-// object. The last trigger has the fewest revisions, so those of any twin would hide its newest one.
+// sendTriggerKeys gives twin triggers different numbers of revisions, and renames their newest ones. Each schema
+// accepts any object. The last trigger has the fewest revisions, so those of any twin would hide its newest one.
 func sendTriggerKeys(s *session.Session) {
 	s.Helper()
 	keys := keysOf(2)
@@ -201,8 +203,9 @@ type lane struct {
 	trigger string
 }
 
-// sendJobKeys gives twin lanes jobs with the same ids and the same order key, and different limits. It needs the triggers of
-// [sendTriggerKeys]. The lane whose jobs were recorded last is claimed first, so the jobs of any twin would get in its way.
+// sendJobKeys gives twin lanes jobs with the same ids and the same order key, and different limits. It needs the
+// triggers of [sendTriggerKeys]. The lane whose jobs were recorded last is claimed first, so the jobs of any twin would
+// get in its way.
 func sendJobKeys(s *session.Session) {
 	s.Helper()
 	base := twins[len(twins)-1]
@@ -249,8 +252,8 @@ func sendJobKeys(s *session.Session) {
 	sendOrderKeys(s)
 }
 
-// sendReceiptsOfJobs records receipts for jobs in twin namespaces and event stores. A job shows only those of its own queue, or
-// those of its whole event store if its queue is the application's.
+// sendReceiptsOfJobs records receipts for jobs in twin namespaces and event stores. A job shows only those of its own
+// queue, or those of its whole event store if its queue is the application's.
 func sendReceiptsOfJobs(s *session.Session, ofApplication, ofNamespace string) {
 	s.Helper()
 	for i, k := range keysOf(3) {
