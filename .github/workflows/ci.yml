@@ -57,7 +57,7 @@ jobs:
       - name: Check the modules that users import
         run: |
           status=0
-          for module in . brokers/*/ integrations/*/ observe/otel remote; do
+          for module in . brokers/*/ integrations/*/ observe/otel remote remote/cmd/countersign-server; do
             govulncheck -C "$module" ./... || status=1
           done
           exit "$status"
