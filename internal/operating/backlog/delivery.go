@@ -65,9 +65,11 @@ func waitingSince(r ack.Record) time.Time {
 }
 
 // isBetweenAttempts reports whether a gate has tried a message that no worker holds, and must try it again. The calls
-// of jobs and flows don't count, because their jobs raise the alarm.
+// of jobs and flows don't count, because their jobs raise the alarm. Nor does a first attempt whose worker has died,
+// because that attempt may have been healthy for a long time.
 func isBetweenAttempts(r ack.Record) bool {
-	return r.State == ack.Reserved && r.Attempts > 0 && !strings.HasPrefix(r.Key, jobstep.CallPrefix)
+	hasFailed := r.Attempts > 1 || (r.Attempts == 1 && !r.Unanswered)
+	return r.State == ack.Reserved && hasFailed && !strings.HasPrefix(r.Key, jobstep.CallPrefix)
 }
 
 // lastHandled returns when a record that no worker holds was reserved last, or when that reservation was lost.

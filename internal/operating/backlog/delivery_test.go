@@ -22,6 +22,11 @@ func TestAgeOfAMessageBetweenAttempts(t *testing.T) {
 		"after an operator":  {func(r *ack.Record) { r.OperatorAt = action }, action},
 		"without an attempt": {func(r *ack.Record) { r.Attempts = 0 }, attempt},
 		"call of a flow":     {func(r *ack.Record) { r.Key = jobstep.CallPrefix + "1" }, time.Time{}},
+		"after the first attempt's worker has died": {func(r *ack.Record) {
+			r.Attempts = 1
+			r.Denied = false
+			r.Unanswered = true
+		}, attempt},
 		"during an attempt": {func(r *ack.Record) {
 			r.Owner = "worker"
 			r.LeaseUntil = attempt.Add(time.Minute)
