@@ -3,7 +3,7 @@ module github.com/countersign/countersign/examples/bbolt
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270103114508-9faf32e20596
+	github.com/countersign/countersign v0.0.0-20270103115507-a78117c498fe
 	go.etcd.io/bbolt v1.4.3
 )
 

@@ -3,8 +3,8 @@ module github.com/countersign/countersign/integrations/gin
 go 1.26.0
 
 require (
-	github.com/countersign/countersign v0.0.0-20270103114508-9faf32e20596
-	github.com/countersign/countersign/integrations/gorm v0.0.0-20270103114508-9faf32e20596
+	github.com/countersign/countersign v0.0.0-20270103115507-a78117c498fe
+	github.com/countersign/countersign/integrations/gorm v0.0.0-20270103115507-a78117c498fe
 	github.com/gin-gonic/gin v1.12.0
 	github.com/glebarez/sqlite v1.11.0
 	github.com/stretchr/testify v1.12.1

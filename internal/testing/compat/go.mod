@@ -4,7 +4,7 @@ go 1.26.0
 
 require (
 	github.com/bufbuild/protocompile v0.14.1
-	github.com/countersign/countersign v0.0.0-20270103114508-9faf32e20596
+	github.com/countersign/countersign v0.0.0-20270103115507-a78117c498fe
 	github.com/stretchr/testify v1.12.1
 	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f
 	golang.org/x/tools v0.54.0
