@@ -70,6 +70,7 @@
 // The suite also stops each kind of write halfway. It ends the write's context at each point where the store checks it,
 // and then reads the store before it repeats the request. It finds a statement outside of the transaction in every run
 // if the store passes that context to its database, and only by timing if the store derives a context of its own.
+// Reads are stopped in the same way, and must then return their whole result or a retryable error.
 //
 // The group "limits" has no model, because a store can choose among the jobs that may start. It keeps its own count of running jobs
 // and of starts, and checks that no claim exceeds a named limit, or returns nothing while a job could start.

@@ -81,7 +81,8 @@ const (
 	causeKey = "a statement without the condition on one part of a key, or a part of a rule's result that is not written, " +
 		"such as Plan.Republished. Otherwise " + CauseText
 	causeTransaction = "a statement runs outside of the request's transaction, there is no transaction, or the error of the " +
-		"commit is ignored. A mutex is not enough. If the commit fails, return the UnknownOutcomeError of the request's package."
+		"commit is ignored. A mutex is not enough. If the commit fails, return the UnknownOutcomeError of the request's package. " +
+		"If a read fails, the error of a statement or of its rows is dropped, or has no kind."
 )
 
 // AdapterCauses are by group. An entry of [LikelyCauses] for a single case holds for adapters too.

@@ -74,6 +74,10 @@ func (s *summary) notProved() (lines []string) {
 		lines = append(lines, "Not proved: that a crash before a commit leaves nothing of it. "+
 			"If the store has a server, set Kill of the harness to prove that.")
 	}
+	if !s.met[suite.NeedFlows] { // package engine makes each write one transaction
+		lines = append(lines, "Not proved if the store derives or detaches its contexts: that each write is one transaction. "+
+			"To prove that, let the store pass its caller's context to the database in this test.")
+	}
 	if !s.met[suite.NeedWire] && !s.met[suite.NeedFaults] {
 		lines = append(lines, "Not proved: what a request returns if the reply to its commit is lost. "+
 			"If the store has a server, set Wire of the harness to prove that.")

@@ -123,6 +123,11 @@ var handleMutants = []mutant{
 		}
 		return next(ctx, req)
 	}}},
+	{"takes a failed read for an unknown owner", "handle/context_that_ends_during_a_call", returns(func(_ *broken, r durable.LoadOwner, _ *durable.Image, err *error) {
+		if errors.Is(*err, context.Canceled) {
+			*err = &durable.UnknownOwnerError{Owner: r.Owner}
+		}
+	})},
 	{"takes no context for any", inCalls, sendsWith(orBackground)},
 	{"says that nothing was written after it was", "handle/context_that_ends_during_a_call", returnsWith(func(ctx context.Context, err error) error {
 		pause()

@@ -119,6 +119,14 @@ var queueMutants = []mutant{
 		}
 		b.data.put("claimed", *res)
 	})},
+	{"goes by the schema that a handle has seen first", "queues/records_see_the_revisions_of_other_processes", sends(func(b *broken, r *occurrence.RecordOccurrences) {
+		ctx := context.Background()
+		if first, isCached := b.local.Load().(trigger.Trigger); isCached {
+			_, _ = b.Backend.RegisterTriggers(ctx, sample.RegisterTriggers(first))
+		} else if all, _ := b.Backend.ReadTriggers(ctx, trigger.ReadTriggers{EventStore: r.Scope.EventStore}); len(all) > 0 {
+			b.local.Store(trigger.Trigger{ID: all[0].ID, Schema: all[0].Schema})
+		}
+	})},
 	{"does not wait for work", "queues/waiting_workers_are_woken", sends(func(_ *broken, r *claiming) { r.Wait = 0 })},
 	{"loses the priority of delayed work", "queues/much_delayed_work_keeps_its_order", eachRecord(func(r *occurrence.Record) {
 		if !r.NotBefore.IsZero() {

@@ -25,9 +25,7 @@ var sqliteSurvivors = []survival{
 		"outbox_receipts.effect: ignore *", "*receipts.outcome: ignore *", "triggers.name: ignore *",
 	}},
 	{"the values are in lower case and have no spaces", []string{"jobs.id: ignore *", "jobs.state: ignore *"}},
-	{"event stores then share a lock or a counter, which still grows", []string{
-		"event_stores.name: ignore *", "RecordOccurrences UPDATE event_stores: drop name = $1",
-	}},
+	{"event stores then share a lock or a counter, which still grows", []string{"event_stores.name: ignore *"}},
 	{"the condition selects the same rows, or adds jobs that have ended", []string{
 		"nextJobs SELECT jobs: shift state = 'waiting' to >=", "nextJobs SELECT jobs: shift order_key = '' to <=",
 		"runningJobs SELECT jobs: shift state = 'claimed' to <=",

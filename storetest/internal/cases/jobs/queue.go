@@ -19,6 +19,7 @@ import (
 	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
+	"github.com/countersign/countersign/trigger"
 )
 
 // Cases are about the work queue.
@@ -28,6 +29,7 @@ var Cases = append([]suite.Case{
 	{Group: "queues", Name: "each_claim_takes_the_next_due_job", Needs: []suite.Need{suite.NeedJobs}, Run: claimOneByOne},
 	{Group: "queues", Name: "backlog_of_an_order_key_holds_up_no_others", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys}, Run: claimBehindOrderKey},
 	{Group: "queues", Name: "startup_and_shutdown_are_recorded_once", Needs: []suite.Need{suite.NeedJobs}, Run: recordLifecycle},
+	{Group: "queues", Name: "records_see_the_revisions_of_other_processes", Needs: []suite.Need{suite.NeedJobs}, Run: recordAfterRevision},
 	{Group: "queues", Name: "waiting_workers_are_woken", Needs: []suite.Need{suite.NeedJobs}, Run: waitForWork},
 	{Group: "queues", Name: "observers_see_each_change", Needs: []suite.Need{suite.NeedQueues}, Run: observeWork},
 	{Group: "queues", Name: "work_has_one_worker_at_a_time", Needs: []suite.Need{suite.NeedJobs}, Run: workAtOnce},
@@ -149,6 +151,22 @@ func recordLifecycle(t suite.T, h suite.Harness) {
 	}
 }
 
+// recordAfterRevision lets another process change a trigger's schema, as a deployment does. A store that caches
+// compiled schemas must notice that with the next record.
+func recordAfterRevision(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	recorder, deployer := s.Store, s.DB.Handle()
+	for i, schema := range []string{`{"type":"integer"}`, `{"type":"string"}`, `true`} {
+		s.Store = deployer
+		s.Send(model.Accepted, sample.RegisterTriggers(trigger.Trigger{ID: "a", Schema: []byte(schema)}))
+		s.Store = recorder
+		jobs := sample.WorkOf(sample.Queue, "a", fmt.Sprint("integer ", i), fmt.Sprint("string ", i))
+		jobs.Records[0].Payload, jobs.Records[1].Payload = []byte(`1`), []byte(`"one"`)
+		s.Exchange(jobs)
+	}
+	s.CompareAll()
+}
+
 // waitForWork claims before there is anything to claim. The worker gets the work as soon as it is recorded,
 // also by another process, and when it is due.
 func waitForWork(t suite.T, h suite.Harness) {
@@ -160,6 +178,13 @@ func waitForWork(t suite.T, h suite.Harness) {
 	s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Wait: wait})
 	if waited := time.Since(asked); waited < wait/2 {
 		t.Fatalf("a claim with a Wait of %v has found nothing, and returned after %v. An idle worker would claim without a pause", wait, waited)
+	}
+	stopping, stop := context.WithTimeout(t.Context(), wait)
+	defer stop()
+	long := occurrence.ClaimOccurrences{Scope: sample.Queue, Worker: "w", Wait: suite.Patience(t)}
+	asked = time.Now()
+	if got := session.Ask(stopping, s.Store, long); time.Since(asked) >= long.Wait {
+		s.Failf(long, "want the claim to end with its context, got %s after its whole Wait. A worker could not stop", got)
 	}
 	for i, hd := range []*session.Handle{s.Store, other, other} {
 		r := sample.WorkOf(sample.Queue, "a", fmt.Sprint(i))

@@ -8,12 +8,19 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/storetest/internal/deep"
 	"github.com/countersign/countersign/storetest/internal/model"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
+	"github.com/countersign/countersign/trigger"
 )
+
+// maxChecks limits the calls for one request, because a store that polls its context has no last check.
+const maxChecks = 300
 
 // cancelDuringCalls stops each kind of write halfway, and checks that the store holds what the answer says.
 //
@@ -23,14 +30,10 @@ import (
 // the repetition could mend what the first call has left.
 //
 // A store that derives a context of its own checks that one, which the case can't see. Its writes are cancelled after
-// growing delays instead.
+// delays instead.
 func cancelDuringCalls(t suite.T, h suite.Harness) {
-	const (
-		maxChecks = 300 // a store that polls its context has no last check
-		fewChecks = 16  // a store with fewer may have derived a context
-	)
+	const fewChecks = 16 // a store with fewer may have derived a context
 	s := session.New(t, h)
-	delays := h.LimitRounds(8)
 	outcomes := map[string]int{}
 	for _, kind := range writeKinds {
 		if !s.Met.Meets(kind.needs...) {
@@ -43,16 +46,42 @@ func cancelDuringCalls(t suite.T, h suite.Harness) {
 			checks++
 		}
 		if checks < fewChecks {
-			usual := w.took
-			for step := 1; step <= delays && w.send(endAfter(t, usual*time.Duration(step)/time.Duration(delays+1))); {
-				step++
-			}
+			w.cancelNearCommit(h.LimitRounds(8), h.LimitRounds(32))
 		}
 		if w.req != nil { // the last call may have left something that only a repetition shows
 			w.send(context.WithCancel)
 		}
 	}
 	t.Logf("cancelled requests: %v", outcomes)
+	cancelReads(s)
+}
+
+// cancelReads ends the context of each kind of read at each of the store's checks. That makes its statements fail one
+// after another, and a store must not mistake such a failure for a missing record or for the end of a list.
+func cancelReads(s *session.Session) {
+	s.Helper()
+	for _, req := range s.Samples() {
+		switch req.(type) {
+		case durable.LoadOwner, durable.ReadHistory, durable.ReadPending, eventlog.ReadEvents, eventlog.ReadTail,
+			receipt.Key, receipt.ListReceipts, trigger.ReadTriggers, occurrence.ReadOccurrence:
+		default:
+			continue
+		}
+		want := s.Model.Ask(deep.Clone(req))
+		tried := &triedChecks{tried: map[contextCheck]bool{}}
+		for range maxChecks {
+			ctx, cancel := tried.endAtNext(s.Context())
+			got := session.Ask(ctx, s.Store, deep.Clone(req))
+			wasInterrupted := hasEnded(ctx)
+			cancel()
+			if diff := got.Differs(want); diff != "" && !got.IsTransient() {
+				s.Failf(req, "a read that is cancelled halfway must return its whole result or ErrRetryable: %s", diff)
+			}
+			if !wasInterrupted {
+				break
+			}
+		}
+	}
 }
 
 // An interruption returns a context that ends by itself during a call.
@@ -87,6 +116,23 @@ type cancelledWrite struct {
 	req              any // nil if the next call needs a new one
 }
 
+// cancelNearCommit cancels calls after a delay that approaches the time of the commit. A cancellation just before the
+// commit shows every statement that has run outside of the transaction. Only a fast store gets more than minCalls.
+func (w *cancelledWrite) cancelNearCommit(minCalls, maxCalls int) {
+	w.parent.Helper()
+	const budget = 50 * time.Millisecond
+	began := time.Now()
+	delay := w.took / 2
+	for call := 0; call < minCalls || (call < maxCalls && time.Since(began) < budget); call++ {
+		w.send(endAfter(w.parent, delay))
+		if isBeforeCommit := w.req != nil; isBeforeCommit {
+			delay += delay / 4
+		} else {
+			delay -= delay / 5
+		}
+	}
+}
+
 // send makes one call, checks what it has left, and reports whether the context ended during the call.
 func (w *cancelledWrite) send(interrupt interruption) (wasInterrupted bool) {
 	w.parent.Helper()
@@ -100,10 +146,7 @@ func (w *cancelledWrite) send(interrupt interruption) (wasInterrupted bool) {
 	began := time.Now()
 	got := session.Ask(ctx, w.Store, deep.Clone(w.req))
 	w.took = time.Since(began)
-	if checked, isChecked := ctx.(*checkedContext); isChecked {
-		ctx = checked.Context // the next line is no check of the store's
-	}
-	wasInterrupted = ctx.Err() != nil
+	wasInterrupted = hasEnded(ctx)
 	cancel()
 	if !wasInterrupted && errors.Is(got.Err, countersign.ErrRetryable) { // an earlier call can have broken a connection
 		got = w.UntilAnswered(w.req)

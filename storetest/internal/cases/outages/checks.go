@@ -40,6 +40,14 @@ type checkedContext struct {
 	isEnding    bool
 }
 
+// hasEnded reports whether a context has ended. It does not count as a check of the store's.
+func hasEnded(ctx context.Context) bool {
+	if checked, isChecked := ctx.(*checkedContext); isChecked {
+		ctx = checked.Context
+	}
+	return ctx.Err() != nil
+}
+
 // endIfUntried cancels without the lock, because a cancellation can call Done or Err again.
 func (c *checkedContext) endIfUntried() {
 	var stack callStack

@@ -335,6 +335,9 @@ func (p *Pair) compare(c Call, via Route, got, want Reply) {
 // with the requests, because the reference shares its engine with most stores.
 func (p *Pair) differs(got, want Reply) (diff string) {
 	if !deep.SameText(got, want) {
+		if want.err == nil && got.err == nil {
+			return "wrong reply:\n" + deep.Diff(want, got)
+		}
 		return fmt.Sprintf("wrong reply (wanted error: %v; got error: %v):\n%s", want.err, got.err, deep.Diff(want, got))
 	}
 	eachUserBytes(got.Value, func(hash uint64) {

@@ -286,6 +286,10 @@ func sendCounterKeys(s *session.Session) {
 				s.Send(model.Accepted, sample.WorkOf(queueIn(other), base, fmt.Sprint(n)))
 			}
 		}
+		fresh := fmt.Sprint("new event store ", n) // its counter is behind all others
+		triggers := []trigger.Trigger{sample.AnyPayload(base)}
+		s.Send(model.Accepted, trigger.RegisterTriggers{EventStore: fresh, Triggers: triggers})
+		s.Send(model.Accepted, sample.WorkOf(queueIn(fresh), base, "first"))
 		s.Send(model.Accepted, sample.WorkOf(scope, base, "after the batch"))
 		s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: 2 * len(batch)})
 	}

@@ -39,6 +39,7 @@ var lookalikes = []string{
 	"id", "ID", "Id", "id ", " id", "id\t", "id\n", "id\u00a0", "id\u200b", "\ufeffid", "i-d", "\uff49\uff44", "\u0131d", "\u0130d",
 	"\u00e9", "e\u0301", "e", "\u00c9", "\u212b", "\u00c5", "A\u030a", "\ufb01", "fi", "\u00df", "ss", "SS", "\u03c3", "\u03c2", "\u03a3",
 	"1", "01", "1.0", "10", "9", "%", "_", "*", "$set", "a.b", `'`, `''`, `"`, `\`, `\\`, "..", "/", "null", "\x01", "\U00010000", "\uffff",
+	"a,b", "{a}", // a list of ids that is sent as one text must escape them
 }
 
 func sendNames(t suite.T, h suite.Harness) {
@@ -99,6 +100,7 @@ func sendOwnerNames(s *session.Session, names []string, pairs [][2]string) {
 		}
 		s.Send(model.Accepted, c)
 	}
+	s.Send(model.Accepted, durable.LoadOwner{Owner: "all", Parts: &durable.Parts{Inbox: names, Receipts: names}})
 }
 
 func sendEventNames(s *session.Session, names []string) {
