@@ -74,7 +74,7 @@ func (s *summary) notProved() (lines []string) {
 		lines = append(lines, "Not proved: that a crash before a commit leaves nothing of it. "+
 			"If the store has a server, set Kill of the harness to prove that.")
 	}
-	if !s.met[suite.NeedFlows] { // package engine makes each write one transaction
+	if !s.met[suite.NeedTransactions] { // with them, the fixtures replay a crash before each commit
 		lines = append(lines, "Not proved if the store derives or detaches its contexts: that each write is one transaction. "+
 			"To prove that, let the store pass its caller's context to the database in this test.")
 	}
