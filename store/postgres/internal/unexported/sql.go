@@ -25,12 +25,19 @@ func HasOpenRows(tx *sql.Tx) (hasOpenRows, isKnown bool) {
 }
 
 // DriverPackage returns the import path of a transaction's driver, or "".
+//
+// When the transaction's context ends, database/sql clears the field in another goroutine, and holds no lock then. So
+// the field is read only once, and only its type is used, which is one word.
 func DriverPackage(tx *sql.Tx) string {
 	inner := field(tx, "txi")
-	if inner.Kind() != reflect.Interface || inner.IsNil() {
+	if inner.Kind() != reflect.Interface {
 		return ""
 	}
-	t := inner.Elem().Type()
+	driverTx := inner.Elem()
+	if !driverTx.IsValid() {
+		return ""
+	}
+	t := driverTx.Type()
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
