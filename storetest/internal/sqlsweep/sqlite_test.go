@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/assert"
@@ -117,13 +118,15 @@ func TestSampleOfMutantsIsFound(t *testing.T) {
 }
 
 func sweep(t *testing.T, all []mutant, cases []surveyedCase) {
-	survived := 0
+	var survived atomic.Int32
+	t.Cleanup(func() { t.Logf("%d mutants, of which %d have survived", len(all), survived.Load()) })
 	for _, m := range all {
 		t.Run(m.name, func(t *testing.T) {
+			t.Parallel()
 			finder, failure := find(t, likeliestFirst(cases, m), m, onSQLite(&m))
 			reason := reasonFor(sqliteSurvivors, m)
 			if finder == "" {
-				survived++
+				survived.Add(1)
 				require.NotEmpty(t, reason, "no case finds the mutant, and it is not listed as harmless")
 				t.Logf("survives: %s", reason)
 				return
@@ -134,5 +137,4 @@ func sweep(t *testing.T, all []mutant, cases []surveyedCase) {
 			assert.Contains(t, failure, suite.ContractLabel)
 		})
 	}
-	t.Logf("%d mutants, of which %d have survived", len(all), survived)
 }
