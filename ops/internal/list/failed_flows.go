@@ -3,7 +3,6 @@ package list
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
@@ -19,11 +18,15 @@ const (
 	searchGrowth = 16 // from one read of a search to the next
 )
 
-// reachOf returns how many flows a read may look at. In a short page of the newest flows, the first read goes far.
-// Other reads keep to their limit, so that the cost of a page stays bounded.
+// readsFar reports whether a filter asks for a short page of the newest failed flows. Such a page is one read that goes
+// far, instead of many short ones.
+func readsFar(f model.Filter) bool {
+	return f.State == record.StateFailed && f.Newest && f.Limit > 0 && f.Limit < record.MostOfOneRead
+}
+
+// reachOf returns how many flows a read may look at.
 func reachOf(req inspect.ListJobs, f model.Filter) int {
-	_, startOfPage, _ := strings.Cut(f.After, " ")
-	if req.Newest && req.After == startOfPage && f.Limit > 0 && f.Limit < record.MostOfOneRead {
+	if readsFar(f) {
 		return reachOfPage
 	}
 	return req.Limit

@@ -5,8 +5,10 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -34,6 +36,10 @@ func (e *endedFlows) ListJobs(_ context.Context, req inspect.ListJobs) (page occ
 	return page, nil
 }
 
+func newestFailed() model.Filter {
+	return model.Filter{Kind: countersign.JobSubject, State: record.StateFailed, Newest: true, Limit: 50}
+}
+
 func TestFirstReadOfAPageReachesFailedFlows(t *testing.T) {
 	for name, c := range map[string]struct {
 		firstFailed, endOfFailed, want int
@@ -48,7 +54,7 @@ func TestFirstReadOfAPageReachesFailedFlows(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			flows := &endedFlows{firstFailed: c.firstFailed, endOfFailed: c.endOfFailed}
 			req := inspect.ListJobs{Newest: true, Limit: 50}
-			page, err := searchFailedFlows(t.Context(), flows, req, reachOf(req, model.Filter{Limit: 50}))
+			page, err := searchFailedFlows(t.Context(), flows, req, reachOf(req, newestFailed()))
 			require.NoError(t, err)
 			assert.Len(t, page.Occurrences, c.want)
 			assert.Equal(t, c.next, page.Next)
@@ -57,8 +63,19 @@ func TestFirstReadOfAPageReachesFailedFlows(t *testing.T) {
 	}
 }
 
-func TestOnlyTheFirstReadOfAPageGoesFar(t *testing.T) {
-	second := model.Filter{Limit: 50, After: "job 7"}
-	assert.Equal(t, reachOfPage, reachOf(inspect.ListJobs{Newest: true, Limit: 50, After: "7"}, second))
-	assert.Equal(t, 50, reachOf(inspect.ListJobs{Newest: true, Limit: 50, After: "8"}, second))
+func TestEachPageOfFailedFlowsIsOneRead(t *testing.T) {
+	flows := &endedFlows{}
+	f := newestFailed()
+	search := func(ctx context.Context, after string, limit int) ([]model.Item, string, error) {
+		req := inspect.ListJobs{Newest: true, After: after, Limit: limit}
+		page, err := searchFailedFlows(ctx, flows, req, reachOf(req, f))
+		return nil, page.Next, err
+	}
+	parts := []part{{countersign.JobSubject, search}}
+	for _, want := range []string{"job 10000", "job 20000", ""} {
+		_, next, err := readParts(t.Context(), parts, f, 1)
+		require.NoError(t, err)
+		require.Equal(t, want, next)
+		f.After = next
+	}
 }

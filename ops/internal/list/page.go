@@ -19,7 +19,10 @@ const queuesOfOneRead = 100
 var sparsePlaces = []string{"delivery/" + string(ack.TerminalFailure), "delivery/" + record.StateRefused, string(jobwait.InDoubt)}
 
 // mostReads returns after how many reads of a part a page ends, although it is not full.
-func (p part) mostReads(queues int) int {
+func (p part) mostReads(f model.Filter, queues int) int {
+	if readsFar(f) {
+		return 1
+	}
 	if p.place != countersign.JobSubject {
 		return mostReadsOfPart
 	}
@@ -38,7 +41,7 @@ func readParts(ctx context.Context, parts []part, f model.Filter, queues int) (p
 	}
 	page = []model.Item{}
 	for _, p := range parts {
-		mostReads := p.mostReads(queues)
+		mostReads := p.mostReads(f, queues)
 		hasNoIndexOfTenants := p.place == countersign.EffectSubject || p.place == placeOfNewJobs
 		mayPassOver := mayPassOver(f) || (f.Tenant != "" && hasNoIndexOfTenants) || slices.Contains(sparsePlaces, p.place)
 		for reads := 0; reads == 0 || after != ""; reads++ {
