@@ -96,6 +96,33 @@ func TestKeyIsNotDestroyedInTheWrongStore(t *testing.T) {
 	})
 }
 
+// prefixedKeys is a key store that keeps its subjects apart from those of other services.
+type prefixedKeys struct{ keys countersign.KeyStore }
+
+func (p prefixedKeys) SubjectKey(ctx context.Context, subject string, create bool) ([]byte, error) {
+	return p.keys.SubjectKey(ctx, "shop/"+subject, create)
+}
+
+func (p prefixedKeys) DestroySubjectKey(ctx context.Context, subject string) error {
+	return p.keys.DestroySubjectKey(ctx, "shop/"+subject)
+}
+
+func TestOwnKeysBehindAWrapperAreDestroyed(t *testing.T) {
+	t.Parallel()
+	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {
+		ctx := t.Context()
+		keys := prefixedKeys{engineOf(db)}
+		shop := anotherProcess(db, engine.Options{Keys: keys})
+		registerNote(t, shop)
+		require.NoError(t, errorOf(shop.AppendEvents(ctx, notes("ann", 1))))
+		require.NoError(t, keys.DestroySubjectKey(ctx, "stranger"))
+		require.NoError(t, keys.DestroySubjectKey(ctx, "ann"))
+		erased, err := readErased(ctx, shop)
+		require.NoError(t, err)
+		assert.Equal(t, []bool{true}, erased)
+	})
+}
+
 func TestExistingDatabaseIsBoundByItsDataOrByAnOperator(t *testing.T) {
 	t.Parallel()
 	onEachDatabase(t, func(t *testing.T, db storetest.Backend) {

@@ -19,6 +19,8 @@ import (
 var (
 	keyOf   = table.NewQuery(schema.KeyTable, "subject", "", table.Confirmed)
 	lockKey = table.With(keyOf, table.Locked)
+
+	subjectsAfter = table.NewQuery(schema.KeyTable, "", "subject", table.Show("subject"))
 )
 
 // Keys implements [countersign.KeyStore]. A nil *Keys behaves like a closed store.
@@ -80,14 +82,16 @@ func (k *Keys) DestroySubjectKey(ctx context.Context, subject string) error {
 	return k.refuseIfKeysAreElsewhere(ctx)
 }
 
-// refuseIfKeysAreElsewhere returns an error if this database is bound to a key store, and no database is bound to it.
+// refuseIfKeysAreElsewhere returns an error if this database is bound to a key store, and has no key itself. Any key
+// counts, because a wrapper of the key store can rename the subjects, also that of the binding.
 func (k *Keys) refuseIfKeysAreElsewhere(ctx context.Context) error {
 	boundTo, err := txn.ReadProperty(ctx, k.db, schema.PropertyByName, bindingProperty)
 	if err != nil || boundTo == "" {
 		return err
 	}
-	ownKey, err := k.SubjectKey(ctx, bindingSubject, false)
-	if err != nil || len(ownKey) > 0 {
+	first := table.Find(subjectsAfter, schema.KeyRow{})
+	first.Limit = 1
+	if err := k.db.Read(ctx, &first.Read); err != nil || first.Found.Len() > 0 {
 		return err
 	}
 	return &countersign.MalformedError{
