@@ -25,8 +25,8 @@ import (
 // If ctx has a deadline, RunDue returns before that. It stops beginning work so early that running work gets
 // [Options].StopTimeout, or a quarter of the time if that is less. What is left waits for the next call, and is no
 // error. A job that still runs is cut off. That costs it no attempt, but it counts as failing. If it was among the
-// first jobs of its kind in the call, and has stored no step, it also goes behind the other due jobs. If other
-// kinds came before it, that happens only every second time.
+// first jobs of its kind in the call, and has stored no step, it also goes behind the other due jobs of its
+// priority. If other kinds came before it, that happens only every second time.
 //
 // You can call RunDue again and again, also in several processes at once. Calls that overlap each have the workers'
 // full concurrency. Between calls, the service holds no lock or lease, and RunDue leaves no connection that listens.

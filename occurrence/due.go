@@ -50,8 +50,8 @@ type Backlog struct {
 // [WorkerOptions].RateLimitWait.
 //
 // If ctx ends, the context of the running handler ends too, and its attempt does not count. If the deadline cuts off
-// the first job of its kind in this call, and that has stored no step in it, the job goes behind the other due jobs.
-// If other kinds came before it, that happens only every second time.
+// the first job of its kind in this call, and that has stored no step in it, the job goes behind the other due jobs
+// of its priority. If other kinds came before it, that happens only every second time.
 // After an error of the database, RunDue returns it with what was handled until then.
 func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	var all Handled
