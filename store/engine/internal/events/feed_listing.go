@@ -223,6 +223,10 @@ func (e *Events) listWhenLocked(key int64) (gotLock bool) {
 
 // readFeedRow carries out the locking read of some owners, and reads the feed's row in the same round trip. That row is
 // zero if no owner was ever listed.
+//
+// On a server that queues for locks, a lock of the feed comes first. Otherwise commands would wait for their owners
+// while the listing waits for the feed. That order can't deadlock, because the read of the owners skips the locked
+// ones. MongoDB never waits, and its search for busy owners needs them first.
 func readFeedRow(
 	ctx context.Context, tx driver.Tx, locking feedLocking, owners *driver.Read,
 ) (schema.SequenceRow, error) {
@@ -231,7 +235,11 @@ func readFeedRow(
 		sequence = table.Find(schema.LockSequence, schema.SequenceRow{Sequence: Feed})
 		sequence.Brief = true
 	}
-	if err := tx.Read(ctx, owners, &sequence.Read); err != nil || sequence.Found.Len() == 0 {
+	reads := []*driver.Read{owners, &sequence.Read}
+	if _, queuesForLocks := tx.(contended.Tx); queuesForLocks && locking == lockFeedAtOnce {
+		slices.Reverse(reads)
+	}
+	if err := tx.Read(ctx, reads...); err != nil || sequence.Found.Len() == 0 {
 		return schema.SequenceRow{}, err
 	}
 	return sequence.Row(0), nil
