@@ -85,7 +85,7 @@ func (s *Store) abortLater(session *mongo.Session) {
 // open, which ends only when the store is closed.
 func (s *Store) killSession(ctx, open context.Context, session *mongo.Session) (wasUnanswered bool) {
 	for wait := commitPause; ; wait = min(2*wait, settlingPause) {
-		err := s.kills.kill(session.ID(), func(ids []bson.Raw) error { return s.sendKill(open, ids) })
+		err := s.kills.kill(session.ID(), open.Done(), func(ids []bson.Raw) error { return s.sendKill(open, ids) })
 		if isKillOver(err) {
 			return wasUnanswered
 		}

@@ -26,7 +26,8 @@ type killBatch struct {
 }
 
 // kill returns the result of one command that includes the session. It calls send only if it has opened the batch.
-func (q *killQueue) kill(id bson.Raw, send func(ids []bson.Raw) error) error {
+// Once closed says that the store is closing, a batch waits for no earlier command, because Close waits for both.
+func (q *killQueue) kill(id bson.Raw, closed <-chan struct{}, send func(ids []bson.Raw) error) error {
 	q.mu.Lock()
 	if batch := q.open; batch != nil {
 		batch.ids = append(batch.ids, id)
@@ -40,7 +41,10 @@ func (q *killQueue) kill(id bson.Raw, send func(ids []bson.Raw) error) error {
 	q.mu.Unlock()
 
 	if previous != nil {
-		<-previous.done
+		select {
+		case <-previous.done:
+		case <-closed:
+		}
 	}
 	q.mu.Lock()
 	q.open = nil

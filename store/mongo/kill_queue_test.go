@@ -18,7 +18,7 @@ func TestOneKillIsUnderWayAndTheNextHasAllWaitingSessions(t *testing.T) {
 		results := make(chan error, 4)
 		kill := func(id string) {
 			go func() {
-				results <- queue.kill(bson.Raw(id), func(ids []bson.Raw) error {
+				results <- queue.kill(bson.Raw(id), nil, func(ids []bson.Raw) error {
 					commands <- ids
 					return <-answers
 				})
@@ -45,5 +45,26 @@ func TestOneKillIsUnderWayAndTheNextHasAllWaitingSessions(t *testing.T) {
 		assert.Equal(t, []bson.Raw{bson.Raw("d")}, <-commands)
 		answers <- nil
 		require.NoError(t, <-results)
+	})
+}
+
+func TestKillWaitsForNoOtherWhenTheStoreCloses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var queue killQueue
+		closed := make(chan struct{})
+		commands := make(chan []bson.Raw, 2)
+		sendUnanswered := func(ids []bson.Raw) error {
+			commands <- ids
+			<-t.Context().Done()
+			return nil
+		}
+		for _, id := range []string{"a", "b"} {
+			go func() { _ = queue.kill(bson.Raw(id), closed, sendUnanswered) }()
+			synctest.Wait()
+		}
+		require.Len(t, commands, 1)
+		close(closed)
+		synctest.Wait()
+		assert.Len(t, commands, 2)
 	})
 }
