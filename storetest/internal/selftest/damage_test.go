@@ -271,6 +271,9 @@ var excusedDamages = []string{
 	// It only saves reads. A store may return all receipts.
 	`\.OnlyCurrentRound `,
 
+	// OmitBefore only saves reads too. A ledger may ignore it.
+	`\.ListRefusedDeliveries\.OmitBefore `,
+
 	// See isOutsideTheModel in package deep.
 	`\.(FailingSince|WaitReason|ClaimedAt|EarlierAttempts)\b`,
 	`\.Claim(Effects|Occurrences)\b.*\.Label `,
