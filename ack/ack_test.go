@@ -487,9 +487,6 @@ func TestContractMustFitTheSource(t *testing.T) {
 	require.NoError(t, err)
 	nothing := func(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{ID: "e"}, nil }
 	require.ErrorIs(t, g.Run(t.Context(), b, nothing), countersign.ErrMalformed)
-	b = newBroker(ack.Message{ID: "1", Key: "a"}) // nobody knows when it was published
-	require.ErrorIs(t, g.Run(t.Context(), b, nothing), countersign.ErrMalformed)
-	assert.NotContains(t, b.told["a"], "ack")
 }
 
 // An effect of an owner is acknowledged when the relay has its receipt.

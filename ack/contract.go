@@ -34,7 +34,7 @@ type Message struct {
 	Payload       []byte
 	SchemaVersion uint32
 	ReceiveCount  int       // 1 for the first delivery; 0 if the broker doesn't count
-	PublishedAt   time.Time // zero if the broker doesn't say; then Gate.Run returns an error, unless Retention.Evidence is 0
+	PublishedAt   time.Time // zero if the broker doesn't say; a gate then keeps the record for ever
 	Deadline      time.Time // when the broker gives the message to somebody else; zero if it doesn't say
 
 	// IDIsPosition says that ID is a position that the broker can give to another message later, as after a stream was created again.
@@ -151,6 +151,9 @@ type RetryPolicy struct {
 }
 
 // Retention says how long things are remembered.
+//
+// A gate keeps the record of a message without a PublishedAt for ever, and logs one warning about that. If a record
+// was pruned and its message comes again without a PublishedAt, the message is handled again.
 type Retention struct {
 	Redelivery time.Duration // how long after its publication a message can still come, with all retries
 	Evidence   time.Duration // how long its record is kept; 0 is for ever

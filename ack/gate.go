@@ -30,6 +30,8 @@ type Gate struct {
 
 	letters  letters.Store
 	failures *letters.FailureLog
+
+	timeWarning sync.Once // see [task.keepForEver]
 }
 
 // NewGate returns a gate. If the contract is wrong, the error has everything that [Contract.Validate] finds.
@@ -68,17 +70,13 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	defer leave()
 	var reconciling sync.WaitGroup
 	defer reconciling.Wait()
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
 	if g.c.Lookup != nil || g.c.Effect.isExternal() || g.c.Version > 1 { // an earlier version may have made calls
 		reconciling.Go(func() { g.keepReconciling(ctx) })
 	}
 	reconciling.Go(func() { g.failures.KeepSweeping(ctx) })
-	err := g.receive(ctx, s, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle, stop) })
-	if cause, wrong := errors.AsType[*countersign.MalformedError](context.Cause(ctx)); wrong {
-		return cause
-	}
-	return err
+	return g.receive(ctx, s, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle) })
 }
 
 // A task is a delivery on its way through the gate.
@@ -112,8 +110,8 @@ type task struct {
 	mayHaveCommitted atomic.Bool // a transaction of [Atomic] has ended with an unknown outcome
 }
 
-// handle brings a delivery to its end. stop ends the gate.
-func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func(error)) {
+// handle brings a delivery to its end.
+func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler) {
 	m := d.Message()
 	t := &task{Gate: g, delivery: d, message: m, handler: handle, began: time.Now(), key: g.c.key(m), owner: g.o.ID + "/" + rand.Text()}
 	if m.Key == "" {
@@ -126,12 +124,6 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	}
 	t.stopped = withOrigin(ctx, subject, d)
 	t.ctx = t.stopped
-	// A message without a key is refused anyway, and says nothing about the other messages of its source.
-	if g.c.Retention.Evidence > 0 && m.PublishedAt.IsZero() && m.Key != "" {
-		stop(&countersign.MalformedError{Field: "contract's Retention", Reason: "has an end for the evidence, and the source doesn't say when messages were published"})
-		t.nack("the contract doesn't fit the source", 0)
-		return
-	}
 	req := t.admission()
 	var answer func() bool
 	if g.c.Effect == LocalAtomic && m.ReceiveCount == 1 && req.Malformed == "" {
@@ -152,7 +144,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler, stop func
 	decision := Decide(t.record)
 	switch {
 	case admitted.Refused == OtherPublication:
-		g.handle(ctx, withSecondKey(d), handle, stop)
+		g.handle(ctx, withSecondKey(d), handle)
 	case admitted.Refused == OtherVersion:
 		t.nack("this worker doesn't know the version of the fingerprint", g.c.pause(m.ReceiveCount)) // a newer one does
 	case admitted.Refused != "":
@@ -189,7 +181,20 @@ func (t *task) admission() AdmitDelivery {
 	if m.PublishedAt.Add(t.c.Retention.Evidence).Year() > maxYear {
 		req.PublishedAt, req.Malformed = time.Time{}, "it was published too far in the future"
 	}
+	if m.PublishedAt.IsZero() && req.Malformed == "" && req.Terms.KeepFor > 0 {
+		t.keepForEver(&req)
+	}
 	return req
+}
+
+const warnOfMissingTime = "ack: a message has no time of publication, so the gate keeps its record for ever, and " +
+	"those of all such messages: let the sender set a timestamp, which on RabbitMQ is in seconds"
+
+// keepForEver exempts the record of a message without a time from pruning. The ledger refuses a repetition of a pruned
+// message by its time of publication. Without that time, the repetition would count as new and have a second effect.
+func (t *task) keepForEver(req *AdmitDelivery) {
+	req.Terms.KeepFor = 0
+	t.timeWarning.Do(func() { t.log.WarnContext(t.ctx, warnOfMissingTime, "gate", t.c.OperationScope) })
 }
 
 // repeats is how often a request of unknown outcome is repeated.
