@@ -7,6 +7,7 @@ import (
 	"errors"
 	"log/slog"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -75,8 +76,9 @@ type Reconciled struct{ Found, Absent, Unknown int }
 // [EffectIndeterminate], also without a Lookup, so that operators see it. Reconcile only updates the records: a message is
 // acknowledged, or handled again, at its next delivery.
 //
-// It reads all records of the contract's scope. [Gate.Run] spreads that out: every [Options].ReconcileEvery, it takes those in the
-// state EffectIndeterminate, and reads the next 10,000 of the others.
+// [Gate.Run] reconciles every [Options].ReconcileEvery. While fewer than 1,000 records wait in the whole ledger, no
+// finished record is read: see [ListEvidence].Waiting. Otherwise Reconcile reads all records of the contract's scope.
+// Run spreads that out: each round takes those in the state EffectIndeterminate, and the next 10,000 of the others.
 func (g *Gate) Reconcile(ctx context.Context) (Reconciled, error) {
 	var all Reconciled
 	switch {
@@ -106,8 +108,9 @@ func (g *Gate) keepReconciling(ctx context.Context) {
 	}
 }
 
-// reconcileRound reconciles all indeterminate effects, and the open calls and handoffs in some pages after the cursor. It returns the
-// next cursor, also with an error. An empty cursor is the beginning.
+// reconcileRound reconciles all indeterminate effects, and then the open calls and handoffs. If it has to scan for
+// those, it reads some pages after the cursor. It returns the next cursor, also with an error. An empty cursor is the
+// beginning.
 func (g *Gate) reconcileRound(ctx context.Context, cursor string, pages int, all *Reconciled) (string, error) {
 	if setup, ok := port.Of(g.ledger).(port.Setup); ok {
 		setup.AdvanceBackfill(ctx)
@@ -115,7 +118,19 @@ func (g *Gate) reconcileRound(ctx context.Context, cursor string, pages int, all
 	if _, err := g.reconcileList(ctx, EffectIndeterminate, "", math.MaxInt, all); err != nil {
 		return cursor, err
 	}
+	if waiting, isComplete := g.listWaiting(ctx); isComplete {
+		return cursor, g.reconcileRecords(ctx, "", waiting, all)
+	}
 	return g.reconcileList(ctx, "", cursor, pages, all)
+}
+
+// listWaiting returns the waiting records of all scopes, which include the open calls and handoffs, and reports whether
+// one page holds them all. The list can't be limited to a scope, so further pages would make a small gate read the
+// backlog of all others. An error only means that the caller must scan: a wrapper may refuse a list beyond its scope,
+// and the scan reports an outage itself.
+func (g *Gate) listWaiting(ctx context.Context) (records []Record, isComplete bool) {
+	page, err := g.ledger.ListEvidence(ctx, ListEvidence{Waiting: true, Limit: MaxPageLimit})
+	return page.Records, err == nil && page.Next == ""
 }
 
 // reconcileList reconciles the scope's records in a state. Without a state, it takes the open calls and handoffs.
@@ -126,24 +141,34 @@ func (g *Gate) reconcileList(ctx context.Context, state State, cursor string, pa
 		if err != nil {
 			return cursor, err
 		}
-		for _, r := range page.Records {
-			if !strings.HasPrefix(r.Key, prefix) {
-				return "", nil
-			}
-			isOpen := r.State == state || r.State == PendingEffect || r.hasOpenCall()
-			if !isOpen || r.IsReserved() {
-				continue
-			}
-			if err := g.reconcileRecord(ctx, r, all); err != nil {
-				return cursor, err
-			}
+		if err := g.reconcileRecords(ctx, state, page.Records, all); err != nil {
+			return cursor, err
+		}
+		if page.Next == "" || slices.ContainsFunc(page.Records, g.isOfOtherScope) {
+			return "", nil
 		}
 		cursor = page.Next
-		if cursor == "" {
-			break
-		}
 	}
 	return cursor, nil
+}
+
+// reconcileRecords reconciles the open calls and handoffs among some records, and the records in a state. It skips
+// those of other scopes, and those that a worker holds.
+func (g *Gate) reconcileRecords(ctx context.Context, state State, records []Record, all *Reconciled) error {
+	for _, r := range records {
+		isOpen := r.State == state || r.State == PendingEffect || r.hasOpenCall()
+		if !isOpen || r.IsReserved() || g.isOfOtherScope(r) {
+			continue
+		}
+		if err := g.reconcileRecord(ctx, r, all); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (g *Gate) isOfOtherScope(r Record) bool {
+	return !strings.HasPrefix(r.Key, g.c.OperationScope+":")
 }
 
 // reconcileRecord looks up one effect. It reserves the record only to store a result, because a reservation fences off the evidence

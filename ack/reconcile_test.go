@@ -1,0 +1,131 @@
+package ack_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/store/memory"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// A listingLedger counts the records that it lists.
+type listingLedger struct {
+	ack.Ledger
+	listed atomic.Int64
+	change func(req *ack.ListEvidence) error // what a user's wrapper does to a request; can be nil
+}
+
+func (l *listingLedger) ListEvidence(ctx context.Context, req ack.ListEvidence) (ack.Page, error) {
+	if l.change != nil {
+		if err := l.change(&req); err != nil {
+			return ack.Page{}, err
+		}
+	}
+	page, err := l.Ledger.ListEvidence(ctx, req)
+	l.listed.Add(int64(len(page.Records)))
+	return page, err
+}
+
+// The steps that follow the first call for a message. Without any, the call stays open.
+var (
+	stepsOfRetry   = []ack.Step{{Event: ack.Denied}, {Event: ack.GiveBack}}
+	stepsOfHandoff = []ack.Step{{Event: ack.Intent, Value: "handoff"}}
+	stepsOfFailure = []ack.Step{{Event: ack.GiveUp}}
+	stepsOfSuccess = []ack.Step{
+		{Event: ack.Evidenced, Value: "charge"}, {Event: ack.LocalCommitted, Value: "charge"},
+		{Event: ack.Acknowledging}, {Event: ack.AcknowledgmentConfirmed},
+	}
+)
+
+// addRecords stores count records whose keys begin with prefix. Their reservations last a second.
+func addRecords(t *testing.T, l ack.Ledger, prefix string, count int, steps []ack.Step) {
+	t.Helper()
+	for n := range count {
+		_, err := l.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+			Key: fmt.Sprint(prefix, n), Delivery: "d", Owner: "w", Attempt: "w", Steps: steps,
+			Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1, "")},
+			Terms:        ack.Terms{Version: 1, Effect: ack.ExternalWithKey, Lease: time.Second},
+		})
+		require.NoError(t, err)
+	}
+}
+
+// newFindingGate returns a gate whose look-up finds every charge.
+func newFindingGate(t *testing.T, l ack.Ledger) *ack.Gate {
+	t.Helper()
+	contract := payments()
+	contract.Lookup = func(context.Context, ack.Record) (ack.Finding, error) { return ack.Finding{Evidence: "charge"}, nil }
+	g, err := ack.NewGate(l, contract, ack.Options{Logger: quiet})
+	require.NoError(t, err)
+	return g
+}
+
+func TestIdleGateReadsNoFinishedRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := &listingLedger{Ledger: memory.New()}
+		addRecords(t, l, "shop/payments:done-", 20, stepsOfSuccess)
+		addRecords(t, l, "shop/payments:unconfirmed-", 20, stepsOfSuccess[:3])
+		addRecords(t, l, "shop/payments:failed-", 20, stepsOfFailure)
+		g := newFindingGate(t, l)
+		startConsumer(t, func(ctx context.Context) error { return g.Run(ctx, newTimedSource(0), loseAnswer) })
+		time.Sleep(5*ack.DefaultReconcileEvery + time.Second)
+		assert.Zero(t, l.listed.Load())
+
+		addRecords(t, l, "shop/payments:open-", 1, nil)
+		time.Sleep(ack.DefaultReconcileEvery)
+		assert.EqualValues(t, 1, l.listed.Load())
+		record, err := l.GetEvidence(t.Context(), "shop/payments:open-0")
+		require.NoError(t, err)
+		assert.Equal(t, ack.EffectConfirmed, record.State)
+	})
+}
+
+// Whether it can use the list of waiting records or has to scan, the reconciler finds what is open in its scope, and
+// nothing else. Of the backlog of another scope, it reads at most a page of the list and a page of the scan.
+func TestReconcilerFindsOpenRecordsWithAndWithoutTheListOfWaitingOnes(t *testing.T) {
+	dropWaiting := func(req *ack.ListEvidence) error {
+		req.Waiting = false
+		return nil
+	}
+	refuseWaiting := func(req *ack.ListEvidence) error {
+		if req.Waiting {
+			return errors.New("the request names no scope")
+		}
+		return nil
+	}
+	for name, c := range map[string]struct {
+		backlog int // of another scope; it is older than the open records
+		change  func(req *ack.ListEvidence) error
+	}{
+		"short list":                {backlog: 1},
+		"long list":                 {backlog: 3 * ack.MaxPageLimit},
+		"wrapper drops the field":   {backlog: 1, change: dropWaiting},
+		"wrapper refuses that list": {backlog: 1, change: refuseWaiting},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				l := &listingLedger{Ledger: memory.New(), change: c.change}
+				addRecords(t, l, "shop/refunds:", c.backlog, nil)
+				addRecords(t, l, "shop/invoices:", 1, nil)
+				time.Sleep(time.Minute)
+				addRecords(t, l, "shop/payments:call-", 2, nil)
+				addRecords(t, l, "shop/payments:handoff-", 1, stepsOfHandoff)
+				addRecords(t, l, "shop/payments:retry-", 1, stepsOfRetry)
+				time.Sleep(time.Minute)
+				addRecords(t, l, "shop/payments:held-", 1, nil)
+
+				reconciled, err := newFindingGate(t, l).Reconcile(t.Context())
+				require.NoError(t, err)
+				assert.Equal(t, ack.Reconciled{Found: 3}, reconciled)
+				assert.LessOrEqual(t, l.listed.Load(), int64(2*ack.MaxPageLimit))
+			})
+		})
+	}
+}
