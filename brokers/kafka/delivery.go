@@ -38,9 +38,7 @@ func (s *source) message(e *entry, hasStore bool) ack.Message {
 		m.Payload = s.o.Payload(r)
 	}
 	m.Payload = bytes.Clone(m.Payload) // the record is needed again if a handler changes it and fails
-	if s.o.Key != nil {
-		m.Key = s.o.Key(r)
-	}
+	m.Key = s.keyOf(r, m.Key)
 	if m.Key == "" {
 		m.Key = m.ID
 		m.IDIsPosition = true
@@ -96,6 +94,7 @@ func (s *source) keeper(hasStore bool) ack.Keeper {
 }
 
 type delivery struct {
+	source     *source
 	session    *session
 	entry      *entry
 	message    ack.Message
@@ -152,8 +151,12 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	if topic := originalTopic(original); topic != "" && broker.ReadKind(headerTexts(original)) == "" {
 		added[HeaderKind] = topic // the header that says so is replaced
 	}
+	if id := d.source.senderIDOf(original); id != "" && id != d.message.Key {
+		added[HeaderSenderID] = id
+	}
 	kept := slices.DeleteFunc(slices.Clone(original.Headers), func(h kgo.RecordHeader) bool {
-		return strings.EqualFold(h.Key, HeaderID) || h.Key == HeaderReason || h.Key == HeaderOrigin
+		isID := strings.EqualFold(h.Key, HeaderID) || strings.EqualFold(h.Key, HeaderSenderID)
+		return isID || h.Key == HeaderReason || h.Key == HeaderOrigin
 	})
 	// The copy gets a new timestamp. With the old one, retention could delete it at once.
 	letter := kgo.Record{Topic: d.deadLetter, Key: original.Key, Value: original.Value, Headers: append(kept, recordHeaders(added)...)}

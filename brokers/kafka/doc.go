@@ -31,8 +31,9 @@ const (
 	HeaderKind          = "Countersign-Kind"
 	HeaderSchemaVersion = "Countersign-Schema-Version"
 	HeaderCodecVersion  = "Countersign-Codec-Version"
-	HeaderReason        = "Countersign-Reason" // of a dead letter: why it was rejected
-	HeaderOrigin        = "Countersign-Origin" // of a dead letter: where it was, as topic/partition/offset
+	HeaderReason        = "Countersign-Reason"    // of a dead letter: why it was rejected
+	HeaderOrigin        = "Countersign-Origin"    // of a dead letter: where it was, as topic/partition/offset
+	HeaderSenderID      = "Countersign-Sender-Id" // of a dead letter: the sender's id, if that was not its key
 )
 
 const module = "kafka"

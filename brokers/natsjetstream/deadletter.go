@@ -15,10 +15,14 @@ import (
 // A dead letter has the data and the headers of its message, except those that begin with "Nats-", and these. If that makes it too
 // large, it has only the data and, if there is room, its kind and its order key.
 const (
-	HeaderID      = "Countersign-Id" // the key that its message had; a source takes it as the key again
-	HeaderReason  = "Countersign-Reason"
-	HeaderSubject = "Countersign-Subject"
+	HeaderID       = "Countersign-Id" // the key that its message had; a source takes it as the key again
+	HeaderReason   = "Countersign-Reason"
+	HeaderSubject  = "Countersign-Subject"
+	HeaderSenderID = "Countersign-Sender-Id" // the Nats-Msg-Id that its message had, if that was not the key
 )
+
+// letterIDPrefix begins the Nats-Msg-Id of a dead letter.
+const letterIDPrefix = "dead-letter/"
 
 const deadLetterOption = module + ".SourceOptions.DeadLetter"
 
@@ -47,8 +51,12 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 		}
 	}
 	// The id is that of the stored message. Under its key, the stream would drop a second message that conflicts with the first.
-	header.Set(jetstream.MsgIDHeader, fmt.Sprintf("dead-letter/%s/%s@%d", o.DeadLetter, d.m.ID, d.m.PublishedAt.UnixNano()))
+	header.Set(jetstream.MsgIDHeader, fmt.Sprintf("%s%s/%s@%d", letterIDPrefix, o.DeadLetter, d.m.ID, d.m.PublishedAt.UnixNano()))
 	header.Set(HeaderID, d.m.Key)
+	header.Del(HeaderSenderID)
+	if id := d.source.senderIDOf(d.msg); id != "" && id != d.m.Key {
+		header.Set(HeaderSenderID, id)
+	}
 	header.Set(HeaderReason, broker.Reason(reason))
 	header.Set(HeaderSubject, d.msg.Subject())
 	if originalSubject(d.msg) == d.m.Kind { // the header that said so was just replaced
@@ -69,6 +77,10 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	}
 	if isTooLarge(err) || hasCode(err, codeStoreFailed, codeSealed) {
 		return broker.KeepInStore(ctx, ack.Safe(err))
+	}
+	// The letter was published anyway, because a consumer of its subject may have been created since the last check.
+	if err == nil && d.source.retention.Load().discardsLetters {
+		return broker.KeepInStore(ctx, errLetterDiscarded)
 	}
 	return err
 }

@@ -44,14 +44,8 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 	m.Tracestate = joinHeader(msg.Headers(), headerTracestate)
 	config := s.config()
 	m.LastDelivery = config.MaxDeliver > 0 && m.ReceiveCount >= config.MaxDeliver
-	switch id := msg.Headers().Get(jetstream.MsgIDHeader); {
-	case s.o.Key != nil:
-		m.Key = s.o.Key(msg)
-	case msg.Headers().Get(HeaderReason) != "" && msg.Headers().Get(HeaderID) != "": // a dead letter
-		m.Key = msg.Headers().Get(HeaderID)
-	case id != "":
-		m.Key = id
-	default:
+	m.Key = s.keyOf(msg)
+	if m.Key == "" && s.o.Key == nil {
 		m.Key = m.ID
 		m.IDIsPosition = true
 	}

@@ -20,6 +20,9 @@ import (
 type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the header Nats-Msg-Id, or, without it, the
 	// message's position in the stream: see [ack.Message].IDIsPosition.
+	//
+	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
+	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
 	Key func(msg jetstream.Msg) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it. Set [jetstream.Msg.Subject] to handle the messages of each subject in order.
@@ -29,6 +32,9 @@ type SourceOptions struct {
 	// that subject, and the consumer must not. DeadLetterPublisher is what [jetstream.New] returns. Set both or neither.
 	// If the stream refuses a message because that is too large, or because it is full or sealed, the consumer keeps
 	// the message in its store.
+	//
+	// A stream with interest retention discards a dead letter that no consumer wants. If that is the source's own stream,
+	// and the client may list its consumers, the store keeps the letter too. The source checks that once a minute.
 	DeadLetter          string
 	DeadLetterPublisher jetstream.Publisher
 	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead
@@ -70,6 +76,8 @@ type source struct {
 	deletions   atomic.Uint64             // how often the consumer was found deleted
 	hasUnsent   atomic.Bool               // an answer may still be in the client's buffer
 	warning     sync.Once                 // of a rejection without a copy
+
+	interestWarning sync.Once // of consumers that could not be listed
 }
 
 var (

@@ -18,7 +18,8 @@ const (
 	HeaderKind          = "Countersign-Kind"
 	HeaderSchemaVersion = "Countersign-Schema-Version"
 	HeaderCodecVersion  = "Countersign-Codec-Version"
-	HeaderReason        = "Countersign-Reason" // why a dead letter was rejected
+	HeaderReason        = "Countersign-Reason"    // why a dead letter was rejected
+	HeaderSenderID      = "Countersign-Sender-Id" // of a dead letter: the HeaderID that its key has replaced
 )
 
 // Limits of Pub/Sub.

@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // SourceOptions are the options of [Source]. The zero value is useful.
@@ -26,6 +27,9 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the attribute [HeaderID], or, without it, the
 	// message's ID. A sender that retries can publish one event twice, with two such IDs: take its own id then.
 	// Key is called concurrently, and must not change msg.
+	//
+	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
+	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
 	Key func(msg *pubsubpb.PubsubMessage) string
 	// OrderKey returns the [ack.Message].OrderKey of a message that Pub/Sub does not order, or "" if it needs no order. Nil takes the
 	// key or the owner with which a relay has published it. It is called like Key.
@@ -215,7 +219,7 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 		return ack.Envelope{Subject: cmp.Or(known.topic, known.name), RoutingKey: []byte(msg.GetOrderingKey()), Headers: headers, Body: msg.GetData()}
 	}
 	if s.options.Key != nil {
-		m.Key = s.options.Key(msg)
+		m.Key = s.keyOf(msg)
 	} else {
 		m.IDIsPosition = m.Key == "" // an ID is unique only within its topic
 		m.Key = cmp.Or(m.Key, m.ID)
@@ -227,4 +231,15 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 		}
 	}
 	return m
+}
+
+// keyOf returns what the Key function makes of a message, which may be a dead letter that has come back.
+func (s *subscription) keyOf(msg *pubsubpb.PubsubMessage) string {
+	senderID := msg.GetAttributes()[HeaderSenderID]
+	if senderID == "" {
+		return s.options.Key(msg)
+	}
+	asSent := proto.CloneOf(msg)
+	asSent.Attributes[HeaderID] = senderID
+	return broker.KeyOfLetter(s.options.Key, msg, asSent, msg.GetAttributes()[HeaderID])
 }

@@ -21,16 +21,11 @@ import (
 const countHeader = "x-delivery-count"
 
 func (s *session) newEntry(msg amqp.Delivery) *entry {
-	e := &entry{msg: msg, arrived: time.Now()}
+	e := &entry{msg: s.source.restore(msg), arrived: time.Now()}
 	if msg.Redelivered { // otherwise the header is from another queue
 		count, _ := msg.Headers[countHeader].(int64)
 		e.returns = int(min(max(count, 0), 1<<30))
 		e.deliveries = max(e.returns, 1)
-	}
-	// A Key function must get the same from a message that was moved.
-	if exchange, ok := msg.Headers[HeaderExchange].(string); ok && msg.Exchange == "" {
-		e.msg.Exchange = exchange
-		e.msg.RoutingKey, _ = msg.Headers[HeaderRoutingKey].(string)
 	}
 	if orderKey := s.source.o.OrderKey; orderKey != nil {
 		e.orderKey = orderKey(e.msg)
@@ -48,17 +43,10 @@ const maxYear = 9999
 func (s *session) deliver(e *entry) (ack.Delivery, error) {
 	msg := e.msg
 	m := broker.ReadHeaders(headerTexts(msg.Headers))
-	if s.source.o.Key != nil {
-		m.Key = s.source.o.Key(msg)
-	} else if m.Key == "" {
-		m.Key = msg.MessageId
-	}
+	m.Key = s.source.keyOf(msg)
 	if m.Key == "" && !s.rejectsKeyless() {
 		s.retry(e, ack.FirstRetry)
-		return nil, &countersign.MalformedError{
-			Field:  "rabbitmq.SourceOptions.Key",
-			Reason: "has found no key for a message, which stays in the queue: let the sender set a MessageId, or set this option",
-		}
+		return nil, s.source.keylessError()
 	}
 	m.LastDelivery = s.isLastNext(e)
 	e.deliveries++
@@ -81,6 +69,19 @@ func (s *session) deliver(e *entry) (ack.Delivery, error) {
 		m.Headers = headersOf(msg)
 	}
 	return &delivery{session: s, entry: e, message: m, keeper: keeper}, nil
+}
+
+// keylessError returns the error for a message without a key that the source can't reject.
+func (s *source) keylessError() error {
+	remedy := "let the sender set a MessageId, or set this option"
+	if s.o.Key != nil {
+		remedy = "correct the function, or set SourceOptions.DeadLetter or the queue's argument " + exchangeArgument +
+			", so that such a message becomes a dead letter"
+	}
+	return &countersign.MalformedError{
+		Field:  "rabbitmq.SourceOptions.Key",
+		Reason: "has found no key for a message, which stays in the queue: " + remedy,
+	}
 }
 
 // rejectsKeyless reports whether a message without a key is delivered, so that the consumer rejects it.
@@ -215,6 +216,10 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	letter.Headers[HeaderReason] = broker.Reason(reason)
 	if d.message.Key != "" {
 		letter.Headers[HeaderID] = d.message.Key
+		delete(letter.Headers, HeaderSenderID)
+		if id := s.source.senderIDOf(d.entry.msg); id != "" && id != d.message.Key {
+			letter.Headers[HeaderSenderID] = id
+		}
 	}
 	err := s.sender.send(ctx, letter)
 	if isTooLarge(err) { // only headers count towards the size of a frame

@@ -22,7 +22,8 @@ const (
 	HeaderKind          = "Countersign-Kind"
 	HeaderSchemaVersion = "Countersign-Schema-Version"
 	HeaderCodecVersion  = "Countersign-Codec-Version"
-	HeaderReason        = "Countersign-Reason" // of a dead letter: why it was rejected
+	HeaderReason        = "Countersign-Reason"    // of a dead letter: why it was rejected
+	HeaderSenderID      = "Countersign-Sender-Id" // of a dead letter: the sender's id, if that was not its key
 )
 
 // The headers of a copy that a source has made, with the exchange and routing key of the original.

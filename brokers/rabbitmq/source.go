@@ -35,7 +35,11 @@ type SourceOptions struct {
 	//
 	//   - Key is nil, DropRejected is not set, and the source has seen an id in another message, which can be one that
 	//     it has only prefetched. The caller must be [ack.Once] or a gate.
-	//   - Key has returned "", and the source has a dead-letter destination.
+	//   - Key has returned "", and the source has a dead-letter destination. So set DeadLetter together with Key,
+	//     unless the queue has the argument x-dead-letter-exchange.
+	//
+	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
+	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
 	Key func(msg amqp.Delivery) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it. It is called like Key.
@@ -53,6 +57,9 @@ type SourceOptions struct {
 // [HeaderRoutingKey], and the properties type, content-type, content-encoding, correlation-id, reply-to and app-id. An array becomes a
 // repeated header, a table becomes JSON, and a timestamp is given as in RFC 3339. A loop of your own around Receive finds all
 // that in the [ack.EnvelopeDelivery].
+//
+// If the broker has dead-lettered a message from this queue, and the message returns through the default exchange, it
+// gets its first exchange and routing key again, from the header x-death. That applies to a shovel and to a retry queue.
 //
 // A quorum queue drops a message after 20 failed deliveries by default, or after fewer by a policy. It counts each lost connection
 // and each stop as one. So:

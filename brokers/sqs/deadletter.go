@@ -33,6 +33,11 @@ func (q *queue) sendDeadLetter(ctx context.Context, destination string, msg type
 	annotated := maps.Clone(original)
 	setIfRoom(annotated, HeaderID, key)
 	setIfRoom(annotated, HeaderReason, broker.Reason(reason))
+	// Only the attribute is the sender's id, never the MessageId. A letter that is rejected again has the id already.
+	senderID := attributeText(original[HeaderID])
+	if _, hasSenderID := original[HeaderSenderID]; !hasSenderID && senderID != attributeText(annotated[HeaderID]) {
+		setIfRoom(annotated, HeaderSenderID, senderID)
+	}
 	in := &awssqs.SendMessageInput{QueueUrl: &queueURL, MessageBody: msg.Body, MessageAttributes: annotated}
 	if isFIFO(queueURL) {
 		// The key won't do for deduplication: two conflicting messages have the same one.

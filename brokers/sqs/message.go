@@ -21,7 +21,8 @@ const (
 	HeaderKind          = "Countersign-Kind"
 	HeaderSchemaVersion = "Countersign-Schema-Version"
 	HeaderCodecVersion  = "Countersign-Codec-Version"
-	HeaderReason        = "Countersign-Reason" // why a dead letter was rejected
+	HeaderReason        = "Countersign-Reason"    // why a dead letter was rejected
+	HeaderSenderID      = "Countersign-Sender-Id" // of a dead letter: the HeaderID that its key has replaced
 
 	// HeaderEncoding is "base64" if the body is the payload in standard Base64, and "empty" if the payload has no bytes.
 	// Without it, the body is the payload.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"maps"
 	"strconv"
 	"time"
 
@@ -20,6 +21,10 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the attribute [HeaderID], or, without it, the
 	// MessageId. SNS and S3 can send one event twice, with two such ids: take their own id from the body then.
 	// The Body of msg is decoded already. Key is called concurrently.
+	//
+	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
+	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
+	// A letter has no room for HeaderSenderID if its message has nine attributes or more.
 	Key func(msg types.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message of a standard queue, or "" if it needs no order. Nil takes the key or
 	// the owner with which a relay has published it. It is called like Key. On a FIFO queue, the group decides instead.
@@ -172,7 +177,7 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 	case !isDecoded:
 		m.Key = ""
 	case q.options.Key != nil:
-		m.Key = q.options.Key(decoded())
+		m.Key = q.keyOf(decoded())
 	case m.Key == "":
 		// Not the MessageDeduplicationId: it can be the hash of the body, and is unique only for five minutes.
 		m.Key = m.ID
@@ -203,6 +208,18 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 		}
 	}
 	return m
+}
+
+// keyOf returns what the Key function makes of a message, which may be a dead letter that has come back.
+func (q *queue) keyOf(msg types.Message) string {
+	senderID := attributeText(msg.MessageAttributes[HeaderSenderID])
+	if senderID == "" {
+		return q.options.Key(msg)
+	}
+	asSent := msg
+	asSent.MessageAttributes = maps.Clone(msg.MessageAttributes)
+	asSent.MessageAttributes[HeaderID] = newAttribute(senderID)
+	return broker.KeyOfLetter(q.options.Key, msg, asSent, attributeText(msg.MessageAttributes[HeaderID]))
 }
 
 // keyOfGroup returns the order key of a message of a FIFO queue. If a relay has published it, the group can be the hash of its key, or

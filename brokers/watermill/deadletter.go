@@ -12,8 +12,9 @@ import (
 // A dead letter has the payload and the metadata of its message, and these. Its UUID is new, because a broker may drop the second
 // message with one UUID.
 const (
-	MetadataID     = "Countersign-Id" // the key that its message had; a source takes it as the key again
-	MetadataReason = "Countersign-Reason"
+	MetadataID       = "Countersign-Id" // the key that its message had; a source takes it as the key again
+	MetadataReason   = "Countersign-Reason"
+	MetadataSenderID = "Countersign-Sender-Id" // the UUID that its message had, if that was not the key
 )
 
 // copyDeadLetter returns nil when the publisher has taken the copy, or if there is no topic for it.
@@ -29,5 +30,9 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	maps.Copy(letter.Metadata, d.msg.Metadata)
 	letter.Metadata.Set(MetadataID, d.m.Key)
 	letter.Metadata.Set(MetadataReason, broker.Reason(reason))
+	// A letter that is rejected again has the sender's id already.
+	if id := defaultKey(d.msg); id != "" && id != d.m.Key && letter.Metadata.Get(MetadataSenderID) == "" {
+		letter.Metadata.Set(MetadataSenderID, id)
+	}
 	return o.DeadLetterPublisher.Publish(o.DeadLetter, letter)
 }

@@ -27,11 +27,14 @@ type SourceOptions struct {
 
 	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
 	// clients than Watermill usually lack.
+	//
+	// A dead letter keeps its key if it is published again with its [MetadataID] as the UUID: Key is first called on a copy
+	// whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key is called on the unchanged letter.
 	Key func(msg *message.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it.
 	OrderKey func(msg *message.Message) string
-	// PublishedAt returns when the message was published. Nil: nobody knows, so the contract must keep the evidence for ever.
+	// PublishedAt returns when the message was published. Nil: nobody knows, so a gate keeps its records for ever.
 	PublishedAt func(msg *message.Message) time.Time
 
 	// DeadLetter is the topic to which DeadLetterPublisher copies a rejected message, before that is acknowledged. The publisher
@@ -139,13 +142,7 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 }
 
 func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
-	key := msg.UUID
-	switch {
-	case s.o.Key != nil:
-		key = s.o.Key(msg)
-	case msg.Metadata.Get(MetadataReason) != "": // a dead letter
-		key = cmp.Or(msg.Metadata.Get(MetadataID), key)
-	}
+	key := s.keyOf(msg)
 	if key == "" { // rejecting would acknowledge it, and probably all other messages of its sender
 		msg.Nack()
 		return nil, &countersign.MalformedError{Field: "message's key", Reason: "is empty: set watermill.SourceOptions.Key to a function that finds a key in every message"}
@@ -170,6 +167,31 @@ func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
 	}
 	s.remember(msg)
 	return &delivery{source: s, msg: msg, m: m}, nil
+}
+
+// keyOf returns the key of a message, which may be a dead letter that has come back, or "".
+func (s *source) keyOf(msg *message.Message) string {
+	if s.o.Key == nil {
+		return defaultKey(msg)
+	}
+	// A letter's random UUID can't be told from an operator's new one. So the sender's id is restored only if the
+	// operator has set the UUID to the letter's key.
+	senderID := msg.Metadata.Get(MetadataSenderID)
+	letterKey := msg.Metadata.Get(MetadataID)
+	if senderID == "" || msg.UUID != letterKey {
+		return s.o.Key(msg)
+	}
+	asSent := msg.CopyWithContext()
+	asSent.UUID = senderID
+	return broker.KeyOfLetter(s.o.Key, msg, asSent, letterKey)
+}
+
+// defaultKey returns the UUID of a message. For a dead letter, it returns the key that its message had.
+func defaultKey(msg *message.Message) string {
+	if msg.Metadata.Get(MetadataReason) == "" {
+		return msg.UUID
+	}
+	return cmp.Or(msg.Metadata.Get(MetadataID), msg.UUID)
 }
 
 // findMetadata ignores the case of the name, which some senders and transports change. The name in lower case goes first.

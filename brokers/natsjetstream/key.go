@@ -1,0 +1,72 @@
+package natsjetstream
+
+import (
+	"cmp"
+	"maps"
+	"strings"
+
+	"github.com/countersign/countersign/internal/broker"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// keyOf returns the key of a message, or "" if it has none. Package broker explains the rules for a dead letter that
+// has come back.
+func (s *source) keyOf(msg jetstream.Msg) string {
+	header := msg.Headers()
+	letterKey := letterKeyOf(header)
+	senderID := header.Get(HeaderSenderID)
+	isAtOrigin := originalSubject(msg) == msg.Subject()
+	if s.o.Key == nil {
+		if isAtOrigin && senderID != "" {
+			return senderID
+		}
+		return cmp.Or(letterKey, header.Get(jetstream.MsgIDHeader))
+	}
+	// A letter has a Nats-Msg-Id of its own even if its key was the sender's id. Only a reader of dead letters wants that.
+	if isAtOrigin {
+		senderID = cmp.Or(senderID, letterKey)
+	}
+	if senderID == "" || hasNewID(header) {
+		return s.o.Key(msg)
+	}
+	return broker.KeyOfLetter(s.o.Key, msg, withID(msg, senderID), header.Get(HeaderID))
+}
+
+// letterKeyOf returns the key that the message of a dead letter had, or "" for any other message.
+func letterKeyOf(header nats.Header) string {
+	if header.Get(HeaderReason) == "" {
+		return ""
+	}
+	return header.Get(HeaderID)
+}
+
+// hasNewID reports whether an operator has given a dead letter a Nats-Msg-Id that is neither its own nor its key.
+func hasNewID(header nats.Header) bool {
+	id := header.Get(jetstream.MsgIDHeader)
+	return id != "" && !strings.HasPrefix(id, letterIDPrefix) && id != header.Get(HeaderID)
+}
+
+// withID returns a message that shows another Nats-Msg-Id.
+func withID(msg jetstream.Msg, id string) jetstream.Msg {
+	header := maps.Clone(msg.Headers())
+	header.Set(jetstream.MsgIDHeader, id)
+	return msgWithHeader{Msg: msg, header: header}
+}
+
+type msgWithHeader struct {
+	jetstream.Msg
+	header nats.Header
+}
+
+func (m msgWithHeader) Headers() nats.Header { return m.header }
+
+// senderIDOf returns the id that the sender gave a message, also if the message has been a dead letter before.
+// Without a Key function it returns "", because the key is that id already.
+func (s *source) senderIDOf(msg jetstream.Msg) string {
+	if s.o.Key == nil {
+		return ""
+	}
+	header := msg.Headers()
+	return cmp.Or(header.Get(HeaderSenderID), letterKeyOf(header), header.Get(jetstream.MsgIDHeader))
+}
