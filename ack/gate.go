@@ -31,7 +31,8 @@ type Gate struct {
 	letters  letters.Store
 	failures *letters.FailureLog
 
-	timeWarning sync.Once // see [task.keepForEver]
+	hasOwnStopTimeout bool      // the user has set o.StopTimeout
+	timeWarning       sync.Once // see [task.keepForEver]
 }
 
 // NewGate returns a gate. If the contract is wrong, the error has everything that [Contract.Validate] finds.
@@ -39,18 +40,23 @@ func NewGate(l Ledger, c Contract, o Options) (*Gate, error) {
 	if l == nil {
 		return nil, &countersign.MalformedError{Field: "ledger", Reason: "is nil"}
 	}
+	hasOwnStopTimeout := o.StopTimeout != 0
 	o, err := o.prepare()
 	if err = errors.Join(c.Validate(), err); err != nil {
 		return nil, err
 	}
 	store := lettersOfLedger(l)
-	return &Gate{ledger: l, c: c, o: o, letters: store, failures: letters.NewFailureLog(store, "", o.ReconcileEvery, o.Logger)}, nil
+	failures := letters.NewFailureLog(store, "", o.ReconcileEvery, o.Logger)
+	return &Gate{ledger: l, c: c, o: o, letters: store, failures: failures, hasOwnStopTimeout: hasOwnStopTimeout}, nil
 }
 
 var errZeroGate = &countersign.MalformedError{Field: "gate", Reason: "was not made by NewGate"}
 
 // Run handles messages until ctx ends. Then it waits for the handlers that still run, and returns the context's error. It returns
 // before that only if something is nil, if the contract doesn't fit the source, or if the source has ended.
+//
+// In a service of package app, pass the context that the service gives to your function. If the gate has no StopTimeout
+// of its own, it then takes that of the service, but never less than [DefaultStopTimeout].
 func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	switch {
 	case g == nil:

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -64,6 +65,10 @@ func TestGateKeepsTheRecordOfAMessageWithoutATime(t *testing.T) {
 			deliver(message("loses", ""), messageWithoutTime("loses"))
 			deliver(messageWithoutTime("gains"), message("gains", ""))
 			assert.Equal(t, []string{"gains", "loses", "undated"}, pruneAfterAYear(t, db), effect)
+
+			violations, err := engine.Verify(t.Context(), db.Store, nil)
+			require.NoError(t, err)
+			assert.Empty(t, violations)
 
 			before := charges
 			deliver(messageWithoutTime("undated"), messageWithoutTime("loses"), messageWithoutTime("gains"))

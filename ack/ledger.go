@@ -260,6 +260,12 @@ func (r Record) NextProviderKey() string {
 	return hex.EncodeToString(sum[:16])
 }
 
+// unusedProviderKey returns a key that has the form of [Record.NextProviderKey], and that no call ever has.
+func (r Record) unusedProviderKey() string {
+	r.Denials = -1
+	return r.NextProviderKey()
+}
+
 // AdmitDelivery is the request of [Ledger.AdmitDelivery].
 type AdmitDelivery struct {
 	Request string // a new id; repetitions of the request have the same one. Empty: repetitions count again

@@ -24,6 +24,13 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (Finding, error) {
 	if g.c.Lookup == nil {
 		return Finding{}, nil
 	}
+	// An earlier version of the contract may have made the call without a key. A look-up by key can't see that call: it
+	// would report it as absent, or take the empty key for no filter and find another call. A look-up by something
+	// else, such as the order's number, can still find it. So only evidence counts, and an operator decides the rest.
+	hadNoKey := r.Terms.Effect == ExternalWithoutLookup
+	if hadNoKey {
+		r.ProviderKey = r.unusedProviderKey()
+	}
 	var f Finding
 	err := runner.CallAside(ctx, DefaultTimeout, func(ctx context.Context) (err error) {
 		f, err = g.c.Lookup(countersign.WithCause(ctx, countersign.NewSubject(countersign.DeliverySubject, r.Key)), r)
@@ -35,6 +42,9 @@ func (g *Gate) lookUp(ctx context.Context, r Record) (Finding, error) {
 	if err != nil {
 		g.o.Logger.WarnContext(ctx, "ack: an effect could not be looked up", "subject", countersign.NewSubject(countersign.DeliverySubject, r.Key), "error", g.c.redact(err))
 		return Finding{}, err
+	}
+	if hadNoKey {
+		f.Absent = false
 	}
 	return f, nil
 }

@@ -129,3 +129,80 @@ func TestReconcilerFindsOpenRecordsWithAndWithoutTheListOfWaitingOnes(t *testing
 		})
 	}
 }
+
+// Version 1 of a contract has made a call without a key, and version 2 has a look-up.
+func TestNewLookUpOnlyConfirmsACallWithoutAKey(t *testing.T) {
+	origins := map[string]func(t *testing.T, l ack.Ledger){
+		"lost answer": func(t *testing.T, l ack.Ledger) { deliverOnce(t, l, reviewedPayments(), loseAnswer) },
+		"dead worker": func(t *testing.T, l ack.Ledger) {
+			_, err := l.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+				Key: "shop/payments:a", Delivery: "d", Owner: "w", Attempt: "w",
+				Fingerprints: []ack.Fingerprint{ack.FingerprintOf(1, "")},
+				Terms:        ack.Terms{Version: 1, Effect: ack.ExternalWithoutLookup, Lease: time.Second},
+			})
+			require.NoError(t, err)
+			time.Sleep(time.Minute)
+		},
+	}
+	paths := map[string]func(t *testing.T, l ack.Ledger, c ack.Contract){
+		"delivery": func(t *testing.T, l ack.Ledger, c ack.Contract) {
+			deliverOnce(t, l, c, func(context.Context, *ack.Attempt) (ack.Evidence, error) {
+				t.Error("the call was repeated")
+				return ack.Evidence{}, nil
+			})
+		},
+		"reconciler": func(t *testing.T, l ack.Ledger, c ack.Contract) {
+			g, err := ack.NewGate(l, c, ack.Options{Logger: quiet})
+			require.NoError(t, err)
+			_, err = g.Reconcile(t.Context())
+			require.NoError(t, err)
+		},
+	}
+	for origin, makeCall := range origins {
+		for path, lookUp := range paths {
+			t.Run(origin+"/"+path, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					db := memory.New()
+					makeCall(t, db)
+					finding := ack.Finding{Absent: true}
+					next := payments()
+					next.Version = 2
+					next.Lookup = func(_ context.Context, r ack.Record) (ack.Finding, error) {
+						assert.Len(t, r.ProviderKey, len(r.NextProviderKey()))
+						assert.NotEqual(t, r.NextProviderKey(), r.ProviderKey)
+						return finding, nil
+					}
+					lookUp(t, db, next)
+					assert.Equal(t, ack.EffectIndeterminate, recordOfA(t, db).State)
+					assert.Empty(t, recordOfA(t, db).ProviderKey)
+
+					finding = ack.Finding{Evidence: "charge of the order"}
+					lookUp(t, db, next)
+					assert.Equal(t, finding.Evidence, recordOfA(t, db).Evidence)
+				})
+			})
+		}
+	}
+}
+
+// After an operator's decision, the next call has a key, so the look-up decides about that one.
+func TestNewLookUpDecidesTheCallAfterOneWithoutAKey(t *testing.T) {
+	db := memory.New()
+	deliverOnce(t, db, reviewedPayments(), loseAnswer)
+	_, err := ack.Resolve(t.Context(), db, ack.Resolution{Record: recordOfA(t, db), Operator: "ann", Absent: true})
+	require.NoError(t, err)
+	var sent, asked string
+	next := payments()
+	next.Version = 2
+	next.Lookup = func(_ context.Context, r ack.Record) (ack.Finding, error) {
+		asked = r.ProviderKey
+		return ack.Finding{Absent: true}, nil
+	}
+	deliverOnce(t, db, next, func(ctx context.Context, a *ack.Attempt) (ack.Evidence, error) {
+		sent = a.ProviderKey
+		return loseAnswer(ctx, a)
+	})
+	assert.NotEmpty(t, sent)
+	assert.Equal(t, sent, asked)
+	assert.True(t, recordOfA(t, db).Denied)
+}

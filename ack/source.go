@@ -40,7 +40,8 @@ type Delivery interface {
 	Reject(ctx context.Context, reason string) error
 }
 
-// Options are the options of a [Gate] and of [Once]. The zero value is useful.
+// Options are the options of a [Gate] and of [Once]. The zero value is useful. A service of package app changes some
+// defaults: see [Gate.Run] and [Once].
 type Options struct {
 	ID          string        // the first part of the worker's id in the ledger; a gate adds a random part for each delivery. Once ignores it
 	Concurrency int           // how many messages are handled at the same time: see [Message].OrderKey; 0 is DefaultConcurrency

@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -68,6 +69,9 @@ func (c *consumer) NewHandler(d Delivery, m Message) receiver.Handler {
 func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Context, d Delivery)) error {
 	holdFor := max(g.o.MaxExtension, g.c.Lease.Cap, g.c.lease())
 	c := consumer{options: g.o.ofLoop(holdFor, g.c.redact), recorder: g}
+	if !g.hasOwnStopTimeout { // a service can only lengthen the default, because a call that is cut off is in doubt
+		c.options.StopTimeout = max(DefaultStopTimeout, port.MarksOf(ctx).Service.StopTimeout)
+	}
 	c.subjectOf = func(m Message) countersign.Subject {
 		return countersign.NewSubject(countersign.DeliverySubject, g.c.key(m))
 	}
