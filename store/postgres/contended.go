@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"slices"
-	"time"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/contended"
@@ -13,59 +12,12 @@ import (
 
 var _ contended.Tx = (*guesser)(nil)
 
-var (
-	// A server that can't get a large reply out to a frozen process is not idle, so TCP gets the same limit. On other systems than Linux,
-	// the server would log each time that it can't set that.
-	setContendedSettings = setSlowSettings + ", " + setTCPTimeout("$2")
-
-	// The server evaluates the columns from left to right, so the state is that from before the change of the setting.
-	stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous_commit', 'off', true)")
-)
-
-func setTCPTimeout(parameter string) string {
-	return "CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', " + parameter + "::text, true) END"
-}
-
-// LimitIdleTime implements [contended.Tx].
-func (g *guesser) LimitIdleTime(limit time.Duration) {
-	g.isContended = true
-	g.idle.limit = min(limit, answerTimeout)
-	g.ExpectRivals()
-}
+// The server evaluates the columns from left to right, so the state is that from before the change of the setting.
+var stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous_commit', 'off', true)")
 
 // ExpectRivals implements [contended.Tx]. With the usual wait, the server would log a lock timeout for each lost race.
 func (g *guesser) ExpectRivals() {
 	g.lockWait = max(g.wait, min(pgsql.ContendedWait, g.store.options.BusyTimeout))
-}
-
-// ExpectSlowWork implements [contended.Tx].
-func (g *guesser) ExpectSlowWork() {
-	g.isSlow = true
-	g.idle.limit = answerTimeout
-}
-
-// slowestUplink is 1 Mbit/s, in bytes.
-const slowestUplink = 125_000
-
-// allowUpload lengthens the idle limit by the time that the queued writes can need to reach the server, which counts a message that is
-// still arriving as idle time. That takes a round trip, so small writes do without. Call it before the writes are sent.
-func (g *guesser) allowUpload(ctx context.Context) error {
-	upload := time.Duration(g.unsentBytes) * time.Second / slowestUplink
-	g.unsentBytes = 0
-	if upload < g.idle.limit/2 || g.idle.limit == answerTimeout || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
-		return nil
-	}
-	if !g.isContended { // the link may be slower still, and the COMMIT that follows the upload is not repeated
-		upload = answerTimeout
-	}
-	g.idle.limit = min(g.idle.limit+upload, answerTimeout)
-	g.idle.restart()
-	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(g.idle.limit)}}
-	if g.isContended {
-		lengthen.Text += ", " + setTCPTimeout("$1")
-	}
-	g.failed = g.s.run(ctx, lengthen)
-	return g.failed
 }
 
 // Enqueue implements [contended.Tx] with advisory locks, which the server grants in the order of their requests.

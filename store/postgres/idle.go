@@ -6,6 +6,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/postgres/internal/pgsql"
 	"github.com/jackc/pgx/v5"
 )
 
@@ -47,6 +49,90 @@ func setIdleLimit(milliseconds string) string {
 func shortenIdleLimit(milliseconds string) string {
 	const ofServer = "NULLIF(pg_catalog.date_part('epoch', " + showIdleLimit + "::interval) * 1000, 0)::bigint"
 	return setIdleLimit("LEAST(" + milliseconds + "::text::bigint, " + ofServer + ")")
+}
+
+func setTCPTimeout(parameter string) string {
+	return "CASE WHEN pg_catalog.version() LIKE '%linux%' THEN pg_catalog.set_config('tcp_user_timeout', " + parameter + "::text, true) END"
+}
+
+// begin returns the statements that begin the transaction. Its settings are one statement, because each costs the
+// server more than all these calls. They bound the waits for locks, and the idle time: see idle.go.
+func (g *guesser) begin(lockWait time.Duration) []*pgsql.Statement {
+	settings := &pgsql.Statement{Args: []any{formatTimeout(lockWait), formatTimeout(g.idle.limit)}}
+	switch {
+	case g.isContended:
+		settings.Text = setContendedSettings
+	case g.isSlow:
+		settings.Text = setSlowSettings
+	default:
+		settings.Text = setUsualSettings
+		settings.Types = []driver.Type{driver.Text}
+		settings.OnRow = func(row []any) { g.idle.limit = parseTimeout(row[0]) }
+	}
+	return []*pgsql.Statement{{Text: beginReadCommitted}, settings}
+}
+
+var (
+	ownSettings = pgsql.PlannerSettings[pgsql.AllSettings].Set + ", pg_catalog.set_config('lock_timeout', $1::text, true)"
+
+	setUsualSettings = "SELECT " + shortenIdleLimit("$2") + ", " + ownSettings
+	setSlowSettings  = "SELECT " + setIdleLimit("$2") + ", " + ownSettings
+
+	// A server that can't get a large reply out to a frozen process is not idle, so TCP gets the same limit. On other systems than Linux,
+	// the server would log each time that it can't set that.
+	setContendedSettings = setSlowSettings + ", " + setTCPTimeout("$2")
+)
+
+// LimitIdleTime implements [contended.Tx].
+func (g *guesser) LimitIdleTime(limit time.Duration) {
+	g.isContended = true
+	g.idle.limit = min(limit, answerTimeout)
+	g.ExpectRivals()
+}
+
+// ExpectSlowWork implements [contended.Tx].
+func (g *guesser) ExpectSlowWork() {
+	g.isSlow = true
+	g.idle.limit = answerTimeout
+}
+
+// slowestUplink is 1 Mbit/s, in bytes.
+const slowestUplink = 125_000
+
+// allowUpload lengthens the idle limit by the time that the queued writes can need to reach the server, which counts a message that is
+// still arriving as idle time. That takes a round trip, so small writes do without. Call it before the writes are sent.
+func (g *guesser) allowUpload(ctx context.Context) error {
+	upload := time.Duration(g.unsentBytes) * time.Second / slowestUplink
+	g.unsentBytes = 0
+	if upload < g.idle.limit/2 || g.idle.limit == answerTimeout || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
+		return nil
+	}
+	if !g.isContended { // the link may be slower still, and the COMMIT that follows the upload is not repeated
+		upload = answerTimeout
+	}
+	g.idle.limit = min(g.idle.limit+upload, answerTimeout)
+	g.idle.restart()
+	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(g.idle.limit)}}
+	if g.isContended {
+		lengthen.Text += ", " + setTCPTimeout("$1")
+	}
+	g.failed = g.s.run(ctx, lengthen)
+	return g.failed
+}
+
+// openWithoutSnapshot returns the settings of the opening for a body that begins with SET TRANSACTION. The opening of
+// its first run has found out the server's idle limit.
+func (run *bodyRun) openWithoutSnapshot() []*pgsql.Statement {
+	settings := []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
+	if !run.leasedUntil.IsZero() && run.serverIdleLimit == 0 {
+		settings = append(settings, &pgsql.Statement{Text: "SET LOCAL " + idleSetting + " = " + run.leasedIdleLimit()})
+	}
+	return settings
+}
+
+// leasedIdleLimit returns the idle limit of a runner's transaction in milliseconds: see idle.go.
+func (run *bodyRun) leasedIdleLimit() string {
+	return formatTimeout(time.Until(run.leasedUntil.Add(deadlineMargin)))
 }
 
 // formatTimeout returns a timeout as the parameter of a setting.

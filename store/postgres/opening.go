@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"errors"
-	"time"
 
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/internal/deferred"
@@ -40,21 +39,6 @@ func (t *Tx) newOpening() *pgsql.Statement {
 	})
 	run.opening.Args = args
 	return run.opening
-}
-
-// openWithoutSnapshot returns the settings of the opening for a body that begins with SET TRANSACTION. The opening of
-// its first run has found out the server's idle limit.
-func (run *bodyRun) openWithoutSnapshot() []*pgsql.Statement {
-	settings := []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
-	if !run.leasedUntil.IsZero() && run.serverIdleLimit == 0 {
-		settings = append(settings, &pgsql.Statement{Text: "SET LOCAL " + idleSetting + " = " + run.leasedIdleLimit()})
-	}
-	return settings
-}
-
-// leasedIdleLimit returns the idle limit of a runner's transaction in milliseconds: see idle.go.
-func (run *bodyRun) leasedIdleLimit() string {
-	return formatTimeout(time.Until(run.leasedUntil.Add(deadlineMargin)))
 }
 
 // reserve returns the statement that tries to take an advisory lock, or nil if the opening will do that.
