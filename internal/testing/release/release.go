@@ -51,12 +51,15 @@ const Ninth Commit = "99c6fa69632db779d178905a3d2f75e0cdcfd132"
 // Tenth is release 0.10, which has the tenth stored format.
 const Tenth Commit = "970ce01345e6235bf4f5b2c701232fc9d733a95f"
 
+// Eleventh is release 0.11, which has the eleventh stored format.
+const Eleventh Commit = "751d019a9f3a069e9d5fa09d00340252fc848035"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Tenth
+const Newest = Eleventh
 
 // Stable returns the releases whose programs must keep working, the newest first.
 func Stable() []Commit {
-	return []Commit{Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second}
+	return []Commit{Eleventh, Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second}
 }
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
