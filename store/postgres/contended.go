@@ -17,7 +17,7 @@ var stateBeforeEarlyUnlock = newStateQuery(", pg_catalog.set_config('synchronous
 
 // ExpectRivals implements [contended.Tx]. With the usual wait, the server would log a lock timeout for each lost race.
 func (g *guesser) ExpectRivals() {
-	g.lockWait = max(g.wait, min(pgsql.ContendedWait, g.store.options.BusyTimeout))
+	g.lockWait = max(g.lockWait, min(pgsql.ContendedWait, g.store.options.BusyTimeout))
 }
 
 // Enqueue implements [contended.Tx] with advisory locks, which the server grants in the order of their requests.
@@ -31,7 +31,7 @@ func (g *guesser) Enqueue(names []string) {
 
 // Reserve implements [driver.Tx]. A whole fleet can queue for the name of a contended transaction, which takes more than a moment.
 func (g *guesser) Reserve(ctx context.Context, name string) error {
-	if !g.isContended || g.wait != briefly {
+	if !g.needs.isContended || g.mode == waitFully {
 		return g.transaction.Reserve(ctx, name)
 	}
 	g.queued = append(g.queued, &pgsql.Statement{Text: pgsql.EnterQueues, Args: g.store.queueArguments([]string{name})})

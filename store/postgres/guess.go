@@ -18,11 +18,10 @@ type guesser struct {
 	hasBegun bool // the statements of [guesser.begin] were sent, or are about to be
 	done     bool // a guess was right, and everything is committed
 
-	wait        time.Duration // for a lock, as [database.Transact] has chosen it
-	lockWait    time.Duration // is wait, or longer after [guesser.ExpectRivals]
+	mode        lockMode
+	lockWait    time.Duration // as the mode has it, or longer after [guesser.ExpectRivals]
+	needs       idleNeeds
 	idle        idleTimer
-	isSlow      bool         // [guesser.ExpectSlowWork] was called
-	isContended bool         // [guesser.LimitIdleTime] was called
 	unsentBytes int          // of the queued writes
 	ownRow      *driver.Read // of [guesser.UnlockEarly], or nil
 }
@@ -46,7 +45,7 @@ func (g *guesser) takeBegin() []*pgsql.Statement {
 // timerForCommit returns nil for a contended transaction. That may have spent its time in a queue, and must not keep
 // its locks for another round trip.
 func (g *guesser) timerForCommit() *idleTimer {
-	if g.isContended {
+	if g.needs.isContended {
 		return nil
 	}
 	return &g.idle

@@ -19,11 +19,13 @@ import (
 //
 //   - The library's own transactions get [firstIdleLimit], or the server's limit if that is shorter. They can be
 //     repeated. After a lost connection, the repetition gets answerTimeout, in case the process is only slow.
-//   - Claims and slow work choose their limits themselves: see contended.go.
+//   - A claim asks for its own limit. Slow work and large uploads get answerTimeout. These limits replace the server's.
 //   - The transaction of a runner that holds a lease commits nothing after its context's deadline. So it gets the time
-//     until then, unless the server has a limit of its own.
+//     until then, or the server's limit if that is shorter.
 //   - Any other transaction of InTx gets no limit. Its locks may be all that keeps a second handler from running
 //     alongside one that is still alive.
+//
+// [idleNeeds.chooseLimit] applies these rules, and the rest of this file sends its result to the server.
 //
 // The server says why it ends a session, but the client may never read that: with TLS or on a Unix socket, its next
 // write fails first. If that write has a COMMIT, the outcome is unknown. [idleTimer.checkSession] prevents that.
@@ -39,6 +41,30 @@ const (
 	idleSetting   = "idle_in_transaction_session_timeout"
 	showIdleLimit = "pg_catalog.current_setting('" + idleSetting + "')"
 )
+
+// idleNeeds are the facts that decide the idle limit of a transaction. An ordinary request has the zero value.
+type idleNeeds struct {
+	leasedUntil    time.Time     // the deadline of a runner that holds a lease
+	isSlow         bool          // [guesser.ExpectSlowWork] was called, or an earlier attempt has lost its connection
+	isContended    bool          // [guesser.LimitIdleTime] was called
+	contendedLimit time.Duration // the argument of that call
+	upload         time.Duration // the time that the transaction's large writes can need to reach the server
+}
+
+// chooseLimit returns the idle limit of a transaction, and whether a shorter limit of the server's takes its place.
+func (n idleNeeds) chooseLimit() (limit time.Duration, obeysServer bool) {
+	switch {
+	case !n.leasedUntil.IsZero():
+		return time.Until(n.leasedUntil.Add(deadlineMargin)), true
+	case n.isContended:
+		return min(n.contendedLimit+n.upload, answerTimeout), false
+	case n.isSlow:
+		return answerTimeout, false
+	case n.upload > 0: // the link may be slower still, and the COMMIT that follows the upload is not repeated
+		return answerTimeout, false
+	}
+	return min(firstIdleLimit, answerTimeout), true
+}
 
 // setIdleLimit returns the call that sets the limit until the transaction ends. Its result is the new limit.
 func setIdleLimit(milliseconds string) string {
@@ -58,11 +84,13 @@ func setTCPTimeout(parameter string) string {
 // begin returns the statements that begin the transaction. Its settings are one statement, because each costs the
 // server more than all these calls. They bound the waits for locks, and the idle time: see idle.go.
 func (g *guesser) begin(lockWait time.Duration) []*pgsql.Statement {
-	settings := &pgsql.Statement{Args: []any{formatTimeout(lockWait), formatTimeout(g.idle.limit)}}
+	limit, obeysServer := g.needs.chooseLimit()
+	g.idle.limit = limit
+	settings := &pgsql.Statement{Args: []any{formatTimeout(lockWait), formatTimeout(limit)}}
 	switch {
-	case g.isContended:
+	case g.needs.isContended:
 		settings.Text = setContendedSettings
-	case g.isSlow:
+	case !obeysServer:
 		settings.Text = setSlowSettings
 	default:
 		settings.Text = setUsualSettings
@@ -85,16 +113,13 @@ var (
 
 // LimitIdleTime implements [contended.Tx].
 func (g *guesser) LimitIdleTime(limit time.Duration) {
-	g.isContended = true
-	g.idle.limit = min(limit, answerTimeout)
+	g.needs.isContended = true
+	g.needs.contendedLimit = limit
 	g.ExpectRivals()
 }
 
 // ExpectSlowWork implements [contended.Tx].
-func (g *guesser) ExpectSlowWork() {
-	g.isSlow = true
-	g.idle.limit = answerTimeout
-}
+func (g *guesser) ExpectSlowWork() { g.needs.isSlow = true }
 
 // slowestUplink is 1 Mbit/s, in bytes.
 const slowestUplink = 125_000
@@ -107,13 +132,11 @@ func (g *guesser) allowUpload(ctx context.Context) error {
 	if upload < g.idle.limit/2 || g.idle.limit == answerTimeout || g.failed != nil || g.conn.PgConn().TxStatus() == 'I' {
 		return nil
 	}
-	if !g.isContended { // the link may be slower still, and the COMMIT that follows the upload is not repeated
-		upload = answerTimeout
-	}
-	g.idle.limit = min(g.idle.limit+upload, answerTimeout)
+	g.needs.upload += upload
+	g.idle.limit, _ = g.needs.chooseLimit()
 	g.idle.restart()
 	lengthen := &pgsql.Statement{Text: "SELECT " + setIdleLimit("$1"), Args: []any{formatTimeout(g.idle.limit)}}
-	if g.isContended {
+	if g.needs.isContended {
 		lengthen.Text += ", " + setTCPTimeout("$1")
 	}
 	g.failed = g.s.run(ctx, lengthen)
@@ -124,15 +147,21 @@ func (g *guesser) allowUpload(ctx context.Context) error {
 // its first run has found out the server's idle limit.
 func (run *bodyRun) openWithoutSnapshot() []*pgsql.Statement {
 	settings := []*pgsql.Statement{lockTimeout(run.store.options.BusyTimeout)}
-	if !run.leasedUntil.IsZero() && run.serverIdleLimit == 0 {
-		settings = append(settings, &pgsql.Statement{Text: "SET LOCAL " + idleSetting + " = " + run.leasedIdleLimit()})
+	if run.leasedUntil.IsZero() {
+		return settings
 	}
-	return settings
+	// SET takes no parameter, and the driver prepares each new text. Whole seconds keep the number of texts small.
+	limit := run.leasedIdleLimit().Round(time.Second)
+	if run.serverIdleLimit != 0 && run.serverIdleLimit <= limit {
+		return settings
+	}
+	return append(settings, &pgsql.Statement{Text: "SET LOCAL " + idleSetting + " = " + formatTimeout(limit)})
 }
 
-// leasedIdleLimit returns the idle limit of a runner's transaction in milliseconds: see idle.go.
-func (run *bodyRun) leasedIdleLimit() string {
-	return formatTimeout(time.Until(run.leasedUntil.Add(deadlineMargin)))
+// leasedIdleLimit returns the idle limit of a runner's transaction. The caller keeps a shorter limit of the server's.
+func (run *bodyRun) leasedIdleLimit() time.Duration {
+	limit, _ := idleNeeds{leasedUntil: run.leasedUntil}.chooseLimit()
+	return limit
 }
 
 // formatTimeout returns a timeout as the parameter of a setting.

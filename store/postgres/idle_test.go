@@ -204,15 +204,20 @@ func TestOnlyLeasedHandlersGetAnIdleLimit(t *testing.T) {
 	}
 	unlimited := openApplication(t, dsn, postgres.Options{BusyTimeout: patience})
 	limited := openApplication(t, setting(dsn, idleSetting, "2h"), postgres.Options{BusyTimeout: patience})
+	strict := openApplication(t, setting(dsn, idleSetting, "10min"), postgres.Options{BusyTimeout: patience})
 	for name, transact := range leased {
 		require.NoError(t, transact(unlimited), name)
 		assert.InEpsilon(t, time.Hour.Milliseconds(), milliseconds, 0.2, name)
 		require.NoError(t, transact(limited), name)
-		assert.Equal(t, 2*time.Hour.Milliseconds(), milliseconds, name)
+		assert.InEpsilon(t, time.Hour.Milliseconds(), milliseconds, 0.2, "%s, with a longer limit of the server's", name)
+		require.NoError(t, transact(strict), name)
+		assert.Equal(t, 10*time.Minute.Milliseconds(), milliseconds, "%s, with a shorter limit of the server's", name)
 	}
 
 	require.NoError(t, unlimited.InTx(ctx, onPGX))
 	assert.Zero(t, milliseconds, "a plain InTx")
+	require.NoError(t, limited.InTx(ctx, onPGX))
+	assert.Equal(t, 2*time.Hour.Milliseconds(), milliseconds, "a plain InTx keeps the server's limit")
 	require.NoError(t, runner.InLeasedTx(ctx, memory.New().InTx, func(ctx context.Context, _ *memory.Tx) error {
 		return unlimited.InTx(ctx, onPGX)
 	}))

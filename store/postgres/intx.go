@@ -121,8 +121,8 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // rows locked in the order of their ids.
 //
 // A process that freezes inside body keeps its locks until the server's idle_in_transaction_session_timeout, so set
-// that. Without it, only the transactions of workers, flows, observers, projections and relays have a limit, which is
-// the time until their context's deadline.
+// that. Only the transactions of workers, flows, observers, projections and relays also have a limit of their own,
+// which is the time until their context's deadline. The shorter of the two limits applies.
 //
 // Only InTx commits. tx.PGX refuses COMMIT and ROLLBACK. If body gets one to the server in
 // another way, the transaction is rolled back, later statements fail, and InTx returns

@@ -19,8 +19,7 @@ const openingColumns = ", " + tryReserve + ", " + showIdleLimit + ", pg_catalog.
 
 var (
 	opening       = newStateQuery(openingColumns, driver.Integer, driver.Text)
-	leasedOpening = newStateQuery(
-		openingColumns+", CASE WHEN "+showIdleLimit+" = '0' THEN "+setIdleLimit("$3")+" END", driver.Integer, driver.Text)
+	leasedOpening = newStateQuery(openingColumns+", "+shortenIdleLimit("$3"), driver.Integer, driver.Text)
 )
 
 // newOpening returns the opening of a body. It reserves nothing unless [bodyRun.reserve] is called before it is sent.
@@ -30,7 +29,7 @@ func (t *Tx) newOpening() *pgsql.Statement {
 	args := []any{nil, formatTimeout(t.store.options.BusyTimeout)}
 	if !run.leasedUntil.IsZero() {
 		query = leasedOpening
-		args = append(args, run.leasedIdleLimit())
+		args = append(args, formatTimeout(run.leasedIdleLimit()))
 	}
 	run.opening = t.store.ask(query, func(row []any) {
 		t.noteBodyState(row)

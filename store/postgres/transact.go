@@ -20,6 +20,14 @@ import (
 // briefly is how long a transaction waits for a lock before it counts as one that waits.
 const briefly = 10 * time.Millisecond
 
+// A lockMode says what an attempt at a transaction does when it meets a locked row.
+type lockMode int
+
+const (
+	waitBriefly lockMode = iota // it gives up with errWaits after [briefly]
+	waitFully                   // it waits for [Options.BusyTimeout], on a connection that may be held for long
+)
+
 // Transact implements [driver.Driver]. A transaction that must wait for a lock begins again
 // as one that waits. Only so many do at once that connections are left for the others.
 func (d database) Transact(ctx context.Context, body func(context.Context, driver.Tx) error) error {
@@ -29,7 +37,7 @@ func (d database) Transact(ctx context.Context, body func(context.Context, drive
 	defer d.s.calls.Leave()
 	var own *bodyError
 	work := &ownWork{body: body}
-	err := d.carryOut(ctx, briefly, work)
+	err := d.carryOut(ctx, waitBriefly, work)
 	if errors.Is(err, errWaits) {
 		err = d.carryOutWaiting(runner.NotUrgent(ctx), work) // a wait for a lock must not block the reserve
 	}
@@ -60,12 +68,12 @@ func (d database) carryOutWaiting(ctx context.Context, work *ownWork) error {
 		select {
 		case d.s.shared.waiters <- struct{}{}:
 			defer func() { <-d.s.shared.waiters }()
-			return d.carryOut(ctx, d.s.options.BusyTimeout, work)
+			return d.carryOut(ctx, waitFully, work)
 		case <-ctx.Done():
 			return &store.NotTakenError{Err: countersign.ContextError(ctx)}
 		case <-time.After(retryLockAfter):
 		}
-		if err := d.carryOut(ctx, briefly, work); !errors.Is(err, errWaits) {
+		if err := d.carryOut(ctx, waitBriefly, work); !errors.Is(err, errWaits) {
 			return err
 		}
 		if elapsed := time.Since(started); elapsed >= d.s.options.BusyTimeout {
@@ -80,23 +88,23 @@ type bodyError struct{ error }
 // errWaits says that the transaction must wait for another one.
 var errWaits = errors.New("postgres: another transaction has locked a row")
 
-func (d database) carryOut(ctx context.Context, wait time.Duration, work *ownWork) error {
+func (d database) carryOut(ctx context.Context, mode lockMode, work *ownWork) error {
 	return d.s.repeat(ctx, func(started time.Time) error {
-		conn, release, err := d.acquireFor(ctx, wait)
+		conn, release, err := d.acquireFor(ctx, mode)
 		if err != nil {
 			return err
 		}
 		defer release()
 		defer d.s.watchLastServer(conn.Conn())()
 		t := &transaction{store: d.s, s: boundSession{ownSession{conn}, d.s, conn.Conn()}}
-		err = d.s.within(ctx, conn.Conn(), t, wait, work)
+		err = d.s.within(ctx, conn.Conn(), t, mode, work)
 		var own *bodyError
 		switch {
 		case isUnknown(err):
 			return &driver.UnknownOutcomeError{Err: remote.Unanswered(ctx, err)}
 		case errors.As(err, &own):
 			return err
-		case wait == briefly && isLockTimeout(err) && !t.brief:
+		case mode == waitBriefly && isLockTimeout(err) && !t.brief:
 			return errWaits
 		case wasDemoted(conn.Conn(), err):
 			d.s.leaveServer()
@@ -107,9 +115,9 @@ func (d database) carryOut(ctx context.Context, wait time.Duration, work *ownWor
 	})
 }
 
-// acquireFor takes a connection for a transaction that waits so long for a lock.
-func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpool.Conn, release func(), _ error) {
-	if wait != briefly {
+// acquireFor takes a connection for a transaction that waits for locks as its mode says.
+func (d database) acquireFor(ctx context.Context, mode lockMode) (_ *pgxpool.Conn, release func(), _ error) {
+	if mode == waitFully {
 		return d.s.acquireLong(ctx)
 	}
 	conn, err := d.s.acquire(ctx)
@@ -117,12 +125,12 @@ func (d database) acquireFor(ctx context.Context, wait time.Duration) (_ *pgxpoo
 }
 
 // within carries out a transaction on the connection.
-func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, wait time.Duration, work *ownWork) error {
-	g := &guesser{transaction: t, conn: conn, wait: wait, lockWait: wait}
-	g.idle.limit = min(firstIdleLimit, answerTimeout)
-	if work.hasLostConnection {
-		g.ExpectSlowWork()
+func (s *Store) within(ctx context.Context, conn *pgx.Conn, t *transaction, mode lockMode, work *ownWork) error {
+	g := &guesser{transaction: t, conn: conn, mode: mode, lockWait: briefly}
+	if mode == waitFully {
+		g.lockWait = s.options.BusyTimeout
 	}
+	g.needs.isSlow = work.hasLostConnection
 	err := work.body(ctx, g)
 	if err == nil && !g.done {
 		err = g.allowUpload(ctx)
