@@ -214,6 +214,31 @@ func TestFailedFlowDoesNotLookCompleted(t *testing.T) {
 	assert.NotContains(t, titles(listAll(t, s.db, ops.Filter{State: "completed"})), "flow:checkout fails completed")
 }
 
+// A forgetful store has only the plain reader, as a wrapper over two stores has. That reader lists all completed jobs.
+func TestJobThatHasRecoveredIsNoFailedFlow(t *testing.T) {
+	s := newFlowShop(t, byInput)
+	mail := occurrence.Define[int]("mail", occurrence.JobOptions{})
+	mail.Handle(s.worker, func(_ context.Context, _ int, job occurrence.Claimed) error {
+		if job.Attempt == 1 {
+			return errors.New("status 503")
+		}
+		return nil
+	})
+	_, err := mail.Record(t.Context(), s.db, 1, &occurrence.RecordOptions{ID: "welcome"})
+	require.NoError(t, err)
+	for range 2 {
+		_, err := s.worker.RunDue(t.Context())
+		require.NoError(t, err)
+		s.Advance(time.Hour)
+	}
+	s.start("fails")
+	require.Contains(t, titles(listAll(t, s.db, ops.Filter{State: "completed"})), "mail welcome completed")
+
+	for _, f := range []ops.Filter{{State: "failed"}, {State: "failed", Limit: 1}} {
+		assert.Equal(t, []string{"flow:checkout fails failed"}, titles(listAll(t, forgetful{s.db}, f)))
+	}
+}
+
 // ownEntries returns what has happened to the first record of a story.
 func ownEntries(s ops.Story) (all []string) {
 	for _, e := range s.Entries {

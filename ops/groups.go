@@ -49,6 +49,9 @@ const defaultGrouped = 5_000
 // It looks at no more than the filter's Limit of records in each state, which is 5,000 by default. Of jobs that have ended, such as
 // quarantined ones, it takes the newest, so that old failures don't hide those of the latest deployment. With the State "retrying" it
 // takes the jobs that have begun to fail last. Of other records it takes the first of the list. After and Newest are not used.
+//
+// Failed flows are searched among the completed ones. A small Limit does not make that search read less, because a
+// shorter search would miss them.
 func GroupErrors(ctx context.Context, db store.Backend, f Filter) (ErrorGroups, error) {
 	if err := check(ctx, db); err != nil {
 		return ErrorGroups{}, err

@@ -20,7 +20,7 @@ var errorsCommand = command{
 	own: (*call).isKind, most: 1, run: printErrors, flags: func(o *options, f *flag.FlagSet) {
 		printing(o, f)
 		filtering(o, f)
-		f.IntVar(&o.limit, "limit", 0, "read at most so many records of each state; 0 is 5000, and the most is 10000")
+		f.IntVar(&o.limit, "limit", 0, "group at most so many records of each state; 0 is 5000, and the most is 10000. With -state failed, a small limit does not make the search read less")
 	},
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -44,7 +45,7 @@ func searchFailedFlows(ctx context.Context, r inspect.Reader, req inspect.ListJo
 		}
 		var failed []occurrence.Occurrence
 		end := slices.IndexFunc(page.Occurrences, func(o occurrence.Occurrence) bool {
-			if o.LastError != "" && o.LastError != inspect.UnknownEnd {
+			if isFailedFlow(o) {
 				failed = append(failed, o)
 			}
 			return len(failed) > room
@@ -57,4 +58,10 @@ func searchFailedFlows(ctx context.Context, r inspect.Reader, req inspect.ListJo
 		}
 		req.Limit = min(req.Limit*searchGrowth, reach)
 	}
+}
+
+// isFailedFlow reports whether a completed job is that of a failed flow. Behind a wrapper over several stores, the
+// reader also returns ordinary jobs, which keep the error of an earlier attempt after they have succeeded.
+func isFailedFlow(o occurrence.Occurrence) bool {
+	return jobstep.IsFlow(o.Trigger) && o.LastError != "" && o.LastError != inspect.UnknownEnd
 }

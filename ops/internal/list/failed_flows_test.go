@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/internal/record"
@@ -27,6 +28,7 @@ func (e *endedFlows) ListJobs(_ context.Context, req inspect.ListJobs) (page occ
 	end := min(from+req.Limit, flows)
 	page.Occurrences = make([]occurrence.Occurrence, end-from)
 	for n := max(from, e.firstFailed); n < min(end, e.endOfFailed); n++ {
+		page.Occurrences[n-from].Trigger = jobstep.FlowTrigger("checkout")
 		page.Occurrences[n-from].LastError = "declined"
 	}
 	if end < flows {
