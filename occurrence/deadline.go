@@ -3,7 +3,6 @@ package occurrence
 import (
 	"context"
 	"errors"
-	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -80,7 +79,7 @@ func (t *task) releaseStopped(ctx context.Context) error {
 		setback.Wait = jobwait.Retrying
 	}
 	if cut.Yields { // a server or an adapter doesn't see the mark, and requeues only a job that has a delay
-		req.Delay = time.Microsecond
+		req.Delay = jobwait.YieldDelay
 		req.Uncounted = true
 	}
 	return t.release(port.Mark(ctx, func(m *port.Marks) { m.Setback = setback }), req, errStopped)

@@ -319,7 +319,8 @@ type ReleaseOccurrence struct {
 	// Until is an alternative to Delay, as a time of the store. Such a release never counts.
 	Until time.Time `json:",omitzero"`
 
-	// Uncounted says that a release with a Delay never counts either: see [Snooze].
+	// Uncounted says that a release with a Delay never counts either: see [Snooze]. With a Delay of exactly one
+	// microsecond, the job only goes behind the due ones, and stays failing if it was.
 	Uncounted bool `json:",omitzero"`
 
 	// Throttles names a limit that pauses for Delay, but at most for [MaxThrottle]: see [Limit.Throttled]. A name that no worker has

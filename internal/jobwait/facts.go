@@ -1,5 +1,7 @@
 package jobwait
 
+import "time"
+
 // Facts are what decides the reason of a waiting job.
 type Facts struct {
 	IsHeld    bool
@@ -36,6 +38,12 @@ func (f Facts) Wait() Wait {
 // OutlastsDueTime reports whether the due time of a job with this reason is only that of its next check. What it waits for has then
 // not happened, so whoever ends such a wait must remove the stored reason, even from a job that is due.
 func (w Wait) OutlastsDueTime() bool { return w == InDoubt || w == Children }
+
+// YieldDelay is the delay of an uncounted release that only puts its job behind the due ones, and leaves it failing if
+// it was. It stands for [Setback].Yields where that mark can't travel. A new field of the request would be lost on
+// released servers and adapters, whereas these requeue every job that has a delay. A handler's snooze is at least a
+// millisecond, so it never has this value.
+const YieldDelay = time.Microsecond
 
 // A Setback says why a job is released, if not because its handler has asked for that.
 type Setback struct {

@@ -159,7 +159,10 @@ func DecideRelease(i Item, r occurrence.ReleaseOccurrence, limit int, now time.T
 	}
 	if r.Delay > 0 || r.Until.After(now) { // its handler has asked for the wait. A worker that stops asks for none
 		i.IsRequeued = true
-		i.FailingSince = time.Time{}
+		isYield := r.Uncounted && r.Delay == jobwait.YieldDelay // a deadline has cut the job off, which is no recovery
+		if !isYield {
+			i.FailingSince = time.Time{}
+		}
 	}
 	i.Attempt--
 	i.HeldSince = time.Time{}
