@@ -114,8 +114,8 @@ type Contract struct {
 
 	// Lookup asks the system that decides what has become of an effect. Nil if it can't be asked.
 	//
-	// If an earlier version has made the call under [ExternalWithoutLookup], the call had no key. The record then has a
-	// ProviderKey that no call has had, and only evidence counts: after Absent, the call stays in doubt for an operator.
+	// A call that an earlier version has made under [ExternalWithoutLookup] had no key. Lookup then gets a ProviderKey
+	// that no call has had, and only its evidence counts. After Absent, the call stays in doubt for an operator.
 	Lookup func(ctx context.Context, r Record) (Finding, error)
 	// Reviewer is who decides if the look-up can't, as in "payments team".
 	Reviewer string
