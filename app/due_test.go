@@ -363,11 +363,12 @@ func TestPublicationThatIsCutOffIsLeftToTheNextCall(t *testing.T) {
 			}
 			return nil
 		}
-		service := app.New(db, app.Options{Publisher: relay.PublisherFunc(publish)})
+		service := app.New(db, app.Options{Publisher: relay.PublisherFunc(publish), Logger: quiet})
 		require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "mailed", Key: "a"}))
 		for range 2 {
 			_, err := invoke(t, service, 8*time.Second)
 			require.NoError(t, err)
+			time.Sleep(relay.FirstRetry)
 		}
 		assert.Equal(t, int64(2), calls.Load())
 	})
@@ -488,7 +489,7 @@ func TestRunDueReportsAStoreThatKeepsFailing(t *testing.T) {
 func TestClaimThatEndsAfterTheStopIsGivenBack(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
 		slow := unwellStore{store.Wrap(db), func(ctx context.Context) error { return work(ctx, 40*time.Second) }}
-		service := app.New(slow, app.Options{})
+		service := app.New(slow, app.Options{Logger: quiet})
 		chore.Handle(service.Worker, doChore)
 		recordChores(t, db, chore, "", 1, 0)
 		everyMinute(t, db, service, 1)

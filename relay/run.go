@@ -24,7 +24,9 @@ type run struct {
 	tasks    sync.WaitGroup
 	part     *runner.Part // nil unless the run is a drain
 
-	lastFull int // the owners of the last claim, or 0 if that was not full; only the goroutine that claims uses it
+	// Only the goroutine that claims uses these.
+	lastFull   int  // the owners of the last claim, or 0 if that was not full
+	hasClaimed bool // the store has answered a claim
 }
 
 func (r *Relay) prepare(ctx context.Context) (*run, error) {
@@ -170,6 +172,8 @@ func (r *run) claimSome(ctx context.Context) (mayHaveMore bool, err error) {
 	began := time.Now()
 	claimed, err := r.store.ClaimEffects(r.withParkedLog(r.part.ForClaim(ctx)), req)
 	places, isFull := r.bulkhead.admit(offer, claimed)
+	isFirstClaim := !r.hasClaimed
+	r.hasClaimed = r.hasClaimed || err == nil
 	r.lastFull = 0
 	if isFull {
 		r.lastFull = len(claimed)
@@ -178,7 +182,7 @@ func (r *run) claimSome(ctx context.Context) (mayHaveMore bool, err error) {
 		r.part.BeginTask()
 		r.tasks.Go(func() {
 			defer r.part.EndTask()
-			r.hold(c, places[i])
+			r.hold(c, places[i], isFirstClaim)
 		})
 	}
 	switch {

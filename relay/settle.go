@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/countersign/countersign/internal/repeat"
@@ -19,21 +20,20 @@ const databasePause = time.Second
 func (t *task) settle(results []Result, failed Publication, failure error) {
 	req := SettleEffects{Lease: t.Lease, Results: results}
 	_, busy := errors.AsType[*databaseError](failure)
+	hasLimit := t.o.AttemptLimit > 0 && !reserved.IsOwner(t.Owner)
 	switch {
 	case failure == nil:
 	case busy:
 		t.log.Warn("relay: a transaction has failed", "subject", t.subject(failed.Effect.ID), "error", failure)
 		_ = runner.Sleep(t.ctx, databasePause)
 		req.Interrupted = failed.Effect.ID
+	case t.hasOutlastedCall(failed) && !hasLimit: // with a limit, short calls alone could park a healthy effect
+		t.fail(&req, failed, fmt.Errorf("it was cut off at the deadline of Service.RunDue: %w", failure))
 	case t.ctx.Err() != nil: // the publisher is not to blame
 		req.Interrupted = failed.Effect.ID
 	default:
-		req.Failed = failed.Effect.ID
-		req.Error = cmp.Or(repeat.WithoutURLSecrets(failure), "an error without a text")
-		req.RetryAfter = retryAfter(failure)
-		hasLimit := t.o.AttemptLimit > 0 && !reserved.IsOwner(t.Owner)
 		req.Park = runner.IsNever(failure) || hasLimit && failed.Attempt >= t.o.AttemptLimit
-		t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
+		t.fail(&req, failed, failure)
 	}
 	gathered := t.settling.enter()
 	defer t.settling.leave()
@@ -50,4 +50,19 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	if err != nil {
 		t.log.Warn("relay: the lease has ended, so what was published may be published again", "error", err)
 	}
+}
+
+// fail makes req count a failed attempt, and logs that.
+func (t *task) fail(req *SettleEffects, failed Publication, failure error) {
+	req.Failed = failed.Effect.ID
+	req.Error = cmp.Or(repeat.WithoutURLSecrets(failure), "an error without a text")
+	req.RetryAfter = retryAfter(failure)
+	t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
+}
+
+// hasOutlastedCall reports whether the deadline of a drain has cut off a publication that had the whole call. The next
+// call would cut it off again, before its Timeout can end it. A publication that began later only shows that there is
+// a backlog.
+func (t *task) hasOutlastedCall(p Publication) bool {
+	return t.part != nil && t.part.IsOutOfTime() && t.isOfFirstClaim && p.ID == t.Publications[0].ID
 }

@@ -26,12 +26,14 @@ type task struct {
 	place *place // nil if the relay has no room for the owner
 	log   *slog.Logger
 
+	isOfFirstClaim bool // see [task.hasOutlastedCall]
+
 	mu      sync.Mutex
 	results []Result // that are not recorded yet
 }
 
-func (r *run) hold(c Claimed, p *place) {
-	t := &task{run: r, Claimed: c, place: p, log: r.o.Logger.With("owner", c.Owner)}
+func (r *run) hold(c Claimed, p *place, isOfFirstClaim bool) {
+	t := &task{run: r, Claimed: c, place: p, isOfFirstClaim: isOfFirstClaim, log: r.o.Logger.With("owner", c.Owner)}
 	t.ctx, t.lease = runner.Hold(r.ctx, c.AskedAt, runner.Terms{
 		Length:  r.o.Lease,
 		Renew:   t.renew,
