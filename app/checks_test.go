@@ -57,7 +57,7 @@ func TestStoredWorkThatNobodyDoesIsReportedOnce(t *testing.T) {
 		"handler":        {store: record(mail, countersign.Scope{})},
 		"tenant's queue": {store: record(mail, tenant), want: []string{"Options.Scope", "namespace=acme"}},
 		"all tenants":    {options: app.Options{Scope: countersign.Scope{EventStore: tenant.EventStore}}, store: record(mail, tenant)},
-		"only web":       {app.Options{Role: app.Web}, record(mail, countersign.Scope{}), []string{"role worker or both", "trigger=mail"}},
+		"only web":       {app.Options{Role: app.Web}, record(mail, countersign.Scope{}), []string{"role worker or both", "calls of RunDue are not listed", "trigger=mail"}},
 	} {
 		for _, when := range []string{"before the start", "after the start"} {
 			t.Run(name+" "+when, func(t *testing.T) {

@@ -50,8 +50,8 @@ func TestStatusListsProcesses(t *testing.T) {
 		_, err := db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Worker: "older", Triggers: []string{"export"}})
 		require.NoError(t, err)
 		out = s.run(0, "status")
-		assert.Regexp(t, `no listed process handles these .*\n  job trigger/default/default/export\n`, out)
-		assert.Contains(t, out, "1 worker that is not listed, perhaps of an older release: older")
+		assert.Regexp(t, `no listed process handles these \(calls of RunDue .*\n  job trigger/default/default/export\n`, out)
+		assert.Contains(t, out, "1 worker that is not listed, perhaps of an older release: older (calls of RunDue")
 		out = s.run(0, "status -json")
 		for _, want := range []string{`"no_listed_process":true`, `{"kind":"process","name":"shop",`, `"silent":true`, `{"kind":"unlisted_worker","name":"older",`} {
 			assert.Contains(t, out, want)

@@ -142,7 +142,7 @@ func (d *diagnosis) nextAttempts(promise string) string {
 	if d.group.Tenants > 1 {
 		where = " in at least one tenant"
 	}
-	return "The next attempt needs " + d.group.words.runner + ", but no listed process handles it" + where + "."
+	return "The next attempt needs " + d.group.words.runner + ", but no listed process handles it" + where + ". Calls of RunDue or CatchUp are not listed."
 }
 
 func (d *diagnosis) describeFailingJobs(f *finding) {

@@ -23,7 +23,9 @@ func TestProcessesSayWhoHandlesLateWork(t *testing.T) {
 		assert.Contains(t, n.ann.get("?page=processes").text(), "No process is listed")
 		overview := n.ann.get("").text()
 		assert.Contains(t, overview, "No listed process handles it. "+missingWorkerAdvice)
-		assert.Contains(t, overview, "no listed process handles it")
+		assert.Regexp(t, `no listed process handles it\s*\(calls of RunDue are not listed\)`, overview)
+		assert.Contains(t, overview, "Nor are calls of RunDue")
+		assert.Contains(t, n.ann.get("?page=processes").text(), "Nor are calls of RunDue")
 
 		var running sync.WaitGroup
 		t.Cleanup(running.Wait)
