@@ -22,11 +22,21 @@ import (
 // waits for a rate limit that allows the next job within a second, and longer with a worker's RateLimitWait. It does
 // not wait for a retry or a sleep. It works in every [Role], and serves no HTTP.
 //
+// RunDue ticks and prunes at its beginning, and again after each unbroken minute of jobs that no schedule, job or
+// publication has recorded. Other long work leaves the ticks to the next call, because a schedule could otherwise keep
+// the call open for ever.
+//
 // If ctx has a deadline, RunDue returns before that. It stops beginning work so early that running work gets
 // [Options].StopTimeout, or a quarter of the time if that is less. What is left waits for the next call, and is no
 // error. A job that still runs is cut off. That costs it no attempt, but it counts as failing. If it was among the
 // first jobs of its kind in the call, and has stored no step, it also goes behind the other due jobs of its
 // priority. If other kinds came before it, that happens only every second time.
+//
+// A publication that has had the whole call and is cut off counts as a failed attempt, except for an owner's effect
+// under an AttemptLimit. One that began later in the call uses no attempt.
+//
+// RunDue logs a warning if jobs pile up behind a rate limit that needs a Burst or a RateLimitWait, and if the store
+// answers so late that the call begins no work.
 //
 // You can call RunDue again and again, also in several processes at once. Calls that overlap each have the workers'
 // full concurrency. Between calls, the service holds no lock or lease, and RunDue leaves no connection that listens.
@@ -53,12 +63,21 @@ func (s *Service) RunDue(ctx context.Context) error {
 	}
 	phases, release := runner.NewPhases(ctx, stopTimeout)
 	defer release()
-	err = drain(phases, parts)
-	if err == nil && errors.Is(ctx.Err(), context.Canceled) {
+	d := &runner.Drain{Phases: phases}
+	if err := drain(ctx, d, parts); err != nil {
+		return err
+	}
+	if errors.Is(ctx.Err(), context.Canceled) {
 		return countersign.ContextError(ctx)
 	}
-	return err
+	if d.HasMissedItsTime() {
+		s.warnings().WarnContext(ctx, warnLateStore)
+	}
+	return nil
 }
+
+const warnLateStore = "app: the database has answered so late that RunDue has begun no work: " +
+	"if the database sleeps between calls, give each call more than twice the time that it needs to wake"
 
 // A duePart is what one runner does in [Service.RunDue].
 type duePart struct {
@@ -72,7 +91,8 @@ func (s *Service) dueParts() (parts []duePart, stopTimeout time.Duration, err er
 	defer s.mu.Unlock()
 	if len(s.functions) > 0 {
 		const reason = "can't run the functions of Service.Add, which never end: " +
-			"give them a service of their own, and call its Run with a timeout"
+			"call CatchUp of each observer and projection before RunDue, and give observers a DeliveryTimeout below the time of a call; " +
+			"give consumers and other functions a service of their own, and call its Run with a timeout"
 		return nil, 0, &countersign.MalformedError{Field: "Service.RunDue", Reason: reason}
 	}
 	o := s.options
@@ -95,8 +115,8 @@ func (s *Service) dueParts() (parts []duePart, stopTimeout time.Duration, err er
 }
 
 // drain runs the parts together, and returns the first error. It leaves a part behind that outlasts the phases.
-func drain(phases runner.Phases, parts []duePart) error {
-	d := &runner.Drain{Phases: phases}
+// ctx is the context of the call.
+func drain(ctx context.Context, d *runner.Drain, parts []duePart) error {
 	joined := make([]*runner.Part, len(parts))
 	for i := range parts {
 		joined[i] = d.NewPart()
@@ -107,17 +127,23 @@ func drain(phases runner.Phases, parts []duePart) error {
 	for i, p := range parts {
 		all.start(p.name, func(context.Context) error {
 			defer joined[i].End()
-			return unlessWithoutHandlers(p.run(joined[i]))
+			err := unlessWithoutHandlers(p.run(joined[i]))
+			// The phases end a request by cancelling it. A program would take that error for a clean shutdown.
+			isCutOff := errors.Is(err, context.Canceled) && d.Storing.Err() != nil
+			if isCutOff && !errors.Is(ctx.Err(), context.Canceled) {
+				failure.set(&OverrunError{Part: p.name, Waited: d.Stopping})
+				return nil
+			}
+			return err
 		})
 	}
-	if late := all.await(phases.Storing.Done()); late != "" {
-		failure.set(&OverrunError{Part: late, Waited: phases.Stopping})
+	if late := all.await(d.Storing.Done()); late != "" {
+		failure.set(&OverrunError{Part: late, Waited: d.Stopping})
 	}
 	return failure.get()
 }
 
-// tickSchedules records the ticks that are due at the beginning of the call. With the later ones too, a schedule whose
-// job lasts as long as its interval would keep the call from ever returning.
+// tickSchedules records the ticks that are due. [runner.Drain] says when it does that again.
 func (s *Service) tickSchedules(p *runner.Part) error {
 	schedules, ok := port.As[runner.Schedules](s.db)
 	if !ok {
@@ -130,7 +156,7 @@ func (s *Service) tickSchedules(p *runner.Part) error {
 		_, err := schedules.TickSchedules(ctx, jobstep.WorkerOf(s.Worker).Scope)
 		return runner.Finished, err
 	}
-	return p.Run(tick, func(err error) {
+	return p.RunChore(tick, func(err error) {
 		log.WarnContext(ctx, "worker: schedules could not be looked at", "error", err)
 	})
 }
@@ -150,9 +176,12 @@ func (s *Service) pruneDue(p *runner.Part) error {
 		if step.Ends {
 			return runner.Finished, err
 		}
+		if err == nil {
+			p.NoteWork()
+		}
 		return prunePause, err
 	}
-	err := p.Run(prune, func(err error) {
+	err := p.RunChore(prune, func(err error) {
 		s.warnings().WarnContext(p.Storing, "retention: old records could not be deleted", "error", err)
 	})
 	if engine, ok := port.Of(s.db).(port.Freezable); ok && !step.Ends {

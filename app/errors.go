@@ -17,7 +17,8 @@ type OverrunError struct {
 }
 
 func (e *OverrunError) Error() string {
-	return fmt.Sprintf("app: %s was still running %v after the stop: let it return when its context ends, or raise Options.StopTimeout", e.Part, e.Waited)
+	return fmt.Sprintf("app: %s was still running %v after the stop: a likely cause is a database that does not answer; "+
+		"otherwise let it return when its context ends, or raise Options.StopTimeout", e.Part, e.Waited)
 }
 
 // Is reports whether target is the error's kind.

@@ -31,6 +31,7 @@ func (w *Worker) drain(part *runner.Part) error {
 	r.part = part
 	r.claim.Wait = 0
 	r.deadline = newDeadline(part.IsOutOfTime)
+	r.outside = &outsideJobs{streak: &part.Outside}
 	end := r.begin(part.Claiming)
 	defer end()
 	defer context.AfterFunc(part.Handling, r.stopTasks)() // also while a claim is under way
@@ -49,6 +50,7 @@ type draining struct {
 	began      time.Time
 	foundAt    time.Time // when a claim has last got a job
 	extraLooks int       // in a row, for due jobs that no rate limit holds back
+	hasWaited  bool      // for a rate limit
 }
 
 // step is the [runner.Step] of a worker.
@@ -57,6 +59,7 @@ func (d *draining) step() (next time.Duration, err error) {
 		hasTaken, err := runner.TakeNewJobs(d.part.Claiming, d.newJobs, d.o.Logger)
 		if hasTaken { // the jobs can be for any worker
 			d.part.NoteProgress()
+			d.part.NoteWork()
 		}
 		if d.part.Claiming.Err() != nil {
 			return runner.Idle, nil
@@ -80,7 +83,7 @@ func (d *draining) step() (next time.Duration, err error) {
 // left, or [runner.Idle].
 func (d *draining) untilNextLook() (time.Duration, error) {
 	if pause := time.Until(d.nextToken); pause > 0 && d.mayWait(pause) {
-		return pause, nil
+		return d.waitForRate(pause), nil
 	}
 	if d.part.HasTasks() || d.part.Claiming.Err() != nil { // backlogs are costly to count, and another step follows
 		return runner.Idle, nil
@@ -96,12 +99,21 @@ func (d *draining) untilNextLook() (time.Duration, error) {
 		return 0, nil
 	case isLimited && d.mayWait(pause):
 		d.extraLooks = 0
-		return pause, nil
+		return d.waitForRate(pause), nil
 	case d.extraLooks < maxExtraLooks:
 		d.extraLooks++
 		return extraLookPause, nil
 	}
+	d.warnOfUnusedRate(left)
 	return runner.Idle, nil
+}
+
+// waitForRate tells the drain why the worker pauses, and returns the pause.
+func (d *draining) waitForRate(pause time.Duration) time.Duration {
+	d.hasWaited = true
+	d.part.NoteWork()
+	d.outside.noteWait(pause)
+	return pause
 }
 
 // mayWait reports whether the drain stays open for a job that can begin after a pause.

@@ -43,6 +43,7 @@ type run struct {
 	newJobs port.NewJobs // nil unless the worker takes them
 
 	part      *runner.Part // nil unless the run is a drain
+	outside   *outsideJobs // nil unless the run is a drain
 	deadline  *deadline    // nil in Run
 	nextToken time.Time    // when a rate limit lets a due job begin, as of the last claim that got jobs
 
@@ -88,6 +89,7 @@ func (r *run) claimTasks(ctx context.Context, req ClaimOccurrences, p place) ([]
 		m.Logger = r.o.Logger
 	})
 	req.Wait = r.recovery.BeforeClaim(ctx, req.Wait)
+	askedAt := time.Now()
 	claimed, err := r.queue.ClaimOccurrences(linked, req)
 	guards := r.link.TakeGuards()
 	report := r.link.TakeReport()
@@ -106,6 +108,7 @@ func (r *run) claimTasks(ctx context.Context, req ClaimOccurrences, p place) ([]
 		r.nextToken = time.Now().Add(report.UntilToken)
 	}
 	r.deadline.noteClaim(tasks)
+	r.outside.noteClaim(tasks, askedAt)
 	r.recovery.AfterClaim(ctx, err)
 	return tasks, report, err
 }

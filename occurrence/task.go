@@ -67,7 +67,8 @@ type task struct {
 	placedAt  time.Time // since when
 	isFragile bool      // its completion must not wait for others: see gather.go
 
-	mayYield bool // see deadline.go
+	mayYield   bool // see deadline.go
+	isInStreak bool // see drain_outside.go
 
 	lacksLimitKey atomic.Bool // see [task.noteMissingLimitKey]
 
@@ -190,6 +191,9 @@ func (t *task) finish(out outcome) {
 	delete(t.tasks, t)
 	t.mu.Unlock()
 	t.signalRoom()
+	if t.isInStreak {
+		t.part.Outside.Leave()
+	}
 	t.part.EndTask()
 	close(t.done)
 }

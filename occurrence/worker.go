@@ -49,6 +49,8 @@ type WorkerOptions struct {
 
 	// RateLimitWait is for how long after its start [Worker.RunDue] waits for jobs that a rate limit or a throttled [Limit] holds
 	// back. With 0, it returns as soon as no job can begin. app.Service.RunDue waits too. [Worker.Run] ignores it.
+	//
+	// Without RateLimitWait or a Burst, a rate of less than one job a second lets each call begin only one job.
 	RateLimitWait time.Duration
 
 	// TakeNewJobs makes the worker turn the rows of the table new_jobs into jobs, of all kinds and queues. Other programs and database

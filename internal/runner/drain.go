@@ -27,24 +27,34 @@ import (
 //
 //   - A part begins tasks only during its step, and is not idle then. So nothing can begin once the drain is over.
 //   - All parts exist before the first one runs. Otherwise the early ones could end the drain.
+//
+// # Chores
+//
+// Schedules and retention are chores, which the drain does at its beginning. Many schedulers start no other call while
+// one runs, so a long drain must repeat them. But a tick makes jobs. If those kept the drain open until the next tick,
+// as two schedules that take turns do, it would never end. So chores are repeated only after each unbroken minute of
+// outside jobs, which no schedule, job or publication has recorded. Such jobs would keep the drain open anyway.
 type Drain struct {
 	Phases
+	Outside     Streak    // of the outside jobs of all workers
+	RateWarning sync.Once // lets only one worker warn of a rate limit
 
 	mu       sync.Mutex
 	parts    map[*Part]bool // that have not ended
 	tasks    int            // of all parts
 	progress uint64         // how often there has been some
 	isOver   bool
+	hasBegun bool // see [Drain.NoteWork]
 }
 
 // A Step claims the work that is due, and begins it. It returns how soon it expects more: 0 for at once, or else a
-// pause, [Idle] or [Finished]. A pause keeps the drain open.
+// pause or [Idle]. A pause keeps the drain open. The step of a chore can also return [Finished].
 type Step func() (next time.Duration, err error)
 
 // The results of a [Step] that expects no more work.
 const (
 	Idle     time.Duration = math.MaxInt64 // until a task makes some
-	Finished time.Duration = -1            // in this drain
+	Finished time.Duration = -1            // until the chore is repeated: see [Part.RunChore]
 )
 
 const (
@@ -92,6 +102,7 @@ func (p *Part) BeginTask() {
 	if p == nil {
 		return
 	}
+	p.NoteWork()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.tasks++
@@ -116,6 +127,21 @@ func (d *Drain) NoteProgress() {
 	defer d.mu.Unlock()
 	d.progress++
 	d.wakeAll()
+}
+
+// NoteWork says that a part has found work. Work that is found too late to begin doesn't count.
+func (d *Drain) NoteWork() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.hasBegun = d.hasBegun || d.Claiming.Err() == nil
+}
+
+// HasMissedItsTime reports whether the time for beginning work has run out before any part has found work. An idle
+// drain ends as soon as the store has answered, so the store must have been late.
+func (d *Drain) HasMissedItsTime() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return !d.hasBegun && errors.Is(d.Claiming.Err(), context.DeadlineExceeded)
 }
 
 // HasTasks reports whether a task of any part runs.
@@ -149,7 +175,7 @@ func (p *Part) Run(step Step, warn func(err error)) error {
 		if err == nil {
 			failures = 0
 			backoff.Reset()
-			if next == Finished || !p.rest(next) {
+			if !p.rest(next) {
 				return nil
 			}
 			continue
@@ -168,6 +194,24 @@ func (p *Part) Run(step Step, warn func(err error)) error {
 		return err
 	}
 	return nil
+}
+
+// RunChore is like [Part.Run] for the step of a chore: see [Drain]. After the step has returned [Finished], it is
+// called again when outside jobs have completed another minute.
+func (p *Part) RunChore(step Step, warn func(err error)) error {
+	finishedIn := -1 // the minute
+	return p.Run(func() (time.Duration, error) {
+		minute := p.Outside.Minutes()
+		if minute == finishedIn {
+			return Idle, nil
+		}
+		next, err := step()
+		if next != Finished || err != nil {
+			return next, err
+		}
+		finishedIn = minute
+		return Idle, nil
+	}, warn)
 }
 
 // beginStep returns false if the drain is over.

@@ -17,6 +17,16 @@ type Backlog struct {
 	// if the trigger is paused or has no rate limit.
 	NextAt time.Time
 	Wait   time.Duration
+
+	Gaps Gaps // zero if the store is in another process
+}
+
+// Gaps are the average times between two jobs that the stored rate limits of a backlog allow. Those are the rate of
+// its kind, and the rates of its named limits and of their keys that have no room.
+type Gaps struct {
+	Longest      time.Duration // of all rates
+	WithoutBurst time.Duration // the longest of the rates that let only one job begin at a time
+	SharedLimit  string        // the named limit that WithoutBurst comes from, unless that counts each key apart
 }
 
 // Backlogs tells a worker which due jobs its claims have left.

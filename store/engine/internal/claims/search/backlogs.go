@@ -55,7 +55,7 @@ func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	if err != nil {
 		return nil, err
 	}
-	named, err := b.readNamedWaits(ctx, view, triggers, now)
+	named, gaps, err := b.readNamedWaits(ctx, view, triggers, now)
 	if err != nil {
 		return nil, err
 	}
@@ -70,6 +70,7 @@ func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 		if row := compensated[jobqueue.CompensatedKey(t.Key())]; row.RateLimit.Count > 0 {
 			limiting = row
 		}
+		backlog.Gaps = withRate(gaps[t.Key()], limiting.RateLimit, "")
 		namedWait, hasNamedTime := named[t.Key()]
 		if (limiting.RateLimit.Count > 0 || hasNamedTime) && limiting.OwnSettings().Paused.At.IsZero() && t.OwnSettings().Paused.At.IsZero() {
 			_, backlog.Wait = limiting.Bucket().Tokens(now)
@@ -81,13 +82,27 @@ func (b Backlogs) Find(ctx context.Context) ([]jobhost.Backlog, error) {
 	return all, nil
 }
 
+// withRate returns the gaps with another rate limit. sharedLimit is its name, or "" for the rate of a kind or a key.
+func withRate(gaps jobhost.Gaps, rate occurrence.RateLimit, sharedLimit string) jobhost.Gaps {
+	if rate.Count == 0 {
+		return gaps
+	}
+	gap := rate.Period / time.Duration(rate.Count)
+	gaps.Longest = max(gaps.Longest, gap)
+	if rate.Burst <= 1 && gap > gaps.WithoutBurst {
+		gaps.WithoutBurst = gap
+		gaps.SharedLimit = sharedLimit
+	}
+	return gaps
+}
+
 // readNamedWaits returns how long it takes until the rates and pauses of named limits let the next job of each trigger begin. It leaves
-// out the triggers that have neither.
-func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]time.Duration, error) {
+// out the triggers that have neither. It also returns the gaps of those rates.
+func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, triggers []schema.QueueTriggerRow, now time.Time) (map[schema.QueueTriggerKey]time.Duration, map[schema.QueueTriggerKey]jobhost.Gaps, error) {
 	seen := b.Limits.Of(b.Request.Scope.EventStore)
 	triggers = slices.DeleteFunc(slices.Clone(triggers), func(t schema.QueueTriggerRow) bool { return !seen.Has(t.Trigger) })
 	if len(triggers) == 0 {
-		return nil, nil
+		return nil, nil, nil
 	}
 	s := New(b.Source, b.Request, nil)
 	var names []string
@@ -95,16 +110,18 @@ func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 		names = append(names, t.Trigger)
 	}
 	if _, err := s.readRooms(ctx, names, now); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	scans, err := s.scanForOneKey(ctx, view, triggers, now)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	waits := map[schema.QueueTriggerKey]time.Duration{}
+	gaps := map[schema.QueueTriggerKey]jobhost.Gaps{}
 	for _, k := range scans {
 		var waitsOfKeys []time.Duration
 		for _, u := range k.full {
+			gaps[k.Trigger.Key()] = withRate(gaps[k.Trigger.Key()], u.Options.RateLimit, "")
 			if wait := u.Wait(now); wait > 0 {
 				waitsOfKeys = append(waitsOfKeys, wait)
 			}
@@ -119,12 +136,14 @@ func (b Backlogs) readNamedWaits(ctx context.Context, view jobqueue.View, trigge
 	}
 	for _, t := range triggers {
 		for _, key := range keysWithoutKey(s.book, t.Trigger) {
-			if u := s.book.Use(key); u.Wait(now) > 0 || u.Options.RateLimit.Count > 0 {
+			u := s.book.Use(key)
+			gaps[t.Key()] = withRate(gaps[t.Key()], u.Options.RateLimit, key.Limit)
+			if u.Wait(now) > 0 || u.Options.RateLimit.Count > 0 {
 				waits[t.Key()] = max(waits[t.Key()], u.Wait(now))
 			}
 		}
 	}
-	return waits, nil
+	return waits, gaps, nil
 }
 
 // scanForOneKey scans the triggers that have a limit per key, each until a key has room.
