@@ -157,3 +157,10 @@ func TestSecondOperatorOfABulkActionLearnsWhoWasFirst(t *testing.T) {
 	assert.Contains(t, s.run(1, "retry -reason r -all -seen "+preview.Seen+" invoice"), "day-shift cancelled it")
 	assert.Contains(t, s.run(1, "retry -reason r "+first), "day-shift cancelled it")
 }
+
+func TestSuggestedCommandKeepsAnInvisibleCharacter(t *testing.T) {
+	s := newServer(t)
+	s.failWith(occurrence.Never(errors.New("Acme\u00a0Ltd is unknown")), "order-1")
+	out, _ := s.runArgs(0, "errors", "-error", "Acme\u00a0Ltd")
+	assert.Regexp(t, `shopctl retry .*-error \$'.*Acme\\xc2\\xa0Ltd`, out)
+}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/actionrule"
 	"github.com/countersign/countersign/ops/internal/digest"
+	"github.com/countersign/countersign/ops/internal/shell"
 )
 
 func printStory(ctx context.Context, c *call) (bool, error) {
@@ -260,7 +260,7 @@ func needsSeen(s countersign.Subject) bool {
 func (c *call) line(name string, args ...string) string {
 	words := []string{c.program.Name, name}
 	if c.tables != "" {
-		words = append(words, "-tables", c.tables)
+		words = append(words, "-tables", shell.Word(c.tables))
 	}
 	if fromEnvironment, _ := databaseOfEnvironment(); c.variable == "" && fromEnvironment != c.database {
 		database := c.database
@@ -270,12 +270,7 @@ func (c *call) line(name string, args ...string) string {
 		args = slices.Insert(args, max(len(args)-1, 0), database) // before the last argument
 	}
 	for _, arg := range args {
-		if !isPlain(arg) {
-			arg = "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'"
-		}
-		words = append(words, arg)
+		words = append(words, shell.Word(arg))
 	}
 	return clean(strings.Join(words, " "))
 }
-
-var isPlain = regexp.MustCompile(`^[-A-Za-z0-9_./:%@+=,]+$`).MatchString

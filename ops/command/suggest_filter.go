@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/shell"
 )
 
 // This file tells an operator whose filter has matched nothing which command would match. The command has done its work by then, so
@@ -71,7 +72,7 @@ func (c *call) suggestOtherName(ctx context.Context, f ops.Filter) {
 		names = append(names, cmp.Or(i.Flow, i.Name))
 	}
 	if name := nearestWord(typed, names); name != "" && name != typed {
-		c.note(fmt.Sprintf("did you mean -name %s?", clean(name)))
+		c.note(fmt.Sprintf("did you mean -name %s?", shell.Word(name)))
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/shell"
 )
 
 // As in a bulk action, the subjects of the preview travel in the form, and the server keeps nothing. But each request searches again,
@@ -121,17 +122,15 @@ func (p *erasePage) DecideURL() string { return erasureLink(p.Plan.ErasureQuery)
 
 // Flags are those of the command for the same erasure.
 func (p *erasePage) Flags() string {
-	flags := "-id " + shellQuoted(p.Query.ID)
+	flags := "-id " + shell.Quote(p.Query.ID)
 	if p.Query.Tenant != "" {
-		flags += " -tenant " + shellQuoted(p.Query.Tenant)
+		flags += " -tenant " + shell.Quote(p.Query.Tenant)
 	}
 	if p.Query.WholeID {
 		flags += " -whole"
 	}
 	return flags
 }
-
-func shellQuoted(arg string) string { return "'" + strings.ReplaceAll(arg, "'", `'\''`) + "'" }
 
 func newErasePage(r *request) *erasePage {
 	return &erasePage{Query: ops.ErasureQuery{

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/shell"
 )
 
 // A searchPage is the data of search.html. It has a story if all matches belong together, and otherwise lists them.
@@ -51,7 +52,7 @@ func showSearch(r *request) (response, error) {
 	data.HasMore = found.HasMore
 	data.Note = found.Note
 	if found.IsPartial {
-		data.FindArgument = shellQuoted(id)
+		data.FindArgument = shell.Quote(id)
 	}
 	if r.operator.MayErase { // that page also finds the id as a part of a name
 		data.EraseURL = link("page", "erase", "id", id)
