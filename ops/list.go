@@ -56,6 +56,8 @@ func States(kind string) []string { return list.States(kind) }
 // Owners are in the order of their ids. Those that carry the messages of relay.Send are left out.
 // So are those that a wrapper's LoadOwner calls unknown, and all owners if a wrapper's ListQueues hides a queue.
 //
+// The calls of jobs and flows are left out if a wrapper's ListQueues shows none of the queues of their tenant.
+//
 // Go on until Next is empty: a page can be short. The last one can be empty, and so can others with a Name, an Error, a time, the
 // State "failed" or "running", the reason of a wait, or a State of another kind than job. So can those of the default list.
 // A filter that makes no sense is a [*countersign.MalformedError].

@@ -73,6 +73,9 @@ type Backlog struct {
 // It has what [ReadOverview] has, without the places where nothing waits, and with all gates in one backlog. Large numbers are cut: see
 // [github.com/countersign/countersign/occurrence.MaxCount], [github.com/countersign/countersign/ack.MaxCount] and
 // [github.com/countersign/countersign/relay.MaxBacklog].
+//
+// If a wrapper's ListQueues hides tenants, the status neither names nor quotes their records. The counts of the outbox
+// and of the gates still include them.
 func Status(ctx context.Context, db store.Backend) ([]Backlog, error) {
 	all, _, err := StatusWithReadModels(ctx, db)
 	return all, err
@@ -88,7 +91,7 @@ func StatusWithReadModels(ctx context.Context, db store.Backend) (all, caughtUp 
 	if err != nil {
 		return nil, nil, err
 	}
-	isHidden, err := hideProgress(ctx, db, report.Places)
+	isHidden, err := hideTenants(ctx, storeOf(db), &report)
 	if err != nil {
 		return nil, nil, err
 	}

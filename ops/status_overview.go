@@ -157,11 +157,12 @@ func ReadOverview(ctx context.Context, db store.Backend) (Overview, error) {
 		return Overview{}, err
 	}
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true })
-	report, err := backlog.Read(ctx, db, backlog.Options{IdleGates: true, Workers: true})
+	s := storeOf(db)
+	report, err := backlog.Read(ctx, s.DB, backlog.Options{IdleGates: true, Workers: true})
 	if err != nil {
 		return Overview{}, err
 	}
-	if _, err := hideProgress(ctx, db, report.Places); err != nil {
+	if _, err := hideTenants(ctx, s, &report); err != nil {
 		return Overview{}, err
 	}
 	slices.SortFunc(report.Places, backlog.Compare)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ops/internal/tenancy"
 	"github.com/countersign/countersign/store"
 )
 
@@ -152,7 +153,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		Request:  r,
 		query:    r.URL.Query(),
 		operator: operator,
-		store:    operatorStore{db: h.db, operator: operator, timeout: h.options.Timeout},
+		store:    operatorStore{shown: &tenancy.Request{Backend: h.db}, db: h.db, operator: operator, timeout: h.options.Timeout},
 		maxAge:   h.options.MaxAge,
 		hours:    &h.hours,
 	}

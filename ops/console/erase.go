@@ -339,7 +339,7 @@ func (p *erasePage) erase(r *request) (response, error) {
 func (s operatorStore) planErasure(ctx context.Context, q ops.ErasureQuery) (ops.ErasurePlan, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	plan, err := ops.PlanErasure(ctx, s.db, q)
+	plan, err := ops.PlanErasure(ctx, s.shown, q)
 	if err != nil && ctx.Err() != nil { // a driver can report that in its own way
 		err = errors.Join(err, ctx.Err())
 	}
@@ -353,7 +353,7 @@ func (s operatorStore) eraseAll(ctx context.Context, reason string, plan ops.Era
 	defer cancel()
 	timeout := timer.AfterFunc(2*s.timeout, cancel) // for the first search and the first record
 	defer timeout.Stop()
-	outcome, err := ops.EraseAll(ctx, s.db, ops.Decision{Operator: s.operator.Name, Reason: reason, Seen: plan.Seen}, plan, func(erased int) bool {
+	outcome, err := ops.EraseAll(ctx, s.shown, ops.Decision{Operator: s.operator.Name, Reason: reason, Seen: plan.Seen}, plan, func(erased int) bool {
 		timeout.Reset(s.timeout)
 		return goOn(erased)
 	})

@@ -47,5 +47,5 @@ func (s operatorStore) decideErasure(ctx context.Context, d ops.Decision, q ops.
 	ctx, cancel := context.WithTimeout(ctx, 2*s.timeout)
 	defer cancel()
 	d.Operator = s.operator.Name
-	return ops.DecideErasure(ctx, s.db, d, q, subjects...)
+	return ops.DecideErasure(ctx, s.shown, d, q, subjects...)
 }

@@ -217,7 +217,7 @@ func staleLimits(r *request, subject countersign.Subject, sent limitsForm) (resp
 func (s operatorStore) limits(ctx context.Context, f ops.Filter) ([]ops.KindLimits, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	return ops.ReadLimits(ctx, s.db, f)
+	return ops.ReadLimits(ctx, s.shown, f)
 }
 
 // changeLimits carries out a change in the operator's name.
@@ -225,5 +225,5 @@ func (s operatorStore) changeLimits(ctx context.Context, c ops.LimitsChange) (op
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	c.Operator = s.operator.Name
-	return ops.ChangeLimits(ctx, s.db, c)
+	return ops.ChangeLimits(ctx, s.shown, c)
 }

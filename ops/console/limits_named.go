@@ -97,7 +97,7 @@ func limitButton(p ops.Place) button {
 func (s operatorStore) namedLimits(ctx context.Context, subject countersign.Subject) ([]ops.NamedLimit, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	return ops.ReadNamedLimits(ctx, s.db, subject)
+	return ops.ReadNamedLimits(ctx, s.shown, subject)
 }
 
 // limitUses returns the limits of the job kinds of a filter, or else the named limit or the key that its Trigger names.

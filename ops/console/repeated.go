@@ -79,7 +79,7 @@ func (s operatorStore) hasEvidence(ctx context.Context, delivery countersign.Sub
 func (s operatorStore) hasOutcome(ctx context.Context, flow countersign.Subject, d ops.Decision) bool {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	story, err := ops.Show(ctx, s.db, flow, ops.ShowOptions{Payloads: true}) // no page gets this story
+	story, err := ops.Show(ctx, s.shown, flow, ops.ShowOptions{Payloads: true}) // no page gets this story
 	return err == nil && slices.ContainsFunc(story.Entries, func(e ops.Entry) bool {
 		isStep := e.StepLabel == d.Step || strings.HasPrefix(e.StepLabel, d.Step+" (round ")
 		return isStep && e.Subject == flow && e.By == s.operator.Name && e.Error == d.Failure && isSameJSON(e.Payload, d.Result)

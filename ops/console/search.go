@@ -65,7 +65,7 @@ func (s operatorStore) locate(ctx context.Context, text string, shown ops.ShowOp
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	shown.Payloads = s.operator.MaySeePayloads
-	found, err := ops.Locate(ctx, s.db, text, ops.LocateOptions{ShowOptions: shown, Bounded: true})
+	found, err := ops.Locate(ctx, s.shown, text, ops.LocateOptions{ShowOptions: shown, Bounded: true})
 	s.hideErrors(found.Matches)
 	s.hideErrors(found.Similar)
 	for _, story := range found.Stories {

@@ -64,7 +64,7 @@ func sendSignal(r *request, form decisionForm, item ops.Item) (response, error) 
 func (s operatorStore) sendSignal(ctx context.Context, form decisionForm, item ops.Item) error {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	_, err := ops.Do(ctx, s.db, ops.Decision{
+	_, err := ops.Do(ctx, s.shown, ops.Decision{
 		Action: ops.Signal, Subject: item.Subject, Seen: item.Seen, Operator: s.operator.Name, Reason: form.Reason,
 		Signal: form.Signal.Name, Value: form.Signal.Value, SignalID: form.Signal.id(),
 	})

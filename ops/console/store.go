@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/internal/timer"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/tenancy"
 	"github.com/countersign/countersign/store"
 )
 
@@ -19,7 +20,12 @@ const hiddenError = "The error is hidden from you, because it can quote a payloa
 // An operatorStore is the store as one operator may see it. Pages have no other way to the store, so no template needs to hide
 // anything. Each call ends after the timeout.
 type operatorStore struct {
-	db       store.Backend
+	// shown is the db for whatever reads or changes the records of tenants. With it, package ops leaves out hidden ones.
+	shown *tenancy.Request
+
+	// db is for what all tenants share, and for calls that do not go through package ops.
+	db store.Backend
+
 	operator Operator
 	timeout  time.Duration
 }
@@ -27,7 +33,7 @@ type operatorStore struct {
 func (s operatorStore) overview(ctx context.Context) (ops.Overview, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	overview, err := ops.ReadOverview(ctx, s.db)
+	overview, err := ops.ReadOverview(ctx, s.shown)
 	for i := range overview.Places {
 		s.hide(&overview.Places[i].Error)
 	}
@@ -41,10 +47,10 @@ func (s operatorStore) list(ctx context.Context, f ops.Filter) (ops.Page, error)
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	f.Payloads = f.Payloads && s.operator.MaySeePayloads
-	page, err := ops.List(ctx, s.db, f)
+	page, err := ops.List(ctx, s.shown, f)
 	if f.State == stateFailed && errors.Is(err, errors.ErrUnsupported) { // this store can only list the oldest first
 		f.Newest = false
-		page, err = ops.List(ctx, s.db, f)
+		page, err = ops.List(ctx, s.shown, f)
 	}
 	s.hideErrors(page.Items)
 	return page, err
@@ -57,7 +63,7 @@ func (s operatorStore) counts(ctx context.Context, f ops.Filter) ([]ops.StateCou
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	ctx = port.Mark(ctx, func(m *port.Marks) { m.RoughCounts = true }) // as on the overview, because each list has tabs
-	return ops.Count(ctx, s.db, f)
+	return ops.Count(ctx, s.shown, f)
 }
 
 // errorGroups has no groups for an operator who may not see errors. Even their sizes would tell which records have the same error.
@@ -67,7 +73,7 @@ func (s operatorStore) errorGroups(ctx context.Context, f ops.Filter) (ops.Error
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
-	return ops.GroupErrors(ctx, s.db, f)
+	return ops.GroupErrors(ctx, s.shown, f)
 }
 
 // now returns the store's time. For a store that does not tell, it is that of this process.
@@ -100,7 +106,7 @@ func (s operatorStore) story(ctx context.Context, subject countersign.Subject, o
 	ctx, cancel := context.WithTimeout(ctx, s.timeout)
 	defer cancel()
 	o.Payloads = s.operator.MaySeePayloads
-	story, err := ops.Show(ctx, s.db, subject, o)
+	story, err := ops.Show(ctx, s.shown, subject, o)
 	s.hideErrors(story.Items)
 	for i := range story.Entries {
 		s.hide(&story.Entries[i].Error)
@@ -124,7 +130,7 @@ func (s operatorStore) do(ctx context.Context, d ops.Decision, items ...ops.Item
 	d.Operator = s.operator.Name
 	d.MayHaveAdvanced = true // see undo.go
 	items = pinWaitingFlows(d.Action, items)
-	outcome, err := ops.DoAll(ctx, s.db, d, items, func(ops.Outcome) { timeout.Reset(s.timeout) })
+	outcome, err := ops.DoAll(ctx, s.shown, d, items, func(ops.Outcome) { timeout.Reset(s.timeout) })
 	if !s.operator.MaySeePayloads {
 		for i := range outcome.Refused {
 			outcome.Refused[i].Error = ""

@@ -45,6 +45,15 @@ func (p *planner) findNamedSteps(ctx context.Context, reader inspect.ErasureRead
 		if p.query.Tenant != "" && p.query.Tenant != place.Scope.Namespace {
 			continue
 		}
+		p.NotePlace(place)
+		// The scan has read the steps of all tenants.
+		isHidden, err := p.HidesFromConsole(ctx, record.JobSubject(place.ID))
+		if err != nil {
+			return err
+		}
+		if isHidden {
+			continue
+		}
 		if err := p.addJobs(ctx, []occurrence.ReadOccurrence{place}); err != nil {
 			return err
 		}

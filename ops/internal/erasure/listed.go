@@ -117,15 +117,28 @@ func (p *planner) suspectMessages(ctx context.Context, reader inspect.ErasureRea
 		isShown := func(scope countersign.Scope) bool { return scope.Namespace == tenant }
 		return p.hidesTenants && tenant != "" && !slices.ContainsFunc(scopes, isShown)
 	}
+	var mentioning []inspect.SentMessage
 	err = reader.ScanUnlinked(ctx, scopes, func(m inspect.UnlinkedMessage) {
 		if p.isWalked(m.Subject()) || isHidden(m.Origin.Tenant) || p.excludesTenant(m.Origin.Tenant) {
 			return
 		}
 		if p.mentionsID(string(m.Payload)) {
-			suspects = append(suspects, suspect{node: p.addSent(m.SentMessage), why: "No stored cause says whose it is, and its payload has the id."})
+			mentioning = append(mentioning, m.SentMessage)
 		}
 	})
-	return suspects, err
+	if err != nil {
+		return nil, err
+	}
+	for _, m := range mentioning {
+		hasHiddenOwner, err := p.hidesOwnerFromConsole(ctx, m)
+		if err != nil {
+			return nil, err
+		}
+		if !hasHiddenOwner {
+			suspects = append(suspects, suspect{node: p.addSent(m), why: "No stored cause says whose it is, and its payload has the id."})
+		}
+	}
+	return suspects, nil
 }
 
 // excludesTenant reports whether the erasure is limited to another tenant, so that no guess lists a record of this one.

@@ -272,7 +272,13 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 		return err
 	}
 	for _, m := range shown {
-		p.addSent(m)
+		isHidden, err := p.hidesOwnerFromConsole(ctx, m)
+		if err != nil {
+			return err
+		}
+		if !isHidden {
+			p.addSent(m)
+		}
 	}
 	for _, subject := range found.Copies {
 		p.addSubject(subject)
@@ -286,6 +292,15 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 		}
 	}
 	return nil
+}
+
+// hidesOwnerFromConsole reports whether the console must leave out a message that a scan has found, because its owner
+// is hidden. A scan reads the messages of all owners, whatever the wrapper says about them.
+func (p *planner) hidesOwnerFromConsole(ctx context.Context, m inspect.SentMessage) (bool, error) {
+	if reserved.IsOwner(m.Owner) { // the caller has checked its tenant, which saves a read for each message
+		return false, nil
+	}
+	return p.HidesFromConsole(ctx, m.Subject())
 }
 
 // addEnded adds the jobs that an erasure has just ended, if they have run meanwhile.

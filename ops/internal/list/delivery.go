@@ -81,7 +81,12 @@ func listEvidence(ctx context.Context, v *record.View, f model.Filter, req ack.L
 	if err != nil {
 		return nil, "", err
 	}
-	items, err := v.DeliveryItems(ctx, slices.DeleteFunc(page.Records, func(r ack.Record) bool { return !isListed(r) }))
+	records := slices.DeleteFunc(page.Records, func(r ack.Record) bool { return !isListed(r) })
+	isHidden, err := v.HiddenCalls(ctx, records)
+	if err != nil {
+		return nil, "", err
+	}
+	items, err := v.DeliveryItems(ctx, slices.DeleteFunc(records, func(r ack.Record) bool { return isHidden[r.Key] }))
 	return keepMatching(f, items), page.Next, err
 }
 

@@ -42,11 +42,13 @@ func partitionParts(_ context.Context, v *record.View, f model.Filter) ([]part, 
 				}
 				read++
 				if read == limit {
-					return items, string(i.Subject), nil
+					items, err = v.ConsoleItems(ctx, items)
+					return items, string(i.Subject), err
 				}
 			}
 		}
-		return items, next, nil
+		items, err = v.ConsoleItems(ctx, items)
+		return items, next, err
 	}}}, nil
 }
 
@@ -56,7 +58,14 @@ func FailingObservers(ctx context.Context, v *record.View, f model.Filter) ([]ev
 	failing := []eventlog.ObserverStatus{}
 	for _, o := range all {
 		hasSome := o.Retrying > 0 && f.State != record.StateQuarantined || o.Quarantined > 0 && f.State != record.StateRetrying
-		if hasSome && MatchesName(f, countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
+		if !hasSome || !MatchesName(f, countersign.PartitionSubject, o.Key.Name, record.TenantOf(o.Key)) {
+			continue
+		}
+		isHidden, err := v.HidesFromConsole(ctx, record.PartitionSubject(o.Key, ""))
+		if err != nil {
+			return nil, err
+		}
+		if !isHidden {
 			failing = append(failing, o)
 		}
 	}

@@ -3,32 +3,34 @@ package record
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/ops/internal/tenancy"
 	"github.com/countersign/countersign/ops/model"
 )
 
 // A wrapper limits an operator to some tenants by leaving the others out of ListQueues. A sender can name a tenant that has no queue,
 // so a missing queue alone hides nothing. It does once the wrapper is seen to leave out any.
 
-// A tenantLimit says whose records a view may show.
-type tenantLimit struct {
-	isLimited bool
-	isShown   map[string]bool // the tenants that have a queue which the wrapper shows
+// readTenantLimit lists the queues once for a view, or once for all views of a request to the console.
+func (v *View) readTenantLimit(ctx context.Context) (_ *tenancy.Limit, err error) {
+	known := &v.tenants
+	if v.Console != nil {
+		known = &v.Console.Limit
+	}
+	if *known == nil {
+		*known, err = v.compareQueues(ctx)
+	}
+	return *known, err
 }
 
-func (v *View) readTenantLimit(ctx context.Context) (*tenantLimit, error) {
-	if v.tenants != nil {
-		return v.tenants, nil
-	}
+func (v *View) compareQueues(ctx context.Context) (*tenancy.Limit, error) {
 	reader, canTell := v.Reader.(inspect.OriginReader)
-	if !canTell {
-		v.tenants = &tenantLimit{}
-		return v.tenants, nil
+	if !canTell || port.IsUnwrapped(v.DB) {
+		return &tenancy.Limit{}, nil
 	}
 	// In this order, a queue that is created meanwhile does not look hidden.
 	all, err := reader.ListQueues(ctx)
@@ -39,21 +41,13 @@ func (v *View) readTenantLimit(ctx context.Context) (*tenantLimit, error) {
 	if err != nil {
 		return nil, err
 	}
-	limit := &tenantLimit{isShown: map[string]bool{}}
-	isListed := map[countersign.Scope]bool{}
-	for _, scope := range shown {
-		isListed[scope] = true
-		limit.isShown[scope.Namespace] = true
-	}
-	limit.isLimited = slices.ContainsFunc(all, func(scope countersign.Scope) bool { return !isListed[scope] })
-	v.tenants = limit
-	return limit, nil
+	return tenancy.NewLimit(all, shown), nil
 }
 
 // IsLimited reports whether the store hides some queues.
 func (v *View) IsLimited(ctx context.Context) (bool, error) {
 	limit, err := v.readTenantLimit(ctx)
-	return err == nil && limit.isLimited, err
+	return err == nil && limit.IsLimited, err
 }
 
 // Hides reports whether the store hides the records of a tenant. It hides none that have no tenant.
@@ -62,7 +56,14 @@ func (v *View) Hides(ctx context.Context, tenant string) (bool, error) {
 		return false, nil
 	}
 	limit, err := v.readTenantLimit(ctx)
-	return err == nil && limit.isLimited && !limit.isShown[tenant], err
+	return err == nil && limit.MayLeaveOut(tenant), err
+}
+
+// LeavesOut is [View.HidesRecord] for all records of a tenant. Unlike [View.Hides], it is false for a tenant without a
+// queue.
+func (v *View) LeavesOut(ctx context.Context, tenant string) (bool, error) {
+	limit, err := v.readTenantLimit(ctx)
+	return err == nil && limit.LeavesOut(tenant), err
 }
 
 // KeepShown returns the records whose tenants the store does not hide.

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/ops/internal/tenancy"
 	"github.com/countersign/countersign/store"
 )
 
@@ -33,6 +34,8 @@ type Store struct {
 	UnknownError func(countersign.Subject) error // its result matches [ErrUnknown]
 	ChangedError func(countersign.Subject) error // its result matches [ErrChanged]
 	ReplayError  func(s countersign.Subject, why string) error
+
+	Console *tenancy.Request // nil unless the console is the caller
 }
 
 // Within returns the store as one of its transactions has it.
@@ -60,9 +63,9 @@ type View struct {
 	WorkLeft int // see [View.FindCaused]
 	IsScan   bool
 
-	outbox  outboxReader // see [View.FindSent]
-	newJobs *NewJobs     // nil until they are read
-	tenants *tenantLimit // nil until it is read
+	outbox  outboxReader   // see [View.FindSent]
+	newJobs *NewJobs       // nil until they are read
+	tenants *tenancy.Limit // nil until it is read
 
 	Ledger            inspect.Port // see [View.Letters]
 	hasAskedForLedger bool
@@ -74,6 +77,11 @@ func NewView(ctx context.Context, s Store) (*View, error) {
 	if err != nil && !port.IsHidden(err) {
 		return nil, err
 	}
+	return NewViewOf(ctx, s, p)
+}
+
+// NewViewOf is [NewView] for a caller that knows the port of the store with the jobs. p can be nil.
+func NewViewOf(ctx context.Context, s Store, p inspect.Port) (_ *View, err error) {
 	v := &View{Store: s, Port: p, Reader: plainReader{s.DB}, places: map[string]occurrence.ReadOccurrence{}, waits: map[string]inspect.JobWait{}}
 	v.cancellations = map[countersign.Subject]Cancellation{}
 	v.WorkLeft = math.MaxInt
@@ -96,6 +104,14 @@ func (v *View) ViewWithin(ctx context.Context, tx store.Backend) (*View, error) 
 
 // Scopes returns all queues. It asks the store itself, so that a wrapper can hide some.
 func (v *View) Scopes(ctx context.Context) (_ []countersign.Scope, err error) {
+	// The views of a request to the console share one list. A survey needs its own, because listing begins its batches.
+	if v.queues == nil && v.Console != nil && port.MarksOf(ctx).Survey == nil {
+		limit, err := v.readTenantLimit(ctx)
+		if err != nil {
+			return nil, err
+		}
+		v.queues = limit.Shown
+	}
 	if v.queues == nil {
 		v.queues, err = v.DB.ListQueues(ctx)
 	}

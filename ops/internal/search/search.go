@@ -66,6 +66,9 @@ func (s *search) addAll(ctx context.Context, text string, o Options) error {
 	if err != nil {
 		return err
 	}
+	if whole, err = s.ConsoleItems(ctx, whole); err != nil {
+		return err
+	}
 	var note string
 	if len(whole) == 0 && !isSubject { // similar records don't end the search: "order-471" must not hide the key "order-47"
 		if whole, note, err = findByToken(ctx, s.View, text, o); err != nil {
@@ -139,6 +142,10 @@ func (s *search) addSubject(ctx context.Context, kind string, names []string) er
 	switch {
 	case err == nil && i.State != record.StateNotAnswered:
 		shown, err := s.ShownItems(ctx, []model.Item{i})
+		if err != nil {
+			return err
+		}
+		shown, err = s.ConsoleItems(ctx, shown)
 		s.addMatches(shown)
 		return err
 	case err != nil && !record.IsGone(err):
@@ -195,9 +202,16 @@ func (s *search) addBeginning(ctx context.Context, kind, prefix string) error {
 	}
 	byKind[countersign.DeliverySubject] = record.WithLetters(byKind[countersign.DeliverySubject], letters)
 	for _, k := range []string{countersign.MessageSubject, countersign.OwnerSubject, countersign.DeliverySubject} {
-		if kind == "" || kind == k {
-			s.addSome(byKind[k])
+		if kind != "" && kind != k {
+			continue
 		}
+		shown, err := s.ConsoleItems(ctx, byKind[k])
+		if err != nil {
+			return err
+		}
+		s.addSome(shown)
+		// The read has ended at its limit, so own records can follow the hidden ones.
+		s.found.HasMore = s.found.HasMore || len(byKind[k]) > mostOfKind
 	}
 	return nil
 }

@@ -167,5 +167,8 @@ func readMatches(ctx context.Context, v *record.View, subjects []countersign.Sub
 	if items, err = v.ShownItems(ctx, items); err != nil {
 		return nil, err
 	}
+	if items, err = v.ConsoleItems(ctx, items); err != nil {
+		return nil, err
+	}
 	return items, v.NameJobsOfCalls(ctx, items)
 }

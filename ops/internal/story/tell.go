@@ -28,6 +28,11 @@ func (t *teller) tell(ctx context.Context, s countersign.Subject) (relatives, er
 	if err != nil {
 		return relatives{}, err
 	}
+	if kind != countersign.EffectSubject { // tellEffect has a stricter check, for every caller
+		if err := t.RequireShown(ctx, s); err != nil {
+			return relatives{}, err
+		}
+	}
 	switch kind {
 	case countersign.MessageSubject:
 		return t.tellMessage(ctx, names[0], names[1])

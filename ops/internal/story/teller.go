@@ -205,7 +205,7 @@ func (t *teller) tellCauses(ctx context.Context, of, cause countersign.Subject) 
 	return nil
 }
 
-// hidesCause reports whether a cause is a job or a partition of a hidden tenant.
+// hidesCause reports whether a cause is a job or a partition of a hidden tenant, or is hidden from the console.
 func (t *teller) hidesCause(ctx context.Context, cause countersign.Subject) (bool, error) {
 	switch kind, names, _ := cause.Parse(); kind { // a text of the application has no kind
 	case countersign.PartitionSubject:
@@ -217,7 +217,7 @@ func (t *teller) hidesCause(ctx context.Context, cause countersign.Subject) (boo
 		}
 		return t.Hides(ctx, place.Scope.Namespace)
 	}
-	return false, nil
+	return t.HidesFromConsole(ctx, cause)
 }
 
 // tellRecorded tells what a record has caused, what that has caused, and so on. Outbox messages that were applied come last, so that
