@@ -6,6 +6,7 @@ import contextvars
 import queue
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from support import HANG, TOKEN, Server, working
@@ -122,6 +123,54 @@ def test_the_hook_sees_no_success_after_the_handler_has_seen_its_stop(
     if cause == "deployment":
         job = server.client.read(kind, "a")
         assert (job.state, job.attempt) == ("waiting", 0)
+
+
+def raises_at_the_stop(job: Job) -> None:
+    job.stopped.wait(HANG)
+    raise countersign.Interrupted
+
+
+def fails_at_the_stop(job: Job) -> None:
+    job.stopped.wait(HANG)
+    raise ValueError("the file is damaged")
+
+
+@pytest.mark.parametrize(
+    ("handler", "verdict", "cause", "state"),
+    [
+        (returns_at_the_stop, countersign.Never("unknown"), "deployment", "waiting"),
+        (returns_at_the_stop, countersign.Discard("unknown"), "deployment", "waiting"),
+        (swallows_the_cancellation, countersign.Never("unknown"), "deployment", "waiting"),
+        (raises_at_the_stop, countersign.Never("unknown"), "deployment", "waiting"),
+        (fails_at_the_stop, countersign.Never("unknown"), "deployment", "quarantined"),
+        (fails_at_the_stop, countersign.Discard("unknown"), "deployment", "cancelled"),
+        (returns_at_the_stop, countersign.Snooze(3600), "deployment", "snoozed"),
+        (returns_at_the_stop, countersign.Never("too large"), "timeout", "quarantined"),
+    ],
+)
+def test_a_hook_that_translates_errors_ends_no_healthy_job(
+    server: Server, kind: str, handler: Callable[[Job], object], verdict: Exception, cause: str, state: str
+) -> None:
+    began = threading.Event()
+
+    @contextlib.contextmanager
+    def translate(_job: Job) -> Iterator[None]:
+        began.set()
+        try:
+            yield
+        except Exception as error:
+            raise verdict from error
+
+    worker = Worker(server.url, token=TOKEN, stop_timeout=0, around=translate)
+    worker.job(kind, attempts=5, timeout=1 if cause == "timeout" else None)(handler)
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        assert began.wait(HANG)
+        if cause == "timeout":
+            assert server.ended(kind, "a").attempt == 1
+    job = server.client.read(kind, "a")
+    is_snoozed = job.due_at is not None and job.due_at > datetime.now(UTC) + timedelta(minutes=30)
+    assert ("snoozed" if is_snoozed else job.state) == state
 
 
 def test_the_hook_sees_the_success_of_a_handler_that_never_looked_at_its_stop(server: Server, kind: str) -> None:

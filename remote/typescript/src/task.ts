@@ -111,14 +111,29 @@ export class Task {
       if (use.hasSignal) signal.throwIfAborted(); // it may have left a loop, or caught the errors of calls that were cut off
       if (types.isGeneratorObject(result)) throw new TypeError("the handler has returned a generator, whose code has not run");
     };
+    const hook = { gotStop: false };
+    const handleInHook = (job: Job): Promise<void> =>
+      handle(job).catch((error: unknown) => {
+        hook.gotStop = this.#isStop(error);
+        throw error;
+      });
     const { around } = this.run.settings;
     try {
       const job = toJob(this.job);
-      await runInJob(this.job, () => (around ? callAround(around, job, () => handle(job)) : handle(job)));
+      await runInJob(this.job, () => (around ? callAround(around, job, () => handleInHook(job)) : handle(job)));
       return "done";
     } catch (error) {
-      return { error };
+      // A hook that turns unknown errors into Never or Discard takes the stop for a failure, but the job is healthy.
+      const isMistaken = hook.gotStop && (error instanceof Never || error instanceof Discard);
+      return { error: isMistaken ? signal.reason : error };
     }
+  }
+
+  /** Reports whether an error is the worker's own stop: the signal's reason, or the `AbortError` in which Node wraps it. */
+  #isStop(error: unknown): boolean {
+    if (this.#cause !== "stop") return false;
+    const reason: unknown = this.#controller.signal.reason;
+    return error === reason || (error instanceof Error && error.name === "AbortError" && error.cause === reason);
   }
 
   /** Aborts the handler's signal at its timeout. It resolves only if the handler is given up. */

@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
+import { once } from "node:events";
 import { describe, it } from "node:test";
-import { setImmediate as nextTurn } from "node:timers/promises";
+import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { type Around, Discard, type Job, Never } from "countersign-client";
-import { newKind, startServer } from "./server.mjs";
+import { gate, newKind, startServer } from "./server.mjs";
 import { startWorker } from "./workers.mjs";
 
-const { url, client, reaches } = await startServer();
+const { url, client, read, reaches } = await startServer();
 
 async function fail(): Promise<never> {
   await nextTurn();
@@ -39,6 +40,29 @@ describe("the hook around handlers", { concurrency: true }, () => {
       const kind = newKind();
       startWorker(t, { url, around }, kind, fail, { attempts: 1 });
       assert.match((await reaches((await client.record(kind, 1)).id, "quarantined")).lastError, lastError);
+    });
+  }
+
+  const untilAborted = (signal: AbortSignal) => once(signal, "abort");
+  const stops: [string, (signal: AbortSignal) => Promise<unknown>, Error, string][] = [
+    ["a handler that returns", untilAborted, new Never("unknown"), "waiting"],
+    ["a call that is aborted", (signal) => sleep(1e6, undefined, { signal }), new Discard("unknown"), "waiting"],
+    ["a real error", (signal) => untilAborted(signal).then(fail), new Never("unknown"), "quarantined"],
+  ];
+  for (const [name, work, verdict, state] of stops) {
+    it(`leaves the job ${state} if it translates ${name} at a stop`, async (t) => {
+      const kind = newKind();
+      const begun = gate();
+      const around: Around = (_, next) => next().catch(() => Promise.reject(verdict));
+      const { stop } = startWorker(t, { url, around, stopTimeoutMs: 0 }, kind, async (_, { signal }) => {
+        const working = work(signal);
+        begun.open();
+        await working;
+      });
+      const { id } = await client.record(kind, 1);
+      await begun.opened;
+      await stop();
+      assert.equal((await read(id)).state, state);
     });
   }
 });

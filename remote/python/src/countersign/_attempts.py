@@ -164,8 +164,13 @@ class Attempts:
 
     def _end(self, attempt: Attempt, error: BaseException | None) -> None:
         self._given_up.discard(attempt)
-        if self.running.pop(attempt, None):  # else it was given up
-            self._settle(attempt, error)
+        call = self.running.pop(attempt, None)
+        if call is None:  # the attempt was given up
+            return
+        was_stopped = attempt.stop_reason not in ("", _TIMEOUT)
+        if was_stopped and call.hook_got_interrupted and isinstance(error, Never | Discard):
+            error = Interrupted()  # the hook has taken the stop for a failure, but the job is healthy
+        self._settle(attempt, error)
 
     def _settle(self, attempt: Attempt, error: BaseException | None) -> None:
         self._link.changed.set()

@@ -7,7 +7,7 @@ import inspect
 import json
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import NamedTuple
 
@@ -88,6 +88,7 @@ class Call:
         self._task: asyncio.Task[None] | None = None
         self._is_awaiting = False
         self.has_begun = False  # whether the handler's own code has
+        self.hook_got_interrupted = False  # whether Interrupted has reached the hook, which may raise something else for it
         kind = handlers.kinds[job.trigger]
         context = contextvars.copy_context()
         submit = handlers.loop.post if kind.is_async else handlers.threads.submit
@@ -116,7 +117,12 @@ class Call:
             return _check_result(kind.handler(job))
         if kind.is_async:
             return self._await_around(kind.around, kind.handler, job)
-        call_within(kind.around(job), lambda: self._finish_in_thread(kind.handler(job)))
+
+        def work() -> None:
+            with self._inside_hook():
+                self._finish_in_thread(kind.handler(job))
+
+        call_within(kind.around(job), work)
         return None
 
     def _finish_in_thread(self, result: object) -> None:
@@ -126,19 +132,24 @@ class Call:
             self._await_on_loop(result, ended.set_result)
             if (error := ended.result()) is not None:
                 raise error
-        self._raise_if_interrupted()
 
     async def _await_around(self, around: Around, handler: Handler, job: Job) -> None:
         async def work() -> None:
-            await _await_all(handler(job))
-            self._raise_if_interrupted()
+            with self._inside_hook():
+                await _await_all(handler(job))
 
         await await_within(around(job), work)
 
-    def _raise_if_interrupted(self) -> None:
+    @contextlib.contextmanager
+    def _inside_hook(self) -> Iterator[None]:
         """The job of a handler that has seen its stop runs again, so a hook must not commit what the handler has done."""
-        if self._stopped.is_seen:
-            raise Interrupted("the handler has returned after it had seen that it must stop")
+        try:
+            yield
+            if self._stopped.is_seen:
+                raise Interrupted("the handler has returned after it had seen that it must stop")
+        except Interrupted:
+            self.hook_got_interrupted = True
+            raise
 
     def _await_on_loop(self, result: object, end: _Report) -> None:
         context = contextvars.copy_context()
