@@ -16,8 +16,8 @@ import (
 // An older release that moves a job writes the column anew, without the fields that it does not know. Unlike columns of their own,
 // they can therefore never be out of date.
 type OccurrenceActs struct {
-	Retried, Cancelled occurrence.Act
-	KeyErased          bool `json:",omitzero"` // it was erased while it held an order key
+	Retried, Cancelled occurrence.Act `json:",omitzero"`
+	KeyErased          bool           `json:",omitzero"` // it was erased while it held an order key
 
 	// ClaimedAt is Unix time in µs, and is stored only while the job is leased. An older release leaves it behind in a completed job.
 	ClaimedAt       int64 `json:",omitzero"`
@@ -71,6 +71,12 @@ func (r *OccurrenceRow) DecodeActs() OccurrenceActs {
 	var known OccurrenceActs
 	_ = json.Unmarshal(r.Acts, &known) // it is as some release has written it
 	return known
+}
+
+// HasSameActs reports whether the column acts means the same in both rows. The texts can differ, because older releases
+// also write empty fields.
+func (r *OccurrenceRow) HasSameActs(other *OccurrenceRow) bool {
+	return bytes.Equal(r.Acts, other.Acts) || bytes.Equal(r.DecodeActs().encode(), other.DecodeActs().encode())
 }
 
 // decodeClaim reads JSON that has nothing but ClaimedAt.

@@ -1,7 +1,6 @@
 package joberase
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"time"
@@ -217,7 +216,7 @@ func (e *flowErasure) eraseJobs(ctx context.Context, tx driver.Tx, jobs []jobque
 			e.state = item.State
 		}
 		row := erasedFlow(job.Row, e.req, now)
-		if job.IsErased() && bytes.Equal(row.Acts, job.Row.Acts) { // an older release leaves the reasons
+		if job.IsErased() && row.HasSameActs(&job.Row) { // an older release leaves the reasons
 			continue
 		}
 		if err := passOnUniqueKey(ctx, tx, job.Row); err != nil {

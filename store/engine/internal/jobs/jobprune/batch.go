@@ -1,7 +1,6 @@
 package jobprune
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -257,7 +256,7 @@ func (b *pruneBatch) write(ctx context.Context, jobs []*endedJob) error {
 		if j.hasMoreSteps || (j.compensation != nil && j.compensation.hasMoreSteps) {
 			b.left = append(b.left, j.row)
 		}
-		if row := j.prunedRow(); !j.isPruned() || !bytes.Equal(row.Acts, j.row.Acts) || j.row.UniqueKey != "" {
+		if row := j.prunedRow(); !j.isPruned() || !row.HasSameActs(&j.row) || j.row.UniqueKey != "" {
 			pruned.Add(row)
 		}
 	}
