@@ -208,7 +208,8 @@ type Read struct {
 	Found   Rows // in the order of the look-ups, and for each in the order of the index
 
 	// Until is nil, or has a value for each look-up. Rows with a greater value in the first After column, which is an
-	// Integer, are not needed. It is a hint for a database whose scans step over deleted rows: other drivers ignore it.
+	// Integer, are not needed. It is a hint, which a driver can ignore. It helps a database whose scans step over
+	// deleted rows, or whose rows cross a network: an idle relay uses it to leave out distant timers.
 	Until []int64
 	// Below is the same hint for a Text: rows with this or a greater value in the first After column are not needed. An empty one says
 	// nothing about its look-up.

@@ -95,7 +95,16 @@ func spanOf(r *driver.Read, l lookUp) (one span, at string) {
 	if r.Below != nil && r.Below[l.of] != "" { // WiredTiger steps over deleted entries until it writes their page
 		one.high = placeOf(r.Table, append(slices.Clone(given[:r.Equal]), r.Below[l.of])...)
 	}
+	if r.Until != nil && !r.Lock { // for a read that locks, the hint bounds its offers: see tickets.go
+		one.high = endOfUntil(r, l.of)
+	}
+	one.high = max(one.high, one.low) // a cursor can be past a hint, and joinAdjacent needs ends in order
 	return one, at
+}
+
+// endOfUntil returns the first place that a look-up does not need, by [driver.Read].Until.
+func endOfUntil(r *driver.Read, of int) string {
+	return beyond(placeOf(r.Table, append(slices.Clone(r.LookUps.Row(of)[:r.Equal]), r.Until[of])...))
 }
 
 // ascendingSpans returns the spans of a read whose only limit is MaxBytes, if its result has the order of the index. Then they can share a

@@ -191,7 +191,7 @@ func readUnitedOffers(ctx context.Context, windows []*find, reads []*driver.Read
 	for i, f := range windows {
 		due := f.spans[0]
 		if r := reads[due.read]; r.Until != nil {
-			due.high = beyond(placeOf(r.Table, append(slices.Clone(r.LookUps.Row(due.of)[:r.Equal]), r.Until[due.of])...))
+			due.high = endOfUntil(r, due.of)
 		}
 		pipelines[i] = bson.A{
 			doc("$match", doc(f.field, due.filter())), doc("$sort", doc(f.field, 1)), doc("$limit", f.limit+extra),

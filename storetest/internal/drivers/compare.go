@@ -24,12 +24,12 @@ func (m *TableModel) checkFound(r *driver.Read) error {
 	want, hasTies := m.Find(r)
 	got := slices.Collect(slices.Chunk(r.Found.Values, len(r.Shown())))
 	columns := r.Shown()
-	if r.Until != nil || r.Below != nil { // the same for all look-ups
+	if r.Until != nil || r.Below != nil { // Below is the same for all look-ups
 		at := slices.Index(columns, r.Order()[r.Equal])
 		isNeedless := func(row []any) bool {
 			switch value := row[at].(type) {
 			case int64:
-				return value > r.Until[0]
+				return value > r.Until[lookUpOf(r, row)]
 			case string:
 				return r.Below[0] != "" && value >= r.Below[0]
 			}
@@ -48,6 +48,17 @@ func (m *TableModel) checkFound(r *driver.Read) error {
 	}
 	d := rowDifference{query: r.Query, columns: columns, got: got, want: want}
 	return fmt.Errorf("%s has found %d rows, want %d: %s", showRead(r), len(got), len(want), d)
+}
+
+// lookUpOf returns the look-up whose Equal columns a row has, or else the first one.
+func lookUpOf(r *driver.Read, row []any) int {
+	equal := projectRows([][]any{row}, r.Shown(), r.Order()[:r.Equal])[0]
+	for i := range r.LookUps.Len() {
+		if IsSameRow(r.LookUps.Row(i)[:r.Equal], equal) {
+			return i
+		}
+	}
+	return 0
 }
 
 // projectRows keeps only some of the columns that rows have.

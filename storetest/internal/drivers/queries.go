@@ -47,6 +47,7 @@ var readKinds = []readKind{
 	{cause: "a row that reaches Query.MaxBytes exactly does not end a read, and only returned columns count", rowsInBytes: 2, reordered: true},
 	{cause: "Query.MaxBytes counts the rows of a Merged read in their merged order", rowsInBytes: 2, merged: true, after: 1},
 	{cause: "Read.Until may leave out only rows with a greater value", hasUntil: true, after: 1},
+	{cause: "Read.Until must keep the first rows within Read.Limit", hasUntil: true, after: allColumns, limit: 2},
 	{cause: "Read.Below may leave out only rows with that or a greater value", hasBelow: true, after: 1},
 	{cause: "a Durable query must find the same rows as any other", durable: true},
 	{cause: "a query with Lock must find the same rows as one without", locks: true},
@@ -86,7 +87,10 @@ func (k readKind) read(m *TableModel, x *driver.Index, equal int, random *rand.R
 	r := LookUp(q, slices.Concat(lookUps...)...)
 	r.Limit = k.limit
 	if k.hasUntil {
-		r.Until = slices.Repeat([]int64{1}, len(lookUps))
+		for i := range lookUps { // the bounds differ, and lie before, at and after the cursors
+			r.LookUps.Row(i)[equal] = []int64{0, -1, 1, -1, 0}[i]
+			r.Until = append(r.Until, []int64{1, 2, 0, 0, 0}[i])
+		}
 	}
 	if k.hasBelow {
 		for i := range lookUps { // so that all three common values are in play

@@ -245,6 +245,12 @@ var queryMutants = []driverMutant{
 			r.Found.Values = slices.Concat(slices.DeleteFunc(rows, func(row []any) bool { return row[r.Order()[r.Equal]].(int64) >= r.Until[0] })...)
 		}
 	})},
+	{"takes the first Until for all look-ups", inQueries, "Read.Until", reading(nil, func(r *driver.Read) {
+		if r.Until != nil {
+			rows := slices.Collect(slices.Chunk(r.Found.Values, r.Found.Width))
+			r.Found.Values = slices.Concat(slices.DeleteFunc(rows, func(row []any) bool { return row[r.Order()[r.Equal]].(int64) > r.Until[0] })...)
+		}
+	})},
 	{"takes Below for a lower bound", inQueries, "Read.Below", reading(nil, func(r *driver.Read) {
 		if r.Below != nil {
 			rows := slices.Collect(slices.Chunk(r.Found.Values, r.Found.Width))
