@@ -5,6 +5,7 @@
 // first looks for due marks and leases without a transaction (search.go). Then it locks those owners, deletes their marks and
 // writes their leases (lease.go). A settlement records the receipts with the batch of package ownerrows, and decides which relay
 // can claim the owner next (settle.go). Beside an old snapshot, claims skip the entries of deleted marks and leases (shortcut.go).
+// Idle claims stop their reads before distant timers: see horizon.go.
 // Relays that keep choosing the same owners read larger pages: see contention.go.
 // An owner that is locked whenever a claim comes is waited for: see busy.go. An operator can end the delay after a failure: see delay.go.
 //

@@ -42,6 +42,7 @@ type Relays struct {
 	offers     offers
 	clock      clockRepair
 	kinds      kindScanner
+	horizons   horizons
 	shortcut   shortcut
 	contention contention
 

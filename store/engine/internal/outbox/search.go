@@ -23,6 +23,7 @@ var (
 type dueSearch struct {
 	db       driver.Reader
 	scanner  *kindScanner
+	horizons *horizons
 	shortcut *shortcut // nil if it reads from the beginning
 	request  relay.ClaimEffects
 	limit    int // about so many marks, and as many leases, make a page
@@ -31,7 +32,7 @@ type dueSearch struct {
 
 // findDue reads what is due for a claim, in pages of limit rows.
 func (r *Relays) findDue(ctx context.Context, req relay.ClaimEffects, limit int) (*dueOwners, error) {
-	s := dueSearch{db: r.db, scanner: &r.kinds, request: req, limit: limit}
+	s := dueSearch{db: r.db, scanner: &r.kinds, horizons: &r.horizons, request: req, limit: limit}
 	if r.shortcut.isOpen(ctx) {
 		s.shortcut = &r.shortcut
 	}
@@ -171,7 +172,7 @@ func (s *dueSearch) hasEnough() bool {
 
 // read adds up to limit marks and as many leases of each kind, or without kinds the oldest ones.
 func (s *dueSearch) read(ctx context.Context, kinds []string, limit int) (dueCounts, error) {
-	read := readDuePage
+	read := s.horizons.read
 	if s.shortcut != nil {
 		read = s.shortcut.read
 	}
@@ -190,17 +191,24 @@ type duePage struct {
 	next   time.Duration // the read knows nothing about rows that are due later than this from now
 }
 
-// readDuePage reads the first rows of each kind, or without kinds the oldest rows.
-func readDuePage(ctx context.Context, db driver.Reader, kinds []string, limit int) (duePage, error) {
+// readDuePage reads the first rows of each kind, or without kinds the oldest rows. Unless until is zero, the page
+// can lack later marks.
+func readDuePage(ctx context.Context, db driver.Reader, kinds []string, limit int, until time.Time) (duePage, error) {
 	marks := table.Find(marksOf)
+	if !until.IsZero() {
+		marks = table.Find(marksOfAfter) // the hint applies to the column of a cursor
+	}
 	leases := table.Find(relayLeasesOf)
 	for _, kind := range kinds {
-		marks.Add(schema.MarkRow{Kind: kind})
+		marks.Add(schema.MarkRow{Kind: kind, At: beforeAllTimes})
 		leases.Add(leaseOfKind(kind))
 	}
 	if len(kinds) == 0 {
 		marks = table.Find(allMarks, schema.MarkRow{At: beforeAllTimes})
 		leases = table.Find(allRelayLeases, schema.RelayLeaseRow{OwnerLease: relayrules.OwnerLease{At: time.UnixMicro(beforeAllTimes)}})
+	}
+	if !until.IsZero() {
+		marks.Until = slices.Repeat([]int64{until.UnixMicro()}, marks.LookUps.Len())
 	}
 	marks.Limit = limit
 	leases.Limit = limit
