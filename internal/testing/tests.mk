@@ -69,9 +69,11 @@ test-all: test ## run make test, and then the slow tests and packages that it ha
 # With -trimpath, nested modules would compile the library again, because its version is then a part of its paths.
 RACE := -race $(if $(PACKAGES),,-short) -trimpath=false '-gcflags=all=-dwarf=false -d=checkptr=0' -gcflags=$(LIBRARY)/...=-dwarf=false \
 	$(foreach package,modernc.org/sqlite/lib modernc.org/libc/... modernc.org/memory internal/sync,'-gcflags=$(package)=-dwarf=false -race=false')
-# The packages that start goroutines or share memory between them.
-CONCURRENT := ./ack ./app ./durable ./eventlog ./flow ./idempotency ./observe ./occurrence ./once ./projection ./relay ./retention \
-	./store/engine/... ./store/internal/... $(addprefix ./internal/,facade jobstep loopback port pull runner timer turns)
+# The packages that run the loops of a service, and the engine's transactions. CI runs these under the race detector.
+MOST_CONCURRENT := ./ack ./app ./occurrence ./relay ./internal/runner ./store/engine/internal/txn
+# The other packages that start goroutines or share memory between them. Only make thorough runs them under the detector.
+CONCURRENT := ./durable ./eventlog ./flow ./idempotency ./observe ./once ./projection ./retention \
+	./store/engine/... ./store/internal/... $(addprefix ./internal/,facade jobstep loopback port pull timer turns)
 # The detector finds a race in watermill-nats 2.1.3, whose subscriber closes a channel without waiting for its senders.
 # TestSource runs the same cases on another transport. The tests that kill processes spend their time outside the detector.
 UNFIT_FOR_RACE := '-skip=^Test(SourceOnNATS|Killed)'
@@ -79,12 +81,13 @@ RACE_REMOTE = $(call REPORT,race-remote) --raw-command -- $(GO) -C remote test -
 
 # By default, each process with the detector sleeps for a second before it exits.
 test-race: export GORACE := atexit_sleep_ms=0 $(GORACE)
-test-race: ## run the quick tests of concurrent packages, or all tests of some PACKAGES, under the race detector
+test-race: ## run the quick tests of the most concurrent packages, or all tests of some PACKAGES, under the race detector
 ifdef PACKAGES
 	@$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(PACKAGES)
 else ifdef THOROUGH
 	@status=0; export COUNTERSIGN_TEST_THOROUGH=; \
 	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(BACKENDS:%=%/...) ./store/memory ./store/driver/... ./brokertest ./countersigntest ./ops/... || status=1; \
+	$(SERVERS) -tmpfs -- $(call TEST,race-concurrent) $(RACE) $(CONCURRENT) || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST,race-drivers) $(RACE) $(DRIVER_CASES) || status=1; \
 	COUNTERSIGN_TEST_REPEATABLE= $(call TEST,race-simulation) $(RACE) '-run=^TestSimulation$$' ./internal/testing/suites/simulation/... -args -seeds=24 || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST_MODULES,race-modules,$(filter brokers/% integrations/% observe/otel,$(MODULES))) $(RACE) $(UNFIT_FOR_RACE) || status=1; \
@@ -92,7 +95,7 @@ else ifdef THOROUGH
 	exit $$status
 else
 	@status=0; \
-	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(CONCURRENT) || status=1; \
+	$(SERVERS) -tmpfs -- $(call TEST,race) $(RACE) $(MOST_CONCURRENT) || status=1; \
 	$(SERVERS) -tmpfs -- $(call TEST,race-backends) $(RACE) '-run=^TestConcurrentConformance$$' $(BACKENDS) || status=1; \
 	$(SERVERS) -tmpfs -- $(RACE_REMOTE) ./internal/client ./internal/server || status=1; \
 	exit $$status
