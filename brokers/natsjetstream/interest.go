@@ -54,7 +54,7 @@ func filtersOf(c jetstream.ConsumerConfig) []string {
 	return []string{cmp.Or(c.FilterSubject, ">")}
 }
 
-// matchesFilter reports whether a filter takes a subject. In a filter, "*" stands for one token, and ">" for one or more.
+// matchesFilter reports whether a filter takes a subject. The wildcard "*" is one token, and ">" is one or more.
 func matchesFilter(subject, filter string) bool {
 	tokens := strings.Split(subject, ".")
 	wanted := strings.Split(filter, ".")

@@ -23,7 +23,8 @@ func (s *source) keyOf(msg jetstream.Msg) string {
 		}
 		return cmp.Or(letterKey, header.Get(jetstream.MsgIDHeader))
 	}
-	// A letter has a Nats-Msg-Id of its own even if its key was the sender's id. Only a reader of dead letters wants that.
+	// A letter has a Nats-Msg-Id of its own even if its key was the sender's id, so that it has no HeaderSenderID.
+	// Only a reader of dead letters wants the letter's own id.
 	if isAtOrigin {
 		senderID = cmp.Or(senderID, letterKey)
 	}

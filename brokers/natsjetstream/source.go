@@ -33,8 +33,8 @@ type SourceOptions struct {
 	// If the stream refuses a message because that is too large, or because it is full or sealed, the consumer keeps
 	// the message in its store.
 	//
-	// A stream with interest retention discards a dead letter that no consumer wants. If that is the source's own stream,
-	// and the client may list its consumers, the store keeps the letter too. The source checks that once a minute.
+	// A stream with interest retention discards a dead letter that no consumer wants. If that is the source's own
+	// stream, and the client may list its consumers, the store keeps the letter. The source checks that once a minute.
 	DeadLetter          string
 	DeadLetterPublisher jetstream.Publisher
 	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead

@@ -28,7 +28,7 @@ func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg 
 	letter := &pubsubpb.PubsubMessage{Data: msg.GetData(), Attributes: maps.Clone(original), OrderingKey: msg.GetOrderingKey()}
 	setIfRoom(letter.Attributes, HeaderID, key)
 	setIfRoom(letter.Attributes, HeaderReason, broker.Reason(reason))
-	// Only the attribute is the sender's id, never the message's ID. A letter that is rejected again has the id already.
+	// Only the attribute is the sender's id, never the message's ID. A letter that is rejected again has it already.
 	if senderID := original[HeaderID]; original[HeaderSenderID] == "" && senderID != letter.Attributes[HeaderID] {
 		setIfRoom(letter.Attributes, HeaderSenderID, senderID)
 	}

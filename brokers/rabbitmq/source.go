@@ -59,7 +59,7 @@ type SourceOptions struct {
 // that in the [ack.EnvelopeDelivery].
 //
 // If the broker has dead-lettered a message from this queue, and the message returns through the default exchange, it
-// gets its first exchange and routing key again, from the header x-death. That applies to a shovel and to a retry queue.
+// gets its first exchange and routing key again, from the header x-death. That applies to shovels and retry queues.
 //
 // A quorum queue drops a message after 20 failed deliveries by default, or after fewer by a policy. It counts each lost connection
 // and each stop as one. So:

@@ -28,8 +28,9 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
 	// clients than Watermill usually lack.
 	//
-	// A dead letter keeps its key if it is published again with its [MetadataID] as the UUID: Key is first called on a copy
-	// whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key is called on the unchanged letter.
+	// A dead letter keeps its key if it is published again with its [MetadataID] as the UUID: Key is first called on
+	// a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key is called on the
+	// unchanged letter.
 	Key func(msg *message.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it.

@@ -129,15 +129,18 @@ else
 endif
 
 REAL_BROKERS := brokers/kafka brokers/rabbitmq brokers/sqs
+# These need no server. CI has their sample of TestWaysBack in test-modules, which make thorough doesn't run on them.
+EMBEDDED_BROKERS := brokers/natsjetstream brokers/pubsub brokers/watermill
 
-test-brokers: ## run the suite of brokertest on Kafka, RabbitMQ and an imitation of SQS
+test-brokers: ## run the suite of brokertest, and the ways back of dead letters, on Kafka, RabbitMQ and an imitation of SQS
 ifdef THOROUGH
 	@status=0; \
 	$(SERVERS) -tmpfs -brokers -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) || status=1; \
+	$(call TEST_MODULES,ways-back,$(EMBEDDED_BROKERS)) '-run=$(or $(value RUN),^TestWaysBack$$)' || status=1; \
 	$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST,broker-servers) '-run=^TestBroker' ./internal/testservers || status=1; \
 	exit $$status
 else
-	@$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) '-run=$(or $(value RUN),^TestSuite$$)'
+	@$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) '-run=$(or $(value RUN),^TestSuite$$|^TestWaysBack$$|^TestReturned)'
 endif
 
 # The browser must be installed. Nothing downloads one.
