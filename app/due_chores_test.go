@@ -2,6 +2,7 @@ package app_test
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -36,10 +37,13 @@ func keepRecording(t *testing.T, db store.Backend, interval, length, total time.
 		assert.NoError(t, err)
 	}
 	record()
-	for after := interval; after < total; after += interval {
-		timer := time.AfterFunc(after, record)
-		t.Cleanup(func() { timer.Stop() })
-	}
+	var recording sync.WaitGroup
+	t.Cleanup(recording.Wait) // before the store is closed
+	recording.Go(func() {
+		for after := interval; after < total && work(t.Context(), interval) == nil; after += interval {
+			record()
+		}
+	})
 }
 
 // scheduleMinutely schedules a job for each minute, and waits until its first tick is due. ticks counts those that run.

@@ -39,7 +39,7 @@ func (o *outsideJobs) noteClaim(tasks []*task, askedAt time.Time) {
 		o.hasLimitedOutside = o.hasLimitedOutside || isLimited
 		t.isInStreak = true
 		jobs++
-		// A job that has run before may have slept or snoozed for all of its age, so only a limit makes it count as waiting.
+		// A job that has run before may have slept or snoozed since then. So its age counts only under a limit.
 		if t.Epoch == 1 || isLimited {
 			waited = max(waited, t.ageAtClaim())
 		}
@@ -59,7 +59,8 @@ func (t *task) ageAtClaim() time.Duration {
 // noteWait adds a wait for a rate limit to the streak. The streak bridges a short wait by itself, once the job begins.
 //
 // A long wait must count while it lasts, when the worker doesn't know the next job yet. So it counts unless all limited
-// jobs so far were inside jobs. A wrong guess can't keep the drain open for ever, because RateLimitWait ends such waits.
+// jobs so far were inside jobs. A wrong guess can't keep the drain open for ever, because RateLimitWait ends such
+// waits.
 func (o *outsideJobs) noteWait(pause time.Duration) {
 	if pause > shortGap && (o.hasLimitedOutside || !o.hasLimitedInside) {
 		o.streak.Wait(pause)

@@ -39,7 +39,8 @@ func (d *draining) warnOfUnusedRate(left []jobhost.Backlog) {
 
 // hasUnusedRate reports whether a Burst or a RateLimitWait would let calls that come each minute begin more jobs.
 func (d *draining) hasUnusedRate(b jobhost.Backlog) bool {
-	// After slow jobs, the rest of a gap is short enough to wait for. Then the drain has used the rate until its deadline.
+	// After slow jobs, the rest of a gap is short enough to wait for. Then the drain has used the rate until
+	// its deadline.
 	isUsed := d.hasWaited && b.Wait <= shortGap
 	return b.Wait > 0 && !isUsed && b.Gaps.WithoutBurst > shortGap && b.Gaps.Longest < time.Minute
 }
