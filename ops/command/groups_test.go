@@ -160,7 +160,16 @@ func TestSecondOperatorOfABulkActionLearnsWhoWasFirst(t *testing.T) {
 
 func TestSuggestedCommandKeepsAnInvisibleCharacter(t *testing.T) {
 	s := newServer(t)
-	s.failWith(occurrence.Never(errors.New("Acme\u00a0Ltd is unknown")), "order-1")
-	out, _ := s.runArgs(0, "errors", "-error", "Acme\u00a0Ltd")
-	assert.Regexp(t, `shopctl retry .*-error \$'.*Acme\\xc2\\xa0Ltd`, out)
+	db := memory.Open(s.databases[shopDSN])
+	defer db.Close()
+	queue := countersign.Namespace{EventStore: "default", Name: "Acme\u00a0Ltd"}.Scope()
+	job := occurrence.Define[int]("bill", occurrence.JobOptions{Attempts: 1})
+	w := occurrence.NewWorker(db, queue, occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler)})
+	job.Handle(w, func(context.Context, int, occurrence.Claimed) error { return errors.New("down") })
+	_, err := job.Record(t.Context(), db, 1, &occurrence.RecordOptions{Scope: queue})
+	require.NoError(t, err)
+	_, err = w.RunDue(t.Context())
+	require.NoError(t, err)
+	out, _ := s.runArgs(0, "errors", "-tenant", queue.Namespace)
+	assert.Contains(t, out, `shopctl retry -tenant $'Acme\xc2\xa0Ltd' `)
 }

@@ -92,6 +92,11 @@ func (erasing) ListErasures(context.Context) ([]retention.Erasure, error) {
 func TestStatusHasOnlyTheErasuresOfShownTenants(t *testing.T) {
 	db := memory.New()
 	enqueueFor(t, db, "zork/eu")
+	for _, owner := range []string{"acme/order-1", "zork/order-1"} {
+		event := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("1")}
+		_, err := db.CommitOwner(t.Context(), durable.Commit{Owner: owner, Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(event)})
+		require.NoError(t, err)
+	}
 	status, err := ops.Status(t.Context(), erasing{oneTenant{store.Wrap(db), "acme"}})
 	require.NoError(t, err)
 	var names []string
