@@ -43,8 +43,6 @@ type fakeProvider struct {
 	keys    []string
 }
 
-type providerCharge struct{ ID string }
-
 func (p *fakeProvider) Charge(_ context.Context, _ []byte, key string) (providerCharge, error) {
 	p.keys = append(p.keys, key)
 	return providerCharge{ID: "ch_1"}, p.failure
@@ -55,10 +53,13 @@ func (p *fakeProvider) Find(context.Context, string) (providerCharge, error) {
 	return providerCharge{}, nil
 }
 
+// A paymentProvider is your own client for the provider's API. Both calls take an idempotency key.
 type paymentProvider interface {
 	Charge(ctx context.Context, payload []byte, key string) (providerCharge, error)
-	Find(ctx context.Context, key string) (providerCharge, error)
+	Find(ctx context.Context, key string) (providerCharge, error) // without an ID if it finds no charge
 }
+
+type providerCharge struct{ ID string }
 
 // A runnerList is the part of an [app.Service] that takes runners.
 type runnerList interface {

@@ -40,8 +40,8 @@ func TestErasureFindsTheJobsOfReadersThatNameTheSubject(t *testing.T) {
 
 	_, err = newOrderHost(db).Handle(ctx, durable.Grant{Owner: "order-42"}, durable.Inbox{ID: "1", PublishedNow: true}, Pay{Cents: 500})
 	require.NoError(t, err)
-	sales := projection.NewTx(db, "sales", func(ctx context.Context, tx *sqlite.Tx, owner string, _ []durable.Record) error {
-		return enqueueTwice(ctx, tx, customerOf(owner))
+	sales := projection.NewTx(db, "sales", func(ctx context.Context, tx *sqlite.Tx, _ string, _ []durable.Record) error {
+		return enqueueTwice(ctx, tx, "customer-7")
 	}, projection.Options{IDPrefix: orderMachine.IDPrefix})
 	require.NoError(t, sales.CatchUp(ctx))
 

@@ -1,6 +1,7 @@
 package snippets_test
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
@@ -14,11 +15,19 @@ import (
 
 func TestHTTPHandler(t *testing.T) {
 	db := openShop(t, "CREATE TABLE orders (item TEXT CHECK (item <> ''))")
-	customerID := func(r *http.Request) string { return r.Header.Get("Customer") }
 	mux := http.NewServeMux()
 
 	// import "github.com/countersign/countersign/idempotency"
 
+	type Order struct{ Item string }
+
+	// Your authentication middleware stores the customer's id in the request's context, under this key.
+	type customerKey struct{}
+
+	customerID := func(r *http.Request) string {
+		id, _ := r.Context().Value(customerKey{}).(string)
+		return id // without an id, the request gets 403
+	}
 	placeOrder := func(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 		var order Order
 		if err := json.NewDecoder(r.Body).Decode(&order); err != nil {
@@ -35,8 +44,8 @@ func TestHTTPHandler(t *testing.T) {
 	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customerID}))
 
 	post := func(customer, key, body string) *httptest.ResponseRecorder {
-		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/orders", strings.NewReader(body))
-		r.Header.Set("Customer", customer)
+		ctx := context.WithValue(t.Context(), customerKey{}, customer)
+		r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/orders", strings.NewReader(body))
 		r.Header.Set("Idempotency-Key", key)
 		w := httptest.NewRecorder()
 		mux.ServeHTTP(w, r)

@@ -21,6 +21,11 @@ import (
 
 // import "github.com/countersign/countersign/occurrence"
 
+type Invoice struct {
+	Order string
+	Cents int
+}
+
 var SendInvoice = occurrence.Define[Invoice]("send-invoice", occurrence.JobOptions{Concurrency: 20})
 
 var Remind = occurrence.Define[Order]("remind", occurrence.JobOptions{})
@@ -63,6 +68,18 @@ func TestJobsRecordAndHandle(t *testing.T) {
 	require.NoError(t, err)
 	assert.Equal(t, Invoice{Order: "order-42", Cents: 1999}, mailer.mail)
 	assert.Equal(t, 1, queryNumber(t, db.DB(), "SELECT count(*) FROM orders"))
+}
+
+func TestJobsFirstHandler(t *testing.T) {
+	db := openShop(t, "CREATE TABLE orders (id TEXT)")
+	require.NoError(t, saveAndInvoice(t.Context(), db, Order{ID: "order-42"}))
+	service := app.New(db, app.Options{})
+	SendInvoice.Handle(service.Worker, func(_ context.Context, i Invoice, job occurrence.Claimed) error {
+		log.Println("invoice for", i.Order, "with the idempotency key", job.GlobalID) // send your mail here
+		return nil
+	})
+	logged := logOf(func() { countersigntest.Work(t, service.Worker) })
+	assert.Regexp(t, `invoice for order-42 with the idempotency key \S+`, logged)
 }
 
 func TestJobsOwnWorker(t *testing.T) {

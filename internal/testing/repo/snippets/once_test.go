@@ -25,6 +25,10 @@ import (
 
 // import "github.com/countersign/countersign", ".../countersign/once" and ".../countersign/store/sqlite"
 
+type Order struct{ ID, Item string }
+
+type Confirmation struct{ Order string }
+
 type Shop struct{ db *sqlite.Store } // from sqlite.Open(ctx, "shop.db", nil)
 
 func (s *Shop) Reserve(ctx context.Context, id string, body []byte, sentAt time.Time) (Confirmation, error) {

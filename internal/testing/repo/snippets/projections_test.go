@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
@@ -72,9 +71,6 @@ func TestProjectionsEntities(t *testing.T) {
 	assert.Equal(t, []string{"order-1 is healthy", "order-1 is healthy"}, shown)
 }
 
-// customerOf stands for the reader's own way from an order to its customer.
-func customerOf(string) string { return "customer-7" }
-
 const salesTable = "CREATE TABLE sales (owner TEXT, cents INTEGER)"
 
 func addSalesProjection(service *app.Service, db projection.TxBackend[*sqlite.Tx]) *projection.Projection {
@@ -83,7 +79,6 @@ func addSalesProjection(service *app.Service, db projection.TxBackend[*sqlite.Tx
 			_, err := tx.SQL.ExecContext(ctx, "DELETE FROM sales WHERE owner = ?", owner)
 			return err
 		}
-		countersign.SetDataSubject(ctx, customerOf(owner)) // lets an erasure find the jobs that you enqueue here
 		for _, r := range records {
 			event, err := orderMachine.Decode(owner, r) // also converts events of older versions
 			if err != nil {

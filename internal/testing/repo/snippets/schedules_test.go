@@ -2,6 +2,8 @@ package snippets_test
 
 import (
 	"context"
+	"log"
+	"strings"
 	"testing"
 	"time"
 
@@ -24,21 +26,18 @@ func TestScheduleRunsAJob(t *testing.T) {
 	test.Set(time.Date(2127, 1, 6, 6, 0, 0, 0, time.UTC))
 	db := test.Open()
 	service := app.New(db, app.Options{})
-	var reports []string
-	sendReport := func(_ context.Context, region string, until time.Time) error {
-		reports = append(reports, region+" "+until.Format(time.DateTime))
-		return nil
-	}
 
-	Report.Handle(service.Worker, func(ctx context.Context, args ReportArgs, job occurrence.Claimed) error {
-		return sendReport(ctx, args.Region, job.ScheduledAt())
+	Report.Handle(service.Worker, func(_ context.Context, args ReportArgs, job occurrence.Claimed) error {
+		log.Println("report for", args.Region, "until", job.ScheduledAt())
+		return nil
 	})
 	err := Report.Schedule(ctx, db, "CRON_TZ=Europe/Berlin 0 8 * * MON-FRI", ReportArgs{Region: "north"})
 	require.NoError(t, err)
 
 	test.Advance(3 * time.Hour)
-	countersigntest.Work(t, service.Worker)
-	require.Equal(t, []string{"north 2127-01-06 07:00:00"}, reports)
+	logged := logOf(func() { countersigntest.Work(t, service.Worker) })
+	require.Contains(t, logged, "report for north until 2127-01-06 07:00:00 +0000 UTC")
+	require.Equal(t, 1, strings.Count(logged, "report for"))
 }
 
 var (

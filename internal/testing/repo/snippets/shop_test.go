@@ -3,6 +3,8 @@ package snippets_test
 import (
 	"context"
 	"database/sql"
+	"log"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -15,15 +17,6 @@ import (
 
 // hangGuard ends a test whose runner never does what the test waits for.
 const hangGuard = 5 * time.Minute
-
-type Order struct{ ID, Item string }
-
-type Confirmation struct{ Order string }
-
-type Invoice struct {
-	Order string
-	Cents int
-}
 
 const stockTable = "CREATE TABLE stock (item TEXT, quantity INTEGER); INSERT INTO stock VALUES ('book', 10)"
 
@@ -62,6 +55,15 @@ func newContextUntil(t *testing.T, wait func(context.Context) error) context.Con
 	})
 	t.Cleanup(waiting.Wait)
 	return ctx
+}
+
+// logOf returns what do has written to the standard log.
+func logOf(do func()) string {
+	var logged strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&logged)
+	do()
+	return logged.String()
 }
 
 // A brokerMessage remembers what its consumer has told the broker.
