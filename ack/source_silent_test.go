@@ -148,7 +148,11 @@ func TestConsumerHoldsABoundedNumberOfDeliveriesInAnOutage(t *testing.T) {
 			d.message.Payload = payload
 			return d
 		}}
-		g, err := ack.NewGate(newOutage(), payments(), ack.Options{Logger: quiet, Concurrency: 1})
+		contract := payments()
+		contract.Fingerprints = map[uint32]func(ack.Message) ([]string, error){ // by default, each try hashes 16 MiB
+			1: func(m ack.Message) ([]string, error) { return []string{m.Key}, nil },
+		}
+		g, err := ack.NewGate(newOutage(), contract, ack.Options{Logger: quiet, Concurrency: 1})
 		require.NoError(t, err)
 		startConsumer(t, func(ctx context.Context) error {
 			return g.Run(ctx, large, func(context.Context, *ack.Attempt) (ack.Evidence, error) { return ack.Evidence{}, nil })
