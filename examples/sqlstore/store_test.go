@@ -21,7 +21,10 @@ import (
 	"github.com/countersign/countersign/storetest"
 )
 
-// isThorough adds the slow tests on Postgres.
+// serverVariable has the address of a Postgres server.
+const serverVariable = "COUNTERSIGN_TEST_POSTGRES_DSN"
+
+// isThorough adds the slow tests.
 var isThorough = os.Getenv("COUNTERSIGN_TEST_THOROUGH") == "1"
 
 // newFile returns the address of an empty SQLite database.
@@ -30,11 +33,10 @@ func newFile(t storetest.T) string { return filepath.Join(t.TempDir(), "store.db
 // onPostgres returns a function that creates an empty schema, and returns its address. It skips the test without a
 // server.
 func onPostgres(t *testing.T) func(storetest.T) string {
-	const variable = "COUNTERSIGN_TEST_POSTGRES_DSN"
-	server := os.Getenv(variable)
+	server := os.Getenv(serverVariable)
 	if server == "" {
-		require.NotContains(t, os.Getenv("COUNTERSIGN_TEST_REQUIRE"), "postgres", "%s is not set", variable)
-		t.Skipf("%s is not set", variable)
+		require.NotContains(t, os.Getenv("COUNTERSIGN_TEST_REQUIRE"), "postgres", "%s is not set", serverVariable)
+		t.Skipf("%s is not set", serverVariable)
 	}
 	admin, err := sql.Open("pgx", server)
 	require.NoError(t, err)
@@ -68,6 +70,9 @@ func openThrough(ctx context.Context, address string, o storetest.OpenOptions) (
 
 // The suite runs the cases that apply to the store, and its summary says what they have proved.
 func TestConformanceOnSQLite(t *testing.T) {
+	if os.Getenv(serverVariable) != "" && !isThorough { // the suite then runs on Postgres, with the same statements
+		t.Skip("rare: make thorough runs it")
+	}
 	storetest.Run(t, storetest.Harness{
 		New: func(t storetest.T) storetest.Opener {
 			address := newFile(t) // an empty database for each case
