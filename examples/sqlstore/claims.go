@@ -15,6 +15,15 @@ import (
 const pollInterval = 100 * time.Millisecond
 
 // ClaimOccurrences implements [store.OccurrenceQueue]. It holds no transaction while it waits.
+//
+// Two kinds of claims are expensive, and they hold the event store's lock all the while:
+//
+//   - With a long backlog behind one order key, the database steps over each job that is held up. With 100,000 such
+//     jobs, every claim reads them all.
+//   - A claim for all queues sends two statements for each lane that has a due job. With 1,000 busy tenants, that is
+//     2,000 statements.
+//
+// If you expect either load, write a driver instead.
 func (s *Store) ClaimOccurrences(ctx context.Context, req occurrence.ClaimOccurrences) ([]occurrence.Claimed, error) {
 	for began := time.Now(); ; {
 		claimed, err := s.claimOnce(ctx, req)

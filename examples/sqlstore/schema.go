@@ -2,8 +2,9 @@ package sqlstore
 
 // schema creates the tables. The types of the columns matter:
 //
-//   - Names have up to 512 bytes, and are compared and sorted byte by byte. With another collation, the tenant "Acme"
-//     could get the answers of "acme".
+//   - Names have up to 512 bytes, except that a trigger's display name in triggers.name has up to 1,000.
+//   - Names are compared and sorted byte by byte. With another collation, the tenant "Acme" could get the answers of
+//     "acme".
 //   - Payloads and JSON are bytes. A JSON or text column would reformat them, or refuse a NUL.
 //   - Positions, fences and epochs need 64 bits. Times are microseconds since 1970, or NULL for the zero time.
 const schema = `

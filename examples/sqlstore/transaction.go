@@ -18,6 +18,27 @@ type txn struct {
 	tx         *sql.Tx
 	dialect    Dialect
 	hasWritten bool
+	failure    error // of the first statement that has failed
+}
+
+// limitIdleTime lets Postgres end a transaction whose client has sent nothing for ten seconds. Without that limit, one
+// process that freezes or loses its network would keep its locks, and so stop the queues of all others. A shorter limit
+// of the server stays. The setting ends with the transaction, so it is safe behind a pooler.
+//
+// SQLite has no such limit. There, a frozen process holds up all writers until it goes on or is killed.
+const limitIdleTime = `SELECT set_config('idle_in_transaction_session_timeout', '10s', true)
+	WHERE current_setting('idle_in_transaction_session_timeout')::interval NOT BETWEEN '1ms' AND '10s'`
+
+// run calls body in a transaction that has just begun. It returns the error of the first failed statement, even if body
+// has dropped that error. SQLite and MySQL would commit the other statements, and report a success with wrong rows.
+func (t *txn) run(body func(*txn) error) error {
+	if t.dialect == Postgres {
+		if _, err := t.tx.ExecContext(t.ctx, limitIdleTime); err != nil {
+			return err
+		}
+	}
+	err := body(t)
+	return cmp.Or(t.failure, err)
 }
 
 // read runs body on one snapshot, so that its statements never see half of another request. refusal is the result of
@@ -31,7 +52,8 @@ func (s *Store) read(ctx context.Context, refusal error, body func(*txn) error) 
 		return s.notWritten(ctx, err)
 	}
 	defer tx.Rollback() //nolint:errcheck // nothing was written
-	return s.notWritten(ctx, body(&txn{ctx: ctx, tx: tx, dialect: s.dialect}))
+	t := &txn{ctx: ctx, tx: tx, dialect: s.dialect}
+	return s.notWritten(ctx, t.run(body))
 }
 
 // write runs body and commits. unknown wraps the error of a commit in the UnknownOutcomeError of the request's package.
@@ -64,7 +86,7 @@ func (s *Store) attempt(ctx context.Context, body func(*txn) error) (isCommitSen
 	}
 	defer tx.Rollback() //nolint:errcheck // after an error, the server rolls back by itself
 	t := &txn{ctx: ctx, tx: tx, dialect: s.dialect}
-	if err := body(t); err != nil || !t.hasWritten {
+	if err := t.run(body); err != nil || !t.hasWritten {
 		return false, err
 	}
 	return true, tx.Commit()
@@ -100,10 +122,14 @@ func (s *Store) now() time.Time {
 	return now.UTC().Truncate(time.Microsecond)
 }
 
+// exec sends a statement that writes. After a failure it sends nothing, because the database may have ended the
+// transaction, and each later statement would then commit by itself.
 func (t *txn) exec(statement string, args ...any) error {
-	t.hasWritten = true
-	_, err := t.tx.ExecContext(t.ctx, t.dialect.translate(statement), args...)
-	return err
+	if t.failure == nil {
+		t.hasWritten = true
+		_, t.failure = t.tx.ExecContext(t.ctx, t.dialect.translate(statement), args...)
+	}
+	return t.failure
 }
 
 // query returns all rows of a statement. fields returns the destination of each column.
@@ -121,13 +147,16 @@ func queryRow[R any](t *txn, fields func(*R) []any, statement string, args ...an
 }
 
 // queryUntil is like [query], but stops after the row for which isLast returns true.
-func queryUntil[R any](t *txn, fields func(*R) []any, isLast func(R) bool, statement string, args ...any) ([]R, error) {
+func queryUntil[R any](t *txn, fields func(*R) []any, isLast func(R) bool, statement string, args ...any) (found []R, err error) {
+	if t.failure != nil {
+		return nil, t.failure
+	}
+	defer func() { t.failure = err }()
 	rows, err := t.tx.QueryContext(t.ctx, t.dialect.translate(statement), args...)
 	if err != nil {
 		return nil, err
 	}
 	defer rows.Close() //nolint:errcheck // Err reports the failures that matter
-	var found []R
 	for rows.Next() {
 		var row R
 		if err := rows.Scan(fields(&row)...); err != nil {

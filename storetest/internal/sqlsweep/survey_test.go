@@ -54,9 +54,10 @@ func newSurvey(t *testing.T, harness func(*mutant) storetest.Harness, isWanted f
 		observer := &mutant{observe: func(sent statement, method string) {
 			mu.Lock()
 			defer mu.Unlock()
-			if strings.Contains(sent.text, "CREATE TABLE") {
+			switch {
+			case strings.Contains(sent.text, "CREATE TABLE"):
 				s.ddl = sent.text
-			} else {
+			case tablePattern.MatchString(sent.text): // the idle limit touches no table, and has its own test
 				uses[use{sent, method}] = true
 			}
 		}}
