@@ -2,6 +2,7 @@
 // expensive inputs that we know through the public API. They also count what operations read, and
 // measure the heap, on a store and on one that is ten times as large. On the servers, they count the round trips
 // of batches, of requests that come alone, and of operations whose cached rows another process has changed.
+// TestIdleCosts has the table of what the loops and the monitor read while records only wait.
 package cost
 
 import (

@@ -109,15 +109,23 @@ func TestWaitDoesNotLookWhileItsProcessRunsTheFlow(t *testing.T) {
 func addWaitingFlows(t testing.TB, s engine.Store, n int) {
 	t.Helper()
 	settled := flow.NewSignal[int]("settled")
+	addFlows(t, s, n, func(f *flow.Run, i int) (int, error) {
+		if i%3 == 0 {
+			return 0, flow.Sleep(f, "pause", 24*time.Hour)
+		}
+		return settled.Await(f, "settlement", time.Duration(i%3-1)*24*time.Hour)
+	})
+}
+
+// addFlows starts n flows, and runs each once.
+func addFlows(t testing.TB, s engine.Store, n int, body func(f *flow.Run, i int) (int, error)) {
+	t.Helper()
 	var unrun sync.WaitGroup
 	unrun.Add(n)
 	worker := occurrence.NewWorker(s, countersign.DefaultScope(), occurrence.WorkerOptions{Concurrency: occurrence.MaxClaims})
 	waiterFlow.Handle(worker, func(f *flow.Run, i int) (int, error) {
 		defer unrun.Done()
-		if i%3 == 0 {
-			return 0, flow.Sleep(f, "pause", 24*time.Hour)
-		}
-		return settled.Await(f, "settlement", time.Duration(i%3-1)*24*time.Hour)
+		return body(f, i)
 	})
 	_, err := waiterFlow.Start(t.Context(), s, 0, nil) // registers the trigger, so that the others can be recorded together
 	require.NoError(t, err)
@@ -148,17 +156,6 @@ func costOfIdling(t testing.TB, db *meteredDB) readCost {
 			require.Empty(t, claimed)
 		}
 	})
-}
-
-func TestWaitingFlowsCostAnIdleWorkerNothing(t *testing.T) {
-	var costs []readCost
-	for _, n := range []int{300, 3_000} {
-		db := openMetered(t, "memory")
-		addWaitingFlows(t, db.newProcess(), n)
-		costs = append(costs, costOfIdling(t, db))
-	}
-	assert.Equal(t, costs[0].statements, costs[1].statements)
-	assert.Equal(t, costs[0].rows, costs[1].rows)
 }
 
 // BenchmarkIdleBesideFlows compares an idle claim beside 30,000 waiting flows with one beside 300. An iteration is a hundred claims of

@@ -6,7 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/neglect"
@@ -77,34 +76,14 @@ func (d readOnlyDriver) Read(ctx context.Context, reads ...*driver.Read) error {
 	return d.Driver.Read(ctx, reads...)
 }
 
-func TestSignalsWriteNothingAndReadNoFinishedRecords(t *testing.T) {
+func TestSignalsWriteNothing(t *testing.T) {
 	db := openMetered(t, "memory")
 	ctx := t.Context()
-	s := db.newProcess()
-	require.NoError(t, errorOf(neglect.Fill(ctx, s, db.clock.Now(), db.clock.Advance)))
-	registerTriggers(t, s, "t")
-	allowLeases(t, s, shop.Scope(), "t")
-	looks := func() {
-		reader := wrapper{engine.New(readOnlyDriver{db, t}, engine.Options{})}
-		require.NoError(t, errorOf(ops.ReadOverview(ctx, reader)))
-		require.NoError(t, errorOf(ops.Status(ctx, reader)))
-		readMonitor(t, reader)
-	}
-	finished := []ack.Step{{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}, {Event: ack.Acknowledging}}
-	var costs []readCost
-	for _, ids := range [][2]int{{0, 10}, {10, 100}} {
-		require.NoError(t, record(ctx, s, shop.Scope(), jobsOf("t", ids[0], ids[1])...))
-		settleAll(t, s, shop.Scope(), "t", occurrence.Completed)
-		concurrently(t, ids[0], ids[1], func(i int) error {
-			terms := ack.Terms{Effect: ack.LocalAtomic, Lease: time.Minute, KeepFor: time.Nanosecond}
-			return errorOf(s.AdmitDelivery(ctx, ack.AdmitDelivery{
-				Key: fmt.Sprint("silent:done ", i), Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Terms: terms, Steps: finished,
-			}))
-		})
-		db.clock.Advance(time.Second)
-		costs = append(costs, db.costOf(looks))
-	}
-	assert.Equal(t, costs[0], costs[1])
+	require.NoError(t, errorOf(neglect.Fill(ctx, db.newProcess(), db.clock.Now(), db.clock.Advance)))
+	reader := wrapper{engine.New(readOnlyDriver{db, t}, engine.Options{})}
+	require.NoError(t, errorOf(ops.ReadOverview(ctx, reader)))
+	require.NoError(t, errorOf(ops.Status(ctx, reader)))
+	readMonitor(t, reader)
 }
 
 // An overview shares its counting among the tenants with a backlog, and says so. Status counts on.
