@@ -55,6 +55,24 @@ func TestObservingAlertsOfLateJobAndStaysHealthy(t *testing.T) {
 	})
 }
 
+func TestObservingWithALongerInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := memory.New()
+		defer db.Close()
+		service := app.New(db, app.Options{})
+
+		service.Monitor = observe.New(db, observe.Options{Interval: 2 * time.Minute}) // before Alerts and RegisterGauges
+
+		alerts := service.Alerts(observe.Limits{Age: time.Second})
+		assert.Equal(t, http.StatusOK, statusOfGet(alerts, "/"))
+		require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "send-invoice", "order-42", 1999))
+		time.Sleep(time.Minute)
+		assert.Equal(t, http.StatusOK, statusOfGet(alerts, "/"), "the store was not read again")
+		time.Sleep(time.Minute)
+		assert.Equal(t, http.StatusServiceUnavailable, statusOfGet(alerts, "/"))
+	})
+}
+
 // mountConsole also passes its routes to use, so that a test needs no port.
 func mountConsole(db store.Backend, service *app.Service, use func(http.Handler)) error {
 	page, err := console.New(db, console.BasicAuth(os.Getenv("CONSOLE_PASSWORD")))

@@ -32,7 +32,7 @@ var onRAMDisk = []string{"-tmpfs"}
 var allParts = []part{
 	lifePart, messagesPart, oncePart, jobsPart, ownTransactionPart, limitsPart, fleetPart, remotePart, languagesPart, flowsPart, roundsPart, replayPart, outboxPart,
 	mongoPart, ownersPart, commandsPart, readModelsPart, livePart, rebuildPart, growthPart, claimsPart, consolePart, schemasPart, telemetryPart, brokersPart, buildPart, failoverPart, countsPart,
-	roundsSizePart, heapPart, shardsPart,
+	roundsSizePart, heapPart, idlePart, shardsPart,
 }
 
 // chooseParts returns the parts that are named, or whose group is. Without names, it returns all.
