@@ -107,7 +107,7 @@ type canceller interface {
 //
 // You can repeat Cancel: it returns nil for a job that is cancelled already, or was replaced. The error is a [*FinishedError] if the
 // job has completed, an [*UnknownOccurrenceError] as in [Ref.Read], and a [*GivenUpError] while another job compensates for it. A
-// wrapper of the store must have the method CancelOccurrence.
+// wrapper of the store must have the method CancelOccurrence, and an adapter must implement [Operations].
 func (r Ref[Payload]) Cancel(ctx context.Context, db Queue, reason string) error {
 	return untypedRef{r.job.untyped(), r.id, r.scope}.cancel(ctx, db, reason)
 }
@@ -125,6 +125,15 @@ func (r untypedRef) cancel(ctx context.Context, db Queue, reason string) error {
 	return r.describe(err)
 }
 
+// remedyForCancel says how db gets the method CancelOccurrence. If db leads to no engine, it may be an adapter,
+// and store.Wrapper would not help an adapter.
+func remedyForCancel(db Queue) string {
+	if port.Of(db) != nil {
+		return port.Remedy(db)
+	}
+	return "to cancel a job, an adapter must implement occurrence.Operations; " + port.Remedy(db)
+}
+
 // cancelStored takes the id under which the store knows the job.
 func (r untypedRef) cancelStored(ctx context.Context, db Queue, id, reason string) error {
 	if isCompleting(ctx, id) { // the cancellation would keep its own transaction from committing
@@ -132,7 +141,7 @@ func (r untypedRef) cancelStored(ctx context.Context, db Queue, id, reason strin
 	}
 	operations, ok := db.(canceller)
 	if !ok {
-		return &port.HiddenError{Remedy: port.Remedy(db)}
+		return &port.HiddenError{Remedy: remedyForCancel(db)}
 	}
 	req := CancelOccurrence{Scope: r.scope, ID: id, Operator: reserved.Application, Reason: reason}
 	err := repeatWhileUnknown(ctx, func() error {

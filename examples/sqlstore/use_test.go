@@ -107,3 +107,10 @@ func TestClaimLoadsOnlyTheJobsThatItCanTake(t *testing.T) {
 	require.NoError(t, err)
 	assert.Len(t, claimed, 2)
 }
+
+func TestCancelNamesTheMissingInterface(t *testing.T) {
+	pay := occurrence.Define[deposit]("pay", occurrence.JobOptions{})
+	err := pay.Ref("order-1").Cancel(t.Context(), open(t, newFile(t)), "")
+	assert.ErrorIs(t, err, errors.ErrUnsupported)
+	assert.ErrorContains(t, err, "an adapter must implement occurrence.Operations")
+}
