@@ -144,6 +144,8 @@ var LikelyCauses = map[string]string{
 	"once/each_message_is_handled_once":           CauseText,
 	"once/answers_come_back_byte_by_byte":         "a JSON or text column for bytes, or a column that is too short.",
 
+	"queues/discarded_job_ends_and_frees_its_key": "a query that takes only completed and quarantined jobs for ended. " +
+		"A discarded job is cancelled, even in a queue that has no operations.",
 	"transactions/say_what_became_of_their_commit": "an InTx that repeats a transaction after the reply to its COMMIT was lost, or changes the error of a commit. " +
 		"After a lost reply, return a *durable.UnknownOutcomeError, as engine.InTx does.",
 	"transactions/do_not_wait_for_themselves": "a Writable or Watch that does not return store.ErrNestedTransaction for the context of an open InTx.",

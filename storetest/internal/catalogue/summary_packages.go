@@ -64,7 +64,7 @@ func (s *summary) proof() []string {
 }
 
 // notProved names the promises that the run has left open, each with the call or the field of the harness that proves
-// it.
+// it, if there is one.
 func (s *summary) notProved() (lines []string) {
 	switch {
 	case s.met[suite.NeedOwners] || s.met[suite.NeedEvents]:
@@ -77,6 +77,10 @@ func (s *summary) notProved() (lines []string) {
 	if !s.met[suite.NeedTransactions] { // with them, the fixtures replay a crash before each commit
 		lines = append(lines, "Not proved if the store derives or detaches its contexts: that each write is one transaction. "+
 			"To prove that, let the store pass its caller's context to the database in this test.")
+	}
+	if !s.met.Meets(suite.NeedQueue, suite.NeedFlows) { // with both, package engine checks each error of the driver
+		lines = append(lines, "Not proved: that a request fails if one of its statements fails. "+
+			"No case finds a dropped error, so let the transaction remember its first failure, as examples/sqlstore does.")
 	}
 	if !s.met[suite.NeedWire] && !s.met[suite.NeedFaults] {
 		lines = append(lines, "Not proved: what a request returns if the reply to its commit is lost. "+

@@ -141,7 +141,9 @@ func TestBaseContractOfTheQueueDoesNotGrow(t *testing.T) {
 }
 
 // mutantsOfFeatures are found by a case of the base contract, but only in what it does with a feature.
-var mutantsOfFeatures = []string{"ignores order keys", "has no order keys among many triggers"}
+var mutantsOfFeatures = []string{
+	"ignores order keys", "has no order keys among many triggers", "lets a discarded job keep its order key",
+}
 
 // A mutant about jobs must still be found without the features, unless only cases of features are meant to find it.
 func TestMutantsAreKilledWithoutTheFeatures(t *testing.T) {

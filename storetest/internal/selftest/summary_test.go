@@ -63,6 +63,7 @@ func TestSummaryOfAWholeRunSaysWhatIsProved(t *testing.T) {
 	assert.Contains(t, text, "For receipt (receipts without events), implement receipt.Store.")
 	assert.Regexp(t, `Not proved: that a crash before a commit .* call storetest.CrashLadder`, text)
 	assert.Contains(t, text, "Not proved if the store derives or detaches its contexts")
+	assert.Contains(t, text, "Not proved: that a request fails if one of its statements fails.")
 	assert.NotContains(t, text, "No job was run", "it has no queue")
 	assert.NotContains(t, text, "Set WriteRow", "that would not help without transactions")
 

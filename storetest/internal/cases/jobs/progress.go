@@ -17,6 +17,7 @@ import (
 var ProgressCases = []suite.Case{
 	{Group: "steps", Name: "a_new_result_resets_the_attempts", Needs: []suite.Need{suite.NeedQueues, suite.NeedReceipts}, Run: resetAttempts},
 	{Group: "queues", Name: "held_job_counts_nothing_and_keeps_its_key", Needs: []suite.Need{suite.NeedJobs}, Run: holdJob},
+	{Group: "queues", Name: "discarded_job_ends_and_frees_its_key", Needs: []suite.Need{suite.NeedJobs}, Run: discardJob},
 	{Group: "queues", Name: "compensation_keeps_its_order_key", Needs: []suite.Need{suite.NeedJobs, suite.NeedOrderKeys, suite.NeedGivingUp}, Run: compensateInOrder},
 	{Group: "queues", Name: "compensation_shares_the_limits_of_its_job", Needs: []suite.Need{suite.NeedJobs, suite.NeedGivingUp}, Run: compensateWithinLimits},
 }
@@ -115,6 +116,38 @@ func holdJob(t suite.T, h suite.Harness) {
 		t.Errorf("a completed job is held since %v", o.HeldSince)
 	}
 	claimDefined(s, defined, behind, "after the held job has ended")
+}
+
+// discardJob needs no operations, so it is the only case that leads a narrow adapter's job to the state Cancelled. An
+// adapter that was written before the field Discard quarantines the job instead, and passes too.
+func discardJob(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	var options occurrence.RecordOptions
+	if s.CanTest(suite.NeedOrderKeys) {
+		options.OrderKey = "key"
+	}
+	defined := occurrence.Definition{LiveLeases: 1} // so the next job also needs the slot of the discarded one
+	RecordJob(s, 1, options)
+	discarded := claimDefined(s, defined, 1, "before the job is discarded")[0]
+	next := RecordJob(s, 2, options)
+	for range 2 { // as after a lost reply
+		failJob(s, occurrence.FailOccurrence{Lease: discarded.Lease, Error: "obsolete", Never: true, Discard: true})
+	}
+	o := readJob(s, discarded.ID)
+	hasEnded := o.State == occurrence.Cancelled || o.State == occurrence.Quarantined
+	if !hasEnded || o.LastError != "obsolete" {
+		t.Fatalf("want the discarded job cancelled with its error, got %+v", o)
+	}
+
+	job := claimDefined(s, defined, 1, "after the job before it was discarded")[0]
+	if job.ID != next.ID {
+		t.Fatalf("after a job was discarded: want the next job %s, got %s", next.ID, job.ID)
+	}
+	if err := job.Complete(t.Context(), s.Store.OccurrenceQueue); err != nil {
+		t.Fatalf("complete: %v", err)
+	}
+	s.DB.Clock.Pass(occurrence.DefaultLease + occurrence.LongestRetry)
+	claimDefined(s, defined, 0, "long after the job was discarded")
 }
 
 // claimWithCompensations claims as a worker with OnGiveUp does. want are the ids, with "undo " before those of compensations.
