@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -15,8 +14,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
@@ -70,7 +68,7 @@ func openMetered(t testing.TB, backend string) *meteredDB {
 		s = d.Open().Store
 		m.clock = d
 	case "postgres":
-		d := postgrestest.New(t, "")
+		d := reuse.Postgres(t)
 		db := d.Open()
 		s = db.Store
 		m.pool = db.Pool()
@@ -105,14 +103,11 @@ func (m *meteredDB) connectMongo(t testing.TB) *mongodriver.Database {
 			m.statements.Add(1)
 		}
 	}}
-	client, err := mongodriver.Connect(options.Client().ApplyURI(serverenv.Mongo.Address(t)).SetMonitor(monitor))
+	server, name := reuse.MongoDatabase(t)
+	client, err := mongodriver.Connect(options.Client().ApplyURI(server).SetMonitor(monitor))
 	require.NoError(t, err)
-	database := client.Database(fmt.Sprintf("countersign_test_%x", rand.Uint64()))
-	t.Cleanup(func() {
-		assert.NoError(t, database.Drop(context.Background()))
-		assert.NoError(t, client.Disconnect(context.Background()))
-	})
-	return database
+	t.Cleanup(func() { assert.NoError(t, client.Disconnect(context.Background())) })
+	return client.Database(name)
 }
 
 // newProcess returns a store whose caches are empty.

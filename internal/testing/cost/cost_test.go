@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/cost"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/trigger"
@@ -21,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) {
 	log.SetOutput(io.Discard) // warnings about schemas are still formatted, so they are measured
-	os.Exit(m.Run())
+	os.Exit(reuse.Main(m))
 }
 
 var shop = countersign.Namespace{EventStore: "shop", Name: "main"}

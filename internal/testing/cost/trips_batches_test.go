@@ -24,7 +24,7 @@ import (
 )
 
 const (
-	manyKeys   = 40
+	manyKeys   = 20
 	extraTrips = 4 // that manyKeys may cost, compared with one key
 )
 

@@ -3,9 +3,7 @@ package cost_test
 import (
 	"context"
 	"crypto/tls"
-	"fmt"
 	"math"
-	"math/rand/v2"
 	"net"
 	"runtime"
 	"sync"
@@ -16,7 +14,7 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -88,17 +86,15 @@ func muteIfTimerDriven(ctx context.Context, conn *pgx.Conn) (bool, error) {
 }
 
 func deployOnPostgres(t *testing.T) deployment {
-	admin, err := pgxpool.New(t.Context(), serverenv.Postgres.Address(t))
+	admin, err := pgxpool.New(t.Context(), reuse.PostgresAddress(t))
 	require.NoError(t, err)
 	t.Cleanup(admin.Close)
-	schema := fmt.Sprintf("countersign_test_%x", rand.Uint64())
-	require.NoError(t, postgres.Migrate(t.Context(), admin, &postgres.Options{Schema: schema}))
+	require.NoError(t, postgres.Migrate(t.Context(), admin, nil)) // gives the emptied store an id
 	var pools []*pgxpool.Pool
 	t.Cleanup(func() {
 		for _, pool := range pools {
 			pool.Close()
 		}
-		assert.NoError(t, errorOf(admin.Exec(context.Background(), "DROP SCHEMA "+schema+" CASCADE")))
 	})
 	open := func(ctx context.Context, o countersigntest.Options) (*process, error) {
 		counter := &tripCounter{}
@@ -119,7 +115,7 @@ func deployOnPostgres(t *testing.T) deployment {
 			return nil, err
 		}
 		pools = append(pools, pool)
-		opts := &postgres.Options{Schema: schema, Clock: o.Clock, PollOnly: true, BusyTimeout: tripsPatience}
+		opts := &postgres.Options{Clock: o.Clock, PollOnly: true, BusyTimeout: tripsPatience}
 		db, err := store.Any(postgres.New(ctx, pool, opts))
 		return &process{db, counter}, err
 	}
@@ -127,13 +123,11 @@ func deployOnPostgres(t *testing.T) deployment {
 }
 
 func deployOnMongo(t *testing.T) deployment {
-	address := serverenv.Mongo.Address(t)
+	address, name := reuse.MongoDatabase(t)
 	admin, err := mongodriver.Connect(options.Client().ApplyURI(address))
 	require.NoError(t, err)
-	name := fmt.Sprintf("countersign_test_%x", rand.Uint64())
 	clients := []*mongodriver.Client{admin}
 	t.Cleanup(func() {
-		assert.NoError(t, admin.Database(name).Drop(context.Background()))
 		for _, client := range clients {
 			assert.NoError(t, client.Disconnect(context.Background()))
 		}

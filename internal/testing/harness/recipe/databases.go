@@ -10,9 +10,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/mongo"
 	"github.com/countersign/countersign/store/postgres"
@@ -72,7 +71,7 @@ func newSQLite(t *testing.T, file []byte, f *fault) database {
 }
 
 func newPostgres(t *testing.T, r Recipe) database {
-	test := postgrestest.New(t, "")
+	test := reuse.Postgres(t)
 	_, err := test.Open().Pool().Exec(t.Context(), cmp.Or(r.PostgresTables, r.Tables))
 	require.NoError(t, err)
 	return database{test, func() *Process {
@@ -89,7 +88,7 @@ func newPostgres(t *testing.T, r Recipe) database {
 }
 
 func newMongo(t *testing.T, _ Recipe) database {
-	test := mongotest.New(t, "")
+	test := reuse.Mongo(t)
 	return database{test, func() *Process {
 		db := test.Open()
 		inTx := func(ctx context.Context, body txBody) error {

@@ -13,11 +13,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/flow"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/retention"
@@ -55,9 +53,9 @@ func onEachBackend(t *testing.T, tests ...func(s *jobStore)) {
 		"memory": func(t *testing.T) *jobStore { return newJobStore(t, countersigntest.Memory(t)) },
 		"sqlite": func(t *testing.T) *jobStore { return newJobStore(t, sqlitetest.New(t)) },
 		"postgres": func(t *testing.T) *jobStore {
-			return newJobStore(t, postgrestest.New(t, serverenv.Postgres.Address(t)))
+			return newJobStore(t, reuse.Postgres(t))
 		},
-		"mongo": func(t *testing.T) *jobStore { return newJobStore(t, mongotest.New(t, serverenv.Mongo.Address(t))) },
+		"mongo": func(t *testing.T) *jobStore { return newJobStore(t, reuse.Mongo(t)) },
 	}
 	for name, open := range backends {
 		t.Run(name, func(t *testing.T) {

@@ -11,12 +11,10 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/relay"
@@ -62,14 +60,14 @@ func onEachMessageStore(t *testing.T, test func(t *testing.T, db messageStore)) 
 		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), nil})
 	})
 	t.Run("postgres", func(t *testing.T) {
-		d := postgrestest.New(t, serverenv.Postgres.Address(t))
+		d := reuse.Postgres(t)
 		db := d.Open()
 		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), func(ctx context.Context, body func(context.Context, relay.Store) error) error {
 			return pgx.BeginFunc(ctx, db.Pool(), func(tx pgx.Tx) error { return body(ctx, db.Tx(tx)) })
 		}})
 	})
 	t.Run("mongo", func(t *testing.T) {
-		d := mongotest.New(t, serverenv.Mongo.Address(t))
+		d := reuse.Mongo(t)
 		db := d.Open()
 		test(t, messageStore{db, db.Store, d.Advance, inOnce(db), func(ctx context.Context, body func(context.Context, relay.Store) error) error {
 			session, err := db.Client().StartSession()

@@ -11,9 +11,8 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/durable"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
@@ -176,7 +175,7 @@ func TestUnchangedOwnerStaysLockedOnEveryBackend(t *testing.T) {
 func TestUnchangedOwnerInAReadOnlyTransaction(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	db := postgrestest.New(t, serverenv.Postgres.Address(t)).Open()
+	db := reuse.Postgres(t).Open()
 	require.NoError(t, errorOf(bookSavings(ctx, db, "a", "1", deposited{1})))
 	require.NoError(t, pgx.BeginTxFunc(ctx, db.Pool(), pgx.TxOptions{AccessMode: pgx.ReadOnly}, func(own pgx.Tx) error {
 		tx := db.Tx(own)

@@ -13,10 +13,9 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/driver"
@@ -360,8 +359,8 @@ func (t overtakenTx) Read(ctx context.Context, reads ...*driver.Read) error {
 func TestExpiryWithAnOldSnapshotSeesTheNewStream(t *testing.T) {
 	t.Parallel()
 	for name, open := range map[string]func(t *testing.T) *jobStore{
-		"postgres": func(t *testing.T) *jobStore { return newJobStore(t, postgrestest.New(t, "")) },
-		"mongo":    func(t *testing.T) *jobStore { return newJobStore(t, mongotest.New(t, "")) },
+		"postgres": func(t *testing.T) *jobStore { return newJobStore(t, reuse.Postgres(t)) },
+		"mongo":    func(t *testing.T) *jobStore { return newJobStore(t, reuse.Mongo(t)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newRemoteShop(open(t))
