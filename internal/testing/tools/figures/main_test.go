@@ -233,8 +233,8 @@ func TestPartsAreChosenByNameOrGroup(t *testing.T) {
 		return chosen
 	}
 	assert.Len(t, choose(false), len(allParts))
-	assert.Equal(t, []string{"jobs", "counts", "rounds-size", "heap", "shards"}, choose(false, "counted", "jobs"))
-	assert.Equal(t, []string{"counts", "rounds-size", "heap"}, choose(true, "counted"))
+	assert.Equal(t, []string{"jobs", "counts", "rounds-size", "heap", "idle", "shards"}, choose(false, "counted", "jobs"))
+	assert.Equal(t, []string{"counts", "rounds-size", "heap", "idle"}, choose(true, "counted"))
 	assert.Equal(t, []string{"shards"}, choose(true, "shards"))
 	_, err := chooseParts([]string{"job"}, false)
 	assert.ErrorContains(t, err, `"job" is none of`)
