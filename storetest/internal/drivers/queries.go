@@ -88,8 +88,8 @@ func (k readKind) read(m *TableModel, x *driver.Index, equal int, random *rand.R
 	r.Limit = k.limit
 	if k.hasUntil {
 		for i := range lookUps { // the bounds differ, and lie before, at and after the cursors
-			r.LookUps.Row(i)[equal] = []int64{0, -1, 1, -1, 0}[i]
-			r.Until = append(r.Until, []int64{1, 2, 0, 0, 0}[i])
+			r.LookUps.Row(i)[equal] = []int64{-1, 1, 0, -1, 1}[i]
+			r.Until = append(r.Until, []int64{0, 0, 2, 1, 1}[i])
 		}
 	}
 	if k.hasBelow {
