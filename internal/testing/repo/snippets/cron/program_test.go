@@ -69,7 +69,8 @@ func run() error {
 		return err
 	}
 	defer db.Close()
-	service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
+	worker := occurrence.WorkerOptions{Timeout: 40 * time.Second} // a job that hangs must fail before the deadline
+	service := app.New(db, app.Options{Worker: worker, Keep: 30 * 24 * time.Hour})
 	SendInvoice.Handle(service.Worker, sendInvoice)
 	return service.RunDue(ctx)
 }

@@ -62,7 +62,8 @@ func TestScheduledFunction(t *testing.T) {
 	db, _ := processes.Open(t)
 	publisher := relay.PublisherFunc(func(ctx context.Context, p relay.Publication) error { return post(ctx, "/topic/"+p.Key()) })
 
-	service := app.New(db, app.Options{Publisher: publisher, Keep: 30 * 24 * time.Hour})
+	worker := occurrence.WorkerOptions{Timeout: 40 * time.Second} // for a function with a timeout of one minute
+	service := app.New(db, app.Options{Worker: worker, Publisher: publisher, Keep: 30 * 24 * time.Hour})
 	SendInvoice.Handle(service.Worker, sendInvoice)
 	Checkout.Handle(service.Worker, checkOut)
 	lambda.Start(service.RunDue) // its context has the function's deadline
