@@ -68,7 +68,7 @@ func (c *converter) copyPage(ctx context.Context, progress conversionProgress) e
 		}
 		return err
 	}
-	return c.store.once(ctx, TransactionOptions(), func(ctx context.Context) error {
+	return c.store.once(ctx, TransactionOptions(), nil, func(ctx context.Context) error {
 		ctx, cancel := patient(ctx)
 		defer cancel()
 		if err := c.saveProgress(ctx, page.progress); err != nil {

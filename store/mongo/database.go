@@ -225,6 +225,7 @@ type transaction struct {
 	session    *mongo.Session
 	queued     []driver.Write
 	held       *heldWork   // of earlier requests in a user's transaction, or nil
+	admission  *admission  // counts the commands of a user's transaction, or is nil
 	locked     []lockedRow // that no other transaction may have changed
 	reserved   []string    // names whose reservation waits for the next read: see Reserve
 	told       []string    // notices, which are sent after the commit; those of a caller's transaction, with its last writes
@@ -370,7 +371,7 @@ func (t *transaction) readInside(ctx context.Context, reads []*driver.Read) erro
 		}
 		finds = remaining()
 	}
-	if err := t.store.find(session, finds, reads); err != nil {
+	if err := t.admission.track(func() error { return t.store.find(session, finds, reads) }); err != nil {
 		return t.fail(err)
 	}
 	t.read = true
@@ -527,7 +528,7 @@ func (t *transaction) send(ctx context.Context, b *bulk) error {
 	session, err := t.beginWriting(ctx)
 	if err == nil {
 		t.hasSent = true
-		err = b.send(session)
+		err = t.admission.track(func() error { return b.send(session) })
 	}
 	if err != nil {
 		return t.fail(err)
@@ -679,7 +680,10 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 }
 
 func (t *Tx) newRequest() *transaction {
-	return &transaction{store: t.s, session: t.open.session, joined: true, held: &t.held, reach: t.reach.forNextRequest()}
+	return &transaction{
+		store: t.s, session: t.open.session, joined: true, held: &t.held, admission: t.admission,
+		reach: t.reach.forNextRequest(),
+	}
 }
 
 // breakWith makes all later requests and the commit fail.

@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/internal/remote"
 	"go.mongodb.org/mongo-driver/v2/mongo"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 )
 
 // Codes of the server that this package tells apart.
@@ -116,6 +117,9 @@ func poolCleared(err error) bool {
 	var pool interface{ Retryable() bool }
 	return errors.As(err, &pool) && reflect.TypeOf(pool).Name() == "poolClearedError"
 }
+
+// isPoolExhausted reports whether a command's time was up while it waited for a connection of the pool.
+func isPoolExhausted(err error) bool { return errors.As(err, new(topology.WaitQueueTimeoutError)) }
 
 // lostConnection reports whether a command has failed with its own connection, or with that of another command.
 func lostConnection(err error) bool { return mongo.IsNetworkError(err) || poolCleared(err) }
@@ -245,7 +249,7 @@ func wrap(ctx context.Context, err error, waited time.Duration) error {
 		return store.ErrClosed
 	}
 	err = remote.Unanswered(ctx, err)
-	if transient(err) && !passing(err) {
+	if transient(err) && !passing(err) || isPoolExhausted(err) {
 		return &store.BusyError{Waited: waited, Err: err}
 	}
 	explained := explain(err)

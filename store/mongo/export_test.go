@@ -53,3 +53,10 @@ func OpenTransactions(s *Store) int {
 	defer s.heartbeat.mu.Unlock()
 	return s.heartbeat.open
 }
+
+// WaitingTransactions counts the new transactions that wait for their admission.
+func WaitingTransactions(s *Store) int {
+	s.admission.mu.Lock()
+	defer s.admission.mu.Unlock()
+	return s.admission.queue.Len()
+}

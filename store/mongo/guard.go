@@ -23,14 +23,14 @@ type onlyInTxMayCommit struct{}
 
 // runGuarded is one attempt at a transaction with a user's body. It returns [store.ErrTxDone] if
 // body returns nil after it has tried to end the transaction.
-func (s *Store) runGuarded(ctx context.Context, r reach, body func(context.Context) error) error {
+func (s *Store) runGuarded(ctx context.Context, r reach, a *admission, body func(context.Context) error) error {
 	if !r.isNarrow {
 		if err := s.syncAllShards(ctx); err != nil {
 			return err
 		}
 	}
 	concern := &writeconcern.WriteConcern{W: onlyInTxMayCommit{}} // the session keeps this pointer
-	return s.once(ctx, r.options().SetWriteConcern(concern), func(ctx context.Context) (err error) {
+	return s.once(ctx, r.options().SetWriteConcern(concern), a, func(ctx context.Context) (err error) {
 		guarded := &bodyContext{Context: ctx, transaction: currentTransaction(mongo.SessionFromContext(ctx))}
 		defer func() { // also after a panic
 			guarded.hasReturned.Store(true)

@@ -44,6 +44,8 @@ type Options struct {
 	// [*store.BusyError] or a [*store.UnavailableError]. 0 is
 	// [DefaultBusyTimeout]; a negative one is malformed. How long a request waits
 	// for a server at all is the client's serverSelectionTimeoutMS.
+	//
+	// While the database can't keep up, [Store.InTx] also waits this long at most before it begins a transaction.
 	BusyTimeout time.Duration
 
 	// PollOnly turns the change stream off, and the writes that wake other processes. Workers and
@@ -132,6 +134,7 @@ type Store struct {
 	teller       remote.Teller
 	calls        remote.Calls
 	kills        killQueue
+	admission    admission
 	heartbeat    *heartbeat // nil while the store is being opened, and with Options.NoHeartbeat
 }
 

@@ -90,7 +90,7 @@ func (c *sharder) checkCommit(ctx context.Context) error {
 	}
 	var err error
 	for range commitTries {
-		err = c.store.once(ctx, writingOptions(), func(ctx context.Context) error { return c.touchShards(ctx, shards) })
+		err = c.store.once(ctx, writingOptions(), nil, func(ctx context.Context) error { return c.touchShards(ctx, shards) })
 		if err == nil || hasCode(err, codeUnauthorized, codeShardHasArbiter) || !pause(ctx, conversionPause) {
 			return err
 		}

@@ -109,7 +109,7 @@ func (c *sharder) comparePage(ctx context.Context, progress shardingProgress) er
 }
 
 func (c *sharder) commitPage(ctx context.Context, progress shardingProgress, write func(context.Context) error) error {
-	return c.store.once(ctx, writingOptions(), func(ctx context.Context) error {
+	return c.store.once(ctx, writingOptions(), nil, func(ctx context.Context) error {
 		ctx, cancel := patient(ctx)
 		defer cancel()
 		if err := c.save(ctx, progress); err != nil {

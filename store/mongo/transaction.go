@@ -89,7 +89,9 @@ func wrapUnlessUnknown(ctx context.Context, err error, waited time.Duration) err
 
 // once carries body out in a transaction and commits it. After an error nothing was
 // written, except after an [*unknownCommit].
-func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilder, body func(context.Context) error) (err error) {
+func (s *Store) once(
+	ctx context.Context, opts *options.TransactionOptionsBuilder, a *admission, body func(context.Context) error,
+) (err error) {
 	session, err := s.startSession(ctx)
 	if err != nil {
 		return err
@@ -111,6 +113,9 @@ func (s *Store) once(ctx context.Context, opts *options.TransactionOptionsBuilde
 		return err // ended before the commit: nothing is written
 	}
 	committing = true
+	// The commit counts as a command. It also waits for other nodes, so its duration says nothing about the pool.
+	a.add(1)
+	defer a.add(-1)
 	return s.commit(ctx, session)
 }
 

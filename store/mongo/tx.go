@@ -36,6 +36,7 @@ type txState struct {
 	committed func() // says that the results are settled
 	s         *Store
 	open      sessionTransaction
+	admission *admission // that has let the transaction in, or nil
 
 	mu        sync.Mutex
 	needsSync bool // the first request may take the snapshot: see syncAllShards
@@ -160,6 +161,9 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // variables in each run. Any other error of body rolls everything back and is returned as
 // it is. Return the errors of your writes: after one the server has ended the transaction.
 //
+// If more transactions arrive than the database can serve, those that have begun go first. A new one then waits for
+// up to [Options.BusyTimeout], or half of the time until its context's deadline, and fails with a [*store.BusyError].
+//
 // Only InTx commits. If body calls the session's CommitTransaction, that fails and ends the
 // transaction, as AbortTransaction and EndSession do. After the end, writes with body's context fail.
 // Never repeat that commit on a session that you have kept: the driver would send it.
@@ -178,6 +182,12 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	if ctx.Value(inBody{s}) != nil {
 		return store.ErrNestedTransaction
 	}
+	admission := s.admissionFor(ctx)
+	if err := admission.admit(ctx, s.options.BusyTimeout); err != nil {
+		return err
+	}
+	noteBegun := sync.OnceFunc(admission.noteBegun)
+	defer noteBegun()
 	var last *Tx        // attempt
 	aborted := 0        // attempts whose transaction the server had ended
 	hidesCause := false // the server has ended the last attempt, and the body does not say why: it can be a violation
@@ -186,6 +196,8 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	mayDefer := s.canDefer()
 	attempt := func(ctx context.Context) error {
 		t := s.newTx(mongo.SessionFromContext(ctx), &countersign.Settlement{})
+		noteBegun()
+		t.admission = admission
 		t.reach = current
 		t.mayDefer = mayDefer
 		t.rerun = deferred.NewRerun(ctx)
@@ -222,14 +234,14 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 	err := s.repeat(ctx, func() error {
 		if !isWide {
 			current = s.narrowReach()
-			err := s.runGuarded(ctx, current, attempt)
+			err := s.runGuarded(ctx, current, admission, attempt)
 			isWide = errors.Is(err, errTooNarrow)
 			if !isWide {
 				return err
 			}
 		}
 		current = reach{}
-		err := s.runGuarded(ctx, current, attempt)
+		err := s.runGuarded(ctx, current, admission, attempt)
 		if err == nil || last == nil || !last.hasAssumed() {
 			return err
 		}
@@ -239,7 +251,7 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 				assumed.Forget()
 			}
 			// Even if the body has used up the busy timeout: it has met no other transaction.
-			return s.runGuarded(ctx, current, attempt)
+			return s.runGuarded(ctx, current, admission, attempt)
 		}
 		return err
 	})
