@@ -94,7 +94,6 @@ func (s *source) keeper(hasStore bool) ack.Keeper {
 }
 
 type delivery struct {
-	source     *source
 	session    *session
 	entry      *entry
 	message    ack.Message
@@ -151,7 +150,7 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	if topic := originalTopic(original); topic != "" && broker.ReadKind(headerTexts(original)) == "" {
 		added[HeaderKind] = topic // the header that says so is replaced
 	}
-	if id := d.source.senderIDOf(original); id != "" && id != d.message.Key {
+	if id := senderIDOf(original); id != "" && id != d.message.Key {
 		added[HeaderSenderID] = id
 	}
 	kept := slices.DeleteFunc(slices.Clone(original.Headers), func(h kgo.RecordHeader) bool {

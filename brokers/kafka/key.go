@@ -36,11 +36,7 @@ func withID(r *kgo.Record, id string) *kgo.Record {
 	return &changed
 }
 
-// senderIDOf returns the id that the sender gave a record, also if the record has been a dead letter before. Without
-// a Key function it returns "", because the key is that id already.
-func (s *source) senderIDOf(r *kgo.Record) string {
-	if s.o.Key == nil {
-		return ""
-	}
+// senderIDOf returns the id that the sender gave a record, also if the record has been a dead letter before.
+func senderIDOf(r *kgo.Record) string {
 	return cmp.Or(broker.ReadSenderID(headerTexts(r)), broker.ReadHeaders(headerTexts(r)).Key)
 }

@@ -114,7 +114,7 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &delivery{source: s, session: session, entry: e, message: s.message(e, broker.HasStore(ctx)), deadLetter: s.o.DeadLetter}, nil
+	return &delivery{session: session, entry: e, message: s.message(e, broker.HasStore(ctx)), deadLetter: s.o.DeadLetter}, nil
 }
 
 // start returns the running session. If there is none, it checks the settings and begins one.

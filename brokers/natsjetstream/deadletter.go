@@ -54,7 +54,7 @@ func (d *delivery) copyDeadLetter(ctx context.Context, reason string) error {
 	header.Set(jetstream.MsgIDHeader, fmt.Sprintf("%s%s/%s@%d", letterIDPrefix, o.DeadLetter, d.m.ID, d.m.PublishedAt.UnixNano()))
 	header.Set(HeaderID, d.m.Key)
 	header.Del(HeaderSenderID)
-	if id := d.source.senderIDOf(d.msg); id != "" && id != d.m.Key {
+	if id := senderIDOf(d.msg); id != "" && id != d.m.Key {
 		header.Set(HeaderSenderID, id)
 	}
 	header.Set(HeaderReason, broker.Reason(reason))

@@ -63,11 +63,7 @@ type msgWithHeader struct {
 func (m msgWithHeader) Headers() nats.Header { return m.header }
 
 // senderIDOf returns the id that the sender gave a message, also if the message has been a dead letter before.
-// Without a Key function it returns "", because the key is that id already.
-func (s *source) senderIDOf(msg jetstream.Msg) string {
-	if s.o.Key == nil {
-		return ""
-	}
+func senderIDOf(msg jetstream.Msg) string {
 	header := msg.Headers()
 	return cmp.Or(header.Get(HeaderSenderID), letterKeyOf(header), header.Get(jetstream.MsgIDHeader))
 }

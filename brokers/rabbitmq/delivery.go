@@ -217,7 +217,7 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	if d.message.Key != "" {
 		letter.Headers[HeaderID] = d.message.Key
 		delete(letter.Headers, HeaderSenderID)
-		if id := s.source.senderIDOf(d.entry.msg); id != "" && id != d.message.Key {
+		if id := senderIDOf(d.entry.msg); id != "" && id != d.message.Key {
 			letter.Headers[HeaderSenderID] = id
 		}
 	}

@@ -18,10 +18,12 @@ const deathsHeader = "x-death"
 //  1. The broker's own dead letter gets the route with which it first entered this queue.
 //  2. Our dead letter gets its sender's id if it is back on its original route, and the source has no Key function.
 //     The id is written into the message, because a later move changes the route.
-//  3. A copy that a source has made gets the route of its original. This step is the last, because it also gives that
-//     route to a letter in the dead-letter queue, whose reader needs the key of the consumer that rejected it.
+//  3. A copy that a source has made gets the route of its original. That overrules step 1, because the copy's key
+//     came from that route. This step is the last, because it also gives that route to a letter in the dead-letter
+//     queue, whose reader needs the key of the consumer that rejected it.
 func (s *source) restore(msg amqp.Delivery) amqp.Delivery {
-	if msg.Exchange == "" {
+	isFromDefaultExchange := msg.Exchange == ""
+	if isFromDefaultExchange {
 		if exchange, routingKey, found := firstRoute(msg, s.queue); found {
 			msg.Exchange = exchange
 			msg.RoutingKey = routingKey
@@ -36,7 +38,7 @@ func (s *source) restore(msg amqp.Delivery) amqp.Delivery {
 	if senderID := readSenderID(msg); senderID != "" && isAtOrigin && s.o.Key == nil {
 		msg = withID(msg, senderID)
 	}
-	if msg.Exchange == "" {
+	if isFromDefaultExchange {
 		msg.Exchange = exchange
 		msg.RoutingKey = routingKey
 	}
@@ -83,10 +85,6 @@ func withID(letter amqp.Delivery, id string) amqp.Delivery {
 func readSenderID(msg amqp.Delivery) string { return broker.ReadSenderID(headerTexts(msg.Headers)) }
 
 // senderIDOf returns the id that the sender gave a message, also if the message has been a dead letter before.
-// Without a Key function it returns "", because the key is that id already.
-func (s *source) senderIDOf(msg amqp.Delivery) string {
-	if s.o.Key == nil {
-		return ""
-	}
+func senderIDOf(msg amqp.Delivery) string {
 	return cmp.Or(readSenderID(msg), defaultKey(msg))
 }
