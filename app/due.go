@@ -184,8 +184,13 @@ func (s *Service) pruneDue(p *runner.Part) error {
 	err := p.RunChore(prune, func(err error) {
 		s.warnings().WarnContext(p.Storing, "retention: old records could not be deleted", "error", err)
 	})
-	if engine, ok := port.Of(s.db).(port.Freezable); ok && !step.Ends {
-		return cmp.Or(err, engine.ReleasePasses(p.Storing))
+	engine, ok := port.Of(s.db).(port.Freezable)
+	if !ok || step.Ends {
+		return err
+	}
+	// A store with one writer is busy during a handler's transaction. The lease of the pass then expires by itself.
+	if releaseErr := engine.ReleasePasses(p.Storing); !errors.Is(releaseErr, runner.ErrBusy) {
+		return cmp.Or(err, releaseErr)
 	}
 	return err
 }

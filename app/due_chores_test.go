@@ -1,7 +1,9 @@
 package app_test
 
 import (
+	"bytes"
 	"context"
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -167,5 +169,28 @@ func TestBusyCallPrunesAgain(t *testing.T) {
 		answer, err := db.ReadAnswer(t.Context(), "orders", "1")
 		require.NoError(t, err)
 		assert.Nil(t, answer)
+	})
+}
+
+// The memory store has one writer, so the repeated chores find it busy for as long as the transaction lasts.
+func TestChoresBesideALongTransactionAreNoFailure(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, db *memory.Store) {
+		var log bytes.Buffer
+		logger := slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		worker := occurrence.WorkerOptions{Lease: 10 * time.Minute}
+		service := app.New(db, app.Options{Logger: logger, Keep: time.Minute, Worker: worker})
+		chore.Handle(service.Worker, doChore)
+		long := occurrence.Define[time.Duration]("long", occurrence.JobOptions{})
+		hold := func(ctx context.Context, _ *memory.Tx, length time.Duration, _ occurrence.Claimed) error {
+			return work(ctx, length)
+		}
+		occurrence.HandleTx(long, service.Worker, db, hold)
+		recordChores(t, db, chore, "", 1, 55*time.Second)
+		_, err := long.Record(t.Context(), db, 150*time.Second, &occurrence.RecordOptions{Delay: 50 * time.Second})
+		require.NoError(t, err)
+
+		_, err = invoke(t, service, 100*time.Second)
+		require.NoError(t, err)
+		assert.NotContains(t, log.String(), "retention: old records could not be deleted")
 	})
 }

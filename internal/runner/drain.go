@@ -200,6 +200,13 @@ func (p *Part) Run(step Step, warn func(err error)) error {
 // called again when outside jobs have completed another minute.
 func (p *Part) RunChore(step Step, warn func(err error)) error {
 	finishedIn := -1 // the minute
+	warnUnlessExpected := func(err error) {
+		// The long job that makes a chore repeat can itself hold the only writer of a store, which is no fault.
+		isRepeated := finishedIn >= 0
+		if !isRepeated || !errors.Is(err, ErrBusy) || !p.HasTasks() {
+			warn(err)
+		}
+	}
 	return p.Run(func() (time.Duration, error) {
 		minute := p.Outside.Minutes()
 		if minute == finishedIn {
@@ -211,7 +218,7 @@ func (p *Part) RunChore(step Step, warn func(err error)) error {
 		}
 		finishedIn = minute
 		return Idle, nil
-	}, warn)
+	}, warnUnlessExpected)
 }
 
 // beginStep returns false if the drain is over.
