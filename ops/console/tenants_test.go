@@ -147,6 +147,31 @@ func TestSkipAllLeavesAHiddenOwnersMessageWithoutAHiddenQueue(t *testing.T) {
 	assert.Contains(t, left[0].Subject, "globex")
 }
 
+func TestErasureTakesTheTenantsEffectOfAHiddenOwner(t *testing.T) {
+	db := memory.New()
+	worker := occurrence.NewWorker(db, queueOf(shownTenant), occurrence.WorkerOptions{})
+	reserve := occurrence.Define[string]("reserve", occurrence.JobOptions{})
+	reserve.Handle(worker, func(ctx context.Context, address string, _ occurrence.Claimed) error {
+		payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(address)}
+		_, err := db.CommitOwner(ctx, durable.Commit{
+			Owner: "warehouse", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload),
+			Effects: []durable.Intent{{ID: "ship", Kind: "ship", Payload: payload}},
+		})
+		return err
+	})
+	options := &occurrence.RecordOptions{ID: "customer-7", Scope: queueOf(shownTenant)}
+	_, err := reserve.Record(t.Context(), db, "1 Elm Street", options)
+	require.NoError(t, err)
+	_, err = worker.RunDue(t.Context())
+	require.NoError(t, err)
+	enqueueFor(t, db, hiddenTenant)
+
+	c := clientOf(t, oneTenant{store.Wrap(db), shownTenant}, superuser)
+	for _, link := range []string{"?page=erase&id=customer-7", "?page=erase&id=customer-7&scan=yes"} {
+		assert.Contains(t, c.get(link).text(), "warehouse ship", link)
+	}
+}
+
 // countedListings counts the calls of ListQueues, and can let them fail.
 type countedListings struct {
 	store.Wrapper

@@ -296,8 +296,11 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 
 // hidesOwnerFromConsole reports whether the console must leave out a message that a scan has found, because its owner
 // is hidden. A scan reads the messages of all owners, whatever the wrapper says about them.
+//
+// The caller has checked the message's tenant. A message of a shown tenant is that tenant's data, even if a shared owner
+// carries it, and an erasure that left it out would say "complete" and leave the payload.
 func (p *planner) hidesOwnerFromConsole(ctx context.Context, m inspect.SentMessage) (bool, error) {
-	if reserved.IsOwner(m.Owner) { // the caller has checked its tenant, which saves a read for each message
+	if m.Origin.Tenant != "" || reserved.IsOwner(m.Owner) {
 		return false, nil
 	}
 	return p.HidesFromConsole(ctx, m.Subject())
