@@ -44,13 +44,14 @@ var errOverloaded = errors.New("more transactions arrive than the database can s
 // An admission decides when a new transaction may begin. A nil one admits all, and counts nothing. It is safe for
 // concurrent use.
 type admission struct {
-	mu      sync.Mutex
-	count   int       // the commands under way, and the transactions that were just let in
-	growth  int       // by which the window exceeds minWindow
-	queue   list.List // has a channel for each transaction that waits, which is closed to let it in
-	answers int64     // how many commands were answered so far
-	fastest time.Duration
-	latest  time.Duration
+	mu     sync.Mutex
+	count  int       // the commands under way, and the transactions that were just let in
+	growth int       // by which the window exceeds minWindow
+	queue  list.List // has a channel for each transaction that waits, which is closed to let it in
+
+	slowAnswers int64         // how many there have been
+	fastest     time.Duration // of all answers; 0 before the first
+	latest      time.Duration // of the last answer
 }
 
 // admissionFor returns the admission that a new transaction must pass, or nil if that is part of a runner's work.
@@ -64,10 +65,10 @@ func (s *Store) admissionFor(ctx context.Context) *admission {
 
 // admit waits until a new transaction may begin. Unless it fails, call [admission.noteBegun] once afterwards.
 //
-// It waits for busyTimeout at most, and leaves the transaction half of the time until the context's deadline. If no
-// command is answered in all that time, the server is away rather than busy. The transaction then begins all the same,
-// so that it outlasts a failover or gets the true error.
-func (a *admission) admit(ctx context.Context, busyTimeout time.Duration) error {
+// It waits for maxWait at most, and leaves the transaction half of the time until the context's deadline. If no
+// answer was slow in all that time, connections are not scarce: the window is still growing, or the server is away. The
+// transaction then begins all the same, so that it uses a large pool, outlasts a failover or gets the true error.
+func (a *admission) admit(ctx context.Context, maxWait time.Duration) error {
 	if a == nil {
 		return nil
 	}
@@ -79,10 +80,9 @@ func (a *admission) admit(ctx context.Context, busyTimeout time.Duration) error 
 	}
 	admitted := make(chan struct{})
 	entry := a.queue.PushBack(admitted)
-	answersBefore := a.answers
+	slowBefore := a.slowAnswers
 	a.mu.Unlock()
 
-	maxWait := busyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		maxWait = min(maxWait, time.Until(deadline)/2)
 	}
@@ -106,7 +106,7 @@ func (a *admission) admit(ctx context.Context, busyTimeout time.Duration) error 
 	switch {
 	case ctx.Err() != nil:
 		return &store.NotTakenError{Err: countersign.ContextError(ctx)}
-	case a.answers > answersBefore:
+	case a.slowAnswers > slowBefore:
 		return &store.BusyError{Waited: maxWait, Err: errOverloaded}
 	}
 	a.count++
@@ -154,13 +154,13 @@ func (a *admission) add(commands int) {
 func (a *admission) noteAnswer(took time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.answers == 0 || took < a.fastest {
+	if a.fastest == 0 || took < a.fastest {
 		a.fastest = took
 	}
 	a.latest = took
-	a.answers++
 	switch {
 	case took > a.slowAfter():
+		a.slowAnswers++
 		a.growth = max(a.growth-1, 0)
 	case a.queue.Len() > 0:
 		a.growth++

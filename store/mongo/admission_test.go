@@ -115,7 +115,7 @@ func TestAdmissionKeepsTheThroughputOfABurst(t *testing.T) {
 	}
 }
 
-func TestAdmissionTellsAnOutageFromABurst(t *testing.T) {
+func TestAdmissionRefusesOnlyWhileAnswersAreSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a admission
 		a.add(2 * minWindow)
@@ -123,7 +123,16 @@ func TestAdmissionTellsAnOutageFromABurst(t *testing.T) {
 		require.NoError(t, a.admit(t.Context(), time.Second), "no command is answered")
 		assert.Equal(t, time.Second, time.Since(began))
 
-		go func() { _ = a.track(func() error { time.Sleep(time.Second / 2); return nil }) }()
+		answerAfter := func(roundTrip time.Duration) {
+			_ = a.track(func() error {
+				time.Sleep(roundTrip)
+				return nil
+			})
+		}
+		go answerAfter(time.Second / 4)
+		require.NoError(t, a.admit(t.Context(), time.Second), "the server is distant, but answers promptly")
+
+		go answerAfter(time.Second / 2)
 		err := a.admit(t.Context(), time.Second)
 		require.ErrorAs(t, err, new(*store.BusyError))
 		assert.ErrorContains(t, err, "limit concurrent requests")

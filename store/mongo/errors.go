@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"regexp"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -118,8 +119,18 @@ func poolCleared(err error) bool {
 	return errors.As(err, &pool) && reflect.TypeOf(pool).Name() == "poolClearedError"
 }
 
-// isPoolExhausted reports whether a command's time was up while it waited for a connection of the pool.
-func isPoolExhausted(err error) bool { return errors.As(err, new(topology.WaitQueueTimeoutError)) }
+var poolSizes = regexp.MustCompile(`total connections: (\d+), maxPoolSize: (\d+)`)
+
+// isPoolExhausted reports whether a command's time was up while all connections of the pool were in use. The driver
+// returns the same error if a silent server lets no new connection open, and only its text tells the two apart.
+func isPoolExhausted(err error) bool {
+	timeout, ok := errors.AsType[topology.WaitQueueTimeoutError](err)
+	if !ok {
+		return false
+	}
+	sizes := poolSizes.FindStringSubmatch(timeout.Error())
+	return sizes != nil && sizes[1] == sizes[2] && sizes[2] != "0"
+}
 
 // lostConnection reports whether a command has failed with its own connection, or with that of another command.
 func lostConnection(err error) bool { return mongo.IsNetworkError(err) || poolCleared(err) }

@@ -45,7 +45,8 @@ type Options struct {
 	// [DefaultBusyTimeout]; a negative one is malformed. How long a request waits
 	// for a server at all is the client's serverSelectionTimeoutMS.
 	//
-	// While the database can't keep up, [Store.InTx] also waits this long at most before it begins a transaction.
+	// While the database can't keep up, [Store.InTx] also waits this long before it gives up a new transaction, but at
+	// least five seconds.
 	BusyTimeout time.Duration
 
 	// PollOnly turns the change stream off, and the writes that wake other processes. Workers and

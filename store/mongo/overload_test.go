@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"go.mongodb.org/mongo-driver/v2/mongo/options"
+	"go.mongodb.org/mongo-driver/v2/x/mongo/driver/topology"
 )
 
 func TestNewTransactionWaitsForThoseThatHaveBegun(t *testing.T) {
@@ -61,4 +62,7 @@ func TestExhaustedPoolIsBusyAndBlamesNoAddress(t *testing.T) {
 	require.ErrorAs(t, err, new(*store.BusyError))
 	assert.NotErrorIs(t, err, context.Canceled)
 	assert.NotContains(t, err.Error(), "rs.initiate")
+
+	withoutConnections := topology.WaitQueueTimeoutError{Wrapped: context.Canceled}
+	assert.ErrorAs(t, mongo.Wrap(t.Context(), withoutConnections), new(*store.UnavailableError), "a silent server")
 }

@@ -162,7 +162,8 @@ func (s *Store) Atomically(ctx context.Context, body func(ctx context.Context, t
 // it is. Return the errors of your writes: after one the server has ended the transaction.
 //
 // If more transactions arrive than the database can serve, those that have begun go first. A new one then waits for
-// up to [Options.BusyTimeout], or half of the time until its context's deadline, and fails with a [*store.BusyError].
+// up to five seconds or a longer [Options.BusyTimeout], and fails with a [*store.BusyError]. It waits for at most half
+// of the time until its context's deadline.
 //
 // Only InTx commits. If body calls the session's CommitTransaction, that fails and ends the
 // transaction, as AbortTransaction and EndSession do. After the end, writes with body's context fail.
@@ -183,7 +184,8 @@ func (s *Store) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx)
 		return store.ErrNestedTransaction
 	}
 	admission := s.admissionFor(ctx)
-	if err := admission.admit(ctx, s.options.BusyTimeout); err != nil {
+	// A short busy timeout is meant for conflicts. It would also refuse a spike that a large pool can serve.
+	if err := admission.admit(ctx, max(s.options.BusyTimeout, DefaultBusyTimeout)); err != nil {
 		return err
 	}
 	noteBegun := sync.OnceFunc(admission.noteBegun)
