@@ -20,7 +20,8 @@ const hiddenError = "The error is hidden from you, because it can quote a payloa
 // An operatorStore is the store as one operator may see it. Pages have no other way to the store, so no template needs to hide
 // anything. Each call ends after the timeout.
 type operatorStore struct {
-	// shown is the db for whatever reads or changes the records of tenants. With it, package ops leaves out hidden ones.
+	// shown is the db for whatever reads or changes the records of tenants. With it, package ops leaves out hidden
+	// ones.
 	shown *tenancy.Request
 
 	// db is for what all tenants share, and for calls that do not go through package ops.

@@ -241,7 +241,7 @@ func (s stall) addOutbox() {
 			settle.RetryAfter = time.Hour
 		}
 		s.check(s.db.SettleEffects(s.ctx, settle))
-		s.note(class, countersign.EffectSubject, claimed[0].Lease.Owner, effect)
+		s.note(class, countersign.EffectSubject, claimed[0].Owner, effect)
 	}
 	send := func(class, tenant, what string) {
 		m := relay.Message{Kind: "mail", Tenant: tenant, Key: s.name(class, "key-"+what), ID: s.name(class, what), Payload: []byte(s.marker(class, "payload"))}

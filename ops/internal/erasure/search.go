@@ -297,8 +297,8 @@ func (p *planner) scan(ctx context.Context, scopes []countersign.Scope) error {
 // hidesOwnerFromConsole reports whether the console must leave out a message that a scan has found, because its owner
 // is hidden. A scan reads the messages of all owners, whatever the wrapper says about them.
 //
-// The caller has checked the message's tenant. A message of a shown tenant is that tenant's data, even if a shared owner
-// carries it, and an erasure that left it out would say "complete" and leave the payload.
+// The caller has checked the message's tenant. A message of a shown tenant is that tenant's data, even if a shared
+// owner carries it, and an erasure that left it out would say "complete" and leave the payload.
 func (p *planner) hidesOwnerFromConsole(ctx context.Context, m inspect.SentMessage) (bool, error) {
 	if m.Origin.Tenant != "" || reserved.IsOwner(m.Owner) {
 		return false, nil

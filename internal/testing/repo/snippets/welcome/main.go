@@ -37,7 +37,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer db.Close()
+	defer func() { _ = db.Close() }()
 	service := app.New(db, app.Options{Keep: 30 * 24 * time.Hour})
 	Welcome.Handle(service.Worker, welcome)
 
