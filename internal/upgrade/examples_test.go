@@ -64,6 +64,7 @@ func TestExamplesOfTheRelease(t *testing.T) {
 			for run, packages := range planRuns(t, dir, copied, newerTrees, commit == release.Newest) {
 				// -mod=mod raises indirect requirements, as `go get` does in an upgrade.
 				args := append([]string{"test", "-mod=mod", "-vet=off", "-ldflags=-s", "-timeout=1h", "-run", run.tests}, packages...)
+				args = append(args, "-skip="+repeatedSuite())
 				cmd := exec.CommandContext(t.Context(), "go", args...) //nolint:gosec // folders of the release
 				cmd.Dir = filepath.Join(dir, run.module)
 				cmd.Env = append(cmd.Environ(), "GOWORK=off") // the workspace in remote would refuse -mod=mod
@@ -75,6 +76,15 @@ func TestExamplesOfTheRelease(t *testing.T) {
 		})
 		newerTrees = append(newerTrees, released)
 	}
+}
+
+// repeatedSuite returns the pattern of the tests that a run leaves out. The release's example in SQL runs the whole
+// suite twice. CI has that suite on Postgres with the current example, so it runs the release's only on SQLite.
+func repeatedSuite() string {
+	if tier.IsThorough() {
+		return "^$"
+	}
+	return "^TestConformanceOnPostgres$"
 }
 
 func isModuleFile(name string) bool {
