@@ -2,15 +2,14 @@ package wrongclock
 
 import (
 	"context"
+	"os"
 	"testing"
 	"time"
 
 	"github.com/countersign/countersign/countersigntest"
-	"github.com/countersign/countersign/countersigntest/mongotest"
-	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/countersigntest/sqlitetest"
 	"github.com/countersign/countersign/internal/port"
-	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/harness/reuse"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
@@ -21,6 +20,8 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 	"github.com/stretchr/testify/require"
 )
+
+func TestMain(m *testing.M) { os.Exit(reuse.Main(m)) }
 
 const (
 	day  = 24 * time.Hour
@@ -52,10 +53,8 @@ func (w *world) restart() { w.db = w.open() }
 func everywhere(t *testing.T, name string, test func(w *world)) {
 	t.Run(name+" memory", func(t *testing.T) { test(newWorld[*memory.Tx](t, countersigntest.Memory(t))) })
 	t.Run(name+" sqlite", func(t *testing.T) { test(newWorld[*sqlite.Tx](t, sqlitetest.New(t))) })
-	t.Run(name+" postgres", func(t *testing.T) {
-		test(newWorld[*postgres.Tx](t, postgrestest.New(t, serverenv.Postgres.Address(t))))
-	})
-	t.Run(name+" mongo", func(t *testing.T) { test(newWorld[*mongo.Tx](t, mongotest.New(t, serverenv.Mongo.Address(t)))) })
+	t.Run(name+" postgres", func(t *testing.T) { test(newWorld[*postgres.Tx](t, reuse.Postgres(t))) })
+	t.Run(name+" mongo", func(t *testing.T) { test(newWorld[*mongo.Tx](t, reuse.Mongo(t))) })
 }
 
 func newWorld[X once.Tx, S interface {
