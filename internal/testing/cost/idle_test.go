@@ -42,7 +42,7 @@ var idleTable = []struct {
 	}},
 	{"jobs behind an order key", addBlockedJobs, cells{
 		"checks, monitor": {2.3, 54, 10_000},
-		"overview":        {4.2, 104, 10_000},
+		"overview":        {4.2, 104, 40_000},
 	}},
 	{"delayed jobs", recordedJobs(reminderJob, occurrence.RecordOptions{Delay: month}), cells{
 		"checks, monitor": {1.7, 15, 10_000},
@@ -54,11 +54,11 @@ var idleTable = []struct {
 	}},
 	{"retrying jobs", claimedJobs(reminderJob, failing(occurrence.FailOccurrence{Delay: 24 * time.Hour})), cells{
 		"checks, monitor": {1.7, 210, 10_000},
-		"overview":        {5.5, 753, 10_000},
+		"overview":        {5.5, 753, 22_000},
 	}},
 	{"held jobs", claimedJobs(orphanJob, failing(occurrence.FailOccurrence{Hold: true})), cells{
-		"checks, monitor": {2.2, 271, 10_000},
-		"overview":        {7.3, 901, 10_000},
+		"checks, monitor": {2.2, 271, 22_000},
+		"overview":        {7.3, 901, 22_000},
 	}},
 	{"quarantined jobs", longAgo(claimedJobs(reminderJob, failing(occurrence.FailOccurrence{Never: true}))), cells{
 		"checks, monitor": {1.7, 15, 10_000},
