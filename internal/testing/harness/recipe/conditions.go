@@ -24,7 +24,7 @@ var (
 	Failures = Condition{"failures", playFailures}
 
 	// Restores takes a backup before and after the messages of each step, loses the steps of the next 24 hours, and
-	// follows "After a restore" in docs/run/databases.md. The lost messages come again in their old order, with those
+	// follows "After a restore" in docs/run/restore.md. The lost messages come again in their old order, with those
 	// of one step swapped, and with each one left out in turn. In make thorough, it also loses each shorter period, and
 	// combines each swap and each omission with every backup.
 	//

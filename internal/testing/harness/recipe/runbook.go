@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// followRunbook does what "After a restore" in docs/run/databases.md says, in its order and with its commands.
+// followRunbook does what "After a restore" in docs/run/restore.md says, in its order and with its commands.
 func (s restore) followRunbook(r *run, resent []Step) {
 	beforePause := r.database.Now().Add(-time.Minute)
 	r.pauseKinds()

@@ -46,7 +46,7 @@ func TestRecipeMistakeRestoreWithoutAPause(t *testing.T) {
 	r.Expect(t, recipe.Restores, "extra: reminder of paid")
 }
 
-// The pause reaches only tenants that had the kind in the backup. docs/run/databases.md says so.
+// The pause reaches only tenants that had the kind in the backup. docs/run/restore.md says so.
 func TestRecipeLimitPauseMissesANewTenant(t *testing.T) {
 	tenant := countersign.Namespace{EventStore: "shop", Name: "acme"}.Scope()
 	enqueue := func(id string, due time.Duration) recipe.Message {

@@ -86,7 +86,7 @@ func TestRecipeMistakeRestoreWithThePublisher(t *testing.T) {
 	r.Expect(t, recipe.Restores, "extra: release", "extra: refund")
 }
 
-// The timer had fired before the payment, but comes after it this time. docs/run/databases.md says so.
+// The timer had fired before the payment, but comes after it this time. docs/run/restore.md says so.
 func TestRecipeLimitLatePaymentOvertakesTheTimer(t *testing.T) {
 	r := newTimerRecipe(recipe.At(timeToPay+time.Hour), recipe.At(2*timeToPay, tellExpiringOrder("pay")))
 	r.Want = []string{"release", "refund"}
