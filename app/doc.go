@@ -11,7 +11,7 @@
 //	service.Serve(&http.Server{Addr: ":8080", Handler: mux})
 //	return service.Run(ctx) // nil after a clean stop
 //
-// On AWS Lambda, on Cloud Run and from cron, call [Service.RunDue] instead.
+// On AWS Lambda, on Cloud Run and from cron, call [Service.RunDue] instead: see docs/guides/serverless.md.
 //
 // The package only connects the others, and each of them can be used without it. docs/tutorial.md builds a service, and
 // docs/reference/service.md has the details.

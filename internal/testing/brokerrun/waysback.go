@@ -79,7 +79,7 @@ type Exception struct {
 	Neighbour KeyRule
 
 	Reason  string
-	Warning string // the sentence of docs/reference/brokers.md that warns of it
+	Warning string // the sentence of docs/run/dead-letters.md that warns of it
 }
 
 // WarnsOfNeighbours is the manual's warning for a letter that is published to a shared topic without its sender's id.
@@ -162,7 +162,7 @@ func (table WaysBack[T]) isInSample(way Way[T], kind consumerKind, key KeyRule) 
 
 // requireWarnings checks that the manual has the warning of each exception. Tests run in the folder of a broker.
 func requireWarnings(t *testing.T, exceptions []Exception) {
-	manual, err := os.ReadFile("../../docs/reference/brokers.md")
+	manual, err := os.ReadFile("../../docs/run/dead-letters.md")
 	require.NoError(t, err)
 	for _, e := range exceptions {
 		require.NotEmpty(t, e.Reason)
