@@ -3,6 +3,6 @@
 //
 //	go run ./internal/testservers -- go -C bench test ./fleet -benchtime 1x -bench 'Backlog/^(jobs|river)$/pods=32'
 //
-// All pods run in this process. Each has its own connection pool, store and service. bench/README.md describes the
-// scenarios, and "make bench PARTS=fleet" fills its tables.
+// All pods run in this process. Each has its own connection pool, store and service. docs/reference/performance.md
+// and bench/README.md describe the scenarios, and "make bench PARTS=fleet" fills their tables.
 package fleet

@@ -112,18 +112,25 @@ func TestPartFillsItsCells(t *testing.T) {
 	assert.Equal(t, []string{"0.25", "0.50", "0.70", "12.3", "1.00", "250", "150", "7.0"}, figures)
 }
 
-func TestLanguageHeadlinesCompareEachWorkerWithItsPeer(t *testing.T) {
+func TestLanguageRatiosCompareEachWorkerWithItsPeer(t *testing.T) {
 	docs := copyOfDocs(t)
 	var measured results
 	for side, throughput := range map[string]float64{
-		"python-plain": 300, "procrastinate-plain": 200, "typescript": 500, "graphile": 400, "graphile-small-batches": 1000,
+		"python-plain": 300, "procrastinate-plain": 200, "python-async": 600, "procrastinate-async": 300,
+		"typescript": 500, "graphile": 400, "graphile-small-batches": 1000,
+		"typescript-tuned": 1500, "graphile-large-batches": 2000,
 	} {
 		measured = append(measured, result{languageWork + side + "/round=1", "jobs/s", throughput})
 	}
-	require.NoError(t, updateDocs(docs, []table{languageHeadlines}, measured))
-	for i, want := range []string{"1.50", "1.25", "0.50"} {
-		assert.Equal(t, []string{want}, cellsOf(t, docs, languageHeadlines, languageHeadlines.rows[i].label))
+	ratios := languagesPart.tables[1]
+	require.NoError(t, updateDocs(docs, []table{ratios}, measured))
+	var got []string
+	for _, r := range ratios.rows {
+		found, err := pageIn(t, docs).findRow(ratios, r.label)
+		require.NoError(t, err)
+		got = append(got, found.cell("ratio"))
 	}
+	assert.Equal(t, []string{"1.50", "2.00", "1.25", "0.50", "0.75"}, got)
 }
 
 func TestMissingResultChangesNoFile(t *testing.T) {

@@ -12,7 +12,6 @@ var fleetPart = part{
 	name: "fleet", group: timed,
 	runs: []run{fleetRun.with("-test.skip=./mongo")},
 	tables: []table{
-		fleetHeadlines(fleetJobs.backlog(), fleetRiver.backlog(), fleetPerKey.backlogEnds()),
 		backlogTable,
 		{section: "Pods under a light load", columns: []string{"statements, 1 pod", "statements, 32 pods", "latency, 1 pod", "latency, 32 pods"}, rows: []row{
 			fleetJobs.light(), fleetLimit.light(), fleetRiver.light(), fleetDefaultRiver.light(),
@@ -30,15 +29,10 @@ var fleetPart = part{
 // fleetSizes are the pods of the columns of backlogTable.
 var fleetSizes = []int{1, 8, 32}
 
-var backlogTable = table{section: "Pods with a backlog", columns: []string{"1 pod", "8 pods", "32 pods"}, rows: []row{
+var backlogTable = table{section: "Many pods", columns: []string{"1 pod", "8 pods", "32 pods"}, rows: []row{
 	fleetJobs.backlog(), fleetRiver.backlog(), fleetLimit.backlog(),
 	fleetPerKey.backlogEnds(), fleetFlows.backlogEnds(), fleetRelays.backlogEnds(), fleetRemote.backlogEnds(),
 }}
-
-// fleetHeadlines returns the table in which the manual repeats some rows of backlogTable.
-func fleetHeadlines(rows ...row) table {
-	return table{section: "Many pods", columns: backlogTable.columns, rows: rows}
-}
 
 // A fleetWorkload has a name in bench/fleet, and a label on the page.
 type fleetWorkload struct{ name, label string }

@@ -3,7 +3,7 @@ package main
 import "slices"
 
 const (
-	languageWorkSection   = "Handling jobs"
+	languageWorkSection   = "Python and TypeScript"
 	languageRecordSection = "Enqueueing jobs"
 	languageStartSection  = "From the commit to the handler"
 
@@ -17,7 +17,6 @@ var languagesPart = part{
 	install: "bench/languages/install.sh",
 	runs:    []run{bench("bench", "Languages", 1)},
 	tables: slices.Concat(
-		[]table{languageHeadlines},
 		usageTables(languageWorkSection, languageWork, "the worker", []languageSide{
 			{"countersign, Python, plain", "python-plain", ""},
 			{"Procrastinate, plain", "procrastinate-plain", "python-plain"},
@@ -47,16 +46,6 @@ var languagesPart = part{
 		}}},
 	),
 }
-
-// languageHeadlines is the table in which the manual repeats some ratios of languageWorkSection.
-var languageHeadlines = table{section: "Python and TypeScript", columns: []string{"ratio of jobs per second"}, rows: []row{
-	line("Python with plain handlers, compared with Procrastinate",
-		throughputRatio(languageWork, "python-plain", "procrastinate-plain")),
-	line("TypeScript, compared with Graphile Worker without batches",
-		throughputRatio(languageWork, "typescript", "graphile")),
-	line("TypeScript, compared with Graphile Worker with a local queue of 33",
-		throughputRatio(languageWork, "typescript", "graphile-small-batches")),
-}}
 
 // roundsOf returns the pattern that matches all rounds of one side of a benchmark.
 func roundsOf(prefix, side string) string { return prefix + side + "/round=*" }

@@ -16,7 +16,6 @@ var mongoPart = part{
 			line("enqueue a job, 16 callers", ratio("bench/Record/mongo", "x-plain")),
 			line("work off a backlog of jobs", ratio("bench/Work/mongo", "x-plain")),
 		}},
-		fleetHeadlines(fleetMongo.backlog()),
 		{section: backlogTable.section, columns: backlogTable.columns, rows: []row{fleetMongo.backlog(), fleetMongoLimit.backlogEnds()}},
 		{section: "A frozen pod", columns: []string{"seconds"}, rows: []row{fleetMongo.frozen(), fleetMongoLimit.frozen()}},
 	},
