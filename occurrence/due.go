@@ -51,7 +51,7 @@ type Backlog struct {
 //
 // If ctx ends, the context of the running handler ends too, and its attempt does not count. If the deadline cuts off
 // the first job of its kind in this call, and that has stored no step in it, the job goes behind the other due jobs
-// of its priority. If other kinds came before it, that happens only every second time.
+// of its priority. If jobs of other kinds began before it, it can be cut off in two calls before it moves.
 // After an error of the database, RunDue returns it with what was handled until then.
 func (w *Worker) RunDue(ctx context.Context) (Handled, error) {
 	var all Handled

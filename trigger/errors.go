@@ -26,8 +26,10 @@ func (e *SchemaError) Is(target error) bool {
 // Unwrap returns the cause.
 func (e *SchemaError) Unwrap() error { return countersign.WithoutKind(e.Err) }
 
-// ComplianceError says that a schema has compliance metadata: the keyword "compliance". Payloads are stored as plain text, so they must not
-// have personal data. Put an id into the payload instead. The error matches [countersign.ErrRefused].
+// ComplianceError says that a schema has compliance metadata: the keyword "compliance". That keyword asks for
+// encryption, but payloads are stored as plain text. Remove it. To erase a payload's personal data later, give its job
+// a data subject. If the data must be encrypted, put only an id into the payload. The error matches
+// [countersign.ErrRefused].
 type ComplianceError struct {
 	Trigger string
 	Pointer string // JSON pointer of the keyword in the schema

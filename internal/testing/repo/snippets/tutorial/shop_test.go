@@ -33,7 +33,7 @@ func customer(r *http.Request) string {
 	return name
 }
 
-// orderID is the same for each repetition of a request, even after you have restored a backup.
+// orderID is the same for each repetition of a request.
 func orderID(r *http.Request) string {
 	request := fmt.Appendf(nil, "%q %s", customer(r), r.Header.Get("Idempotency-Key"))
 	return fmt.Sprintf("%.8x", sha256.Sum256(request))
@@ -114,7 +114,7 @@ func release(ctx context.Context, tx *sqlite.Tx, _ int) error {
 	return err
 }
 
-// receivePayment is the bank's webhook. A real one checks the bank's signature first.
+// receivePayment is the bank's webhook.
 func receivePayment(w http.ResponseWriter, r *http.Request, tx *sqlite.Tx) error {
 	err := Paid.Send(r.Context(), tx, Checkout.Ref(r.PathValue("order")), r.FormValue("reference"))
 	if errors.Is(err, countersign.ErrRefused) { // the order has ended, or does not exist
