@@ -55,17 +55,17 @@ func (s ownSession) run(ctx context.Context, statements ...*pgsql.Statement) (er
 		if st.Types == nil {
 			tag, err := results.Exec()
 			if err != nil {
-				return err
+				return markPartitionRace(st, err)
 			}
 			st.Tag, st.Done = tag.String(), true
 			continue
 		}
 		rows, err := results.Query()
-		if err != nil {
-			return err
+		if err == nil {
+			err = takeRows(st, rows)
 		}
-		if err := takeRows(st, rows); err != nil {
-			return err
+		if err != nil {
+			return markPartitionRace(st, err)
 		}
 	}
 	return nil

@@ -37,6 +37,7 @@ func serverErrorOfOtherDriver(err error) *pgconn.PgError {
 		return nil
 	}
 	e := &pgconn.PgError{Code: field('C'), Severity: field('S'), SeverityUnlocalized: field('V'), Message: field('M'), SchemaName: field('s'), TableName: field('t'), Routine: field('R')}
+	e.Where = field('W')
 	switch {
 	case e.SeverityUnlocalized != "":
 	case strings.HasPrefix(e.Code, "23"), e.Code == serializationFailure, e.Code == deadlockDetected:
@@ -48,7 +49,10 @@ func serverErrorOfOtherDriver(err error) *pgconn.PgError {
 }
 
 // fieldNames are the names that drivers give to the fields of the protocol.
-var fieldNames = map[byte][]string{'S': {"Severity"}, 'M': {"Message"}, 's': {"Schema", "SchemaName"}, 't': {"Table", "TableName"}, 'R': {"Routine"}}
+var fieldNames = map[byte][]string{
+	'S': {"Severity"}, 'M': {"Message"}, 'R': {"Routine"}, 'W': {"Where"},
+	's': {"Schema", "SchemaName"}, 't': {"Table", "TableName"},
+}
 
 func fieldOf(err stateError, code byte) string {
 	if code == 'C' {

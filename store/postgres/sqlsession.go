@@ -45,7 +45,7 @@ func (s sqlSession) runEach(ctx context.Context, statements []*pgsql.Statement) 
 			err = s.sendWithNulls(ctx, st)
 		}
 		if err != nil {
-			return explainBusySQL(s.tx, err)
+			return explainBusySQL(s.tx, markPartitionRace(st, err))
 		}
 		st.Done = true
 	}

@@ -24,6 +24,9 @@ type Statement struct {
 	Done bool   // it was carried out
 }
 
+// IsWrite reports whether the statement does nothing but write rows of the library's tables.
+func (s *Statement) IsWrite() bool { return s.changes != nil }
+
 // Keep copies the arguments that are in the memory of a caller.
 func (s *Statement) Keep() {
 	for i, arg := range s.Args {

@@ -1,0 +1,134 @@
+package postgres_test
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/postgres"
+	"github.com/countersign/countersign/storetest"
+	"github.com/jackc/pgx/v5/stdlib"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// partitionByHash replaces the empty tables whose names match a pattern by partitioned ones. It partitions each by the
+// columns that all its unique indexes have. The partitions are in another schema, and their names say nothing.
+const partitionByHash = `DO $$
+DECLARE
+  t record;
+  restore text;
+BEGIN
+  CREATE SCHEMA parts;
+  FOR t IN
+    SELECT c.oid, c.relname, string_agg(quote_ident(a.attname), ', ' ORDER BY a.attnum) AS columns
+    FROM pg_class c JOIN pg_attribute a ON a.attrelid = c.oid
+    WHERE c.relnamespace = 'countersign'::regnamespace AND c.relkind = 'r' AND c.relname ~ '%s'
+      AND c.relname <> 'schema_versions'
+      AND (SELECT bool_and(a.attnum = ANY (i.indkey)) FROM pg_index i WHERE i.indrelid = c.oid AND i.indisunique)
+    GROUP BY c.oid, c.relname
+  LOOP
+    SELECT string_agg(definition, ';') INTO restore FROM (
+      SELECT format('CREATE OR REPLACE VIEW %%s AS %%s', oid::regclass, pg_get_viewdef(oid)) FROM pg_class
+      WHERE oid IN (SELECT ev_class FROM pg_rewrite r JOIN pg_depend d ON d.objid = r.oid WHERE d.refobjid = t.oid)
+      UNION ALL
+      SELECT pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = t.oid) AS dependants (definition);
+    EXECUTE format('ALTER TABLE countersign.%%I RENAME TO former', t.relname);
+    EXECUTE format('CREATE TABLE countersign.%%I (LIKE countersign.former INCLUDING ALL) PARTITION BY HASH (%%s)',
+      t.relname, t.columns);
+    FOR n IN 0..1 LOOP
+      EXECUTE format('CREATE TABLE parts.p%%s_%%s PARTITION OF countersign.%%I FOR VALUES WITH (MODULUS 2, REMAINDER %%s)',
+        t.oid, n, t.relname, n);
+    END LOOP;
+    EXECUTE coalesce(restore, '');
+    DROP TABLE countersign.former CASCADE;
+  END LOOP;
+END $$`
+
+func partition(t *testing.T, dsn, pattern string) (partitioned []string) {
+	t.Helper()
+	require.NoError(t, adminExec(dsn, fmt.Sprintf(partitionByHash, pattern)))
+	require.NoError(t, adminQuery(dsn, &partitioned, "SELECT array_agg(relname::text) FROM pg_class WHERE relkind = 'p'"))
+	return partitioned
+}
+
+func TestStatementsOnPartitions(t *testing.T) {
+	parallel(t)
+	ctx := t.Context()
+	dsn := migratedDatabase(t, serverDSN(t))
+	require.Len(t, partition(t, dsn, "^(store|occurrence.*)$"), 3)
+	s, err := open(ctx, dsn)
+	require.NoError(t, err)
+	defer s.Close()
+
+	t.Run("a deletion spares the rows at the same addresses", func(t *testing.T) {
+		require.NoError(t, adminExec(dsn, "INSERT INTO countersign.store SELECT n, 'row' FROM generate_series(1, 40) n"))
+		tables := engine.Tables()
+		table := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]
+		deletion := &driver.Change{Kind: driver.Delete, Table: table}
+		want := 40
+		for _, keys := range [][]any{{"1"}, {"5", "10", "15", "20", "missing"}} {
+			require.NoError(t, engine.DriverOf(s.Store).Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+				return tx.Write(ctx, driver.Write{Change: deletion, Rows: driver.Rows{Width: 1, Values: keys}})
+			}))
+			want -= min(len(keys), 4)
+			var left int
+			require.NoError(t, adminQuery(dsn, &left, "SELECT count(*) FROM countersign.store WHERE value = 'row'"))
+			assert.Equal(t, want, left)
+		}
+	})
+
+	// The insert of a job is optimistic, so the server finds the duplicate, and names a partition.
+	t.Run("a duplicate key is recognised", func(t *testing.T) {
+		mail := occurrence.Define[int]("mail", occurrence.JobOptions{})
+		same := &occurrence.RecordOptions{ID: "1"}
+		require.NoError(t, errorOf(mail.Record(ctx, s, 1, same)))
+		app := stdlib.OpenDBFromPool(s.Pool())
+		defer app.Close()
+		withPGX := s.InTx(ctx, func(ctx context.Context, tx *postgres.Tx) error {
+			return errorOf(mail.Record(ctx, tx, 2, same))
+		})
+		assert.ErrorAs(t, withPGX, new(*occurrence.IDConflictError))
+		withSQL := s.OnSQL(app).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error {
+			return errorOf(mail.Record(ctx, tx, 2, same))
+		})
+		assert.ErrorAs(t, withSQL, new(*occurrence.IDConflictError))
+	})
+}
+
+// TestConformanceOnPartitions has a server of its own, because it changes the template of all databases there.
+func TestConformanceOnPartitions(t *testing.T) {
+	tier.Thorough(t)
+	server, kill := serverenv.Postgres.Own(t)
+	if kill == nil {
+		t.Skip("needs a server of its own")
+	}
+	t.Cleanup(func() { // the server goes with its databases
+		databases.Lock()
+		defer databases.Unlock()
+		delete(databases.template, server)
+		delete(databases.free, server)
+	})
+	migratedDatabase(t, server) // creates the template
+	databases.Lock()
+	template := named(server, databases.template[server])
+	databases.Unlock()
+	var all []string
+	for _, table := range engine.Tables() {
+		all = append(all, table.Name)
+	}
+	withTwoKeys := []string{"owners", "sequences", "observers", "queues"} // no column is in both of their unique indexes
+	require.ElementsMatch(t, all, append(partition(t, template, "."), withTwoKeys...))
+
+	storetest.Run(t, harness(server, 3, nil))
+	t.Run("through Tx", func(t *testing.T) {
+		backendtest.RunCases(t, throughTx(server, beginSQL), backendtest.RandomTransactions)
+	})
+}
