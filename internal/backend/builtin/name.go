@@ -134,6 +134,9 @@ func IsServer(name string) bool { return connstring.IsPostgres(name) || connstri
 // Check keeps a mistyped connection string from becoming the name of a new file. The error continues a sentence that begins with
 // "the connection string".
 func Check(name string) error {
+	if !IsServer(name) && connstring.HasPasswordInJSON(name) { // also if an earlier release has created such a file
+		return errors.New("is JSON with a password, as a secrets manager stores it: make a URL such as postgres://… of it")
+	}
 	if IsServer(name) || !connstring.Is(name) || exists(FilePath(name)) {
 		return nil
 	}

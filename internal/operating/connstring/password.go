@@ -1,6 +1,7 @@
 package connstring
 
 import (
+	"encoding/json"
 	"net/url"
 	"regexp"
 	"slices"
@@ -67,7 +68,19 @@ func passwordsIn(name string) (found []string) {
 	for _, setting := range secretSetting.FindAllStringIndex(name, -1) {
 		found = append(found, valueOfSetting(strings.TrimSpace(name[setting[1]:])))
 	}
+	for _, member := range passwordInJSON.FindAllStringIndex(name, -1) {
+		found = append(found, valueOfMember(name[member[1]:]))
+	}
 	return found
+}
+
+// valueOfMember returns the JSON string at the beginning of rest. If there is none, it returns all of rest.
+func valueOfMember(rest string) string {
+	var value string
+	if json.NewDecoder(strings.NewReader(rest)).Decode(&value) != nil {
+		return rest
+	}
+	return value
 }
 
 // valueOfSetting returns the value at the beginning of rest. It ends at the next setting that is outside of its quotes.
