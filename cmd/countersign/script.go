@@ -22,7 +22,7 @@ func postgresScript(schema string, state schemaState) (string, error) {
 	script := ""
 	for _, step := range steps {
 		if step.Version > state.version {
-			script += stepsql.GuardCreateSchema(step.SQL)
+			script += stepsql.WithEscapeStrings(stepsql.GuardCreateSchema(step.SQL))
 		}
 	}
 	if state.isUnversioned {

@@ -121,6 +121,15 @@ func TestScriptIsAllOrNothingInPsql(t *testing.T) {
 	assert.Contains(t, succeed(t, "migrate", "-tables", schema, dsn), "up to date")
 }
 
+// A migration tool sends the script as one message, which the server parses before any SET could take effect.
+func TestScriptRunsWithoutStandardStrings(t *testing.T) {
+	schema, _ := newSchema(t)
+	dsn := serverenv.Postgres.Address(t)
+	script := succeed(t, "migrate", "-dry-run", "-tables", schema, dsn)
+	execPostgres(t, newPool(t, "standard_conforming_strings", "off"), script)
+	assert.Contains(t, succeed(t, "migrate", "-tables", schema, dsn), "up to date")
+}
+
 func TestHalfAppliedScriptIsCompleted(t *testing.T) {
 	for name, repair := range map[string]func(file string){
 		"migrate":     func(file string) { succeed(t, "migrate", file) },
@@ -148,6 +157,8 @@ func TestTruncatedSchemaIsMigrated(t *testing.T) {
 	succeed(t, "migrate", "-tables", schema, dsn)
 	for _, isPrinted := range []bool{false, true} {
 		execPostgres(t, pool, "TRUNCATE schema_versions, store")
+		_, _, advice := runCommand(t, "", "status", "-tables", schema, dsn)
+		assert.Regexp(t, `(?s)schema-only dump.*Don't migrate a database that is about to get a copy.*migrate\n$`, advice)
 		if isPrinted {
 			execPostgres(t, pool, succeed(t, "migrate", "-dry-run", "-tables", schema, dsn))
 		} else {

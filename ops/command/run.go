@@ -8,6 +8,7 @@ import (
 	"io"
 	"strings"
 
+	"github.com/countersign/countersign/internal/backend/stepsql"
 	"github.com/countersign/countersign/internal/operating/commandhook"
 	"github.com/countersign/countersign/internal/operating/printable"
 	"github.com/countersign/countersign/ops"
@@ -155,14 +156,7 @@ func (c *call) complain(err error) {
 	}
 	text = c.errorText(text)
 	if schema, ok := errors.AsType[*store.SchemaVersionError](err); ok && schema.Found == 0 { // its own text is for programmers
-		check := "its name"
-		if c.program.hasTablesFlag() {
-			check += ", and -tables"
-		}
-		text = fmt.Sprintf("the database has no tables of this library: check %s. %s migrate creates them", check, c.program.Name)
-		if schema.Known == 0 { // a backend without versions can't say whether there are older tables
-			text = fmt.Sprintf("the database's tables are missing or out of date: check %s. %s migrate creates them, or updates them", check, c.program.Name)
-		}
+		text = c.adviseOnMissingSchema(schema, errors.Is(err, stepsql.ErrUnversioned))
 	}
 	if c.json { // not among the results, which a script may take for records
 		_ = writeJSON(c.errs, failure{Error: text, Refused: isRefusal(err)})
@@ -176,6 +170,28 @@ func (c *call) complain(err error) {
 		}
 		fmt.Fprintln(c.errs, line)
 	}
+}
+
+// adviseOnMissingSchema returns what to do about a database that has no schema version. isUnversioned says that it has
+// the tables.
+func (c *call) adviseOnMissingSchema(schema *store.SchemaVersionError, isUnversioned bool) string {
+	const warning = "Don't migrate a database that is about to get a copy of another one, by a restore or by replication. " +
+		"It would keep a store id of its own, and all idempotency keys would change"
+	check := "its name"
+	if c.program.hasTablesFlag() {
+		check += ", and -tables"
+	}
+	name := c.program.Name
+	switch {
+	case isUnversioned:
+		const problem = "the tables exist, but schema_versions is empty, as after a schema-only dump"
+		return fmt.Sprintf("%s.\n%s.\nTo use it as a new, empty store instead, run %s migrate", problem, warning, name)
+	case schema.Known == 0: // a backend without versions can't say whether there are older tables
+		const problem = "the database's tables are missing or out of date"
+		return fmt.Sprintf("%s: check %s. %s migrate creates them, or updates them.\n%s", problem, check, name, warning)
+	}
+	const problem = "the database has no tables of this library"
+	return fmt.Sprintf("%s: check %s. %s migrate creates them.\n%s", problem, check, name, warning)
 }
 
 // errorText returns the text of an error as this program prints it: with its own name in advice, and without passwords.

@@ -164,7 +164,7 @@ func (s *Store) fillNewTables(ctx context.Context, conn *pgxpool.Conn) error {
 	dialect := s.firstDialect()
 	scripts := []string{stepsql.WithoutCreateSchema(steps[0].SQL), dialect.CopyScript(now.UnixMicro()), inSchema(refuseFirstRelease, s.options.Schema)}
 	for _, step := range steps[1:] {
-		scripts = append(scripts, step.SQL)
+		scripts = append(scripts, stepsql.WithEscapeStrings(step.SQL))
 	}
 	return script(ctx, conn, strings.Join(scripts, "\n"))
 }

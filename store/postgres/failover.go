@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/countersign/countersign/store/postgres/internal/connections"
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
@@ -34,7 +34,7 @@ func wasDemoted(conn *pgx.Conn, err error) bool {
 	if e == nil || e.Code != readOnlyTransaction {
 		return false
 	}
-	return connections.IsReadOnly(conn.PgConn()) || conn.PgConn().ParameterStatus("default_transaction_read_only") == ""
+	return pgconfig.IsReadOnly(conn.PgConn()) || conn.PgConn().ParameterStatus("default_transaction_read_only") == ""
 }
 
 // leaveServer replaces all connections. Those in use are replaced when they are released. It reports
@@ -62,7 +62,7 @@ func (s *Store) acquirePrimary(ctx context.Context, source func(context.Context)
 	switch {
 	case err != nil:
 		return nil, err
-	case !connections.IsReadOnly(conn.Conn().PgConn()):
+	case !pgconfig.IsReadOnly(conn.Conn().PgConn()):
 		s.needsPrimary.Store(true)
 	case s.needsPrimary.Load() && s.isStillReadOnly(ctx, conn.Conn()) && s.leaveServer():
 		s.release(conn)
@@ -86,7 +86,7 @@ func (s *Store) acquireAnswering(ctx context.Context) (*pgxpool.Conn, error) {
 	}
 	started := time.Now()
 	conn, err := s.acquireOrReserve(ctx, s.pool)
-	if !errors.Is(err, context.DeadlineExceeded) || time.Since(started) < connections.NextHostTimeout/4 {
+	if !errors.Is(err, context.DeadlineExceeded) || time.Since(started) < pgconfig.NextHostTimeout/4 {
 		return conn, err
 	}
 	stat := s.pool.Stat()
@@ -125,7 +125,7 @@ func (s *Store) isReplaced(ctx context.Context, server serverID) bool {
 	if server == 0 || !s.needsPrimary.Load() {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, connections.ConnectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	conn, err := s.shared.reading.Acquire(ctx)
 	if err != nil {

@@ -3,6 +3,7 @@ package postgres
 import (
 	"context"
 
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/countersign/countersign/internal/backend/reasons"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/postgres/internal/connections"
@@ -40,12 +41,12 @@ func (s *Store) waitsForLock(ctx context.Context, conn *pgx.Conn) bool {
 	return err == nil && waits
 }
 
-// isStillReadOnly is [connections.IsReadOnly], confirmed by the server. PgBouncer greets every client with the
+// isStillReadOnly is [pgconfig.IsReadOnly], confirmed by the server. PgBouncer greets every client with the
 // settings of its first server connection, also after that server was promoted.
 func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
 	const key = "countersign/stale settings"
 	data := conn.PgConn().CustomData()
-	if !connections.IsReadOnly(conn.PgConn()) || data[key] != nil {
+	if !pgconfig.IsReadOnly(conn.PgConn()) || data[key] != nil {
 		return false
 	}
 	ctx, cancel := s.bounded(ctx)
@@ -55,7 +56,7 @@ func (s *Store) isStillReadOnly(ctx context.Context, conn *pgx.Conn) bool {
 	if err != nil || setting == "on" {
 		return true
 	}
-	if connections.IsReadOnly(conn.PgConn()) { // a server would have reported the change with its answer
+	if pgconfig.IsReadOnly(conn.PgConn()) { // a server would have reported the change with its answer
 		data[key] = true
 	}
 	return false

@@ -35,7 +35,7 @@ var oldestLibrary = map[int]int{1: 1, 2: 1, 3: 1, 4: 1, 5: 1, 6: 1, 7: 1, 8: 7, 
 // Migrations returns the schema's steps in order, in [DefaultSchema], for those
 // who run them themselves: each in one transaction, and each begins with a lock
 // that keeps others from migrating until that transaction ends. The database's
-// encoding must be UTF8.
+// encoding must be UTF8, and standard_conforming_strings must be on.
 //
 // The first step needs the right to create schemas, even if its schema exists. [Migrate] and the
 // SQL that "countersign migrate -dry-run" prints don't. Prefer those for a database that is in use:

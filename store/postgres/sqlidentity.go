@@ -9,7 +9,7 @@ import (
 	"weak"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/store/postgres/internal/connections"
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 )
 
 var errOtherDatabase = &countersign.MalformedError{Field: "database handle", Reason: "leads to another database than the store's"}
@@ -59,7 +59,7 @@ func isAbsent(err error) bool {
 
 // readID returns "" after a failure. It does not wait for the store's pool, which may be the handle's.
 func (s *Store) readID(ctx context.Context, query string) (id string) {
-	ctx, cancel := context.WithTimeout(ctx, connections.ConnectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	conn, err := s.shared.reading.Acquire(ctx)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/backend/mongouri"
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/countersign/countersign/internal/backend/sqlitename"
 	"github.com/countersign/countersign/internal/operating/connstring"
 	"github.com/countersign/countersign/retention"
@@ -120,7 +121,7 @@ func Describe(name string, db Store) string {
 // HideArguments returns a message without those arguments of a command that can have a password.
 func HideArguments(message string, args []string) string { return connstring.Hide(message, args) }
 
-// openPostgres looks for the tables through a pool of its own, because only postgres.Open prepares a pool for failover.
+// openPostgres first looks for the tables through a pool of its own, because postgres.Open would create them.
 func openPostgres(ctx context.Context, dsn string, o Options) (Store, error) {
 	config, err := ParsePostgres(dsn)
 	if err != nil {
@@ -128,6 +129,7 @@ func openPostgres(ctx context.Context, dsn string, o Options) (Store, error) {
 	}
 	options := &postgres.Options{Schema: o.Tables, Keys: o.Keys, Telemetry: o.Telemetry}
 	if !o.Create {
+		pgconfig.ConfigureFailover(config)
 		config.ConnConfig.DefaultQueryExecMode = pgx.QueryExecModeExec // it works behind every pooler
 		pool, err := pgxpool.NewWithConfig(ctx, config)
 		if err != nil {

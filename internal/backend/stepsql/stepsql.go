@@ -50,6 +50,23 @@ func VersionRows(steps string) string {
 	return strings.Join(versionRow.FindAllString(steps, -1), "")
 }
 
+var (
+	// textOfFunction matches the only statement of the Postgres steps that has backslashes in ordinary strings.
+	textOfFunction = regexp.MustCompile(`(?ms)^CREATE FUNCTION "\w+"\.text_of\(.*?^END;$`)
+
+	// toEscapeStrings rewrites the two strings of that function. The second is continued over several lines, which
+	// inherit its E.
+	toEscapeStrings = strings.NewReplacer(`'\x00'`, `E'\\x00'`, `('^`, `(E'^`, `\`, `\\`)
+)
+
+// WithEscapeStrings returns Postgres steps that mean the same if standard_conforming_strings is off.
+//
+// A SET before the steps would not be enough. The server parses all statements of a message before it runs the first,
+// and migration tools send a script as one message.
+func WithEscapeStrings(steps string) string {
+	return textOfFunction.ReplaceAllStringFunc(steps, toEscapeStrings.Replace)
+}
+
 // Postgres checks the right to create schemas before it looks at IF NOT EXISTS. So a role that
 // owns only the schema can't run this statement.
 var createSchema = regexp.MustCompile(`(?m)^CREATE SCHEMA IF NOT EXISTS "(\w+)";$`)

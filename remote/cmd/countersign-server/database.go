@@ -74,7 +74,8 @@ func logNewFiles(ctx context.Context, files []string, log *slog.Logger) {
 func openStore(ctx context.Context, name string, o builtin.Options) (builtin.Store, error) {
 	db, err := builtin.Open(ctx, name, o)
 	if errors.Is(err, builtin.ErrNoStore) {
-		return nil, fmt.Errorf("%w: check its name, or pass -create to make a new one", err)
+		const warning = "unless the database is about to get a copy of another one, by a restore or by replication"
+		return nil, fmt.Errorf("%w: check its name, or pass -create to make a new one, %s", err, warning)
 	}
 	return db, err
 }

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -181,7 +182,7 @@ func changeChannels(ctx context.Context, conn *pgx.Conn, listened, wanted map[st
 			statements = append(statements, "UNLISTEN "+name)
 		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	_, err := conn.Exec(ctx, strings.Join(statements, "; "))
 	return err
@@ -240,10 +241,10 @@ func (l *Listener) subscriptionsOf(channel string) []*Subscription {
 
 // connectBeside opens a connection as the pool does.
 func connectBeside(ctx context.Context, pool *pgxpool.Pool) (*pgx.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	config := pool.Config()
-	ConfigureFailover(config)
+	pgconfig.ConfigureFailover(config)
 	if config.BeforeConnect != nil {
 		if err := config.BeforeConnect(ctx, config.ConnConfig); err != nil {
 			return nil, err

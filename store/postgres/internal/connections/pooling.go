@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
@@ -27,7 +28,7 @@ const hearOnOpen = 3 * time.Second
 
 // LosesStatements reports false if it can't find out, as when the pooler has no second connection.
 func LosesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool) bool {
-	ctx, cancel := context.WithTimeout(ctx, ConnectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, pgconfig.ConnectTimeout)
 	defer cancel()
 	conn, err := connectBeside(ctx, pool)
 	if err != nil {
@@ -48,7 +49,7 @@ func LosesStatements(ctx context.Context, pool *pgxpool.Pool, isDoubtEnough bool
 
 // canListen reports whether notifications reach the connection, which must be from [connectBeside].
 func canListen(ctx context.Context, conn *pgx.Conn, pool *pgxpool.Pool) (bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*ConnectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, 2*pgconfig.ConnectTimeout)
 	defer cancel()
 	direct, err := IsDirect(ctx, conn)
 	if direct || err != nil {
@@ -58,7 +59,7 @@ func canListen(ctx context.Context, conn *pgx.Conn, pool *pgxpool.Pool) (bool, e
 	if shares || err != nil {
 		return false, err
 	}
-	return hearsOthers(ctx, conn, pool, ConnectTimeout)
+	return hearsOthers(ctx, conn, pool, pgconfig.ConnectTimeout)
 }
 
 // IsDirect reports whether no pooler is between a connection and its server.

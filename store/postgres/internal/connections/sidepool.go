@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/countersign/countersign/internal/backend/pgconfig"
 	"github.com/countersign/countersign/store"
 	"github.com/jackc/pgx/v5/pgxpool"
 )
@@ -46,7 +47,7 @@ func (p *SidePool) Open() (_ *pgxpool.Pool, err error) {
 		config.MinConns = 0
 		config.MinIdleConns = 0
 		config.MaxConnIdleTime = sideIdleTime
-		ConfigureFailover(config)
+		pgconfig.ConfigureFailover(config)
 		p.pool, err = pgxpool.NewWithConfig(context.Background(), config)
 	}
 	return p.pool, err
