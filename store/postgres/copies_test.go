@@ -1,0 +1,196 @@
+package postgres_test
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/countersign/countersign/app"
+	"github.com/countersign/countersign/internal/serverenv"
+	"github.com/countersign/countersign/internal/testing/backendtest"
+	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/occurrence"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// These tests run the commands of docs/run/restore.md.
+
+// blockOfManual returns the block of code in that page that has a text.
+func blockOfManual(t *testing.T, text string) string {
+	t.Helper()
+	page, err := os.ReadFile("../../docs/run/restore.md")
+	require.NoError(t, err)
+	blocks := regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindAllStringSubmatch(string(page), -1)
+	at := slices.IndexFunc(blocks, func(block []string) bool { return strings.Contains(block[1], text) })
+	require.GreaterOrEqual(t, at, 0, "no block has %q", text)
+	return blocks[at][1]
+}
+
+// A terminal runs the manual's commands with the programs of a server, in an empty folder.
+type terminal struct {
+	t      *testing.T
+	folder string
+	env    []string
+	urls   *strings.Replacer
+}
+
+// newTerminal takes pairs of a URL in the manual and the URL to use in its place.
+func newTerminal(t *testing.T, server string, urls ...string) terminal {
+	var bin string
+	require.NoError(t, adminQuery(server, &bin, "SELECT setting FROM pg_config WHERE name = 'BINDIR'"))
+	if _, err := exec.LookPath(filepath.Join(bin, "pg_dump")); err != nil {
+		t.Skip("the server's programs are not on this machine")
+	}
+	config, err := pgconn.ParseConfig(server)
+	require.NoError(t, err)
+	env := []string{
+		"PATH=" + bin, "PGSSLMODE=disable",
+		"PGHOST=" + config.Host, "PGPORT=" + strconv.Itoa(int(config.Port)), "PGUSER=" + config.User,
+	}
+	return terminal{t: t, folder: t.TempDir(), env: env, urls: strings.NewReplacer(urls...)}
+}
+
+// try runs the block that has a text, and stops at the first command that fails.
+func (m terminal) try(text string) (output string, _ error) {
+	return m.tryScript(blockOfManual(m.t, text))
+}
+
+func (m terminal) tryScript(script string) (output string, _ error) {
+	shell := exec.CommandContext(m.t.Context(), "sh", "-ec", m.urls.Replace(script))
+	shell.Dir = m.folder
+	shell.Env = m.env
+	out, err := shell.CombinedOutput()
+	return string(out), err
+}
+
+func (m terminal) run(text string) (output string) {
+	m.t.Helper()
+	output, err := m.try(text)
+	require.NoError(m.t, err, output)
+	return output
+}
+
+// privateServer returns the URL of a new server, without parameters, and the function that restarts it.
+func privateServer(t *testing.T) (url string, restart func(context.Context) error) {
+	server, restart := serverenv.Postgres.Own(t)
+	if restart == nil {
+		t.Skip("needs a server of its own")
+	}
+	url, _, _ = strings.Cut(server, "?")
+	return url, restart
+}
+
+// keysOfDueJobs opens a database, and runs the jobs of the kind "charge" that are due. It returns their idempotency
+// keys by their payloads.
+func keysOfDueJobs(t *testing.T, dsn string) map[int]string {
+	t.Helper()
+	s, err := open(t.Context(), dsn)
+	require.NoError(t, err)
+	defer s.Close()
+	worker := occurrence.WorkerOptions{TakeNewJobs: true, Concurrency: 1}
+	service := app.New(s, app.Options{Keep: app.Forever, Logger: slog.New(slog.DiscardHandler), Worker: worker})
+	keys := map[int]string{}
+	charge := occurrence.Define[int]("charge", occurrence.JobOptions{})
+	charge.Handle(service.Worker, func(_ context.Context, order int, job occurrence.Claimed) error {
+		keys[order] = job.GlobalID
+		return nil
+	})
+	require.NoError(t, service.RunDue(t.Context()))
+	return keys
+}
+
+const insertFirstCharge = "INSERT INTO countersign.new_jobs (kind, id, payload) VALUES ('charge', '1', '1')"
+
+// createStore migrates a new database, which gives it an id.
+func createStore(t *testing.T, server string) (dsn string) {
+	dsn = emptyDatabase(t, server)
+	require.Empty(t, keysOfDueJobs(t, dsn))
+	return dsn
+}
+
+func TestCopiesOfAPreparedTemplateHaveTheirOwnKeys(t *testing.T) {
+	tier.Thorough(t)
+	server, _ := privateServer(t)
+	template := createStore(t, server)
+	keyInCopy := func() string {
+		name := newName()
+		require.NoError(t, adminExec(server, "CREATE DATABASE "+name+" TEMPLATE "+path.Base(template)))
+		require.NoError(t, adminExec(named(server, name), insertFirstCharge))
+		keys := keysOfDueJobs(t, named(server, name))
+		require.Len(t, keys, 1)
+		return keys[1]
+	}
+	shared := keyInCopy()
+	assert.Equal(t, shared, keyInCopy(), "the manual warns of this")
+	require.NoError(t, adminExec(template, blockOfManual(t, "DELETE FROM")))
+	first := keyInCopy()
+	assert.NotEqual(t, first, keyInCopy())
+}
+
+func TestRestoreKeepsTheKeysOrFails(t *testing.T) {
+	tier.Thorough(t)
+	server, _ := privateServer(t)
+	shop := createStore(t, server)
+	restored := named(server, "restored")
+	m := newTerminal(t, server, "postgres://localhost/shop", shop, "postgres://localhost/restored", restored)
+	require.NoError(t, adminExec(shop, insertFirstCharge))
+	m.run("--format=custom")
+	want := keysOfDueJobs(t, shop)
+	require.Len(t, want, 1)
+
+	m.run("pg_restore")
+	assert.Equal(t, want, keysOfDueJobs(t, restored))
+
+	migrated := createStore(t, server)
+	_, restore, _ := strings.Cut(blockOfManual(t, "pg_restore"), "\n")
+	restore = strings.Replace(restore, "postgres://localhost/restored", migrated, 1)
+	onlyRows := strings.Replace(restore, "pg_restore", "pg_restore --data-only", 1)
+	for _, command := range []string{restore, onlyRows} {
+		output, err := m.tryScript(command)
+		require.Error(t, err)
+		assert.Contains(t, output, "already exists")
+	}
+	require.NoError(t, adminExec(migrated, blockOfManual(t, "TRUNCATE")))
+	output, err := m.tryScript(onlyRows)
+	require.NoError(t, err, output)
+	assert.Equal(t, want, keysOfDueJobs(t, migrated))
+}
+
+func TestLogicalReplicationKeepsKeysAndDelays(t *testing.T) {
+	tier.Thorough(t)
+	oldServer, restart := privateServer(t)
+	require.NoError(t, adminExec(oldServer, "ALTER SYSTEM SET wal_level = logical"))
+	require.NoError(t, restart(t.Context()))
+	newServer, _ := privateServer(t)
+	from, to := createStore(t, oldServer), emptyDatabase(t, newServer)
+	m := newTerminal(t, oldServer, "postgres://old/shop", from, "postgres://new/shop", to)
+	await := func(text string) {
+		backendtest.Await(t, text, func() bool { return m.run(text) == "t\n" })
+	}
+
+	require.NoError(t, adminExec(from, insertFirstCharge))
+	m.run("--schema-only")
+	require.NoError(t, adminExec(to, "ALTER TABLE countersign.new_jobs DISABLE TRIGGER ALL")) // as migration tools ask
+	m.run("CREATE SUBSCRIPTION")
+	await("srsubstate")
+	const insert = "INSERT INTO countersign.new_jobs (kind, id, payload, delay) VALUES "
+	require.NoError(t, adminExec(from, insert+"('charge', '2', '2', NULL), ('charge', '3', '3', '3 days')"))
+	await("confirmed_flush_lsn")
+	m.run("new_jobs_number_seq")
+	m.run("ENABLE ALWAYS")
+
+	require.NoError(t, adminExec(to, insert+"('charge', '4', '4', '3 days')")) // its number must be free
+	want := keysOfDueJobs(t, from)
+	require.Len(t, want, 2)
+	assert.Equal(t, want, keysOfDueJobs(t, to))
+}
