@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
+	"github.com/countersign/countersign/store/internal/group"
 )
 
 // InTx runs body in a transaction of the store's driver, and commits it if body returns nil. A backend's own InTx and Atomically need
@@ -109,10 +110,13 @@ func (e *failedRun) Unwrap() error { return e.failure }
 
 func (t *userTransaction) transact(ctx context.Context) error {
 	base := t.store.base
-	if err := base.slots.Acquire(ctx, base.handle.BusyTimeout); err != nil {
-		return err
+	if base.slots != nil {
+		slot, err := base.slots.Acquire(ctx, group.LaneOf(ctx), base.handle.BusyTimeout)
+		if err != nil {
+			return err
+		}
+		defer slot.Release()
 	}
-	defer base.slots.Release()
 	return base.forInTx.Transact(ctx, func(ofDriver context.Context, open driver.Tx) error {
 		return t.run(handlertx.Enter(ctx, ofDriver, base.process), open)
 	})

@@ -56,7 +56,7 @@ type storeBase struct {
 
 	forInTx driver.Driver // without the faults, whose wrapper would hide the type of its transactions
 	faults  driver.Faults
-	slots   group.Semaphore // see [newSlots]
+	slots   *group.SlotQueue // see [newSlots]
 
 	reporter *presence.Reporter
 

@@ -9,16 +9,13 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// A Semaphore admits as many holders as its channel has capacity, and a nil Semaphore admits any number.
+// A Semaphore admits as many holders as its channel has capacity.
 // Each holder has an element in the channel, so a select can acquire a slot too.
 type Semaphore chan struct{}
 
 // Acquire waits for a slot. It returns a [*store.NotTakenError] if ctx ends first, and a [*store.BusyError] after the
 // timeout. It gets a free slot in any case.
 func (s Semaphore) Acquire(ctx context.Context, timeout time.Duration) error {
-	if s == nil {
-		return nil
-	}
 	select {
 	case s <- struct{}{}:
 		return nil
@@ -37,8 +34,4 @@ func (s Semaphore) Acquire(ctx context.Context, timeout time.Duration) error {
 }
 
 // Release frees a slot that the caller has acquired.
-func (s Semaphore) Release() {
-	if s != nil {
-		<-s
-	}
-}
+func (s Semaphore) Release() { <-s }
