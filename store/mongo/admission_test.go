@@ -36,11 +36,13 @@ const simulatedCommands = 4
 
 // transact begins with a command of the user's, which the admission can't see.
 func (p *simulatedPool) transact(ctx context.Context) error {
-	if err := p.admission.admit(ctx, DefaultBusyTimeout); err != nil {
+	waiter, err := p.admission.admit(ctx, DefaultBusyTimeout)
+	if err != nil {
 		return err
 	}
+	defer p.admission.noteEnd(ctx, waiter)
 	p.admission.noteBegun()
-	err := p.send()
+	err = p.send()
 	for n := 1; n < simulatedCommands && err == nil; n++ {
 		err = p.admission.track(p.send)
 	}
@@ -119,8 +121,12 @@ func TestAdmissionRefusesOnlyWhileAnswersAreSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var a admission
 		a.add(2 * minWindow)
+		admit := func(ctx context.Context) error {
+			_, err := a.admit(ctx, time.Second)
+			return err
+		}
 		began := time.Now()
-		require.NoError(t, a.admit(t.Context(), time.Second), "no command is answered")
+		require.NoError(t, admit(t.Context()), "no command is answered")
 		assert.Equal(t, time.Second, time.Since(began))
 
 		answerAfter := func(roundTrip time.Duration) {
@@ -130,16 +136,16 @@ func TestAdmissionRefusesOnlyWhileAnswersAreSlow(t *testing.T) {
 			})
 		}
 		go answerAfter(time.Second / 4)
-		require.NoError(t, a.admit(t.Context(), time.Second), "the server is distant, but answers promptly")
+		require.NoError(t, admit(t.Context()), "the server is distant, but answers promptly")
 
 		go answerAfter(time.Second / 2)
-		err := a.admit(t.Context(), time.Second)
+		err := admit(t.Context())
 		require.ErrorAs(t, err, new(*store.BusyError))
 		assert.ErrorContains(t, err, "limit concurrent requests")
 
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
-		err = a.admit(ctx, time.Second)
+		err = admit(ctx)
 		assert.ErrorIs(t, err, context.Canceled)
 		assert.ErrorIs(t, err, countersign.ErrRetryable)
 		assert.Zero(t, a.queue.Len())

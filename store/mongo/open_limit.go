@@ -1,0 +1,66 @@
+package mongo
+
+import "time"
+
+// # The limit on open transactions
+//
+// The admission's window counts only the library's commands. A user's own commands queue for the same server, so a
+// transaction can outlast its client although it was admitted at once. Then no request succeeds, and the clients'
+// retries keep the server overloaded. The only cure is to have fewer transactions open:
+//
+//  1. A transaction is abandoned if its context has ended while it ran, and its abort was slow. The abort is a probe of
+//     the server. If it is prompt, the transaction has waited for something else, such as a provider that hangs.
+//  2. After eight abandoned transactions in a row, only 16 may be open. One transaction that ends in time breaks the
+//     row, so a server that still serves somebody is not limited.
+//  3. Sixteen transactions that end in time raise the limit by one, and each further abandoned one lowers it by one. So
+//     the limit finds the number that the server can finish before the clients leave.
+//  4. The limit ends after a second in which no caller has failed, with a prompt abort, and after an outage.
+//
+// The limit begins low because its signal comes late, a whole client timeout after the admission. A limit that fell
+// step by step would waste several such timeouts.
+
+const (
+	abandonedInARow = 8           // that start the limit
+	minOpenLimit    = 16          // which keeps a near server busy
+	endsPerRaise    = 16          // transactions that must end in time for one more to be open
+	openLimitMemory = time.Second // for which the limit outlasts the last failure
+)
+
+// An openLimit limits the open transactions while their clients keep giving up. The zero value limits nothing.
+type openLimit struct {
+	open      int
+	limit     float64   // of open, or 0 for none
+	abandoned int       // transactions in a row
+	failedAt  time.Time // when a caller has last failed, in the queue or with an abandoned transaction
+}
+
+func (l *openLimit) isReached() bool { return l.limit > 0 && l.open >= int(l.limit) }
+
+func (l *openLimit) noteAbandoned() {
+	l.failedAt = time.Now()
+	l.abandoned++
+	switch {
+	case l.abandoned >= abandonedInARow:
+		l.limit = minOpenLimit
+	case l.limit > 0:
+		l.limit = max(l.limit-1, minOpenLimit)
+	}
+}
+
+func (l *openLimit) noteEndedInTime() {
+	l.abandoned = 0
+	if l.limit > 0 {
+		l.limit += 1.0 / endsPerRaise
+	}
+}
+
+func (l *openLimit) liftIfCalm() {
+	if l.limit > 0 && time.Since(l.failedAt) > openLimitMemory {
+		l.lift()
+	}
+}
+
+func (l *openLimit) lift() {
+	l.abandoned = 0
+	l.limit = 0
+}

@@ -1,0 +1,185 @@
+package mongo
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+)
+
+// A simulatedServer is a server with its store's admission, in virtual time.
+type simulatedServer struct {
+	admission admission
+	cores     chan struct{} // has an element for each command that the server works on
+	random    *rand.Rand    // of the arrivals
+
+	roundTrip   atomic.Int64 // a time.Duration
+	silentUntil atomic.Int64 // in Unix nanoseconds
+
+	commands, answers, refusals atomic.Int64
+	requests                    sync.WaitGroup
+}
+
+func simulate(t *testing.T, cores int, roundTrip time.Duration, test func(t *testing.T, s *simulatedServer)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &simulatedServer{cores: make(chan struct{}, cores), random: rand.New(rand.NewPCG(1, 0))}
+		s.roundTrip.Store(int64(roundTrip))
+		test(t, s)
+		s.requests.Wait()
+		time.Sleep(time.Minute)
+		assert.Zero(t, s.admission.count)
+		assert.Zero(t, s.admission.openLimit.open)
+	})
+}
+
+func (s *simulatedServer) send() error {
+	s.cores <- struct{}{}
+	time.Sleep(time.Until(time.Unix(0, s.silentUntil.Load())))
+	jitter := 1 + float64(s.commands.Add(1)*7%11-5)/50 // equal times would keep all cores in step
+	time.Sleep(time.Duration(float64(s.roundTrip.Load()) * jitter))
+	<-s.cores
+	return nil
+}
+
+// transact has the steps of [Store.InTx]: a command of the library, the user's own, the library's writes, and the
+// commit. callProvider runs before the writes.
+func (s *simulatedServer) transact(ctx context.Context, callProvider func()) {
+	a := &s.admission
+	waiter, err := a.admit(ctx, DefaultBusyTimeout)
+	if err != nil {
+		s.refusals.Add(1)
+		return
+	}
+	defer a.noteEnd(ctx, waiter)
+	a.noteBegun()
+	tracked := func() { _ = a.track(s.send) }
+	for _, step := range []func(){tracked, func() { _ = s.send() }, callProvider, tracked} {
+		step()
+		if ctx.Err() != nil {
+			began := time.Now()
+			_ = s.send()
+			a.noteAbort(time.Since(began))
+			return
+		}
+	}
+	a.add(1)
+	_ = s.send()
+	a.add(-1)
+	if ctx.Err() == nil {
+		s.answers.Add(1)
+	}
+}
+
+// patient is a request without a deadline.
+func (s *simulatedServer) patient() { s.transact(context.Background(), func() {}) }
+
+// cancelledAfter returns a request of net/http, which has no deadline, but ends when its client leaves.
+func (s *simulatedServer) cancelledAfter(timeout time.Duration) func() {
+	return func() {
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		defer time.AfterFunc(timeout, cancel).Stop()
+		s.transact(ctx, func() {})
+	}
+}
+
+func (s *simulatedServer) withDeadline(timeout time.Duration) func() {
+	return func() {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		defer cancel()
+		s.transact(ctx, func() {})
+	}
+}
+
+// arrive lets requests arrive at random, and returns the answers a second in that time.
+func (s *simulatedServer) arrive(perSecond float64, length time.Duration, request func()) float64 {
+	before := s.answers.Load()
+	for end := time.Now().Add(length); time.Now().Before(end); {
+		s.requests.Go(request)
+		time.Sleep(time.Duration(s.random.ExpFloat64() / perSecond * float64(time.Second)))
+	}
+	return float64(s.answers.Load()-before) / length.Seconds()
+}
+
+func TestClientsThatGiveUpGetAnswersInABurst(t *testing.T) {
+	const capacity = 50.0 // four commands at a time, of 20 ms each, and four in a transaction
+	for name, clients := range map[string]func(*simulatedServer, time.Duration) func(){
+		"cancelled": (*simulatedServer).cancelledAfter,
+		"deadline":  (*simulatedServer).withDeadline,
+	} {
+		for _, timeout := range []time.Duration{time.Second, 2 * time.Second, 4 * time.Second} {
+			t.Run(name+" after "+timeout.String(), func(t *testing.T) {
+				simulate(t, 4, 20*time.Millisecond, func(t *testing.T, s *simulatedServer) {
+					request := clients(s, timeout)
+					s.arrive(capacity/2, time.Second, request)
+					first := s.arrive(3*capacity, 10*time.Second, request)
+					later := s.arrive(3*capacity, 30*time.Second, request)
+					t.Logf("%.0f answers a second at first, and %.0f later", first, later)
+					assert.Greater(t, later, 0.75*capacity)
+
+					s.arrive(capacity/2, 10*time.Second, request)
+					assert.Greater(t, s.arrive(capacity/2, 10*time.Second, request), 0.4*capacity, "afterwards")
+					assert.False(t, s.admission.isLimited())
+				})
+			})
+		}
+	}
+}
+
+func (a *admission) isLimited() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.openLimit.limit > 0
+}
+
+func TestProviderThatHangsLimitsNobody(t *testing.T) {
+	for name, every := range map[string]int64{"for a third": 3, "for all": 1} {
+		for _, roundTrip := range []time.Duration{time.Millisecond, 300 * time.Millisecond} {
+			t.Run(name+" at "+roundTrip.String(), func(t *testing.T) {
+				simulate(t, 1000, roundTrip, func(t *testing.T, s *simulatedServer) {
+					var numbers atomic.Int64
+					s.arrive(30, 20*time.Second, func() {
+						if numbers.Add(1)%every != 0 {
+							s.patient()
+							return
+						}
+						ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+						defer cancel()
+						s.transact(ctx, func() { <-ctx.Done() })
+						assert.False(t, s.admission.isLimited())
+					})
+					assert.Zero(t, s.refusals.Load())
+				})
+			})
+		}
+	}
+}
+
+func TestNobodyIsRefusedAfterAFailoverWhileThePoolHasRoom(t *testing.T) {
+	for _, perSecond := range []float64{40, 200} { // the second needs more than the least window afterwards
+		simulate(t, 1000, time.Millisecond, func(t *testing.T, s *simulatedServer) {
+			s.arrive(perSecond, time.Second, s.patient)
+			s.silentUntil.Store(time.Now().Add(8 * time.Second).UnixNano())
+			s.roundTrip.Store(int64(300 * time.Millisecond))
+			s.arrive(perSecond, 25*time.Second, s.patient)
+			s.requests.Wait()
+			assert.Zero(t, s.refusals.Load(), "at %v requests a second", perSecond)
+		})
+	}
+}
+
+func TestClientsThatGiveUpGetAnswersSoonAfterAFailover(t *testing.T) {
+	simulate(t, 1000, time.Millisecond, func(t *testing.T, s *simulatedServer) {
+		request := s.cancelledAfter(4 * time.Second)
+		s.arrive(100, time.Second, request)
+		s.silentUntil.Store(time.Now().Add(8 * time.Second).UnixNano())
+		s.roundTrip.Store(int64(200 * time.Millisecond))
+		s.arrive(100, 18*time.Second, request)
+		assert.Greater(t, s.arrive(100, 10*time.Second, request), 90.0)
+	})
+}
