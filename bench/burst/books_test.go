@@ -2,7 +2,6 @@ package burst
 
 import (
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
@@ -11,58 +10,54 @@ import (
 
 // books record what has happened to each order, outside of the store.
 type books struct {
-	answers, jobs, messages ledger
+	answers        ledger // that have reached their clients in time
+	jobs, messages ledger
 
 	mu        sync.Mutex
-	requests  []request // that have ended
-	busy      int
-	failures  int   // other errors than busy
-	lastError error // of those
+	attempts  []attempt // that have ended for their clients
+	failures  int       // errors that have reached a client, other than busy
+	lastError error     // of those
 }
 
-// A request is one that has reached the store.
-type request struct {
-	arrived    time.Time
-	latency    time.Duration
+// An attempt is one request of a client.
+type attempt struct {
+	sent       time.Time
 	isAnswered bool
 }
 
-// serve sends the request for an order to a pod, and records its result.
-func (k *books) serve(number int, call func() error) {
-	arrived := time.Now()
-	err := call()
+// errGaveUp is the result of an attempt whose client has left.
+var errGaveUp = errors.New("the client has given up")
+
+// enterAttempt records what a client has got.
+func (k *books) enterAttempt(number int, sent time.Time, err error) {
 	if err == nil {
 		k.answers.enter(number)
 	}
 	_, isBusy := errors.AsType[*store.BusyError](err)
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.requests = append(k.requests, request{arrived, time.Since(arrived), err == nil})
-	switch {
-	case isBusy:
-		k.busy++
-	case err != nil:
+	k.attempts = append(k.attempts, attempt{sent, err == nil})
+	if err != nil && !isBusy && !errors.Is(err, errGaveUp) {
 		k.failures++
 		k.lastError = err
 	}
 }
 
-// medianLatency is that of the requests which have arrived in a period. hasFailed says whether one of them has.
-func (k *books) medianLatency(from, until time.Time) (median time.Duration, hasFailed bool) {
+// answeredShare returns the share of the attempts sent in a period that were answered in time.
+func (k *books) answeredShare(from, until time.Time) float64 {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	var latencies []time.Duration
-	for _, r := range k.requests {
-		if !r.arrived.Before(from) && r.arrived.Before(until) {
-			latencies = append(latencies, r.latency)
-			hasFailed = hasFailed || !r.isAnswered
+	var sent, answered float64
+	for _, a := range k.attempts {
+		if a.sent.Before(from) || !a.sent.Before(until) {
+			continue
+		}
+		sent++
+		if a.isAnswered {
+			answered++
 		}
 	}
-	if len(latencies) == 0 {
-		return 0, true
-	}
-	slices.Sort(latencies)
-	return latencies[len(latencies)/2], hasFailed
+	return answered / max(sent, 1)
 }
 
 // A ledger has the orders for which one kind of effect has happened.

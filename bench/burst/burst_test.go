@@ -1,7 +1,6 @@
 package burst
 
 import (
-	"context"
 	"flag"
 	"sync"
 	"sync/atomic"
@@ -10,27 +9,28 @@ import (
 )
 
 var (
-	burstLength = flag.Duration("for", time.Minute, "how long the burst lasts; the other phases are shares of that")
+	burstLength = flag.Duration("for", 30*time.Second, "how long the long burst lasts; the other phases are shares of that")
 	drainLimit  = flag.Duration("drain", 5*time.Minute, "how long the jobs and the outbox may need afterwards")
+	handlerTime = flag.Duration("hold", 0, "how long each handler waits in its transaction")
 )
 
 const (
-	pods           = 2
-	limitedCallers = 64 // in each pod
+	pods            = 2
+	capacityCallers = 32 // in each pod
 
-	burstLoad = 3.0  // times the capacity
-	calmLoad  = 0.25 // before and after the burst
+	burstLoad = 3.0 // times the capacity
+	calmLoad  = 0.7 // before and after a burst
 )
 
-// BenchmarkBurst first finds a database's capacity. Then it sends the same burst to pods that turn away what exceeds
-// 64 callers, and to pods that give each request a goroutine, as net/http does.
+// BenchmarkBurst first finds a database's capacity. Then it sends a long burst from clients that give up, and a short
+// one from clients that also retry. Each request gets a goroutine, as with net/http.
 func BenchmarkBurst(b *testing.B) {
 	for _, backend := range []struct {
 		name   string
 		create func(*testing.B) database
 	}{{"sqlite", onSQLite}, {"postgres", onPostgres}, {"mongo", onMongo}, {"mongo-client", onMongoClient}} {
 		b.Run(backend.name, func(b *testing.B) {
-			var capacity, limited float64
+			var capacity float64
 			b.Run("capacity", func(b *testing.B) {
 				capacity = newShop(b, backend.create(b)).findCapacity()
 				b.ReportMetric(capacity, "answers/s")
@@ -38,15 +38,8 @@ func BenchmarkBurst(b *testing.B) {
 			if capacity == 0 {
 				b.Skip("the capacity is not measured")
 			}
-			b.Run("limited", func(b *testing.B) {
-				limited = newShop(b, backend.create(b)).measureBurst(capacity, limitedCallers)
-			})
-			b.Run("unlimited", func(b *testing.B) {
-				unlimited := newShop(b, backend.create(b)).measureBurst(capacity, 0)
-				if limited > 0 {
-					b.ReportMetric(unlimited/limited, "of-limited")
-				}
-			})
+			b.Run("timeout", func(b *testing.B) { newShop(b, backend.create(b)).measureBurst(capacity) })
+			b.Run("retries", func(b *testing.B) { newShop(b, backend.create(b)).measureRecovery(capacity) })
 		})
 	}
 }
@@ -57,37 +50,31 @@ type shop struct {
 	database database
 	books    books
 	pods     [pods]pod
-	callers  [pods]atomic.Int64 // the requests under way
-	orders   atomic.Int64       // the last number
-	requests sync.WaitGroup
+	orders   atomic.Int64   // the last number
+	requests sync.WaitGroup // the clients, and the handlers that have outlasted theirs
+	over     chan struct{}  // is closed when the clients need not retry any more
 }
 
 func newShop(b *testing.B, d database) *shop {
-	s := &shop{b: b, database: d}
+	s := &shop{b: b, database: d, over: make(chan struct{})}
 	for i := range s.pods {
 		s.pods[i] = d.startPod(&s.books)
 	}
 	for i := range s.pods { // the first requests create the queue, the kind and the outbox
-		s.request(i)
+		s.order(i)
 	}
 	s.checkBooks()
 	return s
 }
 
-// request sends a new order to a pod. Its context has no deadline, like that of a request of net/http.
-func (s *shop) request(pod int) {
-	number := int(s.orders.Add(1))
-	s.books.serve(number, func() error { return s.pods[pod](context.Background(), number) })
-}
-
 // findCapacity returns the answers per second of callers that each wait for their answer. It leaves out a warm-up.
 func (s *shop) findCapacity() float64 {
-	from := time.Now().Add(*burstLength / 30)
-	until := from.Add(*burstLength / 8)
-	for caller := range pods * limitedCallers {
+	from := time.Now().Add(*burstLength / 15)
+	until := from.Add(*burstLength / 4)
+	for caller := range pods * capacityCallers {
 		s.requests.Go(func() {
 			for time.Now().Before(until) {
-				s.request(caller % pods)
+				s.order(caller % pods)
 			}
 		})
 	}
@@ -97,93 +84,78 @@ func (s *shop) findCapacity() float64 {
 	return capacity
 }
 
-// arrive lets requests arrive at a steady rate, and doesn't wait for their answers. If maxCallers is positive, a pod
-// turns away what exceeds that number.
-func (s *shop) arrive(perSecond float64, length time.Duration, maxCallers int64) (from, until time.Time) {
-	from = time.Now()
-	for n := range int(perSecond * length.Seconds()) {
-		time.Sleep(time.Until(from.Add(time.Duration(float64(n) / perSecond * float64(time.Second)))))
-		pod := n % pods
-		if maxCallers > 0 && s.callers[pod].Load() >= maxCallers {
-			continue
-		}
-		s.callers[pod].Add(1)
-		s.requests.Go(func() {
-			defer s.callers[pod].Add(-1)
-			s.request(pod)
-		})
-	}
-	return from, time.Now()
-}
-
-// measureBurst reports the figures of one burst, and returns its answers per second.
-func (s *shop) measureBurst(capacity float64, maxCallers int64) float64 {
-	calmFrom, calmUntil := s.arrive(calmLoad*capacity, *burstLength/20, maxCallers)
+// measureBurst reports what clients with a timeout get in a long burst, and what the jobs and the outbox do meanwhile.
+// The rates leave out the first third, in which the queue is still filling.
+func (s *shop) measureBurst(capacity float64) {
+	s.arrive(calmLoad*capacity, *burstLength/15, 0)
 	waits := s.database.poolWaits
 	if waits != nil {
 		waits.takeMean()
 	}
-	from, until := s.arrive(burstLoad*capacity, *burstLength, maxCallers)
+	began, until := s.arrive(burstLoad*capacity, *burstLength, 0)
 	if waits != nil {
 		s.b.ReportMetric(waits.takeMean().Seconds()*1000, "pool-wait-ms")
 	}
-	normal, _ := s.books.medianLatency(calmFrom, calmUntil)
-	recovery := s.awaitRecovery(calmLoad*capacity, normal, maxCallers)
-	s.requests.Wait()
-	s.checkBooks()
+	s.finish()
 
+	from := began.Add(*burstLength / 3)
 	answers, _ := s.books.answers.during(from, until)
-	jobs, jobsGap := s.books.jobs.during(from, until)
-	messages, messagesGap := s.books.messages.during(from, until)
-	_, jobRepeats := s.books.jobs.totals()
-	_, messageRepeats := s.books.messages.totals()
+	jobs, _ := s.books.jobs.during(from, until)
+	messages, _ := s.books.messages.during(from, until)
+	_, jobsGap := s.books.jobs.during(began, until)
+	_, messagesGap := s.books.messages.during(began, until)
 	s.b.ReportMetric(answers, "answers/s")
+	s.b.ReportMetric(answers/capacity, "of-capacity")
 	s.b.ReportMetric(jobs, "jobs/s")
 	s.b.ReportMetric(messages, "messages/s")
 	s.b.ReportMetric(max(jobsGap, messagesGap).Seconds(), "stall-s")
+}
+
+// measureRecovery reports how soon clients that retry are served again after a short burst. That is the beginning of
+// the first three seconds in which 95% of the attempts are answered in time. It gives up after twice the length of a
+// long burst, and then reports that.
+func (s *shop) measureRecovery(capacity float64) {
+	const normalSeconds, normalShare = 3, 0.95
+	limit := 2 * *burstLength
+	s.arrive(calmLoad*capacity, *burstLength/15, maxRetries)
+	_, burstEnd := s.arrive(burstLoad*capacity, *burstLength/6, maxRetries)
+	recovery := limit
+	now := burstEnd
+	for recovery == limit && now.Sub(burstEnd) < limit {
+		_, now = s.arrive(calmLoad*capacity, time.Second, maxRetries)
+		until := now.Add(-clientTimeout) // later attempts can still be under way
+		from := until.Add(-normalSeconds * time.Second)
+		if !from.Before(burstEnd) && s.books.answeredShare(from, until) >= normalShare {
+			recovery = from.Sub(burstEnd)
+		}
+	}
+	s.finish()
+
+	answers, _ := s.books.answers.during(burstEnd, now)
+	s.b.ReportMetric(answers/capacity, "of-capacity")
 	s.b.ReportMetric(recovery.Seconds(), "recovery-s")
-	s.b.ReportMetric(float64(s.books.busy), "busy")
+}
+
+// finish waits for all requests, checks the books, and reports the errors and the repeated effects.
+func (s *shop) finish() {
+	close(s.over)
+	s.requests.Wait()
+	s.checkBooks()
+	_, jobRepeats := s.books.jobs.totals()
+	_, messageRepeats := s.books.messages.totals()
 	s.b.ReportMetric(float64(s.books.failures), "other-errors")
 	s.b.ReportMetric(float64(jobRepeats+messageRepeats), "repeats")
 	if s.books.lastError != nil {
 		s.b.Log("the last other error:", s.books.lastError)
 	}
-	return answers
 }
 
-// awaitRecovery sends a calm load, and returns how long it takes until the latency is normal. That is the beginning
-// of the first three periods in a row whose requests are all answered, with a median of at most three times the normal
-// one plus 20 ms. It gives up after the length of a burst, and then returns that.
-func (s *shop) awaitRecovery(perSecond float64, normal time.Duration, maxCallers int64) time.Duration {
-	const normalPeriods = 3
-	began := time.Now()
-	var normalSince time.Time
-	inARow := 0
-	for time.Since(began) < *burstLength {
-		from, until := s.arrive(perSecond, *burstLength/60, maxCallers)
-		median, hasFailed := s.books.medianLatency(from, until)
-		isKeepingUp := float64(s.callers[0].Load()+s.callers[1].Load()) < max(perSecond/4, pods)
-		if hasFailed || !isKeepingUp || median > 3*normal+20*time.Millisecond {
-			inARow = 0
-			continue
-		}
-		if inARow == 0 {
-			normalSince = from
-		}
-		if inARow++; inARow == normalPeriods {
-			return normalSince.Sub(began)
-		}
-	}
-	return *burstLength
-}
-
-// checkBooks waits for the jobs and the outbox, and fails if an order's row, job or message is lost or its row is
-// doubled. A request that has failed with an unknown outcome can have a row too.
+// checkBooks waits for the jobs and the outbox, and fails if an order's row, job or message is lost. A doubled row
+// makes it fail too, because the ledgers count each order once. An order whose client has left can have a row.
 func (s *shop) checkBooks() {
 	rows := s.database.countOrders()
-	answers, _ := s.books.answers.totals()
-	if rows < answers || rows > answers+s.books.failures {
-		s.b.Errorf("%d rows for %d answers and %d errors that are not busy", rows, answers, s.books.failures)
+	if answers, _ := s.books.answers.totals(); rows < answers {
+		s.b.Errorf("%d rows for %d answers", rows, answers)
 	}
 	deadline := time.Now().Add(*drainLimit)
 	for {

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/app"
 	"github.com/countersign/countersign/occurrence"
@@ -69,6 +70,7 @@ func startPod[Tx shopTx](
 			if err := insert(ctx, tx, number); err != nil {
 				return "", err
 			}
+			time.Sleep(*handlerTime)
 			if _, err := sendMail.Record(ctx, tx, number, nil); err != nil {
 				return "", err
 			}

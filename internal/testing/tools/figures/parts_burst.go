@@ -10,14 +10,13 @@ var burstPart = part{
 	}},
 	tables: []table{{section: "A burst of requests", columns: []string{"SQLite", "Postgres", "MongoDB"}, rows: []row{
 		burstRow("capacity, in answers a second", whole, "capacity", "answers/s"),
-		burstRow("answers a second with 64 callers in each pod", whole, "limited", "answers/s"),
-		burstRow("answers a second with unlimited callers", whole, "unlimited", "answers/s"),
-		burstRow("the ratio of unlimited to limited callers", ratio, "unlimited", "of-limited"),
-		burstRow("jobs a second, with unlimited callers", whole, "unlimited", "jobs/s"),
-		burstRow("outbox messages a second, with unlimited callers", whole, "unlimited", "messages/s"),
-		burstRow("the longest pause of jobs or messages, in seconds", tenths, "unlimited", "stall-s"),
-		burstRow("seconds until the latency is normal again", whole, "unlimited", "recovery-s"),
-		burstRow("errors other than busy", whole, "unlimited", "other-errors"),
+		burstRow("answers a second that arrive in time", whole, "timeout", "answers/s"),
+		burstRow("their ratio to the capacity", ratio, "timeout", "of-capacity"),
+		burstRow("jobs a second", whole, "timeout", "jobs/s"),
+		burstRow("outbox messages a second", whole, "timeout", "messages/s"),
+		burstRow("the longest pause of jobs or messages, in seconds", tenths, "timeout", "stall-s"),
+		burstRow("errors other than busy", whole, "timeout", "other-errors"),
+		burstRow("seconds until clients that retry are served as usual", whole, "retries", "recovery-s"),
 	}}},
 }
 
