@@ -61,7 +61,7 @@ type WorkerOptions struct {
 	// AfterRestore is for the time after you have restored the database from a backup. Each flow.Call and each of its undos then asks its
 	// look-up before every attempt, and takes a result that it finds instead of calling again. If the look-up fails, the flow waits, and
 	// no attempt counts. A look-up must find only this effect, by its key or by an id such as the invoice's. A call
-	// without a look-up is made as usual. See docs/run/databases.md for when to remove the option.
+	// without a look-up is made as usual. See docs/run/restore.md for when to remove the option.
 	AfterRestore bool
 
 	Middleware []func(Handler) Handler // the first one is called first; see [IsFailure]

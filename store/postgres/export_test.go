@@ -70,3 +70,12 @@ func IsHarmful(s inspect.OldSnapshot) bool {
 
 // Channel returns where the notices of a schema are sent.
 var Channel = channel
+
+// WaitingForSlots returns how many transactions of the store's pool wait for a slot.
+func (s *Store) WaitingForSlots() int { return s.shared.limiter.Waiting() }
+
+// WaitingForSlots returns how many transactions of the handle wait for a slot.
+func (d SQLStore) WaitingForSlots() int {
+	ofHandle, ofPool := limitersOf(d.db)
+	return ofHandle.Waiting() + ofPool.Waiting()
+}

@@ -143,6 +143,16 @@ func (q *SlotQueue) IsTaken() bool {
 	return q.taken > 0
 }
 
+// Waiting returns how many callers wait for a slot.
+func (q *SlotQueue) Waiting() (count int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for lane := range q.waiting {
+		count += q.waiting[lane].Len()
+	}
+	return count
+}
+
 // IsSpare reports whether this is the queue's spare slot.
 func (s Slot) IsSpare() bool { return s.isSpare }
 
