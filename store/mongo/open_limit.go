@@ -14,13 +14,14 @@ import "time"
 //     row, so a server that still serves somebody is not limited.
 //  3. Sixteen transactions that end in time raise the limit by one, and each further abandoned one lowers it by one. So
 //     the limit finds the number that the server can finish before the clients leave.
-//  4. The limit ends after a second in which no caller has failed, with a prompt abort, and after an outage.
+//  4. The limit ends after a second in which no caller has failed, after an outage, and after eight prompt aborts
+//     without a slow one. A single prompt abort proves nothing: a server that lacks CPU time answers some at once.
 //
 // The limit begins low because its signal comes late, a whole client timeout after the admission. A limit that fell
 // step by step would waste several such timeouts.
 
 const (
-	abandonedInARow = 8           // that start the limit
+	abortsInARow    = 8           // slow ones that start the limit, or prompt ones that end it
 	minOpenLimit    = 16          // which keeps a near server busy
 	endsPerRaise    = 16          // transactions that must end in time for one more to be open
 	openLimitMemory = time.Second // for which the limit outlasts the last failure
@@ -28,22 +29,32 @@ const (
 
 // An openLimit limits the open transactions while their clients keep giving up. The zero value limits nothing.
 type openLimit struct {
-	open      int
-	limit     float64   // of open, or 0 for none
-	abandoned int       // transactions in a row
-	failedAt  time.Time // when a caller has last failed, in the queue or with an abandoned transaction
+	open         int
+	limit        float64   // of open, or 0 for none
+	abandoned    int       // transactions in a row
+	promptAborts int       // since the last abandoned transaction
+	failedAt     time.Time // when a caller has last failed, in the queue or with an abandoned transaction
 }
 
 func (l *openLimit) isReached() bool { return l.limit > 0 && l.open >= int(l.limit) }
 
 func (l *openLimit) noteAbandoned() {
 	l.failedAt = time.Now()
+	l.promptAborts = 0
 	l.abandoned++
 	switch {
-	case l.abandoned >= abandonedInARow:
+	case l.abandoned >= abortsInARow:
 		l.limit = minOpenLimit
 	case l.limit > 0:
 		l.limit = max(l.limit-1, minOpenLimit)
+	}
+}
+
+func (l *openLimit) notePromptAbort() {
+	l.abandoned = 0
+	l.promptAborts++
+	if l.promptAborts >= abortsInARow {
+		l.lift()
 	}
 }
 

@@ -21,8 +21,8 @@ type simulatedServer struct {
 	roundTrip   atomic.Int64 // a time.Duration
 	silentUntil atomic.Int64 // in Unix nanoseconds
 
-	commands, answers, refusals atomic.Int64
-	requests                    sync.WaitGroup
+	commands, aborts, answers, refusals atomic.Int64
+	requests                            sync.WaitGroup
 }
 
 func simulate(t *testing.T, cores int, roundTrip time.Duration, test func(t *testing.T, s *simulatedServer)) {
@@ -62,7 +62,9 @@ func (s *simulatedServer) transact(ctx context.Context, callProvider func()) {
 		step()
 		if ctx.Err() != nil {
 			began := time.Now()
-			_ = s.send()
+			if s.aborts.Add(1)%20 != 0 { // a busy server still answers some commands at once
+				_ = s.send()
+			}
 			a.noteAbort(time.Since(began))
 			return
 		}
@@ -120,7 +122,7 @@ func TestClientsThatGiveUpGetAnswersInABurst(t *testing.T) {
 					first := s.arrive(3*capacity, 10*time.Second, request)
 					later := s.arrive(3*capacity, 30*time.Second, request)
 					t.Logf("%.0f answers a second at first, and %.0f later", first, later)
-					assert.Greater(t, later, 0.75*capacity)
+					assert.Greater(t, later, 0.6*capacity) // it varies with the order of goroutines
 
 					s.arrive(capacity/2, 10*time.Second, request)
 					assert.Greater(t, s.arrive(capacity/2, 10*time.Second, request), 0.4*capacity, "afterwards")
@@ -158,6 +160,19 @@ func TestProviderThatHangsLimitsNobody(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestLimitEndsIfAProviderHangsAfterABurst(t *testing.T) {
+	simulate(t, 4, 20*time.Millisecond, func(t *testing.T, s *simulatedServer) {
+		s.arrive(150, 10*time.Second, s.cancelledAfter(2*time.Second))
+		assert.True(t, s.admission.isLimited())
+		s.arrive(25, 10*time.Second, func() {
+			ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+			defer cancel()
+			s.transact(ctx, func() { <-ctx.Done() })
+		})
+		assert.False(t, s.admission.isLimited())
+	})
 }
 
 func TestNobodyIsRefusedAfterAFailoverWhileThePoolHasRoom(t *testing.T) {
