@@ -278,6 +278,22 @@ func TestPlansShareNothingWithARefusedAppend(t *testing.T) {
 
 // Two sources exchange their values in one batch. A later append in the same transaction
 // must see the new holders. The test repeats this, because the order of maps is random.
+// Adapters return the error as it is, and the caller may then reuse its request.
+func TestViolatedScopeSharesNothingWithTheRequest(t *testing.T) {
+	c := testCatalog(t, 1)
+	scope := eventlog.Scope{EventTypes: []string{"opened"}, Expected: eventlog.NoneYet()}
+	prepared, err := c.Prepare(eventlog.AppendEvents{Scopes: []eventlog.Scope{scope}})
+	require.NoError(t, err)
+	slice := &Slice{Revision: c.Revision, Exists: true, Next: 1}
+	slice.SetHighest(scope, 0)
+
+	_, err = DecideAppend(slice, prepared)
+	var violated *eventlog.ScopesViolatedError
+	require.ErrorAs(t, err, &violated)
+	scope.EventTypes[0] = "reused"
+	assert.Equal(t, []string{"opened"}, violated.Violations[0].Scope.EventTypes)
+}
+
 func TestValuesThatWereExchangedHaveTheirNewHolders(t *testing.T) {
 	c := testCatalog(t, 2)
 	event := func(kind, source, name string) eventlog.Event {
