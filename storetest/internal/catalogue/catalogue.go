@@ -25,7 +25,7 @@ import (
 func Cases() []suite.Case {
 	return guardedCases(slices.Concat(
 		random.Cases, fixtures.Embedded(), values.Cases, results.Cases(), values.ConstraintCases, values.SchemaCases,
-		events.Cases, jobs.Cases, outbox.Cases, outbox.MessageCases, jobs.ScheduleCases, maintenance.ClockJumpCases, events.ProjectionCases,
+		events.Cases, jobs.Cases, outbox.Cases, outbox.ScriptCases, outbox.MessageCases, jobs.ScheduleCases, maintenance.ClockJumpCases, events.ProjectionCases,
 		ledger.EvidenceCases, ledger.LetterCases, ledger.AcknowledgmentCases,
 		outages.HandleCases, transactions.Cases, transactions.ConcurrencyCases, values.RecoverCases,
 		answers.Cases, rows.Cases, jobs.StepCases, jobs.ProgressCases, jobs.AttemptCases, jobs.CallCases, limits.Cases,

@@ -80,6 +80,8 @@ const (
 		"written, or a column that changes its values." + causeClock
 	causeKey = "a statement without the condition on one part of a key, or a part of a rule's result that is not written, " +
 		"such as Plan.Republished. Otherwise " + CauseText
+	causeSequenceKey = "a statement without the condition on the event store, the namespace or the sequence, or a DropNamespace " +
+		"that leaves some records, such as unique values or the state of a queue. Otherwise " + CauseText
 	causeTransaction = "a statement runs outside of the request's transaction, there is no transaction, or the error of the " +
 		"commit is ignored. A mutex is not enough. If the commit fails, return the UnknownOutcomeError of the request's package. " +
 		"If a read fails, the error of a statement or of its rows is dropped, or has no kind."
@@ -94,22 +96,32 @@ var AdapterCauses = map[string]string{
 	"recover":      LikelyCauses["recover"],
 	"wire":         LikelyCauses["wire"],
 	"kill":         LikelyCauses["kill"],
+	"relays": "a step of the claim or the settlement that is missing or out of order, or a query for the due effects that lacks " +
+		"a condition or its order. Compare the methods with the steps under \"Relays\" in docs/core/backends.md." + causeClock,
+	"constraints": "a claim of Prepared.Touch that is not read, a part of Slice.Changes that is not written, or an index that is " +
+		"not rebuilt after the constraints have changed. See the steps under \"Events\" in docs/core/backends.md.",
+	"projections": "a feed of owners that is empty or incomplete. An adapter without projections can refuse it instead: return a " +
+		"*store.UnsupportedError from each method of eventlog.Store for the namespace of projection.Feed().",
 	"concurrency": "a row that is read before it is locked, a missing unique key, a conflict that is not retried, " +
 		"or a read whose statements don't share one snapshot.",
 }
 
 // LikelyCauses are by group/name, or by group.
 var LikelyCauses = map[string]string{
-	"values":                                 CauseText,
-	"values/each_part_of_a_key_counts":       causeKey,
-	"values/pages_begin_and_end_exactly":     "a query with a wrong comparison, order or limit. A page begins after its cursor, not at it.",
-	"handle/context_that_ends_during_a_call": causeTransaction,
-	"values/contents_come_back_byte_by_byte": "a JSON or text column for bytes, a character set that replaces bytes, a column that is too short, or empty bytes that are stored as NULL.",
-	"values/numbers_and_times_are_exact":     "a floating-point, unsigned or 32-bit column for 64-bit integers, or a column for times without microseconds." + causeClock,
-	"values/largest_requests_are_accepted":   "a column that is too short, or a limit of the server or its client on the size of a packet or the number of parameters.",
-	"values/malformed_requests_are_refused":  "a method that does not call Check of its request before anything else.",
-	"events/have_the_time_of_the_store":      "a time from the server without its microseconds, such as NOW() for NOW(6), or in the server's time zone.",
-	"events/wake_those_who_wait":             "a Watch that returns a long wait although no notice will come, or a notice that is sent before the commit.",
+	"values":                                   CauseText,
+	"values/each_part_of_a_key_counts":         causeKey,
+	"values/pages_begin_and_end_exactly":       "a query with a wrong comparison, order or limit. A page begins after its cursor, not at it.",
+	"handle/context_that_ends_during_a_call":   causeTransaction,
+	"relays/context_that_ends_during_a_call":   causeTransaction,
+	"values/sequences_are_kept_apart":          causeSequenceKey,
+	"values/each_field_of_a_filter_counts":     "a query of events that lacks a field of the filter, or has a wrong bound, order or limit. Otherwise " + CauseText,
+	"relays/owners_and_effects_are_kept_apart": "a statement about leases or parked effects without the condition on the owner or the effect. Otherwise " + CauseText,
+	"values/contents_come_back_byte_by_byte":   "a JSON or text column for bytes, a character set that replaces bytes, a column that is too short, or empty bytes that are stored as NULL.",
+	"values/numbers_and_times_are_exact":       "a floating-point, unsigned or 32-bit column for 64-bit integers, or a column for times without microseconds." + causeClock,
+	"values/largest_requests_are_accepted":     "a column that is too short, or a limit of the server or its client on the size of a packet or the number of parameters.",
+	"values/malformed_requests_are_refused":    "a method that does not call Check of its request before anything else.",
+	"events/have_the_time_of_the_store":        "a time from the server without its microseconds, such as NOW() for NOW(6), or in the server's time zone.",
+	"events/wake_those_who_wait":               "a Watch that returns a long wait although no notice will come, or a notice that is sent before the commit.",
 
 	"random":         causeQuery + causeClock,
 	"fixtures":       causeQuery + causeClock,

@@ -84,6 +84,8 @@ func (s *summary) text(test string, hasFailed bool) string {
 	var interfaces []suite.Need
 	for _, need := range needsIn(s.notRun, s.inPart) {
 		switch name := strings.TrimSuffix(strings.TrimSuffix(string(need), suite.OfHarness), suite.OfOpener); {
+		case optionalParts[need] != "":
+			lines = append(lines, optionalParts[need])
 		case isOfHarness(need) && !s.wouldHelp(need):
 		case isOfHarness(need):
 			lines = append(lines, fmt.Sprintf("Set %s of the harness to run %s.", name, s.affectedBy(need)))
@@ -107,6 +109,14 @@ func (s *summary) text(test string, hasFailed bool) string {
 		lines = append(lines, "With -v, the subtest suite/not_implemented lists the cases.")
 	}
 	return strings.Join(lines, "\n    ")
+}
+
+// optionalParts say what was not proved because an adapter does without a part of an interface.
+var optionalParts = map[suite.Need]string{
+	suite.NeedFeed: "Not proved: that the feed has every owner that moves, because the backend refuses to read the feed. " +
+		"Only projections and other readers of projection.Feed need it.",
+	suite.NeedSuspects: "Not proved: that an effect which kills its relay uses up only its own attempts, because the backend " +
+		"ignores SeparateSuspects. Healthy effects can be parked together with such an effect.",
 }
 
 func isOfHarness(need suite.Need) bool { return strings.HasSuffix(string(need), suite.OfHarness) }

@@ -228,7 +228,7 @@ func highest(all []eventlog.Recorded, s eventlog.Scope) (number uint64, violated
 
 // matches reports whether the filter selects the event.
 func matches(f eventlog.Filter, e eventlog.Event) bool {
-	for _, part := range [][2]string{{f.Source, e.Source}, {f.SourceType, e.SourceType}, {f.StreamType, e.StreamType}, {f.StreamID, e.StreamID}} {
+	for _, part := range [][2]string{{f.Source, e.Source}, {f.SourceType, e.SourceType}, {f.StreamType, e.StreamType}, {f.StreamID, e.StreamID}, {f.Subject, e.Subject}} {
 		if part[0] != "" && part[0] != part[1] {
 			return false
 		}
@@ -244,7 +244,6 @@ func matches(f eventlog.Filter, e eventlog.Event) bool {
 	return len(f.Tags) == 0
 }
 
-// page returns the page that ReadEvents must return.
 // checkNumber returns the error for a caller whose numbers do not belong to the sequence. In the model,
 // each sequence with events has the incarnation 1: see [Answered].
 func (m *Model) checkNumber(q eventlog.Sequence, from, incarnation uint64) error {
@@ -258,6 +257,7 @@ func (m *Model) checkNumber(q eventlog.Sequence, from, incarnation uint64) error
 	return nil
 }
 
+// page returns the page that ReadEvents must return.
 func (m *Model) page(r eventlog.ReadEvents) eventlog.Page {
 	all := m.Events[r.Sequence.Named()]
 	end := uint64(len(all))

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/occurrence"
@@ -51,6 +52,12 @@ func (m *Model) UnknownDiffers(req any, err error) string {
 		want = trigger.UnknownOutcomeError{}
 	case Transaction:
 		want = durable.UnknownOutcomeError{Op: durable.OpTransaction}
+	case eventlog.RegisterEventTypes:
+		want = unknownOfEventLog(eventlog.OpRegisterEventTypes, err)
+	case eventlog.RegisterConstraints:
+		want = unknownOfEventLog(eventlog.OpRegisterConstraints, err)
+	case countersign.Namespace:
+		want = unknownOfEventLog(eventlog.OpDropNamespace, err)
 	case eventlog.AppendEvents:
 		got, _ := Typed(err).(eventlog.UnknownOutcomeError)
 		next := uint64(len(m.Events[r.Sequence.Named()]))
@@ -64,4 +71,11 @@ func (m *Model) UnknownDiffers(req any, err error) string {
 			"and the package of the error has a constant for each Op", wanted, got, err)
 	}
 	return ""
+}
+
+// unknownOfEventLog returns the wanted error of a request other than an append. Its Sequence means nothing, so a store
+// may set any.
+func unknownOfEventLog(op string, err error) eventlog.UnknownOutcomeError {
+	got, _ := Typed(err).(eventlog.UnknownOutcomeError)
+	return eventlog.UnknownOutcomeError{Op: op, Sequence: got.Sequence}
 }

@@ -32,6 +32,7 @@ var hangingMutants = []string{
 	"leaves a file open when it is closed",
 	"waits for the server whatever the context says",
 	"has a harness that kills nothing",
+	"says that a stored claim has written nothing",
 }
 
 // The cases that find most mutants.

@@ -83,6 +83,10 @@ const (
 	// Only a case can find out that these are ignored.
 	NeedKeys      Need = "OpenOptions.Keys" + OfOpener
 	NeedTelemetry Need = "OpenOptions.Telemetry" + OfOpener
+
+	// An adapter may do without these, which only a case can find out.
+	NeedFeed     Need = "the feed of owners"
+	NeedSuspects Need = "SeparateSuspects of relay.ClaimEffects"
 )
 
 var (

@@ -14,6 +14,7 @@ import (
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/storetest/internal/deep"
 	"github.com/countersign/countersign/storetest/internal/model"
+	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
 	"github.com/countersign/countersign/trigger"
@@ -21,6 +22,9 @@ import (
 
 // maxChecks limits the calls for one request, because a store that polls its context has no last check.
 const maxChecks = 300
+
+// fewChecks is the number of checks in a request below which a store may have derived a context of its own.
+const fewChecks = 16
 
 // cancelDuringCalls stops each kind of write halfway, and checks that the store holds what the answer says.
 //
@@ -32,7 +36,6 @@ const maxChecks = 300
 // A store that derives a context of its own checks that one, which the case can't see. Its writes are cancelled after
 // delays instead.
 func cancelDuringCalls(t suite.T, h suite.Harness) {
-	const fewChecks = 16 // a store with fewer may have derived a context
 	s := session.New(t, h)
 	outcomes := map[string]int{}
 	for _, kind := range writeKinds {
@@ -62,7 +65,7 @@ func cancelReads(s *session.Session) {
 	s.Helper()
 	for _, req := range s.Samples() {
 		switch req.(type) {
-		case durable.LoadOwner, durable.ReadHistory, durable.ReadPending, eventlog.ReadEvents, eventlog.ReadTail,
+		case durable.LoadOwner, durable.ReadHistory, durable.ReadPending, eventlog.ReadEvents, eventlog.ReadTail, model.ReadDefinitions,
 			receipt.Key, receipt.ListReceipts, trigger.ReadTriggers, occurrence.ReadOccurrence:
 		default:
 			continue
@@ -169,6 +172,7 @@ func (w *cancelledWrite) check(got model.Answer) {
 	switch claim, isClaim := w.req.(occurrence.ClaimOccurrences); {
 	case errors.Is(got.Err, countersign.ErrRetryable):
 		w.expect(w.Model, after, got, "nothing of it, because the error is retryable")
+		w.checkQueueIsKept()
 		return
 	case errors.Is(got.Err, countersign.ErrUnknownOutcome):
 		w.checkUnknown(got, want, after)
@@ -207,6 +211,29 @@ func (w *cancelledWrite) checkUnknown(got, want model.Answer, after *model.Model
 		}
 	}
 	w.expect(after, after, got, "all of it, because the request was repeated")
+}
+
+// checkQueueIsKept claims and releases the job of a namespace that was not dropped after all. A job that can still be
+// read may have lost the state of its queue.
+func (w *cancelledWrite) checkQueueIsKept() {
+	w.Helper()
+	ns, isDrop := w.req.(countersign.Namespace)
+	if !isDrop || !w.Met.Meets(suite.NeedJobs) {
+		return
+	}
+	claim := occurrence.ClaimOccurrences{Scope: ns.Scope(), Worker: "w"}
+	for began := time.Now(); time.Since(began) < suite.Patience(w); time.Sleep(10 * time.Millisecond) {
+		// A claim can pass over a job that the cancelled call has still locked.
+		if taken, _ := w.UntilAnswered(claim).Value.([]occurrence.Claimed); len(taken) > 0 {
+			w.Model.Ask(claim)
+			release := occurrence.ReleaseOccurrence{Scope: claim.Scope, Lease: taken[0].Lease}
+			if diff := w.UntilAnswered(release).Differs(w.Model.Ask(release)); diff != "" {
+				w.Failf(release, "%s", diff)
+			}
+			return
+		}
+	}
+	w.Failf(w.req, "the deletion of a namespace was cancelled halfway with a retryable error, and its job can no longer be claimed")
 }
 
 // checkClaim claims until it has all the jobs. A claim can pass over jobs that a cancelled claim has still locked, but
@@ -266,7 +293,7 @@ func (w *cancelledWrite) expect(state, named *model.Model, got model.Answer, wan
 // difference describes the first read whose answer differs from a state, or returns "".
 func (w *cancelledWrite) difference(state, named *model.Model) string {
 	_, isClaim := w.req.(occurrence.ClaimOccurrences)
-	for _, read := range named.ReadsFor(w.Met) {
+	for _, read := range w.reads(named) {
 		if _, isSettings := read.(countersign.Scope); isSettings && isClaim { // the model knows no rate limits
 			continue
 		}
@@ -275,4 +302,15 @@ func (w *cancelledWrite) difference(state, named *model.Model) string {
 		}
 	}
 	return ""
+}
+
+// reads returns the requests that show what the write has left, and change nothing.
+func (w *cancelledWrite) reads(named *model.Model) []any {
+	switch req := w.req.(type) {
+	case countersign.Namespace: // only the model before the request knows the jobs
+		return append(w.Model.ReadsFor(w.Met), askForNames(eventlog.Sequence{Namespace: req, Name: sample.Orders.Name}))
+	case eventlog.AppendEvents:
+		return append(named.ReadsFor(w.Met), askForNames(req.Sequence))
+	}
+	return named.ReadsFor(w.Met)
 }

@@ -27,11 +27,12 @@ type writeKind struct {
 
 var (
 	needOwners   = []suite.Need{suite.NeedOwners}
+	needEvents   = []suite.Need{suite.NeedEvents}
 	needReceipts = []suite.Need{suite.NeedReceipts}
 	needJobs     = []suite.Need{suite.NeedJobs}
 )
 
-// writeKinds together insert and update each kind of record that owners, receipts, triggers and jobs have.
+// writeKinds together insert and update each kind of record that owners, events, receipts, triggers and jobs have.
 var writeKinds = []writeKind{
 	{"a commit of events", needOwners, func(s *session.Session, name string) any {
 		return secondCommit(s, name, durable.EventHistory)
@@ -59,11 +60,26 @@ var writeKinds = []writeKind{
 		s.Send(model.Accepted, firstCommit(name, durable.EventHistory))
 		return durable.RecordReceipt{Owner: name, Fence: sample.FirstFence, Receipt: sample.Applied("sent", "mail")}
 	}},
-	{"an append", []suite.Need{suite.NeedEvents}, func(s *session.Session, name string) any {
+	{"an append", needEvents, func(s *session.Session, name string) any {
 		req := appendTo(s, name)
 		req.Scopes = []eventlog.Scope{{EventTypes: []string{sample.Noted}, Expected: eventlog.NoneYet()}}
 		return req
 	}},
+	{"an append that moves a unique value", needEvents, func(s *session.Session, name string) any {
+		req := holdName(s, name)
+		req.Events = []eventlog.Event{sample.Event(sample.Renamed, "ann", `{"name":"new"}`)}
+		req.Scopes = []eventlog.Scope{{EventTypes: []string{sample.Renamed}, Expected: eventlog.NoneYet()}}
+		return req
+	}},
+	{"a registration of event types", needEvents, func(s *session.Session, name string) any {
+		appendTo(s, name)
+		return eventlog.RegisterEventTypes{EventStore: name, Types: sample.StandardTypes}
+	}},
+	{"a registration of constraints", needEvents, func(_ *session.Session, name string) any {
+		constraints := []eventlog.Constraint{sample.UniqueName("a"), sample.UniqueName("b")}
+		return eventlog.RegisterConstraints{EventStore: name, Constraints: constraints}
+	}},
+	{"the deletion of a namespace", needEvents, fillNamespace},
 	{"an append with a receipt", needReceipts, func(s *session.Session, name string) any {
 		return receipt.AppendWithReceipt{AppendEvents: appendTo(s, name), Occurrence: "o", Effect: "e", Response: []byte(`1`)}
 	}},
@@ -131,6 +147,42 @@ func appendTo(s *session.Session, eventStore string) eventlog.AppendEvents {
 		req.Events = []eventlog.Event{sample.FullEvent("1"), sample.FullEvent("2")}
 	}
 	return req
+}
+
+// holdName lets a source hold the unique name "old" in a new event store, and returns the append that has done so.
+func holdName(s *session.Session, eventStore string) eventlog.AppendEvents {
+	s.Helper()
+	s.Send(model.Accepted, eventlog.RegisterEventTypes{EventStore: eventStore, Types: sample.StandardTypes})
+	s.Send(model.Accepted, eventlog.RegisterConstraints{EventStore: eventStore, Constraints: []eventlog.Constraint{sample.UniqueName("c")}})
+	req := sample.AppendOf(sample.Event(sample.Opened, "ann", `{"name":"old"}`))
+	req.Sequence.Namespace.EventStore = eventStore
+	s.Send(model.Accepted, req)
+	return req
+}
+
+// askForNames returns an append that is always refused, because its last event has no registered type. Its violations
+// show who holds the names that [holdName] and the write after it use, which no read can tell.
+func askForNames(q eventlog.Sequence) eventlog.AppendEvents {
+	return eventlog.AppendEvents{Sequence: q, Events: []eventlog.Event{
+		sample.Event(sample.Opened, "bob", `{"name":"old"}`), sample.Event(sample.Opened, "eve", `{"name":"new"}`),
+		sample.Event("unregistered", "bob", `1`),
+	}}
+}
+
+// fillNamespace returns a namespace with each kind of record that the backend has.
+func fillNamespace(s *session.Session, eventStore string) any {
+	s.Helper()
+	ns := holdName(s, eventStore).Sequence.Namespace
+	if s.Has.Receipts {
+		refusal := sample.Refusal("o", "reason")
+		refusal.Namespace = ns
+		s.Send(model.Accepted, refusal)
+	}
+	if s.Met.Meets(suite.NeedJobs) {
+		queueOf(s, eventStore)
+		s.Send(model.Accepted, sample.WorkOf(ns.Scope(), "a", "1"))
+	}
+	return ns
 }
 
 // queueOf registers the trigger "a" in a new event store, and returns one of its queues.

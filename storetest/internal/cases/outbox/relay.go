@@ -388,7 +388,7 @@ func divideKinds(t suite.T, h suite.Harness) {
 	for _, want := range []struct {
 		kinds []string
 		got   string
-	}{{[]string{"3"}, ""}, {[]string{"2", "4"}, "b 2:text"}, {[]string{"1"}, "a 1:mail"}, {[]string{"1"}, ""}, {[]string{"2"}, "a 2:text"}, {nil, "a 3:text"}, {nil, ""}} {
+	}{{[]string{"3"}, ""}, {[]string{"2", "4"}, "b 2:text"}, {[]string{"1"}, "a 1:mail"}, {[]string{"1"}, ""}, {[]string{"2"}, "a 2:text"}, {[]string{}, "a 3:text"}, {nil, ""}} {
 		all, err := s.Store.ClaimEffects(t.Context(), relay.ClaimEffects{Relay: "r", Kinds: want.kinds, Owners: 10})
 		got := ""
 		for _, c := range all {
@@ -399,7 +399,7 @@ func divideKinds(t suite.T, h suite.Harness) {
 			err = cmp.Or(err, settleErr)
 		}
 		if err != nil || got != want.got {
-			t.Errorf("a relay for %q got %q, want %q; %v", want.kinds, got, want.got, err)
+			t.Errorf("a relay for the kinds %q got %q, want %q. An empty list stands for all kinds; %v", want.kinds, got, want.got, err)
 		}
 	}
 }

@@ -5,12 +5,15 @@ import (
 	"time"
 
 	"github.com/countersign/countersign/durable"
+	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/relay"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
 )
 
-// separateSuspects loses three attempts of some effects. From then on none of them may share its process.
+// separateSuspects loses three attempts of some effects. From then on none of them may share its process. An
+// adapter may ignore that altogether, but not in part.
 func separateSuspects(t suite.T, h suite.Harness) {
 	const owners, lostAttempts = 3, 3
 	s := session.New(t, h)
@@ -40,6 +43,10 @@ func separateSuspects(t suite.T, h suite.Harness) {
 	}
 	for n := range owners {
 		all := claim(relay.ClaimEffects{SeparateSuspects: true, Wait: time.Minute})
+		if isIgnored := len(all) == owners; isIgnored && !hasDriver(s.Store.Backend) {
+			h.Omit(t, suite.NeedSuspects)
+			return
+		}
 		if len(all) != 1 || all[0].Publications[0].Attempt != lostAttempts+1 {
 			t.Fatalf("want one suspect, which has lost no attempt by waiting, got %+v", all)
 		}
@@ -54,4 +61,10 @@ func separateSuspects(t suite.T, h suite.Harness) {
 	if all := claim(relay.ClaimEffects{SeparateSuspects: true}); len(all) != 1 || all[0].Publications[0].Attempt != 1 {
 		t.Fatalf("want the first attempt of the new owner after the last suspect, got %+v", all)
 	}
+}
+
+// hasDriver reports whether a backend is a whole store on package engine, as the built-in ones are.
+func hasDriver(b suite.Backend) bool {
+	_, isWhole := b.(store.Backend)
+	return isWhole && port.Of(b) != nil
 }

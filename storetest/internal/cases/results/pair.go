@@ -208,6 +208,9 @@ func (p *Pair) change(c Call) Reply {
 	got := p.Tested.Send(p.Context(), c, via) // first, because of followingTrace
 	want := p.expect(c, via)
 	p.compare(c, via, got, want)
+	if want.err == nil && len(c.Args) == 1 {
+		p.db.Limits.Follow(c.Args[0])
+	}
 	return want
 }
 

@@ -3,7 +3,6 @@ package values
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -39,18 +38,8 @@ func sendKeys(t suite.T, h suite.Harness) {
 	}
 }
 
-// twinsOf returns names that differ only in letter case, in an accent, in a trailing space, in their Unicode normal
-// form, or in the last of maxBytes bytes. They begin with the stem, which must be in lower case. In the order of bytes,
-// neither the first nor the last one is at an end, so a comparison that is too wide in either direction meets another
-// twin.
-func twinsOf(stem string, maxBytes int) []string {
-	long := strings.ToUpper(stem) + sample.RandomLetters(maxBytes-len(stem)-1)
-	capitalised := strings.ToUpper(stem[:1]) + stem[1:]
-	return []string{capitalised + "e", long + "2", long + "1", stem + "\u00e9", stem + "e\u0301", stem + "e ", stem + "e"}
-}
-
 // twins are the twins of each name other than an owner's id.
-var twins = twinsOf("nam", countersign.MaxIdentityBytes)
+var twins = sample.TwinsOf("nam", countersign.MaxIdentityBytes)
 
 // keysOf returns a key with the last twin in all parts, after all keys that differ from it in one part.
 func keysOf(parts int) (keys [][]string) {
@@ -73,7 +62,7 @@ func payloadOf(what string, n int) durable.Payload {
 // sendOwnerKeys gives twin owners records with the same ids and different contents.
 func sendOwnerKeys(s *session.Session, mode durable.Mode) {
 	s.Helper()
-	owners := twinsOf(string(mode), durable.MaxOwnerBytes)
+	owners := sample.TwinsOf(string(mode), durable.MaxOwnerBytes)
 	commit := func(i int, id string, n int) durable.Commit {
 		c := s.Commit(owners[i], id)
 		c.Inbox.Fingerprint = fmt.Append(nil, n)

@@ -25,6 +25,8 @@ import (
 var Cases = []suite.Case{
 	{Group: "values", Name: "names_are_compared_byte_by_byte", Run: sendNames},
 	{Group: "values", Name: "each_part_of_a_key_counts", Run: sendKeys},
+	{Group: "values", Name: "sequences_are_kept_apart", Needs: []suite.Need{suite.NeedEvents}, Run: sendSequenceKeys},
+	{Group: "values", Name: "each_field_of_a_filter_counts", Needs: []suite.Need{suite.NeedEvents}, Run: sendFilters},
 	{Group: "values", Name: "pages_begin_and_end_exactly", Needs: []suite.Need{suite.NeedOwners}, Run: readEachPage},
 	{Group: "values", Name: "longest_names_are_kept", Run: sendLongestNames},
 	{Group: "values", Name: "contents_come_back_byte_by_byte", Run: sendContents},
