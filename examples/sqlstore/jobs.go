@@ -18,8 +18,8 @@ type request interface{ Check() error }
 // check refuses a request that is malformed, or that needs an optional feature other than order keys.
 func check(req request) error { return rules.CheckRequest(req, rules.OrderKeys) }
 
-// lockEventStore takes the lock that protects the triggers, lanes and jobs of an event store, and returns the number of
-// its latest job.
+// lockEventStore takes the lock that protects the triggers, lanes, jobs and events of an event store, and returns the
+// number of its latest job.
 //
 // A claim counts the running jobs and compares the queues, so locking single jobs would not be enough. With one lock,
 // the writes of an event store's queues run one at a time. Handlers still run concurrently, because they hold no
