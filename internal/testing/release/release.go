@@ -54,12 +54,15 @@ const Tenth Commit = "970ce01345e6235bf4f5b2c701232fc9d733a95f"
 // Eleventh is release 0.11, which has the eleventh stored format.
 const Eleventh Commit = "751d019a9f3a069e9d5fa09d00340252fc848035"
 
+// Twelfth is release 0.12, which has the twelfth stored format.
+const Twelfth Commit = "ca8f5f80317eceb507898bfffdbb924ae2140377"
+
 // Newest is the only release whose processes must work alongside the current code.
-const Newest = Eleventh
+const Newest = Twelfth
 
 // Stable returns the releases whose programs must keep working, the newest first.
 func Stable() []Commit {
-	return []Commit{Eleventh, Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second}
+	return []Commit{Twelfth, Eleventh, Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second}
 }
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.
