@@ -6,6 +6,7 @@ import contextvars
 import queue
 import threading
 from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -13,6 +14,7 @@ from support import HANG, TOKEN, Server, working
 
 import countersign
 from countersign import Job, Worker
+from countersign._around import Around
 from countersign._handlers import _to_job
 from countersign.v1 import store_pb as pb
 
@@ -205,6 +207,65 @@ def test_an_async_hook_is_for_async_handlers(server: Server, kind: str) -> None:
     server.client.record(kind, 1, id="a")
     with working(worker):
         assert server.ended(kind, "a").state == "completed"
+
+
+@dataclass(frozen=True)
+class DeclinedError(Exception):
+    code: str
+
+
+@dataclass(frozen=True)
+class UnknownCustomer(countersign.Never):
+    number: int
+
+
+@dataclass(frozen=True)
+class Void(countersign.Discard):
+    code: str
+
+
+def raises_a_frozen_error(job: Job) -> None:
+    raise DeclinedError("no funds") if job.payload == "declined" else UnknownCustomer(7)
+
+
+async def awaits_a_frozen_error(job: Job) -> None:
+    raises_a_frozen_error(job)
+
+
+@contextlib.contextmanager
+def discards_declined(_job: Job) -> Iterator[None]:
+    try:
+        yield
+    except DeclinedError as error:
+        raise Void(error.code) from error
+
+
+@contextlib.asynccontextmanager
+async def discards_declined_async(_job: Job) -> AsyncIterator[None]:
+    try:
+        yield
+    except DeclinedError as error:
+        raise Void(error.code) from error
+
+
+@pytest.mark.parametrize(
+    ("handler", "around", "declined"),
+    [
+        (raises_a_frozen_error, discards_declined, "cancelled"),
+        (awaits_a_frozen_error, discards_declined, "cancelled"),
+        (awaits_a_frozen_error, discards_declined_async, "cancelled"),
+        (awaits_a_frozen_error, None, None),
+    ],
+)
+def test_a_frozen_exception_keeps_its_meaning(
+    server: Server, kind: str, handler: Callable[[Job], object], around: Around | None, declined: str | None
+) -> None:
+    worker = Worker(server.url, token=TOKEN, around=around)
+    worker.job(kind, retry_delay=3600)(handler)  # an error that has lost its meaning would wait for a retry
+    expected = {"unknown": "quarantined"} | ({"declined": declined} if declined else {})
+    server.client.record_all(kind, [countersign.NewJob(name, id=name) for name in expected])
+    with working(worker):
+        assert {name: server.ended(kind, name).state for name in expected} == expected
 
 
 def test_a_hook_without_its_decorator_is_refused(server: Server) -> None:

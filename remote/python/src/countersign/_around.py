@@ -8,6 +8,8 @@ import contextlib
 import inspect
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from dataclasses import FrozenInstanceError
+from types import TracebackType
 
 from ._job import Job
 
@@ -50,28 +52,44 @@ def check_fit(around: Around | None, kind: str, *, is_async: bool) -> None:
 def call_within(manager: Manager, work: Callable[[], None]) -> None:
     if not isinstance(manager, AbstractContextManager):
         raise TypeError(f"around must return a plain context manager for a plain handler, not {type(manager).__name__}")
-    suppressed: BaseException | None = None
-    with manager:
-        try:
-            work()
-        except BaseException as error:
-            suppressed = error
-            raise
-    if suppressed is not None:
-        raise suppressed
+    inside = _NoteError()
+    with _RestoreError(inside), manager, inside:
+        work()
 
 
 async def await_within(manager: Manager, work: Callable[[], Awaitable[None]]) -> None:
-    suppressed: BaseException | None = None
-    async with contextlib.AsyncExitStack() as stack:
+    inside = _NoteError()
+    with _RestoreError(inside):
         if isinstance(manager, AbstractAsyncContextManager):
-            await stack.enter_async_context(manager)
+            async with manager:
+                with inside:
+                    await work()
         else:
-            stack.enter_context(manager)
-        try:
-            await work()
-        except BaseException as error:
-            suppressed = error
-            raise
-    if suppressed is not None:
-        raise suppressed
+            with manager, inside:
+                await work()
+
+
+class _NoteError(AbstractContextManager[None]):
+    """Stands inside the hook, and notes the handler's error."""
+
+    error: BaseException | None = None
+
+    def __exit__(self, _kind: type[BaseException] | None, error: BaseException | None, _traceback: TracebackType | None) -> None:
+        self.error = error
+
+
+class _RestoreError(AbstractContextManager[None]):
+    """Stands outside the hook, and raises the handler's error again if the hook has lost it."""
+
+    def __init__(self, inside: _NoteError) -> None:
+        self._inside = inside
+
+    def __exit__(self, _kind: type[BaseException] | None, error: BaseException | None, _traceback: TracebackType | None) -> None:
+        original = self._inside.error
+        if original is not None and (error is None or _is_refused_traceback(error, original)):
+            raise original
+
+
+def _is_refused_traceback(error: BaseException, original: BaseException) -> bool:
+    """`contextlib.contextmanager` assigns to the traceback of an error that passes through it, which a frozen one refuses."""
+    return isinstance(error, FrozenInstanceError) and error.__context__ is original and "__traceback__" in str(error)

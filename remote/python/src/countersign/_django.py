@@ -2,7 +2,7 @@
 
 import contextlib
 import sys
-from collections.abc import AsyncIterator
+from collections.abc import Awaitable, Callable
 
 
 def close_old_connections() -> None:
@@ -19,15 +19,14 @@ def close_connections() -> None:
             sys.modules["django.db"].connections.close_all()
 
 
-@contextlib.asynccontextmanager
-async def own_connections() -> AsyncIterator[None]:
+async def await_with_own_connections(work: Callable[[], Awaitable[None]]) -> None:
     """Gives the queries of an async job a thread of their own. By default, all tasks share one, with its connections."""
     if "django.db" not in sys.modules:
-        yield
+        await work()
         return
     asgiref = sys.modules["asgiref.sync"]
     async with asgiref.ThreadSensitiveContext():
         try:
-            yield
+            await work()
         finally:
             await asgiref.sync_to_async(close_connections)()
