@@ -315,8 +315,9 @@ func (e *outage) Error() string { return fmt.Sprint(e.err) }
 func (e *outage) Unwrap() error { return e.err }
 
 // Outage returns an error with which a [Handler] says that the event is not to blame, for example because another service
-// can't be reached. The event is tried again for as long as it takes, and its partition is never quarantined. Outage(nil)
-// is nil.
+// can't be reached. The event is tried again for as long as it takes, and its partition is never quarantined. After
+// about nine minutes of failures, the event counts as waiting since it occurred, so a long outage raises the alarm of
+// package observe. Outage(nil) is nil.
 func Outage(err error) error {
 	if err == nil {
 		return nil

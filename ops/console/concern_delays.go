@@ -147,6 +147,10 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 	concurrency := formatNumber(late.limits.Concurrency)
 	switch late.cause {
 	case noRunner:
+		if d.isFailingPartition(p) {
+			f.Advice = "The oldest work is in a partition that is set aside. See its error and the time of its next attempt."
+			return
+		}
 		d.adviseOnRunner(f, p)
 	case lostWorker:
 		f.Advice = "Its worker has stopped in the middle of a job, and no other one has taken over. Start a worker, and look for a crash in the log of the last one."
@@ -180,6 +184,12 @@ func (d *diagnosis) adviseOnDelay(f *finding, late delay) {
 	case heldOrderKey:
 		f.Advice = "Jobs with one order key run one at a time, so neither more workers nor more concurrency would help."
 	}
+}
+
+// isFailingPartition reports whether a place can be late although its runner works, because a partition keeps failing.
+func (d *diagnosis) isFailingPartition(p ops.Place) bool {
+	kind, _, _ := p.Oldest.Parse() // an empty subject has no kind
+	return kind == countersign.PartitionSubject && d.group.Failing > 0 && !p.NoListedProcess
 }
 
 // jobsLink leads to the jobs of a place in a state.

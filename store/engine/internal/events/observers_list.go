@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	partitionStates = table.NewQuery(schema.PartitionTable, "observer_key", "", table.Show("observer_key source attempts quarantined retry_at"))
+	partitionStates = table.NewQuery(schema.PartitionTable, "observer_key", "", table.Show("observer_key source next attempts quarantined retry_at"))
 	eventTimes      = table.NewQuery(schema.EventTable, "sequence_key number", "", table.Show("sequence_key number occurred"))
 )
 
@@ -162,6 +162,9 @@ func findWaitingSince(ctx context.Context, db driver.Reader, backlogs []*observe
 			}
 			b.noteWaiting(b.notBeforeCreation(since, now), "")
 		}
+	}
+	if err := findLastingFailures(ctx, db, backlogs, now); err != nil {
+		return err
 	}
 	return findOldestMoves(ctx, db, ofFeed, now)
 }
