@@ -159,6 +159,6 @@ func (s *Service) startWork(intake, handlers, outbox *stage) {
 		})
 	}
 	for i, run := range s.functions {
-		intake.start(fmt.Sprintf("function %d of Service.Add", i+1), run)
+		intake.start(fmt.Sprintf("function %d%s", i+1, partOfAdd), run)
 	}
 }

@@ -253,7 +253,13 @@ func TestPartThatIgnoresTheStopIsLeftBehind(t *testing.T) {
 		var overrun *app.OverrunError
 		require.ErrorAs(t, stop(), &overrun)
 		assert.Equal(t, app.OverrunError{Part: "function 1 of Service.Add", Waited: 15 * time.Second}, *overrun)
+		assert.ErrorContains(t, overrun, "after the stop: let it return when its context ends")
 	})
+}
+
+func TestOverrunNamesTheLikelierCauseFirst(t *testing.T) {
+	assert.ErrorContains(t, &app.OverrunError{Part: "a handler"}, "after the stop: let it return")
+	assert.ErrorContains(t, &app.OverrunError{Part: "retention"}, "after the stop: a likely cause is a database")
 }
 
 func TestRolesDivideTheParts(t *testing.T) {

@@ -117,7 +117,7 @@ func (s *Service) serve(ctx context.Context, srv server) error {
 	// Shutdown does not wait for handlers that have hijacked their connections, such as those of WebSockets. They get their
 	// moment too, but they can't be expected to watch the request's context.
 	if haveReturned := awaitHandlers(requests, running); !haveReturned && !isDrained {
-		return &OverrunError{Part: "a handler", Waited: s.options.StopTimeout + lastMoment}
+		return &OverrunError{Part: partHandler, Waited: s.options.StopTimeout + lastMoment}
 	}
 	return nil
 }
