@@ -24,13 +24,14 @@ import (
 //
 // RunDue ticks and prunes at its beginning, and again after each unbroken minute of jobs that no schedule, job or
 // publication has recorded. Other long work leaves the ticks to the next call, because a schedule could otherwise keep
-// the call open for ever.
+// the call open for ever. That includes what a scheduled job and its follow-ups record inside once.Do or under
+// [countersign.WithCause], as long as they pass on their handler's context.
 //
 // If ctx has a deadline, RunDue returns before that. It stops beginning work so early that running work gets
 // [Options].StopTimeout, or a quarter of the time if that is less. What is left waits for the next call, and is no
 // error. A job that still runs is cut off. That costs it no attempt, but it counts as failing. If it was among the
 // first jobs of its kind in the call, and has stored no step, it also goes behind the other due jobs of its
-// priority. If other kinds came before it, that happens only every second time.
+// priority. If jobs of other kinds began before it, it can be cut off in two calls before it moves.
 //
 // A publication that has had the whole call and is cut off counts as a failed attempt, except for an owner's effect
 // under an AttemptLimit. One that began later in the call uses no attempt.

@@ -14,6 +14,7 @@ var errHandlerAborted = errors.New("occurrence: the handler has panicked, or end
 
 // callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
 func (t *task) callHandler(ctx context.Context) (err error) {
+	ctx = t.withOwnWork(ctx)
 	job := t.Claimed
 	job.attempt = jobstep.Carry(ctx, t.leaseCtx, t.stopping, &t.steps, flowHost{t})
 	err = errHandlerAborted

@@ -129,6 +129,9 @@ func (t *task) attempt(p Publication, publish func(ctx context.Context, p Public
 // call calls a publisher with the effect's trace and label, and with the effect as the cause of what it records.
 func (t *task) call(ctx context.Context, p Publication, publish func(ctx context.Context, p Publication) error) error {
 	ctx = countersign.WithCause(ctx, t.subject(p.Effect.ID))
+	if t.part != nil && t.part.Own.HasMessage(p.Effect.Kind, t.Owner, p.Effect.ID) {
+		ctx = runner.WithOwnWork(ctx, &t.part.Own)
+	}
 	ctx = datasubject.WithSlot(ctx, datasubject.Parse(p.Label), new(datasubject.Slot))
 	op := countersign.Operation{Name: countersign.PublishEffect, Kind: p.Effect.Kind, ID: p.ID, Trace: p.Trace}
 	return telemetry.Call(ctx, telemetry.Of(t.store), op, func(ctx context.Context) error { return publish(ctx, p) })

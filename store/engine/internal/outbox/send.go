@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store/driver"
@@ -36,6 +37,7 @@ func (r *Relays) SendMessages(ctx context.Context, req relay.SendMessages) error
 	s := newSending(req.Messages, schema.OriginOf(ctx, ""), telemetry.Trace(ctx, r.telemetry))
 	s.keyMaker = r.keyMaker
 	s.label = datasubject.Of(ctx)
+	s.noteIn(runner.OwnWorkOf(ctx))
 	_, err := repeat.WhileUnknown(ctx, sendRepeats, func() (struct{}, error) {
 		err := r.change(ctx, "send", s.execute)
 		s.isRepeated = true
@@ -100,6 +102,15 @@ func newSending(messages []relay.Message, origin relay.Origin, trace string) *se
 		all = all[n:]
 	}
 	return s
+}
+
+// noteIn tells a call of app.Service.RunDue that one of its own handlers sends the messages. own is nil in other cases.
+func (s *sending) noteIn(own *runner.OwnWork) {
+	for _, o := range s.owners {
+		for _, m := range o.messages {
+			own.NoteMessage(m.Kind, o.id, m.ID)
+		}
+	}
 }
 
 // mayExist reports whether an owner can be stored already. That of a message without a key is named after the message.

@@ -9,6 +9,7 @@ import (
 	ownerrules "github.com/countersign/countersign/durable/rules"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/reserved"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -51,6 +52,10 @@ func (o *Owners) CommitOwner(ctx context.Context, c durable.Commit) (res durable
 		r.Trace = telemetry.Trace(ctx, o.telemetry)
 		r.Origin = schema.OriginOf(ctx, c.Tenant)
 		r.Label = datasubject.Of(ctx)
+		own := runner.OwnWorkOf(ctx)
+		for _, effect := range c.Effects {
+			own.NoteMessage(effect.Kind, c.Owner, effect.ID)
+		}
 	}
 	if err := o.write(ctx, r); err != nil {
 		return durable.Committed{}, err
