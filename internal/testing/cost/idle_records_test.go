@@ -248,6 +248,7 @@ func addFailingMessages(t testing.TB, s engine.Store, n int) {
 var (
 	paid     = []ack.Step{{Event: ack.Evidenced, Value: "e"}, {Event: ack.LocalCommitted, Value: "r"}, {Event: ack.Acknowledging}}
 	doubtful = []ack.Step{{Event: ack.ResponseLost}, {Event: ack.GiveBack}}
+	waiting  = []ack.Step{{Event: ack.GiveBack}}
 )
 
 // gateRecords adds records of a scope that have taken some steps.

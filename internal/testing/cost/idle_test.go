@@ -151,6 +151,12 @@ var idleTable = []struct {
 		"pruning":         {2, 1148, 1_000},
 		"gate":            {1, 577, 1_000},
 	}},
+	{"another gate's waiting records", gateRecords("refunds", waiting), cells{
+		"checks, monitor": {1, 545, 1_000},
+		"overview":        {2.3, 1222, 1_000},
+		"pruning":         {2, 1084, 1_000},
+		"gate":            {1, 545, 2_000}, // a page of waiting records, and one of the scan that follows a full page
+	}},
 }
 
 // cells are the growing cells of a row. A key can name several columns.
