@@ -480,6 +480,9 @@ type ListEvidence struct {
 	// Waiting, instead of a State or Overdue, lists all unfinished records that are in none of those states. The one with the oldest
 	// reservation is first, After can't be a key, and a page before the last can be empty. After an upgrade, a record can be missing
 	// until a gate has reconciled it: see docs/run/upgrading-older.md.
+	//
+	// A wrapper that limits the listing to one gate, or routes it by After, must answer Waiting with an error. A gate
+	// trusts an empty page, and would then find none of its open calls.
 	Waiting bool
 }
 
