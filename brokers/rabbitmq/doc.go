@@ -24,6 +24,7 @@ const (
 	HeaderCodecVersion  = "Countersign-Codec-Version"
 	HeaderReason        = "Countersign-Reason"    // of a dead letter: why it was rejected
 	HeaderSenderID      = "Countersign-Sender-Id" // of a dead letter: the sender's id, if that was not its key
+	HeaderQueue         = "Countersign-Queue"     // of a dead letter: the queue from which it was rejected
 )
 
 // The headers of a copy that a source has made, with the exchange and routing key of the original.

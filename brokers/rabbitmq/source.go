@@ -19,9 +19,10 @@ import (
 // SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
 	// DeadLetter is the queue for rejected messages. If it is empty, they go to the exchange in the queue's arguments. A copy keeps
-	// the body and the headers, and gets [HeaderID] and [HeaderReason]. The original is acknowledged after the broker has routed
-	// and confirmed the copy. Until then it comes again. Without either destination, the consumer keeps rejected messages as dead
-	// letters in its store. It also keeps those that the destination refuses because they are too large or it is full.
+	// the body and the headers, and gets [HeaderID], [HeaderReason] and [HeaderQueue]. The original is acknowledged
+	// after the broker has routed and confirmed the copy. Until then it comes again. Without either destination, the
+	// consumer keeps rejected messages as dead letters in its store. It also keeps those that the destination refuses
+	// because they are too large or it is full.
 	DeadLetter string
 	// DropRejected says that a source without either destination needs no copy. It leaves rejected messages to the broker, which drops
 	// them unless a policy names a dead-letter exchange.

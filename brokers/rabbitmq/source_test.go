@@ -281,7 +281,7 @@ func TestDeadLetterKeepsTheMessage(t *testing.T) {
 	other := newQueue(t, nil)
 	require.NoError(t, q.send(t.Context(), amqp.Publishing{
 		MessageId: "a", Body: []byte("a"), ContentType: "text/plain", Expiration: "3600000", UserId: "guest",
-		Headers: amqp.Table{"own": int32(7), "CC": []any{other.name}},
+		Headers: amqp.Table{"own": int32(7), "CC": []any{other.name}, rabbitmq.HeaderQueue: "of an earlier letter"},
 	}))
 	s := q.source()
 	d := receive(t, s, "a")
@@ -290,6 +290,7 @@ func TestDeadLetterKeepsTheMessage(t *testing.T) {
 	letter := q.take(q.dead)
 	assert.Equal(t, amqp.Table{
 		"own": int32(7), rabbitmq.HeaderID: "a", rabbitmq.HeaderReason: "a reason", rabbitmq.HeaderExchange: "", rabbitmq.HeaderRoutingKey: q.name,
+		rabbitmq.HeaderQueue: q.name,
 	}, letter.Headers)
 	assert.Equal(t, "text/plain", letter.ContentType)
 	assert.Empty(t, letter.Expiration)
