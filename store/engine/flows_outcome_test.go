@@ -1,6 +1,8 @@
 package engine_test
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -50,4 +52,36 @@ func TestOutcomeInPlaceOfAnOverlookedSignal(t *testing.T) {
 		runAllDue(t, w)
 		assert.Equal(t, 1, countRows(t, db, "effect_receipts", "countersign.unread:"), "it has ended without the second signal")
 	}
+}
+
+// Two operators have seen the same held flow, and both have passed the check of their tokens.
+func TestOutcomeDoesNotReplaceOneThatWasGivenMeanwhile(t *testing.T) {
+	ctx := t.Context()
+	db := countersigntest.Memory(t).Open()
+	w := quietWorker(db)
+	payout := flow.Define[int, int]("payout", flow.Options{Attempts: 1})
+	payout.Handle(w, func(f *flow.Run, _ int) (int, error) {
+		return flow.Step(f, "rate", func(context.Context, string) (int, error) { return 0, errors.New("timeout") })
+	})
+	_, err := payout.Start(ctx, db, 0, &occurrence.RecordOptions{ID: "one"})
+	require.NoError(t, err)
+	runAllDue(t, w)
+
+	stored := flowstore.Ref{Scope: countersign.DefaultScope(), Name: "payout", ID: "one"}
+	port, err := flowstore.Reach(ctx, db, stored.Scope, stored.Job())
+	require.NoError(t, err)
+	look := func() time.Time {
+		job, err := db.ReadOccurrence(ctx, occurrence.ReadOccurrence{Scope: stored.Scope, ID: stored.Job()})
+		require.NoError(t, err)
+		return job.HeldSince
+	}
+	give := func(operator string, seen time.Time) error {
+		outcome := flowstore.Outcome{Result: []byte("1"), Operator: operator}
+		return port.Flows().GiveOutcome(ctx, flowstore.GiveOutcome{Flow: stored, Step: "rate", Outcome: outcome, HeldSince: seen})
+	}
+	seen := look()
+	require.NoError(t, give("ann", seen))
+	require.NoError(t, give("ann", seen), "a repetition after a lost answer")
+	require.ErrorIs(t, give("bob", seen), countersign.ErrRefused)
+	require.NoError(t, give("bob", look()))
 }

@@ -286,6 +286,10 @@ type GiveOutcome struct {
 	Round   int     // that the operator has seen, or 0. The key of a step of the first round does not say it
 	Outcome Outcome // with its operator
 	Reason  string
+
+	// HeldSince is that of the job as the operator has seen it, or zero. Each outcome changes it, so the request
+	// replaces no outcome that was given since.
+	HeldSince time.Time
 }
 
 // Dismiss is the request of [Store.Dismiss]. It is listed in the audit log.
