@@ -32,6 +32,9 @@ type Outcome struct {
 // has also changed if it now waits for another reason. DoAll touches no other record, and none twice, so it ends although retried records
 // fail again.
 //
+// DoAll keeps the order of the items, and [List] has failed records in the order of their failures. To retry the
+// records of one key in that key's order, sort them first: see [Item].OrderKey.
+//
 // A record that was retrying has not changed just because it has failed again: see [Decision].Seen. If its next attempt is due or under
 // way, [Run] is refused with that reason.
 //

@@ -56,7 +56,7 @@ var commands = []command{
 			filtering(o, f)
 			f.StringVar(&o.ownerPrefix, "prefix", "", "only owners whose ids begin with this `text`")
 			f.BoolVar(&o.newest, "newest", false, "of jobs that have ended, the last one comes first")
-			f.BoolVar(&o.payload, "payload", false, "print the start of each job's payload, which can have personal data")
+			f.BoolVar(&o.payload, "payload", false, "print the start of each job's payload, and the stored errors of dead letters. Both can have personal data")
 		},
 	},
 	countsCommand,

@@ -41,6 +41,7 @@ type bulkPage struct {
 // A progress is the state of a bulk action.
 type progress struct {
 	PreviewedAt            time.Time // by the store's clock
+	ActsReadUntil          time.Time `json:",omitzero"` // so that no batch reads the acts of all earlier batches again
 	Done, Changed, Refused int
 	LeftAlone              []leftAlone `json:"Explained"` // the first that were changed or refused; "LeftAlone" has another type in older forms
 	Remaining              []ops.Item
@@ -165,6 +166,11 @@ func (p *progress) advance(r *request, d ops.Decision, limit int) error {
 	const batchSize = 20
 	start := time.Now()
 	for batch := range slices.Chunk(p.Remaining[:min(limit, len(p.Remaining))], batchSize) {
+		var err error
+		p.ActsReadUntil, err = r.store.outdateUndone(r.Context(), d.Action, cmp.Or(p.ActsReadUntil, p.PreviewedAt), p.Remaining)
+		if err != nil {
+			return err
+		}
 		outcome, err := r.store.do(r.Context(), d, batch...)
 		p.add(r, d.Action, batch, outcome)
 		if err != nil {

@@ -15,12 +15,39 @@ const (
 
 	// maxErrorLines is how many lines of an error the overview shows before it is unfolded.
 	maxErrorLines = 4
+
+	// maxPlainErrorBytes is the length up to which a list shows an error as it is.
+	maxPlainErrorBytes = 60
+
+	// maxCauseBytes is how much of the end of a longer error stays visible, however narrow its line is.
+	maxCauseBytes = 30
 )
 
 // shortError returns an error as a table shows it. Of a panic, it has the function in place of the stack.
 func shortError(text string) string {
 	message, _ := errorgroup.SplitStack(text)
 	return shortenMiddle(message, maxErrorBytes)
+}
+
+// A lineError is an error that takes one line of a list until it is opened. The browser cuts the end of Head.
+type lineError struct {
+	Head   string
+	Tail   string // the last words, which have the cause
+	IsLong bool   // otherwise it is all in Head, and there is nothing to open
+}
+
+// oneLineError divides the [shortError] of a text at a space, so that no word is torn apart.
+func oneLineError(text string) lineError {
+	text = shortError(text)
+	if len(text) <= maxPlainErrorBytes && !strings.Contains(text, "\n") {
+		return lineError{Head: text}
+	}
+	earliest := max(len(text)-maxCauseBytes, 0)
+	space := strings.IndexByte(text[earliest:], ' ')
+	if space < 0 {
+		return lineError{Head: text, IsLong: true}
+	}
+	return lineError{Head: text[:earliest+space], Tail: text[earliest+space:], IsLong: true}
 }
 
 // A foldedError is an error in three parts, so that a page has each of its words once.

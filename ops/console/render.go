@@ -111,6 +111,8 @@ func (s *site) functions(command string) template.FuncMap {
 		"isHidden":   func(errorText string) bool { return errorText == hiddenError },
 		"short":      shortError,
 		"fold":       foldError,
+		"oneLine":    oneLineError,
+		"table":      tableOf,
 		"advice":     func(text string) string { return printable.Advice(text, command) },
 		"command":    func() string { return command },
 	}

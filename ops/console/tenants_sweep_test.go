@@ -24,7 +24,7 @@ import (
 
 // A sharedThing is something that the operators of one tenant reach although it is not theirs.
 type sharedThing struct {
-	name      string   // as in the table of wrapping.md
+	name      string   // as in the table of console.md
 	class     string   // of its markers in a [market]; empty if it shows only numbers and the names of the program
 	entrances []string // that lead to nothing else: see [console.Entrances]
 	canChange bool
@@ -47,7 +47,7 @@ var sharedThings = []sharedThing{
 }
 
 func TestManualListsWhatTenantsShare(t *testing.T) {
-	manual, err := os.ReadFile("../../docs/core/wrapping.md")
+	manual, err := os.ReadFile("../../docs/run/console.md")
 	require.NoError(t, err)
 	_, section, _ := strings.Cut(string(manual), "### What all tenants share")
 	section, _, _ = strings.Cut(section, "\n#")

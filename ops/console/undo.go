@@ -1,8 +1,12 @@
 package console
 
 import (
+	"context"
 	"slices"
+	"time"
 
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/internal/jobwait"
 	"github.com/countersign/countersign/internal/operating/selection"
 	"github.com/countersign/countersign/ops"
@@ -27,4 +31,45 @@ func pinWaitingFlows(action ops.Action, items []ops.Item) []ops.Item {
 		}
 	}
 	return pinned
+}
+
+// outdatedToken is a Seen that no record has.
+const outdatedToken = "outdated"
+
+// outdateUndone keeps "End without undoing" from dropping the undo that a colleague has asked for after the time known.
+// A flow's token shows an undo only after the flow's next run, so the function looks in the audit log. It replaces the
+// Seen of such items, which then count as changed. It returns the time up to which it has read the log.
+//
+// It does nothing for other actions, or for the form of an older release, which has no such time.
+func (s operatorStore) outdateUndone(ctx context.Context, action ops.Action, known time.Time, items []ops.Item) (time.Time, error) {
+	if action != ops.Abort || known.IsZero() {
+		return known, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.timeout)
+	defer cancel()
+	isUndone := map[countersign.Subject]bool{}
+	readUntil := known
+	req := audit.ListActs{Since: known, Limit: audit.MaxPageLimit}
+	for {
+		page, err := s.db.ListActs(ctx, req)
+		if err != nil {
+			return known, err
+		}
+		for _, act := range page.Acts {
+			if act.Action == string(ops.Undo) && act.At.After(known) {
+				isUndone[act.Subject] = true
+			}
+			readUntil = act.At
+		}
+		if page.Next == "" {
+			break
+		}
+		req.After = page.Next
+	}
+	for n := range items {
+		if isUndone[items[n].Subject] {
+			items[n].Seen = outdatedToken
+		}
+	}
+	return readUntil, nil
 }

@@ -12,7 +12,7 @@ const (
 	Found  Action = "found"   // the effect of a delivery has happened: see Decision.Evidence
 	Absent Action = "absent"  // it has not happened, and the message is handled again when it comes
 	GiveUp Action = "give_up" // nobody handles the delivery again
-	Pause  Action = "pause"   // let no more jobs of a trigger begin
+	Pause  Action = "pause"   // let no more jobs of a trigger begin, in one tenant
 	Resume Action = "resume"  // let them begin again
 	Close  Action = "close"   // close an owner for good
 	Erase  Action = "erase"   // delete the data of a record; an owner, a job or a schedule ends with that
@@ -41,7 +41,7 @@ type Decision struct {
 	//
 	// A job or an effect that was retrying is still as it was seen after further failures: for [Run] whatever their errors are, and for
 	// [Cancel], [Undo] and [Abort] if its error is in the same group and no attempt is under way. A stored step, a
-	// sleep or a postponement is a change.
+	// sleep or a postponement is a change. A held flow has changed once one of its steps has got an outcome.
 	Seen string
 
 	// MayHaveAdvanced lets [Undo] take a busy flow. The flow is then as it was seen however far it has advanced, and

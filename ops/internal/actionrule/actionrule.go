@@ -34,6 +34,10 @@ const ReopenWarning = "Your application may have compensated for the failed mess
 	"Check that first, or a customer can be charged twice. " +
 	"A retry only reopens the record: afterwards, send the message again, or retry its job."
 
+// PauseWarning belongs in each form and each answer for a pause. A pause is stored with the job kind of one tenant.
+const PauseWarning = "A pause holds for one tenant. " +
+	"Even pausing all job kinds misses the tenants that have had no job of the kind yet, so their jobs still begin."
+
 // NeedsStateFilter reports whether a bulk action takes an item only if its filter names a state. A flow that needs attention without
 // being held may be running well, and one cancellation frees a whole deadlock. A job in doubt needs a decision about its call first.
 func NeedsStateFilter(i model.Item, a model.Action) bool {

@@ -47,7 +47,7 @@ func DeliveryItem(r ack.Record) model.Item {
 
 func explainTypeName(i *model.Item) {
 	if isTypeName(i.Error) {
-		AddNote(i, "Only the type of the error is stored, because it was not marked with ack.Safe.")
+		AddNote(i, noteOfTypeName)
 	}
 }
 
@@ -60,7 +60,7 @@ const (
 var isTypeName = regexp.MustCompile(`^\*\w+\.\w+$`).MatchString
 
 // hasTypeName also matches such a name at the end of the library's own text.
-var hasTypeName = regexp.MustCompile(`(^|: )\*\w+\.\w+( \(SQLSTATE \w+\))?$`).MatchString
+var hasTypeName = trailingTypeName.MatchString
 
 // messageDeliveryItem returns the item of a record as that of a message.
 func messageDeliveryItem(r ack.Record) model.Item {

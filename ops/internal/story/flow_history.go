@@ -198,6 +198,7 @@ func (h *history) correctItem(i *model.Item) {
 		}
 		return
 	}
+	i.UndoWarning = h.undoWarning()
 	record.RemoveAction(i, model.GiveOutcome)
 	if len(h.openSteps()) > 0 && h.job.State == occurrence.Waiting {
 		i.Actions = slices.Insert(i.Actions, slices.Index(i.Actions, model.Undo), model.GiveOutcome)
@@ -210,11 +211,13 @@ func (h *history) correctItem(i *model.Item) {
 	}
 	switch {
 	case h.isOvertaken():
-		record.AddNote(i, "It was cancelled, but an irreversible step has succeeded. Nothing is undone, and it ends instead of beginning another round.")
+		record.AddNote(i, noteOfOvertaken)
 	case h.IsIrreversible && h.Round.IsLater():
 		record.AddNote(i, "An irreversible step has succeeded, so it can't be cancelled until its next round has begun.")
 	case h.IsIrreversible:
 		record.AddNote(i, "An irreversible step has succeeded, so it can't be undone.")
+	case h.Cancel != nil && h.irreversibleUnderWay() != "":
+		record.AddNote(i, "It was cancelled. "+h.irreversibleUnderWay())
 	case h.Cancel != nil:
 		record.AddNote(i, "It was cancelled, and ends when its steps are undone.")
 	case h.Undoing != nil:

@@ -1,0 +1,46 @@
+package story
+
+import (
+	"fmt"
+	"strings"
+)
+
+// The store accepts a cancellation before it knows whether the flow will be undone. This file says what can happen
+// instead.
+
+const (
+	noteOfOvertaken = "It was cancelled, but an irreversible step has succeeded. " +
+		"Nothing is undone, and it ends instead of beginning another round."
+	warningOfHeld = "It is held, and can stay held with its steps not undone, " +
+		"until you fix the cause and retry it, or give its step an outcome."
+)
+
+// undoWarning returns the UndoWarning for the item of an unfinished flow.
+func (h *history) undoWarning() string {
+	switch {
+	case h.isOvertaken():
+		return noteOfOvertaken
+	case h.IsIrreversible: // the store refuses the undo, and says why
+		return ""
+	case !h.job.HeldSince.IsZero():
+		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeld)
+	}
+	return h.irreversibleUnderWay()
+}
+
+// irreversibleUnderWay warns of an irreversible step whose outcome a cancelled flow waits for, or returns "". It
+// follows the rules of package flow, which tries no other step again: a failed transaction has had no effect, for
+// example.
+func (h *history) irreversibleUnderWay() string {
+	if h.Undoing != nil {
+		return ""
+	}
+	for _, s := range h.Steps {
+		maySucceed := s.Outcome == nil && (s.IsBegun || s.IsInDoubt() || s.Child != nil)
+		if s.IsIrreversible && maySucceed {
+			return fmt.Sprintf("Its irreversible step %q is under way, and is finished first. "+
+				"If that step succeeds, the flow goes on, and nothing is undone.", s.Name)
+		}
+	}
+	return ""
+}
