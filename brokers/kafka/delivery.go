@@ -159,10 +159,10 @@ func (d *delivery) copyToDeadLetters(ctx context.Context, reason string) error {
 	})
 	// The copy gets a new timestamp. With the old one, retention could delete it at once.
 	letter := kgo.Record{Topic: d.deadLetter, Key: original.Key, Value: original.Value, Headers: append(kept, recordHeaders(added)...)}
-	err := d.session.client.produce(ctx, letter)
+	err := d.session.client.produce(ctx, letter, isTooLarge)
 	if isTooLarge(err) {
 		letter.Headers = original.Headers
-		err = d.session.client.produce(ctx, letter)
+		err = d.session.client.produce(ctx, letter, isTooLarge)
 	}
 	// A record can be too large even for the topic that it came from: the broker counts compressed bytes, and the
 	// client doesn't.

@@ -10,9 +10,12 @@ import (
 
 // produce writes a record, and returns nil when all in-sync replicas have it. If ctx ends first, the
 // record may still be written: the client does not give up a record that it has sent.
-func (c *client) produce(ctx context.Context, r kgo.Record) error {
+//
+// The broker refuses a whole batch for one bad record. So after an error for which isRefusal is true, produce sends the
+// record again without those of its other callers, and returns that result.
+func (c *client) produce(ctx context.Context, r kgo.Record, isRefusal func(error) bool) error {
 	done := make(chan error, 1)
-	go func() { done <- c.produceAndWait(ctx, r) }()
+	go func() { done <- c.produceAndWait(ctx, r, isRefusal) }()
 	select {
 	case err := <-done:
 		return err
@@ -21,7 +24,7 @@ func (c *client) produce(ctx context.Context, r kgo.Record) error {
 	}
 }
 
-func (c *client) produceAndWait(ctx context.Context, r kgo.Record) error {
+func (c *client) produceAndWait(ctx context.Context, r kgo.Record, isRefusal func(error) bool) error {
 	topic := c.producedTopic(r.Topic)
 	topic.senders.Add(1)
 	defer topic.senders.Add(-1)
@@ -29,11 +32,11 @@ func (c *client) produceAndWait(ctx context.Context, r kgo.Record) error {
 	topic.sending.RLock()
 	confirmed, err := c.send(ctx, topic, r)
 	topic.sending.RUnlock()
-	if !isTooLarge(err) && !errors.Is(err, kerr.UnknownTopicID) && !errors.Is(err, errOldOffset) {
+	if !isRefusal(err) && !errors.Is(err, kerr.UnknownTopicID) && !errors.Is(err, errOldOffset) {
 		return err
 	}
 
-	// If a batch is too large, all its records fail, and those behind it. So try this one alone.
+	// If a batch is refused, all its records fail, and those behind it. So try this one alone.
 	topic.sending.Lock()
 	defer topic.sending.Unlock()
 	if errors.Is(err, errOldOffset) {
@@ -96,6 +99,12 @@ func (c *client) purge(ctx context.Context, topic *producedTopic, name string) {
 
 func isTooLarge(err error) bool {
 	return errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge)
+}
+
+// isInvalid reports whether the broker has refused a record for its content: a missing key on a compacted topic, for
+// example, or a timestamp that is too far from the broker's time.
+func isInvalid(err error) bool {
+	return errors.Is(err, kerr.InvalidRecord) || errors.Is(err, kerr.InvalidTimestamp)
 }
 
 // sizeOf returns the number of bytes in a record's key, value and headers.

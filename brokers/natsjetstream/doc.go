@@ -12,7 +12,7 @@
 // # Publishing
 //
 // Each outbox message, and each effect of a durable owner, becomes one NATS message. Its data is the unchanged payload, and it
-// has the [relay.TraceHeaders].
+// has the [relay.TraceHeaders]. [Options].Prepare can add headers, and change the data.
 //
 //   - Each message is stored in the stream at least once, and those with the same key or owner in their order. It counts as
 //     published only after the server has acknowledged it.
@@ -20,6 +20,7 @@
 //     is two minutes by default. After a longer outage, the publisher looks for that id in the stream before it repeats
 //     a message. If it lacks the rights or can't find the message, a repetition can be stored too, and out of order.
 //     Consumers then recognise it by that header.
-//   - A message is parked for an operator if no retry can help: its subject is invalid, or it is larger than the server or
-//     the stream allows. Everything else is retried, for example if no stream takes the subject yet.
+//   - A message is parked for an operator if no retry can help: its subject or a prepared header is invalid, or it is
+//     larger than the server or the stream allows. Everything else is retried, for example if no stream takes the
+//     subject yet.
 package natsjetstream

@@ -54,8 +54,8 @@ func newLookup(js jetstream.Publisher) *lookup {
 	return &lookup{js: reader, scanner: newScanner()}
 }
 
-// isPublished reports whether the stream of a subject certainly has the publication.
-func (l *lookup) isPublished(ctx context.Context, subject string, pub relay.Publication) bool {
+// isPublished reports whether a stream certainly has the publication, with the subject and the data of wanted.
+func (l *lookup) isPublished(ctx context.Context, wanted *nats.Msg, pub relay.Publication) bool {
 	if deniedAt := l.deniedAt.Load(); deniedAt != nil && time.Since(*deniedAt) < denialPause {
 		return false
 	}
@@ -76,7 +76,7 @@ func (l *lookup) isPublished(ctx context.Context, subject string, pub relay.Publ
 	}
 	defer timer.AfterFunc(denialWait, stopIfDenied).Stop()
 
-	isFound, err := l.search(ctx, subject, pub)
+	isFound, err := l.search(ctx, wanted, pub)
 	if errors.Is(err, context.DeadlineExceeded) {
 		stopIfDenied()
 	}
@@ -90,7 +90,8 @@ func isDeniedRead(err error) bool {
 
 var readSubjects = regexp.MustCompile(`\.(STREAM\.(NAMES|INFO|MSG\.GET)|DIRECT\.GET)`)
 
-func (l *lookup) search(ctx context.Context, subject string, pub relay.Publication) (isFound bool, err error) {
+func (l *lookup) search(ctx context.Context, wanted *nats.Msg, pub relay.Publication) (isFound bool, err error) {
+	subject := wanted.Subject
 	name, err := l.js.StreamNameBySubject(ctx, subject)
 	if err != nil {
 		return false, err
@@ -120,5 +121,5 @@ func (l *lookup) search(ctx context.Context, subject string, pub relay.Publicati
 	if err != nil {
 		return false, err
 	}
-	return msg.Header.Get(jetstream.MsgIDHeader) == pub.ID && !msg.Time.Before(since) && bytes.Equal(msg.Data, pub.Effect.Payload.Bytes), nil
+	return msg.Header.Get(jetstream.MsgIDHeader) == pub.ID && !msg.Time.Before(since) && bytes.Equal(msg.Data, wanted.Data), nil
 }

@@ -37,7 +37,7 @@ func (l *link) watch(changes <-chan amqp.Blocking) {
 
 // send can outlast ctx if the broker has stopped reading from the connection.
 func (l *link) send(ctx context.Context, m outgoing) error {
-	if size, limit := headerSize(m.Headers), l.conn.Config.FrameSize; limit > 0 && size > limit {
+	if size, limit := headerSize(m.Headers)+m.nestedSize, l.conn.Config.FrameSize; limit > 0 && size > limit {
 		// The broker would close the connection.
 		return &tooLargeError{size: size, limit: limit, cause: errors.New("rabbitmq: the headers don't fit into a frame")}
 	}
@@ -107,15 +107,21 @@ const propertiesSize = 2600
 func headerSize(headers amqp.Table) int {
 	size := propertiesSize
 	for name, value := range headers {
-		size += len(name) + 10
-		switch value := value.(type) {
-		case string:
-			size += len(value)
-		case []byte:
-			size += len(value)
-		}
+		size += len(name) + fieldSize(value)
 	}
 	return size
+}
+
+// fieldSize returns at least the encoded size of a header's value, without what a table or an array contains.
+func fieldSize(value any) int {
+	const overhead = 10 // the length of the name, the type, and a number or the length of the value
+	switch value := value.(type) {
+	case string:
+		return overhead + len(value)
+	case []byte:
+		return overhead + len(value)
+	}
+	return overhead
 }
 
 // A tooLargeError says that the broker can never take a message.

@@ -31,6 +31,7 @@ type sender struct {
 type outgoing struct {
 	exchange   string
 	routingKey string
+	nestedSize int // bytes inside the tables and arrays of prepared headers, which headerSize doesn't count
 	amqp.Publishing
 }
 

@@ -51,15 +51,14 @@ func isText(s string) bool {
 }
 
 // encodeBody returns the body for a payload, and the value of [HeaderEncoding] if it needs one.
-func encodeBody(payload []byte) (body, encoding string) {
-	text := string(payload)
+func encodeBody(payload string) (body, encoding string) {
 	switch {
-	case text == "":
+	case payload == "":
 		return encodingEmpty, encodingEmpty
-	case isText(text):
-		return text, ""
+	case isText(payload):
+		return payload, ""
 	}
-	return base64.StdEncoding.EncodeToString(payload), encodingBase64
+	return base64.StdEncoding.EncodeToString([]byte(payload)), encodingBase64
 }
 
 // decodeBody returns the payload of a message. If the body doesn't fit its [HeaderEncoding], it returns

@@ -1,0 +1,91 @@
+package rabbitmq
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/broker"
+	"github.com/countersign/countersign/relay"
+	amqp "github.com/rabbitmq/amqp091-go"
+)
+
+// prepare lets [Options].Prepare edit a message, restores what the publisher's guarantees need, and checks the result.
+// own are the headers that the publisher adds later.
+func (p *Publisher) prepare(ctx context.Context, pub relay.Publication, m *outgoing, own map[string]string) error {
+	if err := p.o.Prepare(ctx, pub, &m.Publishing); err != nil {
+		return err
+	}
+	m.MessageId = pub.ID
+	m.DeliveryMode = amqp.Persistent
+	if m.Timestamp.IsZero() { // a gate would keep the message's record for ever
+		m.Timestamp = time.Now()
+	}
+	m.Headers = broker.WithoutReserved(m.Headers, own)
+	for _, value := range m.Headers {
+		m.nestedSize += nestedSize(value)
+	}
+	return relay.Never(checkProperties(m.Publishing))
+}
+
+// checkProperties refuses what the client can't encode. The client would notice a long text only in the middle of a
+// message, and close the connection, with the messages of all other keys on it.
+func checkProperties(m amqp.Publishing) error {
+	for _, property := range []struct{ name, value string }{
+		{"ContentType", m.ContentType},
+		{"ContentEncoding", m.ContentEncoding},
+		{"CorrelationId", m.CorrelationId},
+		{"ReplyTo", m.ReplyTo},
+		{"Expiration", m.Expiration},
+		{"Type", m.Type},
+		{"UserId", m.UserId},
+		{"AppId", m.AppId},
+	} {
+		if err := checkLength("prepared "+property.name, len(property.value)); err != nil {
+			return err
+		}
+	}
+	if err := m.Headers.Validate(); err != nil {
+		reason := fmt.Sprintf("is invalid: %v: use only the types that amqp.Table lists", err)
+		return &countersign.MalformedError{Field: "prepared header", Reason: reason}
+	}
+	return checkLength("name of a prepared header", longestName(m.Headers))
+}
+
+func checkLength(field string, length int) error {
+	if length > maxNameBytes {
+		return &countersign.LimitError{Field: field, Unit: "bytes", Limit: maxNameBytes, Actual: int64(length)}
+	}
+	return nil
+}
+
+// longestName returns the length of the longest name in a table, at any depth. It is 0 for a value without tables.
+func longestName(value any) (longest int) {
+	switch value := value.(type) {
+	case amqp.Table:
+		for name, field := range value {
+			longest = max(longest, len(name), longestName(field))
+		}
+	case []any:
+		for _, element := range value {
+			longest = max(longest, longestName(element))
+		}
+	}
+	return longest
+}
+
+// nestedSize returns at least the encoded size of what a table or an array contains. It is 0 for other values.
+func nestedSize(value any) (size int) {
+	switch value := value.(type) {
+	case amqp.Table:
+		for name, field := range value {
+			size += len(name) + fieldSize(field) + nestedSize(field)
+		}
+	case []any:
+		for _, element := range value {
+			size += fieldSize(element) + nestedSize(element)
+		}
+	}
+	return size
+}
