@@ -3,6 +3,7 @@ package rabbitmq
 import (
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -50,7 +51,7 @@ func checkProperties(m amqp.Publishing) error {
 		reason := fmt.Sprintf("is invalid: %v: use only the types that amqp.Table lists", err)
 		return &countersign.MalformedError{Field: "prepared header", Reason: reason}
 	}
-	return checkLength("name of a prepared header", longestName(m.Headers))
+	return checkField(m.Headers)
 }
 
 func checkLength(field string, length int) error {
@@ -60,19 +61,33 @@ func checkLength(field string, length int) error {
 	return nil
 }
 
-// longestName returns the length of the longest name in a table, at any depth. It is 0 for a value without tables.
-func longestName(value any) (longest int) {
+// checkField checks the names and the numbers in a table, an array or a single value, at any depth.
+func checkField(value any) error {
 	switch value := value.(type) {
 	case amqp.Table:
 		for name, field := range value {
-			longest = max(longest, len(name), longestName(field))
+			if err := checkLength("name of a prepared header", len(name)); err != nil {
+				return err
+			}
+			if err := checkField(field); err != nil {
+				return err
+			}
 		}
 	case []any:
 		for _, element := range value {
-			longest = max(longest, longestName(element))
+			if err := checkField(element); err != nil {
+				return err
+			}
+		}
+	case float32:
+		return checkField(float64(value))
+	case float64:
+		if math.IsNaN(value) || math.IsInf(value, 0) { // the broker can't decode it, and closes the connection
+			reason := fmt.Sprintf("has the number %v, which RabbitMQ refuses: send it as a string", value)
+			return &countersign.MalformedError{Field: "prepared header", Reason: reason}
 		}
 	}
-	return longest
+	return nil
 }
 
 // nestedSize returns at least the encoded size of what a table or an array contains. It is 0 for other values.
