@@ -130,6 +130,26 @@ func TestScriptRunsWithoutStandardStrings(t *testing.T) {
 	assert.Contains(t, succeed(t, "migrate", "-tables", schema, dsn), "up to date")
 }
 
+// This follows "Create databases from a template" in docs/run/restore.md.
+func TestCopiesOfASQLiteTemplateGetTheirOwnIDs(t *testing.T) {
+	template := migratedFile(t)
+	execSQLite(t, template, "DELETE FROM countersign_store WHERE name = 'id'")
+	succeed(t, "status", template)
+	ids := map[string]bool{}
+	for range 2 {
+		file := filepath.Join(t.TempDir(), "customer.db")
+		execSQLite(t, template, "VACUUM INTO '"+file+"'")
+		db, err := sqlite.Open(t.Context(), file, nil)
+		require.NoError(t, err)
+		var id string
+		const query = "SELECT value FROM countersign_store WHERE name = 'id'"
+		require.NoError(t, db.DB().QueryRowContext(t.Context(), query).Scan(&id))
+		require.NoError(t, db.Close())
+		ids[id] = true
+	}
+	assert.Len(t, ids, 2)
+}
+
 func TestHalfAppliedScriptIsCompleted(t *testing.T) {
 	for name, repair := range map[string]func(file string){
 		"migrate":     func(file string) { succeed(t, "migrate", file) },

@@ -188,6 +188,11 @@ func TestLogicalReplicationKeepsKeysAndDelays(t *testing.T) {
 	await("confirmed_flush_lsn")
 	m.run("new_jobs_number_seq")
 	m.run("ENABLE ALWAYS")
+	const triggers = "SELECT array_agg(tgname || ' ' || tgenabled::text ORDER BY tgname) FROM pg_trigger"
+	var before, after []string
+	require.NoError(t, adminQuery(from, &before, triggers))
+	require.NoError(t, adminQuery(to, &after, triggers))
+	assert.Equal(t, before, after)
 
 	require.NoError(t, adminExec(to, insert+"('charge', '4', '4', '3 days')")) // its number must be free
 	want := keysOfDueJobs(t, from)

@@ -6,6 +6,7 @@ import (
 	"weak"
 
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
 )
 
@@ -24,6 +25,9 @@ func (s *Store) Hearing() bool { return s.subscription.IsHearing.Load() }
 
 // Statements returns the statements that the store has made.
 func (s *Store) Statements() []string { return s.texts.All() }
+
+// Driver returns the driver on which the requests of a transaction run.
+func (t *Tx) Driver() driver.Driver { return joined{t} }
 
 // ControlsTransaction reports whether a body is refused this text.
 var ControlsTransaction = controlsTransaction

@@ -9,10 +9,8 @@ import (
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/backendtest"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
-	"github.com/countersign/countersign/store/postgres"
 	"github.com/countersign/countersign/storetest"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/stretchr/testify/assert"
@@ -63,15 +61,15 @@ func TestStatementsOnPartitions(t *testing.T) {
 	parallel(t)
 	ctx := t.Context()
 	dsn := migratedDatabase(t, serverDSN(t))
-	require.Len(t, partition(t, dsn, "^(store|occurrence.*)$"), 3)
+	require.Len(t, partition(t, dsn, "^store$"), 1)
 	s, err := open(ctx, dsn)
 	require.NoError(t, err)
 	defer s.Close()
+	require.NoError(t, adminExec(dsn, "INSERT INTO countersign.store SELECT n, 'row' FROM generate_series(1, 40) n"))
+	tables := engine.Tables()
+	table := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]
 
 	t.Run("a deletion spares the rows at the same addresses", func(t *testing.T) {
-		require.NoError(t, adminExec(dsn, "INSERT INTO countersign.store SELECT n, 'row' FROM generate_series(1, 40) n"))
-		tables := engine.Tables()
-		table := tables[slices.IndexFunc(tables, func(t *driver.Table) bool { return t.Name == "store" })]
 		deletion := &driver.Change{Kind: driver.Delete, Table: table}
 		want := 40
 		for _, keys := range [][]any{{"1"}, {"5", "10", "15", "20", "missing"}} {
@@ -85,21 +83,21 @@ func TestStatementsOnPartitions(t *testing.T) {
 		}
 	})
 
-	// The insert of a job is optimistic, so the server finds the duplicate, and names a partition.
-	t.Run("a duplicate key is recognised", func(t *testing.T) {
-		mail := occurrence.Define[int]("mail", occurrence.JobOptions{})
-		same := &occurrence.RecordOptions{ID: "1"}
-		require.NoError(t, errorOf(mail.Record(ctx, s, 1, same)))
+	// The server's error names a partition, and not the table.
+	t.Run("a duplicate key is a lost race", func(t *testing.T) {
 		app := stdlib.OpenDBFromPool(s.Pool())
 		defer app.Close()
-		withPGX := s.InTx(ctx, func(ctx context.Context, tx *postgres.Tx) error {
-			return errorOf(mail.Record(ctx, tx, 2, same))
-		})
-		assert.ErrorAs(t, withPGX, new(*occurrence.IDConflictError))
-		withSQL := s.OnSQL(app).InTx(ctx, func(ctx context.Context, tx *postgres.SQLTx) error {
-			return errorOf(mail.Record(ctx, tx, 2, same))
-		})
-		assert.ErrorAs(t, withSQL, new(*occurrence.IDConflictError))
+		own, err := app.BeginTx(ctx, nil)
+		require.NoError(t, err)
+		defer own.Rollback()
+		insert := &driver.Change{Kind: driver.Insert, Table: table}
+		drivers := map[string]driver.Driver{"pgx": engine.DriverOf(s.Store), "database/sql": s.TxSQL(own).Driver()}
+		for name, db := range drivers {
+			err := db.Transact(ctx, func(ctx context.Context, tx driver.Tx) error {
+				return tx.Write(ctx, driver.Write{Change: insert, Rows: driver.Rows{Width: 2, Values: []any{"40", "again"}}})
+			})
+			assert.ErrorAs(t, err, new(*driver.ExistsError), name)
+		}
 	})
 }
 
@@ -127,7 +125,9 @@ func TestConformanceOnPartitions(t *testing.T) {
 	withTwoKeys := []string{"owners", "sequences", "observers", "queues"} // no column is in both of their unique indexes
 	require.ElementsMatch(t, all, append(partition(t, template, "."), withTwoKeys...))
 
-	storetest.Run(t, harness(server, 3, nil))
+	h := harness(server, 3, nil)
+	h.Kill = func(ctx context.Context, _ storetest.Backend) error { return kill(ctx) }
+	storetest.Run(t, h)
 	t.Run("through Tx", func(t *testing.T) {
 		backendtest.RunCases(t, throughTx(server, beginSQL), backendtest.RandomTransactions)
 	})
