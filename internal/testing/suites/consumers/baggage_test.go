@@ -34,7 +34,7 @@ var (
 	shipment    = flow.Define[string, string]("shipment", flow.Options{})
 )
 
-func withRequestID(t *testing.T, ctx context.Context, id string) context.Context {
+func withRequestID(ctx context.Context, t *testing.T, id string) context.Context {
 	t.Helper()
 	member, err := baggage.NewMemberRaw("request", id)
 	require.NoError(t, err)
@@ -118,7 +118,7 @@ func TestBaggageReachesJobsStepsChildrenAndThePublisher(t *testing.T) {
 			})
 			requests := map[string]context.Context{traced: trace.ContextWithSpanContext(t.Context(), span), untraced: t.Context()}
 			for id, ctx := range requests {
-				_, err := acceptOrder.Record(withRequestID(t, ctx, id), db, id, nil)
+				_, err := acceptOrder.Record(withRequestID(ctx, t, id), db, id, nil)
 				require.NoError(t, err)
 			}
 			published := runShop(t, db, func(ctx context.Context, handler, id string) {
@@ -140,7 +140,7 @@ func TestBaggageThatIsTooLongLeavesTheTrace(t *testing.T) {
 	defer span.End()
 	id := strings.Repeat("x", fitting-len("request="))
 	for sent, want := range map[string]string{id: id, id + "x": ""} {
-		stored := telemetry.Trace(withRequestID(t, ctx, sent))
+		stored := telemetry.Trace(withRequestID(ctx, t, sent))
 		assert.LessOrEqual(t, len(stored), countersign.MaxTraceBytes)
 		handling, end := telemetry.Begin(t.Context(), countersign.Operation{Name: countersign.HandleJob, Trace: stored})
 		end(countersign.Result{})
@@ -154,7 +154,7 @@ func TestBaggageOfAUniqueJobIsErasedOnlyWithItsOwnDataSubject(t *testing.T) {
 	const id, customer = "request-4711", "customer-7"
 	for dataSubject, isKept := range map[string]bool{"": true, customer: false} {
 		db := memory.OpenWith(memory.NewMedium(), &memory.Options{Telemetry: newTelemetry(otel.Options{})})
-		ctx := countersign.WithDataSubject(withRequestID(t, t.Context(), id), customer)
+		ctx := countersign.WithDataSubject(withRequestID(t.Context(), t, id), customer)
 		_, err := acceptOrder.Record(ctx, db, "", &occurrence.RecordOptions{UniqueKey: "key", DataSubject: dataSubject})
 		require.NoError(t, err)
 		jobs, err := ops.List(t.Context(), db, ops.Filter{Kind: "job", State: occurrence.State(ops.States("job")[0])})

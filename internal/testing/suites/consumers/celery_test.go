@@ -70,7 +70,7 @@ func TestCeleryRunsEachMessageAsATask(t *testing.T) {
 
 	publisher := rabbitmq.New(dial, rabbitmq.Options{
 		RoutingKey: func(relay.Publication) string { return queue },
-		Prepare: func(ctx context.Context, p relay.Publication, m *amqp.Publishing) error {
+		Prepare: func(_ context.Context, p relay.Publication, m *amqp.Publishing) error {
 			m.ContentType, m.ContentEncoding = "application/json", "utf-8"
 			m.Headers["task"], m.Headers["id"] = "ship", p.ID
 			m.Body = fmt.Appendf(nil, "[[%s], {}, {}]", m.Body) // Celery's args, kwargs and embed

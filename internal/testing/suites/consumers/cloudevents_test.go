@@ -51,7 +51,7 @@ func TestCloudEventsOnKafka(t *testing.T) {
 	t.Cleanup(producer.Close)
 
 	publisher := kafka.New(producer, kafka.Options{
-		Prepare: func(ctx context.Context, p relay.Publication, r *kgo.Record) error {
+		Prepare: func(_ context.Context, p relay.Publication, r *kgo.Record) error {
 			r.Headers = []kgo.RecordHeader{
 				{Key: "content-type", Value: []byte("application/json")},
 				{Key: "ce_specversion", Value: []byte("1.0")},
@@ -92,7 +92,7 @@ func TestCloudEventsOnJetStream(t *testing.T) {
 	require.NoError(t, err)
 
 	publisher := natsjetstream.New(js, natsjetstream.Options{
-		Prepare: func(ctx context.Context, p relay.Publication, m *nats.Msg) error {
+		Prepare: func(_ context.Context, p relay.Publication, m *nats.Msg) error {
 			m.Header.Set("ce-datacontenttype", "application/json")
 			m.Header.Set("ce-specversion", "1.0")
 			m.Header.Set("ce-source", "/shop")
