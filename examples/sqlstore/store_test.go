@@ -7,7 +7,9 @@ import (
 	"go/build"
 	"net/url"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -101,6 +103,20 @@ func TestConformanceOnPostgres(t *testing.T) {
 		Wire:   isThorough,
 		Rounds: 5,
 	})
+}
+
+// The package comment says that an author can leave out the files of the relay, and those of events.
+func TestOptionalFilesCanBeLeftOut(t *testing.T) {
+	if !isThorough {
+		t.Skip("rare: make thorough runs it")
+	}
+	for _, prefix := range []string{"relay", "events"} {
+		example, err := build.ImportDir(".", 0)
+		require.NoError(t, err)
+		kept := slices.DeleteFunc(example.GoFiles, func(name string) bool { return strings.HasPrefix(name, prefix) })
+		output, err := exec.CommandContext(t.Context(), "go", append([]string{"build"}, kept...)...).CombinedOutput()
+		assert.NoError(t, err, "without %s*.go: %s", prefix, output)
+	}
 }
 
 // The compiler would let an example in this module import what no user can.

@@ -53,14 +53,18 @@ func lockMutants(uses []use) (all []mutant) {
 	for _, u := range uses {
 		if strings.Contains(u.text, lock) {
 			rewrite := func(text string) string { return strings.Replace(text, lock, "", 1) }
-			all = append(all, mutant{name: u.method + ": drop the lock", target: u.statement, method: u.method, rewrite: rewrite})
+			name := u.method + ": drop the lock of " + tablePattern.FindStringSubmatch(u.text)[1]
+			all = append(all, mutant{name: name, target: u.statement, method: u.method, rewrite: rewrite})
 		}
 	}
-	for _, method := range []string{"LoadOwner", "ReadHistory", "ReadPending", "ReadOccurrence"} {
+	for _, method := range []string{"LoadOwner", "ReadHistory", "ReadPending", "ReadOccurrence", "ReadEvents", "ReadTail"} {
 		all = append(all, mutant{name: method + ": drop the snapshot", method: method, lacksSnapshot: true})
 	}
 	return all
 }
+
+// casesOfKeysAndRelays can find a dropped key or lock, although they are not in the group concurrency.
+var casesOfKeysAndRelays = regexp.MustCompile(`each_part_of_a_key|one_relay_at_a_time`)
 
 // These mutants need a race, so the test logs in how many runs each is found. A harmful one must be found in at least
 // one.
@@ -69,7 +73,7 @@ func TestDroppedLocksAndKeysAreFound(t *testing.T) {
 	harness := onPostgres(t)
 	isChosen := regexp.MustCompile(*onlyCases)
 	s := newSurvey(t, harness, func(c storetest.Case) bool {
-		return (c.Group == "concurrency" || c.Name == "each_part_of_a_key_counts") && isChosen.MatchString(c.String())
+		return (c.Group == "concurrency" || casesOfKeysAndRelays.MatchString(c.Name)) && isChosen.MatchString(c.String())
 	})
 	all := append(lockMutants(s.uses()), keyMutants(s.ddl)...)
 	checkSurvivorsExist(t, postgresSurvivors, all)

@@ -80,7 +80,7 @@ func (s *survey) uses() []use {
 		maps.Copy(all, c.uses)
 	}
 	return slices.SortedFunc(maps.Keys(all), func(a, b use) int {
-		return cmp.Or(cmp.Compare(a.String(), b.String()), cmp.Compare(a.method, b.method))
+		return cmp.Or(cmp.Compare(a.String(), b.String()), cmp.Compare(a.text, b.text), cmp.Compare(a.method, b.method))
 	})
 }
 

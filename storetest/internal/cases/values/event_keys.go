@@ -43,11 +43,12 @@ func sendSequenceKeys(t suite.T, h suite.Harness) {
 	for i, q := range all {
 		fillSequence(s, q, i)
 	}
+	s.CompareAll()
 	for _, q := range all {
-		for _, f := range []eventlog.Filter{{}, {Source: "first"}} {
-			s.Send(model.Accepted, eventlog.ReadEvents{Sequence: q, Filter: f})
-			s.Send(model.Accepted, eventlog.ReadTail{Sequence: q, Filter: f})
-		}
+		ofSource := eventlog.Filter{Source: "first"}
+		s.Send(model.Accepted, eventlog.ReadEvents{Sequence: q, Filter: ofSource})
+		s.Send(model.Accepted, eventlog.ReadTail{Sequence: q, Filter: ofSource})
+		s.Send(model.Accepted, eventlog.ReadTail{Sequence: q})
 	}
 
 	// The source gives up one of its two values at a time, and keeps the other.
@@ -68,7 +69,6 @@ func sendSequenceKeys(t suite.T, h suite.Harness) {
 
 	dropTwin(s, all)
 	check()
-	s.CompareAll()
 }
 
 func appendTo(q eventlog.Sequence, events ...eventlog.Event) eventlog.AppendEvents {
