@@ -339,6 +339,11 @@ var eventMutants = []mutant{
 		_, _ = b.Backend.RegisterConstraints(ctx, eventlog.RegisterConstraints{EventStore: ns.EventStore, Remove: []string{"c1", "c2"}})
 		return next(ns)
 	})},
+	{"reads the last match of a tail after its next number", "concurrency/tail_is_read_from_one_snapshot", returns(func(b *broken, r eventlog.ReadTail, res *eventlog.Tail, _ *error) {
+		pause()
+		later, _ := b.Backend.ReadTail(b.data.ended, r)
+		res.Last = later.Last
+	})},
 }
 
 // judges returns a fault that compares the contents of renamed events in another form. It stores them

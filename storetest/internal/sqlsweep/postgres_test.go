@@ -64,7 +64,7 @@ func lockMutants(uses []use) (all []mutant) {
 }
 
 // casesOfKeysAndRelays can find a dropped key or lock, although they are not in the group concurrency.
-var casesOfKeysAndRelays = regexp.MustCompile(`each_part_of_a_key|one_relay_at_a_time`)
+var casesOfKeysAndRelays = regexp.MustCompile(`each_part_of_a_key|are_kept_apart|one_relay_at_a_time`)
 
 // These mutants need a race, so the test logs in how many runs each is found. A harmful one must be found in at least
 // one.
@@ -79,8 +79,12 @@ func TestDroppedLocksAndKeysAreFound(t *testing.T) {
 	checkSurvivorsExist(t, postgresSurvivors, all)
 	for _, m := range all {
 		t.Run(m.name, func(t *testing.T) {
+			cases := s.cases
+			if m.schema != nil { // without its key, an upsert always fails, and the cases of races would retry it for minutes
+				cases = likeliestFirst(cases, m)
+			}
 			if reason := reasonFor(postgresSurvivors, m); reason != "" {
-				finder, failure := find(t, s.cases, m, harness(&m))
+				finder, failure := find(t, cases, m, harness(&m))
 				require.Empty(t, finder, "a mutant that is listed as harmless is found:\n%s", failure)
 				t.Logf("survives: %s", reason)
 				return
@@ -88,7 +92,7 @@ func TestDroppedLocksAndKeysAreFound(t *testing.T) {
 			found := 0
 			finders := map[string]int{}
 			for range *runs {
-				if finder, _ := find(t, s.cases, m, harness(&m)); finder != "" {
+				if finder, _ := find(t, cases, m, harness(&m)); finder != "" {
 					found++
 					finders[finder]++
 				}

@@ -62,7 +62,7 @@ var sqliteSurvivors = []survival{
 		"RecordOccurrences UPDATE event_stores: run outside",
 	}},
 	{"the statement is the request's only change, and a failed commit is an unknown outcome", []string{
-		"writePlan UPDATE inbox: run outside",
+		"writePlan UPDATE inbox: run outside", "register INSERT event_definitions: run outside",
 	}},
 	{"the sequence still says that its index is out of date, so the next append rebuilds it", []string{
 		"rebuildIndex DELETE unique_values: run outside",

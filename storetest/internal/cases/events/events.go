@@ -16,6 +16,7 @@ import (
 var Cases = []suite.Case{
 	{Group: "events", Name: "wake_those_who_wait", Needs: []suite.Need{suite.NeedEvents}, Run: awaitEvents},
 	{Group: "events", Name: "numbers_belong_to_one_incarnation", Needs: []suite.Need{suite.NeedEvents}, Run: createAgain},
+	{Group: "concurrency", Name: "tail_is_read_from_one_snapshot", Needs: []suite.Need{suite.NeedEvents}, Run: readTailDuringAppends},
 	{Group: "events", Name: "have_the_time_of_the_store", Needs: []suite.Need{suite.AnyOf(suite.NeedEvents, suite.NeedReceipts, suite.NeedJobs)}, Run: useOwnClock},
 }
 

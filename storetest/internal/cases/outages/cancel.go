@@ -172,7 +172,12 @@ func (w *cancelledWrite) check(got model.Answer) {
 	switch claim, isClaim := w.req.(occurrence.ClaimOccurrences); {
 	case errors.Is(got.Err, countersign.ErrRetryable):
 		w.expect(w.Model, after, got, "nothing of it, because the error is retryable")
-		w.checkQueueIsKept()
+		if job := w.claimKeptJob(); job != nil {
+			release := occurrence.ReleaseOccurrence{Scope: job.Scope, Lease: job.Lease}
+			if diff := w.UntilAnswered(release).Differs(w.Model.Ask(release)); diff != "" {
+				w.Failf(release, "%s", diff)
+			}
+		}
 		return
 	case errors.Is(got.Err, countersign.ErrUnknownOutcome):
 		w.checkUnknown(got, want, after)
@@ -204,6 +209,7 @@ func (w *cancelledWrite) checkUnknown(got, want model.Answer, after *model.Model
 		if isWritten {
 			w.expect(after, after, got, "all of it or nothing")
 		}
+		w.claimKeptJob()
 		again := w.UntilAnswered(w.req)
 		diff := again.Differs(after.Clone().Ask(deep.Clone(w.req)))
 		if diff != "" && (isWritten || again.Differs(want) != "") {
@@ -213,27 +219,28 @@ func (w *cancelledWrite) checkUnknown(got, want model.Answer, after *model.Model
 	w.expect(after, after, got, "all of it, because the request was repeated")
 }
 
-// checkQueueIsKept claims and releases the job of a namespace that was not dropped after all. A job that can still be
-// read may have lost the state of its queue.
-func (w *cancelledWrite) checkQueueIsKept() {
+// claimKeptJob claims the job of a namespace whose deletion was cancelled, because a job that can still be read may
+// have lost the state of its queue. It returns nil for any other request, and if the job has been deleted after all.
+func (w *cancelledWrite) claimKeptJob() *occurrence.Claimed {
 	w.Helper()
 	ns, isDrop := w.req.(countersign.Namespace)
 	if !isDrop || !w.Met.Meets(suite.NeedJobs) {
-		return
+		return nil
 	}
 	claim := occurrence.ClaimOccurrences{Scope: ns.Scope(), Worker: "w"}
+	read := occurrence.ReadOccurrence{Scope: claim.Scope, ID: w.Model.List(claim.Scope, "", "")[0].ID}
 	for began := time.Now(); time.Since(began) < suite.Patience(w); time.Sleep(10 * time.Millisecond) {
 		// A claim can pass over a job that the cancelled call has still locked.
 		if taken, _ := w.UntilAnswered(claim).Value.([]occurrence.Claimed); len(taken) > 0 {
 			w.Model.Ask(claim)
-			release := occurrence.ReleaseOccurrence{Scope: claim.Scope, Lease: taken[0].Lease}
-			if diff := w.UntilAnswered(release).Differs(w.Model.Ask(release)); diff != "" {
-				w.Failf(release, "%s", diff)
-			}
-			return
+			return &taken[0]
+		}
+		if model.Is[*occurrence.UnknownOccurrenceError](w.UntilAnswered(read).Err) {
+			return nil
 		}
 	}
-	w.Failf(w.req, "the deletion of a namespace was cancelled halfway with a retryable error, and its job can no longer be claimed")
+	w.Failf(w.req, "the deletion of a namespace was cancelled halfway. Its job is still there, but can no longer be claimed")
+	return nil
 }
 
 // checkClaim claims until it has all the jobs. A claim can pass over jobs that a cancelled claim has still locked, but

@@ -65,9 +65,11 @@ var writeKinds = []writeKind{
 		req.Scopes = []eventlog.Scope{{EventTypes: []string{sample.Noted}, Expected: eventlog.NoneYet()}}
 		return req
 	}},
-	{"an append that moves a unique value", needEvents, func(s *session.Session, name string) any {
+	{"an append that frees and takes unique values", needEvents, func(s *session.Session, name string) any {
 		req := holdName(s, name)
-		req.Events = []eventlog.Event{sample.Event(sample.Renamed, "ann", `{"name":"new"}`)}
+		req.Events = []eventlog.Event{
+			sample.Event(sample.Renamed, "ann", `{"name":"other"}`), sample.Event(sample.Opened, "joe", `{"name":"new"}`),
+		}
 		req.Scopes = []eventlog.Scope{{EventTypes: []string{sample.Renamed}, Expected: eventlog.NoneYet()}}
 		return req
 	}},
