@@ -37,8 +37,11 @@ func (r *run) hold(c Claimed, p *place, isOfFirstClaim bool) {
 	t.ctx, t.lease = runner.Hold(r.ctx, c.AskedAt, runner.Terms{
 		Length:  r.o.Lease,
 		Renew:   t.renew,
-		Expired: func(err error) error { return &LeaseExpiredError{Owner: c.Owner, Err: err} },
+		Expired: func(err error) error { return &LeaseExpiredError{Owner: t.Owner, Err: err} },
 	})
+	// The runtime keeps the stopped timers of the lease for a while, and with them the task. The relay no longer counts
+	// its payloads by then, so they must not stay in memory.
+	defer func() { t.Publications = nil }()
 	defer r.bulkhead.release(p)
 	defer t.lease.Close()
 	if p == nil {
