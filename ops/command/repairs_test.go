@@ -161,6 +161,9 @@ func TestUndoSaysWhatCanHappenInstead(t *testing.T) {
 					assert.Equal(t, c.want == nil, strings.Contains(out, "a worker undoes its steps"), out)
 				}
 			}
+			out := w.run(0, "show order-1")
+			assert.Equal(t, c.options != nil, strings.Contains(out, ships), out)
+			assert.Equal(t, c.options == nil, strings.Contains(out, "is being undone"), out)
 		})
 	}
 }

@@ -78,7 +78,7 @@ func (c *collector) noteHistory(h *history) {
 		f.isAborted = h.isAborted() || h.isOvertaken()
 	case h.IsIrreversible:
 		f.isOvertaken = h.isOvertaken()
-	case h.Cancel != nil:
+	case h.Cancel != nil && h.irreversibleUnderWay() == "": // otherwise that step decides whether it is undone
 		f.undoneFor = "was cancelled"
 	case h.Undoing != nil:
 		f.undoneFor = "has failed"
