@@ -140,10 +140,18 @@ func TestServiceWorksThroughABurst(t *testing.T) {
 
 func TestShortRequestsAreAnsweredDuringABacklog(t *testing.T) {
 	onOneWriter(t, orderCost, func(t *testing.T, s *busyShop) {
-		_, err := booking.RecordAll(t.Context(), s.db, make([]int, 80), nil)
+		_, err := mail.Record(t.Context(), s.db, "registers the kind", nil)
+		require.NoError(t, err)
+		_, err = booking.RecordAll(t.Context(), s.db, make([]int, 80), nil)
 		require.NoError(t, err)
 		time.Sleep(time.Second)
-		s.arrive(5, 4*time.Second, func() { s.order(time.Millisecond, time.Second, 0) })
+		s.arrive(5, 4*time.Second, func() {
+			s.order(time.Millisecond, time.Second, 0)
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := mail.Record(ctx, s.db, "without a transaction", nil)
+			assert.NoError(t, err)
+		})
 		s.clients.Wait()
 		assert.Zero(t, s.givenUp.Load())
 		assert.InDelta(t, 50, s.booked.Load(), 10, "the backlog has the rest of the time")

@@ -10,8 +10,13 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// overloadMemory is for how long a queue counts as overloaded after the oldest waiter of a lane has waited in vain.
-const overloadMemory = time.Second
+const (
+	// overloadMemory is for how long a queue counts as overloaded after the oldest waiter of a lane has waited in vain.
+	overloadMemory = time.Second
+
+	// maxWaitForRunners is how long a transaction of the library lets older ones of runners go first.
+	maxWaitForRunners = 500 * time.Millisecond
+)
 
 // A SlotQueue is a semaphore for transactions, which keeps a service useful while it is overloaded. A slot stands for
 // the write lock of a database with one writer, or for a connection.
@@ -23,6 +28,11 @@ const overloadMemory = time.Second
 //     jobs, and a backlog of jobs doesn't hold up a few requests. The lanes of the library and of the runners have that
 //     right only while the queue is overloaded. A backlog would otherwise take its fifth from requests that need nearly
 //     all of the time, and that the database could all serve.
+//
+// The library's lane also has short requests, such as a job that is enqueued without a transaction of the user's. A
+// backlog must not hold those up either. So while that lane is below its share, it can take the turn of a runner, once
+// it has waited for maxWaitForRunners. Taking it at once would speed up the claims too. More jobs would then wait in
+// the queue, and busy requests would wait twice as long.
 //
 // A free slot is never held back for a lane, so any lane alone can use the whole database.
 //
@@ -200,7 +210,8 @@ func (q *SlotQueue) passOn(isSpare bool, now time.Time) {
 	}
 }
 
-// nextLane returns the lane with the oldest waiter, among the lanes that have priority if there are any. It needs q.mu.
+// nextLane returns the lane with the oldest waiter, among the lanes that have priority if there are any. The library's
+// lane can take the turn of the runners. It needs q.mu.
 func (q *SlotQueue) nextLane(isSpare bool, now time.Time) (next Lane, hasWaiter bool) {
 	var first *Waiter
 	firstHasPriority := false
@@ -218,7 +229,16 @@ func (q *SlotQueue) nextLane(isSpare bool, now time.Time) (next Lane, hasWaiter 
 			next, first, firstHasPriority = lane, oldest, hasPriority
 		}
 	}
+	if next == RunnerLane && !firstHasPriority && q.isLibraryOverdue(isSpare, now) {
+		return LibraryLane, true
+	}
 	return next, first != nil
+}
+
+// isLibraryOverdue reports whether the library's lane may take the turn of a runner. It needs q.mu.
+func (q *SlotQueue) isLibraryOverdue(isSpare bool, now time.Time) bool {
+	oldest := q.waiting[LibraryLane].oldest(isSpare)
+	return oldest != nil && now.Sub(oldest.ArrivedAt) >= maxWaitForRunners && q.usage[LibraryLane].isBelowShare(now)
 }
 
 // hasPriority is the second rule of [SlotQueue]. It needs q.mu.

@@ -157,6 +157,20 @@ func TestBackgroundGoesFirstOnlyJustAfterAWaitInVain(t *testing.T) {
 	}
 }
 
+func TestLibraryTakesTheTurnOfARunnerAfterALongWait(t *testing.T) {
+	for waited, want := range map[time.Duration][]int{400 * time.Millisecond: {0, 1, 2, 3}, time.Second: {0, 3, 1, 2}} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newRow(t)
+			r.addRequests(1)
+			r.add(group.RunnerLane, time.Hour, time.Millisecond)
+			r.addRequests(1)
+			r.add(group.LibraryLane, time.Hour, time.Millisecond)
+			time.Sleep(waited)
+			assert.Equal(t, want, r.finish())
+		})
+	}
+}
+
 func TestSpareSlotGoesOnlyToCallersThatCanUseIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		queue := group.NewSlotQueue(1, true)
