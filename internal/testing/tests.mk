@@ -132,15 +132,23 @@ REAL_BROKERS := brokers/kafka brokers/rabbitmq brokers/sqs
 # These need no server. CI has their sample of TestWaysBack in test-modules, which make thorough doesn't run on them.
 EMBEDDED_BROKERS := brokers/natsjetstream brokers/pubsub brokers/watermill
 
+# Celery is only a consumer in a test, so it has an environment of its own. Python 3.11 with venv must be installed.
+CONSUMERS   := internal/testing/suites/consumers
+CELERY_VENV := $(CACHE)/celery
+
 test-brokers: ## run the suite of brokertest, and the ways back of dead letters, on Kafka, RabbitMQ and an imitation of SQS
 ifdef THOROUGH
 	@status=0; \
 	$(SERVERS) -tmpfs -brokers -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) || status=1; \
 	$(call TEST_MODULES,ways-back,$(EMBEDDED_BROKERS)) '-run=$(or $(value RUN),^TestWaysBack$$)' || status=1; \
 	$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST,broker-servers) '-run=^TestBroker' ./internal/testservers || status=1; \
+	{ $(PYTHON) -m venv '$(CELERY_VENV)' && \
+		'$(CELERY_VENV)/bin/python' -m pip install -q --disable-pip-version-check -r $(CONSUMERS)/testdata/requirements.txt && \
+		COUNTERSIGN_TEST_CELERY_PYTHON='$(CELERY_VENV)/bin/python' $(SERVERS) -tmpfs -brokers -kafka3=false -- \
+		$(call TEST_MODULES,celery,$(CONSUMERS)) '-run=$(or $(value RUN),^TestCelery)'; } || status=1; \
 	exit $$status
 else
-	@$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) '-run=$(or $(value RUN),^TestSuite$$|^TestWaysBack$$|^TestReturned)'
+	@$(SERVERS) -tmpfs -brokers -kafka3=false -- $(call TEST_MODULES,brokers,$(REAL_BROKERS)) '-run=$(or $(value RUN),^TestSuite$$|^TestWaysBack$$|^TestReturned|Prepare)'
 endif
 
 # The browser must be installed. Nothing downloads one.
