@@ -32,7 +32,8 @@ import (
 //   - A failing message is stored as [Exhausted], and becomes a dead letter, at [Options].AttemptLimit, at the limit of a
 //     [LimitedSource], or shortly before its ExpiresAt.
 //   - If the database fails, the message is usually tried again within ten seconds, unless it is a job of [Jobs].
-//     Its delivery is held meanwhile if the broker may limit deliveries: see [LimitedSource].
+//     Its delivery is held meanwhile if the broker may limit deliveries: see [LimitedSource]. No attempt counts.
+//     That includes a disk that is too full for the answer or the commit, after the handler has returned nil.
 //   - A dead letter that an operator has marked for replay is handled again, if s is a [ReplaySource]. Such letters are handled one at
 //     a time, within the Concurrency, and in no order.
 //

@@ -49,3 +49,46 @@ func TestTxThatCannotBeginCostsNoAttempt(t *testing.T) {
 	w.requireFailure(errDeclined)
 	w.requireBooked("reserve", "-reserve")
 }
+
+var errDiskFull = &store.UnavailableError{Reason: "disk full"}
+
+// A nearlyFullStore has no space for some commits.
+type nearlyFullStore struct {
+	*memory.Store
+	refusals int
+}
+
+func (s *nearlyFullStore) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
+	return s.Store.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
+		if err := body(ctx, tx); err != nil || s.refusals == 0 {
+			return err
+		}
+		s.refusals--
+		return errDiskFull
+	})
+}
+
+func TestOnlyACommitWithoutSpaceCostsATxNoAttempt(t *testing.T) {
+	for name, test := range map[string]struct {
+		returned error
+		runs     int
+	}{
+		"the commit lacks space":   {runs: 6},
+		"the function lacks space": {returned: errDiskFull, runs: 2},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			w.start()
+			db := &nearlyFullStore{Store: w.db, refusals: 5}
+			runs := 0
+			worker := w.deploy(func(f *flow.Run, _ string) (string, error) {
+				return flow.Tx(f, db, "close", func(context.Context, *memory.Tx) (string, error) {
+					runs++
+					return "closed", test.returned
+				}, flow.Attempts(2))
+			})
+			w.work(worker, times(8, time.Minute)...)
+			assert.Equal(t, test.runs, runs)
+		})
+	}
+}

@@ -212,3 +212,48 @@ func TestClaimThatCommitsLateIsReleasedByAFullWorker(t *testing.T) {
 		})
 	})
 }
+
+var errDiskFull = &store.UnavailableError{Reason: "disk full"}
+
+// A failingCommits store refuses the commits of handlers until a time. The small writes that count attempts succeed.
+type failingCommits struct {
+	*memory.Store
+	until time.Time
+	err   error
+}
+
+func (s *failingCommits) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
+	return s.Store.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
+		if err := body(ctx, tx); err != nil || time.Now().After(s.until) {
+			return err
+		}
+		return s.err
+	})
+}
+
+func TestOnlyACommitWithoutSpaceCostsNoAttempt(t *testing.T) {
+	for name, test := range map[string]struct {
+		ofHandler, ofCommit error
+		want                occurrence.State
+	}{
+		"the commit lacks space":       {ofCommit: errDiskFull, want: occurrence.Completed},
+		"the handler lacks space":      {ofHandler: errDiskFull, want: occurrence.Quarantined},
+		"the commit has another error": {ofCommit: errTooManyConnections, want: occurrence.Quarantined},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				db := &failingCommits{Store: memory.New(), until: time.Now().Add(10 * time.Minute), err: test.ofCommit}
+				recordPayout(t, db.Store, "1")
+				w := newQuietWorker(db, countersign.Scope{})
+				runs := 0
+				occurrence.HandleTx(payout, w, db, func(context.Context, *memory.Tx, int, occurrence.Claimed) error {
+					runs++
+					return test.ofHandler
+				})
+				_ = during(t, w, func() { time.Sleep(11 * time.Minute) })
+				assert.Equal(t, test.want, readPayout(t, db.Store, "1").State)
+				assert.Less(t, runs, 50, "the job does not back off")
+			})
+		})
+	}
+}
