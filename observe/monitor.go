@@ -98,8 +98,8 @@ type Status struct {
 	// WriteError is not nil while the store can't write, as on a full disk or a read-only server. A busy store is no such failure.
 	//
 	// It is the error of a small write that this process makes at least once a minute, while it runs a service of package app, a worker, a
-	// relay, an observer or a consumer on the store. On Postgres, it is also that of any transaction that has met a full disk within the last
-	// minute. The monitor itself never writes. The text can have names and addresses.
+	// relay, an observer or a consumer on the store. On Postgres and SQLite, it also reports any transaction that has
+	// met a full disk within the last minute. The monitor itself never writes. The text can have names and addresses.
 	WriteError error
 
 	askedAt time.Time // when the store has told Overview.Now, by the clock of this process

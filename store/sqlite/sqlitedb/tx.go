@@ -183,6 +183,7 @@ func (j joined) Transact(ctx context.Context, body func(context.Context, driver.
 	}
 	if r.failed != nil {
 		t.broken = r.failed
+		t.store.writer.fullDisk.note(r.failed) // the caller can hide this error, or own the transaction
 	}
 	return err
 }
