@@ -12,20 +12,18 @@ import (
 
 var labelsAfter = table.NewQuery(schema.LabelTable, "", "kind key_a key_b key_c")
 
-const sweptAtOnce = 500
-
 // A Change runs body in a transaction.
 type Change func(ctx context.Context, body func(ctx context.Context, tx driver.Tx) error) error
 
 // Sweep looks at a page of labels, and deletes those whose records are gone. next is the zero key after the last page.
-func Sweep(ctx context.Context, db driver.Reader, change Change, after inspect.LabelledKey) (next inspect.LabelledKey, err error) {
+func Sweep(ctx context.Context, db driver.Reader, change Change, after inspect.LabelledKey, limit int) (next inspect.LabelledKey, err error) {
 	page := table.Find(labelsAfter, schema.LabelRow{LabelledKey: after})
-	page.Limit = sweptAtOnce
+	page.Limit = limit
 	if err := db.Read(ctx, &page.Read); err != nil || page.Found.Len() == 0 {
 		return next, err
 	}
 	rows := page.Rows()
-	if len(rows) == sweptAtOnce {
+	if len(rows) == limit {
 		next = rows[len(rows)-1].LabelledKey
 	}
 	orphans, err := orphansAmong(ctx, db, rows)

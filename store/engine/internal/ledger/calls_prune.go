@@ -20,9 +20,9 @@ import (
 
 // DeleteOrphanedCalls looks at a page of calls after a key, and deletes those that have outlived the steps of their jobs. That happens
 // if a call was still in doubt when its job was pruned or erased, or if its namespace was dropped. next is empty after the last page.
-func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string) (deleted int, next string, err error) {
+func DeleteOrphanedCalls(ctx context.Context, l *Ledger, after string, limit int) (deleted int, next string, err error) {
 	page := table.Find(evidenceAfter, schema.EvidenceRow{Key: max(after, jobstep.CallPrefix)})
-	page.Limit = table.PageRows
+	page.Limit = limit
 	if err := l.db.Read(ctx, &page.Read); err != nil {
 		return 0, after, err
 	}

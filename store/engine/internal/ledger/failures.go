@@ -163,8 +163,8 @@ func (l letters) SweepFailures(ctx context.Context, p deadletter.Page) (left int
 
 // PruneFailures looks at a page of counts after a cursor. It deletes the obsolete ones, and those whose latest attempt is not after
 // cut. next is empty after the last page.
-func PruneFailures(ctx context.Context, l *Ledger, after string, cut time.Time) (next string, err error) {
-	_, next, err = letters{l}.sweep(ctx, deadletter.Page{After: after, Limit: table.PageRows / 2}, cut)
+func PruneFailures(ctx context.Context, l *Ledger, after string, cut time.Time, limit int) (next string, err error) {
+	_, next, err = letters{l}.sweep(ctx, deadletter.Page{After: after, Limit: limit}, cut)
 	return next, err
 }
 

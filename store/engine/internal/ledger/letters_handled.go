@@ -75,13 +75,13 @@ func deleteHandledOfKeys(ctx context.Context, tx driver.Tx, keys []string) error
 // PruneHandled looks at a page of refusals after a cursor. It deletes those whose messages ack.Once has handled long enough ago, and
 // their letters. Those of a gate expire as its contract says. next is empty after the last page.
 // With the first page, it also prunes the consumers' latest refusals.
-func PruneHandled(ctx context.Context, l *Ledger, after string, now time.Time) (next string, err error) {
+func PruneHandled(ctx context.Context, l *Ledger, after string, now time.Time, limit int) (next string, err error) {
 	if after == "" {
 		if err := pruneLatestRefusals(ctx, l, now); err != nil {
 			return "", err
 		}
 	}
-	rows, next, err := l.readRefused(ctx, ack.ListRefusedDeliveries{After: after, Limit: table.PageRows / 2})
+	rows, next, err := l.readRefused(ctx, ack.ListRefusedDeliveries{After: after, Limit: limit})
 	if err != nil {
 		return "", err
 	}

@@ -96,8 +96,8 @@ func (l letters) SweepLetters(ctx context.Context, p deadletter.Page) (left int,
 }
 
 // PruneProvisional looks at a page of provisional letters after a cursor, and deletes the obsolete ones. next is empty after the last page.
-func PruneProvisional(ctx context.Context, l *Ledger, after string) (next string, err error) {
-	_, next, err = letters{l}.SweepLetters(ctx, deadletter.Page{After: after, Limit: ack.DefaultPageLimit})
+func PruneProvisional(ctx context.Context, l *Ledger, after string, limit int) (next string, err error) {
+	_, next, err = letters{l}.SweepLetters(ctx, deadletter.Page{After: after, Limit: limit})
 	return next, err
 }
 

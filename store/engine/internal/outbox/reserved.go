@@ -28,7 +28,7 @@ var (
 )
 
 const (
-	reservedAtOnce = 500 // owners that retention reads at once, and messages that a transaction of an erasure deletes
+	reservedAtOnce = 500 // messages that a transaction of an erasure deletes
 	rowsOfMessage  = 3   // the effect, its receipt and its last error
 )
 
@@ -40,9 +40,9 @@ func IsReserved(row schema.OwnerRow) bool {
 
 // FindEmptyReserved looks at the reserved owners after an id. It returns the keys of those without messages, and the id to go
 // on after, or "" at the end.
-func FindEmptyReserved(ctx context.Context, db driver.Reader, after string) (empty []int64, next string, err error) {
+func FindEmptyReserved(ctx context.Context, db driver.Reader, after string, limit int) (empty []int64, next string, err error) {
 	page := table.Find(ownersAfterID, schema.OwnerRow{ID: cmp.Or(after, reserved.Prefix)})
-	page.Limit = reservedAtOnce
+	page.Limit = limit
 	if err := db.Read(ctx, &page.Read); err != nil {
 		return nil, "", err
 	}

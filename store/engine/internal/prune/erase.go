@@ -62,7 +62,7 @@ func (r *Retention) ListErasures(ctx context.Context) ([]retention.Erasure, erro
 }
 
 // resumeErasure does a step of an erasure, whose caller may have crashed. It reports whether there was one.
-func (r *Retention) resumeErasure(ctx context.Context, now time.Time) (found bool, err error) {
-	eraser := erasure.Eraser{DB: r.db, Limit: cmp.Or(r.maxDeletes, prunedAtOnce), Unknown: unknownPruning}
+func (p *pruning) resumeErasure(ctx context.Context, now time.Time) (found bool, err error) {
+	eraser := erasure.Eraser{DB: p.db, Limit: p.limit(cmp.Or(p.maxDeletes, prunedAtOnce)), Unknown: unknownPruning}
 	return eraser.Resume(ctx, now)
 }

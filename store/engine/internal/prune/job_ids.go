@@ -53,7 +53,7 @@ func (p *pruning) jobIDs(ctx context.Context) (end bool, err error) {
 	if periodOfIDs(p.policy) == 0 {
 		return true, nil
 	}
-	step, err := jobprune.DeleteIDs(ctx, p.handle, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), prunedAtOnce)
+	step, err := jobprune.DeleteIDs(ctx, p.handle, p.loadSweep().SweepPosition, p.cut(p.policy.JobIDs), p.limit(prunedAtOnce))
 	p.pruned.JobIDs += step.Deleted
 	p.saveSweep(sweepCursor{SweepPosition: step.Next})
 	return step.End, err
@@ -73,7 +73,7 @@ func (p *pruning) leftChildren(ctx context.Context) (end bool, err error) {
 	if cursor.Cut == 0 {
 		cursor.Cut = cut.UnixMicro()
 	}
-	step, err := jobprune.DeleteLeftChildren(ctx, p.handle, cursor.SweepPosition, p.sweptThrough(stored), cut, prunedAtOnce)
+	step, err := jobprune.DeleteLeftChildren(ctx, p.handle, cursor.SweepPosition, p.sweptThrough(stored), cut, p.limit(prunedAtOnce))
 	if err != nil {
 		return false, err
 	}

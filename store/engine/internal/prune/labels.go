@@ -10,7 +10,7 @@ import (
 // labels deletes the data subjects of records that are gone, with any policy, and whichever release has deleted those.
 func (p *pruning) labels(ctx context.Context) (end bool, err error) {
 	after := inspect.LabelledKey{Kind: inspect.LabelledKind(p.next.Store), A: p.next.Namespace, B: p.next.Name, C: p.next.Second}
-	next, err := labels.Sweep(ctx, p.db, p.change, after)
+	next, err := labels.Sweep(ctx, p.db, p.change, after, p.limit(prunedAtOnce))
 	p.next.Store = string(next.Kind)
 	p.next.Namespace = next.A
 	p.next.Name = next.B

@@ -23,7 +23,7 @@ func (p *pruning) limitKeys(ctx context.Context) (end bool, err error) {
 		}
 		p.next.Store = next.Row(0).EventStore
 	}
-	after, _, err = limits.DeleteUnused(ctx, p.db, p.next.Store, after, prunedAtOnce)
+	after, _, err = limits.DeleteUnused(ctx, p.db, p.next.Store, after, p.limit(prunedAtOnce))
 	p.next.Name = after.Limit
 	p.next.Second = after.Key
 	return false, err

@@ -12,7 +12,7 @@ func (p *pruning) reservedOwners(ctx context.Context) (end bool, err error) {
 	if p.policy.Effects == 0 {
 		return true, nil
 	}
-	empty, next, err := outbox.FindEmptyReserved(ctx, p.db, p.next.Name)
+	empty, next, err := outbox.FindEmptyReserved(ctx, p.db, p.next.Name, p.limit(prunedAtOnce))
 	p.next.Name = next
 	if err != nil || len(empty) == 0 {
 		return next == "", err
