@@ -59,9 +59,10 @@ type run struct {
 
 	readsAllRounds bool // see [jobstep.Worker]
 
-	mu    sync.Mutex
-	tasks map[*task]bool      // that are not finished yet
-	taken [extraPlace + 1]int // how many of them hold a place of each sort
+	mu     sync.Mutex
+	tasks  map[*task]bool      // that are not finished yet
+	newest map[string]*task    // the last of them for each job id: see [run.supersede]
+	taken  [extraPlace + 1]int // how many of them hold a place of each sort
 }
 
 // begin starts the run. Call end when it has stopped.
@@ -70,6 +71,7 @@ func (r *run) begin(ctx context.Context) (end func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	r.ctx = ctx
 	r.started = make(chan struct{}, 1)
+	r.newest = map[string]*task{}
 	r.pace = newPace(r.o.Lease)
 	r.link = jobhost.NewLink(r.watchCancellations)
 	r.link.SetRun(r.startForStore)
