@@ -28,7 +28,9 @@ type batch struct {
 
 	aside  bool // its last event is the first of a partition that is set aside: the cursor doesn't wait for it
 	beside bool // it takes no place of new events
-	since  int  // hold.started when it began
+
+	since      int   // hold.started when it began
+	sinceBytes int64 // hold.startedBytes when it began
 
 	claimed atomic.Int64 // how many events the goroutine has taken, or allClaimed
 	handled atomic.Int64 // how many events were handled

@@ -126,7 +126,10 @@ func (h *hold) start(events []Recorded) {
 	case h.inTx && len(h.changed) > 0: // a page must not move the cursor past a partition that is not saved yet
 		h.pending = slices.Insert(h.pending, 0, events)
 	default:
-		h.launch(&batch{events: events, replay: h.state.ReplayBefore, singlyBefore: h.singlyBefore, since: h.started})
+		h.launch(&batch{
+			events: events, replay: h.state.ReplayBefore, singlyBefore: h.singlyBefore,
+			since: h.started, sinceBytes: h.startedBytes,
+		})
 	}
 }
 
