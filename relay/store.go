@@ -81,11 +81,16 @@ const MaxBacklog = 1_000
 // ClaimEffects is the request of [Store.ClaimEffects].
 type ClaimEffects struct {
 	Relay string        // identifies the relay; it must be unique among all relays in all processes
-	Kinds []string      // the kinds of effects to publish, "" for those without a kind; nil is all kinds
+	Kinds []string      // the kinds of effects to publish, "" for those without a kind; an empty list is all kinds
 	Lease time.Duration // 0 is DefaultLease; a longer one than MaxLease is shortened to that
 
 	Owners  int // at most; 0 is 1
 	Effects int // of each owner, at most; 0 is MaxEffects
+
+	// Bytes is the most that the payloads of all owners may have together, unless the claim has only one effect. 0 leaves
+	// the size to the store. A [Relay] sets it while it holds many bytes. An adapter may ignore it: the relay then needs
+	// more memory for a backlog of large payloads.
+	Bytes int
 
 	// KindLimits has the most owners to lease for some kinds. An owner counts for the kind of its first effect.
 	// If the map is not nil, a backlog of one kind hides no other: the claim takes each owner from the kind
@@ -104,7 +109,9 @@ type ClaimEffects struct {
 	//     settled, or has run for 250 ms.
 	//   - After three, or after one if its next attempt is the last, it runs alone.
 	//
-	// A [Relay] sets it.
+	// A [Relay] sets it, and the built-in backends and all drivers obey it. An adapter may ignore it. An effect that
+	// kills its process then costs an attempt of each effect that is published beside it, so healthy effects can be
+	// parked together with it. None of them is lost.
 	SeparateSuspects bool
 
 	// Wait is how long to wait if there is nothing to publish. 0 does not wait.
@@ -140,6 +147,7 @@ func (r ClaimEffects) Check() error {
 	}{
 		{"owners", int64(r.Owners), MaxOwners}, {"effects", int64(r.Effects), MaxEffects}, {"attempt limit", int64(r.AttemptLimit), 1 << 31},
 		{"lease", int64(r.Lease), 1<<63 - 1}, {"wait", int64(r.Wait), 1<<63 - 1},
+		{"bytes", int64(r.Bytes), 1<<63 - 1},
 	} {
 		switch {
 		case n.value < 0:
@@ -162,6 +170,14 @@ type Claimed struct {
 	Lease
 	Publications []Publication // in their order
 	AskedAt      time.Time     // just before the lease began, by this process's clock: runners count the lease from then
+}
+
+// payloadBytes returns the size of its payloads.
+func (c Claimed) payloadBytes() (size int64) {
+	for i := range c.Publications {
+		size += int64(len(c.Publications[i].Effect.Payload.Bytes))
+	}
+	return size
 }
 
 func (c Claimed) firstKind() string {
@@ -406,7 +422,7 @@ func (e *NotParkedError) Is(target error) bool { return target == countersign.Er
 // UnknownOutcomeError says that a request may or may not have been carried out. Repeat it: see [Store]. An outbox message without an id can
 // then be sent twice. The error matches [countersign.ErrUnknownOutcome].
 type UnknownOutcomeError struct {
-	Op  string // what was asked for, as in "settle"
+	Op  string // what was asked for: "claim" or "settle" for the methods of [Store]
 	Err error
 }
 
