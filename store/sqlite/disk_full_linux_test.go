@@ -1,0 +1,87 @@
+package sqlite_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/countersign/countersign/internal/testing/harness/tier"
+	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
+	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/sqlite"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// mountDisk returns the folder of a file system of this size, and a function that changes the size.
+func mountDisk(t *testing.T, size int64) (folder string, resize func(size int64)) {
+	t.Helper()
+	folder = t.TempDir()
+	if err := syscall.Mount("tmpfs", folder, "tmpfs", 0, fmt.Sprint("size=", size)); err != nil {
+		t.Skip("no small disk can be mounted: ", err)
+	}
+	t.Cleanup(func() { assert.NoError(t, syscall.Unmount(folder, syscall.MNT_DETACH)) })
+	return folder, func(size int64) {
+		require.NoError(t, syscall.Mount("tmpfs", folder, "tmpfs", syscall.MS_REMOUNT, fmt.Sprint("size=", size)))
+	}
+}
+
+// These are the steps of docs/run/disk-full.md. The store fills its disk with more than one step of pruning can log.
+func TestStepsForAFullDisk(t *testing.T) {
+	tier.Thorough(t)
+	const diskBytes, minFreedBytes = 96 << 20, 32 << 20
+	for _, answerBytes := range []int{30_000, 200_000, 1_000_000} {
+		t.Run(fmt.Sprint(answerBytes), func(t *testing.T) {
+			folder, resize := mountDisk(t, diskBytes)
+			path := filepath.Join(folder, "shop.db")
+			service, err := sqlite.Open(t.Context(), path, nil)
+			require.NoError(t, err)
+			defer func() { assert.NoError(t, service.Close()) }()
+			answers := 0
+			answer := func() error {
+				m := once.Message{Handler: "render", ID: fmt.Sprint(answers), PublishedNow: true}
+				_, err := once.Do(t.Context(), service, m, func(context.Context, *sqlite.Tx) (string, error) {
+					return strings.Repeat("x", answerBytes), nil
+				})
+				if err == nil {
+					answers++
+				}
+				return err
+			}
+			for failures := 0; failures < 3; {
+				if err := answer(); err != nil {
+					var unavailable *store.UnavailableError
+					require.ErrorAs(t, err, &unavailable)
+					require.Equal(t, "disk full", unavailable.Reason)
+					failures++
+				}
+			}
+
+			log, err := os.Stat(path + "-wal")
+			require.NoError(t, err)
+			freed := max(log.Size(), minFreedBytes)
+			resize(diskBytes + freed)
+			operator, err := sqlite.Open(t.Context(), path, nil)
+			require.NoError(t, err)
+			defer func() { assert.NoError(t, operator.Close()) }()
+			pruned, err := retention.PruneAll(t.Context(), operator, retention.Policy{Answers: time.Nanosecond}, nil)
+			require.NoError(t, err)
+			assert.Equal(t, answers, pruned.Answers)
+			t.Logf("%d answers, a log of %d MiB, %d MiB freed", answers, log.Size()>>20, freed>>20)
+
+			for range answers / 2 { // these fit only into the pages that were freed
+				require.NoError(t, answer())
+			}
+			violations, err := engine.Verify(t.Context(), service.Store, nil)
+			require.NoError(t, err)
+			assert.Empty(t, violations)
+		})
+	}
+}
