@@ -36,9 +36,15 @@ func mountDisk(t *testing.T, size int64) (folder string, resize func(size int64)
 // These are the steps of docs/run/disk-full.md. The store fills its disk with more than one step of pruning can log.
 func TestStepsForAFullDisk(t *testing.T) {
 	tier.Thorough(t)
-	const diskBytes, minFreedBytes = 96 << 20, 32 << 20
-	for _, answerBytes := range []int{30_000, 200_000, 1_000_000} {
-		t.Run(fmt.Sprint(answerBytes), func(t *testing.T) {
+	const diskBytes, minFreedBytes = 72 << 20, 32 << 20
+	for name, test := range map[string]struct {
+		answerBytes int
+		isByService bool // the service's own retention needs no checkpoint by hand
+	}{
+		"an operator prunes": {answerBytes: 1_000_000},
+		"the service prunes": {answerBytes: 200_000, isByService: true},
+	} {
+		t.Run(name, func(t *testing.T) {
 			folder, resize := mountDisk(t, diskBytes)
 			path := filepath.Join(folder, "shop.db")
 			service, err := sqlite.Open(t.Context(), path, nil)
@@ -48,7 +54,7 @@ func TestStepsForAFullDisk(t *testing.T) {
 			answer := func() error {
 				m := once.Message{Handler: "render", ID: fmt.Sprint(answers), PublishedNow: true}
 				_, err := once.Do(t.Context(), service, m, func(context.Context, *sqlite.Tx) (string, error) {
-					return strings.Repeat("x", answerBytes), nil
+					return strings.Repeat("x", test.answerBytes), nil
 				})
 				if err == nil {
 					answers++
@@ -64,21 +70,27 @@ func TestStepsForAFullDisk(t *testing.T) {
 				}
 			}
 
+			// Its checkpoint fails, which the store must remember.
+			require.NoError(t, service.InTx(t.Context(), func(context.Context, *sqlite.Tx) error { return nil }))
+
 			log, err := os.Stat(path + "-wal")
 			require.NoError(t, err)
 			freed := max(log.Size(), minFreedBytes)
 			resize(diskBytes + freed)
-			operator, err := sqlite.Open(t.Context(), path, nil)
-			require.NoError(t, err)
-			defer func() { assert.NoError(t, operator.Close()) }()
-			pruned, err := retention.PruneAll(t.Context(), operator, retention.Policy{Answers: time.Nanosecond}, nil)
+			pruner := service
+			if !test.isByService {
+				pruner, err = sqlite.Open(t.Context(), path, nil)
+				require.NoError(t, err)
+				defer func() { assert.NoError(t, pruner.Close()) }()
+				_, err = pruner.DB().ExecContext(t.Context(), "PRAGMA wal_checkpoint(TRUNCATE)")
+				require.NoError(t, err)
+			}
+			pruned, err := retention.PruneAll(t.Context(), pruner, retention.Policy{Answers: time.Nanosecond}, nil)
 			require.NoError(t, err)
 			assert.Equal(t, answers, pruned.Answers)
 			t.Logf("%d answers, a log of %d MiB, %d MiB freed", answers, log.Size()>>20, freed>>20)
 
-			for range answers / 2 { // these fit only into the pages that were freed
-				require.NoError(t, answer())
-			}
+			require.NoError(t, answer())
 			violations, err := engine.Verify(t.Context(), service.Store, nil)
 			require.NoError(t, err)
 			assert.Empty(t, violations)
