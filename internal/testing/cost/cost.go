@@ -3,6 +3,7 @@
 // measure the heap, on a store and on one that is ten times as large. On the servers, they count the round trips
 // of batches, of requests that come alone, and of operations whose cached rows another process has changed.
 // TestIdleCosts has the table of what the loops and the monitor read while records only wait.
+// TestMemoryOfRunnersWithABacklog has the table of what each runner holds of a backlog of large payloads.
 package cost
 
 import (
