@@ -1,6 +1,7 @@
 package sqlstore
 
-func init() { schema += eventSchema }
+// eventTables gives [Store.tables] the tables of this file.
+func (*Store) eventTables() string { return eventSchema }
 
 // eventSchema has the tables that only events need. A row of the table event_stores is the lock for all of them.
 const eventSchema = `

@@ -1,6 +1,7 @@
 package sqlstore
 
-func init() { schema += relaySchema }
+// relayTables gives [Store.tables] the tables of this file.
+func (*Store) relayTables() string { return relaySchema }
 
 // relaySchema has the tables that only a relay needs. The owner's row in the table owners is the lock for both.
 const relaySchema = `
