@@ -70,11 +70,11 @@
 // The suite also stops each kind of write halfway. It ends the write's context at each point where the store checks it,
 // and then reads the store before it repeats the request. It finds a statement outside of the transaction in every run
 // if the store passes that context to its database, and only by timing if the store derives a context of its own.
-// Reads are stopped in the same way, and must then return their whole result or a retryable error. So are the claims and
-// settlements of a relay, whose receipts and lease must commit together.
+// Reads are stopped in the same way, and must then return their whole result or a retryable error. So are the
+// claims and settlements of a relay, whose receipts and lease must commit together.
 //
-// An adapter without a driver may ignore SeparateSuspects of a relay's claim, and one without projections may refuse the
-// feed of owners with a *store.UnsupportedError. The summary then says what was not proved.
+// An adapter without a driver may ignore SeparateSuspects of a relay's claim, and one without projections may refuse
+// the feed of owners with a *store.UnsupportedError. The summary then says what was not proved.
 //
 // The group "limits" has no model, because a store can choose among the jobs that may start. It keeps its own count of running jobs
 // and of starts, and checks that no claim exceeds a named limit, or returns nothing while a job could start.

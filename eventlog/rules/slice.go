@@ -68,7 +68,8 @@ func (s *Slice) Apply(p Plan) {
 // claims before it inserts others, since a value may move between sources.
 //
 // With Creates it inserts the sequence's row as
-// [IndexState]{Next: Next, Indexed: Indexed}. Otherwise it updates only Next.
+// [IndexState]{Next: Next, Indexed: Indexed}. Otherwise it updates Next, and also Indexed
+// if it has rebuilt the index in this transaction.
 type Changes struct {
 	Creates bool // the sequence is new
 	Next    uint64

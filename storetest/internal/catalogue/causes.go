@@ -81,7 +81,8 @@ const (
 	causeKey = "a statement without the condition on one part of a key, or a part of a rule's result that is not written, " +
 		"such as Plan.Republished. Otherwise " + CauseText
 	causeSequenceKey = "a statement without the condition on the event store, the namespace or the sequence, or a DropNamespace " +
-		"that leaves some records, such as unique values or the state of a queue. Otherwise " + CauseText
+		"that leaves some records, such as unique values or the state of a queue. If jobs come in the wrong order, " +
+		"their numbers have fallen with the deletion: take them from a counter. Otherwise " + CauseText
 	causeTransaction = "a statement runs outside of the request's transaction, there is no transaction, or the error of the " +
 		"commit is ignored. A mutex is not enough. If the commit fails, return the UnknownOutcomeError of the request's package. " +
 		"If a read fails, the error of a statement or of its rows is dropped, or has no kind."

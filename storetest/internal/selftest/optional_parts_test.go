@@ -90,5 +90,5 @@ func TestSummaryOffersTheRelayWithoutASender(t *testing.T) {
 	assert.Empty(t, v.Failures)
 	text := strings.Join(v.Log, "\n")
 	assert.Contains(t, text, "You can use it with: durable (owners), relay (the effects of owners).")
-	assert.Contains(t, text, "For relay (the outbox), implement relay.Sender.")
+	assert.Contains(t, text, "For relay (outbox messages of relay.Send), implement relay.Sender.")
 }

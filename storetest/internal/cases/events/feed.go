@@ -23,7 +23,8 @@ func canTestFeed(s *session.Session) bool {
 	return false
 }
 
-// checkRefusedFeed checks that the other reads don't show an empty feed where ReadEvents refuses it. An owner has moved.
+// checkRefusedFeed checks that the other reads don't show an empty feed where ReadEvents refuses it. Call it after
+// an owner has moved.
 func checkRefusedFeed(s *session.Session) {
 	s.Helper()
 	tail, err := s.Store.ReadTail(s.Context(), eventlog.ReadTail{Sequence: projection.Feed()})

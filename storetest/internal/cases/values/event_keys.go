@@ -2,6 +2,7 @@ package values
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/countersign/countersign"
@@ -126,7 +127,7 @@ func sendSourceKeys(s *session.Session, q eventlog.Sequence) {
 }
 
 // dropTwin drops the namespace of the last sequence, and uses it again. It must begin afresh, also with the default
-// limits of its queue, and the queues of its twins must still work.
+// limits of its queue, and the queues of its twins must still work, with new jobs behind the old ones.
 func dropTwin(s *session.Session, all []eventlog.Sequence) {
 	s.Helper()
 	last := all[len(all)-1]
@@ -143,7 +144,7 @@ func dropTwin(s *session.Session, all []eventlog.Sequence) {
 		s.Helper()
 		s.Send(model.Accepted, occurrence.ClaimOccurrences{Scope: scope, Worker: "w", Max: most})
 	}
-	for _, scope := range scopes {
+	for _, scope := range slices.Backward(scopes) { // so the jobs that stay have the highest numbers
 		s.SetUp(occurrence.ConfigureTrigger{Scope: scope, Trigger: "a", LiveLeases: 2})
 		s.Send(model.Accepted, sample.WorkOf(scope, "a", "1", "2"))
 		claim(scope, 1)
@@ -155,6 +156,8 @@ func dropTwin(s *session.Session, all []eventlog.Sequence) {
 	for _, scope := range scopes {
 		if scope == last.Namespace.Scope() {
 			s.Send(model.Accepted, sample.WorkOf(scope, "a", "1", "2"))
+		} else {
+			s.Send(model.Accepted, sample.WorkOf(scope, "a", "after the drop"))
 		}
 		claim(scope, 2)
 	}
