@@ -154,9 +154,10 @@ func dropTwin(s *session.Session, all []eventlog.Sequence) {
 	s.CompareAll()
 	fillSequence(s, last, 0)
 	for _, scope := range scopes {
-		if scope == last.Namespace.Scope() {
+		switch scope {
+		case last.Namespace.Scope():
 			s.Send(model.Accepted, sample.WorkOf(scope, "a", "1", "2"))
-		} else {
+		case scopes[0]: // only in one twin, because a new job would mend a queue that has lost its state
 			s.Send(model.Accepted, sample.WorkOf(scope, "a", "after the drop"))
 		}
 		claim(scope, 2)
