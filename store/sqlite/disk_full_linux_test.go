@@ -97,3 +97,31 @@ func TestStepsForAFullDisk(t *testing.T) {
 		})
 	}
 }
+
+// A running service has commits in its log for which the database file must still grow. The first step of pruning is
+// too large for the disk, and must not take the space for that.
+func TestPruningWhileTheFileHasToGrow(t *testing.T) {
+	const answers, answerBytes, freeBytes = 60, 50_000, 2 << 20
+	folder, resize := mountDisk(t, 32<<20)
+	db, err := sqlite.Open(t.Context(), filepath.Join(folder, "shop.db"), nil)
+	require.NoError(t, err)
+	defer func() { assert.NoError(t, db.Close()) }()
+	for n := range answers {
+		if n == answers-1 { // only the last answer stays in the log
+			_, err := db.DB().ExecContext(t.Context(), "PRAGMA wal_checkpoint(TRUNCATE)")
+			require.NoError(t, err)
+		}
+		m := once.Message{Handler: "render", ID: fmt.Sprint(n), PublishedNow: true}
+		_, err := once.Do(t.Context(), db, m, func(context.Context, *sqlite.Tx) (string, error) {
+			return strings.Repeat("x", answerBytes), nil
+		})
+		require.NoError(t, err)
+	}
+	var disk syscall.Statfs_t
+	require.NoError(t, syscall.Statfs(folder, &disk))
+	resize(int64(disk.Blocks-disk.Bfree)*int64(disk.Bsize) + freeBytes) //nolint:gosec,unconvert // types differ by platform
+
+	pruned, err := retention.PruneAll(t.Context(), db, retention.Policy{Answers: time.Nanosecond}, nil)
+	require.NoError(t, err)
+	assert.Equal(t, answers, pruned.Answers)
+}
