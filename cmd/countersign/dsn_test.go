@@ -106,6 +106,7 @@ func TestSecretInJSONIsNoDatabase(t *testing.T) {
 	for _, secret := range []string{
 		plain, "'" + plain + "'", strconv.Quote(plain), "file:" + plain, "sqlite:" + plain,
 		"{\n  \"DB_PASSWORD\" : \"a/SECRET\"\n}", `{"db":{"user":"ann","pass":"SECRET"}}`,
+		"{username:ann,password:SECRET,host:127.0.0.1}", // as a shell leaves it
 	} {
 		for _, args := range [][]string{{"migrate"}, {"status"}, {"import"}, {"migrate", secret}, {secret, "status"}} {
 			for _, variable := range []string{secret, ""} {
