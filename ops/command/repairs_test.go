@@ -168,6 +168,23 @@ func TestUndoSaysWhatCanHappenInstead(t *testing.T) {
 	}
 }
 
+func TestUndoWarnsOfAHeldChild(t *testing.T) {
+	w := newWorkshop(t)
+	pack := flow.Define[string, int]("pack", flow.Options{Attempts: 1})
+	pack.Handle(w.worker, func(f *flow.Run, _ string) (int, error) { return flow.Step(f, "box", w.callOtherSystem) })
+	w.startFlow(10, func(f *flow.Run) (int, error) {
+		child, err := pack.StartChild(f, "parcel", "")
+		if err != nil {
+			return 0, err
+		}
+		return child.Wait(f, "packed")
+	})
+	w.pass(time.Second)
+	for _, flags := range []string{"-dry-run ", ""} {
+		assert.Contains(t, w.run(0, "undo -reason called "+flags+flowSubject("checkout", "order-1")), "a child that is held")
+	}
+}
+
 func TestRetryAllKeepsTheOrderOfAKeyAfterOneTry(t *testing.T) {
 	w := newWorkshop(t)
 	sync := occurrence.Define[string]("sync", occurrence.JobOptions{Attempts: 1})

@@ -13,6 +13,8 @@ const (
 		"Nothing is undone, and it ends instead of beginning another round."
 	warningOfHeld = "It is held, and can stay held with its steps not undone, " +
 		"until you fix the cause and retry it, or give its step an outcome."
+	warningOfHeldChild = "It waits for a child that is held. " +
+		"That child can stay held, and this flow's steps are not undone until it has ended."
 )
 
 // undoWarning returns the UndoWarning for the item of an unfinished flow.
@@ -24,8 +26,15 @@ func (h *history) undoWarning() string {
 		return ""
 	case !h.job.HeldSince.IsZero():
 		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeld)
+	case h.awaitsHeldChild():
+		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeldChild)
 	}
 	return h.irreversibleUnderWay()
+}
+
+// awaitsHeldChild reports whether the flow's current wait is for a held child. A claim outdates a wait.
+func (h *history) awaitsHeldChild() bool {
+	return h.Wait != nil && h.Wait.Epoch == h.job.Epoch && h.Wait.HeldChild != ""
 }
 
 // irreversibleUnderWay warns of an irreversible step whose outcome a cancelled flow waits for, or returns "". It
