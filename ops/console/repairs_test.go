@@ -50,6 +50,12 @@ func TestFormOfAnUndoWarnsOfAHeldFlow(t *testing.T) {
 	assert.NotContains(t, d.start("busy").click("Cancel and undo").html, `id="undo-warning"`)
 }
 
+func TestAnswerOfAnUndoWarnsOfAHeldFlow(t *testing.T) {
+	d := newDesk(t)
+	assert.Contains(t, d.start("held").click("Cancel and undo").submit("reason", "a test").text(), "can stay held")
+	assert.NotContains(t, d.start("busy").click("Cancel and undo").submit("reason", "a test").html, `id="caveat"`)
+}
+
 func TestPreviewsOfARetryHaveTheOrderOfAKey(t *testing.T) {
 	s := newJobShop(t)
 	work := func() {
@@ -89,7 +95,7 @@ func TestListGivesAdviceOnceForEachState(t *testing.T) {
 	s.run(s.trial, "")
 	form := s.ann.get("?page=list&kind=trigger&name=trial").click("Pause")
 	assert.Contains(t, form.text(), "tenants that have had no job of the kind")
-	form.submit("reason", "outage")
+	assert.Contains(t, form.submit("reason", "outage").text(), "tenants that have had no job of the kind")
 
 	text := s.ann.get("?page=list&kind=job&state=waiting").text()
 	const paused = "Each job: Its job kind is paused"

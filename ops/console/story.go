@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/internal/reserved"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops"
+	"github.com/countersign/countersign/ops/internal/actionrule"
 	"github.com/countersign/countersign/ops/internal/digest"
 )
 
@@ -30,6 +31,7 @@ type storyPage struct {
 	Flows      []flowCard
 	Done       *ops.Entry // what the operator has just done
 	DoneLabel  string
+	Caveat     string   // of what the operator has just done
 	Own        *record  // the record itself, if it has an error or a note that the verdict lacks
 	Stuck      []record // other records of the story that need somebody
 	Tree       []treeNode
@@ -126,9 +128,21 @@ func showStory(r *request) (response, error) {
 		if isOwnAct && e.What == r.query.Get("done") { // a link alone can't claim it
 			data.Done = &e
 			data.DoneLabel = actLabel(data.Record, e.What)
+			data.Caveat = caveatOf(ops.Action(e.What), story.Items[0])
 		}
 	}
 	return response{template: "story", title: data.Record.Label, section: data.Record.list().link(), data: data}, nil
+}
+
+// caveatOf returns what an action that was just done may fail to bring about, or "".
+func caveatOf(action ops.Action, item ops.Item) string {
+	if action == ops.Pause {
+		return actionrule.PauseWarning
+	}
+	if action == ops.Undo {
+		return item.UndoWarning
+	}
+	return ""
 }
 
 // storyPage returns the page of a record if hasHeading is set, and otherwise the result of a search.
