@@ -185,6 +185,14 @@ func TestUndoWarnsOfAHeldChild(t *testing.T) {
 	}
 }
 
+func TestUndoWarnsOfACallInDoubt(t *testing.T) {
+	w := newWorkshop(t)
+	w.startFlow(10, func(f *flow.Run) (int, error) { return flow.Call(f, "charge", w.callOtherSystem, nil) })
+	for _, flags := range []string{"-dry-run ", ""} {
+		assert.Contains(t, w.run(0, "undo -reason called "+flags+flowSubject("checkout", "order-1")), "until that call is settled")
+	}
+}
+
 func TestRetryAllKeepsTheOrderOfAKeyAfterOneTry(t *testing.T) {
 	w := newWorkshop(t)
 	sync := occurrence.Define[string]("sync", occurrence.JobOptions{Attempts: 1})

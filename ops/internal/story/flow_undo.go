@@ -3,6 +3,8 @@ package story
 import (
 	"fmt"
 	"strings"
+
+	"github.com/countersign/countersign/occurrence"
 )
 
 // The store accepts a cancellation before it knows whether the flow will be undone. This file says what can happen
@@ -15,6 +17,7 @@ const (
 		"until you fix the cause and retry it, or give its step an outcome."
 	warningOfHeldChild = "It waits for a child that is held. " +
 		"That child can stay held, and this flow's steps are not undone until it has ended."
+	warningOfDoubt = "One of its calls is in doubt, and its steps are not undone until that call is settled."
 )
 
 // undoWarning returns the UndoWarning for the item of an unfinished flow.
@@ -28,6 +31,8 @@ func (h *history) undoWarning() string {
 		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeld)
 	case h.awaitsHeldChild():
 		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfHeldChild)
+	case h.awaitsCallInDoubt():
+		return strings.TrimSpace(h.irreversibleUnderWay() + " " + warningOfDoubt)
 	}
 	return h.irreversibleUnderWay()
 }
@@ -35,6 +40,20 @@ func (h *history) undoWarning() string {
 // awaitsHeldChild reports whether the flow's current wait is for a held child. A claim outdates a wait.
 func (h *history) awaitsHeldChild() bool {
 	return h.Wait != nil && h.Wait.Epoch == h.job.Epoch && h.Wait.HeldChild != ""
+}
+
+// awaitsCallInDoubt reports whether the flow waits for a call whose outcome is unknown. While the flow runs, such a call
+// can simply be under way.
+func (h *history) awaitsCallInDoubt() bool {
+	if h.job.State == occurrence.InProgress {
+		return false
+	}
+	for _, s := range h.Steps {
+		if s.Outcome == nil && s.IsInDoubt() {
+			return true
+		}
+	}
+	return false
 }
 
 // irreversibleUnderWay warns of an irreversible step whose outcome a cancelled flow waits for, or returns "". It
