@@ -58,7 +58,8 @@ func withBackup(t *testing.T) (db *sqlite.Store, backUp func() (restore func() *
 	}
 }
 
-// This follows "After a restore" in docs/run/restore.md. One order was waiting at the backup, and one has come afterwards.
+// This follows "After a restore" in docs/run/restore.md. One order was waiting at the backup, and one has come
+// afterwards.
 func TestRunbookOfARestoreChargesAndRefundsOnce(t *testing.T) {
 	bank := &naiveBank{requests: map[string]int{}}
 	checkout := flow.Define[string, string]("checkout", flow.Options{Strict: true, Attempts: 1})

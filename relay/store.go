@@ -87,9 +87,9 @@ type ClaimEffects struct {
 	Owners  int // at most; 0 is 1
 	Effects int // of each owner, at most; 0 is MaxEffects
 
-	// Bytes is the most that the payloads of all owners may have together, unless the claim has only one effect. 0 leaves
-	// the size to the store. A [Relay] sets it while it holds many bytes. An adapter may ignore it: the relay then needs
-	// more memory for a backlog of large payloads.
+	// Bytes is the most that the payloads of all owners may have together, unless the claim has only one effect. 0
+	// leaves the size to the store. A [Relay] sets it while it holds many bytes. An adapter may ignore it: the relay
+	// then needs more memory for a backlog of large payloads.
 	Bytes int
 
 	// KindLimits has the most owners to lease for some kinds. An owner counts for the kind of its first effect.

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A claim with a limit of bytes neither brings nor reads much more. Still each message comes once, in the order of its key.
+// A claim with a limit of bytes neither brings nor reads much more. Still each message comes once, in the order of its
+// key.
 func TestClaimOfEffectsKeepsToItsBytes(t *testing.T) {
 	const kib, keys = 1 << 10, 3
 	sizes := []int{100, 200 * kib, 200 * kib, 200 * kib, 700 * kib, 100, 100}

@@ -42,8 +42,8 @@ func (h *history) awaitsHeldChild() bool {
 	return h.Wait != nil && h.Wait.Epoch == h.job.Epoch && h.Wait.HeldChild != ""
 }
 
-// awaitsCallInDoubt reports whether the flow waits for a call whose outcome is unknown. While the flow runs, such a call
-// can simply be under way.
+// awaitsCallInDoubt reports whether the flow waits for a call whose outcome is unknown. While the flow runs, such a
+// call can simply be under way.
 func (h *history) awaitsCallInDoubt() bool {
 	if h.job.State == occurrence.InProgress {
 		return false

@@ -23,7 +23,8 @@ var arrivals atomic.Uint64
 //
 // Two limits protect healthy programs:
 //
-//   - Only the oldest caller counts. A client that cancels a request on purpose, while older ones wait, changes nothing.
+//   - Only the oldest caller counts. A client that cancels a request on purpose, while older ones wait, changes
+//     nothing.
 //   - The credits don't add up. A patient caller becomes the oldest when the impatient ones before it have left. Nobody
 //     in the list can earn a credit then, so that caller gets a slot soon, however many have given up.
 //

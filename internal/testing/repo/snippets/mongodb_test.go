@@ -15,7 +15,8 @@ import (
 
 func TestFirstJobsOfARegisteredKindDoNotConflictOnMongoDB(t *testing.T) {
 	ctx := t.Context()
-	// Jobs get their numbers from the time, so the clock of a test, which stands still, would cause a conflict of its own.
+	// Jobs get their numbers from the time, so the clock of a test, which stands still, would cause a conflict of its
+	// own.
 	server, name := reuse.MongoDatabase(t)
 	db, openErr := mongo.Open(ctx, server, &mongo.Options{Database: name})
 	require.NoError(t, openErr)

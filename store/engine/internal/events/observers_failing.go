@@ -81,8 +81,8 @@ func (f *failure) waitingSince(now time.Time) time.Time {
 }
 
 // isOfBusyOwner reports whether a projection has had an owner's record for [timeToCap], while the owner's later commits
-// have kept its attempts below the cap. Each move gives the owner a new number in the feed, which restarts its attempts.
-// Without this rule, a busy owner would never raise the alarm, and each commit of a quiet one would end it.
+// have kept its attempts below the cap. Each move gives the owner a new number in the feed, which restarts its
+// attempts. Without this rule, a busy owner would never raise the alarm, and each commit of a quiet one would end it.
 //
 // The rule is also true if the projection was stopped, and has only just tried that record. But the record has had the
 // same age as a part of the projection's lag until then, so that begins no alarm.
