@@ -55,6 +55,6 @@ func TestWorkerThatClaimsItsRunningJobAgainStopsTheOlderRun(t *testing.T) {
 		})
 		status, err := backup.Ref("1").Read(t.Context(), db)
 		require.NoError(t, err)
-		assert.Equal(t, occurrence.Completed, status.Occurrence.State)
+		assert.Equal(t, occurrence.Completed, status.State)
 	})
 }
