@@ -100,6 +100,15 @@ func TestOnlyTheOldestRequestThatGivesUpLetsTwoNewOnesOvertake(t *testing.T) {
 	}
 }
 
+func TestLongQueueLetsTwoPerCentOvertake(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRow(t)
+		r.addRequests(201)
+		r.cancel(0)
+		assert.Equal(t, []int{200, 199, 198, 197, 1, 2}, r.finish()[:6])
+	})
+}
+
 func TestOtherFailuresKeepTheOrderOfArrival(t *testing.T) {
 	for name, prepare := range map[string]func(r *row){
 		"the oldest request fails as busy": func(r *row) {

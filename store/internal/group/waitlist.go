@@ -6,8 +6,12 @@ import (
 	"time"
 )
 
-// overtakes is how many slots go to the newest waiters after the oldest one has given up.
-const overtakes = 2
+// After the oldest waiter has given up, minOvertakes slots go to the newest ones. In a long list, it is one slot for
+// each waitersPerOvertake waiters.
+const (
+	minOvertakes       = 2
+	waitersPerOvertake = 50
+)
 
 // arrivals numbers all waiters, so that those of different lists can be compared. Clocks can't do that, because two
 // waiters can read the same time.
@@ -20,6 +24,10 @@ var arrivals atomic.Uint64
 // begin just before its client leaves, and none would finish. The newest request still has all of its time. While the
 // overload lasts, old callers keep giving up, so nearly all slots go to the newest ones. When the overload ends, the
 // order of arrival returns by itself.
+//
+// A list of thousands belongs to a fast database, which frees many slots between two callers that give up. With only
+// two credits, the rest would go to callers that leave in the middle of a statement, and on Postgres each of those costs
+// a connection. So a long list gets credits for 2% of its waiters, which lengthens the wait of its oldest by that much.
 //
 // Two limits protect healthy programs:
 //
@@ -73,7 +81,7 @@ func (l *WaitList) Remove(w *Waiter) bool {
 // second case, call it only if [Waiter.HasWaitedLongerThanRun].
 func (l *WaitList) NoteGaveUp(w *Waiter) {
 	if l.wasOldest(w) {
-		l.credits = min(overtakes, l.Len())
+		l.credits = min(max(minOvertakes, l.Len()/waitersPerOvertake), l.Len())
 	}
 }
 
