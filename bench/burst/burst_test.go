@@ -111,29 +111,20 @@ func (s *shop) measureBurst(capacity float64) {
 	s.b.ReportMetric(max(jobsGap, messagesGap).Seconds(), "stall-s")
 }
 
-// measureRecovery reports how soon clients that retry are served again after a short burst. That is the beginning of
-// the first three seconds in which 95% of the attempts are answered in time. It gives up after twice the length of a
-// long burst, and then reports that.
+// measureRecovery reports how clients that retry are served after a short burst, in the last sixth of a period as long
+// as the long burst. It compares the answers with the new clients that arrive meanwhile, and with all attempts.
 func (s *shop) measureRecovery(capacity float64) {
-	const normalSeconds, normalShare = 3, 0.95
-	limit := 2 * *burstLength
-	s.arrive(calmLoad*capacity, *burstLength/15, maxRetries)
-	_, burstEnd := s.arrive(burstLoad*capacity, *burstLength/6, maxRetries)
-	recovery := limit
-	now := burstEnd
-	for recovery == limit && now.Sub(burstEnd) < limit {
-		_, now = s.arrive(calmLoad*capacity, time.Second, maxRetries)
-		until := now.Add(-clientTimeout) // later attempts can still be under way
-		from := until.Add(-normalSeconds * time.Second)
-		if !from.Before(burstEnd) && s.books.answeredShare(from, until) >= normalShare {
-			recovery = from.Sub(burstEnd)
-		}
-	}
+	calm := calmLoad * capacity
+	s.arrive(calm, *burstLength/15, maxRetries)
+	s.arrive(burstLoad*capacity, *burstLength/6, maxRetries)
+	s.arrive(calm, *burstLength*5/6, maxRetries)
+	from, until := s.arrive(calm, *burstLength/6, maxRetries)
+	s.arrive(calm, clientTimeout, maxRetries) // the last attempts must end under the same load
 	s.finish()
 
-	answers, _ := s.books.answers.during(burstEnd, now)
-	s.b.ReportMetric(answers/capacity, "of-capacity")
-	s.b.ReportMetric(recovery.Seconds(), "recovery-s")
+	answers, _ := s.books.answers.during(from, until)
+	s.b.ReportMetric(answers/calm, "of-arrivals")
+	s.b.ReportMetric(s.books.answeredShare(from, until), "of-attempts")
 }
 
 // finish waits for all requests, checks the books, and reports the errors and the repeated effects.

@@ -38,6 +38,7 @@ func TestTilesAreGreenOnlyWhileTheStoreAnswers(t *testing.T) {
 	tiles := slices.DeleteFunc(readPanels(t), func(p panel) bool { return p.Type != "stat" })
 	require.NotEmpty(t, tiles)
 	for _, tile := range tiles {
+		//nolint:misspell // Grafana names the field
 		const unknown = `[{"type": "special", "options": {"match": "null", "result": {"text": "unknown", "color": "orange"}}}]`
 		assert.JSONEq(t, unknown, string(tile.FieldConfig.Defaults.Mappings), tile.Title)
 		require.Len(t, tile.Targets, 1, tile.Title)

@@ -16,7 +16,8 @@ var burstPart = part{
 		burstRow("outbox messages a second", whole, "timeout", "messages/s"),
 		burstRow("the longest pause of jobs or messages, in seconds", tenths, "timeout", "stall-s"),
 		burstRow("errors other than busy", whole, "timeout", "other-errors"),
-		burstRow("seconds until clients that retry are served as usual", whole, "retries", "recovery-s"),
+		burstRow("after a short burst: answers for each new client", ratio, "retries", "of-arrivals"),
+		burstRow("after a short burst: answers for each attempt", ratio, "retries", "of-attempts"),
 	}}},
 }
 
