@@ -14,17 +14,19 @@ import "time"
 //     row, so a server that still serves somebody is not limited.
 //  3. Sixteen transactions that end in time raise the limit by one, and each further abandoned one lowers it by one. So
 //     the limit finds the number that the server can finish before the clients leave.
-//  4. The limit ends after a second in which no caller has failed, after an outage, and after eight prompt aborts
+//  4. The limit ends after five seconds in which no caller has failed, after an outage, and after eight prompt aborts
 //     without a slow one. A single prompt abort proves nothing: a server that lacks CPU time answers some at once.
+//
+// The limit must outlast the lulls between the clients' retries, or their next wave would overload the server again.
 //
 // The limit begins low because its signal comes late, a whole client timeout after the admission. A limit that fell
 // step by step would waste several such timeouts.
 
 const (
-	abortsInARow    = 8           // slow ones that start the limit, or prompt ones that end it
-	minOpenLimit    = 16          // which keeps a near server busy
-	endsPerRaise    = 16          // transactions that must end in time for one more to be open
-	openLimitMemory = time.Second // for which the limit outlasts the last failure
+	abortsInARow    = 8               // slow ones that start the limit, or prompt ones that end it
+	minOpenLimit    = 16              // which keeps a near server busy
+	endsPerRaise    = 16              // transactions that must end in time for one more to be open
+	openLimitMemory = 5 * time.Second // for which the limit outlasts the last failure
 )
 
 // An openLimit limits the open transactions while their clients keep giving up. The zero value limits nothing.

@@ -3,6 +3,7 @@ package mongo
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -82,12 +83,17 @@ func (s *simulatedServer) patient() { s.transact(context.Background(), func() {}
 
 // cancelledAfter returns a request of net/http, which has no deadline, but ends when its client leaves.
 func (s *simulatedServer) cancelledAfter(timeout time.Duration) func() {
-	return func() {
-		ctx, cancel := context.WithCancel(context.Background())
-		defer cancel()
-		defer time.AfterFunc(timeout, cancel).Stop()
-		s.transact(ctx, func() {})
-	}
+	return func() { s.attemptWithin(timeout) }
+}
+
+// attemptWithin sends such a request, and reports whether its client has got the answer.
+func (s *simulatedServer) attemptWithin(timeout time.Duration) bool {
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	defer time.AfterFunc(timeout, cancel).Stop()
+	isAdmitted := false
+	s.transact(ctx, func() { isAdmitted = true })
+	return isAdmitted && ctx.Err() == nil
 }
 
 func (s *simulatedServer) withDeadline(timeout time.Duration) func() {
@@ -130,6 +136,30 @@ func TestClientsThatGiveUpGetAnswersInABurst(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+func TestServerRecoversWithClientsThatRetry(t *testing.T) {
+	const capacity, calm = 50.0, 35.0
+	for seed := range uint64(2) {
+		simulate(t, 4, 20*time.Millisecond, func(t *testing.T, s *simulatedServer) {
+			s.random = rand.New(rand.NewPCG(seed, 1))
+			var clients atomic.Int64
+			client := func() {
+				pause := time.Duration(500+clients.Add(1)*7919%1000) * time.Millisecond
+				for try := 0; try < 5 && !s.attemptWithin(2*time.Second); try++ {
+					time.Sleep(pause << try)
+				}
+			}
+			s.arrive(calm, 4*time.Second, client)
+			s.arrive(3*capacity, 5*time.Second, client)
+			var rates []float64
+			for range 8 {
+				rates = append(rates, s.arrive(calm, 5*time.Second, client))
+			}
+			t.Logf("answers a second in periods of 5 s after the burst: %.0f", rates)
+			assert.Greater(t, slices.Min(rates), 0.7*calm)
+		})
 	}
 }
 
