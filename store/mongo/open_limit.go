@@ -13,7 +13,8 @@ import "time"
 //  2. After eight abandoned transactions in a row, only 16 may be open. One transaction that ends in time breaks the
 //     row, so a server that still serves somebody is not limited.
 //  3. Sixteen transactions that end in time raise the limit by one, and each further abandoned one lowers it by one. So
-//     the limit finds the number that the server can finish before the clients leave.
+//     the limit finds the number that the server can finish before the clients leave. While answers are slow, it
+//     grows five times more slowly: more transactions would probably only wait, until their clients leave again.
 //  4. The limit ends after five seconds in which no caller has failed, after an outage, and after eight prompt aborts
 //     without a slow one. A single prompt abort proves nothing: a server that lacks CPU time answers some at once.
 //
@@ -23,10 +24,11 @@ import "time"
 // step by step would waste several such timeouts.
 
 const (
-	abortsInARow    = 8               // slow ones that start the limit, or prompt ones that end it
-	minOpenLimit    = 16              // which keeps a near server busy
-	endsPerRaise    = 16              // transactions that must end in time for one more to be open
-	openLimitMemory = 5 * time.Second // for which the limit outlasts the last failure
+	abortsInARow     = 8               // slow ones that start the limit, or prompt ones that end it
+	minOpenLimit     = 16              // which keeps a near server busy
+	endsPerRaise     = 16              // transactions that must end in time for one more to be open
+	slowEndsPerRaise = 80              // the same while answers are slow
+	openLimitMemory  = 5 * time.Second // for which the limit outlasts the last failure
 )
 
 // An openLimit limits the open transactions while their clients keep giving up. The zero value limits nothing.
@@ -60,9 +62,14 @@ func (l *openLimit) notePromptAbort() {
 	}
 }
 
-func (l *openLimit) noteEndedInTime() {
+// noteEndedInTime counts a transaction whose client has stayed. isServerSlow says whether an answer was just slow.
+func (l *openLimit) noteEndedInTime(isServerSlow bool) {
 	l.abandoned = 0
-	if l.limit > 0 {
+	switch {
+	case l.limit == 0:
+	case isServerSlow:
+		l.limit += 1.0 / slowEndsPerRaise
+	default:
 		l.limit += 1.0 / endsPerRaise
 	}
 }
