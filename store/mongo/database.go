@@ -371,7 +371,11 @@ func (t *transaction) readInside(ctx context.Context, reads []*driver.Read) erro
 		}
 		finds = remaining()
 	}
-	if err := t.admission.track(func() error { return t.store.find(session, finds, reads) }); err != nil {
+	admission := t.admission
+	if len(finds) == 0 { // nothing is sent, and the admission must not take that for the server's answer
+		admission = nil
+	}
+	if err := admission.track(func() error { return t.store.find(session, finds, reads) }); err != nil {
 		return t.fail(err)
 	}
 	t.read = true

@@ -218,6 +218,22 @@ func TestNobodyIsRefusedAfterAFailoverWhileThePoolHasRoom(t *testing.T) {
 	}
 }
 
+func TestOutageInWhichAllCommandsFailEndsTheLimit(t *testing.T) {
+	simulate(t, 1000, 200*time.Millisecond, func(t *testing.T, s *simulatedServer) {
+		a := &s.admission
+		_ = a.track(func() error {
+			time.Sleep(2 * minOutage)
+			return context.Canceled
+		})
+		for range abortsInARow {
+			a.openLimit.noteAbandoned()
+		}
+		assert.True(t, a.isLimited())
+		s.patient()
+		assert.False(t, a.isLimited())
+	})
+}
+
 func TestClientsThatGiveUpGetAnswersSoonAfterAFailover(t *testing.T) {
 	simulate(t, 1000, time.Millisecond, func(t *testing.T, s *simulatedServer) {
 		request := s.cancelledAfter(4 * time.Second)
