@@ -75,6 +75,7 @@ func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 		ctx = telemetry.WithRemote(ctx, t.message.Traceparent, t.message.Tracestate)
 		op := countersign.Operation{Name: countersign.HandleDelivery, Kind: t.c.OperationScope, ID: t.key}
 		return telemetry.Call(ctx, telemetry.Of(t.ledger), op, func(ctx context.Context) error {
+			t.logContext.Set(ctx)
 			// Only the handler is told, so the gate still waits for its evidence.
 			handling, stop := withJobCancellation(ctx, t.delivery)
 			defer stop()

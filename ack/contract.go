@@ -273,7 +273,7 @@ func (c Contract) redactText(text string) string {
 	if c.Redact == nil {
 		return ""
 	}
-	return repeat.ErrorText(c.Redact(text), MaxReasonBytes)
+	return repeat.ErrorText(c.Redact(repeat.WithoutRequestURLs(text)), MaxReasonBytes)
 }
 
 // pause returns how long to wait after an attempt.

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
@@ -96,6 +97,8 @@ type task struct {
 	owner    string
 	began    time.Time
 
+	logContext logging.Context // gives log the context of the handler, once that has begun
+
 	stopped context.Context // ends some time after the context of [Gate.Run]
 	ctx     context.Context // the same; during a reservation it ends with that
 	asked   time.Time       // just before the reservation was requested; the lease is counted from here
@@ -124,7 +127,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler) {
 		t.key = g.c.OperationScope + ":?" + keys.Identity(m.ID)
 	}
 	subject := countersign.NewSubject(countersign.DeliverySubject, t.key)
-	t.log = g.o.Logger.With("subject", subject)
+	t.log = t.logContext.Bind(g.o.Logger).With("subject", subject)
 	if g.o.StoreErrorText {
 		keepJobErrorText(d)
 	}

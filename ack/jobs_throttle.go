@@ -32,7 +32,7 @@ func (c *onceConsumer[Answer, T]) postponeThrottledJob(ctx context.Context, d *h
 	}
 	const outcome = "given back"
 	told := receiver.CallBroker(ctx, func(ctx context.Context) error { return d.Nack(ctx, reasonThrottled, delay) })
-	c.logFailure(ctx, d.message, outcome, tried, Contract{}.redact(tried.err))
+	c.logFailure(ctx, d, outcome, tried, Contract{}.redact(tried.err))
 	c.logBrokerError(ctx, d.message, outcome, told)
 	return true
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/logging"
 )
 
 // A Source delivers the messages of a broker. Package brokertest tests yours.
@@ -109,6 +110,7 @@ func (o Options) prepare() (Options, error) {
 	if o.Logger == nil {
 		o.Logger = slog.New(warnings{slog.Default().Handler()})
 	}
+	o.Logger = logging.Redacted(o.Logger)
 	return o, nil
 }
 

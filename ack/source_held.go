@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/logging"
 )
 
 // A heldDelivery is a [Delivery] whose answers go through the loop that holds it. It implements [receiver.Handler].
@@ -23,6 +24,7 @@ type heldDelivery struct {
 	errorText string // of its latest failure, for the dead letter
 
 	dataSubject datasubject.Slot // see [withLabel]
+	logContext  logging.Context  // the context that the handler of Once has in the current try
 }
 
 // heldOf returns the delivery of a gate's task as the loop holds it, or nil.

@@ -107,7 +107,7 @@ func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, w
 	if err := c.secureBody(ctx, h, keeper, reason); err != nil {
 		return err
 	}
-	log := c.options.Logger.With("subject", c.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
+	log := h.logContext.Bind(c.options.Logger).With("subject", c.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
 	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
 	rejecting := withLetterFallback(ctx, log, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })

@@ -133,6 +133,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	c.warnOfLowerLimit(ctx, d.Limit())
 	m := d.Message()
 	ctx = withOrigin(ctx, countersign.NewSubject(countersign.MessageSubject, c.name, m.Key), d)
+	defer d.logContext.Clear() // a delivery can be held for long, and the context has the transaction
 	tried := c.tryTwice(ctx, d)
 	failure := tried.err
 	handlerFailed := tried.handlerFailed || tried.hasLostTransaction()
@@ -176,7 +177,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		}
 		err := c.consumer.retire(ctx, d, keeper, why, reason)
 		if err == nil {
-			c.logFailure(ctx, m, "rejected", tried, text)
+			c.logFailure(ctx, d, "rejected", tried, text)
 			return
 		}
 		c.logger(m).WarnContext(ctx, "ack: a refusal was not stored", "refusal", why, "error", err)
@@ -197,7 +198,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		outcome = "given back"
 	}
 	if isOwnFailure || isOutageLogged(d, d.message.ReceiveCount) {
-		c.logFailure(ctx, m, outcome, tried, text)
+		c.logFailure(ctx, d, outcome, tried, text)
 	}
 	c.logBrokerError(ctx, m, outcome, told)
 }
@@ -209,12 +210,12 @@ func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelive
 		_, err := d.Ack(ctx)
 		return err
 	})
-	c.logRefusal(ctx, d.message, outcome, tried)
+	c.logRefusal(ctx, d, outcome, tried)
 	c.logBrokerError(ctx, d.message, outcome, told)
 }
 
 // logRefusal logs the answer of a message if it is a refusal.
-func (c *onceConsumer[Answer, T]) logRefusal(ctx context.Context, m Message, outcome string, tried onceTry) {
+func (c *onceConsumer[Answer, T]) logRefusal(ctx context.Context, d *heldDelivery, outcome string, tried onceTry) {
 	refusal := tried.err
 	if refusal == nil {
 		return
@@ -222,16 +223,16 @@ func (c *onceConsumer[Answer, T]) logRefusal(ctx context.Context, m Message, out
 	if redact.IsSafe(tried.returned) {
 		refusal = tried.returned
 	}
-	c.logFailure(ctx, m, outcome, tried, Contract{}.redact(refusal))
+	c.logFailure(ctx, d, outcome, tried, Contract{}.redact(refusal))
 }
 
 // logFailure logs what can be said of a try's error. If that is only a type, it also says how to get more.
-func (c *onceConsumer[Answer, T]) logFailure(ctx context.Context, m Message, outcome string, tried onceTry, text string) {
+func (c *onceConsumer[Answer, T]) logFailure(ctx context.Context, d *heldDelivery, outcome string, tried onceTry, text string) {
 	line := "ack: a message has failed"
 	if _, hasText := redact.Describe(tried.returned); tried.returned != nil && !hasText {
 		line += "; to log the text of your handler's error, wrap it in ack.Safe"
 	}
-	c.logger(m).WarnContext(ctx, line, "outcome", outcome, "error", text)
+	d.logContext.Bind(c.logger(d.message)).WarnContext(ctx, line, "outcome", outcome, "error", text)
 }
 
 func (c *onceConsumer[Answer, T]) logBrokerError(ctx context.Context, m Message, outcome string, err error) {

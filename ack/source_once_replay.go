@@ -52,14 +52,14 @@ func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s ReplaySource, h 
 	why, reason := refusalOf(tried.err)
 	switch {
 	case once.AckSafe(tried.err):
-		c.logRefusal(ctx, m, "replayed", tried)
+		c.logRefusal(ctx, d, "replayed", tried)
 		return deadletter.Result{HandledAs: d.handledAs}, nil
 	case why != "":
 		c.logger(m).ErrorContext(ctx, refusedReplayLine, "reason", reason)
 		return deadletter.Result{Obstacle: obstacles[why]}, nil
 	case tried.isOwnFailure():
 		text := Contract{}.redact(tried.err)
-		c.logFailure(ctx, m, "kept as a dead letter", tried, text)
+		c.logFailure(ctx, d, "kept as a dead letter", tried, text)
 		label := datasubject.Of(withLabel(ctx, d))
 		return deadletter.Result{Failure: text, ErrorText: c.options.errorTextOf(tried.err, Contract{}), Label: label}, nil
 	case tried.wasCancelled: // its error can be the handler's

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 )
 
@@ -75,7 +76,7 @@ func newCheckpoints(s Store, m *untypedMachine, o CheckpointOptions) (*checkpoin
 		return nil, malformed("needs a store that implements durable.StateStore: " + port.Remedy(s))
 	}
 	every := uint64(cmp.Or(o.Every, defaultCheckpointEvery)) //nolint:gosec // it is not negative
-	return &checkpoints{store: store, codec: newStateCodec(m, o), every: every, logger: cmp.Or(o.Logger, slog.Default())}, nil
+	return &checkpoints{store: store, codec: newStateCodec(m, o), every: every, logger: logging.Redacted(o.Logger)}, nil
 }
 
 func (c *checkpoints) warn(ctx context.Context, owner string, err error) {

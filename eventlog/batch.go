@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/tenant"
 )
@@ -39,6 +40,8 @@ type batch struct {
 
 	tried int           // how many events the last call of the handler got
 	saved ObserverState // what the last committed transaction of the handler has stored
+
+	logContext logging.Context // the context of the latest delivery, for the lines about its failure
 
 	seen    int64 // see stalled
 	seenAt  time.Time
@@ -77,7 +80,9 @@ func (b *batch) run(ctx context.Context, events []Recorded) {
 		}
 		runner.Call(ctx, b.hold.o.DeliveryTimeout, &b.err, func(ctx context.Context) error {
 			ctx = datasubject.WithSlot(ctx, label, new(datasubject.Slot))
-			return b.hold.handler(countersign.WithCause(ctx, cause), b, page)
+			ctx = countersign.WithCause(ctx, cause)
+			b.logContext.Set(ctx)
+			return b.hold.handler(ctx, b, page)
 		})
 		if b.err != nil {
 			if ctx.Err() != nil {

@@ -201,9 +201,9 @@ func (h *hold) watch() {
 			continue
 		}
 		b.isStuck = true
-		h.o.Logger.ErrorContext(h.ctx, "observer: a handler ignores the end of its context")
+		b.logContext.Bind(h.o.Logger).ErrorContext(h.ctx, "observer: a handler ignores the end of its context")
 		if h.setAside(b); b.hold == h && b.aside && b.retry == nil {
-			h.fail(b.events[len(b.events)-1], 1, fmt.Errorf("the handler is still running after %v", h.o.DeliveryTimeout))
+			h.fail(b, b.events[len(b.events)-1], 1, fmt.Errorf("the handler is still running after %v", h.o.DeliveryTimeout))
 		}
 	}
 }
@@ -284,7 +284,7 @@ func (h *hold) finish(b *batch) {
 	case b.retry != nil:
 		h.finishRetry(b, rest)
 	case b.err != nil:
-		h.fail(rest[0], 1, b.err)
+		h.fail(b, rest[0], 1, b.err)
 		h.putBack(b.events, rest[1:])
 	case !b.aside: // if there is a rest, ctx has ended
 		h.putBack(b.events, rest)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -209,9 +210,7 @@ func newObserver(observer *Observer) (*Observer, error) {
 	if observer.inTx { // on SQLite, its transaction also holds up the renewal of the lease
 		o.DeliveryTimeout = min(o.DeliveryTimeout, o.Lease/2)
 	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
+	o.Logger = logging.Redacted(o.Logger)
 	ns := o.Sequence.Namespace
 	o.Logger = o.Logger.With("observer", o.Name, "event_store", ns.EventStore, "namespace", ns.Name, "sequence", o.Sequence.Name)
 	return observer, nil

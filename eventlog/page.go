@@ -87,7 +87,7 @@ func (b *batch) pageLength(rest []Recorded) int {
 // statement fails if the handler has ignored the error of an earlier one.
 func (h *hold) repeatSingly(b *batch, rest []Recorded) {
 	first, end := rest[0].Number, rest[b.tried-1].Number+1
-	h.o.Logger.InfoContext(h.ctx, "observer: a page failed, so its events are delivered one at a time",
+	b.logContext.Bind(h.o.Logger).InfoContext(h.ctx, "observer: a page failed, so its events are delivered one at a time",
 		"number", first, "error", repeat.WithoutURLSecrets(b.err))
 	h.pages.RecordFailure(b.tried)
 	if b.retry == nil {

@@ -25,7 +25,7 @@ func (h *hold) finishRetry(b *batch, rest []Recorded) {
 	case b.err != nil && len(rest) == 0:
 		h.failure = b.err
 	case b.err != nil:
-		h.fail(rest[0], b.attempt(rest[0]), b.err)
+		h.fail(b, rest[0], b.attempt(rest[0]), b.err)
 	case len(rest) > 0: // ctx has ended
 		h.advance(source, rest[0].Number)
 	case !h.advance(source, b.next):
@@ -34,14 +34,15 @@ func (h *hold) finishRetry(b *batch, rest []Recorded) {
 }
 
 // fail sets a partition aside after a failure.
-func (h *hold) fail(e Recorded, attempt int, err error) {
+func (h *hold) fail(b *batch, e Recorded, attempt int, err error) {
 	s := h.o.Sequence
 	subject := countersign.NewSubject(countersign.PartitionSubject, s.Namespace.EventStore, s.Namespace.Name, s.Name, h.o.Name, e.Source)
-	h.o.Logger.WarnContext(h.ctx, "observer: a delivery failed", "subject", subject, "number", e.Number, "attempt", attempt, "error", err)
+	log := b.logContext.Bind(h.o.Logger)
+	log.WarnContext(h.ctx, "observer: a delivery failed", "subject", subject, "number", e.Number, "attempt", attempt, "error", err)
 	h.passOver(e)
 	_, isOutage := errors.AsType[*outage](err)
 	if attempt > MaxRetries && !isOutage { // as the store decides when it gets this progress
-		h.o.Logger.ErrorContext(h.ctx, "observer: a partition is quarantined, and its events wait until you act: fix the cause and run countersign retry",
+		log.ErrorContext(h.ctx, "observer: a partition is quarantined, and its events wait until you act: fix the cause and run countersign retry",
 			"subject", subject, "number", e.Number, "attempt", attempt, "error", err)
 	}
 	h.changed[e.Source] = PartitionProgress{Source: e.Source, From: e.Number, Failed: true, Error: repeat.WithoutURLSecrets(err), Attempt: attempt, Outage: isOutage}

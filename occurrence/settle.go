@@ -39,17 +39,17 @@ func (t *task) settle(out outcome) error {
 	case out.err != nil && errors.Is(context.Cause(t.ctx), errAbsent):
 		t.log().Warn("worker: a handler was stopped", "error", context.Cause(t.ctx))
 	case halt.Reason == jobstep.InDoubt:
-		t.log().Warn("worker: a job waits for a call that is in doubt", "error", fmt.Sprint(halt.Err))
+		t.log().Warn("worker: a job waits for a call that is in doubt", "error", repeat.WithoutURLSecrets(halt.Err))
 	case halt.Reason == jobstep.Sleeping, halt.Reason == jobstep.Stopping, halt.Reason == jobstep.Blocked, jobstep.IsMisfit(out.err):
 	case out.err != nil && t.steps.IsOutage():
-		t.log().Warn("worker: a job waits for the store, and no attempt counts", "error", fmt.Sprint(out.err))
+		t.log().Warn("worker: a job waits for the store, and no attempt counts", "error", repeat.WithoutURLSecrets(out.err))
 	case isPostponed && t.logsPostponed:
-		t.log().Info("worker: a job is postponed", "reason", fmt.Sprint(out.err))
+		t.log().Info("worker: a job is postponed", "reason", repeat.WithoutURLSecrets(out.err))
 	case isPostponed, isDiscard(out.err):
 	case out.err != nil && out.wasStopped && t.cutOff().Error != "":
-		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(errCutOff, ": ", out.err))
+		t.log().Warn("worker: an attempt has failed", "error", fmt.Errorf("%w: %w", errCutOff, out.err))
 	case out.err != nil:
-		t.log().Warn("worker: an attempt has failed", "error", fmt.Sprint(out.err)) // Error can panic
+		t.log().Warn("worker: an attempt has failed", "error", repeat.WithoutURLSecrets(out.err)) // Error can panic
 	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, shortestReport)}
 	err := retry.Do(t.leaseCtx, func(ctx context.Context) error {
@@ -171,7 +171,7 @@ func (t *task) release(ctx context.Context, req ReleaseOccurrence, cause error) 
 		result, err = t.queue.ReleaseOccurrence(ctx, req)
 	}
 	if err == nil && result.State == Quarantined {
-		t.logQuarantine(fmt.Sprint("it was postponed too often: ", cause))
+		t.logQuarantine("it was postponed too often: " + repeat.WithoutURLSecrets(cause))
 	}
 	return err
 }
@@ -188,7 +188,7 @@ func (t *task) backOff(ctx context.Context, cause error) error {
 
 func (t *task) logQuarantine(reason string) {
 	isGivenUp := t.claim.Definitions[t.Trigger].GivesUp
-	jobhost.Quarantine{ID: t.ID, Trigger: t.Trigger, IdempotencyID: t.IdempotencyID, Attempt: t.Attempt, Reason: reason, IsGivenUp: isGivenUp}.Log(t.o.Logger)
+	jobhost.Quarantine{ID: t.ID, Trigger: t.Trigger, IdempotencyID: t.IdempotencyID, Attempt: t.Attempt, Reason: reason, IsGivenUp: isGivenUp}.Log(t.logContext.Bind(t.o.Logger))
 }
 
 // backoff returns the delay that the job's own function gives for this attempt, or 0 for the default.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/receipt"
 )
 
@@ -15,6 +16,7 @@ var errHandlerAborted = errors.New("occurrence: the handler has panicked, or end
 // callHandler returns the handler's error, or that of a step which has ended the attempt. It returns only when no step runs.
 func (t *task) callHandler(ctx context.Context) (err error) {
 	ctx = t.withOwnWork(ctx)
+	t.logContext.Set(ctx)
 	job := t.Claimed
 	job.attempt = jobstep.Carry(ctx, t.leaseCtx, t.stopping, &t.steps, flowHost{t})
 	err = errHandlerAborted
@@ -59,11 +61,11 @@ func (t *task) withHalt(err error) error {
 // reasonToHold says why the job must wait for a deployment or an operator, and what they can do. It is empty if it need not.
 func (t *task) reasonToHold(ctx context.Context, out outcome) (string, error) {
 	if jobstep.IsMisfit(out.err) {
-		return fmt.Sprintf("the job is held until you deploy code that can read what it has stored: %v", out.err), nil
+		return "the job is held until you deploy code that can read what it has stored: " + repeat.WithoutURLSecrets(out.err), nil
 	}
 	if t.onlySeemsToProgress(out) {
 		const text = "the job is held, because each of its attempts stores steps under new names: deploy code whose names don't depend on the time or the attempt: %v"
-		return fmt.Sprintf(text, out.err), nil
+		return fmt.Sprintf(text, repeat.WithoutURLSecrets(out.err)), nil
 	}
 	if out.err != nil && t.steps.Halted().Reason != jobstep.Blocked {
 		return "", nil

@@ -79,7 +79,7 @@ func (t *task) checkThrottle(throttle *jobstep.Throttle) (pausesLimit bool, mist
 	case throttle.Limit == "":
 		mistake = errors.New("no limit is paused, because Throttled was called on a nil *Limit: make it with NewLimit")
 	case !isTyped:
-		t.log().Warn("worker: a job without a definition was throttled, which pauses the limit only if another worker defines it", "error", fmt.Sprint(throttle))
+		t.log().Warn("worker: a job without a definition was throttled, which pauses the limit only if another worker defines it", "error", repeat.WithoutURLSecrets(throttle))
 		return true, nil
 	default:
 		mistake = fmt.Errorf("the limit %.80q is not paused, because %.80q does not list it: add it to the Limits in the options", throttle.Limit, kind)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 )
@@ -236,10 +237,11 @@ func (w *Worker) prepare(ctx context.Context) (*run, error) {
 	r.o.Timeout = min(cmp.Or(w.o.Timeout, DefaultTimeout), runner.LongestCall)
 	r.o.StopTimeout = cmp.Or(w.o.StopTimeout, DefaultStopTimeout)
 	r.o.Lease = min(cmp.Or(w.o.Lease, DefaultLease), MaxLease)
-	if r.o.Logger == nil {
-		r.o.Logger = slog.Default()
-	}
+	r.o.Logger = logging.Redacted(r.o.Logger)
 	for name, h := range r.handlers {
+		if len(r.o.Middleware) > 0 {
+			h = withLogContext(h)
+		}
 		for _, m := range slices.Backward(r.o.Middleware) {
 			if m != nil {
 				h = m(h)

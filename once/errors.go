@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/remedy"
+	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 )
 
@@ -107,7 +108,8 @@ func (r *refusal) Is(target error) bool { return target == runner.ErrRefusal }
 // Refuse marks an error as final: a handler returns it to refuse a message for
 // good, as when its order does not exist. Then everything that the handler has
 // written is rolled back, the refusal is recorded, and every delivery of the
-// message gets a [*RefusedError] with the error's text. Refuse(nil) is nil.
+// message gets a [*RefusedError] with the error's text. In that text, the URL of a
+// [*net/url.Error] has only its scheme and host. Refuse(nil) is nil.
 //
 // A refusal is final for this id. If the reason can pass, return an ordinary error: the
 // same message is then tried again. After a refusal the sender needs a new id. To keep
@@ -123,7 +125,7 @@ func Refuse(err error) error {
 const maxReasonBytes = 4096
 
 func reasonOf(err error) []byte {
-	reason := strings.ToValidUTF8(fmt.Sprint(err), "\uFFFD")
+	reason := strings.ToValidUTF8(repeat.WithoutURLSecrets(err), "\uFFFD")
 	if len(reason) > maxReasonBytes {
 		reason = strings.ToValidUTF8(reason[:maxReasonBytes], "")
 	}

@@ -24,7 +24,7 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	switch {
 	case failure == nil:
 	case busy:
-		t.log.Warn("relay: a transaction has failed", "subject", t.subject(failed.Effect.ID), "error", failure)
+		t.logOf(failed.Effect.ID).Warn("relay: a transaction has failed", "error", failure)
 		_ = runner.Sleep(t.ctx, databasePause)
 		req.Interrupted = failed.Effect.ID
 	case t.hasOutlastedCall(failed) && !hasLimit: // with a limit, short calls alone could park a healthy effect
@@ -43,12 +43,16 @@ func (t *task) settle(results []Result, failed Publication, failure error) {
 	case <-t.stopping:
 	}
 	retry := runner.Retry{AttemptTimeout: max(t.o.Lease/4, time.Second), FinishPause: true}
-	err := retry.Do(t.ctx, func(ctx context.Context) error {
+	ctx := t.ctx
+	if req.Park {
+		ctx = withParkedLog(ctx, t.logContext.Bind(t.o.Logger))
+	}
+	err := retry.Do(ctx, func(ctx context.Context) error {
 		_, err := t.store.SettleEffects(ctx, req)
 		return err
 	})
 	if err != nil {
-		t.log.Warn("relay: the lease has ended, so what was published may be published again", "error", err)
+		t.log.WarnContext(t.ctx, "relay: the lease has ended, so what was published may be published again", "error", err)
 	}
 }
 
@@ -57,7 +61,7 @@ func (t *task) fail(req *SettleEffects, failed Publication, failure error) {
 	req.Failed = failed.Effect.ID
 	req.Error = cmp.Or(repeat.WithoutURLSecrets(failure), "an error without a text")
 	req.RetryAfter = retryAfter(failure)
-	t.log.Warn("relay: a publication has failed", "subject", t.subject(req.Failed), "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
+	t.logOf(req.Failed).Warn("relay: a publication has failed", "attempt", failed.Attempt, "parked", req.Park, "error", req.Error)
 }
 
 // hasOutlastedCall reports whether the deadline of a drain has cut off a publication that had the whole call. The next

@@ -12,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -25,6 +26,8 @@ type task struct {
 	lease *runner.Lease
 	place *place // nil if the relay has no room for the owner
 	log   *slog.Logger
+
+	logContext logging.Context // the context of the latest publication, for the lines about it
 
 	isOfFirstClaim bool // see [task.hasOutlastedCall]
 
@@ -42,6 +45,7 @@ func (r *run) hold(c Claimed, p *place, isOfFirstClaim bool) {
 	// The runtime keeps the stopped timers of the lease for a while, and with them the task. The relay no longer counts
 	// its payloads by then, so they must not stay in memory.
 	defer func() { t.Publications = nil }()
+	defer t.logContext.Clear()
 	defer r.bulkhead.release(p)
 	defer t.lease.Close()
 	if p == nil {
@@ -109,6 +113,7 @@ func (t *task) publishAll(publish func(ctx context.Context, p Publication) error
 // attempt publishes an effect, and returns how that has ended.
 func (t *task) attempt(p Publication, publish func(ctx context.Context, p Publication) error) (Result, error) {
 	var known durable.Outcome // is read only after the publisher has returned
+	t.logContext.Set(t.ctx)   // a look-up can fail before the publisher is called
 	err := runner.CallAside(t.ctx, t.o.Timeout, func(ctx context.Context) (err error) {
 		if p.Repeated && t.o.Lookup != nil {
 			if known, err = t.o.Lookup(ctx, p); err != nil || known != "" {
@@ -137,12 +142,20 @@ func (t *task) call(ctx context.Context, p Publication, publish func(ctx context
 	}
 	ctx = datasubject.WithSlot(ctx, datasubject.Parse(p.Label), new(datasubject.Slot))
 	op := countersign.Operation{Name: countersign.PublishEffect, Kind: p.Effect.Kind, ID: p.ID, Trace: p.Trace}
-	return telemetry.Call(ctx, telemetry.Of(t.store), op, func(ctx context.Context) error { return publish(ctx, p) })
+	return telemetry.Call(ctx, telemetry.Of(t.store), op, func(ctx context.Context) error {
+		t.logContext.Set(ctx)
+		return publish(ctx, p)
+	})
+}
+
+// logOf returns the logger for lines about the effect of the latest attempt.
+func (t *task) logOf(effect string) *slog.Logger {
+	return t.logContext.Bind(t.log).With("subject", t.subject(effect))
 }
 
 func (t *task) logRejection(r Result) {
 	if r.Outcome == durable.Rejected {
-		t.log.Warn("relay: an effect was rejected", "subject", t.subject(r.EffectID), "error", r.Reason)
+		t.logOf(r.EffectID).Warn("relay: an effect was rejected", "error", r.Reason)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
@@ -175,7 +176,7 @@ func Run(ctx context.Context, s Store, p Policy, log *slog.Logger) error {
 		return err
 	}
 	logsDeletions := log != nil
-	log = cmp.Or(log, slog.Default())
+	log = logging.Redacted(log)
 	p.OnlyDue = port.FlagIf(true)
 	var all Pruned
 	wait := longestWait // for a store that keeps no schedule, or a wrapper that hides it

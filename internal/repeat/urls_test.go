@@ -13,6 +13,7 @@ import (
 func TestURLsOfErrorsKeepOnlySchemeAndHost(t *testing.T) {
 	failed := func(op, address string) error { return &url.Error{Op: op, URL: address, Err: errors.New("EOF")} }
 	post := failed("Post", "https://ann:secret@bank.example:8443/hooks/secret?key=secret#secret")
+	chat := failed("Post", "https://chat/secret")
 	const safe = `Post "https://bank.example:8443": EOF`
 	for want, err := range map[string]error{
 		safe:                              post,
@@ -22,7 +23,10 @@ func TestURLsOfErrorsKeepOnlySchemeAndHost(t *testing.T) {
 		`dial "wss://chat": EOF`:          failed("dial", "wss://chat/secret"),
 		`parse "": EOF`:                   failed("parse", "::secret"),
 		"see https://docs.example/limits": errors.New("see https://docs.example/limits"),
-		"<nil>":                           (*url.Error)(nil),
+		"POST https://chat gave up: Post \"https://chat\": EOF": fmt.Errorf("POST https://chat/secret gave up: %w", chat),
+		"calling https://chat: Post \"https://chat\": EOF":      errors.New("calling https://chat/secret: " + chat.Error()),
+		"see https://chat/secrets: Post \"https://chat\": EOF":  fmt.Errorf("see https://chat/secrets: %w", chat),
+		"<nil>": (*url.Error)(nil),
 	} {
 		assert.Equal(t, want, repeat.WithoutURLSecrets(err))
 	}

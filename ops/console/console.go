@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/ops/internal/tenancy"
 	"github.com/countersign/countersign/store"
 )
@@ -203,4 +204,4 @@ func dispatch(w http.ResponseWriter, r *request) (response, error) {
 	return page.post(r)
 }
 
-func (h *handler) logger() *slog.Logger { return cmp.Or(h.options.Logger, slog.Default()) }
+func (h *handler) logger() *slog.Logger { return logging.Redacted(h.options.Logger) }

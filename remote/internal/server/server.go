@@ -13,6 +13,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/facade"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/remote/internal/wire"
 	"golang.org/x/sync/semaphore"
@@ -54,7 +55,7 @@ func New(db Store, o Options) *Server {
 	s := &Server{
 		db:           backendOf(db),
 		authenticate: o.Authenticate,
-		log:          cmp.Or(o.Logger, slog.Default()),
+		log:          logging.Redacted(o.Logger),
 		routes:       newRoutes(),
 		memory:       newBudgets(),
 		newJobs:      o.NewJobs,

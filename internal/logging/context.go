@@ -1,0 +1,65 @@
+package logging
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+)
+
+// A Context remembers the context that a user's function was called with. A runner logs a failure after that function
+// has returned, and the user's [slog.Handler] still needs the context for the trace or the request id.
+//
+// The zero value is ready for use. It is safe for concurrent use.
+type Context struct {
+	mu  sync.Mutex
+	ctx context.Context // nil if no function has been called
+}
+
+// Set replaces the context.
+func (c *Context) Set(ctx context.Context) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ctx = ctx
+}
+
+// Clear forgets the context.
+func (c *Context) Clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.ctx = nil
+}
+
+// Bind returns a logger that passes the latest context to the handler of log. While there is none, each line keeps its
+// own.
+func (c *Context) Bind(log *slog.Logger) *slog.Logger { return slog.New(bound{log.Handler(), c}) }
+
+// or returns the latest context, or else fallback. The result drops the cancellation that came when the user's function
+// returned, because a handler that sends its lines over the network would lose them.
+func (c *Context) or(fallback context.Context) context.Context {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ctx == nil {
+		return fallback
+	}
+	return context.WithoutCancel(c.ctx)
+}
+
+// bound is the handler of [Context.Bind].
+type bound struct {
+	next    slog.Handler
+	context *Context
+}
+
+func (h bound) Enabled(ctx context.Context, level slog.Level) bool {
+	return h.next.Enabled(h.context.or(ctx), level)
+}
+
+func (h bound) Handle(ctx context.Context, r slog.Record) error {
+	return h.next.Handle(h.context.or(ctx), r)
+}
+
+func (h bound) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return bound{h.next.WithAttrs(attrs), h.context}
+}
+
+func (h bound) WithGroup(name string) slog.Handler { return bound{h.next.WithGroup(name), h.context} }
