@@ -10,6 +10,7 @@ from support import HANG, ROOT
 
 # The newest comes first. Only make thorough compares with the earlier ones.
 RELEASES = [
+    "4fd670cb135a9e98f4d1d060257b069542b11ed1",
     "ca8f5f80317eceb507898bfffdbb924ae2140377",
     "751d019a9f3a069e9d5fa09d00340252fc848035",
     "970ce01345e6235bf4f5b2c701232fc9d733a95f",
