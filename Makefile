@@ -37,7 +37,7 @@ help:
 include internal/testing/tests.mk remote/languages.mk
 
 .PHONY: lint
-lint: linter compat-go ## check format, go.mod, generated code and compatibility, and run golangci-lint, which has the checks of go vet
+lint: linter ## check format, go.mod, generated code and the wire format, and run golangci-lint, which has the checks of go vet
 	@test -z "$$(gofmt -l $(GOFILES))" || { gofmt -l $(GOFILES); echo "run make fmt"; exit 1; }
 	@$(GO) -C internal/testing/compat run ./protogen -check
 	@mkdir -p '$(LINTING)' && $(if $(FLOCK),$(FLOCK) '$(LINTING)/lock') $(MAKE) --no-print-directory lint-modules
@@ -81,12 +81,6 @@ $(BIN)/golangci-lint-$(GOLANGCI):
 		GOBIN=$(BIN) $(GO) install -ldflags='-s -w' github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$(GOLANGCI); \
 	fi && mv $(BIN)/golangci-lint $@
 
-# make lint needs only Go. The other two comparisons are also among the tests of their languages.
-.PHONY: compat compat-go
-compat: compat-go compat-python compat-typescript ## compare the API in all three languages, the command and the wire format with the newest release; THOROUGH=1 with all
-compat-go:
-	@$(GO) -C internal/testing/compat run .
-
 .PHONY: fmt
 fmt: ## format the code, and tidy each go.mod
 	gofmt -w $(GOFILES)
@@ -118,6 +112,11 @@ bench: ## measure all figures, or some PARTS, and write them into the docs: see 
 soak:
 	@$(GO) -C bench build -o '$(CURDIR)/.cache/soak/soak' ./soak
 	@$(SERVERS) -- .cache/soak/soak -for $(or $(LENGTH),1h) -out .cache/soak
+
+# CONTRIBUTING.md explains it.
+.PHONY: upgrade-patch
+upgrade-patch:
+	@$(GO) test ./internal/testing/release/examples -run '^TestWriteUpgradePatch$$' -count 1 -v -edit '$(CURDIR)/.cache'
 
 # MAINTAINING.md explains these two.
 .PHONY: prepare-release pin

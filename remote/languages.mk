@@ -63,9 +63,3 @@ test-faults: python-tools typescript-build
 	@$(if $(THOROUGH),$(SERVERS) -tmpfs --) env -u PYTHONDONTWRITEBYTECODE PYTHONPYCACHEPREFIX='$(CURDIR)/.cache/pycache' PYTHONPATH='$(CURDIR)/remote/python/src' \
 		$(GO) -C remote test -count 1 -timeout 60m -run '$(value RUN)' ./internal/faults -python '$(VENV)/bin/python' -nginx '$(NGINX)' \
 		-haproxy '$(HAPROXY)' -form $(if $(THOROUGH),full,short)
-
-.PHONY: compat-python compat-typescript
-compat-python: python-tools
-	@$(IN_VENV) pytest -q -p no:cacheprovider remote/python/tests/test_release.py::test_the_released_api_is_still_there
-compat-typescript: typescript-build
-	@cd $(TYPESCRIPT) && node_modules/.bin/tsc -p test && node --test --test-reporter=spec --test-name-pattern=API build/release.test.mjs

@@ -6,15 +6,12 @@ require (
 	github.com/bufbuild/protocompile v0.14.1
 	github.com/countersign/countersign v0.0.0-20270104202628-ab0994a8f809
 	github.com/stretchr/testify v1.12.1
-	golang.org/x/exp v0.0.0-20261211212107-2c960c75c82f
-	golang.org/x/tools v0.54.0
 	google.golang.org/protobuf v1.36.12
 )
 
 require (
 	connectrpc.com/connect/v2 v2.0.2 // indirect
 	go.yaml.in/yaml/v3 v3.0.6 // indirect
-	golang.org/x/mod v0.44.0 // indirect
 	golang.org/x/sync v0.25.0 // indirect
 )
 

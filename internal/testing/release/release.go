@@ -1,5 +1,5 @@
 // Package release gets the source of earlier releases from the repository's history, so that tests
-// and checks can compare them with the current code. A test that does so needs the build tag releases,
+// can run them with the current code. A test that does so needs the build tag releases,
 // because plain go test must pass without the history.
 package release
 
@@ -23,14 +23,13 @@ type Commit string
 // First is the release with the first stored format. Its stores are converted.
 const First Commit = "72a88a76aadcb66fa82c943d0f30018f421f8cdf"
 
-// Second is the release with the second stored format. Programs that were written against it must
-// keep working.
+// Second is the release with the second stored format.
 const Second Commit = "1c6971310abc537522cad0de81be1c9ad1489af0"
 
-// Third is the release with the third stored format. Its programs and its nested modules must keep working.
+// Third is the release with the third stored format.
 const Third Commit = "8df87715806701c99b0580468f6d49f468e52638"
 
-// Fourth is the release with the fourth stored format. Its programs and its nested modules must keep working.
+// Fourth is the release with the fourth stored format.
 const Fourth Commit = "1d212f7bd1fc9df20325afbc546780edb31a579c"
 
 // Fifth is the release with the fifth stored format, and the first with packages for Python and TypeScript.
@@ -42,27 +41,32 @@ const Sixth Commit = "5553ce6614e1e7af5eae3a1546112d6bad5fdd16"
 // Seventh is release 0.7, which has the seventh stored format.
 const Seventh Commit = "402231e667c6f59392dd3df2e20f3c1fdea07bb3"
 
-// Eighth is release 0.8, which has the eighth stored format.
+// Eighth is release 0.8, which has the seventh stored format.
 const Eighth Commit = "f4bb3b178eeba1e02d5f39517a5da5c5bdbb7bd7"
 
-// Ninth is release 0.9, which has the ninth stored format.
+// Ninth is release 0.9, which has the seventh stored format.
 const Ninth Commit = "99c6fa69632db779d178905a3d2f75e0cdcfd132"
 
-// Tenth is release 0.10, which has the tenth stored format.
+// Tenth is release 0.10, which has the seventh stored format.
 const Tenth Commit = "970ce01345e6235bf4f5b2c701232fc9d733a95f"
 
-// Eleventh is release 0.11, which has the eleventh stored format.
+// Eleventh is release 0.11, which has the seventh stored format.
 const Eleventh Commit = "751d019a9f3a069e9d5fa09d00340252fc848035"
 
-// Twelfth is release 0.12, which has the twelfth stored format.
+// Twelfth is release 0.12, which has the seventh stored format.
 const Twelfth Commit = "ca8f5f80317eceb507898bfffdbb924ae2140377"
 
-// Newest is the only release whose processes must work alongside the current code.
-const Newest = Twelfth
+// Thirteenth is release 0.13, which has the seventh stored format.
+const Thirteenth Commit = "4fd670cb135a9e98f4d1d060257b069542b11ed1"
 
-// Stable returns the releases whose programs must keep working, the newest first.
-func Stable() []Commit {
-	return []Commit{Twelfth, Eleventh, Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second}
+// Newest is the only release whose examples and processes are tested with the current code.
+const Newest = Thirteenth
+
+// All returns the releases, the newest first.
+func All() []Commit {
+	return []Commit{
+		Thirteenth, Twelfth, Eleventh, Tenth, Ninth, Eighth, Seventh, Sixth, Fifth, Fourth, Third, Second, First,
+	}
 }
 
 // NoInlining is a flag of go build that compiles the source of a release sooner. The dependencies still come from the build cache.

@@ -42,7 +42,7 @@ func TestOnlyTheTableOfReleasesNamesTheirCommits(t *testing.T) {
 	for _, row := range releaseRow.FindAllStringSubmatch(all[stabilityPage], -1) {
 		listed = append(listed, row[1])
 	}
-	for _, commit := range append(release.Stable(), release.First) {
+	for _, commit := range release.All() {
 		released = append(released, commit.Short())
 	}
 	assert.Equal(t, released, listed)

@@ -4,7 +4,7 @@ import ts from "typescript";
 
 /**
  * Returns one line for each thing that a program can rely on in a package. A compatible change only adds lines. Generated code is left
- * out, because `make compat` checks its .proto file.
+ * out, because `make lint` checks its .proto file.
  */
 export function describeApi(folder: string): Set<string> {
   const index = join(folder, "src", "index.ts");

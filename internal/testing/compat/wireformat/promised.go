@@ -1,11 +1,12 @@
 package wireformat
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 // PromisedFile has each line that [Describe] has ever returned. It lets a comparison find a break before the next release, and
@@ -21,12 +22,8 @@ func Promised(root string) ([]string, error) {
 	return strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' || r == '\r' }), nil
 }
 
-// Breaks returns the promised lines that the .proto file in root no longer has.
-func Breaks(ctx context.Context, root string, promised []string) ([]string, error) {
-	file, err := Compile(ctx, root)
-	if err != nil {
-		return nil, err
-	}
+// Breaks returns the promised lines that the .proto file no longer has.
+func Breaks(file protoreflect.FileDescriptor, promised []string) []string {
 	current := Describe(file)
 	var breaks []string
 	for _, line := range promised {
@@ -34,7 +31,7 @@ func Breaks(ctx context.Context, root string, promised []string) ([]string, erro
 			breaks = append(breaks, line+": removed or changed")
 		}
 	}
-	return breaks, nil
+	return breaks
 }
 
 // Extend returns the text of [PromisedFile] with further lines. It never drops one.

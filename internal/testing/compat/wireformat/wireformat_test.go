@@ -43,9 +43,9 @@ func findBreaks(t *testing.T, replacements ...string) []string {
 	t.Helper()
 	file, err := wireformat.Compile(t.Context(), writeTree(t))
 	require.NoError(t, err)
-	breaks, err := wireformat.Breaks(t.Context(), writeTree(t, replacements...), wireformat.Describe(file))
+	changed, err := wireformat.Compile(t.Context(), writeTree(t, replacements...))
 	require.NoError(t, err)
-	return breaks
+	return wireformat.Breaks(changed, wireformat.Describe(file))
 }
 
 func TestAdditionsBreakNothing(t *testing.T) {

@@ -32,9 +32,9 @@ func TestModulesInstall(t *testing.T) {
 	user.run(t, clone, fmt.Sprintf("git init -q -b main && git pull -q --no-tags %q HEAD", root))
 	commit := user.run(t, clone, "git rev-parse HEAD")[:12]
 	modules := importedModules(t, user, clone)
-	compared, err := release.ImportedModules(clone)
+	listed, err := release.ImportedModules(clone)
 	require.NoError(t, err)
-	require.Len(t, modules, len(compared[1:]), "after the next release, make compat would leave out a module")
+	require.Len(t, modules, len(listed[1:]), "release.ImportedModules leaves out a module")
 	require.Contains(t, modules, rootModule+"/brokers/natsjetstream")
 
 	fromGit := t.Run("from a clone, as the README says", func(t *testing.T) {
