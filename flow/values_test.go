@@ -14,7 +14,7 @@ import (
 )
 
 func TestLongIntegersPassThroughAFlowUnrounded(t *testing.T) {
-	const input, sent = json.Number("19123456789012345678"), json.Number("-123456789012345678901234567890")
+	const input, sent = json.Number("700000000000000100"), json.Number("-123456789012345678901234567890")
 	ctx := t.Context()
 	test := countersigntest.Memory(t)
 	db := test.Open()
@@ -31,7 +31,7 @@ func TestLongIntegersPassThroughAFlowUnrounded(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			return parent.Continue(f, append(amounts, next))
+			return parent.Continue(f, append(amounts, next, 2))
 		}
 		child, err := echo.StartChild(f, "start", amounts)
 		if err != nil {
@@ -48,5 +48,5 @@ func TestLongIntegersPassThroughAFlowUnrounded(t *testing.T) {
 	require.NoError(t, err)
 	result, err := found.Wait(ctx, db)
 	require.NoError(t, err)
-	assert.Equal(t, []any{input, sent}, result)
+	assert.Equal(t, []any{input, sent, 2.0}, result)
 }

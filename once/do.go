@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
+	"github.com/countersign/countersign/internal/jsonvalue"
 	"github.com/countersign/countersign/internal/repeat"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/internal/telemetry"
@@ -23,8 +24,8 @@ import (
 // that it is given on MongoDB. It can run again, for example after a deadlock or a lost
 // connection, but only one run is committed: reset your variables in each run. The answer
 // is stored as JSON, of at most [MaxAnswerBytes]; the first delivery gets the decoded JSON
-// too. So a number in a value of type any is a float64: give integers above 2^53 a type.
-// If Do rounds one, it logs a warning, once for each handler.
+// too. So a number in a value of type any is a float64, or a [json.Number] if it is an
+// integer whose digits a float64 would change.
 //
 // The error says what to do with the message:
 //
@@ -98,11 +99,10 @@ func do(ctx context.Context, db Database[Tx], store any, m Message, handle handl
 	case len(record.Answer) == 0:
 		return &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Err: ErrErased}
 	}
-	if err := json.Unmarshal(record.Answer, answer); err != nil {
+	if err := jsonvalue.Unmarshal(record.Answer, answer); err != nil {
 		untyped.Clear(answer)
 		return &UnreadableAnswerError{Handler: m.Handler, ID: m.ID, Answer: record.Answer, Err: err}
 	}
-	warnOfRounding(ctx, m.Handler, record.Answer, answer)
 	return nil
 }
 
@@ -181,7 +181,7 @@ func recordOnce(ctx context.Context, db Database[Tx], key Key, newRecord func(ct
 func encode(answer any) ([]byte, error) {
 	text, err := json.Marshal(answer)
 	if err == nil {
-		err = json.Unmarshal(text, untyped.New(untyped.TypeOf(answer)))
+		err = jsonvalue.Unmarshal(text, untyped.New(untyped.TypeOf(answer)))
 	}
 	if err != nil {
 		return nil, &countersign.MalformedError{Field: "answer", Reason: fmt.Sprintf("can't be stored as JSON and read back: %v", err)}

@@ -2,6 +2,7 @@ package once_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -202,21 +203,20 @@ func TestPanicWritesNothing(t *testing.T) {
 	assert.Equal(t, "second", answer)
 }
 
-// Programs assert float64, and processes of older releases answer the same messages. So an integer in an any stays a float64.
 func TestEachDeliveryGetsTheSameWideInteger(t *testing.T) {
 	const wide = 1<<53 + 1
 	type answer struct {
-		Typed int64
-		Any   any
+		Typed      int64
+		Any, Count any
 	}
 	db := memory.New()
-	handle := func(context.Context, *memory.Tx) (answer, error) { return answer{wide, int64(wide)}, nil }
+	handle := func(context.Context, *memory.Tx) (answer, error) { return answer{wide, int64(wide), 3}, nil }
 	for range 2 {
 		got, err := once.Do(t.Context(), db, message, handle)
 		require.NoError(t, err)
-		assert.Equal(t, answer{wide, float64(wide)}, got)
+		assert.Equal(t, answer{wide, json.Number("9007199254740993"), 3.0}, got)
 	}
 	exact, err := once.Do(t.Context(), db, message, func(context.Context, *memory.Tx) (map[string]int64, error) { return nil, nil })
 	require.NoError(t, err)
-	assert.Equal(t, map[string]int64{"Typed": wide, "Any": wide}, exact, "what is stored is not rounded")
+	assert.Equal(t, map[string]int64{"Typed": wide, "Any": wide, "Count": 3}, exact, "what is stored is not rounded")
 }

@@ -17,17 +17,6 @@ func Marshal(value any) ([]byte, error) {
 	return bytes.TrimSuffix(text.Bytes(), []byte("\n")), err
 }
 
-// Unmarshal decodes as json.Unmarshal does, unless that would round an integer. Then values of type any get a
-// [json.Number] for each number.
-func Unmarshal(doc []byte, into any) error {
-	if !HasWideInteger(doc) {
-		return json.Unmarshal(doc, into)
-	}
-	decoder := json.NewDecoder(bytes.NewReader(doc))
-	decoder.UseNumber()
-	return decoder.Decode(into)
-}
-
 // CheckExported returns an error if t is a struct of which JSON keeps nothing, because none of its fields is exported.
 // It also looks behind pointers, and into slices, arrays and maps.
 func CheckExported(t reflect.Type) error {

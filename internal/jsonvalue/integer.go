@@ -8,9 +8,6 @@ import (
 // wideDigits is how many digits an integer has at least if a float64 rounds it.
 const wideDigits = 16
 
-// maxPlainDigits is the length up to which Go and JavaScript write a float64 as an integer, without an exponent.
-const maxPlainDigits = 21
-
 // Fits64Bits reports whether a number is an int64, a uint64, or equal to the shortest text of a float64. The table
 // new_jobs takes only such numbers. raw must be a number from a valid document.
 func Fits64Bits(raw []byte) bool { return isFloat(raw) || isInteger(raw) }
@@ -26,8 +23,8 @@ func isInteger(raw []byte) bool {
 	return err == nil
 }
 
-// HasWideInteger reports whether a document has an integer, of any length, that a float64 would round.
-func HasWideInteger(doc []byte) bool {
+// hasWideInteger reports whether [isWideInteger] holds for any number of a document.
+func hasWideInteger(doc []byte) bool {
 	if !hasDigits(doc, wideDigits) {
 		return false
 	}
@@ -43,11 +40,13 @@ func HasWideInteger(doc []byte) bool {
 	return false
 }
 
-// isWideInteger reports whether a number is an integer that a float64 would round. The integer can be written with a
-// point or an exponent, as in 9007199254740993.0.
+// isWideInteger reports whether a number is an integer whose digits a float64 would change. There are two ways:
 //
-// A number that is written as encoders write a float64, such as 1e+23 or 700000000000000100, stands for that float64.
-// Otherwise a program that enqueues a large float64 would get another type back.
+//   - The float64 is written as another number. That is so for 9007199254740993, also with a point or an exponent,
+//     and for 1152921504606846976, which would be passed on as 1152921504606847000.
+//   - The integer is plain, and no float64 equals it. 700000000000000100 would become 700000000000000128.
+//
+// A float64 that is written with an exponent, such as 1e+23, stands for itself.
 func isWideInteger(raw []byte) bool {
 	if !isFloat(raw) {
 		var buffer [32]byte
@@ -55,7 +54,7 @@ func isWideInteger(raw []byte) bool {
 		return !hasFraction
 	}
 	digits := bytes.TrimPrefix(raw, []byte("-"))
-	if len(digits) <= maxPlainDigits || bytes.ContainsAny(digits, ".eE") {
+	if len(digits) < wideDigits || bytes.ContainsAny(digits, ".eE") {
 		return false
 	}
 	nearest, _ := strconv.ParseFloat(string(digits), 64) // isFloat has parsed it
