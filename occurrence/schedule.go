@@ -127,10 +127,12 @@ type Schedules interface {
 	// with its old time, and with the new trigger and payload.
 	//
 	// If the trigger is not registered, the error is an [*UnknownTriggerError], unless the request has no scope. If this
-	// store handle has set the stored schedule for another trigger, the error is a [*ScheduleConflictError].
+	// store handle has set the stored schedule for another trigger, the error is a [*ScheduleConflictError]. It is also
+	// that if both schedules are unnamed, and differ, and this handle has set the stored one within the last minute.
 	//
-	// Two mistakes are accepted with a warning to [log/slog.Default]: an expression that never ticks, such as one for
-	// February 30, and another payload for a schedule that this handle has set and whose id is its trigger.
+	// A step beyond its field's range, such as */90 for the minute, and a date that never comes, such as June 31, are a
+	// [*countersign.MalformedError], unless the stored schedule has the same trigger and expression. February 30 and 31
+	// turn a schedule off, with a warning to [log/slog.Default].
 	SetSchedule(ctx context.Context, req SetSchedule) error
 
 	// RemoveSchedule removes a schedule. What it has recorded stays.
@@ -151,6 +153,10 @@ type SetSchedule struct {
 	// registered first, as by [RecordFollowUp].
 	Scope    countersign.Scope
 	Schedule Schedule
+
+	// IsUnnamed says that the schedule's id is a default, as in [Job.Schedule] without an ID. Two such schedules may
+	// share their id by mistake: see [ScheduleConflictError].
+	IsUnnamed bool `json:",omitzero"`
 }
 
 // Check returns the first error in the request.
@@ -161,8 +167,9 @@ func (r SetSchedule) Check() error {
 	return r.Schedule.Check()
 }
 
-// ScheduleConflictError says that one store handle has set schedules of two triggers with the same id in one queue. The first one stays.
-// Give each schedule its own id. The error matches [countersign.ErrRefused].
+// ScheduleConflictError says that one store handle has set two schedules with the same id in one queue: for two
+// triggers, or without an ID within a minute. The first one stays. Give each schedule its own id.
+// The error matches [countersign.ErrRefused].
 type ScheduleConflictError struct {
 	ID       string
 	Trigger  string // of the request
@@ -170,6 +177,10 @@ type ScheduleConflictError struct {
 }
 
 func (e *ScheduleConflictError) Error() string {
+	if e.Trigger == e.Existing {
+		return fmt.Sprintf("occurrence: a second schedule of job %.80q would replace the one that this process has just set: "+
+			"give each its own ID in ScheduleOptions, or pass the ID %.80q to replace it", e.Trigger, e.ID)
+	}
 	return fmt.Sprintf("occurrence: schedule %.80q of job %.80q would replace the one that this process has set for job %.80q: give each schedule of a queue its own ID",
 		e.ID, e.Trigger, e.Existing)
 }

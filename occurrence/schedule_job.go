@@ -40,6 +40,8 @@ type Scheduler interface {
 // change. The schedule is stored: it goes on after you delete the call, until [Job.Unschedule]. If the trigger is
 // not registered, it is registered with a schema that accepts any payload.
 //
+// Without an ID, it refuses to replace a different schedule that db has set without an ID within the last minute.
+//
 // The errors are those of [Schedules.SetSchedule]. After any of them you can call it again.
 func (j *Job[Payload]) Schedule(ctx context.Context, db Scheduler, cron string, p Payload, o ...*ScheduleOptions) error {
 	return j.untyped().schedule(ctx, db, cron, &p, o)
@@ -100,7 +102,7 @@ func (j untypedJob) scheduleRequest(ctx context.Context, db Scheduler, options [
 		o = *options[0]
 	}
 	s := Schedule{ID: cmp.Or(o.ID, j.trigger), Trigger: j.trigger, TimeZone: o.TimeZone, Missed: o.Missed, SkipIfUnfinished: o.SkipIfUnfinished, LimitKey: o.LimitKey}
-	return SetSchedule{Scope: queueOf(o.Scope), Schedule: s}, nil
+	return SetSchedule{Scope: queueOf(o.Scope), Schedule: s, IsUnnamed: o.ID == ""}, nil
 }
 
 func repeatWhileUnknown(ctx context.Context, send func() error) error {

@@ -177,24 +177,60 @@ func TestUnscheduleLeavesTheScheduleOfAnotherJob(t *testing.T) {
 	assert.Equal(t, Report.Trigger(), all[0].Trigger)
 }
 
-func TestSchedulesWithoutAnIDAreWarnedOf(t *testing.T) {
-	var logged bytes.Buffer
-	defer slog.SetDefault(slog.Default())
-	slog.SetDefault(slog.New(slog.NewTextHandler(&logged, nil)))
+func TestSecondScheduleWithoutAnIDIsRefused(t *testing.T) {
+	type call struct {
+		cron, region string
+		options      occurrence.ScheduleOptions
+	}
+	first := call{cron: "@daily", region: "north"}
+	for name, second := range map[string]call{
+		"payload":   {cron: "@daily", region: "south"},
+		"times":     {cron: "@hourly", region: "north"},
+		"zone":      {"@daily", "north", occurrence.ScheduleOptions{TimeZone: "Asia/Tokyo"}},
+		"limit key": {"@daily", "north", occurrence.ScheduleOptions{LimitKey: "ann"}},
+		"missed":    {"@daily", "north", occurrence.ScheduleOptions{Missed: occurrence.MissedAll}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			database := countersigntest.Memory(t)
+			db := database.Open()
+			set := func(db occurrence.Scheduler, c call) error {
+				return Report.Schedule(t.Context(), db, c.cron, ReportArgs{Region: c.region}, &c.options)
+			}
+			require.NoError(t, set(db, first))
+			before, err := db.ListSchedules(t.Context(), countersign.Scope{})
+			require.NoError(t, err)
+			database.Advance(59 * time.Second)
+			err = set(db, second)
+			require.ErrorAs(t, err, new(*occurrence.ScheduleConflictError))
+			assert.ErrorContains(t, err, "its own ID")
+			err = db.InTx(t.Context(), func(_ context.Context, tx *memory.Tx) error { return set(tx, second) })
+			require.ErrorAs(t, err, new(*occurrence.ScheduleConflictError))
+			after, err := db.ListSchedules(t.Context(), countersign.Scope{})
+			require.NoError(t, err)
+			assert.Equal(t, before, after)
+
+			database.Advance(time.Second)
+			assert.NoError(t, set(db, second), "a minute later")
+			assert.NoError(t, set(database.Open(), first), "a deployment")
+		})
+	}
+}
+
+func TestDeliberateChangesOfAScheduleAreAccepted(t *testing.T) {
 	database := countersigntest.Memory(t)
+	db := database.Open()
 	set := func(db *memory.Store, cron, region, id string) {
+		t.Helper()
 		require.NoError(t, Report.Schedule(t.Context(), db, cron, ReportArgs{Region: region}, &occurrence.ScheduleOptions{ID: id}))
 	}
-	set(database.Open(), "@daily", "north", "")
-	db := database.Open()
-	set(db, "@daily", "south", "")  // a deployment
-	set(db, "@hourly", "south", "") // other times
-	set(db, "@daily", "east", "own")
-	set(db, "@daily", "west", "own")
+	set(db, "@daily", "north", "")
+	set(db, "0 0 * * *", "north", "") // the same times
+	set(database.Open(), "@daily", "south", "")
+	set(db, "@daily", "east", "") // it replaces the schedule of another process
 	require.NoError(t, Report.Unschedule(t.Context(), db))
 	set(db, "@daily", "north", "")
-	require.Empty(t, logged.String())
-
-	set(db, "@daily", "west", "")
-	assert.Equal(t, 1, strings.Count(logged.String(), "its own ID"), &logged)
+	for _, id := range []string{"own", Report.Trigger()} {
+		set(db, "@daily", "east", id)
+		set(db, "@hourly", "west", id)
+	}
 }

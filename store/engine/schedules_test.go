@@ -16,6 +16,9 @@ import (
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine"
+	"github.com/countersign/countersign/store/engine/internal/jobqueue"
+	"github.com/countersign/countersign/store/engine/internal/schema"
+	"github.com/countersign/countersign/store/engine/internal/table"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -130,4 +133,40 @@ func TestWorkerThatWasPausedRecordsNoTickWhoseIDHasExpired(t *testing.T) {
 		require.NoError(t, err)
 		assert.Zero(t, countRows(t, db, "occurrences", ""))
 	})
+}
+
+// storeExpression changes the expression of the default queue's schedules without any check.
+func storeExpression(t *testing.T, db *memory.Store, cron string) {
+	require.NoError(t, engine.DriverOf(db.Store).Transact(t.Context(), func(ctx context.Context, tx driver.Tx) error {
+		queue := jobqueue.FindQueues(countersign.DefaultScope())
+		require.NoError(t, tx.Read(ctx, &queue.Read))
+		stored := table.Find(jobqueue.SchedulesOf, schema.ScheduleRow{Queue: queue.Rows()[0].Key})
+		require.NoError(t, tx.Read(ctx, &stored.Read))
+		row := stored.Rows()[0]
+		row.Cron = cron
+		return tx.Write(ctx, table.Put(schema.ScheduleTable, row).Write)
+	}))
+}
+
+func TestOnlyAStoredScheduleKeepsAMistakenExpression(t *testing.T) {
+	for cron, ticks := range map[string]int{"*/90 * * * *": 1, "0 * 31 6 *": 0} {
+		synctest.Test(t, func(t *testing.T) {
+			db := memory.New()
+			mistaken := occurrence.SetSchedule{Schedule: occurrence.Schedule{ID: "s", Trigger: "report", Cron: cron}}
+			require.ErrorIs(t, db.SetSchedule(t.Context(), mistaken), countersign.ErrMalformed, "a new trigger")
+			setSchedule(t, db, occurrence.Schedule{ID: "s", Trigger: "report", Cron: "@hourly"})
+			require.ErrorIs(t, db.SetSchedule(t.Context(), mistaken), countersign.ErrMalformed, "a new expression")
+
+			storeExpression(t, db, cron)
+			mistaken.Schedule.Payload = []byte("1")
+			require.NoError(t, db.SetSchedule(t.Context(), mistaken))
+			time.Sleep(time.Hour)
+			_, err := db.TickSchedules(t.Context(), countersign.DefaultScope())
+			require.NoError(t, err)
+			countersigntest.Jobs[any](t, db, "report", ticks)
+
+			mistaken.Schedule.ID = "other"
+			require.ErrorIs(t, db.SetSchedule(t.Context(), mistaken), countersign.ErrMalformed, "a new id")
+		})
+	}
 }

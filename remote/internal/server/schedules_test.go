@@ -43,6 +43,8 @@ func TestBadSchedulesAreRefused(t *testing.T) {
 		for _, req := range []*pb.SetScheduleRequest{
 			{Trigger: "report"},
 			{Trigger: "report", Cron: "every night"},
+			{Trigger: "report", Cron: "*/90 * * * *"},
+			{Trigger: "report", Cron: "0 8 31 6 *"},
 			{Trigger: "report", Cron: "CRON_TZ=Europe/Atlantis 0 8 * * *"},
 			{Trigger: "report", Cron: "@daily", Scope: wire.EncodeScope(whole)},
 			{Trigger: jobstep.FlowTrigger("billing"), Cron: "@daily"},

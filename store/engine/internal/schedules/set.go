@@ -10,6 +10,7 @@ import (
 
 	"github.com/countersign/countersign"
 	eventrules "github.com/countersign/countersign/eventlog/rules"
+	"github.com/countersign/countersign/internal/cron"
 	"github.com/countersign/countersign/occurrence"
 	queuerules "github.com/countersign/countersign/occurrence/rules"
 	"github.com/countersign/countersign/store/driver"
@@ -22,10 +23,14 @@ import (
 
 // Set is [occurrence.Schedules.SetSchedule] for a checked request.
 func (sc *Scheduler) Set(ctx context.Context, req occurrence.SetSchedule) error {
-	c := &scheduleChange{scheduler: sc, scope: cmp.Or(req.Scope, countersign.DefaultScope()), schedule: req.Schedule}
+	c := &scheduleChange{scheduler: sc, scope: cmp.Or(req.Scope, countersign.DefaultScope()), schedule: req.Schedule, isUnnamed: req.IsUnnamed}
 	c.schedule.Payload = c.schedule.Tick(time.Time{}).Payload // an empty one is stored as what its ticks get
+	c.mistake = cron.CheckNew(c.schedule.Cron, c.schedule.TimeZone)
 	err := c.loadTrigger(ctx)
-	if _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); isUnknown && c.scope != req.Scope {
+	switch _, isUnknown := errors.AsType[*occurrence.UnknownTriggerError](err); {
+	case isUnknown && c.mistake != nil: // an unknown trigger has no stored schedule, and need not be registered
+		return c.mistake
+	case isUnknown && c.scope != req.Scope:
 		err = c.registerTrigger(ctx)
 	}
 	if err != nil {
@@ -35,12 +40,9 @@ func (sc *Scheduler) Set(ctx context.Context, req occurrence.SetSchedule) error 
 		return err
 	}
 	sc.handle.Changed(scheduleNotice(c.scope.EventStore))
-	subject := scheduleSubject(c.scope, c.schedule.ID)
 	if c.neverTicks {
+		subject := scheduleSubject(c.scope, c.schedule.ID)
 		slog.WarnContext(ctx, "occurrence: a schedule never ticks, because no date matches its expression: correct its day or its month", "subject", subject)
-	}
-	if c.replacesOwnPayload && c.schedule.ID == c.schedule.Trigger { // with an id of the user's, that is on purpose
-		slog.WarnContext(ctx, "occurrence: a schedule has replaced one with another payload that this process had set; to keep both, give each its own ID in ScheduleOptions", "subject", subject)
 	}
 	return nil
 }
@@ -58,13 +60,19 @@ type scheduleChange struct {
 	schedule  occurrence.Schedule
 	triggers  map[string]jobqueue.CompiledTrigger // has that of the schedule
 
-	replacesOwnPayload bool // some attempt has found that this handle had set the schedule with another payload
+	isUnnamed bool
+	mistake   error // refuses the expression unless it is stored already, so that a program with it still starts
 
 	// What the last transaction has done.
 	isStored     bool
 	neverTicks   bool
 	hasRecorded  bool
 	isTriggerOld bool // the trigger has a newer revision than the ticks were checked with, so nothing was written
+}
+
+// request returns the request with its defaults filled in.
+func (c *scheduleChange) request() occurrence.SetSchedule {
+	return occurrence.SetSchedule{Scope: c.scope, Schedule: c.schedule, IsUnnamed: c.isUnnamed}
 }
 
 // loadTrigger reads the newest revision of the trigger, and returns the error that a tick would get. Unlike a record, a schedule
@@ -133,7 +141,10 @@ func (c *scheduleChange) execute(ctx context.Context, tx driver.Tx) error {
 	for old := range before.Each {
 		return c.replace(ctx, tx, old, row)
 	}
-	c.scheduler.own.add(c.scope, c.schedule)
+	if c.mistake != nil {
+		return c.mistake
+	}
+	c.scheduler.own.add(c.request(), now)
 	if err := tx.Write(ctx, created.Write); err != nil {
 		return err
 	}
@@ -156,12 +167,14 @@ func (c *scheduleChange) write(ctx context.Context, tx driver.Tx, write *table.W
 
 // replace puts row in the place of old, which is locked.
 func (c *scheduleChange) replace(ctx context.Context, tx driver.Tx, old, row schema.ScheduleRow) error {
+	if c.mistake != nil && (old.Cron != row.Cron || old.Trigger != row.Trigger) {
+		return c.mistake
+	}
 	own := c.scheduler.own
-	if old.Trigger != row.Trigger && own.has(c.scope, old.Schedule) {
+	if own.conflicts(c.request(), old.Schedule, row.Through) {
 		return &occurrence.ScheduleConflictError{ID: row.ID, Trigger: row.Trigger, Existing: old.Trigger}
 	}
-	c.replacesOwnPayload = c.replacesOwnPayload || own.isReplacedBy(c.scope, old.Schedule, c.schedule)
-	own.add(c.scope, c.schedule)
+	own.add(c.request(), row.Through)
 	if recordAlike(old.Schedule, row.Schedule) {
 		cursor, err := cursorOf(ctx, tx, c.scope, old, row.Through)
 		if err != nil {
