@@ -58,13 +58,18 @@ func (c *Client) RecordAll(ctx context.Context, records ...Record) ([]Recorded, 
 	if ctx == nil {
 		return nil, &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
-	if slices.ContainsFunc(records, func(r Record) bool { return r.LimitKey != "" }) {
+	return c.send(ctx, RecordOccurrences{Scope: c.scope, Records: records})
+}
+
+// send makes a request, and repeats it while its outcome is unknown.
+func (c *Client) send(ctx context.Context, req RecordOccurrences) ([]Recorded, error) {
+	if slices.ContainsFunc(req.Records, func(r Record) bool { return r.LimitKey != "" }) {
 		if err := port.CheckCarriesLimits(c.queue); err != nil {
 			return nil, err
 		}
 	}
 	return repeat.WhileUnknown(ctx, repeats, func() ([]Recorded, error) {
-		return c.queue.RecordOccurrences(ctx, RecordOccurrences{Scope: c.scope, Records: records})
+		return c.queue.RecordOccurrences(ctx, req)
 	})
 }
 

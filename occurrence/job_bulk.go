@@ -14,9 +14,10 @@ import (
 // RecordAll records a new job for each payload, in their order, and returns their results in that order. It needs far fewer round trips
 // than [Job.Record]. All jobs get the options of o, which can be nil, and can have neither an ID nor a UniqueKey.
 //
-// If a payload is invalid, no job is recorded, and the error names its index. Up to [MaxRecords] jobs with 12 MiB of payloads are
-// recorded in one commit. For more, pass a transaction. Otherwise an error of the database can come after the first of them were
-// recorded, and the results are then those of these jobs.
+// If a payload is invalid, no job is recorded, and the error names its index. Up to 10,000 jobs with 32 MiB of payloads
+// are recorded in one commit, also through a wrapper that embeds the store. With a remote client, or a store that is
+// not built on package engine, that holds for [MaxRecords] jobs with 12 MiB. For more, pass a transaction. Otherwise an
+// error of the database can come after the first of them were recorded, and the results are then those of these jobs.
 func (j *Job[Payload]) RecordAll(ctx context.Context, tx Recorder, payloads []Payload, o *RecordOptions) ([]Recorded, error) {
 	return j.untyped().recordAll(ctx, tx, len(payloads), func(i int) any { return &payloads[i] }, o)
 }
@@ -49,9 +50,33 @@ func (j untypedJob) recordAll(ctx context.Context, tx Recorder, count int, paylo
 			return nil, fmt.Errorf("payload %d: %w", i, err)
 		}
 	}
-	all := make([]Recorded, 0, count)
-	for len(all) < count {
-		recorded, err := client.recordNew(ctx, firstRequestOf(records[len(all):]))
+	if bulk := (RecordOccurrences{Scope: client.scope, Records: records, IsBulk: true}); takesBulk(tx, bulk) {
+		recorded, err := client.recordNew(ctx, bulk)
+		if _, isTooLarge := errors.AsType[*countersign.LimitError](err); !isTooLarge || len(recorded) > 0 {
+			return recorded, err
+		}
+		// A wrapper has built the request anew, or has sent it to another store. Nothing was recorded.
+	}
+	return client.recordInParts(ctx, records)
+}
+
+// takesBulk reports whether a bulk request is needed to commit its records together, and db can carry it out.
+//
+// The jobs travel in one request, and not in several inside a transaction that RecordAll begins, because a wrapper
+// doesn't see the calls of such a transaction. It could then neither refuse the jobs nor redirect them.
+func takesBulk(db Recorder, req RecordOccurrences) bool {
+	if len(firstRequestOf(req.Records)) == len(req.Records) || req.Check() != nil {
+		return false
+	}
+	p := port.Of(db)
+	return p != nil && !p.IsTx()
+}
+
+// recordInParts is [Client.recordNew] for any number of records. It makes as many ordinary requests as they need.
+func (c *Client) recordInParts(ctx context.Context, records []Record) ([]Recorded, error) {
+	all := make([]Recorded, 0, len(records))
+	for len(all) < len(records) {
+		recorded, err := c.recordNew(ctx, RecordOccurrences{Scope: c.scope, Records: firstRequestOf(records[len(all):])})
 		all = append(all, recorded...)
 		if err != nil {
 			return all, err
@@ -107,12 +132,12 @@ func firstRequestOf(records []Record) []Record {
 }
 
 // recordNew records jobs whose ids were made up. It returns the results of those that were recorded, and the first error.
-func (c *Client) recordNew(ctx context.Context, records []Record) (recorded []Recorded, first error) {
-	fresh := make(map[port.JobName]bool, len(records))
-	for _, r := range records {
+func (c *Client) recordNew(ctx context.Context, req RecordOccurrences) (recorded []Recorded, first error) {
+	fresh := make(map[port.JobName]bool, len(req.Records))
+	for _, r := range req.Records {
 		fresh[port.JobName{Trigger: r.Trigger, ID: r.IdempotencyID}] = true
 	}
-	results, err := c.RecordAll(port.Mark(ctx, func(m *port.Marks) { m.FreshIDs = fresh }), records...)
+	results, err := c.send(port.Mark(ctx, func(m *port.Marks) { m.FreshIDs = fresh }), req)
 	if err != nil {
 		return nil, err
 	}

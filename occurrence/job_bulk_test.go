@@ -10,6 +10,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/trigger"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -66,4 +67,72 @@ func TestRecordAllRecordsNothingIfAnythingIsInvalid(t *testing.T) {
 			countersigntest.Jobs[any](t, db, "index", 0)
 		})
 	}
+}
+
+// A redirecting wrapper sends all records to the queue of one tenant.
+type redirecting struct {
+	store.Wrapper
+	queue   countersign.Scope
+	rebuild bool // it builds the request anew
+}
+
+func (r redirecting) RecordOccurrences(ctx context.Context, req occurrence.RecordOccurrences) ([]occurrence.Recorded, error) {
+	if r.rebuild {
+		req = occurrence.RecordOccurrences{Records: req.Records}
+	}
+	req.Scope = r.queue
+	return r.Wrapper.RecordOccurrences(ctx, req)
+}
+
+func TestRecordAllTakesOneCommit(t *testing.T) {
+	tenant := countersign.Scope{EventStore: countersign.DefaultScope().EventStore, Namespace: "eu"}
+	for name, c := range map[string]struct {
+		count, size        int
+		isWrapped, rebuild bool
+		want               int // jobs of the first commit
+	}{
+		"most jobs":          {count: 10_000, want: 10_000},
+		"too many jobs":      {count: 10_001, want: 1000},
+		"most bytes":         {count: 32, size: 1<<20 - 2, want: 32},
+		"too many bytes":     {count: 33, size: 1<<20 - 2, want: 12},
+		"wrapper":            {count: 1001, isWrapped: true, want: 1001},
+		"rebuilding wrapper": {count: 1001, isWrapped: true, rebuild: true, want: 1000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			database := countersigntest.Memory(t)
+			db := database.Open()
+			var target occurrence.Recorder = db
+			options := &occurrence.RecordOptions{Scope: tenant}
+			if c.isWrapped {
+				target, options = redirecting{store.Wrap(db), tenant, c.rebuild}, nil
+			}
+			job := occurrence.Define[string]("index", occurrence.JobOptions{})
+			_, err := job.Record(t.Context(), target, "registers the kind", options)
+			require.NoError(t, err)
+
+			database.FailCommits(countersigntest.NoFault, countersigntest.Unavailable)
+			recorded, err := job.RecordAll(t.Context(), target, slices.Repeat([]string{strings.Repeat("x", c.size)}, c.count), options)
+			require.Equal(t, c.want == c.count, err == nil, err)
+			assert.Equal(t, c.want, len(recorded))
+			if err == nil {
+				recorded, err = job.RecordAll(t.Context(), target, make([]string, 1001), options)
+				require.ErrorIs(t, err, countersign.ErrRetryable)
+				assert.Empty(t, recorded)
+			}
+			countersigntest.Jobs[string](t, db, "index", 1+c.want, tenant)
+		})
+	}
+}
+
+func TestRecordAllDoublesNoJobAfterALostReply(t *testing.T) {
+	database := countersigntest.Memory(t)
+	db := database.Open()
+	job := occurrence.Define[int]("index", occurrence.JobOptions{})
+	_, err := job.Record(t.Context(), db, 0, nil)
+	require.NoError(t, err)
+	database.FailCommits(countersigntest.LostReply)
+	recorded, err := job.RecordAll(t.Context(), db, make([]int, 1001), nil)
+	require.NoError(t, err)
+	assert.Len(t, recorded, 1001)
+	countersigntest.Jobs[int](t, db, "index", 1002)
 }

@@ -18,6 +18,8 @@ const (
 	MaxPayloadBytes     = 1 << 20
 	MaxRecords          = 1_000    // of one RecordOccurrences
 	maxRecordBytes      = 12 << 20 // and their payloads together
+	maxBulkRecords      = 10_000   // of one with IsBulk; on SQLite, all other writers wait for its transaction
+	maxBulkBytes        = 32 << 20 // and their payloads together
 	MaxClaims           = 1_000    // of one ClaimOccurrences
 	DefaultLease        = time.Minute
 	MaxLease            = 10 * time.Minute // longer leases are shortened to this

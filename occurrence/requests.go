@@ -135,6 +135,10 @@ func (r Record) checkPayload() error {
 type RecordOccurrences struct {
 	Scope   countersign.Scope
 	Records []Record
+
+	// IsBulk raises the limits of the request from [MaxRecords] records and 12 MiB of payloads to 10,000 and 32 MiB.
+	// [Job.RecordAll] sets it for the stores that are built on package engine. Others may ignore it.
+	IsBulk bool `json:",omitzero"`
 }
 
 // Check returns the first error in the scope, and in the number and size of the records. Each record
@@ -147,11 +151,15 @@ func (r RecordOccurrences) Check() error {
 	for _, record := range r.Records {
 		size += len(record.Payload)
 	}
+	maxCount, maxBytes := MaxRecords, maxRecordBytes
+	if r.IsBulk {
+		maxCount, maxBytes = maxBulkRecords, maxBulkBytes
+	}
 	switch n := len(r.Records); {
-	case n > MaxRecords:
-		return &countersign.LimitError{Field: "records", Unit: "items", Limit: MaxRecords, Actual: int64(n)}
-	case n > 1 && size > maxRecordBytes:
-		return &countersign.LimitError{Field: "payloads", Unit: "bytes", Limit: maxRecordBytes, Actual: int64(size)}
+	case n > maxCount:
+		return &countersign.LimitError{Field: "records", Unit: "items", Limit: int64(maxCount), Actual: int64(n)}
+	case n > 1 && size > maxBytes:
+		return &countersign.LimitError{Field: "payloads", Unit: "bytes", Limit: int64(maxBytes), Actual: int64(size)}
 	}
 	return nil
 }
