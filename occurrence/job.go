@@ -71,10 +71,10 @@ type JobOptions struct {
 	// result of a step. Nil waits for FirstRetry, and twice as long each time, up to LongestRetry.
 	Backoff func(attempt int) time.Duration
 
-	// StrictPayload holds a job whose payload does not fit the type, until a deployment has fixed that: see
-	// [Occurrence].HeldSince. A payload does not fit if it can't be decoded, or if a field seems renamed: it has a non-zero field
-	// that the type lacks, and the type has a field that it lacks. Without this option, the first fails the attempt, and the second
-	// is only logged.
+	// StrictPayload holds more jobs than [Job.Handle] does by default: those whose payload can't be decoded, and those
+	// whose payload has any non-zero field that the type lacks, while the type has any field that the payload lacks.
+	// Without this option, the first fails the attempt, and the second is logged. Set it if a renamed optional field
+	// could do harm.
 	StrictPayload bool
 
 	// CloseAfterGiveUp cancels a quarantined job when its handler of [Job.OnGiveUp] has succeeded, in the same commit. The job then
@@ -269,8 +269,13 @@ func (j untypedJob) newRecord(p any, o *RecordOptions) (Record, error) {
 	return record, nil
 }
 
-// Handle sets the worker's handler for these jobs. See [Handler] for what it returns. If a payload does
-// not fit the type, the attempt has failed, or the job is held: see [JobOptions].StrictPayload.
+// Handle sets the worker's handler for these jobs. See [Handler] for what it returns. If a payload can't be
+// decoded, the attempt has failed.
+//
+// If a field of the payload was renamed, the job is held until a deployment has fixed that: see [Occurrence].HeldSince.
+// That is so if one object has a non-zero field that its type lacks, and either lacks a field whose name differs only
+// in "_" and "-", or lacks at least as many required fields as it has unknown ones. Pointers and fields with omitempty
+// or omitzero are not required. [JobOptions].StrictPayload holds more jobs.
 func (j *Job[Payload]) Handle(w *Worker, h func(ctx context.Context, p Payload, job Claimed) error) {
 	j.untyped().handle(w, untypedHandler(h))
 }

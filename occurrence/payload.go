@@ -63,11 +63,11 @@ func (r payloadReader) read(ctx context.Context, job Claimed, text []byte) (any,
 	if t := taskOf(ctx); t != nil && r.lacksLimitKey(job, p) {
 		t.noteMissingLimitKey(r.trigger)
 	}
-	err = r.checkFields(text)
+	isClear, err := r.checkFields(text)
 	if err == nil {
 		return p, nil
 	}
-	if r.isStrict {
+	if isClear || r.isStrict {
 		return p, jobstep.Of(job).Fail(&jobstep.MisfitError{Err: err})
 	}
 	if t := taskOf(ctx); t != nil {
@@ -85,14 +85,19 @@ func (r payloadReader) lacksLimitKey(job Claimed, p any) bool {
 	return err != nil || key != "" && key != job.Scope.Namespace
 }
 
-// checkFields returns an error if a field of the payload seems renamed.
-func (r payloadReader) checkFields(text []byte) error {
-	rename, isRenamed := r.fields.FindRenamed(text)
+// checkFields returns an error if a field of the payload seems renamed. isClear is false if the type may just read a
+// part of the payload, and have a new field.
+func (r payloadReader) checkFields(text []byte) (isClear bool, err error) {
+	rename, isClear := jsonfields.FindSwapped(r.payloadType, text)
+	isRenamed := isClear
+	if !isClear && rename.Stored != "" {
+		rename, isRenamed = r.fields.FindRenamed(text)
+	}
 	if !isRenamed {
-		return nil
+		return false, nil
 	}
 	name := untyped.TypeName(untyped.New(r.payloadType))
-	return fmt.Errorf("the payload does not fit %s: it has the field %.80q, which the type lacks, and lacks %.80q", name, rename.Stored, rename.Wanted)
+	return isClear, fmt.Errorf("the payload does not fit %s: it has the field %.80q, which the type lacks, and lacks %.80q", name, rename.Stored, rename.Wanted)
 }
 
 // warnOfRename logs once for each trigger in a run, because a deployment can meet millions of such payloads.

@@ -55,8 +55,8 @@ type Status[Payload any] struct {
 // CancelledBy names that one.
 //
 // The error is an [*UnknownOccurrenceError] if no job has this id. That is also so for your own ID if its record was a duplicate of a job
-// with the same UniqueKey. If the payload does not fit the type, as described at [JobOptions].StrictPayload, the error is a
-// [*countersign.MalformedError], and the status has all other fields.
+// with the same UniqueKey. If the payload can't be decoded, or if [JobOptions].StrictPayload is set and would hold the
+// job, the error is a [*countersign.MalformedError], and the status has all other fields.
 func (r Ref[Payload]) Read(ctx context.Context, db Queue) (status Status[Payload], err error) {
 	p, err := untypedRef{r.job.untyped(), r.id, r.scope}.read(ctx, db, &status.Occurrence)
 	if p != nil {
@@ -84,7 +84,7 @@ func (r untypedRef) read(ctx context.Context, db Queue, job *Occurrence) (p any,
 	}
 	p, err = decodePayload(r.job.payloadType, stored.Payload)
 	if err == nil && r.job.options.StrictPayload {
-		err = r.job.payloadReader().checkFields(stored.Payload)
+		_, err = r.job.payloadReader().checkFields(stored.Payload)
 	}
 	if err != nil {
 		return nil, r.describe(&countersign.MalformedError{Field: "payload", Reason: "can't be read: " + err.Error()})

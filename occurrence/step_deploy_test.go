@@ -202,7 +202,16 @@ func TestOwnBackoffBeginsAgainAfterANewResult(t *testing.T) {
 func TestRenamedFieldOfAPayload(t *testing.T) {
 	type before struct{ ID, Cents int }
 	type after struct{ ID, AmountCents int }
-	for _, isStrict := range []bool{false, true} {
+	type optional struct {
+		ID          int
+		AmountCents *int
+	}
+	for _, c := range []struct{ isOptional, isStrict, isHeld bool }{
+		{isHeld: true},
+		{isStrict: true, isHeld: true},
+		{isOptional: true},
+		{isOptional: true, isStrict: true, isHeld: true},
+	} {
 		database := countersigntest.Memory(t)
 		db := database.Open()
 		for i := range 3 {
@@ -221,12 +230,16 @@ func TestRenamedFieldOfAPayload(t *testing.T) {
 		w := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{
 			Logger: slog.New(slog.NewTextHandler(&log, nil)), Middleware: []func(occurrence.Handler) occurrence.Handler{hideErrors},
 		})
-		options := occurrence.JobOptions{StrictPayload: isStrict, Attempts: 1}
-		occurrence.Define[after]("pay", options).Handle(w, func(context.Context, after, occurrence.Claimed) error { return nil })
+		options := occurrence.JobOptions{StrictPayload: c.isStrict, Attempts: 1}
+		if c.isOptional {
+			occurrence.Define[optional]("pay", options).Handle(w, func(context.Context, optional, occurrence.Claimed) error { return nil })
+		} else {
+			occurrence.Define[after]("pay", options).Handle(w, func(context.Context, after, occurrence.Claimed) error { return nil })
+		}
 		handled := countersigntest.Work(t, w)
 		assert.Contains(t, log.String(), `\"Cents\", which the type lacks, and lacks \"AmountCents\"`)
 		assert.NotContains(t, log.String(), "900\\")
-		if !isStrict {
+		if !c.isHeld {
 			assert.Len(t, handled.Done, 3)
 			assert.Equal(t, 1, strings.Count(log.String(), "seems renamed"))
 			continue

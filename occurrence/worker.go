@@ -140,8 +140,8 @@ func (w *Worker) Handle(trigger string, h Handler) {
 	}
 }
 
-// Handle sets a handler that gets the payload as a Go value, decoded from JSON. If the payload doesn't
-// fit, the attempt has failed. If one of its fields seems renamed, the worker logs a warning: see [JobOptions].StrictPayload.
+// Handle sets a handler that gets the payload as a Go value, decoded from JSON. If the payload can't be
+// decoded, the attempt has failed. If one of its fields was renamed, the job is held, as by [Job.Handle].
 func Handle[Payload any](w *Worker, trigger string, h func(ctx context.Context, p Payload, o Claimed) error) {
 	w.handlePayloads(newPayloadReader(trigger, reflect.TypeFor[Payload](), false), untypedHandler(h))
 }

@@ -77,25 +77,35 @@ func (w *fieldWalk) structFields(t reflect.Type, depth int) Fields {
 	fields := Fields{}
 	own := Fields{}
 	for field := range t.Fields() {
-		tag := field.Tag.Get("json")
-		name, _, _ := strings.Cut(tag, ",")
-		if strings.ContainsFunc(name, isInvalidInTag) { // package json then takes the field's own name
-			name = ""
-		}
-		isStruct := field.Type.Kind() == reflect.Struct || field.Type.Kind() == reflect.Pointer && field.Type.Elem().Kind() == reflect.Struct
-		isEmbedded := field.Anonymous && isStruct
-		switch {
-		case tag == "-":
-		case isEmbedded && name == "":
+		switch name, isPromoting := nameOf(field); {
+		case isPromoting:
 			maps.Copy(fields, w.fields(field.Type, depth))
-		case isEmbedded || field.IsExported():
-			name = cmp.Or(name, field.Name)
+		case name != "":
 			w.room -= len(name) + len(`"":null,`)
 			own[name] = w.fields(field.Type, depth-1)
 		}
 	}
 	maps.Copy(fields, own)
 	return fields
+}
+
+// nameOf returns the name of a field in JSON, or "" if it has none. isPromoting is true for an embedded struct whose
+// fields appear in its place.
+func nameOf(field reflect.StructField) (name string, isPromoting bool) {
+	tag := field.Tag.Get("json")
+	name, _, _ = strings.Cut(tag, ",")
+	if strings.ContainsFunc(name, isInvalidInTag) { // package json then takes the field's own name
+		name = ""
+	}
+	isStruct := field.Type.Kind() == reflect.Struct || field.Type.Kind() == reflect.Pointer && field.Type.Elem().Kind() == reflect.Struct
+	isEmbedded := field.Anonymous && isStruct
+	switch {
+	case tag == "-", !isEmbedded && !field.IsExported():
+		return "", false
+	case isEmbedded && name == "":
+		return "", true
+	}
+	return cmp.Or(name, field.Name), false
 }
 
 func isInvalidInTag(r rune) bool {
