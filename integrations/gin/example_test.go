@@ -68,7 +68,7 @@ func ExampleIdempotent() {
 	defer func() { _ = os.RemoveAll(folder) }()
 	db, err := gorm.Open(sqlite.Open(filepath.Join(folder, "shop.db")))
 	must(err)
-	must(db.Use(csgorm.JoiningPool{Strict: true}))
+	must(db.Use(csgorm.JoiningPool{}))
 	must(db.AutoMigrate(&Order{}))
 	handle, err := db.DB()
 	must(err)

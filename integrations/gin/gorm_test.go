@@ -76,7 +76,7 @@ func openGORM(t *testing.T, kind acceptance.Kind) (*gorm.DB, store.Transactor) {
 	handle, err := db.DB()
 	require.NoError(t, err)
 	t.Cleanup(func() { assert.NoError(t, handle.Close()) })
-	require.NoError(t, db.Use(csgorm.JoiningPool{Strict: true}))
+	require.NoError(t, db.Use(csgorm.JoiningPool{}))
 	require.NoError(t, db.AutoMigrate(&Order{}))
 	var records interface {
 		store.Transactor

@@ -25,7 +25,8 @@ type Database struct {
 // the documentation of package [store] lists them under "Methods".
 type Tx struct {
 	// DB has your configuration, plugins and hooks, and the handler's context. Use it only until the
-	// handler returns. The rules of [JoiningPool] for goroutines, isolation levels and dbresolver apply to it too.
+	// handler returns. The rules of [JoiningPool] for goroutines, isolation levels and dbresolver apply to it too,
+	// also without that plugin.
 	//
 	// Its Transaction and Begin set a savepoint, which can't apply their options. So does GORM's default
 	// transaction around each write. If you call Commit or Rollback on DB itself, also deferred,

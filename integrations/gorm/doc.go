@@ -12,7 +12,6 @@
 // The guide is docs/guides/stack.md.
 //
 // Code that uses a global *gorm.DB with the handler's context joins the transaction through a [JoiningPool].
-// Install it with Strict, so that it refuses what that transaction can't do.
 //
 // The package works on Postgres, and on SQLite with gorm.io/driver/sqlite or github.com/glebarez/sqlite. It registers no
 // SQLite driver.

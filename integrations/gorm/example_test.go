@@ -41,7 +41,7 @@ func ExampleJoiningPool() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if err := gormDB.Use(csgorm.JoiningPool{Strict: true}); err != nil {
+	if err := gormDB.Use(csgorm.JoiningPool{}); err != nil {
 		log.Fatal(err)
 	}
 	if err := gormDB.AutoMigrate(&Order{}); err != nil {

@@ -20,11 +20,12 @@ func (c *connection) forwardTo(p processor) func(*gorm.DB) {
 		if h, ok := handleIn(before); ok {
 			db.Statement.ConnPool = newStatementPool(h, db)
 			defer func() { db.Statement.ConnPool = before }()
-			// The check can need the connection, which the statement may leave with open rows, or aborted.
-			if _, hasPlugin := pluginOf(h.orm); !hasPlugin {
-				_ = h.checkDatabase(db.Statement) // without the plugin, a fault is only logged
+			if !hasPlugin(h.orm) { // the plugin does that in its first callback
+				h.refuseOtherDatabase(db)
 			}
 		}
-		p.Execute(db)
+		if db.Error == nil {
+			p.Execute(db)
+		}
 	}
 }

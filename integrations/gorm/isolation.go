@@ -4,12 +4,14 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+
+	"github.com/countersign/countersign/store"
 )
 
-// checkIsolation reports a [lostIsolation] if options ask for a higher level than the handler's transaction has. A
-// savepoint can't raise the level. SQLite is always serializable, and Postgres has nothing below READ COMMITTED.
+// checkIsolation returns an error if options ask for a higher level than the handler's transaction has. A savepoint
+// can't raise the level. SQLite is always serializable, and Postgres has nothing below READ COMMITTED.
 func (h handle) checkIsolation(ctx context.Context, options *sql.TxOptions) error {
-	if !h.isPostgres || options == nil || options.Isolation < sql.LevelRepeatableRead || h.ignores(lostIsolation) {
+	if !h.isPostgres || options == nil || options.Isolation < sql.LevelRepeatableRead {
 		return nil
 	}
 	// The server is asked, because the level can also be the default of the database or the role.
@@ -26,6 +28,6 @@ func (h handle) checkIsolation(ctx context.Context, options *sql.TxOptions) erro
 	if isEnough {
 		return nil
 	}
-	return h.report(ctx, lostIsolation, fmt.Errorf("csgorm: Transaction or Begin asks for the isolation level %v, and the handler's "+
-		"transaction has %s: set postgres.Options.Isolation to %s, or lock the rows with FOR UPDATE instead", options.Isolation, level, needed))
+	return &store.StatementError{Err: fmt.Errorf("csgorm: Transaction or Begin asks for the isolation level %v, and the handler's "+
+		"transaction has %s: set postgres.Options.Isolation to %s, or lock the rows with FOR UPDATE instead", options.Isolation, level, needed)}
 }

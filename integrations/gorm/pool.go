@@ -13,7 +13,7 @@ import (
 // JoiningPool is a plugin that makes a global *gorm.DB safe to use in handlers. Install it at the start of your
 // program, after your other plugins:
 //
-//	err := gormDB.Use(csgorm.JoiningPool{Strict: true})
+//	err := gormDB.Use(csgorm.JoiningPool{})
 //
 // Then a statement whose context is derived from that of a handler runs in the handler's transaction, as if it
 // was made with [Tx].DB. That holds for every transaction of a [Database] on the same *sql.DB: those of once.Do,
@@ -30,18 +30,13 @@ import (
 //
 // Pass the context before you call Transaction or Begin. A statement with a handler's context in a transaction that
 // was begun without one, or after Clauses(dbresolver.Write), gets a [*store.StatementError].
-type JoiningPool struct {
-	// Strict refuses two things that the handler's transaction can't do, with a [*store.StatementError]. It applies to
-	// [Tx].DB too. Set it in new programs.
-	//
-	//   - Transaction or Begin asks for a higher isolation level than the store's. Without Strict, it gets the store's.
-	//   - dbresolver has Sources for a statement that lead to another database or schema, or that can't be reached to
-	//     find that out. Then nothing is committed, even if the handler ignores the error. Without Strict, the
-	//     statement runs on the handler's database.
-	//
-	// Without Strict, each of the two is logged as an error to [log/slog.Default], once for each *sql.DB.
-	Strict bool
-}
+//
+// Two things that the handler's transaction can't do get a [*store.StatementError] too:
+//
+//   - Transaction or Begin asks for a higher isolation level than the store's.
+//   - dbresolver has Sources for a statement that lead to another database or schema, or that can't be reached to find
+//     that out. Then nothing is committed, even if the handler ignores the error.
+type JoiningPool struct{}
 
 var _ gorm.Plugin = JoiningPool{}
 
@@ -75,6 +70,9 @@ func (JoiningPool) Initialize(orm *gorm.DB) error {
 		c.Raw().Before("*").Register(callbackName, p.enter), c.Raw().After("*").Register(leave, p.leave),
 	)
 }
+
+// hasPlugin reports whether orm has a [JoiningPool].
+func hasPlugin(orm *gorm.DB) bool { return orm.Plugins[JoiningPool{}.Name()] != nil }
 
 // A connectionKey finds the connection of a handler on one database in its context.
 type connectionKey struct{ db *sql.DB }
@@ -174,11 +172,8 @@ func (p *joiningPool) enter(db *gorm.DB) {
 	}
 	statement.Settings.Store(poolKey{statement}, statement.ConnPool)
 	statement.ConnPool = newStatementPool(h, db)
-	if db.Error != nil {
-		return
-	}
-	if err := h.checkDatabase(statement); err != nil {
-		h.refuse(db, h.preventCommit(err)) // GORM does not even log a statement that it has not built
+	if db.Error == nil {
+		h.refuseOtherDatabase(db)
 	}
 }
 

@@ -47,11 +47,18 @@ func explainOtherTransaction(statement *gorm.Statement) error {
 	return errOtherTransaction
 }
 
-// checkDatabase reports an [otherDatabase] if plain GORM would run a statement on another database than the handler's.
+// refuseOtherDatabase makes db's statement and the handler's transaction fail if [handle.checkDatabase] objects.
+func (h handle) refuseOtherDatabase(db *gorm.DB) {
+	if err := h.checkDatabase(db.Statement); err != nil {
+		h.refuse(db, h.preventCommit(err)) // GORM does not even log a statement that it has not built
+	}
+}
+
+// checkDatabase returns an error if plain GORM would run a statement on another database than the handler's.
 // The statement must not have run yet.
 func (h handle) checkDatabase(statement *gorm.Statement) error {
 	toSource := h.orm.Callback().Create().Get(resolverCallback)
-	if toSource == nil || statement.DryRun || h.ignores(otherDatabase) {
+	if toSource == nil || statement.DryRun {
 		return nil
 	}
 	// dbresolver chooses the source for a copy. Replicas don't matter, because they have the data of their source.
@@ -83,7 +90,7 @@ func (h handle) checkDatabase(statement *gorm.Statement) error {
 	if err != nil && statement.Context.Err() != nil { // the statement fails anyway
 		return nil
 	}
-	return h.report(statement.Context, otherDatabase, reason)
+	return &store.StatementError{Err: reason}
 }
 
 // These queries name the place of a connection's tables. They need no rights. The start time tells servers apart.

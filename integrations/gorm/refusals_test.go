@@ -1,12 +1,8 @@
 package csgorm_test
 
 import (
-	"bytes"
 	"context"
 	"database/sql"
-	"log"
-	"log/slog"
-	"strings"
 	"testing"
 	"time"
 
@@ -22,19 +18,6 @@ import (
 	"gorm.io/gorm"
 	"gorm.io/plugin/dbresolver"
 )
-
-// captureLog replaces the default logger until the test ends.
-func captureLog(t *testing.T) *bytes.Buffer {
-	var lines bytes.Buffer
-	before, writer, flags := slog.Default(), log.Writer(), log.Flags()
-	slog.SetDefault(slog.New(slog.NewTextHandler(&lines, &slog.HandlerOptions{Level: slog.LevelError})))
-	t.Cleanup(func() {
-		slog.SetDefault(before)
-		log.SetOutput(writer)
-		log.SetFlags(flags)
-	})
-	return &lines
-}
 
 // withBothHandles runs use in a transaction with the global handle, and in another with tx.DB. It returns both errors.
 func withBothHandles(t *testing.T, db store.Transactor, orm *gorm.DB, use func(*gorm.DB) error) []error {
@@ -61,10 +44,10 @@ func atLevel(level sql.IsolationLevel) func(*gorm.DB) error {
 	}
 }
 
-func TestStrictRefusesAHigherIsolationLevel(t *testing.T) {
+func TestHigherIsolationLevelIsRefused(t *testing.T) {
 	at := acceptance.NewPlace(t, acceptance.Postgres)
 	_, orm := setups["postgres"].open(t, at)
-	require.NoError(t, orm.Use(&csgorm.JoiningPool{Strict: true}))
+	require.NoError(t, orm.Use(&csgorm.JoiningPool{}))
 	require.NoError(t, orm.AutoMigrate(&Order{}))
 	for level, highest := range map[pgx.TxIsoLevel]sql.IsolationLevel{
 		"": sql.LevelReadCommitted, pgx.RepeatableRead: sql.LevelSnapshot, pgx.Serializable: sql.LevelSerializable,
@@ -82,15 +65,21 @@ func TestStrictRefusesAHigherIsolationLevel(t *testing.T) {
 	}
 }
 
-func TestLostIsolationLevelIsLoggedOnce(t *testing.T) {
-	for name, lines := range map[string]int{"postgres": 1, "glebarez": 0} {
-		t.Run(name, func(t *testing.T) {
-			db, orm := setups[name].openJoining(t)
-			logged := captureLog(t)
-			assert.Equal(t, noErrors, withBothHandles(t, db, orm, atLevel(sql.LevelSerializable)))
-			assert.Equal(t, lines, strings.Count(logged.String(), "postgres.Options.Isolation"), logged)
-		})
-	}
+// withOwnHandle runs use in a transaction with tx.DB.
+func withOwnHandle(t *testing.T, db store.Transactor, orm *gorm.DB, use func(*gorm.DB) error) error {
+	return csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error { return use(tx.DB) })
+}
+
+func TestHigherIsolationLevelIsRefusedWithoutThePlugin(t *testing.T) {
+	db, orm := setups["postgres"].open(t, acceptance.NewPlace(t, acceptance.Postgres))
+	require.NoError(t, orm.AutoMigrate(&Order{}))
+	assertRefused(t, []error{withOwnHandle(t, db, orm, atLevel(sql.LevelSerializable))}, "postgres.Options.Isolation")
+	assert.NoError(t, withOwnHandle(t, db, orm, atLevel(sql.LevelReadCommitted)))
+}
+
+func TestSQLiteHasEveryIsolationLevel(t *testing.T) {
+	db, orm := setups["glebarez"].openJoining(t)
+	assert.Equal(t, noErrors, withBothHandles(t, db, orm, atLevel(sql.LevelSerializable)))
 }
 
 // An archived row belongs to the second database.
@@ -129,11 +118,11 @@ var forSecondDatabase = map[string]func(*gorm.DB) error{
 	"transaction": func(db *gorm.DB) error { return atLevel(sql.LevelDefault)(inEurope(db)) },
 }
 
-func TestStrictRefusesAnotherDatabase(t *testing.T) {
+func TestAnotherDatabaseIsRefused(t *testing.T) {
 	for name, s := range map[string]setup{"postgres": setups["postgres"], "prepared": {acceptance.SQLite, glebarez.Open, true}} {
 		t.Run(name, func(t *testing.T) {
 			db, orm := s.openResolving(t)
-			require.NoError(t, orm.Use(csgorm.JoiningPool{Strict: true}))
+			require.NoError(t, orm.Use(csgorm.JoiningPool{}))
 			for _, use := range forSecondDatabase {
 				assertRefused(t, withBothHandles(t, db, orm, use), "open a separate handle")
 			}
@@ -155,28 +144,27 @@ func TestStrictRefusesAnotherDatabase(t *testing.T) {
 	}
 }
 
-func TestAnotherDatabaseIsLoggedOnce(t *testing.T) {
-	for name, hasPlugin := range map[string]bool{"model": true, "scope": false, "raw": false, "transaction": false} {
-		db, orm := setups["glebarez"].openResolving(t)
-		if hasPlugin {
-			require.NoError(t, orm.Use(csgorm.JoiningPool{}))
-		}
-		logged := captureLog(t)
-		for range 2 {
-			assert.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error { return forSecondDatabase[name](tx.DB) }))
-		}
-		assert.Equal(t, 1, strings.Count(logged.String(), "open a separate handle"), name)
+func TestAnotherDatabaseIsRefusedWithoutThePlugin(t *testing.T) {
+	for _, name := range []string{"postgres", "glebarez"} {
+		t.Run(name, func(t *testing.T) {
+			db, orm := setups[name].openResolving(t)
+			for _, use := range forSecondDatabase {
+				assertRefused(t, []error{withOwnHandle(t, db, orm, use)}, "open a separate handle")
+			}
+			err := withOwnHandle(t, db, orm, func(db *gorm.DB) error {
+				_ = create(inEurope(db), "ignored")
+				return create(db, "b")
+			})
+			assertRefused(t, []error{err}, "open a separate handle")
+			assert.Empty(t, takeOrders(t, orm))
+		})
 	}
 }
 
 // Scan leaves its rows open when GORM's callbacks return.
-func TestOwnSourceIsNoFaultWithoutThePlugin(t *testing.T) {
+func TestOwnSourceIsAcceptedWithoutThePlugin(t *testing.T) {
 	db, orm := setups["postgres"].openResolving(t)
-	logged := captureLog(t)
-	require.NoError(t, csgorm.On(db, orm).InTx(t.Context(), func(_ context.Context, tx *csgorm.Tx) error {
-		return tx.DB.Raw("SELECT 1").Scan(new(int)).Error
-	}))
-	assert.Empty(t, logged.String())
+	assert.NoError(t, withOwnHandle(t, db, orm, func(db *gorm.DB) error { return db.Raw("SELECT 1").Scan(new(int)).Error }))
 }
 
 func TestTransactionOnASourceNamesItsClause(t *testing.T) {
