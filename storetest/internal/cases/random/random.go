@@ -157,16 +157,23 @@ func run(s *session.Session, t suite.T, h history) {
 		case reopen:
 			one.Reopen()
 		case occurrence.ConfigureTrigger:
-			if model.Offers(one.Met, step) {
-				one.Exchange(step)
-			} else {
-				one.SetUp(step)
-			}
+			configure(one, step)
 		default:
 			one.Exchange(step)
 		}
 	}
 	one.CompareAll()
+}
+
+// configure sends a request, or uses its stand-in. The stand-in reaches the store only with the next claim, so a job in
+// progress would fail under the old attempt limit. Then the request is left out, for the store and the model alike.
+func configure(s *session.Session, req occurrence.ConfigureTrigger) {
+	switch {
+	case model.Offers(s.Met, req):
+		s.Exchange(req)
+	case len(s.Model.List(req.Scope, req.Trigger, occurrence.InProgress)) == 0:
+		s.SetUp(req)
+	}
 }
 
 // A Generator draws requests. There are few names, positions and values, so that requests often use
