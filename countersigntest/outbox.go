@@ -14,21 +14,22 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// An OutboxMessage is a message of relay.Send with its payload as a Go value.
+// An OutboxMessage is a message of relay.Send or an effect of an owner, with its payload as a Go value.
 type OutboxMessage[P any] struct {
 	Kind    string
-	Key     string    // empty if it was sent without one
+	Key     string    // empty if it was sent without one; for an effect, the id of its owner
 	ID      string    // the ID that it was sent with, or else one that Send has made up
 	SentAt  time.Time // by the test's clock
 	Payload P
 }
 
-// Outbox returns the messages of a kind that [github.com/countersign/countersign/relay.Send] has committed, whatever their
-// keys. If there are not exactly so many, the test fails, so pass 0 to expect none. Messages that a relay has published
-// or parked count too, until retention deletes them.
+// Outbox returns the committed messages of a kind, whatever their keys: those of
+// [github.com/countersign/countersign/relay.Send], and the effects that owners have requested. If there are not exactly
+// so many, the test fails, so pass 0 to expect none. Messages that a relay has published or parked count too, until
+// retention deletes them.
 //
 // The result is sorted by Key. Messages with the same key are in the order in which they were sent.
-// So are those without a key, unless you gave them IDs: then they are sorted by ID.
+// So are those without a key, unless you gave them IDs: then they are sorted by ID. So are the effects of one commit.
 //
 // The payload is decoded as JSON. To get it as it is, use []byte for P.
 func Outbox[P any](t testing.TB, db store.Backend, kind string, want int) []OutboxMessage[P] {
@@ -64,6 +65,7 @@ func listSent(ctx context.Context, db store.Backend) ([]inspect.Effect, error) {
 func compareSent(a, b inspect.Effect) int {
 	return cmp.Or(
 		cmp.Compare(reserved.KeyOf(a.Owner), reserved.KeyOf(b.Owner)),
+		cmp.Compare(a.Owner, b.Owner), // an owner's id can equal a key
 		cmp.Compare(a.Effect.AcceptedAt, b.Effect.AcceptedAt),
 		cmp.Compare(a.Effect.ID, b.Effect.ID),
 	)

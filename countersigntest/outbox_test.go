@@ -26,15 +26,15 @@ func checkOutbox(t *testing.T, db store.Backend) {
 	ctx := t.Context()
 	require.NoError(t, relay.Send(ctx, db, paid("bob", "z", 5), paid("", "", 1), paid("", "", 2), paid("ada", "", 3)))
 	require.NoError(t, relay.Send(ctx, db, paid("bob", "a", 6), relay.Message{Kind: "shipped", Key: "ada"}, paid("ada", "", 4)))
-	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte("{}")}
+	payload := durable.Payload{SchemaVersion: 1, CodecVersion: 1, Bytes: []byte(`{"Cents":7}`)}
 	_, err := db.CommitOwner(ctx, durable.Commit{
-		Owner: "account", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload),
-		Effects: []durable.Intent{{ID: "1", Kind: "paid", Payload: payload}}, // not a message of Send
+		Owner: "till", Create: true, Inbox: durable.Inbox{ID: "1"}, State: durable.Append(payload),
+		Effects: []durable.Intent{{ID: "1", Kind: "paid", Payload: payload}},
 	})
 	require.NoError(t, err)
 
-	before := countersigntest.Outbox[invoice](t, db, "paid", 6)
-	for i, key := range []string{"", "", "ada", "ada", "bob", "bob"} {
+	before := countersigntest.Outbox[invoice](t, db, "paid", 7)
+	for i, key := range []string{"", "", "ada", "ada", "bob", "bob", "till"} {
 		assert.Equal(t, key, before[i].Key)
 		assert.Equal(t, invoice{i + 1}, before[i].Payload)
 	}
@@ -58,7 +58,7 @@ func checkOutbox(t *testing.T, db store.Backend) {
 	}, 2*time.Minute, 10*time.Millisecond)
 	stop()
 	require.ErrorIs(t, <-ended, context.Canceled)
-	assert.Equal(t, before, countersigntest.Outbox[invoice](t, db, "paid", 6))
+	assert.Equal(t, before, countersigntest.Outbox[invoice](t, db, "paid", 7))
 }
 
 func TestOutboxHasOnlyWhatWasCommitted(t *testing.T) {

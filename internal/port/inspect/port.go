@@ -23,8 +23,8 @@ type Port interface {
 	// NewReader returns a reader for one look at the store.
 	NewReader() Reader
 
-	// ListSent returns all stored messages of relay.Send with their payloads, in no particular order. Their status says nothing
-	// about attempts and receipts. It reads the whole outbox, so it is for tests.
+	// ListSent returns all stored effects with their payloads, in no particular order: those of relay.Send and those
+	// of owners. Their status says nothing about attempts and receipts. It reads the whole outbox, so it is for tests.
 	ListSent(ctx context.Context) ([]Effect, error)
 
 	// ErasePartition erases the errors of a partition and of the events that were skipped in it. If there were any, it records the act.

@@ -13,8 +13,8 @@ import (
 
 var effectsAfter = table.NewQuery(schema.OutboxTable, "", "owner_key effect_id")
 
-// ListSent implements [inspect.Port]. It reads the effects before their owners, so that a concurrent Send can't add a message
-// whose owner is not known.
+// ListSent implements [inspect.Port]. It reads the effects before their owners, so that a concurrent commit can't add an
+// effect whose owner is not known.
 func ListSent(ctx context.Context, db driver.Reader) ([]inspect.Effect, error) {
 	byOwner := map[int64][]relay.EffectStatus{}
 	err := table.EachPage(ctx, db, effectsAfter, schema.EffectRow{Owner: math.MinInt64}, func(page *table.Read[schema.EffectRow]) error {
@@ -29,9 +29,6 @@ func ListSent(ctx context.Context, db driver.Reader) ([]inspect.Effect, error) {
 	var sent []inspect.Effect
 	err = table.EachPage(ctx, db, ownerNamesAfter, schema.OwnerRow{Key: math.MinInt64}, func(page *table.Read[schema.OwnerRow]) error {
 		for owner := range page.Each {
-			if !owner.IsReserved() {
-				continue
-			}
 			for _, status := range byOwner[owner.Key] {
 				sent = append(sent, inspect.Effect{Owner: owner.ID, EffectStatus: status})
 			}
