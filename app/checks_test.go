@@ -148,6 +148,15 @@ func TestWebDoesNotMissAWorkerThatIsBehind(t *testing.T) {
 	})
 }
 
+func TestDefaultPoolIsNotReported(t *testing.T) {
+	var log journal
+	service := app.New(postgrestest.New(t, "").Open(), app.Options{Keep: app.Forever, Logger: log.logger()})
+	server, _ := newServer(nil)
+	service.Serve(server)
+	runBriefly(t, service)
+	assert.Empty(t, log.warnings())
+}
+
 func TestSmallPoolIsReported(t *testing.T) {
 	config := postgrestest.New(t, "").Open().Pool().Config()
 	for _, c := range []struct {

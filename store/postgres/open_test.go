@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"runtime"
 	"strings"
 	"sync"
 	"testing"
@@ -38,6 +39,12 @@ func TestOpenRefusesWrongOptions(t *testing.T) {
 	var zero postgres.Store
 	_, err = zero.LoadOwner(t.Context(), durable.LoadOwner{Owner: "a"})
 	require.ErrorIs(t, err, store.ErrClosed)
+}
+
+func TestOpenChoosesThePoolSizeUnlessItIsSet(t *testing.T) {
+	dsn := suiteDatabase(t, serverDSN(t))
+	assert.EqualValues(t, max(10, runtime.NumCPU()), openUntilEnd(t, dsn).Pool().Config().MaxConns)
+	assert.EqualValues(t, 4, openUntilEnd(t, setting(dsn, "pool_max_conns", "4")).Pool().Config().MaxConns)
 }
 
 // No error shows the password of a connection string.
