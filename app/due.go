@@ -8,6 +8,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/relay"
@@ -150,7 +151,7 @@ func (s *Service) tickSchedules(p *runner.Part) error {
 	if !ok {
 		return nil
 	}
-	log := cmp.Or(s.options.Worker.Logger, s.warnings())
+	log := logging.Redacted(cmp.Or(s.options.Worker.Logger, s.options.Logger))
 	ctx := port.Mark(p.Storing, func(m *port.Marks) { m.Logger = log })
 	tick := func() (time.Duration, error) {
 		defer p.NoteProgress()

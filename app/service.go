@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/store"
@@ -113,7 +114,7 @@ func (s *Service) setUp(method string, isNil bool, change func()) {
 func (s *Service) isMade() bool { return s != nil && s.failure.occurred != nil }
 
 // warnings returns the logger for warnings and errors.
-func (s *Service) warnings() *slog.Logger { return cmp.Or(s.options.Logger, slog.Default()) }
+func (s *Service) warnings() *slog.Logger { return logging.Redacted(s.options.Logger) }
 
 // news returns the logger for lines that need no attention.
 func (s *Service) news() *slog.Logger { return cmp.Or(s.options.Logger, slog.New(slog.DiscardHandler)) }
