@@ -17,7 +17,8 @@
 //
 //	service := app.New(db, app.Options{Publisher: publisher, Keep: 30 * 24 * time.Hour})
 //	SendInvoice.Handle(service.Worker, sendInvoice)
-//	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customer}))
+//	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+//	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, options))
 //	service.Serve(&http.Server{Addr: ":8080", Handler: mux})
 //	return service.Run(ctx)
 //

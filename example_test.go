@@ -49,7 +49,7 @@ func Example_httpHandler() {
 		_, err := tx.SQL.ExecContext(r.Context(), "INSERT INTO orders (item) VALUES (?)", r.FormValue("item"))
 		w.WriteHeader(http.StatusCreated)
 		return err // an error rolls back, and the client can try again
-	}, idempotency.Options{Caller: customerID}))
+	}, idempotency.Options{Caller: customerID, On4xx: idempotency.RollBackRows}))
 
 	for range 2 {
 		r := httptest.NewRequest(http.MethodPost, "/orders?item=book", nil)

@@ -12,10 +12,12 @@ import (
 )
 
 // answers is the database as [once.Do] sees it for one request. It adds what Do lacks: a second hash
-// that can match, a refusal with a whole response, and the earlier names of the route.
+// that can match, a refusal with a whole response, and the other ids that lead to a response.
 type answers[T once.Tx] struct {
 	*service[T]
 	route      string   // the name under which the response is stored
+	url        *urlIDs  // nil if the request has no key
+	hasURLLink bool     // the current transaction has found the link that it would store
 	shape      shape    // of the route
 	mount      string   // see [mountOf]
 	firstNames []string // of the shape
@@ -65,11 +67,7 @@ type answerTx[T once.Tx] struct {
 
 // LockMessage implements [once.Tx]. A record with the request's content gets the request's BodySum.
 func (t answerTx[T]) LockMessage(ctx context.Context, key once.Key) (*once.Record, error) {
-	lock := t.answers.lockUnderAllNames
-	if t.answers.isMounted() {
-		lock = t.answers.lockMounted
-	}
-	record, err := lock(ctx, t.tx, key)
+	record, err := t.answers.lockResponse(ctx, t.tx, key)
 	if err != nil || record == nil || record.BodySum == key.BodySum || !t.answers.matches(*record) {
 		return record, err
 	}
@@ -107,8 +105,5 @@ func (t answerTx[T]) RecordAnswer(ctx context.Context, record once.Record) error
 	if t.answers.refusal != nil {
 		record = once.Record{Key: record.Key, Answer: t.answers.refusal.encode(t.answers.content)}
 	}
-	if t.answers.isMounted() {
-		return t.answers.recordMounted(ctx, t.tx, record)
-	}
-	return t.answers.recordUnderAllNames(ctx, t.tx, record)
+	return t.answers.recordResponse(ctx, t.tx, record)
 }

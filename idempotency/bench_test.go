@@ -45,7 +45,7 @@ func BenchmarkRequest(b *testing.B) {
 	mux.HandleFunc("POST /orders", func(w http.ResponseWriter, r *http.Request) {
 		require.NoError(b, pay(w, r, idempotency.Tx[*postgres.Tx](r.Context()).PGX))
 	})
-	options := idempotency.Options{Caller: func(*http.Request) string { return "ann" }}
+	options := idempotency.Options{Caller: func(*http.Request) string { return "ann" }, On4xx: idempotency.RollBackRows}
 	requests := 0
 	measure := func(name string, service http.Handler) {
 		b.Run(name, func(b *testing.B) {

@@ -19,7 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var byContent = idempotency.Options{Compare: idempotency.CompareContent}
+var byBytes = quietWith(func(o *idempotency.Options) { o.Compare = idempotency.CompareBytes })
 
 // A typed body makes a new request each time.
 type typed struct{ contentType, body string }
@@ -76,18 +76,16 @@ func TestCompareContent(t *testing.T) {
 			}
 			want := map[bool]int{true: http.StatusOK, false: http.StatusUnprocessableEntity}
 			one := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintf(w, "1") })
-			byBytes := quiet
-			byBytes.Compare = idempotency.CompareBytes
-			assert.Equal(t, want[c.isSame], status(route(memory.New(), count(new(int)), byContent)))
+			assert.Equal(t, want[c.isSame], status(route(memory.New(), count(new(int)), quiet)))
 			assert.Equal(t, want[c.isSame], status(idempotency.Middleware(memory.New(), quiet)(one)))
-			assert.Equal(t, want[false], status(route(memory.New(), count(new(int)), quiet)))
+			assert.Equal(t, want[false], status(route(memory.New(), count(new(int)), byBytes)))
 			assert.Equal(t, want[false], status(idempotency.Middleware(memory.New(), byBytes)(one)))
 		})
 	}
 }
 
 func TestSameContentAtAnotherURL(t *testing.T) {
-	h := route(memory.New(), count(new(int)), byContent)
+	h := route(memory.New(), count(new(int)), quiet)
 	serve(h, asJSON("{}").request())
 	other := asJSON("{}").request()
 	other.RequestURI += "?a=1"
@@ -95,7 +93,7 @@ func TestSameContentAtAnotherURL(t *testing.T) {
 }
 
 func TestContentOfAParsedForm(t *testing.T) {
-	h := route(memory.New(), count(new(int)), byContent)
+	h := route(memory.New(), count(new(int)), quiet)
 	for i, form := range []typed{asForm("x", "f; filename=f\n1"), asForm("y", "f; filename=f\n1"), asForm("z", "f; filename=f\n2")} {
 		r := form.request()
 		require.NoError(t, r.ParseMultipartForm(1<<10))
@@ -107,7 +105,7 @@ func TestContentOfAParsedForm(t *testing.T) {
 func TestComparisonCanChange(t *testing.T) {
 	refuse := func(http.ResponseWriter, *http.Request, *memory.Tx) error { return once.Refuse(errors.New("sold out")) }
 	for _, handle := range []func(http.ResponseWriter, *http.Request, *memory.Tx) error{count(new(int)), refuse} {
-		for _, options := range [][2]idempotency.Options{{quiet, byContent}, {byContent, quiet}} {
+		for _, options := range [][2]idempotency.Options{{byBytes, quiet}, {quiet, byBytes}} {
 			for _, body := range []typed{asJSON(`{"b":1, "a":2}`), asForm("x", "a\n1")} {
 				db := memory.New()
 				first := serve(route(db, handle, options[0]), body.request())
@@ -122,7 +120,7 @@ func TestComparisonCanChange(t *testing.T) {
 
 func TestRefusedAndErasedRequestsMatchByContent(t *testing.T) {
 	db := memory.New()
-	h := route(db, func(http.ResponseWriter, *http.Request, *memory.Tx) error { return once.Refuse(errors.New("sold out")) }, byContent)
+	h := route(db, func(http.ResponseWriter, *http.Request, *memory.Tx) error { return once.Refuse(errors.New("sold out")) }, quiet)
 	for _, body := range []string{`{"a":1,"b":2}`, `{"b":2,"a":1}`} {
 		assert.Equal(t, "sold out", assertProblem(t, serve(h, asJSON(body).request()), http.StatusConflict, "refused"))
 	}
@@ -138,7 +136,7 @@ func TestStoredHashesNeverChange(t *testing.T) {
 		asForm("x", "a\n1", "f; filename=f\n2"): "770e3733b1bd0403ea153e72901fde7982c5b91d54e49ab9e7e35e5c6ae071b6",
 	} {
 		db := memory.New()
-		serve(route(db, count(new(int)), byContent), body.request())
+		serve(route(db, count(new(int)), quiet), body.request())
 		stored, err := db.ReadAnswer(t.Context(), "POST /orders", `"" k`)
 		require.NoError(t, err)
 		assert.Contains(t, string(stored.Answer), `"content":"`+hash+`"`)

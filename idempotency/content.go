@@ -37,7 +37,7 @@ var errBodyConsumed = errors.New("the body is shorter than ContentLength: middle
 func identifyContent(r *http.Request, body []byte) (content, error) {
 	c := content{body: body, identity: body}
 	isWhole := len(body) > 0 && int64(len(body)) == r.ContentLength
-	if isWhole || r.Header.Get("Idempotency-Key") == "" { // without a key, it is never compared with another request
+	if isWhole || !hasKey(r) { // without a key, it is never compared with another request
 		return c, nil
 	}
 	mediaType, parameters, _ := mime.ParseMediaType(r.Header.Get("Content-Type")) // a malformed one has no form

@@ -83,7 +83,7 @@ func TestStoredFingerprintsStillMatch(t *testing.T) {
 	h := route(db, count(new(int)), quiet)
 	assert.Equal(t, http.StatusCreated, serve(h, typedRequest(formType, "b=1&a=2")).Code)
 
-	assert.Equal(t, http.StatusCreated, serve(route(db, count(new(int)), byContent), typedRequest(formType, "b=1&a=2")).Code)
+	assert.Equal(t, http.StatusCreated, serve(route(db, count(new(int)), quiet), typedRequest(formType, "b=1&a=2")).Code)
 
 	restored := typedRequest(formType, "b=1&a=2")
 	require.NoError(t, restored.ParseForm())
@@ -92,7 +92,7 @@ func TestStoredFingerprintsStillMatch(t *testing.T) {
 }
 
 func TestEmptyBodyInChunksIsEmpty(t *testing.T) {
-	h := route(memory.New(), count(new(int)), byContent)
+	h := route(memory.New(), count(new(int)), quiet)
 	for _, length := range []int64{-1, -1, 0} {
 		r := typedRequest(formType, "")
 		r.ContentLength = length

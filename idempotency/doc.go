@@ -5,6 +5,7 @@
 //
 //   - [Handler] wraps a function that takes the transaction and returns an error.
 //   - [Options].Caller tells your clients apart, so that they can't see each other's responses.
+//   - [Options].On4xx says whether a request that you refuse keeps its rows.
 //   - [Middleware] protects handlers that you already have. They get the transaction from [Tx].
 //
 // For example:
@@ -16,7 +17,8 @@
 //		w.WriteHeader(http.StatusCreated)
 //		return nil
 //	}
-//	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customer}))
+//	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+//	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, options))
 //
 // The guide is docs/guides/http.md. The package follows the IETF draft draft-ietf-httpapi-idempotency-key-header, and
 // stores the responses with [once.Do].
@@ -28,9 +30,11 @@
 // the closing quote, as in "8e03978e";v=1, are ignored.
 //
 // A key belongs to the caller ([Options].Caller), the method and the route's pattern
-// ([http.Request].Pattern, or the path if there is none). You can rename the variables of a
-// pattern. After any other change, all old keys are new to the route. Moving [Middleware] can be such a
-// change, because it may then see another pattern, or none. A retry must have the same URL and body: see [Comparison].
+// ([http.Request].Pattern, or the path if there is none). A retry must have the same URL and body: see [Comparison].
+//
+// A retry also finds its response by its path, and by the host that the pattern names. So you can add middleware,
+// move routes into groups or behind [http.StripPrefix], and change patterns. Only a change of that host, or of how
+// your program rewrites the path, makes the old keys new. So does middleware that hides a pattern which has a host.
 //
 // Routes whose patterns differ only in the names of their variables share their keys. So if only a proxy sees the
 // host or the prefix that tells two routes apart, put it into the pattern.
@@ -55,7 +59,7 @@
 //
 //   - unknown, deadline_exceeded, unimplemented, internal, unavailable and data_loss are 5xx, and roll back.
 //   - resource_exhausted is 429: see [Options].RetryStatuses.
-//   - The other errors are 4xx, which commit unless you call [Rollback].
+//   - The other errors are 4xx, for which [Options].On4xx decides.
 //
 // After a rollback, the client of a stream gets only the code, and none of the messages that the handler has sent.
 //

@@ -35,8 +35,7 @@ func withdraw(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if left < 0 {
-		idempotency.Rollback(ctx)
-		http.Error(w, "not enough money", http.StatusPaymentRequired)
+		http.Error(w, "not enough money", http.StatusPaymentRequired) // rolls back too, but is final
 		return
 	}
 	fmt.Fprintln(w, left, "cents are left")
@@ -59,7 +58,8 @@ func ExampleMiddleware() {
 		log.Fatal(err)
 	}
 
-	idempotent := idempotency.Middleware(db, idempotency.Options{Caller: customerID})
+	options := idempotency.Options{Caller: customerID, On4xx: idempotency.RollBackRows}
+	idempotent := idempotency.Middleware(db, options)
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /withdrawals", withdraw)
 	service := idempotent(mux)

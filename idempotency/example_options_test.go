@@ -19,7 +19,7 @@ func writeError(w http.ResponseWriter, status int, code, message string) {
 
 // A request without a key gets its error in the API's own format.
 func ExampleProblem() {
-	options := idempotency.Options{Caller: customerID}
+	options := idempotency.Options{Caller: customerID, On4xx: idempotency.RollBackRows}
 	options.WriteProblem = func(w http.ResponseWriter, _ *http.Request, p idempotency.Problem) {
 		writeError(w, p.Status, p.Code, p.Title)
 	}
@@ -43,7 +43,8 @@ func keyFromEventID(next http.Handler) http.Handler {
 
 // The sender of a webhook has no Idempotency-Key, but repeats the event's id. An event without an id is refused.
 func ExampleMiddleware_webhook() {
-	idempotent := idempotency.Middleware(memory.New(), idempotency.Options{})
+	options := idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows}
+	idempotent := idempotency.Middleware(memory.New(), options)
 	service := keyFromEventID(idempotent(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if tx := idempotency.Tx[*memory.Tx](r.Context()); tx != nil {
 			fmt.Println("handling", r.Header.Get("Webhook-Id"))

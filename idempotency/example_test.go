@@ -48,7 +48,8 @@ func ExampleHandler() {
 		return name
 	}
 	mux := http.NewServeMux()
-	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customer}))
+	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, options))
 
 	for _, request := range []struct{ key, item string }{{"key-1", "book"}, {"key-1", "book"}, {"key-1", "pen"}, {"key-2", "pen"}} {
 		r := httptest.NewRequest(http.MethodPost, "/orders?item="+request.item, nil)

@@ -10,7 +10,6 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/httpchain"
-	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
 
@@ -24,7 +23,8 @@ type exchange[T once.Tx] struct {
 	// hasFramework says that the chain is that of gin or echo, whose handlers can report an error after a response.
 	hasFramework bool
 
-	id      messageID
+	id      messageID // of the response
+	url     *urlIDs   // nil if the request has no key
 	content content
 	answers answers[T]
 	last    *run // nil if the handler has not run
@@ -36,8 +36,7 @@ var (
 )
 
 func (x *exchange[T]) serve() {
-	var p *Problem
-	x.id, p = x.o.messageID(x.r)
+	callerAndKey, p := x.o.callerAndKey(x.r)
 	var body []byte
 	if p == nil && x.r.Body != nil { // http.NewRequest leaves it nil
 		body, p = readBody(http.MaxBytesReader(x.w, x.r.Body, x.o.MaxBodyBytes))
@@ -54,6 +53,10 @@ func (x *exchange[T]) serve() {
 	if err != nil {
 		x.refuseSetup(err)
 		return
+	}
+	x.id = routeIDOf(x.r, callerAndKey)
+	if hasKey(x.r) {
+		x.url = urlIDsOf(x.r, callerAndKey)
 	}
 	x.send(x.respond())
 }
@@ -79,7 +82,10 @@ func (x *exchange[T]) respond() response {
 	}
 	defer x.inUse.Delete(x.id)
 
-	x.answers = answers[T]{service: x.service, route: x.id.handler, shape: x.shape(), mount: mountOf(x.r), responseTo: x.responseToRefusal, isLastRun: x.isLastRun}
+	x.answers = answers[T]{
+		service: x.service, route: x.id.handler, url: x.url, shape: x.shape(), mount: mountOf(x.r),
+		responseTo: x.responseToRefusal, isLastRun: x.isLastRun,
+	}
 	if x.o.Compare == CompareContent {
 		x.answers.content = hashContent(x.r, x.content)
 	}
@@ -110,7 +116,7 @@ func (x *exchange[T]) context() context.Context {
 	if x.o.DataSubject == nil {
 		return ctx
 	}
-	if subject := x.o.DataSubject(x.r); subject != "" {
+	if subject := x.o.DataSubject(x.r); subject != "" && subject != oneCaller {
 		return countersign.WithDataSubject(ctx, subject)
 	}
 	return ctx
@@ -149,12 +155,31 @@ func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (*response
 	}
 	current.call(func(w http.ResponseWriter) error { return x.handle(w, r, tx.tx) })
 	x.warnIfTxIsUnused(r)
+	x.warnIfRowsAreNotKept()
 	if err := current.verdict(); err != nil {
-		return nil, err
+		if errors.Is(err, errRolledBack) && !current.isRolledBack {
+			current.abortErr = x.checkTx(ctx, tx.tx)
+		}
+		return nil, cmp.Or(current.abortErr, err)
 	}
 	x.answers.answer = current.sent.encode(x.answers.content)
 	current.isTooLarge = len(x.answers.answer) > once.MaxAnswerBytes
 	return nil, current.verdict()
+}
+
+// checkTx returns an error if the database has aborted the transaction. The handler may have taken a deadlock or a
+// conflict for the client's fault, and a rollback would not reveal that as a commit does. Any request will do.
+func (x *exchange[T]) checkTx(ctx context.Context, tx T) error {
+	_, err := tx.LockMessage(ctx, x.id.in(once.Key{PublishedNow: true}))
+	return err
+}
+
+// warnIfRowsAreNotKept tells that an error has overruled [KeepRows], as when a handler of echo returns its 401.
+func (x *exchange[T]) warnIfRowsAreNotKept() {
+	if x.last.keepsRows.Load() && x.last.err != nil {
+		x.o.logger().WarnContext(x.r.Context(), "idempotency: KeepRows has no effect, because the handler has reported "+
+			"an error: to keep the rows, write the 4xx response and report none", "handler", x.routeForLog())
+	}
 }
 
 // removeUploads deletes the temporary files of a request's copy. net/http knows only those of the original.
@@ -179,7 +204,7 @@ func (x *exchange[T]) warnIfTxIsUnused(r *http.Request) {
 // responseToRefusal returns nil for a refusal whose reason is all that has to be stored.
 func (x *exchange[T]) responseToRefusal(reason string) *response {
 	switch {
-	case x.last.err == nil: // it has called Rollback
+	case x.last.err == nil: // it has responded with a 4xx, whose rows are rolled back
 		return new(x.last.responseAfterRollback())
 	case x.answers.content != "":
 		return new(refusal(reason).response(x.o.DocsURL))
@@ -198,6 +223,12 @@ func (x *exchange[T]) failure(err error) response {
 			res.Header.Set(replayedHeader, "true")
 		}
 		return res
+	}
+	if x.last != nil && x.last.isAbortedRefusal(err) {
+		x.o.logger().WarnContext(x.r.Context(), "idempotency: a 4xx response is not stored, because its transaction "+
+			"was aborted; to make it final after a failed statement, call idempotency.Rollback",
+			"handler", x.routeForLog(), "error", cmp.Or(x.last.abortErr, err))
+		return x.last.responseAfterRollback()
 	}
 	if failure, ok := errors.AsType[*once.HandlerError](err); ok {
 		return x.handlerFailure(failure)
@@ -257,12 +288,8 @@ func (x *exchange[T]) leaveToFramework() response {
 
 func (x *exchange[T]) logFailure(err error) {
 	line := "idempotency: a request failed"
-	failure, isOfHandler := errors.AsType[*once.HandlerError](err)
-	switch {
-	case isOfHandler && errors.Is(failure.Err, countersign.ErrRefused):
+	if failure, ok := errors.AsType[*once.HandlerError](err); ok && errors.Is(failure.Err, countersign.ErrRefused) {
 		line += "; a retry would be refused again: if the client is at fault, return once.Refuse(err) or respond with 4xx"
-	case !isOfHandler && errors.Is(err, runner.ErrAborted):
-		line += "; to answer a failed statement with your own 4xx, call idempotency.Rollback"
 	}
 	x.o.logger().WarnContext(x.r.Context(), line, "handler", x.routeForLog(), "error", err)
 }

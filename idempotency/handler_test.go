@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
@@ -20,6 +19,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/idempotency"
+	"github.com/countersign/countersign/internal/testing/routers"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store/memory"
@@ -30,7 +30,14 @@ import (
 
 const replayed = "Idempotent-Replayed"
 
-var quiet = idempotency.Options{Logger: slog.New(slog.DiscardHandler)}
+var quiet = routers.Quiet
+
+// quietWith returns quiet with a change.
+func quietWith(change func(*idempotency.Options)) idempotency.Options {
+	o := quiet
+	change(&o)
+	return o
+}
 
 // route serves handle as POST /orders.
 func route[T once.Tx](db once.Database[T], handle func(http.ResponseWriter, *http.Request, T) error, o idempotency.Options) http.Handler {
@@ -124,7 +131,7 @@ func TestFirstResponseIsReplayed(t *testing.T) {
 
 func TestKeys(t *testing.T) {
 	var runs int
-	h := route(memory.New(), count(&runs), idempotency.Options{DocsURL: "https://example.com/retries"})
+	h := route(memory.New(), count(&runs), quietWith(func(o *idempotency.Options) { o.DocsURL = "https://example.com/retries" }))
 	w := post(h, "", "")
 	assertProblem(t, w, http.StatusBadRequest, "key-missing")
 	assert.Equal(t, `<https://example.com/retries>; rel="describedby"; type="text/html"`, w.Header().Get("Link"))
@@ -152,7 +159,7 @@ func TestKeys(t *testing.T) {
 
 func TestOptionalKey(t *testing.T) {
 	var runs int
-	h := route(memory.New(), count(&runs), idempotency.Options{KeyOptional: true})
+	h := route(memory.New(), count(&runs), quietWith(func(o *idempotency.Options) { o.KeyOptional = true }))
 	assert.Equal(t, "1", post(h, "", "").Body.String())
 	assert.Equal(t, "2", post(h, "", "").Body.String())
 	assertProblem(t, post(h, `"`, ""), http.StatusBadRequest, "key-malformed")
@@ -161,7 +168,8 @@ func TestOptionalKey(t *testing.T) {
 // Callers, methods and routes have keys of their own.
 func TestScope(t *testing.T) {
 	var runs int
-	o := idempotency.Options{Caller: func(r *http.Request) string { return r.Header.Get("Caller") }}
+	o := quiet
+	o.Caller = func(r *http.Request) string { return r.Header.Get("Caller") }
 	h := idempotency.Handler(memory.New(), count(&runs), o)
 	mux := http.NewServeMux()
 	mux.Handle("/orders", h)
@@ -242,7 +250,7 @@ func TestBody(t *testing.T) {
 	h := route(memory.New(), count(&runs), quiet)
 	assertProblem(t, post(h, "large", strings.Repeat("b", 1<<20+1)), http.StatusRequestEntityTooLarge, "body-too-large")
 	assert.Equal(t, http.StatusOK, post(h, "large", strings.Repeat("b", 1<<20)).Code)
-	small := route(memory.New(), count(&runs), idempotency.Options{MaxBodyBytes: 3})
+	small := route(memory.New(), count(&runs), quietWith(func(o *idempotency.Options) { o.MaxBodyBytes = 3 }))
 	assertProblem(t, post(small, "key", "four"), http.StatusRequestEntityTooLarge, "body-too-large")
 	broken := newRequest("key", "/orders", "")
 	broken.Body = io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))
@@ -277,8 +285,7 @@ func TestFailures(t *testing.T) {
 	db, orders := openShop(t)
 	var log bytes.Buffer
 	var fail func(w http.ResponseWriter) error
-	h := route(db, insert(func(w http.ResponseWriter, _ *http.Request) error { return fail(w) }),
-		idempotency.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	h := route(db, insert(func(w http.ResponseWriter, _ *http.Request) error { return fail(w) }), logTo(&log))
 
 	fail = func(http.ResponseWriter) error { return errors.New("private") }
 	w := post(h, "key", "")
@@ -312,7 +319,7 @@ func TestFailures(t *testing.T) {
 	assert.Equal(t, 1, orders())
 }
 
-// A status like 404 keeps the rows, and a refusal rolls them back. Both are final.
+// With CommitRows, a status like 404 keeps the rows, and a refusal still rolls them back. Both are final.
 func TestRejections(t *testing.T) {
 	db, orders := openShop(t)
 	reject := insert(func(w http.ResponseWriter, r *http.Request) error {
@@ -322,7 +329,7 @@ func TestRejections(t *testing.T) {
 		http.NotFound(w, r)
 		return nil
 	})
-	h := route(db, reject, quiet)
+	h := route(db, reject, routers.Committing)
 	for i := range 2 {
 		w := serve(h, newRequest("refused", "/orders?refuse=1", ""))
 		assert.Equal(t, "sold out", assertProblem(t, w, http.StatusConflict, "refused"))

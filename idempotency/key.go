@@ -10,9 +10,20 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/once"
 )
 
+// A messageID is what a record is stored under.
 type messageID struct{ handler, id string }
+
+func idOf(key once.Key) messageID { return messageID{key.Handler, key.ID} }
+
+// in returns key with this id in place of its own.
+func (m messageID) in(key once.Key) once.Key {
+	key.Handler = m.handler
+	key.ID = m.id
+	return key
+}
 
 const maxKeyBytes = 255
 
@@ -33,33 +44,42 @@ var validKey = regexp.MustCompile(`^(?:"(` + stringCharacter + `+)"` + itemParam
 
 var keyUnescaper = strings.NewReplacer(`\\`, `\`, `\"`, `"`)
 
-// messageID returns the identity of the request: its route, its caller, and the caller's key.
-func (o *Options) messageID(r *http.Request) (messageID, *Problem) {
-	var caller, key string
-	if o.Caller != nil {
-		if caller = o.Caller(r); caller == "" {
-			return messageID{}, &callerUnknown
-		}
+// callerAndKey returns the part of a request's ids that does not depend on its route. It is stored format.
+func (o *Options) callerAndKey(r *http.Request) (string, *Problem) {
+	caller := o.Caller(r)
+	switch caller {
+	case "":
+		return "", &callerUnknown
+	case oneCaller:
+		caller = ""
 	}
+	var key string
 	switch fields := r.Header.Values("Idempotency-Key"); {
 	case len(fields) == 0 && o.KeyOptional:
 		key = rand.Text() // so the request can be repeated if the outcome of its commit is unknown
 	case len(fields) == 0:
-		return messageID{}, &keyMissing
+		return "", &keyMissing
 	default:
 		if match := validKey.FindStringSubmatch(fields[0]); match != nil && len(fields) == 1 {
 			key = keyUnescaper.Replace(match[1]) + match[2]
 		}
 		if key == "" || len(key) > maxKeyBytes {
-			return messageID{}, &keyMalformed
+			return "", &keyMalformed
 		}
 	}
 	// The quotes show where the caller ends, whatever the caller and the key contain.
-	id := string(strconv.AppendQuote(make([]byte, 0, 64), caller)) + " " + key
+	return string(strconv.AppendQuote(make([]byte, 0, 64), caller)) + " " + key, nil
+}
+
+// hasKey reports whether the client has sent a key. Without one, no retry can find the request.
+func hasKey(r *http.Request) bool { return r.Header.Get("Idempotency-Key") != "" }
+
+// routeIDOf returns the id of a request's response. It is stored format.
+func routeIDOf(r *http.Request, callerAndKey string) messageID {
 	if r.Pattern == "" { // then there can be any number of paths: too many for the names of handlers
-		return messageID{r.Method, shorten(id + " " + r.URL.EscapedPath())}, nil
+		return messageID{r.Method, shorten(callerAndKey + " " + r.URL.EscapedPath())}
 	}
-	return messageID{shorten(routeName(r)), shorten(id)}, nil
+	return messageID{shorten(routeName(r)), shorten(callerAndKey)}
 }
 
 func routeName(r *http.Request) string {
@@ -74,5 +94,7 @@ func shorten(identity string) string {
 	if len(identity) <= countersign.MaxIdentityBytes {
 		return identity
 	}
-	return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(identity)))
+	return hashID(identity)
 }
+
+func hashID(identity string) string { return fmt.Sprintf("sha256:%x", sha256.Sum256([]byte(identity))) }

@@ -3,12 +3,16 @@ package idempotency_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
+	"io"
 	"net/http"
+	"net/url"
 	"testing"
 
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/countersigntest/postgrestest"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/countersign/countersign/store/postgres"
 	"github.com/stretchr/testify/assert"
@@ -26,6 +30,17 @@ func TestLogSaysHowToMakeARefusalFinal(t *testing.T) {
 	assert.Contains(t, log.String(), "once.Refuse")
 }
 
+func TestLogAndRefusalHaveNoTokenOfAURL(t *testing.T) {
+	failure := &url.Error{Op: "Post", URL: "https://hooks.example/T1/secret?token=secret", Err: io.EOF}
+	for _, err := range []error{failure, fmt.Errorf("notifying: %w", failure), once.Refuse(failure)} {
+		var log bytes.Buffer
+		h := route(memory.New(), func(http.ResponseWriter, *http.Request, *memory.Tx) error { return err }, logTo(&log))
+		told := post(h, "key", "").Body.String() + post(h, "key", "").Body.String() + log.String()
+		assert.Contains(t, told, "hooks.example")
+		assert.NotContains(t, told, "secret")
+	}
+}
+
 func TestLogNamesTheForgottenRollback(t *testing.T) {
 	var log bytes.Buffer
 	handler := route(postgrestest.New(t, "").Open(), func(w http.ResponseWriter, r *http.Request, tx *postgres.Tx) error {
@@ -34,6 +49,6 @@ func TestLogNamesTheForgottenRollback(t *testing.T) {
 		w.WriteHeader(http.StatusConflict)
 		return nil
 	}, logTo(&log))
-	assert.Equal(t, http.StatusServiceUnavailable, post(handler, "a", "").Code)
+	assert.Equal(t, http.StatusConflict, post(handler, "a", "").Code)
 	assert.Contains(t, log.String(), "idempotency.Rollback")
 }

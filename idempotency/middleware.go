@@ -1,7 +1,6 @@
 package idempotency
 
 import (
-	"cmp"
 	"errors"
 	"net/http"
 	"reflect"
@@ -13,13 +12,13 @@ import (
 // Middleware runs the handlers behind it in a transaction, once for each Idempotency-Key. It is
 // [Handler] for handlers that you already have, with net/http, chi and routers like them. They get the
 // transaction from [Tx], or on MongoDB write with the request's context. Put it after the middleware
-// that authenticates, compresses, or recovers from panics.
+// that authenticates, compresses, or recovers from panics. Like Handler, it panics if o lacks Caller or On4xx.
 //
 // Requests with a safe method (GET, HEAD, OPTIONS, TRACE, QUERY) pass through, without a transaction.
 // For the others, the response decides what is kept:
 //
-//   - A status below 500: the rows and the response are committed, and every retry gets this response.
-//     After [Rollback], only the response is kept.
+//   - A status below 400: the rows and the response are committed, and every retry gets this response.
+//   - A status from 400 to 499: every retry gets this response, and [Options].On4xx decides about the rows.
 //   - 408, 425 and 429 ([Options].RetryStatuses), a status of 500 or more, or a panic: everything is
 //     rolled back, and a retry runs the handlers again. A status of 500 or more counts even after the
 //     response has begun with a success. The client then gets status 503.
@@ -30,7 +29,7 @@ import (
 //
 // It differs from Handler in these ways, too:
 //
-//   - Bodies are compared with [CompareContent].
+//   - 408, 425 and 429 are not final under [CommitRows] either.
 //   - The handlers see the response headers that outer middleware has set. Only their changes are stored.
 //   - They can call Flush, but nothing is sent before the commit.
 //   - If a route succeeds without using its transaction, a warning is logged once.
@@ -44,9 +43,8 @@ import (
 // does if a route has it twice, or has it around a Handler, and if you pass it to adaptor.HTTPMiddleware of
 // Fiber. In Fiber, wrap an [http.Handler], and mount the result with adaptor.HTTPHandler.
 func Middleware[T once.Tx](db once.Database[T], o Options) func(http.Handler) http.Handler {
-	o.Compare = cmp.Or(o.Compare, CompareContent)
 	if o.RetryStatuses == nil {
-		o.RetryStatuses = []int{http.StatusRequestTimeout, http.StatusTooEarly, http.StatusTooManyRequests}
+		o.RetryStatuses = defaultRetryStatuses
 	}
 	s := newService(db, o)
 	return func(next http.Handler) http.Handler {

@@ -26,7 +26,7 @@ func behind[T once.Tx](db once.Database[T], handle http.HandlerFunc, o idempoten
 }
 
 func logTo(log *bytes.Buffer) idempotency.Options {
-	return idempotency.Options{Logger: slog.New(slog.NewTextHandler(log, nil))}
+	return quietWith(func(o *idempotency.Options) { o.Logger = slog.New(slog.NewTextHandler(log, nil)) })
 }
 
 func TestAcceptance(t *testing.T) {
@@ -57,11 +57,11 @@ func TestResponseDecidesWhatIsKept(t *testing.T) {
 		want   routers.Outcome
 	}{
 		"nothing":           {respond(), nil, routers.Outcome{Response: "200", IsStored: true, Orders: 1}},
-		"404":               {respond(404), nil, routers.Outcome{Response: "404", IsStored: true, Orders: 1}},
+		"404":               {respond(404), nil, routers.Outcome{Response: "404", IsStored: true}},
 		"408":               {respond(408), nil, routers.Outcome{Response: "408"}},
 		"425":               {respond(425), nil, routers.Outcome{Response: "425"}},
 		"429":               {respond(429), nil, routers.Outcome{Response: "429"}},
-		"final 429":         {respond(429), []int{}, routers.Outcome{Response: "429", IsStored: true, Orders: 1}},
+		"final 429":         {respond(429), []int{}, routers.Outcome{Response: "429", IsStored: true}},
 		"own retry status":  {respond(423), []int{423}, routers.Outcome{Response: "423"}},
 		"success is final":  {respond(202), []int{202}, routers.Outcome{Response: "202", IsStored: true, Orders: 1}},
 		"502":               {respond(502), nil, routers.Outcome{Response: "502"}},
@@ -88,21 +88,6 @@ func TestResponseDecidesWhatIsKept(t *testing.T) {
 				c.handle(w, r)
 			}, o), c.want)
 		})
-	}
-}
-
-func TestRetryStatusesAreAnOptionOfHandler(t *testing.T) {
-	for _, statuses := range [][]int{nil, {http.StatusTooManyRequests}} {
-		db, orders := openShop(t)
-		h := route(db, insert(func(w http.ResponseWriter, _ *http.Request) error {
-			w.WriteHeader(http.StatusTooManyRequests)
-			return nil
-		}), idempotency.Options{RetryStatuses: statuses})
-		post(h, "key", "")
-		w := post(h, "key", "")
-		assert.Equal(t, http.StatusTooManyRequests, w.Code)
-		assert.Equal(t, statuses == nil, w.Header().Get(replayed) == "true")
-		assert.Equal(t, 1-len(statuses), orders())
 	}
 }
 

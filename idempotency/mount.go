@@ -53,23 +53,13 @@ func firstUnmounted(ctx context.Context, tx once.Tx, names []string, fallback st
 	return fallback, nil
 }
 
-// mountKey returns the identity that a request has under all names of its mounted route. It is stored format.
-func (a *answers[T]) mountKey(key once.Key) once.Key {
-	key.Handler = mountsHandler
-	key.ID = shorten(fmt.Sprintf("%s %q %q", key.ID, a.mount, a.shape.text))
-	return key
+// mountID returns the id that a request has under all names of its mounted route. It is stored format.
+func (a *answers[T]) mountID(key once.Key) messageID {
+	return messageID{mountsHandler, shorten(fmt.Sprintf("%s %q %q", key.ID, a.mount, a.shape.text))}
 }
 
-// lockMounted is LockMessage for a mounted route.
-func (a *answers[T]) lockMounted(ctx context.Context, tx once.Tx, key once.Key) (*once.Record, error) {
-	named, err := tx.LockMessage(ctx, a.mountKey(key))
-	if err != nil {
-		return nil, err
-	}
-	record, err := a.lockUnderAllNames(ctx, tx, key)
-	if err != nil || record != nil || named == nil {
-		return record, err
-	}
+// followMount returns the response under the name that named has. named is the record of [answers.mountID].
+func followMount(ctx context.Context, tx once.Tx, key once.Key, named *once.Record) (*once.Record, error) {
 	if len(named.Answer) == 0 { // erased
 		return named, nil
 	}
@@ -77,17 +67,5 @@ func (a *answers[T]) lockMounted(ctx context.Context, tx once.Tx, key once.Key) 
 	if err := json.Unmarshal(named.Answer, &name); err != nil {
 		return nil, err
 	}
-	return lockLinked(ctx, tx, withHandler(key, name), named)
-}
-
-// recordMounted is RecordAnswer after [answers.lockMounted].
-func (a *answers[T]) recordMounted(ctx context.Context, tx once.Tx, record once.Record) error {
-	if err := tx.RecordAnswer(ctx, record); err != nil {
-		return err
-	}
-	name, err := json.Marshal(record.Handler)
-	if err != nil {
-		return err
-	}
-	return tx.RecordAnswer(ctx, once.Record{Key: a.mountKey(record.Key), Answer: name})
+	return lockLinked(ctx, tx, messageID{name, key.ID}.in(key), named)
 }

@@ -26,7 +26,9 @@ func TestOwnFormatKeepsStatusAndHeaders(t *testing.T) {
 			w.WriteHeader(http.StatusBadGateway)
 		},
 	} {
-		o := idempotency.Options{Logger: quiet.Logger, DocsURL: "/docs", WriteProblem: write}
+		o := quiet
+		o.DocsURL = "/docs"
+		o.WriteProblem = write
 		w := post(route(memory.New(), failWith(io.EOF), o), "key", "")
 		assert.Equal(t, want, routers.Summary(w))
 		assert.Equal(t, "1", w.Header().Get("Retry-After"))
@@ -54,7 +56,7 @@ func TestStoredRefusalHasTheFormatOfEachProcess(t *testing.T) {
 	for _, comparison := range []idempotency.Comparison{idempotency.CompareBytes, idempotency.CompareContent} {
 		db := memory.New()
 		refuse := failWith(once.Refuse(errors.New("sold out")))
-		standard := idempotency.Options{Compare: comparison}
+		standard := idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows, Compare: comparison}
 		own := standard
 		own.WriteProblem = func(w http.ResponseWriter, _ *http.Request, p idempotency.Problem) { fmt.Fprintf(w, "%v", p) }
 		for _, isRetry := range []bool{false, true} {

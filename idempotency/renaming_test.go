@@ -27,13 +27,15 @@ type fleet struct {
 }
 
 // start returns a process whose router finds the pattern for every request.
-func (f *fleet) start(pattern string) func(key string) string {
+func (f *fleet) start(pattern string) func(key string) string { return f.startAt("/orders/1", pattern) }
+
+func (f *fleet) startAt(url, pattern string) func(key string) string {
 	h := idempotency.Handler(f.db, func(w http.ResponseWriter, _ *http.Request, _ once.Tx) error {
 		_, err := fmt.Fprint(w, "run ", f.runs.Add(1))
 		return err
 	}, quiet)
 	return func(key string) string {
-		r := newRequest(key, "/orders/1", "")
+		r := newRequest(key, url, "")
 		r.Pattern = pattern
 		return routers.Summary(serve(h, r))
 	}
@@ -81,8 +83,8 @@ func TestWhichPatternsShareTheirKeys(t *testing.T) {
 		{"example.com/orders/{id}", "example.com/orders/{order}"},
 		{"/orders/{open"},
 	} {
-		for _, pattern := range same {
-			assert.Equal(t, fmt.Sprint("200 run ", i+1), f.start(pattern)("key"), pattern)
+		for _, pattern := range same { // each group has a URL of its own, or a link would join it to the others
+			assert.Equal(t, fmt.Sprint("200 run ", i+1), f.startAt(fmt.Sprint("/orders/", i), pattern)("key"), pattern)
 		}
 	}
 }
@@ -107,7 +109,6 @@ func TestRenamedVariableKeepsItsKeys(t *testing.T) {
 			}
 			assert.Equal(t, "200 run 3", f.startReleased(t, "/orders/{b}")("0"))
 			assert.Equal(t, "200 run 5", released("2"))
-			assert.Regexp(t, "^503 .*#unavailable", released("0"))
 			assert.Equal(t, "200 run 6", f.startReleased(t, "/orders/{b}")("beside"))
 			assert.Equal(t, "200 run 6", processes[0]("beside"))
 		})
@@ -173,13 +174,14 @@ func (c countingTx) RecordAnswer(ctx context.Context, r once.Record) error {
 	return c.Tx.RecordAnswer(ctx, r)
 }
 
+// A wrapper sees a transaction, a lock for the route and two for the URL, the response and its link.
 func TestOnlyRenamedRoutesPayForEachRequest(t *testing.T) {
 	db := &counting{Database: routers.Any(memory.New())}
 	f := &fleet{db: db}
 	for _, c := range []struct {
 		pattern      string
 		first, later int
-	}{{"/orders", 3, 3}, {"/orders/{id}", 6, 3}, {"/orders/{order}", 7, 5}} {
+	}{{"/orders", 6, 6}, {"/orders/{id}", 9, 6}, {"/orders/{order}", 10, 8}} {
 		process := f.start(c.pattern)
 		for i, want := range []int{c.first, c.later} {
 			db.calls = 0

@@ -71,19 +71,19 @@ func TestStreamSendsItsMessagesOnlyIfItsRowsAreCommitted(t *testing.T) {
 		},
 	} {
 		for _, c := range []struct {
-			number, name               string
-			callsRollback, isCommitted bool
+			number, name  string
+			callsKeepRows bool
 		}{
 			{number: "13", name: "internal"},
 			{number: "8", name: "resource_exhausted"},
-			{number: "5", name: "not_found", callsRollback: true},
-			{number: "5", name: "not_found", isCommitted: true},
+			{number: "5", name: "not_found"},
+			{number: "5", name: "not_found", callsKeepRows: true},
 		} {
 			end := protocol.end(c.number, c.name)
 			whole := protocol.encode(receipts + end)
 			h := behind(memory.New(), func(w http.ResponseWriter, r *http.Request) {
-				if c.callsRollback {
-					idempotency.Rollback(r.Context())
+				if c.callsKeepRows {
+					idempotency.KeepRows(r.Context())
 				}
 				w.Header().Set("Content-Type", contentType)
 				if end != "" {
@@ -95,7 +95,7 @@ func TestStreamSendsItsMessagesOnlyIfItsRowsAreCommitted(t *testing.T) {
 				}
 			}, quiet)
 			want := protocol.encode(end)
-			if c.isCommitted {
+			if c.callsKeepRows {
 				want = whole
 			}
 			for range 2 {

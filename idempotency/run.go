@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"github.com/countersign/countersign/internal/httpchain"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
 
@@ -35,8 +36,8 @@ func Tx[T any](ctx context.Context) (tx T) {
 }
 
 // Rollback makes the request's transaction roll back when the handler returns, with all that it writes
-// before and after the call. It also works after a failed statement has aborted the transaction, as a
-// unique violation does on Postgres and MongoDB.
+// before and after the call, whatever [Options].On4xx says. It also makes a response final after a failed statement
+// has aborted the transaction, as a unique violation does on Postgres and MongoDB.
 //
 // Respond with a status from 400 to 499. That response is stored in a second transaction, and every
 // retry gets it, unless its status is one of [Options].RetryStatuses. A status below 400 would report a
@@ -57,6 +58,25 @@ func Rollback(ctx context.Context) bool {
 	return isRollingBack
 }
 
+// KeepRows commits the request's rows although the handler responds with a status from 400 to 499, whatever
+// [Options].On4xx says. Use it for a count of wrong PINs, or for the record of a declined payment. The response is then
+// final, even if its status is one of [Options].RetryStatuses, because a retry would write the rows again.
+//
+// [Rollback], a status of 500 or more, and any error that the handler returns still roll back.
+//
+// KeepRows reports whether ctx belongs to a running handler of [Handler] or [Middleware]. If not, it
+// keeps nothing, and logs a warning to [log/slog.Default].
+func KeepRows(ctx context.Context) bool {
+	current := runOf(ctx)
+	if current == nil || current.state.Load() == ended {
+		slog.WarnContext(ctx, "idempotency: KeepRows has no effect, because its context has no open transaction: "+
+			"pass the request's context, before the handler returns")
+		return false
+	}
+	current.keepsRows.Store(true)
+	return true
+}
+
 // The states of a run.
 const (
 	running int32 = iota
@@ -73,13 +93,16 @@ type run struct {
 
 	// The handler's goroutines change these.
 	state     atomic.Int32
+	keepsRows atomic.Bool // they have called [KeepRows]
 	isTxTaken atomic.Bool // they have it, and nobody sees what they do with it
 	watched   atomic.Pointer[httpchain.WatchedTxHandle]
 	route     atomic.Pointer[routeSnapshot]
 
 	// These are set when the handler has returned.
 	err          error // of the handler
-	isRolledBack bool
+	isRolledBack bool  // at the handler's own request
+	isKept       bool  // at the handler's own request
+	abortErr     error // see [exchange.checkTx]
 	isSilent     bool  // the handler has written no status
 	status       int   // decides what is kept; it is that of the response, unless [rpcStatus] says otherwise
 	statusErr    error // of rpcStatus
@@ -101,6 +124,7 @@ func (r *run) call(handle func(http.ResponseWriter) error) {
 	defer func() {
 		hasCalledRollback := r.state.Swap(ended) == rollingBack
 		r.isRolledBack = hasCalledRollback || (r.followsRollback && r.status >= 400)
+		r.isKept = r.keepsRows.Load() && !r.isRolledBack
 		if !r.isTooLarge {
 			return
 		}
@@ -127,7 +151,7 @@ func (r *run) call(handle func(http.ResponseWriter) error) {
 }
 
 var (
-	errRolledBack        = errors.New("the handler has called Rollback")
+	errRolledBack        = errors.New("the rows of a 4xx response are rolled back")
 	errSuccessRolledBack = errors.New("the handler has called Rollback, and has not responded with an error")
 	errNotFinal          = errors.New("the response's status is not final")
 	errFailedLate        = errors.New("the handler has failed after it began its response")
@@ -151,14 +175,20 @@ func (r *run) verdict() error {
 		return fmt.Errorf("the response has status %d", status)
 	case r.isChain && r.hasFailedLate:
 		return errFailedLate
-	case r.o.isRetryStatus(status), r.isRouterRedirect():
+	case r.o.isRetryStatus(status) && !r.isKept, r.isRouterRedirect():
 		return errNotFinal
 	case r.isRolledBack && status < 400:
 		return errSuccessRolledBack
-	case r.isRolledBack:
+	case r.isRolledBack, status >= 400 && r.o.On4xx == RollBackRows && !r.isKept:
 		return once.Refuse(errRolledBack) // see [answerTx.RecordAnswer]
 	}
 	return nil
+}
+
+// isAbortedRefusal reports whether the run has responded with a 4xx in a transaction that the database had aborted.
+// err is that of [once.Do]. A run that was to be committed learns of the abort only from there.
+func (r *run) isAbortedRefusal(err error) bool {
+	return r.abortErr != nil || r.status >= 400 && r.verdict() == nil && errors.Is(err, runner.ErrAborted)
 }
 
 // isTxUsed reports whether the handlers have asked for the transaction in any way.

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"net/http"
+	"slices"
 	"testing"
 	"testing/synctest"
 
@@ -34,7 +36,9 @@ type registry struct {
 var registries = map[string]func(t *testing.T) registry{
 	"memory": func(t *testing.T) registry { // it has no tables of the user's, so the names are answers
 		db := countersigntest.Memory(t).Open()
+		tried := map[string]bool{"nobody": true}
 		return registry{routers.Any(db), func(ctx context.Context, name string) error {
+			tried[name] = true
 			tx := idempotency.Tx[*memory.Tx](ctx)
 			key := once.Key{Handler: "names", ID: name}
 			if found, err := tx.LockMessage(ctx, key); found != nil || err != nil {
@@ -42,7 +46,7 @@ var registries = map[string]func(t *testing.T) registry{
 			}
 			return tx.RecordAnswer(ctx, once.Record{Key: key, Answer: []byte("1")})
 		}, func() int {
-			found, err := db.FindAnswers(t.Context(), []string{"ann", "bob"})
+			found, err := db.FindAnswers(t.Context(), slices.Collect(maps.Keys(tried)))
 			require.NoError(t, err)
 			return len(found)
 		}}
@@ -128,13 +132,13 @@ func TestRollbackAfterUniqueViolation(t *testing.T) {
 
 func TestRollbackOfPGX(t *testing.T) {
 	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
-		return behind(db, func(w http.ResponseWriter, r *http.Request) { handle(r.Context(), w.WriteHeader) }, quiet)
+		return behind(db, func(w http.ResponseWriter, r *http.Request) { handle(r.Context(), w.WriteHeader) }, routers.Committing)
 	})
 	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
 		return idempotency.Handler(db, func(w http.ResponseWriter, r *http.Request, _ once.Tx) error {
 			handle(r.Context(), w.WriteHeader)
 			return nil
-		}, quiet)
+		}, routers.Committing)
 	})
 }
 
@@ -146,13 +150,21 @@ func TestRollbackOfOtherHandlesKeepsNoRows(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			names := registries[name](t)
-			w := routers.Post(behind(names.db, func(w http.ResponseWriter, r *http.Request) {
-				assert.NoError(t, names.add(r.Context(), "ann"))
-				assert.NoError(t, rollback(r.Context()))
-				w.WriteHeader(http.StatusPaymentRequired)
-			}, quiet), "/orders/1")
-			assert.GreaterOrEqual(t, w.Code, http.StatusInternalServerError)
-			assert.Zero(t, names.count())
+			for _, o := range []idempotency.Options{quiet, routers.Committing} {
+				for _, status := range []int{http.StatusCreated, http.StatusPaymentRequired} {
+					h := behind(names.db, func(w http.ResponseWriter, r *http.Request) {
+						assert.NoError(t, names.add(r.Context(), "ann"))
+						assert.NoError(t, rollback(r.Context()))
+						w.WriteHeader(status)
+					}, o)
+					for range 2 {
+						w := routers.Post(h, "/orders/1")
+						assert.GreaterOrEqual(t, w.Code, http.StatusBadRequest)
+						assert.Empty(t, w.Header().Get(replayed))
+					}
+					assert.Zero(t, names.count())
+				}
+			}
 		})
 	}
 }

@@ -17,8 +17,8 @@ const moreMatches = "more"
 // flows, all jobs with a unique key (the latest first), and the unfinished jobs with an order key.
 // For a unique key, it reads all jobs of its trigger that are not pruned. Of the table new_jobs, it looks at the first 10,000 rows.
 //
-// The id must be whole: see [Search] and [Scan]. An HTTP request is found by its key alone if
-// [github.com/countersign/countersign/idempotency.Options] has no Caller; else the id is the caller in quotes, a space and the key.
+// The id must be whole: see [Search] and [Scan]. An HTTP request is found by its key alone if its route has
+// [github.com/countersign/countersign/idempotency.OneCaller]. Otherwise the id is the caller in quotes, a space and the key.
 // If your router does not set [net/http.Request.Pattern], a space and the path follow.
 // Effects are not found: they are in the story of their owner. For the key of messages of relay.Send, or the id of one without a key, it
 // returns the owner that has them.

@@ -82,7 +82,7 @@ func TestEachSenderLeavesItsCauseAndItsTenant(t *testing.T) {
 			r.Header.Set("Idempotency-Key", "key-1")
 			idempotency.Handler(db, func(_ http.ResponseWriter, r *http.Request, tx *memory.Tx) error {
 				return relay.Send(r.Context(), tx, mail)
-			}, idempotency.Options{}).ServeHTTP(httptest.NewRecorder(), r)
+			}, idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows}).ServeHTTP(httptest.NewRecorder(), r)
 			return locate(t, db, "key-1").Matches[0].Subject, ""
 		},
 		"job": func(t *testing.T, db *memory.Store) (countersign.Subject, string) {

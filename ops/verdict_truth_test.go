@@ -209,7 +209,7 @@ func TestKeyOfAnHTTPRequestWithACallerGivesItsVerdict(t *testing.T) {
 		}
 		_, err := ship.Record(r.Context(), tx, "", nil)
 		return err
-	}, idempotency.Options{Caller: func(*http.Request) string { return `ann "a" b` }})
+	}, idempotency.Options{Caller: func(*http.Request) string { return `ann "a" b` }, On4xx: idempotency.RollBackRows})
 	for _, key := range []string{"declined", "accepted"} {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/orders", nil)
 		r.Header.Set("Idempotency-Key", key)

@@ -46,7 +46,7 @@ func TestHTTPPublisherUnderstandsIdempotencyHandler(t *testing.T) {
 			w.WriteHeader(http.StatusUnprocessableEntity)
 		}
 		return nil
-	}, idempotency.Options{}))
+	}, idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows}))
 	publisher.URL = "http://" + server.Listener.Addr().String() + "/idempotency/refused" // redaction must not hide the problem's type
 	server.Start()
 	defer server.Close()

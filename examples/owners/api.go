@@ -20,8 +20,7 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-// newAPI returns the routes. It believes the header X-User: a real service authenticates its callers, and sets
-// idempotency.Options.Caller.
+// newAPI returns the routes. It believes the header X-User, whereas a real service authenticates its callers.
 func newAPI(db *sqlite.Store) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("POST /orders/{id}/add", handleCommand[AddItem](db, orderMachine))
@@ -56,7 +55,7 @@ func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State
 		}
 		host := durable.NewHost(tx, machine, &durable.HostOptions{Create: true})
 		inbox := durable.Inbox{ID: inboxID(r, body), PublishedNow: true}
-		meta := Meta{At: time.Now().UTC(), By: cmp.Or(r.Header.Get("X-User"), "guest")}
+		meta := Meta{At: time.Now().UTC(), By: userOf(r)}
 		_, events, err := host.HandleEvents(r.Context(), durable.Grant{Owner: owner}, inbox, Request{meta, command})
 		switch {
 		case errors.Is(err, durable.ErrUnchanged):
@@ -70,8 +69,10 @@ func handleCommand[C, State any](db *sqlite.Store, machine durable.Machine[State
 		}
 		w.WriteHeader(http.StatusNoContent)
 		return nil
-	}, idempotency.Options{})
+	}, idempotency.Options{Caller: userOf, On4xx: idempotency.RollBackRows})
 }
+
+func userOf(r *http.Request) string { return cmp.Or(r.Header.Get("X-User"), "guest") }
 
 // inboxID derives an id from a request. The default ids of effects depend on it, so it must be the same if the request
 // comes again after the restore of a backup. The body is included because an expired key can come with another command.

@@ -60,7 +60,7 @@ func newShop(ctx context.Context, db *sqlite.Store, charge chargeFunc, unsubscri
 	deleteAccountJob.Handle(s.service.Worker, s.handleDeleteAccount)
 
 	// See docs/guides/http.md. The response, the jobs and the outbox messages of a request inherit its data subject.
-	retries := idempotency.Options{Caller: customer, DataSubject: customer, Compare: idempotency.CompareContent}
+	retries := idempotency.Options{Caller: customer, DataSubject: customer, On4xx: idempotency.RollBackRows}
 	s.routes.Handle("POST /orders", idempotency.Handler(db, placeOrder, retries))
 	s.routes.Handle("DELETE /account", idempotency.Handler(db, deleteAccount, retries))
 	s.routes.HandleFunc("GET /orders/{id}", s.showOrder)

@@ -77,7 +77,7 @@ func (silent) Panic(any, []byte)                               {}
 func TestChiRollbackOfPGX(t *testing.T) {
 	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
 		router := chi.NewRouter()
-		router.Use(idempotency.Middleware(db, routers.Quiet))
+		router.Use(idempotency.Middleware(db, routers.Committing))
 		router.Post("/orders/{id}", func(w http.ResponseWriter, r *http.Request) { handle(r.Context(), w.WriteHeader) })
 		return router
 	})
@@ -93,6 +93,21 @@ func TestChiRenamedVariableKeepsItsKeys(t *testing.T) {
 		})
 		assert.Equal(t, "200 id", routers.Summary(routers.Post(router, "/orders/1/lines")))
 	}
+}
+
+func TestChiMoveIntoAGroupKeepsTheKeys(t *testing.T) {
+	shop := routers.NewShop(t)
+	idempotent := idempotency.Middleware(shop.DB, routers.Quiet)
+	placeOrder := func(_ http.ResponseWriter, r *http.Request) { assert.NoError(t, shop.Insert(r.Context())) }
+	withUse, withGroup := chi.NewRouter(), chi.NewRouter()
+	withUse.Use(idempotent)
+	withUse.Post("/orders/{id}", placeOrder)
+	withGroup.With(idempotent).Post("/orders/{id}", placeOrder)
+
+	for _, router := range []http.Handler{withGroup, withUse} {
+		assert.Equal(t, "200", routers.Summary(routers.Post(router, "/orders/1")))
+	}
+	assert.Equal(t, 1, shop.Orders(t))
 }
 
 func TestChiWriter(t *testing.T) {

@@ -3,7 +3,8 @@
 // Start with [Idempotent], which is the middleware, and [Caller], which tells your clients apart:
 //
 //	customer := csecho.Caller(func(c echo.Context) string { return c.Get("customer").(string) })
-//	e.Use(authenticate, csecho.Idempotent(db, idempotency.Options{Caller: customer}))
+//	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+//	e.Use(authenticate, csecho.Idempotent(db, options))
 //	e.POST("/orders", func(c echo.Context) error {
 //		tx := idempotency.Tx[*postgres.Tx](c.Request().Context())
 //		return placeOrder(c, tx)

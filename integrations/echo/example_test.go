@@ -22,7 +22,8 @@ func ExampleIdempotent() {
 
 	e := echo.New()
 	customer := csecho.Caller(func(c echo.Context) string { return c.Get("customer").(string) })
-	e.Use(middleware.Recover(), authenticate, csecho.Idempotent(db, idempotency.Options{Caller: customer}))
+	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+	e.Use(middleware.Recover(), authenticate, csecho.Idempotent(db, options))
 	e.POST("/orders/:id/invoice", func(c echo.Context) error {
 		ctx := c.Request().Context()
 		tx := idempotency.Tx[*memory.Tx](ctx)

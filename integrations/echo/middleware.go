@@ -18,8 +18,9 @@ import (
 // status. That holds for a custom context, too. Nothing is stored. The error reaches outer middleware and
 // your HTTPErrorHandler as it is. A success that the handler has written before is dropped.
 //
-// To keep your rows, such as a count of failed logins, write the error response and return nil. Don't use
-// echo.WrapMiddleware with [idempotency.Middleware] instead, because that hides your handlers' errors.
+// To keep your rows, such as a count of failed logins, call [idempotency.KeepRows], write the error response and
+// return nil. Don't use echo.WrapMiddleware with [idempotency.Middleware] instead, because that hides your handlers'
+// errors.
 //
 // Nothing is committed if a response is written to the writer of outer middleware. If that has responded
 // before, the handlers don't run.

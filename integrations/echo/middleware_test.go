@@ -123,7 +123,7 @@ func TestOuterMiddleware(t *testing.T) {
 		assert.NotNil(t, idempotency.Tx[*memory.Tx](c.Request().Context()))
 		assert.NoError(t, c.Bind(new(struct{})))
 		return c.String(http.StatusCreated, user(c)+c.Response().Header().Get("Request-Id"))
-	}, middleware.Gzip(), outer, csecho.Idempotent(memory.New(), idempotency.Options{Caller: csecho.Caller(user)}))
+	}, middleware.Gzip(), outer, csecho.Idempotent(memory.New(), idempotency.Options{Caller: csecho.Caller(user), On4xx: idempotency.RollBackRows}))
 	for i, want := range []struct{ user, response string }{{"ann", "201 ann1"}, {"ann", "201 ann1"}, {"bob", "201 bob3"}} {
 		w := routers.Post(e, "/orders/1?user="+want.user)
 		assert.Equal(t, want.response, routers.Summary(w))
@@ -178,7 +178,7 @@ func TestRollbackOfPGX(t *testing.T) {
 		return route(func(c echo.Context) error {
 			handle(c.Request().Context(), func(status int) { assert.NoError(t, c.NoContent(status)) })
 			return nil
-		}, csecho.Idempotent(db, routers.Quiet))
+		}, csecho.Idempotent(db, routers.Committing))
 	})
 }
 
@@ -262,7 +262,7 @@ func TestErrorBehindACustomContextRollsBack(t *testing.T) {
 			}
 			shop.Expect(t, serve(func(c echo.Context) { c.Error(echo.ErrPaymentRequired) }), routers.Outcome{Response: "402…"})
 			shop.Expect(t, serve(func(c echo.Context) { panic(fmt.Sprint(c.NoContent(201))) }), routers.Outcome{Response: "500…"})
-			shop.Expect(t, serve(func(c echo.Context) { _ = c.NoContent(402) }), routers.Outcome{Response: "402", IsStored: true, Orders: 1})
+			shop.Expect(t, serve(func(c echo.Context) { _ = c.NoContent(402) }), routers.Outcome{Response: "402", IsStored: true})
 		})
 	}
 }

@@ -89,7 +89,7 @@ func TestRollbackOfPGXAfterHandleContext(t *testing.T) {
 	for _, isOnBoth := range []bool{false, true} {
 		routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
 			engine := gin.New()
-			idempotent := csgin.Idempotent(db, routers.Quiet)
+			idempotent := csgin.Idempotent(db, routers.Committing)
 			engine.POST("/orders/:id", idempotent, func(c *gin.Context) {
 				c.Request.URL.Path = "/v2/orders"
 				engine.HandleContext(c)

@@ -3,7 +3,8 @@
 // Start with [Idempotent], which is the middleware, and [Caller], which tells your clients apart:
 //
 //	customer := csgin.Caller(func(c *gin.Context) string { return c.GetString("customer") })
-//	router.Use(authenticate, csgin.Idempotent(db, idempotency.Options{Caller: customer}))
+//	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+//	router.Use(authenticate, csgin.Idempotent(db, options))
 //	router.POST("/orders", func(c *gin.Context) {
 //		tx := idempotency.Tx[*postgres.Tx](c.Request.Context())
 //		placeOrder(c, tx)

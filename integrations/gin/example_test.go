@@ -30,7 +30,8 @@ func newShop(db *gorm.DB, records store.Transactor) *gin.Engine {
 	engine := gin.New()
 	engine.Use(gin.Recovery(), gin.BasicAuth(gin.Accounts{"alice": "secret"}))
 	customer := csgin.Caller(func(c *gin.Context) string { return c.GetString(gin.AuthUserKey) })
-	engine.Use(csgin.Idempotent(csgorm.On(records, db), idempotency.Options{Caller: customer}))
+	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+	engine.Use(csgin.Idempotent(csgorm.On(records, db), options))
 	engine.POST("/orders", func(c *gin.Context) {
 		var order Order
 		if err := c.ShouldBindJSON(&order); err != nil {

@@ -134,7 +134,9 @@ func TestGlobalHandleWithTheContextJoinsTheRequest(t *testing.T) {
 	var log bytes.Buffer
 	status := http.StatusInternalServerError
 	engine := gin.New()
-	idempotent := csgin.Idempotent(csgorm.On(records, db), idempotency.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	options := routers.Quiet
+	options.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	idempotent := csgin.Idempotent(csgorm.On(records, db), options)
 	write := func(c *gin.Context) {
 		assert.NoError(t, db.WithContext(c).Create(&Order{}).Error)
 		assert.NoError(t, db.WithContext(c.Request.Context()).Create(&Order{}).Error)
@@ -164,7 +166,8 @@ func TestGlobalHandleWithoutTheContext(t *testing.T) {
 		t.Run(string(kind), func(t *testing.T) {
 			db, records := openGORM(t, kind)
 			var log bytes.Buffer
-			options := idempotency.Options{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+			options := routers.Quiet
+			options.Logger = slog.New(slog.NewTextHandler(&log, nil))
 			engine := route(csgin.Idempotent(csgorm.On(records, db), options), func(c *gin.Context) {
 				c.Status(http.StatusCreated)
 				if db.Create(&Order{}).Error != nil {

@@ -17,7 +17,8 @@ func TestRecipeOfTheGuide(t *testing.T) {
 	engine := gin.New()
 	engine.Use(gin.BasicAuth(gin.Accounts{"alice": "secret"}))
 	customer := csgin.Caller(func(c *gin.Context) string { return c.GetString(gin.AuthUserKey) })
-	engine.Use(csgin.Idempotent(db, idempotency.Options{Caller: customer}))
+	options := idempotency.Options{Caller: customer, On4xx: idempotency.RollBackRows}
+	engine.Use(csgin.Idempotent(db, options))
 	orders := 0
 	engine.POST("/orders", func(c *gin.Context) {
 		assert.NotNil(t, idempotency.Tx[*memory.Tx](c.Request.Context()))

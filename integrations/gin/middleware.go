@@ -2,14 +2,13 @@ package csgin
 
 import (
 	"bytes"
-	"cmp"
 	"errors"
 	"io"
-	"log/slog"
 	"net/http"
 
 	"github.com/countersign/countersign/idempotency"
 	"github.com/countersign/countersign/internal/httpchain"
+	"github.com/countersign/countersign/internal/logging"
 	"github.com/countersign/countersign/once"
 	"github.com/gin-gonic/gin"
 )
@@ -72,7 +71,7 @@ func Idempotent[T once.Tx](db once.Database[T], o idempotency.Options) gin.Handl
 }
 
 func logFailure(c *gin.Context, o idempotency.Options, err error) {
-	cmp.Or(o.Logger, slog.Default()).WarnContext(c.Request.Context(), "idempotency: a request failed",
+	logging.Redacted(o.Logger).WarnContext(c.Request.Context(), "idempotency: a request failed",
 		"handler", c.Request.Method+" "+c.FullPath(), "error", err)
 }
 

@@ -148,6 +148,7 @@ func TestOuterMiddleware(t *testing.T) {
 		assert.Nil(t, idempotency.Tx[*memory.Tx](c))
 		assert.Nil(t, idempotency.Tx[*memory.Tx](c.Request.Context()))
 	}, csgin.Idempotent(memory.New(), idempotency.Options{
+		On4xx:  idempotency.RollBackRows,
 		Caller: csgin.Caller(func(c *gin.Context) string { return c.GetString("user") }),
 	}), func(c *gin.Context) {
 		assert.NotNil(t, idempotency.Tx[*memory.Tx](c))
@@ -232,7 +233,9 @@ func TestFailureIsLoggedWithItsRoute(t *testing.T) {
 		"status 500":          func(c *gin.Context) { c.Status(500) },
 	} {
 		var log bytes.Buffer
-		options := idempotency.Options{KeyOptional: true, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		options := routers.Quiet
+		options.KeyOptional = true
+		options.Logger = slog.New(slog.NewTextHandler(&log, nil))
 		w := httptest.NewRecorder()
 		route(csgin.Idempotent(memory.New(), options), handle).ServeHTTP(w, httptest.NewRequest(http.MethodPost, "/orders/1", nil))
 		assert.Equal(t, http.StatusInternalServerError, w.Code)
@@ -242,7 +245,7 @@ func TestFailureIsLoggedWithItsRoute(t *testing.T) {
 
 func TestRollbackOfPGX(t *testing.T) {
 	routers.RunPGXRollback(t, func(db routers.Database, handle func(context.Context, func(int))) http.Handler {
-		return route(csgin.Idempotent(db, routers.Quiet), func(c *gin.Context) { handle(c, c.Status) })
+		return route(csgin.Idempotent(db, routers.Committing), func(c *gin.Context) { handle(c, c.Status) })
 	})
 }
 

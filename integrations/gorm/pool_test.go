@@ -195,7 +195,7 @@ func TestConnPoolJoinsTheTransactionOfItsContext(t *testing.T) {
 
 func TestRedirectAfterPlainReadsKeepsTheKey(t *testing.T) {
 	db, orm := setups["glebarez"].openJoining(t)
-	idempotent := idempotency.Middleware(csgorm.On(db, orm), idempotency.Options{Logger: slog.New(slog.DiscardHandler)})
+	idempotent := idempotency.Middleware(csgorm.On(db, orm), idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows, Logger: slog.New(slog.DiscardHandler)})
 	for name, c := range map[string]struct {
 		use      func(db *gorm.DB) error
 		isStored bool

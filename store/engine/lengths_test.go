@@ -275,7 +275,8 @@ func TestErasureReservesNoNameOfAnAnswer(t *testing.T) {
 	db, m := newMeteredStore(t, engine.Options{})
 	answer, err := json.Marshal(handlertx.Link{AnsweredBy: strings.Repeat("x", driver.MaxNameBytes)})
 	require.NoError(t, err)
-	require.NotEmpty(t, handlertx.Follow(answer))
+	_, _, isLink := handlertx.Follow("id", answer)
+	require.True(t, isLink)
 	require.NoError(t, engine.InTx(ctx, db, func(ctx context.Context, tx engine.Tx) error {
 		return tx.RecordAnswer(ctx, once.Record{Key: once.Key{Handler: longestID, ID: longestID}, Answer: answer})
 	}))

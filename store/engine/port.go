@@ -9,8 +9,10 @@ import (
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/port/inspect"
+	"github.com/countersign/countersign/internal/port/messagelock"
 	"github.com/countersign/countersign/internal/port/savepoint"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/answers"
 	"github.com/countersign/countersign/store/engine/internal/backfill"
@@ -30,6 +32,8 @@ var (
 
 	_ flowstore.Port = (*storePort)(nil)
 	_ flowstore.Port = (*txPort)(nil)
+
+	_ messagelock.Port = (*txPort)(nil)
 
 	_ port.Freezable = (*storePort)(nil)
 	_ port.Setup     = (*storePort)(nil)
@@ -109,6 +113,11 @@ func (*txPort) Workers() port.Workers          { return nil }
 func (*txPort) Processes() port.Processes      { return nil }
 func (*txPort) IsTx() bool                     { return true }
 func (p *txPort) Savepoints() *savepoint.Stack { return p.savepoints }
+
+// LockMessages implements [messagelock.Port].
+func (p *txPort) LockMessages(ctx context.Context, req messagelock.Request) ([]once.Record, error) {
+	return answers.LockMessages(ctx, p.db, req)
+}
 
 // operations are the same for a store and a transaction.
 type operations struct {

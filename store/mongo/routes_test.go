@@ -20,7 +20,7 @@ func TestShardedLayoutKeepsTheKeysOfARenamedRoute(t *testing.T) {
 		mux.Handle("POST /orders/{"+variable+"}", idempotency.Handler(s, func(w http.ResponseWriter, _ *http.Request, _ *mongo.Tx) error {
 			_, err := fmt.Fprint(w, variable)
 			return err
-		}, idempotency.Options{}))
+		}, idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows}))
 		r := httptest.NewRequest(http.MethodPost, "/orders/1", nil)
 		r.Header.Set("Idempotency-Key", key)
 		w := httptest.NewRecorder()

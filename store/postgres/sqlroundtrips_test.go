@@ -100,10 +100,11 @@ func testRoundTripsOnSQL(t *testing.T, dsn string) {
 
 		route := idempotency.Handler(db, func(_ http.ResponseWriter, r *http.Request, tx *postgres.SQLTx) error {
 			return errorOf(sellAndShip(r.Context(), tx))
-		}, idempotency.Options{Caller: func(*http.Request) string { return "a" }})
+		}, idempotency.Options{Caller: func(*http.Request) string { return "a" }, On4xx: idempotency.RollBackRows})
 		assert.Equal(t, 3, s.roundTrips(t, func(n int) error {
 			request := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/sales", nil)
 			request.Header.Set("Idempotency-Key", fmt.Sprintf("%t-%d", isWrapped, n))
+			request.Pattern = "POST /sales" // so the request also stores a link
 			response := httptest.NewRecorder()
 			route.ServeHTTP(response, request)
 			assert.Equal(t, http.StatusOK, response.Code)

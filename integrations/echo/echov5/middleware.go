@@ -20,8 +20,9 @@ import (
 // error reaches outer middleware and your HTTPErrorHandler as it is. A success that the handler has
 // written before is dropped. A response that a handler has left to the HTTPErrorHandler rolls back, too.
 //
-// To keep your rows, such as a count of failed logins, write the error response and return nil. Don't use
-// echo.WrapMiddleware with [idempotency.Middleware] instead, because that hides your handlers' errors.
+// To keep your rows, such as a count of failed logins, call [idempotency.KeepRows], write the error response and
+// return nil. Don't use echo.WrapMiddleware with [idempotency.Middleware] instead, because that hides your handlers'
+// errors.
 //
 // Nothing is committed if a response is written to the writer of outer middleware. If that has responded
 // before, the handlers don't run.

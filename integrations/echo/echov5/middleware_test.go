@@ -121,7 +121,7 @@ func TestOuterMiddleware(t *testing.T) {
 		assert.NotNil(t, idempotency.Tx[*memory.Tx](c.Request().Context()))
 		assert.NoError(t, c.Bind(new(struct{})))
 		return c.String(http.StatusCreated, user(c)+c.Response().Header().Get("Request-Id"))
-	}, middleware.Gzip(), outer, csecho.Idempotent(memory.New(), idempotency.Options{Caller: csecho.Caller(user)}))
+	}, middleware.Gzip(), outer, csecho.Idempotent(memory.New(), idempotency.Options{Caller: csecho.Caller(user), On4xx: idempotency.RollBackRows}))
 	for i, want := range []struct{ user, response string }{{"ann", "201 ann1"}, {"ann", "201 ann1"}, {"bob", "201 bob3"}} {
 		w := routers.Post(e, "/orders/1?user="+want.user)
 		assert.Equal(t, want.response, routers.Summary(w))
@@ -166,7 +166,7 @@ func TestRollbackOfPGX(t *testing.T) {
 		return route(func(c *echo.Context) error {
 			handle(c.Request().Context(), func(status int) { assert.NoError(t, c.NoContent(status)) })
 			return nil
-		}, csecho.Idempotent(db, routers.Quiet))
+		}, csecho.Idempotent(db, routers.Committing))
 	})
 }
 

@@ -20,6 +20,7 @@ import (
 type Responder func(db Database, handle func(ctx context.Context, respond func(status int))) http.Handler
 
 // RunPGXRollback checks which calls of tx.PGX.Rollback roll a request back.
+// The responder must use the options [Committing].
 func RunPGXRollback(t *testing.T, responder Responder) {
 	t.Helper()
 	at := acceptance.NewPlace(t, acceptance.Postgres)

@@ -34,7 +34,14 @@ type Database = once.Database[once.Tx]
 type Router func(db Database, place func(ctx context.Context, id string) (answer string, err error)) http.Handler
 
 // Quiet are the default options without a log.
-var Quiet = idempotency.Options{Logger: slog.New(slog.DiscardHandler)}
+var Quiet = idempotency.Options{
+	Caller: idempotency.OneCaller,
+	On4xx:  idempotency.RollBackRows,
+	Logger: slog.New(slog.DiscardHandler),
+}
+
+// Committing is [Quiet] for a route whose 4xx responses keep their rows.
+var Committing = idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.CommitRows, Logger: Quiet.Logger}
 
 // Run runs the acceptance test on SQLite and Postgres. canRepeat says whether the router's handlers run
 // again when their transaction does.

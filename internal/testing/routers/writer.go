@@ -18,9 +18,14 @@ import (
 type Mounter func(db Database, o idempotency.Options, handle http.HandlerFunc) http.Handler
 
 // Coded are options without a log that write each problem as its code.
-var Coded = idempotency.Options{Logger: Quiet.Logger, WriteProblem: func(w http.ResponseWriter, _ *http.Request, p idempotency.Problem) {
-	_, _ = io.WriteString(w, p.Code)
-}}
+var Coded = idempotency.Options{
+	Caller: idempotency.OneCaller,
+	On4xx:  idempotency.RollBackRows,
+	Logger: Quiet.Logger,
+	WriteProblem: func(w http.ResponseWriter, _ *http.Request, p idempotency.Problem) {
+		_, _ = io.WriteString(w, p.Code)
+	},
+}
 
 // TooLarge is the outcome of a response that can't be stored, with the options [Coded].
 var TooLarge = Outcome{Response: "500 response-too-large"}
@@ -56,7 +61,7 @@ func RunWriter(t *testing.T, mount Mounter) {
 		want   Outcome
 	}{
 		"gRPC's unavailable": {failCall("14"), Outcome{Response: "200"}},
-		"gRPC's not found":   {failCall("5"), Outcome{Response: "200", IsStored: true, Orders: 1}},
+		"gRPC's not found":   {failCall("5"), Outcome{Response: "200", IsStored: true}},
 		"too large, ignored": {export(func(http.ResponseWriter, error) {}), TooLarge},
 		"too large, 500":     {export(func(w http.ResponseWriter, err error) { http.Error(w, err.Error(), http.StatusInternalServerError) }), TooLarge},
 		"too large, panic":   {export(func(http.ResponseWriter, error) { panic(http.ErrAbortHandler) }), TooLarge},

@@ -23,7 +23,7 @@ func TestOneTraceOverHTTP(t *testing.T) {
 			receiver := idempotency.Handler(s.newStore(), func(_ http.ResponseWriter, r *http.Request, _ *memory.Tx) error {
 				handled <- trace.SpanContextFromContext(r.Context())
 				return nil
-			}, idempotency.Options{})
+			}, idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows})
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				ctx := r.Context()
 				if name != "" { // it does not trust the headers

@@ -45,7 +45,7 @@ func (v *View) FindUnanswered(ctx context.Context, id string) ([]model.Item, err
 	return v.FindFailing(ctx, deadletter.Match{ID: id, Limit: MostOfOneRead})
 }
 
-// FindAnswered returns the answered messages with an id, and the HTTP requests without a caller that have it as their key.
+// FindAnswered returns the answered messages with an id, and the HTTP requests of OneCaller that have it as their key.
 func (v *View) FindAnswered(ctx context.Context, id string) (items []model.Item, err error) {
 	ids := []string{id}
 	if request := inspect.WithoutCaller(id); len(request) <= countersign.MaxIdentityBytes {

@@ -80,7 +80,7 @@ func HoldFanOut(t testing.TB, db *memory.Store, children int) {
 		w.WriteHeader(http.StatusAccepted)
 		fmt.Fprintln(w, "queued for", Secret)
 		return err
-	}, idempotency.Options{})
+	}, idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows})
 	mux := http.NewServeMux()
 	mux.Handle("POST /uploads", upload)
 	request := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/uploads", nil)

@@ -41,7 +41,8 @@ func TestHTTPHandler(t *testing.T) {
 		w.WriteHeader(http.StatusCreated)
 		return json.NewEncoder(w).Encode(order)
 	}
-	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, idempotency.Options{Caller: customerID}))
+	options := idempotency.Options{Caller: customerID, On4xx: idempotency.RollBackRows}
+	mux.Handle("POST /orders", idempotency.Handler(db, placeOrder, options))
 
 	post := func(customer, key, body string) *httptest.ResponseRecorder {
 		ctx := context.WithValue(t.Context(), customerKey{}, customer)

@@ -55,7 +55,7 @@ func TestEveryPackageAcceptsTheDatabaseOfAny(t *testing.T) {
 		request := idempotency.Handler(db, func(_ http.ResponseWriter, r *http.Request, tx store.Tx) error {
 			_, err := job.Record(r.Context(), tx, 1, nil)
 			return err
-		}, idempotency.Options{Caller: func(*http.Request) string { return "ann" }})
+		}, idempotency.Options{Caller: func(*http.Request) string { return "ann" }, On4xx: idempotency.RollBackRows})
 		occurrence.HandleTx(job, service.Worker, db, func(ctx context.Context, tx store.Tx, n int, _ occurrence.Claimed) error {
 			_, err := steps.Start(ctx, tx, n, nil)
 			return err

@@ -170,7 +170,7 @@ func (b *bazaar[T]) request(c customer) {
 		_, errJob := shipParcel.Record(ctx, tx, b.mark(c, "job"), nil)
 		_, _ = w.Write(b.mark(c, "response").bytes())
 		return errors.Join(errFlow, errJob)
-	}, idempotency.Options{Caller: callerOf, DataSubject: func(*http.Request) string { return c.subject() }}))
+	}, idempotency.Options{Caller: callerOf, DataSubject: func(*http.Request) string { return c.subject() }, On4xx: idempotency.RollBackRows}))
 	r := httptest.NewRequestWithContext(b.Context(), http.MethodPost, "/orders/42", strings.NewReader("{}"))
 	r.Header.Set("Idempotency-Key", "42")
 	w := httptest.NewRecorder()

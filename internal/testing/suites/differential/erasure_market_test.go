@@ -212,7 +212,7 @@ func (m *market[T]) request(p *person, key string, startsFlow bool) {
 		}
 		_, _ = w.Write(m.mark(p, "response").bytes())
 		return errors.Join(err, m.send(ctx, tx, p, "placed", m.order()))
-	}, idempotency.Options{Caller: func(*http.Request) string { return p.id }})
+	}, idempotency.Options{Caller: func(*http.Request) string { return p.id }, On4xx: idempotency.RollBackRows})
 	mux := http.NewServeMux()
 	mux.Handle("POST /orders", handler)
 	r := httptest.NewRequestWithContext(m.Context(), http.MethodPost, "/orders", strings.NewReader("{}"))

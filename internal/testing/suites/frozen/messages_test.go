@@ -81,7 +81,7 @@ var messageOperations = []operation{
 	// The middleware answers a second request with a conflict while the first holds its key.
 	{name: "idempotency.Handler", needsServerLimit: true, isRunner: true, prepare: func(s *scene) work {
 		handle := func(_ http.ResponseWriter, r *http.Request, tx store.Tx) error { return book(r.Context(), tx) }
-		o := idempotency.Options{Caller: func(*http.Request) string { return "bob" }, Logger: silent}
+		o := idempotency.Options{Caller: func(*http.Request) string { return "bob" }, Logger: silent, On4xx: idempotency.RollBackRows}
 		return work{func(ctx context.Context, db *store.Database) error {
 			r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/orders", nil)
 			r.Header.Set("Idempotency-Key", "1")

@@ -88,7 +88,7 @@ func TestIdempotentRequests(t *testing.T) {
 		}
 		w.WriteHeader(http.StatusCreated)
 		return nil
-	}, idempotency.Options{Caller: func(*http.Request) string { return "ann" }, Logger: quiet}))
+	}, idempotency.Options{Caller: func(*http.Request) string { return "ann" }, Logger: quiet, On4xx: idempotency.RollBackRows}))
 	post := func(key string) int {
 		r := httptest.NewRequest(http.MethodPost, "/orders/book", strings.NewReader("{}"))
 		r.Header.Set("Idempotency-Key", key)

@@ -75,10 +75,15 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 // that needs no write. So duplicates need not take turns. A user who calls LockMessage in InTx may want the lock itself.
 func canAnswerUnlocked(ctx context.Context, tx driver.Tx, answers *table.Read[schema.AnswerRow], key once.Key) bool {
 	waiver, ok := tx.(deferred.Waiver)
-	if !ok || !runner.IsForHandler(ctx) || answers.Found.Len() == 0 {
+	if !ok || !runner.IsForHandler(ctx) {
 		return false
 	}
-	return !isResent(answers.Row(0), key) && waiver.WaiveReservation()
+	for row := range answers.Each {
+		if row.Handler == key.Handler && row.ID == key.ID {
+			return !isResent(row, key) && waiver.WaiveReservation()
+		}
+	}
+	return false
 }
 
 // ReserveMessage takes the lock of a message, which need not have a row yet.

@@ -39,10 +39,11 @@ func Erase(ctx context.Context, tx driver.Tx, row schema.AnswerRow) (hadData boo
 }
 
 // eraseLinked erases the answer that row leads to, if it is a [handlertx.Link]. An operator who erases a
-// request under the first name of its route means its response.
+// request under its URL, or under the first name of its route, means its response.
 func eraseLinked(ctx context.Context, tx driver.Tx, row schema.AnswerRow) error {
-	row.Handler = handlertx.Follow(row.Answer)
-	isLink := !row.Refused && row.Key.Check() == nil // a user's answer can look like one, and name anything
+	var isLink bool
+	row.Handler, row.ID, isLink = handlertx.Follow(row.ID, row.Answer)
+	isLink = isLink && !row.Refused && row.Key.Check() == nil // a user's answer can look like one, and name anything
 	if !isLink {
 		return nil
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/port/handlertx"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/store/driver"
 	"github.com/countersign/countersign/store/engine/internal/schema"
@@ -59,7 +60,7 @@ func (c *census) countPending(ctx context.Context) error {
 	return nil
 }
 
-// answers reads whole rows, because only its content tells an erased answer from another.
+// answers reads whole rows, because only its content tells an erased answer or a link from another.
 func (c *census) answers(ctx context.Context) error {
 	for scan := table.NewScan(schema.AnswerTable, math.MinInt64); ; scan.Take() {
 		row, err := scan.Next(ctx, c.db)
@@ -69,7 +70,8 @@ func (c *census) answers(ctx context.Context) error {
 		if row == nil {
 			return c.countPending(ctx)
 		}
-		if len(row.Answer) > 0 && !strings.HasPrefix(row.Handler, ownHandlers) {
+		_, _, isLink := handlertx.Follow(row.ID, row.Answer)
+		if len(row.Answer) > 0 && !isLink && !strings.HasPrefix(row.Handler, ownHandlers) {
 			c.pending[schema.AnswerLabelKey(*row)] = row.Handler
 		}
 		if len(c.pending) == table.PageRows {

@@ -23,8 +23,10 @@ import (
 // post sends a request to the routes of the page's main.go.
 func post(ctx context.Context, p *recipe.Process, name, path string) error {
 	api := http.NewServeMux()
-	api.Handle("POST /orders", idempotency.Handler(p.DB, placeOrder, idempotency.Options{Caller: customer, DataSubject: customer}))
-	api.Handle("POST /payments/{order}", idempotency.Handler(p.DB, receivePayment, idempotency.Options{}))
+	customers := idempotency.Options{Caller: customer, DataSubject: customer, On4xx: idempotency.RollBackRows}
+	api.Handle("POST /orders", idempotency.Handler(p.DB, placeOrder, customers))
+	bank := idempotency.Options{Caller: idempotency.OneCaller, On4xx: idempotency.RollBackRows}
+	api.Handle("POST /payments/{order}", idempotency.Handler(p.DB, receivePayment, bank))
 
 	request := httptest.NewRequestWithContext(ctx, http.MethodPost, path, nil)
 	request.SetBasicAuth(name, "")
