@@ -15,8 +15,8 @@ import (
 
 // handleRendering gives a parent and its child to two workers. The child sleeps in a step with the given name.
 func handleRendering(parents, children *occurrence.Worker, sleep string) *flow.Flow[int, int] {
-	publish := flow.Define[int, int]("publish", flow.Options{Strict: true})
-	render := flow.Define[int, int]("render", flow.Options{Strict: true})
+	publish := flow.Define[int, int]("publish", flow.Options{})
+	render := flow.Define[int, int]("render", flow.Options{})
 	publish.Handle(parents, func(f *flow.Run, n int) (int, error) {
 		child, err := render.StartChild(f, "render", n)
 		if err != nil {

@@ -19,6 +19,9 @@ var errContinues = errors.New("flow: this round is over; return this error from 
 //
 // Nothing of an ended round is undone later. Its children go on, and unread signals carry over. A round that has neither waited nor taken
 // a signal lasts at least a second.
+//
+// Continue holds the flow if it would delete a non-zero field that this code doesn't know: one of the round's input, or
+// of a signal or a result whose Go type the input contains. The flow goes on with a worker that knows the field.
 func (d *Flow[In, Out]) Continue(f *Run, input In) (Out, error) {
 	var none Out
 	return none, d.untyped().continueWith(f, &input)
@@ -39,7 +42,9 @@ func (d untypedFlow) continueWith(f *Run, input any) error {
 	if err != nil {
 		return f.holdForCode("its next round can't begin: %v", err)
 	}
-	f.warnOfDroppedField()
+	if err := f.checkLostFields(d.inputType); err != nil {
+		return err
+	}
 	f.nextInput = text
 	return errContinues
 }

@@ -22,7 +22,7 @@ func ExampleCall() {
 	}
 
 	worker := newQuietWorker(db)
-	pay := flow.Define[string, Payment]("pay", flow.Options{Strict: true})
+	pay := flow.Define[string, Payment]("pay", flow.Options{})
 	pay.Handle(worker, func(f *flow.Run, card string) (Payment, error) {
 		return flow.Call(f, "charge", func(ctx context.Context, key string) (Payment, error) {
 			payment, err := post(ctx, key, card) // send the key along, so that bank.find can find the charge

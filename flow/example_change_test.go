@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	Application = flow.Define[string, bool]("application", flow.Options{Strict: true})
+	Application = flow.Define[string, bool]("application", flow.Options{})
 	Approved    = flow.NewSignal[bool]("approved")
 )
 

@@ -16,8 +16,8 @@ type (
 )
 
 var (
-	Resize     = flow.Define[Photo, Thumbnail]("resize", flow.Options{Strict: true, Concurrency: 4})
-	MakeCover  = flow.Define[Album, Cover]("make-cover", flow.Options{Strict: true})
+	Resize     = flow.Define[Photo, Thumbnail]("resize", flow.Options{Concurrency: 4})
+	MakeCover  = flow.Define[Album, Cover]("make-cover", flow.Options{})
 	ErrDamaged = flow.NewError("damaged")
 )
 

@@ -38,7 +38,7 @@ func Example_optional() {
 	db := memory.New()
 	worker := newQuietWorker(db)
 	sendMail := func(context.Context, string) (bool, error) { return false, errors.New("the mail server is down") }
-	signUp := flow.Define[string, string]("sign-up", flow.Options{Strict: true})
+	signUp := flow.Define[string, string]("sign-up", flow.Options{})
 	signUp.Handle(worker, func(f *flow.Run, user string) (string, error) {
 		_, err := flow.Step(f, "mail", sendMail, flow.Optional, flow.Attempts(1), flow.Timeout(10*time.Second))
 		if err != nil && !errors.Is(err, flow.ErrAttemptsUsedUp) {

@@ -17,7 +17,7 @@ func ExampleFlow_Find() {
 	db := memory.New()
 	worker := occurrence.NewWorker(db, countersign.DefaultScope(), occurrence.WorkerOptions{})
 	Decided := flow.NewSignal[string]("decided")
-	Deletion := flow.Define[string, string]("deletion", flow.Options{Strict: true})
+	Deletion := flow.Define[string, string]("deletion", flow.Options{})
 	Deletion.Handle(worker, func(f *flow.Run, _ string) (string, error) { return Decided.AwaitOnly(f, "decision", 0) })
 
 	const name = "package-7"

@@ -23,7 +23,7 @@ func Example_interruptible() {
 		fmt.Println("the step is interrupted:", errors.Is(context.Cause(ctx), flow.ErrCancelled))
 		return "", ctx.Err()
 	}
-	film := flow.Define[string, string]("film", flow.Options{Strict: true})
+	film := flow.Define[string, string]("film", flow.Options{})
 	film.Handle(worker, func(f *flow.Run, _ string) (string, error) {
 		return flow.Step(f, "render", render, flow.Interruptible, flow.Timeout(time.Hour))
 	})

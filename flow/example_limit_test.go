@@ -15,7 +15,7 @@ import (
 func ExampleFlow_WithLimitKey() {
 	type Catalogue struct{ Shop, Supplier string }
 	perShop := occurrence.NewLimit("shop", occurrence.LimitOptions{Concurrency: 2, PerKey: true})
-	options := flow.Options{Strict: true, Limits: []*occurrence.Limit{perShop}}
+	options := flow.Options{Limits: []*occurrence.Limit{perShop}}
 	importing := flow.Define[Catalogue, string]("import", options).WithLimitKey(func(c Catalogue) string { return c.Shop })
 	download := flow.Define[string, string]("download", options)
 

@@ -9,7 +9,7 @@ import (
 	"github.com/countersign/countersign/store/memory"
 )
 
-var Quote = flow.Define[string, int]("quote", flow.Options{Strict: true})
+var Quote = flow.Define[string, int]("quote", flow.Options{})
 
 // A bug has stored a wrong price in a flow that now waits for its approval. The corrected code computes the price again
 // after that wait.

@@ -15,7 +15,7 @@ func ExampleSleep() {
 	ctx := context.Background()
 	db := memory.New()
 	worker := newQuietWorker(db)
-	onboarding := flow.Define[string, bool]("onboarding", flow.Options{Strict: true})
+	onboarding := flow.Define[string, bool]("onboarding", flow.Options{})
 	onboarding.Handle(worker, func(f *flow.Run, user string) (bool, error) {
 		if _, err := flow.Step(f, "welcome", printStep("welcome, "+user)); err != nil {
 			return false, err

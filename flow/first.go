@@ -58,7 +58,8 @@ func (c untypedChild) source(winner Winner, into any) Source {
 // After is a timeout for [First]. With 0, First takes only what is there already.
 func After(d time.Duration) Source { return Source{limit: after(d)} }
 
-// Until is a deadline for [First].
+// Until is a deadline for [First]. If the same deadline has fired in the previous round, the flow is held, unless it
+// has waited or taken a signal since. So a loop that forgets to move its date does not repeat its effects.
 func Until(t time.Time) Source { return Source{limit: until(t)} }
 
 // decoderInto returns the function decode of a [Source]. into is a pointer, which can be a nil *T.
@@ -75,7 +76,9 @@ func decoderInto(into any) func(text []byte) (func(*Run), error) {
 		}
 		return func(f *Run) {
 			untyped.Copy(into, value)
-			f.noteUnknownField(unknownField)
+			if unknownField != "" {
+				f.notePartialValue(text, value)
+			}
 		}, err
 	}
 }

@@ -52,6 +52,7 @@ func (d *Flow[In, Out]) untyped() untypedFlow {
 type Options struct {
 	// These limit the runs of the flows, as in [occurrence.JobOptions]. A flow that waits takes no place.
 	// A Concurrency of 0 is [occurrence.DefaultConcurrency] over all workers. Use [occurrence.Unlimited] to let more workers run more flows.
+	// If one of the Limits has a rate, each attempt of a [Step] or a [Call] has a run of its own, so the rate counts it.
 	Concurrency int
 	RateLimit   occurrence.RateLimit
 	Limits      []*occurrence.Limit
@@ -61,15 +62,9 @@ type Options struct {
 	Backoff  func(attempt int) time.Duration
 	Timeout  time.Duration
 
-	// Strict turns on three rules against small slips that can cost money. Set it in new code. Without it, the worker logs one warning
-	// for each rule that would have applied.
-	//
-	//   - A flow is held while its input has a non-zero field that this code doesn't know, because [Flow.Continue] would delete it.
-	//   - A flow is held at a [First] whose deadline has fired in the previous round, unless it has waited or taken a signal since.
-	//   - Under a named limit with a rate, each attempt of a [Step] or a [Call] has a run of its own, so that the rate counts it.
-	//
-	// Two similar slips only get a warning, because correct flows can look the same: a Continue after a signal or a result with a field
-	// that this code doesn't know, and a [SleepUntil] with the same past date in each round.
+	// Strict lets no step or undo run while the flow's input has a non-zero field that this code doesn't know, as in a
+	// rolling deployment. The flow is held until a worker knows that field, also if it is cancelled. Set it if a new
+	// field can change what is charged or refunded. Without it, the steps run, and only [Flow.Continue] holds the flow.
 	Strict bool
 }
 
@@ -212,7 +207,7 @@ func (d untypedFlow) onJSON(handler untypedHandler) func(f *Run, input []byte) (
 		if err != nil {
 			return nil, f.holdForCode("its input %v", err)
 		}
-		if err := f.checkUnknownField(unknownField); err != nil {
+		if err := f.checkInputFields(unknownField); err != nil {
 			return nil, err
 		}
 		result, err := handler(f, input)

@@ -40,6 +40,19 @@ func (d untypedFlow) limitKeyOfJSON() func(json.RawMessage) string {
 	}
 }
 
+// checkRate ends the run before its second attempt of a Step or a Call, because a named rate counts only runs.
+func (s *step) checkRate() error {
+	f := s.run
+	if s.Kind != flowstore.KindStep && s.Kind != flowstore.KindCall {
+		return nil
+	}
+	if f.hasCalledOut && f.live.attempt.Host().HasNamedRate() {
+		return f.suspend(verdict{Release: flowstore.Release{Yields: true}})
+	}
+	f.hasCalledOut = true
+	return nil
+}
+
 // withThrottle returns a verdict that first pauses the limit of an error, if that is from [occurrence.Limit.Throttled].
 func (f *Run) withThrottle(v verdict, err error) verdict {
 	throttle := jobstep.ThrottleOf(err)

@@ -3,6 +3,7 @@ package flow_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -201,4 +202,29 @@ func TestWokenFlowTakesItsTurn(t *testing.T) {
 		w.work(worker)
 		assert.Contains(t, runs[1:3], "calm", name)
 	}
+}
+
+func TestNamedRateCountsEachCallOfAFlow(t *testing.T) {
+	twoPerMinute := occurrence.NewLimit("mail", occurrence.LimitOptions{RateLimit: occurrence.RateLimit{Count: 2, Period: time.Minute, Burst: 2}})
+	w := newWorld(t)
+	kind := defineCheckout[string](flow.Options{Limits: []*occurrence.Limit{twoPerMinute}})
+	worker := w.newWorker()
+	kind.Handle(worker, func(f *flow.Run, _ string) (string, error) {
+		for n := range 3 {
+			if _, err := flow.Step(f, fmt.Sprint("step ", n), w.book("mail")); err != nil {
+				return "", err
+			}
+			if _, err := flow.Call(f, fmt.Sprint("call ", n), w.book("mail"), w.find); err != nil {
+				return "", err
+			}
+		}
+		return "sent", nil
+	})
+	startWith(w, kind, "")
+
+	w.work(worker)
+	assert.Len(t, w.booked, 2)
+	w.work(worker, time.Minute, time.Minute)
+	assert.Len(t, w.booked, 6)
+	w.requireResult("sent")
 }

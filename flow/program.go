@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -25,7 +24,6 @@ type program struct {
 	handler  func(f *Run, input []byte) (result []byte, err error)
 
 	isStrict    bool
-	warned      sync.Map // the texts of strict.go and warnings.go that were logged
 	passedDates passedDates
 }
 

@@ -88,7 +88,7 @@ type replay struct {
 	removed map[string]bool // the stored steps that the handler has passed over
 	undos   []pendingUndo
 
-	unknownField string // of a signal or a result that the handler has got, and that its type lacks; or empty
+	unknown unknownFields
 
 	nextInput []byte // that the handler has given to Continue, or nil
 

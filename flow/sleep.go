@@ -10,8 +10,8 @@ import (
 func Sleep(f *Run, name string, d time.Duration) error { return sleep(f, name, after(d)) }
 
 // SleepUntil is [Sleep] until a time. If that has passed, it returns at once. In a loop of [Flow.Continue], prefer [First] with [Until]:
-// only that is held by [Options].Strict if you forget to move the date. With SleepUntil and an old date, the
-// flow repeats its round every second.
+// only that holds the flow if you forget to move the date. With SleepUntil and an old date, the flow repeats its round
+// every second.
 func SleepUntil(f *Run, name string, t time.Time) error { return sleep(f, name, until(t)) }
 
 func sleep(f *Run, name string, limit timeLimit) error {

@@ -400,7 +400,9 @@ func (f *Run) decodeForHandler(outcome flowstore.Outcome, result any) error {
 		return nil
 	}
 	unknownField, err := decodeAndCompare(outcome.Result, result)
-	f.noteUnknownField(unknownField)
+	if unknownField != "" {
+		f.notePartialValue(outcome.Result, result)
+	}
 	return err
 }
 

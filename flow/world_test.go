@@ -1,6 +1,7 @@
 package flow_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"log/slog"
@@ -47,6 +48,23 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) newWorker(middleware ...func(occurrence.Handler) occurrence.Handler) *occurrence.Worker {
 	return occurrence.NewWorker(w.db, countersign.DefaultScope(), occurrence.WorkerOptions{Logger: slog.New(slog.DiscardHandler), Middleware: middleware})
+}
+
+// defineCheckout returns the kind of the world's flow, with another type of input.
+func defineCheckout[In any](options flow.Options) *flow.Flow[In, string] {
+	return flow.Define[In, string]("checkout", options)
+}
+
+func (w *world) newLoggingWorker() (*occurrence.Worker, *bytes.Buffer) {
+	var log bytes.Buffer
+	options := occurrence.WorkerOptions{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	return occurrence.NewWorker(w.db, countersign.DefaultScope(), options), &log
+}
+
+func startWith[In any](w *world, kind *flow.Flow[In, string], input In) {
+	w.t.Helper()
+	_, err := kind.Start(w.t.Context(), w.db, input, &occurrence.RecordOptions{ID: "order"})
+	require.NoError(w.t, err)
 }
 
 // deploy returns a worker with a handler for checkouts, and optionally one for parts.

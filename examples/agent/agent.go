@@ -24,7 +24,7 @@ type Turn struct {
 }
 
 var (
-	agent    = flow.Define[Task, string]("agent", flow.Options{Strict: true})
+	agent    = flow.Define[Task, string]("agent", flow.Options{})
 	question = flow.Define[Turn, Answer]("question", callsModel)
 
 	errOverBudget = flow.NewError("the budget is used up")

@@ -26,7 +26,7 @@ type Batch struct {
 }
 
 var (
-	pipeline = flow.Define[Batch, Batch]("pipeline", flow.Options{Strict: true})
+	pipeline = flow.Define[Batch, Batch]("pipeline", flow.Options{})
 	summary  = flow.Define[int, int]("summary", callsModel) // from a document's id to the price of its summary
 
 	errDeleted = flow.NewError("the document was deleted")

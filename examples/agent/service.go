@@ -36,7 +36,7 @@ const callTimeout = 2 * time.Minute
 
 var (
 	modelLimit = occurrence.NewLimit("model", occurrence.LimitOptions{Concurrency: 8})
-	callsModel = flow.Options{Strict: true, Limits: []*occurrence.Limit{modelLimit}, Timeout: callTimeout}
+	callsModel = flow.Options{Limits: []*occurrence.Limit{modelLimit}, Timeout: callTimeout}
 )
 
 // A service is one process. It keeps nothing about a run in memory, so any number of them can share the database.

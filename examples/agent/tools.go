@@ -26,7 +26,7 @@ type ToolUse struct {
 }
 
 var (
-	tool = flow.Define[ToolUse, struct{}]("tool", flow.Options{Strict: true, Timeout: callTimeout})
+	tool = flow.Define[ToolUse, struct{}]("tool", flow.Options{Timeout: callTimeout})
 
 	errNotApproved = errors.New("the call was not approved")
 )

@@ -20,7 +20,7 @@ const renewalsPerMinute = 2
 
 var (
 	sendReminder      = occurrence.Define[struct{}]("send-reminder", occurrence.JobOptions{})
-	renewSubscription = flow.Define[struct{}, struct{}]("renew-subscription", flow.Options{Strict: true})
+	renewSubscription = flow.Define[struct{}, struct{}]("renew-subscription", flow.Options{})
 	errDeclined       = flow.NewError("the card was declined")
 )
 

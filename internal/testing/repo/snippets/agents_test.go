@@ -17,7 +17,7 @@ import (
 type ModelReply struct{ Answer, Query string }
 
 var (
-	Research    = flow.Define[string, string]("research", flow.Options{Strict: true})
+	Research    = flow.Define[string, string]("research", flow.Options{})
 	ErrNoAnswer = flow.NewError("no answer after ten turns")
 )
 

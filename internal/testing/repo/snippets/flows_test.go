@@ -19,7 +19,7 @@ type ChatMessage struct {
 type Conversation struct{ LastID string } // of the last message; empty after a summary
 
 var (
-	Chat = flow.Define[Conversation, struct{}]("chat", flow.Options{Strict: true})
+	Chat = flow.Define[Conversation, struct{}]("chat", flow.Options{})
 	Said = flow.NewSignal[ChatMessage]("said")
 )
 

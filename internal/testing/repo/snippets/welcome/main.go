@@ -20,7 +20,7 @@ import (
 type User struct{ Email string }
 
 // Welcome is a kind of flow. It takes a User, and has no result.
-var Welcome = flow.Define[User, struct{}]("welcome", flow.Options{Strict: true})
+var Welcome = flow.Define[User, struct{}]("welcome", flow.Options{})
 
 func welcome(f *flow.Run, user User) (struct{}, error) {
 	if err := flow.Sleep(f, "wait", 10*time.Second); err != nil { // survives restarts, and could last for days
