@@ -187,6 +187,7 @@ func (d untypedFlow) handle(w *occurrence.Worker, handler untypedHandler) {
 		return
 	}
 	p := &program{name: d.name, defaults: d.options.settings(), isStrict: d.options.Strict, worker: worker, handler: d.onJSON(handler)}
+	p.stepTimeout = cmp.Or(d.options.Timeout, max(worker.Timeout, occurrence.DefaultTimeout))
 	worker.Flows = append(worker.Flows, p.check)
 	jobOf(d).WithLimitKey(d.limitKeyOfJSON()).Handle(w, p.run)
 }

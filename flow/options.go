@@ -53,7 +53,8 @@ func Backoff(delay func(attempt int) time.Duration) Option {
 	return func(s *settings) { s.backoff = delay }
 }
 
-// Timeout says when the context of an attempt ends. The default is five minutes.
+// Timeout says when the context of an attempt ends. The default is [Options].Timeout, or else five minutes.
+// A [Step] and its undo then get the Timeout of their worker instead, if that is longer.
 func Timeout(d time.Duration) Option { return func(s *settings) { s.timeout = d } }
 
 // LookUpLag is for a [Call] whose look-up can miss a recent call or undo. "Not found" is believed only so long after the call's timeout.

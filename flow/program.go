@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/jobstep"
@@ -22,6 +23,10 @@ type program struct {
 	defaults settings
 	worker   *jobstep.Worker
 	handler  func(f *Run, input []byte) (result []byte, err error)
+
+	// stepTimeout replaces the timeout of the defaults for a Step. A Call and a Tx don't take their worker's, because
+	// the timeout of a Call delays its look-up, and that of a Tx is how long it can hold its locks.
+	stepTimeout time.Duration
 
 	isStrict    bool
 	passedDates passedDates

@@ -43,6 +43,9 @@ func (f *Run) newStep(name string, kind flowstore.Kind, of string) *step {
 	s := &step{Step: flowstore.Step{Name: name, Kind: kind, Of: of}, run: f}
 	if f != nil && f.program != nil {
 		s.settings = f.defaults
+		if kind == flowstore.KindStep {
+			s.timeout = f.stepTimeout
+		}
 	}
 	return s
 }

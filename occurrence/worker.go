@@ -42,6 +42,7 @@ type WorkerOptions struct {
 
 	// Timeout is when the context of an attempt ends. 0 is DefaultTimeout. If the handler does not return
 	// within 10 seconds after that, the attempt has failed, and the worker starts another occurrence.
+	// A Timeout above DefaultTimeout is also the default of flow.Step.
 	Timeout time.Duration
 
 	// StopTimeout is how long handlers can go on when the worker stops, before their contexts end. 0 is
@@ -112,7 +113,7 @@ type Worker struct {
 // [countersign.DefaultScope]. If anything is malformed, [Worker.Run] returns the error.
 func NewWorker(q Queue, scope countersign.Scope, o WorkerOptions) *Worker {
 	scope = queueOf(scope)
-	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope, IsAfterRestore: o.AfterRestore})
+	forFlows := jobstep.CarryWorker(jobstep.Worker{Queue: q, Scope: scope, IsAfterRestore: o.AfterRestore, Timeout: o.Timeout})
 	w := &Worker{queue: q, scope: scope, o: o, handlers: map[string]Handler{}, options: map[string]JobOptions{}, flowWorker: forFlows}
 	w.drainer = runner.NewDrainer(w.drain)
 	w.warnedKinds = new(sync.Map)

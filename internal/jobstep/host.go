@@ -71,7 +71,8 @@ type Worker struct {
 	// Siblings are the other workers of the same app.Service. Each is an *occurrence.Worker.
 	Siblings []any
 
-	IsAfterRestore bool // see occurrence.WorkerOptions
+	IsAfterRestore bool          // see occurrence.WorkerOptions
+	Timeout        time.Duration // WorkerOptions.Timeout, which can be 0
 
 	// Claim returns an occurrence.ClaimOccurrences with the kinds that have a handler, and with their settings and limits.
 	Claim func() (claim any, err error)
