@@ -27,7 +27,7 @@ var (
 )
 
 // NewError declares a final error, whose name is also its text. You can wrap it to add details. A stored error keeps only its text and
-// the declared errors in it.
+// the declared errors in it. In that text, the URL of a failed HTTP request keeps only its scheme and host.
 func NewError(name string) error {
 	if strings.HasPrefix(name, flowstore.ReservedPrefix) {
 		return declare("user:"+name, name)
@@ -70,13 +70,13 @@ func distrust(err error, isCutOff bool) error {
 	return fmt.Errorf("the attempt was cut off, so its error is not final: %s", textOf(err))
 }
 
-// failureOf returns what is stored of a final error. Programs read its text, so that keeps its URLs.
+// failureOf returns what is stored of a final error.
 func failureOf(err error) *flowstore.Failure {
-	text := repeat.ErrorText(fmt.Sprint(err), occurrence.MaxErrorBytes) // Error can panic
-	return &flowstore.Failure{Text: text, Names: appendNames(nil, err)}
+	return &flowstore.Failure{Text: textOf(err), Names: appendNames(nil, err)}
 }
 
-// textOf returns what is stored of any other error.
+// textOf returns the text of an error for the store and the log. The URL of a failed request can have a token, so it
+// keeps only its scheme and host. Other links stay whole.
 func textOf(err error) string {
 	return repeat.ErrorText(repeat.WithoutURLSecrets(err), occurrence.MaxErrorBytes)
 }

@@ -95,17 +95,7 @@ func (f *Run) settle() error {
 		v.Yields = cut.Yields
 		v.Error = cut.Error
 	}
-	switch {
-	case v.IsHeld:
-		live.attempt.Host().Logger().Error("worker: a flow is held", "error", v.Error)
-	case v.doubt != nil:
-		live.attempt.Host().Logger().Warn("worker: a job waits for a call that is in doubt", "error", v.Error)
-	case v.isOutage:
-		live.attempt.Host().Logger().Warn("worker: a job waits for the store, and no attempt counts", "error", v.Error)
-	case v.Error != "" && !v.isLongThrottle:
-		live.attempt.Host().Logger().Warn("worker: an attempt has failed", "error", v.Error)
-	}
-
+	f.logVerdict(v)
 	f.tellWatcher(v.Release)
 	v.SawCancel = f.sawCancel
 	v.Signals = f.sawSignals
