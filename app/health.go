@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net/http"
@@ -48,14 +49,16 @@ func (s *Service) Health() http.Handler {
 }
 
 // Alerts returns the handler for your monitoring. It answers 503 if the store does not answer or can't write, or if work is late or
-// stuck by the limits. The zero limits allow work to wait for 10 minutes, and nothing to be stuck, such as a quarantined job.
-// Limits that have only FailedFlowsInARow keep these defaults.
+// stuck, such as a quarantined job.
+//
+// Each limit that you leave zero keeps its default. Stuck is always set, so FailedFlowsInARow defaults to 20. A zero
+// Age is 10 minutes, or the longer of JobAge and EffectAge if both are positive.
 //
 // The body is JSON with the problems and the amounts of waiting work: see [observe.Monitor.Handler].
 func (s *Service) Alerts(limits observe.Limits) http.Handler {
-	if limits == (observe.Limits{FailedFlowsInARow: limits.FailedFlowsInARow}) {
-		limits.Age = defaultAlertAge
-		limits.Stuck = true
+	limits.Stuck = true
+	if limits.JobAge <= 0 || limits.EffectAge <= 0 { // otherwise the monitor takes the longer of them
+		limits.Age = cmp.Or(limits.Age, defaultAlertAge)
 	}
 	var monitor *observe.Monitor
 	if s != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/countersign/countersign/observe"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/once"
+	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/store"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -42,11 +43,27 @@ func TestOnlyAlertsHaveLimits(t *testing.T) {
 			}
 			time.Sleep(wait)
 			assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, alerts), name)
-			assert.Equal(t, http.StatusOK, statusOf(t, service.Alerts(observe.Limits{Age: time.Hour})), name)
+			for _, patient := range []observe.Limits{{Age: time.Hour}, {JobAge: time.Hour}, {Age: -1}} {
+				assert.Equal(t, name == "late", statusOf(t, service.Alerts(patient)) == http.StatusOK, "%s: %+v", name, patient)
+			}
+			assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, service.Alerts(observe.Limits{EffectAge: time.Hour})), name)
 			assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, service.Alerts(observe.Limits{FailedFlowsInARow: 10})), name)
 			assert.Equal(t, http.StatusOK, statusOf(t, service.Health()), name)
 		})
 	}
+}
+
+func TestAlertsWithSomeLimitsKeepADefaultAge(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		db := newStore(t)
+		service := app.New(db, app.Options{Logger: new(journal).logger()})
+		require.NoError(t, relay.Send(t.Context(), db, relay.Message{Kind: "placed"}))
+		time.Sleep(11 * time.Minute)
+
+		assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, service.Alerts(observe.Limits{JobAge: time.Hour})))
+		assert.Equal(t, http.StatusServiceUnavailable, statusOf(t, service.Alerts(observe.Limits{JobAge: -1})))
+		assert.Equal(t, http.StatusOK, statusOf(t, service.Alerts(observe.Limits{JobAge: time.Minute, EffectAge: time.Hour})))
+	})
 }
 
 // A hangingStore ignores its context while it hangs, as a driver can.

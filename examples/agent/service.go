@@ -74,7 +74,7 @@ func newService(ctx context.Context, db *sqlite.Store, api client, role app.Role
 // JobAge outlasts one page of documents at the model's concurrency, if each call takes its whole timeout.
 // FailedFlowsInARow reports a refusal of every request that errors.go takes for final.
 func (s *service) newAdminServer(address string) *http.Server {
-	limits := observe.Limits{Age: 10 * time.Minute, JobAge: 30 * time.Minute, Stuck: true, FailedFlowsInARow: 10}
+	limits := observe.Limits{JobAge: 30 * time.Minute, FailedFlowsInARow: 10}
 	routes := http.NewServeMux()
 	routes.Handle("GET /alerts", s.Alerts(limits))
 	return &http.Server{Addr: address, Handler: routes}

@@ -70,7 +70,6 @@ func (a *adminServer) mount(db store.Backend, c config) error {
 	if err != nil {
 		return err
 	}
-	// Limits replace the defaults as a whole, so JobAge alone would turn all other alarms off.
 	a.routes.Handle("GET /alerts", service.Alerts(observe.Limits{JobAge: c.jobAge, Age: defaultAge, Stuck: true}))
 	a.routes.Handle("GET /metrics", promhttp.HandlerFor(a.registry, promhttp.HandlerOpts{}))
 	a.routes.Handle("/", page)

@@ -43,7 +43,7 @@ func TestObservingAlertsOfLateJobAndStaysHealthy(t *testing.T) {
 		admin.Handle("GET /alerts", service.Alerts(observe.Limits{})) // for your monitoring
 		service.ServeAdmin(&http.Server{Addr: ":9090", Handler: admin})
 
-		limits := observe.Limits{Age: time.Minute, JobAge: time.Hour, Stuck: true} // jobs may wait longer than other work
+		limits := observe.Limits{JobAge: time.Hour} // jobs may wait longer than other work
 
 		require.NoError(t, occurrence.RecordFollowUp(t.Context(), db, "send-invoice", "order-42", 1999))
 		assert.Equal(t, http.StatusOK, statusOfGet(admin, "/alerts"))
