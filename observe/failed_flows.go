@@ -18,6 +18,9 @@ import (
 // maxFailedFlowsInARow bounds the rows that a read takes for each kind that fails.
 const maxFailedFlowsInARow = 1_000
 
+// defaultFailedFlowsInARow applies with [Limits].Stuck.
+const defaultFailedFlowsInARow = 20
+
 var errFlowsAreHidden = errors.New("observe: the store does not lead to a backend that can tell how flows have ended")
 
 // A failingKind is a kind whose latest flows have all failed.
@@ -28,7 +31,12 @@ type failingKind struct {
 
 // checkFailedFlows begins the check of [Limits].FailedFlowsInARow, and returns a function that waits for its problems.
 // The check runs beside the read of the status, so that a handler still answers within a second. now is the store's.
-func (m *Monitor) checkFailedFlows(ctx context.Context, inARow int) (await func(now time.Time) []string) {
+func (m *Monitor) checkFailedFlows(ctx context.Context, l Limits) (await func(now time.Time) []string) {
+	inARow := l.FailedFlowsInARow
+	isDefault := inARow == 0 && l.Stuck
+	if isDefault {
+		inARow = defaultFailedFlowsInARow
+	}
 	if inARow <= 0 || m.check(ctx) != nil {
 		return func(time.Time) []string { return nil }
 	}
@@ -42,6 +50,9 @@ func (m *Monitor) checkFailedFlows(ctx context.Context, inARow int) (await func(
 	check.Go(func() { kinds, err = shared.(*reading[[]failingKind]).get(ctx) })
 	return func(now time.Time) []string {
 		check.Wait()
+		if isDefault && errors.Is(err, errFlowsAreHidden) { // nobody has asked for the check
+			return nil
+		}
 		return problemsOfFlows(kinds, err, inARow, now)
 	}
 }

@@ -40,10 +40,11 @@ type Limits struct {
 
 	// FailedFlowsInARow makes the store unhealthy when so many of the latest flows of one kind have all failed, in all
 	// tenants together. That lasts until a flow of the kind completes, or until an hour has passed without another
-	// failure. Cancelled flows are not counted. Choose a number that ordinary failures, such as declined cards, don't
-	// reach. A number above 1,000 counts as 1,000.
+	// failure. Cancelled flows are not counted. There is no alarm while a flow that began among the failed ones still
+	// waits, because declined orders end sooner than paid ones. A number above 1,000 counts as 1,000.
 	//
-	// 0 or less is no limit, and then the monitor reads no finished flows.
+	// With Stuck, 0 is 20, but is no limit behind a store that can't show its flows. Without Stuck, 0 is no limit. A
+	// negative number turns the check off, so that the monitor reads no finished flows.
 	FailedFlowsInARow int
 }
 
@@ -137,7 +138,7 @@ type waiting struct {
 func (m *Monitor) Handler(l Limits) http.Handler {
 	l = l.withDefaults()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		awaitFailedFlows := m.checkFailedFlows(r.Context(), l.FailedFlowsInARow)
+		awaitFailedFlows := m.checkFailedFlows(r.Context(), l)
 		status, err := m.Status(r.Context())
 		h := health{Problems: []string{}}
 		if err != nil {

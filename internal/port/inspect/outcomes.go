@@ -16,6 +16,8 @@ type OutcomeReader interface {
 
 	// FindFailureStreaks returns a streak for each kind whose latest flows in these queues have all failed, sorted by
 	// kind. It passes over cancelled flows. length is the number of flows in a streak, and is at least 1.
+	//
+	// It leaves a kind out if it finds a flow that began among those of the streak, and that still waits.
 	FindFailureStreaks(ctx context.Context, scopes []countersign.Scope, length int) ([]FailureStreak, error)
 }
 

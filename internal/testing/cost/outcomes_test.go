@@ -68,9 +68,10 @@ func TestAlertsReadFinishedFlowsOnlyForTheirLimit(t *testing.T) {
 			}).rows
 		}
 		flows.Fail(8)
-		assert.Zero(t, rowsFor(0, `"problems":[]`))
+		assert.Zero(t, rowsFor(-1, `"problems":[]`))
 		assert.EqualValues(t, 1+3, rowsFor(3, `"problems":["the flow renewal has failed 3 times in a row"]`))
 		flows.Complete(1)
 		assert.EqualValues(t, 1, rowsFor(3, `"problems":[]`))
+		assert.EqualValues(t, 1, rowsFor(0, `"problems":[]`), "the default")
 	})
 }

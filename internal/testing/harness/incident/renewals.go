@@ -15,7 +15,7 @@ import (
 )
 
 var (
-	renewal            = flow.Define[bool, bool]("renewal", flow.Options{Strict: true})
+	renewal            = flow.Define[bool, bool]("renewal", flow.Options{})
 	errRenewalDeclined = flow.NewError("renewal declined")
 )
 
@@ -56,26 +56,35 @@ func (r *Renewals) Fail(n int) { r.run(n, true) }
 // Cancel starts n flows, and cancels them.
 func (r *Renewals) Cancel(n int) {
 	for range n {
-		require.NoError(r.t, r.start(false).Cancel(r.t.Context(), r.db, "not needed"))
+		require.NoError(r.t, r.start(false, 0).Cancel(r.t.Context(), r.db, "not needed"))
 	}
+}
+
+// Postpone starts n flows that wait for a month, and returns the last one.
+func (r *Renewals) Postpone(n int) (last flow.Ref[bool]) {
+	for range n {
+		last = r.start(false, 30*24*time.Hour)
+	}
+	return last
 }
 
 func (r *Renewals) run(n int, isDeclined bool) {
 	for range n {
-		r.start(isDeclined)
+		r.start(isDeclined, 0)
 		_, err := r.worker.RunDue(r.t.Context())
 		require.NoError(r.t, err)
 	}
 }
 
-func (r *Renewals) start(isDeclined bool) flow.Ref[bool] {
+func (r *Renewals) start(isDeclined bool, delay time.Duration) flow.Ref[bool] {
 	r.advance(time.Second)
 	r.count++
 	scope := countersign.DefaultScope()
 	if r.Tenant != "" {
 		scope.Namespace = r.Tenant
 	}
-	ref, err := renewal.Start(r.t.Context(), r.db, isDeclined, &occurrence.RecordOptions{ID: fmt.Sprint("renewal-", r.count), Scope: scope})
+	options := &occurrence.RecordOptions{ID: fmt.Sprint("renewal-", r.count), Scope: scope, Delay: delay}
+	ref, err := renewal.Start(r.t.Context(), r.db, isDeclined, options)
 	require.NoError(r.t, err)
 	return ref
 }

@@ -174,7 +174,7 @@ func (c *counter) wholeSpans(t inspect.QueueTrigger, queue int64) []*span {
 }
 
 // findStreaks is the second step. open has each range of flows with a row in the period.
-func (c *counter) findStreaks(ctx context.Context, open []*span, length int) (err error) {
+func (c *counter) findStreaks(ctx context.Context, open []*span, length int) error {
 	search := streakSearch{db: c.db, scopes: map[int64]countersign.Scope{}, since: c.period.start, length: length}
 	var ranges []dueRange
 	for _, s := range open {
@@ -183,7 +183,10 @@ func (c *counter) findStreaks(ctx context.Context, open []*span, length int) (er
 			ranges = append(ranges, s.dueRange)
 		}
 	}
-	c.report.Streaks, err = search.find(ctx, ranges)
+	found, err := search.find(ctx, ranges)
+	for _, failed := range found {
+		c.report.Streaks = append(c.report.Streaks, search.streakOf(failed))
+	}
 	return err
 }
 

@@ -29,7 +29,22 @@ func FindStreaks(ctx context.Context, db driver.Reader, scopes map[int64]counter
 			ranges = append(ranges, dueRange{t.Key(), phase})
 		}
 	}
-	return streakSearch{db: db, scopes: scopes, since: math.MinInt64, length: length}.find(ctx, ranges)
+	search := streakSearch{db: db, scopes: scopes, since: math.MinInt64, length: length}
+	found, err := search.find(ctx, ranges)
+	if err != nil {
+		return nil, err
+	}
+	var streaks []inspect.FailureStreak
+	for _, failed := range found {
+		isWaiting, err := hasWaitingPeer(ctx, db, triggers, failed)
+		if err != nil {
+			return nil, err
+		}
+		if !isWaiting {
+			streaks = append(streaks, search.streakOf(failed))
+		}
+	}
+	return streaks, nil
 }
 
 // A streakSearch reads the latest flow of each range. That rules out a healthy kind, so only a kind that fails costs
@@ -41,13 +56,14 @@ type streakSearch struct {
 	length int
 }
 
-func (s streakSearch) find(ctx context.Context, ranges []dueRange) ([]inspect.FailureStreak, error) {
+// find returns the flows of each streak, the latest first.
+func (s streakSearch) find(ctx context.Context, ranges []dueRange) ([][]schema.OccurrenceRow, error) {
 	heads, err := s.readHeads(ctx, ranges)
 	if err != nil {
 		return nil, err
 	}
 	merge := table.Merge[schema.OccurrenceRow, dueRange]{Query: latestFlows, RangeOf: rangeOf, Compare: compareLatestFirst}
-	var streaks []inspect.FailureStreak
+	var streaks [][]schema.OccurrenceRow
 	for _, trigger := range slices.Sorted(maps.Keys(heads)) {
 		if heads[trigger][0].LastError == "" {
 			continue
@@ -61,7 +77,7 @@ func (s streakSearch) find(ctx context.Context, ranges []dueRange) ([]inspect.Fa
 			return nil, err
 		}
 		if len(latest) == s.length && haveAllFailed(latest) {
-			streaks = append(streaks, s.streakOf(latest))
+			streaks = append(streaks, latest)
 		}
 	}
 	return streaks, nil
