@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -58,6 +59,8 @@ func (r untypedRef) address() flowstore.Ref {
 // Wait blocks until the flow has ended or ctx ends, in any process. It returns the flow's result or its final error: see [IsFinal]. Among
 // the other errors are [*UnknownError] and [*NoResultError].
 //
+// Inside a transaction, Wait is refused: call it after the commit.
+//
 //go:noinline
 func (r Ref[Out]) Wait(ctx context.Context, db occurrence.Queue) (Out, error) {
 	var result Out
@@ -73,11 +76,11 @@ func (r untypedRef) wait(ctx context.Context, db occurrence.Queue, result any) e
 		return err
 	})
 	if err != nil {
-		return err
+		return runner.ExplainWaitInTx(err)
 	}
 	end, err := flows.AwaitEnd(ctx, r.address())
 	if err != nil {
-		return publicError(err)
+		return publicError(runner.ExplainWaitInTx(err))
 	}
 	return r.decodeEnd(end, result)
 }

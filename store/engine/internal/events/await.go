@@ -23,7 +23,7 @@ func (e *Events) AwaitEvents(ctx context.Context, req eventlog.AwaitEvents) erro
 	wait := runner.Wait{Pending: noEvent}
 	for {
 		if done, err := e.awaitOnce(ctx, req, &wait); done || err != nil {
-			return err
+			return runner.ExplainWaitInTx(err)
 		}
 	}
 }

@@ -68,7 +68,7 @@ func (s *Shared) Watch(ctx context.Context, db driver.Driver) (time.Duration, er
 func (s *Shared) Pause(ctx context.Context, db driver.Driver, woken <-chan struct{}, most time.Duration) error {
 	pause, err := s.Watch(ctx, db)
 	if err != nil {
-		return runner.StillPending(ctx, nothingNew, err)
+		return runner.StillPending(ctx, nothingNew, runner.ExplainWaitInTx(err))
 	}
 	due, stopTimer := timer.Start(min(most, pause))
 	defer stopTimer()
