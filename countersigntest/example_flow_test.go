@@ -14,7 +14,7 @@ import (
 )
 
 var (
-	Trial = flow.Define[string, string]("trial", flow.Options{Strict: true})
+	Trial = flow.Define[string, string]("trial", flow.Options{})
 	Paid  = flow.NewSignal[int]("paid")
 )
 

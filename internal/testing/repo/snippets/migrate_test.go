@@ -120,7 +120,7 @@ type TopUpRequest struct {
 	Cents       int
 }
 
-var TopUp = flow.Define[int, bool]("top-up", flow.Options{Strict: true})
+var TopUp = flow.Define[int, bool]("top-up", flow.Options{})
 
 func startTopUp(ctx context.Context, tx occurrence.Recorder, request TopUpRequest) error {
 	options := &occurrence.RecordOptions{ID: request.ID, UniqueKey: request.Account, UntilEnded: true}
@@ -178,7 +178,7 @@ func TestMigrateRestartAFlow(t *testing.T) {
 	db := countersigntest.Memory(t).Open()
 	worker := newWorker(db)
 	errNoAccess := flow.NewError("no-access")
-	Import := flow.Define[string, bool]("import", flow.Options{Strict: true})
+	Import := flow.Define[string, bool]("import", flow.Options{})
 	Import.Handle(worker, func(*flow.Run, string) (bool, error) { return false, errNoAccess })
 	const account = "account-7"
 	start := func() flow.Ref[bool] {

@@ -13,7 +13,7 @@ import (
 	"github.com/countersign/countersign/store/sqlite"
 )
 
-var billCustomer = flow.Define[string, bool]("bill-customer", flow.Options{Strict: true})
+var billCustomer = flow.Define[string, bool]("bill-customer", flow.Options{})
 
 // deployBilling has a child for each customer, and a bank that carries out every repetition.
 func deployBilling(handleTicks func(*app.Service, once.Database[*sqlite.Tx])) func(*recipe.Process) error {

@@ -42,7 +42,7 @@ func TestScheduleRunsAJob(t *testing.T) {
 
 var (
 	monthly = occurrence.Define[struct{}]("monthly", occurrence.JobOptions{})
-	billing = flow.Define[time.Time, bool]("billing", flow.Options{Strict: true})
+	billing = flow.Define[time.Time, bool]("billing", flow.Options{})
 )
 
 func startBillingAtEachTick(service *app.Service, db once.Database[*sqlite.Tx]) {
