@@ -1,10 +1,44 @@
 package flow
 
-import "github.com/countersign/countersign/internal/port/flowstore"
+import (
+	"cmp"
+	"log/slog"
+
+	"github.com/countersign/countersign/internal/port/flowstore"
+)
+
+// A stepAttempt names one attempt at a step or its undo in the log.
+type stepAttempt struct {
+	step   string
+	number int // from 1
+}
+
+// currentAttempt returns the attempt that is being made, or whose call is being looked up.
+func (s *step) currentAttempt() stepAttempt {
+	return stepAttempt{step: cmp.Or(s.undoes, s.Name), number: s.Attempts + 1}
+}
+
+// noteEndIn follows an attempt that has suspended the run.
+func (f *Run) noteEndIn(attempt stepAttempt) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.verdict != nil {
+		f.verdict.endedIn = attempt
+	}
+}
+
+// logOf returns the logger for lines about an attempt, or about the whole flow if the attempt is zero.
+func (f *Run) logOf(attempt stepAttempt) *slog.Logger {
+	log := f.live.attempt.Host().Logger()
+	if attempt == (stepAttempt{}) {
+		return log
+	}
+	return log.With("step", attempt.step, "attempt", attempt.number)
+}
 
 // logVerdict logs how a run has ended, if that is a failure.
 func (f *Run) logVerdict(v verdict) {
-	log := f.live.attempt.Host().Logger
+	log := func() *slog.Logger { return f.logOf(v.endedIn) } // most runs log nothing
 	switch {
 	case v.IsHeld:
 		log().Error("worker: a flow is held", "error", v.Error)

@@ -134,6 +134,8 @@ type verdict struct {
 	// givesWay says that the flow may be undone instead, if the rest of the history allows it.
 	givesWay bool
 
+	endedIn stepAttempt // for the log; zero if the run has not ended in an attempt
+
 	putOff *putOff // with it, the verdict only lasts until the handler has ended
 }
 

@@ -307,7 +307,7 @@ func (s *step) refuseResult(err error) error {
 		return s.getStuck(err)
 	}
 	const text = "worker: an optional step is given up, because its result can't be stored"
-	s.run.live.attempt.Host().Logger().Error(text, "step", s.Name, "error", textOf(err))
+	s.run.logOf(s.currentAttempt()).Error(text, "error", textOf(err))
 	s.Attempts++
 	return s.giveUp(err)
 }
@@ -433,5 +433,10 @@ func (s *step) complete(attempt func() error) error {
 	if err := s.admit(); err != nil {
 		return err
 	}
-	return attempt()
+	current := s.currentAttempt() // before a failure counts it
+	err := attempt()
+	if err != nil {
+		s.run.noteEndIn(current)
+	}
+	return err
 }

@@ -1,7 +1,6 @@
 package flow
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,7 +110,7 @@ func (s *step) noteAgeOfKey() {
 	if s.MayKeyBeForgotten(f.now) && !s.isRepeatable {
 		const text = "worker: a step is tried again with a key that is older than 24 hours; if the other system has forgotten the key, the effect can happen twice"
 		problem := fmt.Sprintf("%s was first sent at %s", s, sentAt.UTC().Format(time.RFC3339))
-		f.live.attempt.Host().Logger().Warn(text, "step", cmp.Or(s.undoes, s.Name), "error", problem)
+		f.logOf(s.currentAttempt()).Warn(text, "error", problem)
 	}
 }
 

@@ -18,7 +18,7 @@ type flowWorker = jobstep.WorkerCarrier
 
 func (h flowHost) BeginRun() bool { return !h.t.hasFlowBegun.Swap(true) }
 
-func (h flowHost) Logger() *slog.Logger { return h.t.log() }
+func (h flowHost) Logger() *slog.Logger { return h.t.logOfJob() }
 
 func (h flowHost) GuardTx(ctx context.Context, transact jobstep.Transact) error {
 	return h.t.guardTx(ctx, transact)

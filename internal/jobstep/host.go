@@ -13,7 +13,8 @@ type Host interface {
 	// BeginRun reports whether this is its first call. A middleware can call a handler twice, and a claim has only one run.
 	BeginRun() bool
 
-	// Logger returns the worker's logger, with the attributes of the job.
+	// Logger returns the worker's logger, with the attributes and the context of the job. It has no attempt, because a
+	// flow counts those for each step.
 	Logger() *slog.Logger
 
 	// GuardTx runs a transaction that locks the job in the end, and keeps the renewals of the lease from disturbing it.
