@@ -3,7 +3,6 @@
 package examples
 
 import (
-	"bytes"
 	"maps"
 	"os/exec"
 	"path"
@@ -20,8 +19,8 @@ import (
 
 const root = "../../../.."
 
-// The release's examples and snippets build and pass with the current library, after the upgrade steps. A package
-// whose files are then the same as today's runs only in make thorough, because the other stages of CI have run it.
+// The release's examples and snippets build and pass with the current library, after the upgrade steps. Files
+// that are then the same as the current ones run only in make thorough, because the other stages of CI have run them.
 func TestExamplesOfTheRelease(t *testing.T) {
 	tier.Slow(t)
 	dir := release.Checkout(t, release.Newest)
@@ -39,33 +38,29 @@ func TestExamplesOfTheRelease(t *testing.T) {
 			}
 		}
 	}
-	packagesByModule := map[string][]string{}
+	packagesByModule, testsByModule := map[string][]string{}, map[string][]string{}
 	for _, folder := range slices.Sorted(maps.Keys(programs)) {
-		if tier.IsThorough() || hasChanged(programs[folder], released, current) {
+		files := programs[folder]
+		if !tier.IsThorough() {
+			files = selectChanged(files, released, current)
+		}
+		if len(files) > 0 {
 			module := mixed.moduleOf(folder)
 			packagesByModule[module] = append(packagesByModule[module], folder)
+			testsByModule[module] = append(testsByModule[module], listTests(files)...)
 		}
 	}
 	dir = mixed.write(t)
 	for _, module := range slices.Sorted(maps.Keys(packagesByModule)) {
-		testPackages(t, dir, module, packagesByModule[module])
+		testPackages(t, dir, module, packagesByModule[module], testsByModule[module])
 	}
-}
-
-// hasChanged reports whether the release's version of one of the files differs from today's.
-func hasChanged(files, released, current tree) bool {
-	for name := range files {
-		if !isModuleFile(name) && !bytes.Equal(released[name], current[name]) {
-			return true
-		}
-	}
-	return false
 }
 
 // testPackages runs go test in one module of the tree in dir.
-func testPackages(t *testing.T, dir, module string, folders []string) {
+func testPackages(t *testing.T, dir, module string, folders, tests []string) {
 	// -mod=mod raises indirect requirements, as go get does in an upgrade.
 	args := []string{"test", "-mod=mod", "-count=1", "-vet=off", "-ldflags=-s", "-timeout=1h"}
+	args = append(args, "-run=^("+strings.Join(tests, "|")+")$")
 	if !tier.IsThorough() {
 		// The example in SQL runs the whole suite twice. CI runs the release's only on SQLite.
 		args = append(args, "-skip=^TestConformanceOnPostgres$")
