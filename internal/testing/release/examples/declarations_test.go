@@ -30,6 +30,7 @@ type declaration struct {
 // So the release's other tests, which share files and helpers with its examples, don't have to compile.
 func keepDeclarations(files tree, isWanted func(file, name string) bool) (tree, error) {
 	positions := token.NewFileSet()
+	parsed := map[string]*ast.File{}
 	declarationsByFile := map[string][]*declaration{}
 	declarationsByName := map[string][]*declaration{} // a folder can have two packages, so a key begins with one
 	var pending []*declaration
@@ -38,6 +39,7 @@ func keepDeclarations(files tree, isWanted func(file, name string) bool) (tree, 
 		if err != nil {
 			return nil, err
 		}
+		parsed[fileName] = file
 		for _, node := range file.Decls {
 			d := &declaration{file: file, node: node, names: declaredNames(node), uses: usedNames(file, node)}
 			for _, name := range d.names {
@@ -61,12 +63,34 @@ func keepDeclarations(files tree, isWanted func(file, name string) bool) (tree, 
 		}
 	}
 	kept := tree{}
-	for fileName, declarations := range declarationsByFile {
+	if len(pending) == 0 {
+		return kept, nil
+	}
+	for fileName, file := range parsed {
+		declarations := declarationsByFile[fileName]
 		if slices.ContainsFunc(declarations, func(d *declaration) bool { return d.isKept }) {
 			kept[fileName] = eraseUnused(files[fileName], declarations)
+		} else if text := keepBlankImports(files[fileName], file); text != nil {
+			// Under a name of its own, it doesn't count as changed if the file's tests change.
+			kept[path.Join(path.Dir(fileName), "imports_of_"+path.Base(fileName))] = text
 		}
 	}
 	return kept, nil
+}
+
+// keepBlankImports returns a file with only its blank imports, or nil if it has none. They register drivers that the
+// package's other files need.
+func keepBlankImports(text []byte, file *ast.File) []byte {
+	var imports []byte
+	for _, spec := range file.Imports {
+		if importedName(spec) == "_" {
+			imports = append(imports, "\nimport _ "+spec.Path.Value...)
+		}
+	}
+	if imports == nil {
+		return nil
+	}
+	return slices.Concat(text[:file.Name.End()-file.FileStart], imports)
 }
 
 func declaredNames(node ast.Decl) (names []string) {
@@ -177,6 +201,7 @@ func TestOnlyWantedDeclarationsAndTheirHelpersAreKept(t *testing.T) {
 			func (*cart) add() { fmt.Println() }
 			var other pgx.Tx`),
 		"inside_test.go": []byte("package shop\nfunc newCart() {}"),
+		"driver_test.go": []byte(`package shop; import ("os"; _ "modernc.org/sqlite"); var _ = os.Args`),
 	}, func(_, name string) bool { return name == "Example" })
 	require.NoError(t, err)
 
@@ -188,5 +213,6 @@ func TestOnlyWantedDeclarationsAndTheirHelpersAreKept(t *testing.T) {
 		"example_test.go": `package shop_test func Example() { other := newCart(); other.add() }`,
 		"helpers_test.go": `package shop_test import ("fmt"; _ "embed" ) type cart struct{} ` +
 			`func newCart() *cart { return nil } func (*cart) add() { fmt.Println() }`,
+		"imports_of_driver_test.go": `package shop import _ "modernc.org/sqlite"`,
 	}, words)
 }
