@@ -11,6 +11,7 @@ import (
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/occurrence"
 )
 
@@ -32,7 +33,7 @@ func (c *consumer) run(ctx context.Context, s Source) error {
 	if c.keeper != KeptByStore { // only the message of a held delivery can be changed
 		c.options.HoldsAll = true
 	}
-	return receiver.Run[Message, Delivery](ctx, s, c, c.options)
+	return receiver.Run[Message, Delivery](runner.InBackground(ctx), s, c, c.options)
 }
 
 // needsTurn reports whether the consumer keeps the order of the message.

@@ -32,6 +32,16 @@ func isStarved(waits *port.Waits, err error) bool {
 // IsOwnFault reports whether a transaction of the handler has failed because the handler has waited for it. That would happen each time.
 func (s *Starvation) IsOwnFault() bool { return s.waits.ForItself.Load() }
 
+// InBackground returns the context for a runner that limits the number of its handlers, and watches none with a
+// [Starvation]. The transactions that begin with it wait among those of jobs, so that a backlog can't fill the queue of
+// the requests.
+func InBackground(ctx context.Context) context.Context {
+	if port.MarksOf(ctx).Waits != nil {
+		return ctx
+	}
+	return new(Starvation).Watch(ctx)
+}
+
 // NoteStarved says that a request has waited in vain for a connection or the write lock. Its error
 // alone does not tell: the handler's time limit can end the wait, and the handler can replace the error.
 func NoteStarved(ctx context.Context) {

@@ -13,8 +13,8 @@ type Lane int
 const (
 	// LibraryLane has the library's own transactions, such as claims, completions and the batches of group commit.
 	LibraryLane Lane = iota
-	// RunnerLane has the transactions in which jobs, flows, observers, projections and relays run a user's code. Each
-	// runner limits their number.
+	// RunnerLane has the transactions in which jobs, flows, consumers, observers, projections and relays run a user's
+	// code, and those that this code begins. Each runner limits their number.
 	RunnerLane
 	// RequestLane has all other transactions with a user's code. The library doesn't limit their number.
 	RequestLane
