@@ -14,10 +14,10 @@ import (
 // An HTTPPublisher sends each effect as a POST request. The body is the effect's payload, and the header Idempotency-Key
 // has [Publication].ID, so that the receiver can recognise repetitions. The request also has the [TraceHeaders].
 //
-// An answer with a status from 200 to 299 means that the effect was applied, and 422 that it was rejected. The statuses 400,
-// 410, 413 and 415 say that the request itself is wrong, and park the effect. After any other answer it is sent again later,
-// also after 401 and 404, which a wrong setting of either side causes. The next attempt waits at least as long as
-// the header Retry-After says, up to 24 hours.
+// An answer with a status from 200 to 299 means that the effect was applied. The statuses 400, 410, 413, 415 and 422
+// say that the request itself is wrong, and park the effect. After any other answer it is sent again later, also after
+// 401 and 404, which a wrong setting of either side causes. The next attempt waits at least as long as the header
+// Retry-After says, up to 24 hours.
 //
 // If the receiver uses [github.com/countersign/countersign/idempotency.Handler], its problem "refused" (409) means
 // rejected. Its problem "key-reused" (422) parks the effect, because an earlier attempt may have been applied. So does a
@@ -33,6 +33,13 @@ type HTTPPublisher struct {
 	// keeps up to [Options].Concurrency idle connections to a host until it stops. In a Transport of your own, set
 	// MaxIdleConnsPerHost to that number.
 	Client *http.Client
+
+	// RejectedStatus is optional: the status from 400 to 499 with which the receiver refuses an effect for good. Such
+	// an effect is [Rejected], so nobody can send it again, and it raises no alarm. Choose a status that the receiver
+	// uses for nothing else. Many frameworks answer 422 to any body that doesn't fit, as after a faulty deployment.
+	//
+	// The problems "key-reused" and "key-in-use" of package idempotency never reject an effect.
+	RejectedStatus int
 }
 
 var _ Publisher = (*HTTPPublisher)(nil)
@@ -54,6 +61,8 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 	switch {
 	case h == nil || h.URL == "":
 		return Never(&countersign.MalformedError{Field: "publisher", Reason: "has no URL"})
+	case h.RejectedStatus != 0 && (h.RejectedStatus < 400 || h.RejectedStatus > 499):
+		return Never(&countersign.MalformedError{Field: "publisher's RejectedStatus", Reason: "is not from 400 to 499"})
 	case ctx == nil:
 		return &countersign.MalformedError{Field: "context", Reason: "is nil"}
 	}
@@ -114,5 +123,5 @@ func (h *HTTPPublisher) Publish(ctx context.Context, p Publication) error {
 		return secrets.redactError(req.URL, err)
 	}
 	defer func() { _ = res.Body.Close() }()
-	return answerError(res, &secrets)
+	return answerError(res, &secrets, h.RejectedStatus)
 }

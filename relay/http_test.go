@@ -46,7 +46,7 @@ func TestHTTPPublisher(t *testing.T) {
 	}))
 	defer receiver.Close()
 	publisher := &relay.HTTPPublisher{URL: receiver.URL, Header: http.Header{"Authorization": {"Bearer x"}}}
-	for status, want := range map[string]string{"204": "applied", "422": "rejected", "400": "parked", "410": "parked", "404": "pending", "401": "pending", "503": "pending", "429": "pending", "409": "pending"} {
+	for status, want := range map[string]string{"204": "applied", "422": "parked", "400": "parked", "410": "parked", "404": "pending", "401": "pending", "503": "pending", "429": "pending", "409": "pending"} {
 		db := memory.New()
 		commit(t, db, "order-ü", 0, durable.Intent{ID: status})
 		keys = nil

@@ -17,6 +17,7 @@ import (
 const (
 	problemRefused   = "https://pkg.go.dev/github.com/countersign/countersign/idempotency#refused"
 	problemKeyReused = "https://pkg.go.dev/github.com/countersign/countersign/idempotency#key-reused"
+	problemKeyInUse  = "https://pkg.go.dev/github.com/countersign/countersign/idempotency#key-in-use"
 )
 
 const (
@@ -25,7 +26,7 @@ const (
 )
 
 // answerError returns what a response means, as the result of [Publisher].Publish.
-func answerError(res *http.Response, secrets *urlSecrets) error {
+func answerError(res *http.Response, secrets *urlSecrets, rejectedStatus int) error {
 	body, readErr := io.ReadAll(io.LimitReader(res.Body, maxAnswerBytes))
 	status := res.StatusCode
 	if status >= 200 && status < 300 {
@@ -34,25 +35,32 @@ func answerError(res *http.Response, secrets *urlSecrets) error {
 	secrets.add(res.Header.Get("Location"))
 	reason := repeat.Beginning(secrets.redact(string(body)), maxReasonBytes)
 	answer := fmt.Errorf("the receiver answered %d %s: %s", status, http.StatusText(status), reason)
-	switch status {
-	case http.StatusBadRequest, http.StatusGone, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType:
+	switch problem := problemType(body); {
+	case status == http.StatusConflict && problem == problemRefused:
+		return Rejected(answer)
+	case status == http.StatusUnprocessableEntity && problem == problemKeyReused:
+		return Never(fmt.Errorf("an earlier attempt with another URL or Content-Type may have been applied: %w", answer))
+	case status == rejectedStatus:
+		if readErr == nil && problem != problemKeyInUse { // the missing part of a body could name a problem
+			return Rejected(answer)
+		}
+	case isWrongRequest(status):
 		return Never(answer)
-	case http.StatusConflict:
-		if problemType(body) == problemRefused {
-			return Rejected(answer)
-		}
-	case http.StatusUnprocessableEntity:
-		if problemType(body) == problemKeyReused {
-			return Never(fmt.Errorf("an earlier attempt with another URL or Content-Type may have been applied: %w", answer))
-		}
-		if readErr == nil { // the missing part of a body could name a problem
-			return Rejected(answer)
-		}
 	}
 	if status < 500 && readErr == nil && res.Header.Get("Idempotent-Replayed") == "true" {
 		return Never(fmt.Errorf("every attempt gets the same stored response: %w", answer))
 	}
 	return &retryAfterError{err: answer, delay: parseRetryAfter(res.Header)}
+}
+
+// isWrongRequest reports whether a status says that the receiver will not take this request as it is.
+func isWrongRequest(status int) bool {
+	switch status {
+	case http.StatusBadRequest, http.StatusGone, http.StatusRequestEntityTooLarge, http.StatusUnsupportedMediaType,
+		http.StatusUnprocessableEntity:
+		return true
+	}
+	return false
 }
 
 // problemType returns the type of an RFC 9457 problem, or "". The body may be truncated after the type.

@@ -38,8 +38,8 @@ func TestHTTPPublisherUnderstandsIdempotencyHandler(t *testing.T) {
 		switch r.Header.Get("Idempotency-Key") {
 		case "refused":
 			return once.Refuse(errors.New(strings.Repeat("<", 4000))) // in JSON, more than the publisher reads
-		case "in-use":
-			assert.Equal(t, "pending", publish("in-use"))
+		case "in-use", "also-in-use":
+			assert.Equal(t, "pending", publish(r.Header.Get("Idempotency-Key")))
 		case "own-409":
 			w.WriteHeader(http.StatusConflict)
 		case "own-422":
@@ -54,19 +54,43 @@ func TestHTTPPublisherUnderstandsIdempotencyHandler(t *testing.T) {
 		"refused": {"rejected", "rejected"},
 		"in-use":  {"applied", "applied"},
 		"own-409": {"pending", "parked"},
-		"own-422": {"rejected", "rejected"},
+		"own-422": {"parked", "parked"},
 	} {
 		assert.Equal(t, want, []string{publish(id), publish(id)}, id)
 	}
-	changed := relay.HTTPPublisher{URL: publisher.URL + "?v=2"}
+	publisher.RejectedStatus = http.StatusUnprocessableEntity
+	assert.Equal(t, "rejected", publish("own-422"))
+	changed := publisher
+	changed.URL += "?v=2"
 	assert.Equal(t, "parked", judge(changed.Publish(t.Context(), relay.Publication{ID: "in-use"})))
+
+	publisher.RejectedStatus = http.StatusConflict
+	assert.Equal(t, "rejected", publish("own-409"))
+	assert.Equal(t, "applied", publish("also-in-use"))
 }
 
 func TestTruncatedAnswerRejectsNothing(t *testing.T) {
 	publisher := transport(func(*http.Request) (*http.Response, error) {
 		return &http.Response{StatusCode: http.StatusUnprocessableEntity, Body: io.NopCloser(iotest.ErrReader(io.ErrUnexpectedEOF))}, nil
 	}).publisher()
+	publisher.RejectedStatus = http.StatusUnprocessableEntity
 	assert.Equal(t, "pending", judge(publisher.Publish(t.Context(), relay.Publication{ID: "a"})))
+}
+
+func TestOnlyTheRejectedStatusRejects(t *testing.T) {
+	for _, c := range []struct {
+		rejected, answer int
+		want             string
+	}{
+		{400, 400, "rejected"}, {402, 402, "rejected"}, {402, 422, "parked"}, {422, 404, "pending"},
+		{200, 200, "parked"}, {503, 503, "parked"}, {-1, 204, "parked"}, // the option is malformed
+	} {
+		publisher := transport(func(*http.Request) (*http.Response, error) {
+			return &http.Response{StatusCode: c.answer, Body: http.NoBody}, nil
+		}).publisher()
+		publisher.RejectedStatus = c.rejected
+		assert.Equal(t, c.want, judge(publisher.Publish(t.Context(), relay.Publication{ID: "a"})), "%+v", c)
+	}
 }
 
 func TestRelayWaitsForRetryAfter(t *testing.T) {
