@@ -156,11 +156,13 @@ func (x *exchange[T]) runHandler(ctx context.Context, tx answerTx[T]) (*response
 	current.call(func(w http.ResponseWriter) error { return x.handle(w, r, tx.tx) })
 	x.warnIfTxIsUnused(r)
 	x.warnIfRowsAreNotKept()
-	if err := current.verdict(); err != nil {
-		if errors.Is(err, errRolledBack) && !current.isRolledBack {
-			current.abortErr = x.checkTx(ctx, tx.tx)
+	switch err := current.verdict(); {
+	case err != nil && !errors.Is(err, errRolledBack):
+		return nil, err
+	case err != nil && !current.isRolledBack: // the rollback is that of On4xx
+		if current.abortErr = x.checkTx(ctx, tx.tx); current.abortErr != nil {
+			return nil, current.abortErr
 		}
-		return nil, cmp.Or(current.abortErr, err)
 	}
 	x.answers.answer = current.sent.encode(x.answers.content)
 	current.isTooLarge = len(x.answers.answer) > once.MaxAnswerBytes

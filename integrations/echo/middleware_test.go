@@ -56,7 +56,7 @@ func TestHandlersDecideWhatIsKept(t *testing.T) {
 		"path parameter":        {func(c echo.Context) error { return c.JSON(201, c.Param("id")) }, kept(`201 "1"`)},
 		"nothing":               {func(echo.Context) error { return nil }, kept("200")},
 		"no content":            {func(c echo.Context) error { return c.NoContent(204) }, kept("204")},
-		"status 404":            {func(c echo.Context) error { return c.String(404, "no") }, kept("404 no")},
+		"status 404":            {func(c echo.Context) error { return c.String(404, "no") }, routers.Outcome{Response: "404 no", IsStored: true}},
 		"status 429":            {func(c echo.Context) error { return c.NoContent(429) }, routers.Outcome{Response: "429"}},
 		"error":                 {func(echo.Context) error { return errMine }, failed},
 		"HTTP error":            {func(echo.Context) error { return echo.ErrNotFound }, notFound},

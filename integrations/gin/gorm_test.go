@@ -56,13 +56,13 @@ func linesOf(t *testing.T, file, function string) []string {
 	return strings.Split(body, "\n")
 }
 
-// The signature changes, and two lines are new. The handler stays as it is.
-func TestThreeLinesChange(t *testing.T) {
+// The signature changes, and three lines are new. The handler stays as it is.
+func TestFourLinesChange(t *testing.T) {
 	before := linesOf(t, "gorm_test.go", "oldShop")
 	after := linesOf(t, "example_test.go", "newShop")
 	kept := slices.DeleteFunc(slices.Clone(after), func(line string) bool { return !slices.Contains(before, line) })
 	assert.Equal(t, before[1:], kept)
-	assert.Equal(t, 3, len(after)-len(kept))
+	assert.Equal(t, 4, len(after)-len(kept))
 }
 
 func openGORM(t *testing.T, kind acceptance.Kind) (*gorm.DB, store.Transactor) {

@@ -75,7 +75,7 @@ func TestHandlersDecideWhatIsKept(t *testing.T) {
 		"status 500":      {func(c *gin.Context) { c.Status(500) }, routers.Outcome{Response: "500"}},
 		"redirect":        {func(c *gin.Context) { c.Redirect(303, "/") }, kept("303")},
 		"kept body":       {func(c *gin.Context) { _ = c.ShouldBindBodyWithJSON(new(any)) }, kept("200")},
-		"abort with 404":  {func(c *gin.Context) { c.AbortWithStatusJSON(404, "no") }, kept(`404 "no"`)},
+		"abort with 404":  {func(c *gin.Context) { c.AbortWithStatusJSON(404, "no") }, routers.Outcome{Response: `404 "no"`, IsStored: true}},
 		"abort with 200":  {func(c *gin.Context) { c.Status(200); c.Abort() }, kept("200")},
 		"abort with 429":  {func(c *gin.Context) { c.AbortWithStatus(429) }, routers.Outcome{Response: "429"}},
 		"abort":           {func(c *gin.Context) { c.Abort() }, routers.Outcome{Response: "500  error: csgin: the handlers have…"}},
