@@ -48,6 +48,11 @@ type Message struct {
 	// before that, it is listed as [Exhausted] and rejected. In a last delivery of SQS, it is at most 12 hours away,
 	// because no consumer can hold the message for longer.
 	ExpiresAt time.Time
+	// KeyIsCustom says that a function of the user has chosen Key, such as the option Key of a source.
+	KeyIsCustom bool
+	// WasDeadLetter says that the broker marks the message as a dead letter, or as a former one. Its Subject can then
+	// differ from the first one. The headers x-death and Countersign-Reason have the same meaning.
+	WasDeadLetter bool
 	// Keeper says who keeps the body if the message is rejected or exhausted. By default, the store does.
 	Keeper Keeper
 

@@ -132,7 +132,7 @@ func (t *task) needsProvisionalLetter() bool {
 	if t.c.DeadLetter != nil && t.message.ExpiresAt.IsZero() {
 		return false
 	}
-	return t.message.Keeper != KeptByNobody && canVanish(t.delivery)
+	return t.message.Keeper.allowsBody() && canVanish(t.delivery)
 }
 
 func (g *Gate) dropProvisional(ctx context.Context, m Message) error {

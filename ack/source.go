@@ -35,9 +35,7 @@ type Delivery interface {
 	// while a message waits in their process. An error that matches [countersign.ErrRefused] says that the broker has taken it back.
 	Extend(ctx context.Context) error
 	// Reject says that the message must not come again. Its refusal is stored by then, and so is its body if the
-	// message is [KeptByStore]. A source that can reject only by
-	// acknowledging must not deliver messages without a key, or a wrong set-up would drop them all. Its Receive gives such a
-	// message back, and returns a [*countersign.MalformedError] that says how to set keys.
+	// message is [KeptByStore].
 	Reject(ctx context.Context, reason string) error
 }
 

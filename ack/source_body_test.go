@@ -3,6 +3,7 @@ package ack_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"runtime"
 	"strings"
 	"sync/atomic"
@@ -156,6 +157,44 @@ func TestAttemptLimitDropsWhatTheUserWantsDropped(t *testing.T) {
 		time.Sleep(time.Minute)
 		assert.Equal(t, []string{"a rejected"}, b.departures())
 		assert.Empty(t, lettersOf(t, db.Store, "a"))
+	})
+}
+
+func TestDropRejectedKeepsEveryBodyOutOfTheStore(t *testing.T) {
+	for _, keeper := range []ack.Keeper{ack.KeptByNobody, ack.KeptOnlyByBroker} {
+		onBothConsumers(t, func(t *testing.T, run consumer) {
+			b := newLeasingBroker(&leasingBroker{keeper: keeper, limit: 1000, retention: 5 * time.Minute})
+			b.send("customer", "a", "b")
+			db := newStore()
+			startConsumer(t, func(ctx context.Context) error {
+				return run(ctx, b, db, ack.Options{Logger: quiet}, func(ack.Message) error { return errOnPurpose })
+			})
+			for range 10 {
+				time.Sleep(time.Minute)
+				assert.Empty(t, lettersOf(t, db.Store, "a"))
+				assert.Empty(t, lettersOf(t, db.Store, "b"))
+			}
+			assert.Contains(t, b.departures(), "a rejected")
+		})
+	}
+}
+
+func TestNeverMakesALetterAtOnce(t *testing.T) {
+	inReplayShop(t, func(s *replayShop) {
+		s.options.AttemptLimit = 0
+		never := func(context.Context) error { return fmt.Errorf("ship: %w", ack.Never(errBug)) }
+		s.deliver(never, ack.Message{ID: "1", Key: "a", Payload: []byte("order")})
+		assert.Len(t, s.takeRuns(), 1)
+		letters, err := ops.ReadDeadLetters(s.Context(), s.db, subjectOfLetter("a"))
+		require.NoError(t, err)
+		require.Len(t, letters, 1)
+		assert.False(t, letters[0].Provisional)
+		assert.Equal(t, "the handler says that no attempt can help: no such column", letters[0].Reason)
+
+		s.start(idleSource(), succeeds)
+		s.mark("a")
+		assert.Len(t, s.takeRuns(), 1)
+		s.assertNoProblem()
 	})
 }
 

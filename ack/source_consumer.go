@@ -9,6 +9,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
+	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/runner"
@@ -22,6 +23,9 @@ type consumer struct {
 	recorder  recorder
 	subjectOf func(m Message) countersign.Subject // for the log
 	keeper    Keeper                              // of messages that name none
+
+	letters           letters.Store
+	hasOwnDeadLetters bool // a gate's contract keeps rejected messages
 }
 
 func (o Options) ofLoop(holdFor time.Duration, redact func(error) string) receiver.Options {
@@ -44,7 +48,7 @@ func (c *consumer) Describe(d Delivery, m Message) receiver.Message {
 	described := receiver.Message{
 		Key: m.Key, Size: len(m.Payload), ReceiveCount: m.ReceiveCount, IsLast: m.LastDelivery,
 		PublishedAt: m.PublishedAt, Deadline: m.Deadline, ExpiresAt: m.ExpiresAt,
-		IsKeptByBroker: keeper == KeptByBroker, NeedsCopy: keeper != KeptByNobody && canVanish(d),
+		IsKeptByBroker: keeper.isBroker(), NeedsCopy: keeper.allowsBody() && canVanish(d),
 	}
 	if m.needsTurn() {
 		described.OrderKey = m.OrderKey
@@ -69,7 +73,8 @@ func (c *consumer) NewHandler(d Delivery, m Message) receiver.Handler {
 // receive runs the loop of a gate.
 func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Context, d Delivery)) error {
 	holdFor := max(g.o.MaxExtension, g.c.Lease.Cap, g.c.lease())
-	c := consumer{options: g.o.ofLoop(holdFor, g.c.redact), recorder: g}
+	c := consumer{options: g.o.ofLoop(holdFor, g.c.redact), recorder: g, letters: g.letters}
+	c.hasOwnDeadLetters = g.c.DeadLetter != nil
 	if !g.hasOwnStopTimeout { // a service can only lengthen the default, because a call that is cut off is in doubt
 		c.options.StopTimeout = max(DefaultStopTimeout, port.MarksOf(ctx).Service.StopTimeout)
 	}

@@ -52,7 +52,7 @@ func (h *heldDelivery) CountTry() { h.message.ReceiveCount = max(h.message.Recei
 func (h *heldDelivery) SetDeadline(deadline time.Time) { h.message.Deadline = deadline }
 
 func (h *heldDelivery) Retire(ctx context.Context, reason string) error {
-	return h.consumer.retire(withLabel(ctx, h), h, h.keeper(Exhausted), Exhausted, reason)
+	return h.consumer.retire(withLabel(ctx, h), h, Exhausted, reason)
 }
 
 func (h *heldDelivery) StoreCopy(ctx context.Context) error {

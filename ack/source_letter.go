@@ -3,6 +3,7 @@ package ack
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/countersign/countersign/ack/internal/keys"
 	"github.com/countersign/countersign/ack/internal/receiver"
@@ -17,11 +18,19 @@ type Keeper uint8
 const (
 	// KeptByStore says that the source has no place for the body. The consumer stores it as a dead letter before it tells the broker.
 	KeptByStore Keeper = iota
-	// KeptByBroker says that the source copies the message to a dead-letter destination before it rejects it.
+	// KeptByBroker says that a rejected message goes to its queue's own dead-letter destination. The store keeps a copy
+	// while the message fails, and if that destination refuses it.
 	KeptByBroker
-	// KeptByNobody says that the user wants such messages dropped.
+	// KeptByNobody says that the user wants such messages dropped. The store gets no body.
 	KeptByNobody
+	// KeptOnlyByBroker is like KeptByBroker, but the store gets no body.
+	KeptOnlyByBroker
 )
+
+func (k Keeper) isBroker() bool { return k == KeptByBroker || k == KeptOnlyByBroker }
+
+// allowsBody reports whether the store may have the body of a message.
+func (k Keeper) allowsBody() bool { return k == KeptByStore || k == KeptByBroker }
 
 // An Envelope is a message as its broker has it. A dead letter in the store keeps it, so that the message can be replayed or
 // published again.
@@ -30,6 +39,12 @@ type Envelope struct {
 	RoutingKey []byte // by which the broker routes or orders the message
 	Headers    []Header
 	Body       []byte
+
+	// NeedsKey asks [ReplaySource].DecodeLetter for the Key, because the message had none when it was delivered. Only
+	// then are ID and PublishedAt set, to those of its [Message]. An ID that is too long to store is a hash.
+	NeedsKey    bool
+	ID          string
+	PublishedAt time.Time
 }
 
 // An EnvelopeDelivery is a [Delivery] whose message has another form at the broker than for the handler, such as an encoded body.
@@ -100,7 +115,8 @@ type recorder interface {
 //  4. The count of its failures and its provisional letter are deleted.
 //
 // If one of the first two fails, retire returns the error, and the delivery has no answer yet.
-func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, why Refusal, reason string) error {
+func (c *consumer) retire(ctx context.Context, h *heldDelivery, why Refusal, reason string) error {
+	keeper := h.message.Keeper
 	if err := c.recorder.storeRefusal(ctx, h, keeper, why, reason); err != nil {
 		return err
 	}
@@ -110,9 +126,12 @@ func (c *consumer) retire(ctx context.Context, h *heldDelivery, keeper Keeper, w
 	log := h.logContext.Bind(c.options.Logger).With("subject", c.subjectOf(h.message), "delivery", keys.Identity(h.message.ID))
 	log.ErrorContext(ctx, refusedLine, "refusal", why, "reason", reason)
 
-	rejecting := withLetterFallback(ctx, log, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })
+	rejecting := ctx
+	if keeper.allowsBody() {
+		rejecting = withLetterFallback(ctx, log, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })
+	}
 	isForPolicy := why == Exhausted && h.reachesBrokersQueue()
-	needsCopy := isForPolicy && keeper == KeptByBroker && c.recorder.mustKeepKey(ctx, h)
+	needsCopy := isForPolicy && keeper.isBroker() && c.recorder.mustKeepKey(ctx, h)
 	isCopied := needsCopy && c.copyWithKey(rejecting, log, h, reason)
 	err := receiver.CallBroker(rejecting, func(ctx context.Context) error {
 		switch {
@@ -161,15 +180,6 @@ func (c *consumer) storeAfterAnswer(ctx context.Context, write func(ctx context.
 // delivered it beyond its limit may never do so: Pub/Sub goes on for ever if it lacks a permission.
 func (h *heldDelivery) reachesBrokersQueue() bool {
 	return h.message.LastDelivery && (h.Limit() <= 0 || h.original.Message().ReceiveCount <= h.Limit())
-}
-
-// keeper returns who keeps the body of the message if it is refused now.
-func (h *heldDelivery) keeper(why Refusal) Keeper {
-	// A user who drops rejected messages may rely on the broker's own dead letters for exhausted ones. A rejection bypasses those.
-	if h.message.Keeper == KeptByNobody && why == Exhausted && h.Limit() > 0 && !h.reachesBrokersQueue() {
-		return KeptByStore
-	}
-	return h.message.Keeper
 }
 
 // canVanish reports whether a failing message needs a provisional letter, unless the user wants it dropped. A dead-letter destination

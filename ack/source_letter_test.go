@@ -41,7 +41,7 @@ func failingAttempts(t *testing.T, db *outageStore, key string) int {
 }
 
 func TestRejectedBodyIsKeptUnlessSomebodyElseDecides(t *testing.T) {
-	for _, keeper := range []ack.Keeper{ack.KeptByStore, ack.KeptByBroker, ack.KeptByNobody} {
+	for _, keeper := range []ack.Keeper{ack.KeptByStore, ack.KeptByBroker, ack.KeptByNobody, ack.KeptOnlyByBroker} {
 		onBothConsumers(t, func(t *testing.T, run consumer) {
 			b := newLeasingBroker(&leasingBroker{keeper: keeper})
 			db := newStore()

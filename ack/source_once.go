@@ -23,6 +23,10 @@ import (
 // Nobody gets the answer, so it can be a struct{}. To handle several kinds of messages, switch on [Message].Kind.
 //
 //   - To refuse a message for good, return [once.Refuse]: it is then acknowledged. A job of [Jobs] is quarantined instead.
+//   - If no attempt can help until somebody has fixed the cause, return an error marked with [Never]. The message becomes a
+//     dead letter at once.
+//   - A message without a key becomes a dead letter, whose replay asks the source for a key again. If nobody would keep that
+//     letter, the message stays at its broker, and Once returns a [*countersign.MalformedError].
 //   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
 //     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
 //     its body.
@@ -80,7 +84,7 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	c.failures = letters.NewFailureLog(store, handler, o.ReconcileEvery, o.Logger)
 	c.datesMessages = service.PrunesAnswers
 	c.consumer = &consumer{
-		options: o.ofLoop(o.MaxExtension, Contract{}.redact), recorder: c, subjectOf: c.subjectOf,
+		options: o.ofLoop(o.MaxExtension, Contract{}.redact), recorder: c, subjectOf: c.subjectOf, letters: store,
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
 	}
 	c.consumer.options.HoldsAll = true
@@ -147,8 +151,10 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 
 	text := Contract{}.redact(failure)
 	why, reason := refusalOf(failure)
+	if why == Malformed && m.Key == "" {
+		reason = reasonNoKey
+	}
 	attempts := 0
-	isAtLimit := false
 	isOwnFailure := tried.isOwnFailure()
 	switch {
 	case isOwnFailure:
@@ -159,10 +165,9 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 		if err != nil { // the handler has probably met the same outage
 			isOwnFailure = false
 			text += "; " + err.Error()
-		} else if reason = c.whyExhausted(d, attempts); reason != "" {
+		} else if reason = c.whyExhausted(d, tried, attempts); reason != "" {
 			why = Exhausted
 			reason = repeat.ErrorText(reason+": "+text, MaxReasonBytes)
-			isAtLimit = c.isAtLimit(attempts)
 		} else {
 			c.storeProvisionalLetter(ctx, d, text)
 		}
@@ -171,11 +176,7 @@ func (c *onceConsumer[Answer, T]) handle(ctx context.Context, d *heldDelivery) {
 	}
 
 	if why != "" {
-		keeper := d.keeper(why)
-		if isAtLimit { // the user has chosen this end, and not the broker's
-			keeper = m.Keeper
-		}
-		err := c.consumer.retire(ctx, d, keeper, why, reason)
+		err := c.consumer.retire(ctx, d, why, reason)
 		if err == nil {
 			c.logFailure(ctx, d, "rejected", tried, text)
 			return

@@ -13,6 +13,7 @@ import (
 	"github.com/countersign/countersign/internal/port"
 	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/repeat"
+	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 )
 
@@ -36,7 +37,10 @@ func (c *onceConsumer[Answer, T]) isAtLimit(attempts int) bool {
 }
 
 // whyExhausted says why a message that has failed so often gets no more attempts. It returns "" if it does.
-func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, attempts int) string {
+func (c *onceConsumer[Answer, T]) whyExhausted(h *heldDelivery, tried onceTry, attempts int) string {
+	if attempts > 0 && runner.IsNever(tried.returned) {
+		return "the handler says that no attempt can help"
+	}
 	if c.isAtLimit(attempts) {
 		return fmt.Sprintf("the handler has failed %d times, which is the limit", attempts)
 	}
@@ -141,7 +145,7 @@ func storeAsAnswer(ctx context.Context, tx once.Tx, r once.Record) error {
 // storeProvisionalLetter keeps the body of a message that has failed, in case its broker deletes it. The next failure makes up for
 // a write that fails.
 func (c *onceConsumer[Answer, T]) storeProvisionalLetter(ctx context.Context, h *heldDelivery, reason string) {
-	if h.message.Keeper == KeptByNobody || !canVanish(h) {
+	if !h.message.Keeper.allowsBody() || !canVanish(h) {
 		return
 	}
 	err := c.failures.KeepProvisional(ctx, h.handledAs, c.newLetter(h, reason))

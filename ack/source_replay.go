@@ -21,8 +21,8 @@ type ReplaySource interface {
 	// has the message's Subject, OrderKey, Headers and Payload.
 	//
 	// Set Payload and Headers as Receive does. A replay with another Payload than at first is refused. Also set Kind, Subject,
-	// OrderKey, IDIsPosition and the trace as far as the envelope has them, because old letters have not stored those. All other
-	// fields are ignored.
+	// OrderKey, IDIsPosition and the trace as far as the envelope has them, because old letters have not stored those. Set
+	// KeyIsCustom and WasDeadLetter as Receive does, and also Key if the envelope has NeedsKey. All other fields are ignored.
 	//
 	// It can be called concurrently with Receive, and before the first one. It must not need the broker. Wrap an error in [Safe] to
 	// show its text to the operator.
@@ -61,8 +61,12 @@ func envelopeOfLetter(c deadletter.Content) Envelope {
 // decodeLetter returns the message of a letter as its handler got it at first, or else why there is none.
 func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c deadletter.Content) (m Message, problem string) {
 	var decoded Message
+	e := envelopeOfLetter(c)
+	if c.Key == "" {
+		e.NeedsKey, e.ID, e.PublishedAt = true, h.Delivery, h.PublishedAt
+	}
 	err := runner.CallAside(ctx, DefaultTimeout, func(context.Context) (err error) {
-		decoded, err = s.DecodeLetter(envelopeOfLetter(c))
+		decoded, err = s.DecodeLetter(e)
 		return err
 	})
 	if err != nil {
@@ -72,10 +76,11 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 		return m, "its source has decoded another payload than at first"
 	}
 	m = Message{
-		ID: h.Delivery, Key: c.Key, SchemaVersion: h.SchemaVersion, PublishedAt: h.PublishedAt, ReceiveCount: 1,
+		ID: h.Delivery, Key: cmp.Or(c.Key, decoded.Key), SchemaVersion: h.SchemaVersion, PublishedAt: h.PublishedAt, ReceiveCount: 1,
 		Payload: bytes.Clone(decoded.Payload), Headers: decoded.Headers,
 		Kind: decoded.Kind, Subject: decoded.Subject, OrderKey: cmp.Or(h.OrderKey, decoded.OrderKey), IDIsPosition: decoded.IDIsPosition,
 		Traceparent: decoded.Traceparent, Tracestate: decoded.Tracestate,
+		KeyIsCustom: decoded.KeyIsCustom, WasDeadLetter: decoded.WasDeadLetter,
 	}
 	if c.Received != nil {
 		m.restore(*c.Received)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
@@ -23,9 +22,5 @@ func Refusal(scope, messageKey, id string) string {
 	if messageKey != "" {
 		return deadletter.Message{Handler: scope, ID: messageKey}.Key()
 	}
-	key := scope + ":?" + Identity(id)
-	if len(key) > countersign.MaxIdentityBytes { // the name of a handler can take all the room
-		key = Identity(key)
-	}
-	return key
+	return deadletter.KeyOfKeyless(scope, id)
 }

@@ -1,6 +1,7 @@
 package letters
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"time"
@@ -48,7 +49,7 @@ func (f *FailureLog) KeepProvisional(ctx context.Context, id string, l deadlette
 	l.Provisional = true
 	if f.handler != "" {
 		l.Handler = f.handler
-		l.MessageID = id
+		l.MessageID = cmp.Or(id, l.MessageID) // a message without a key keeps the broker's id
 	}
 	if _, err := f.store.Keep(ctx, l); err != nil {
 		return err

@@ -10,6 +10,8 @@ import (
 
 // A Consumer is a gate or ack.Once.
 type Consumer[M, D any] interface {
+	// Check returns a final error if a message must stay at its broker, and the loop must end.
+	Check(ctx context.Context, m M) error
 	// Describe returns what the loop must know of a delivery and its message.
 	Describe(d D, m M) Message
 	// Handle handles a delivery that is not held.

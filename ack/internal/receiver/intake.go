@@ -131,6 +131,11 @@ func (in *intake[M, D]) receiveAll(ctx context.Context) error {
 			freePlace()
 			return false, cmp.Or(err, errNoDelivery)
 		}
+		if err := in.consumer.Check(ctx, d.Message()); err != nil {
+			freePlace()
+			in.giveBack(ctx, d)
+			return false, err
+		}
 		in.start(d, sync.OnceFunc(freePlace))
 		in.window.noteDelivery(in.lines.HoldsBack())
 		return true, nil
@@ -159,14 +164,18 @@ func (in *intake[M, D]) stopFetching(ctx context.Context) {
 	for _, d := range fetched {
 		m := in.consumer.Describe(d, d.Message())
 		isExpiring := !m.ExpiresAt.IsZero() && time.Until(m.ExpiresAt) < longestExpiryMargin
-		if deliveryLimit(in.source) != 0 || m.IsLast || isExpiring || m.OrderKey != "" {
+		isUrgent := deliveryLimit(in.source) != 0 || m.IsLast || isExpiring || m.OrderKey != ""
+		if isUrgent && in.consumer.Check(context.WithoutCancel(ctx), d.Message()) == nil {
 			in.start(d, func() {})
 			continue
 		}
-		givingBack.Go(func() {
-			in.options.Tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, ReasonStop, 0) })
-		})
+		givingBack.Go(func() { in.giveBack(ctx, d) })
 	}
+}
+
+// giveBack leaves a delivery that was not tried to the next consumer.
+func (in *intake[M, D]) giveBack(ctx context.Context, d D) {
+	in.options.Tell(ctx, func(ctx context.Context) error { return d.Nack(ctx, ReasonStop, 0) })
 }
 
 func warnOfLimit(ctx context.Context, log *slog.Logger, limit int) {

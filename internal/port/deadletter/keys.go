@@ -37,6 +37,24 @@ func (m Message) Key() string {
 	return key
 }
 
+// KeyOfKeyless is like [Message.Key] for a message without a key. id is the broker's.
+func KeyOfKeyless(consumer, id string) string {
+	key := consumer + ":?" + ShortID(id)
+	if len(key) > countersign.MaxIdentityBytes {
+		return ShortID(key)
+	}
+	return key
+}
+
+// IsKeyless reports whether the message of a letter had no key when it was delivered. Its MessageID is then the broker's
+// id, until a replay has handled it.
+func (o Origin) IsKeyless() bool {
+	if o.Handler != "" {
+		return o.Key == KeyOfKeyless(o.Handler, o.Delivery)
+	}
+	return strings.HasSuffix(o.Key, ":?"+o.Delivery)
+}
+
 // Consumer returns the name of the handler or the gate that has stored a letter, or "" if that is not known. Gates don't store it,
 // and 1d212f7b does so only for provisional letters. Their key has it, unless that is a hash.
 func (o Origin) Consumer() string {

@@ -207,9 +207,9 @@ func (o outcomes) obstacleTo(h deadletter.Head) deadletter.Obstacle {
 		return deadletter.OfGate
 	case h.IsPartial():
 		return deadletter.Incomplete
-	case m.Handler == "" || refusal == ack.Malformed:
+	case m.Handler == "", refusal == ack.Malformed && !h.IsKeyless(): // the replay of a keyless letter looks for a key again
 		return deadletter.Malformed
-	case refusal == ack.Conflict, isAnswered && a.BodySum != h.PayloadSum && !mayBePosition:
+	case refusal == ack.Conflict, isAnswered && a.BodySum != h.PayloadSum && !mayBePosition && !h.IsKeyless():
 		return deadletter.Conflict
 	case refusal == ack.RetentionGap, !isAnswered && countersign.CheckRetention(m.Handler, m.ID, earliest, prunedThrough) != nil:
 		return deadletter.RetentionGap
