@@ -5,12 +5,19 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
 
+// operations are the usual values of [url.Error].Op.
+const operations = `(Get|Head|Post|Put|Patch|Delete|Options|parse)`
+
 // requestURL matches how net/http and net/url name a URL in their errors. So it finds a [*url.Error] that was wrapped with %v.
-var requestURL = regexp.MustCompile(`\b(Get|Head|Post|Put|Patch|Delete|Options|parse) ("https?://(?:[^"\\]|\\.)*"): `)
+var requestURL = regexp.MustCompile(`\b` + operations + ` ("https?://(?:[^"\\]|\\.)*"): `)
+
+// quotedRequestURL is [requestURL] inside a text that was quoted again, as by %q or in JSON.
+var quotedRequestURL = regexp.MustCompile(`\b` + operations + ` \\+"(https?://[^\s"]*[^\s"\\])\\+": `)
 
 // anyURL matches a URL in a sentence, without the punctuation that follows it.
 var anyURL = regexp.MustCompile(`https?://[^\s"]*[^\s"\\.,:;')\]>]`)
@@ -20,7 +27,7 @@ var anyURL = regexp.MustCompile(`https?://[^\s"]*[^\s"\\.,:;')\]>]`)
 func WithoutURLSecrets(err error) string {
 	text := fmt.Sprint(err)
 	origins := map[string]string{}
-	if address, isFound := urlOf(err); isFound {
+	for _, address := range urlsOf(err) {
 		origins[address] = originOf(address)
 		text = strings.ReplaceAll(text, strconv.Quote(address), strconv.Quote(origins[address]))
 	}
@@ -39,6 +46,11 @@ func withoutURLs(text string, origins map[string]string) string {
 		origins[address] = originOf(address)
 		return strings.Replace(request, quoted, strconv.Quote(origins[address]), 1)
 	})
+	text = quotedRequestURL.ReplaceAllStringFunc(text, func(request string) string {
+		address := quotedRequestURL.FindStringSubmatch(request)[2]
+		origins[address] = originOf(address)
+		return strings.Replace(request, address, origins[address], 1)
+	})
 	if len(origins) == 0 {
 		return text
 	}
@@ -50,13 +62,21 @@ func withoutURLs(text string, origins map[string]string) string {
 	})
 }
 
-// urlOf returns the URL of the first [*url.Error] in err.
-func urlOf(err error) (address string, isFound bool) {
-	defer func() { _ = recover() }() // a nil pointer in the chain
+// urlsOf returns the URL of each [*url.Error] in the tree of err.
+func urlsOf(err error) (addresses []string) {
+	defer func() { _ = recover() }() // a nil pointer in the tree
 	if failed, isURLError := errors.AsType[*url.Error](err); isURLError {
-		return failed.URL, true
+		addresses = append(addresses, failed.URL)
 	}
-	return "", false
+	switch wrapper := err.(type) { //nolint:errorlint // this walks the tree
+	case interface{ Unwrap() error }:
+		addresses = append(addresses, urlsOf(wrapper.Unwrap())...)
+	case interface{ Unwrap() []error }:
+		for _, inner := range wrapper.Unwrap() {
+			addresses = append(addresses, urlsOf(inner)...)
+		}
+	}
+	return slices.Compact(addresses)
 }
 
 // originOf returns the scheme and the host of a URL, or "" if it has no host.
