@@ -15,7 +15,9 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // preparing returns a publisher whose Prepare sets the topic, and then calls edit.
@@ -74,6 +76,29 @@ func TestChecksSeeThePreparedRecord(t *testing.T) {
 		})
 		assert.True(t, runner.IsNever(err), "%s: %v", name, err)
 		assert.ErrorIs(t, err, countersign.ErrRefused, name)
+	}
+}
+
+func TestRefusedTimeParksOnlyIfPrepareHasSetIt(t *testing.T) {
+	t.Parallel()
+	c := fakeCluster(t)
+	o := c.topic(t, 1)
+	c.fake.ControlKey(kmsg.Produce.Int16(), func(r kmsg.Request) (kmsg.Response, error, bool) {
+		c.fake.KeepControl()
+		topic := r.(*kmsg.ProduceRequest).Topics[0]
+		refusal := []kmsg.ProduceResponseTopicPartition{{ErrorCode: kerr.InvalidTimestamp.Code}}
+		response := r.ResponseKind().(*kmsg.ProduceResponse)
+		response.Topics = []kmsg.ProduceResponseTopic{{Topic: topic.Topic, TopicID: topic.TopicID, Partitions: refusal}}
+		return response, nil, true
+	})
+	client := c.client(t)
+	for _, prepared := range []time.Time{{}, time.Unix(1, 0)} {
+		err := preparing(client, o.name, func(r *kgo.Record) error {
+			r.Timestamp = prepared
+			return nil
+		}).Publish(t.Context(), publication("owner", "a"))
+		require.ErrorIs(t, err, kerr.InvalidTimestamp)
+		assert.Equal(t, !prepared.IsZero(), runner.IsNever(err), prepared)
 	}
 }
 

@@ -2,6 +2,7 @@ package kafka
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/broker"
 	"github.com/countersign/countersign/relay"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -26,7 +28,8 @@ type Options struct {
 	//
 	// Afterwards the publisher adds its own headers, and drops yours that begin with "Countersign-". It doesn't change
 	// a slice that you assign to Headers, so records can share one. A record that the broker refuses as invalid is
-	// parked, such as one without a Key for a compacted topic.
+	// parked, such as one without a Key for a compacted topic. A refused Timestamp parks it only if Prepare has set
+	// that, so leave it zero instead of reading the clock.
 	//
 	// Prepare is called concurrently, and must give a publication the same body in each attempt. Its error or panic
 	// counts as one of Publish, so the message is retried unless the error is from [relay.Never] or [relay.Rejected].
@@ -41,7 +44,7 @@ type Options struct {
 //     its topic it can be written again, with the same [HeaderID].
 //   - A publication is parked only if its topic's name is invalid, if it is larger than the client or the topic allows,
 //     or if the broker refuses a prepared record as invalid. Everything else is retried, for example if the broker is
-//     away or the topic doesn't exist yet.
+//     away, the topic doesn't exist yet, or the host's clock is wrong.
 //   - A topic that is deleted and created again is found again. A broker can then confirm a record without storing it,
 //     most of all before Kafka 4.1. Publish sees that by the offset, and sends the record again.
 //
@@ -103,7 +106,7 @@ func (p *Publisher) Publish(ctx context.Context, pub relay.Publication) error {
 	if isTooLarge(err) {
 		return c.parkIfTooLarge(ctx, &record, framing+len(prepared)*headerFraming, err)
 	}
-	if p.isRefusal(err) {
+	if p.isRefusal(err) && !isWrongClock(&record, err) {
 		return relay.Never(fmt.Errorf("kafka: the broker refuses the prepared record for %s: %w", record.Topic, err))
 	}
 	if err != nil {
@@ -137,6 +140,12 @@ func (p *Publisher) newRecord(ctx context.Context, pub relay.Publication, own ma
 // isRefusal reports whether an error can be a reason to park a record.
 func (p *Publisher) isRefusal(err error) bool {
 	return isTooLarge(err) || p.o.Prepare != nil && isInvalid(err)
+}
+
+// isWrongClock reports whether the broker has refused a time that the client has set. A retry gets a new one, so the
+// record goes through as soon as the clocks agree.
+func isWrongClock(prepared *kgo.Record, err error) bool {
+	return prepared.Timestamp.IsZero() && errors.Is(err, kerr.InvalidTimestamp)
 }
 
 func recordHeaders(headers map[string]string) []kgo.RecordHeader {

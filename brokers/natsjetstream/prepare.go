@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"net/textproto"
 	"strings"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/broker"
 	"github.com/countersign/countersign/relay"
 	"github.com/nats-io/nats.go"
@@ -27,7 +29,22 @@ func (p *Publisher) prepare(ctx context.Context, pub relay.Publication, msg *nat
 	maps.DeleteFunc(msg.Header, func(name string, _ []string) bool {
 		return strings.EqualFold(name, jetstream.MsgIDHeader)
 	})
+	if looksLikeStatus(msg) {
+		const reason = "is in a message without data, which clients take for a notice of the server and never hand to " +
+			"a consumer: rename the header, or send a payload"
+		return relay.Never(&countersign.MalformedError{Field: "prepared header " + statusHeader, Reason: reason})
+	}
 	return nil
+}
+
+// statusHeader is where a client puts the code of a server's notice, such as a heartbeat or the end of a pull request.
+const statusHeader = "Status"
+
+// looksLikeStatus reports whether a consumer's client would swallow the message, which then stays unacknowledged for
+// ever. The client compares the name exactly, and reads the first value, which it has trimmed when sending.
+func looksLikeStatus(msg *nats.Msg) bool {
+	values := msg.Header[statusHeader]
+	return len(msg.Data) == 0 && len(values) > 0 && textproto.TrimString(values[0]) != ""
 }
 
 // invalidHeaderCodes are the server's refusals of a malformed value in a header that it reads itself. They don't

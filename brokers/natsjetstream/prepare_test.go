@@ -6,6 +6,7 @@ import (
 	"maps"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/brokers/natsjetstream"
 	"github.com/countersign/countersign/internal/runner"
@@ -81,4 +82,38 @@ func TestChecksSeeThePreparedMessage(t *testing.T) {
 		assert.Equal(t, test.isParked, runner.IsNever(err), "%s: %v", name, err)
 	}
 	assert.Zero(t, f.length())
+}
+
+func TestPreparedStatusIsParkedOnlyIfItHidesTheMessage(t *testing.T) {
+	t.Parallel()
+	f := newForgetfulStream(t, jetstream.StreamConfig{})
+	consumer, err := f.stream.CreateConsumer(t.Context(), jetstream.ConsumerConfig{})
+	require.NoError(t, err)
+	for name, test := range map[string]struct {
+		header   nats.Header
+		data     string
+		isParked bool
+	}{
+		"word":        {nats.Header{"Status": {"shipped"}}, "", true},
+		"heartbeat":   {nats.Header{"Status": {" 100", ""}}, "", true},
+		"payload":     {nats.Header{"Status": {"404"}}, "{}", false},
+		"lower case":  {nats.Header{"status": {"shipped"}}, "", false},
+		"blank":       {nats.Header{"Status": {" \n", "shipped"}}, "", false},
+		"no value":    {nats.Header{"Status": {}}, "", false},
+		"description": {nats.Header{"Description": {"Idle Heartbeat"}}, "", false},
+	} {
+		err := preparing(f.js, func(m *nats.Msg) error {
+			m.Header, m.Data = test.header, []byte(test.data)
+			return nil
+		}).Publish(t.Context(), placed(name))
+		if test.isParked {
+			assert.True(t, runner.IsNever(err), "%s: %v", name, err)
+			continue
+		}
+		require.NoError(t, err, name)
+		msg, err := consumer.Next(jetstream.FetchMaxWait(time.Minute))
+		require.NoError(t, err, name)
+		assert.Equal(t, name, msg.Headers().Get(jetstream.MsgIDHeader))
+	}
+	assert.EqualValues(t, 5, f.length())
 }

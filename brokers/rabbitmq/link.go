@@ -63,8 +63,7 @@ func (l *link) send(ctx context.Context, m outgoing) error {
 	select {
 	case returned, isOpen := <-ch.returned:
 		if isOpen {
-			return fmt.Errorf("rabbitmq: no queue is bound to the exchange %q with the routing key %q: %s: declare the queue and its binding",
-				m.exchange, m.routingKey, returned.ReplyText)
+			return &returnedError{exchange: m.exchange, routingKey: m.routingKey, reason: returned.ReplyText}
 		}
 	default:
 	}
@@ -80,6 +79,14 @@ func (l *link) send(ctx context.Context, m outgoing) error {
 		return fmt.Errorf("rabbitmq: publish: %w", err)
 	}
 	return errNotTaken
+}
+
+// A returnedError says that the broker has routed a message to no queue.
+type returnedError struct{ exchange, routingKey, reason string }
+
+func (e *returnedError) Error() string {
+	const text = "rabbitmq: no queue is bound to the exchange %q with the routing key %q: %s: declare the queue and its binding"
+	return fmt.Sprintf(text, e.exchange, e.routingKey, e.reason)
 }
 
 // errNotTaken is the broker's negative confirmation.

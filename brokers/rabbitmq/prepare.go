@@ -24,10 +24,36 @@ func (p *Publisher) prepare(ctx context.Context, pub relay.Publication, m *outgo
 		m.Timestamp = time.Now()
 	}
 	m.Headers = broker.WithoutReserved(m.Headers, own)
-	for _, value := range m.Headers {
+	for name, value := range m.Headers {
+		m.Headers[name] = widen(value)
 		m.nestedSize += nestedSize(value)
 	}
 	return relay.Never(checkProperties(m.Publishing))
+}
+
+// widen returns a header's value in which each int that needs more than 32 bits is an int64, at any depth. The client
+// would send only its lowest 32 bits. Smaller ones keep the type that consumers expect. Tables and arrays are copied,
+// because messages can share them.
+func widen(value any) any {
+	switch value := value.(type) {
+	case int:
+		if value < math.MinInt32 || value > math.MaxInt32 {
+			return int64(value)
+		}
+	case amqp.Table:
+		table := make(amqp.Table, len(value))
+		for name, field := range value {
+			table[name] = widen(field)
+		}
+		return table
+	case []any:
+		array := make([]any, len(value))
+		for i, element := range value {
+			array[i] = widen(element)
+		}
+		return array
+	}
+	return value
 }
 
 // checkProperties refuses what the client can't encode. The client would notice a long text only in the middle of a
