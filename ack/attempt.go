@@ -37,9 +37,14 @@ func (t *task) attempt() bool {
 			return t.recordWithRetry(t.c.confirmationSteps(Step{Event: Evidenced, Value: finding.Evidence}, "")...) == nil
 		case err != nil:
 			return t.skipRepetition("the look-up has failed, so the call was not repeated: " + t.c.redact(err))
+		case t.replayed != nil:
+			return t.skipRepetition("its call is in doubt, and a replay does not repeat it")
 		case limit <= 0:
 			return t.recordWithRetry(Step{Event: ResponseLost, Value: r.Reason}) == nil
 		}
+	}
+	if t.replayed != nil {
+		t.replayed.hasCalled = true
 	}
 	e, err := t.call(a, limit)
 	if errors.Is(err, runner.ErrStuck) {
@@ -120,8 +125,11 @@ func (t *task) storeLateEvidence(proved <-chan Evidence) {
 // reservation and the broker's timeout.
 func (t *task) abandon() {
 	t.log.ErrorContext(t.ctx, "ack: a message is left to the broker, because its handler does not return")
-	if !t.writing.Load() { // else the letter may have to wait for the handler
-		t.storeProvisionalLetter("its handler does not return")
+	const reason = "its handler does not return"
+	if t.replayed != nil {
+		t.replayed.reason = reason
+	} else if !t.writing.Load() { // else the letter may have to wait for the handler
+		t.storeProvisionalLetter(reason)
 	}
 }
 

@@ -251,6 +251,9 @@ func (c Contract) fingerprints(m Message) ([]Fingerprint, string) {
 	if c.SchemaVersions != nil && !slices.Contains(c.SchemaVersions, m.SchemaVersion) {
 		return nil, fmt.Sprintf("schema version %d is not supported", m.SchemaVersion)
 	}
+	if m.Key == "" {
+		return nil, reasonNoKey
+	}
 	if err := countersign.CheckIdentity("key", m.Key); err != nil {
 		return nil, err.Error()
 	}

@@ -56,6 +56,10 @@ var errZeroGate = &countersign.MalformedError{Field: "gate", Reason: "was not ma
 // Run handles messages until ctx ends. Then it waits for the handlers that still run, and returns the context's error. It returns
 // before that only if something is nil, if the contract doesn't fit the source, or if the source has ended.
 //
+// If s is a [ReplaySource], Run also handles the dead letters that an operator has marked for replay, one at a time and
+// in no order. A replay is a delivery with at most one attempt. It reopens a record that has used up its attempts, if
+// [Record.CanReopen], and it never repeats a call that is in doubt.
+//
 // In a service of package app, pass the context that the service gives to your function. If the gate has no StopTimeout
 // of its own, it then takes that of the service, but never less than [DefaultStopTimeout].
 func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
@@ -75,6 +79,12 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 	}
 	leave := report(ctx, g.ledger, port.GateDuty, g.c.OperationScope, s)
 	defer leave()
+	var replays receiver.SideTask
+	if decoder, ok := s.(ReplaySource); ok { // any other source leaves the marks to a gate that can replay them
+		replays = g.replayMarked(decoder, handle)
+		leave := runner.Report(ctx, g.ledger, port.Duty{Kind: port.ReplayDuty, Names: []string{g.c.OperationScope}}, "")
+		defer leave()
+	}
 	var reconciling sync.WaitGroup
 	defer reconciling.Wait()
 	ctx, stop := context.WithCancel(ctx)
@@ -83,13 +93,14 @@ func (g *Gate) Run(ctx context.Context, s Source, handle Handler) error {
 		reconciling.Go(func() { g.keepReconciling(ctx) })
 	}
 	reconciling.Go(func() { g.failures.KeepSweeping(ctx) })
-	return g.receive(ctx, s, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle) })
+	return g.receive(ctx, s, replays, func(ctx context.Context, d Delivery) { g.handle(ctx, d, handle) })
 }
 
 // A task is a delivery on its way through the gate.
 type task struct {
 	*Gate
 	delivery Delivery
+	replayed *replayedDelivery // nil unless the delivery is a dead letter
 	message  Message
 	handler  Handler
 	log      *slog.Logger
@@ -126,6 +137,9 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler) {
 	if m.Key == "" {
 		t.key = g.c.OperationScope + ":?" + keys.Identity(m.ID)
 	}
+	if t.replayed = replayOf(d); t.replayed != nil {
+		t.replayed.task = t
+	}
 	subject := countersign.NewSubject(countersign.DeliverySubject, t.key)
 	t.log = t.logContext.Bind(g.o.Logger).With("subject", subject)
 	if g.o.StoreErrorText {
@@ -135,7 +149,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler) {
 	t.ctx = t.stopped
 	req := t.admission()
 	var answer func() bool
-	if g.c.Effect == LocalAtomic && m.ReceiveCount == 1 && req.Malformed == "" {
+	if g.c.Effect == LocalAtomic && m.ReceiveCount == 1 && req.Malformed == "" && t.replayed == nil {
 		if answer = t.tryFirst(req); answer == nil {
 			return
 		}
@@ -365,6 +379,9 @@ func (t *task) postpone(reason string, delay time.Duration) {
 func (t *task) excuse() {
 	if h := heldOf(t.delivery); h != nil {
 		h.Excuse()
+	}
+	if t.replayed != nil {
+		t.replayed.isBlameless = true
 	}
 }
 

@@ -3,6 +3,7 @@ package ack
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack/internal/keys"
@@ -15,6 +16,12 @@ import (
 
 // refuse ends a delivery that was not admitted. The ledger knows it.
 func (t *task) refuse(why Refusal, reason string) {
+	if t.replayed != nil {
+		t.log.ErrorContext(t.ctx, refusedReplayLine, "refusal", why, "reason", reason)
+		t.replayed.refusal = why
+		t.replayed.reason = reason
+		return
+	}
 	t.log.ErrorContext(t.ctx, refusedLine, "refusal", why, "reason", reason)
 	id, err := t.callDeadLetter(reason)
 	if err != nil {
@@ -26,6 +33,9 @@ func (t *task) refuse(why Refusal, reason string) {
 
 // rejectFailed ends a delivery that nobody may try again.
 func (t *task) rejectFailed() {
+	if t.replayed != nil && t.replayed.needsReopening() {
+		return
+	}
 	reason := t.record.Reason
 	t.log.ErrorContext(t.ctx, "ack: a message is given up", "reason", reason)
 	id := t.record.Evidence
@@ -41,6 +51,9 @@ func (t *task) rejectFailed() {
 			t.postpone(reason, t.c.pause(t.message.ReceiveCount))
 			return
 		}
+	}
+	if t.replayed != nil { // its letter stays, and no broker waits for an answer
+		return
 	}
 	isLetterFinal := id == "" && t.message.Keeper == KeptByStore
 	if t.reject(reason, id != "") && t.needsProvisionalLetter() && !isLetterFinal {
@@ -80,12 +93,13 @@ func (t *task) reject(reason string, isKept bool) bool {
 			return false
 		}
 	}
-	rejecting := withLetterFallback(t.ctx, t.log, func(context.Context) error {
-		if isKept {
-			return nil
-		}
-		return t.keepLetter(reason)
-	})
+	rejecting := t.ctx
+	switch {
+	case isKept:
+		rejecting = withLetterFallback(t.ctx, t.log, func(context.Context) error { return nil })
+	case t.message.Keeper.allowsBody():
+		rejecting = withLetterFallback(t.ctx, t.log, func(context.Context) error { return t.keepLetter(reason) })
+	}
 	err := receiver.CallBroker(rejecting, func(ctx context.Context) error { return t.delivery.Reject(ctx, reason) })
 	t.logBrokerError(err)
 	isLastChance := heldOf(t.delivery) != nil && heldOf(t.delivery).MayNotComeAgain(0)
@@ -108,7 +122,7 @@ func (t *task) keepLetter(reason string) error {
 	_, err := t.letters.Keep(t.stopped, t.letter(reason))
 	if port.IsHidden(err) {
 		t.log.ErrorContext(t.ctx, "ack: a message stays at its broker, because nothing can keep its body: "+
-			"set DeadLetter in the contract or the source, or DropRejected", "error", err)
+			"set DeadLetter in the contract, or DropRejected in the source", "error", err)
 	} else if err != nil {
 		t.log.ErrorContext(t.ctx, "ack: a message could not be kept as a dead letter", "error", err)
 	}
@@ -129,7 +143,7 @@ func (t *task) storeProvisionalLetter(reason string) {
 // needsProvisionalLetter reports whether the body is wanted, and the broker can lose it. A contract's DeadLetter keeps bodies out of
 // the database, unless the broker is known to delete them.
 func (t *task) needsProvisionalLetter() bool {
-	if t.c.DeadLetter != nil && t.message.ExpiresAt.IsZero() {
+	if t.replayed != nil || t.c.DeadLetter != nil && t.message.ExpiresAt.IsZero() {
 		return false
 	}
 	return t.message.Keeper.allowsBody() && canVanish(t.delivery)
@@ -141,7 +155,9 @@ func (g *Gate) dropProvisional(ctx context.Context, m Message) error {
 
 func (g *Gate) newLetter(d Delivery, reason string) deadletter.Letter {
 	m := d.Message()
-	return newLetter(keys.Refusal(g.c.OperationScope, m.Key, m.ID), m, contentOf(d), reason, g.c.Retention.Evidence)
+	content := contentOf(d)
+	content.Received = receivedOf(d, content)
+	return newLetter(keys.Refusal(g.c.OperationScope, m.Key, m.ID), m, content, reason, g.c.Retention.Evidence)
 }
 
 // The next four methods are those of a recorder for refused messages. An exhausted message is not given up, and its effect may be in doubt. So they leave
@@ -180,9 +196,8 @@ func (g *Gate) dropBody(ctx context.Context, h *heldDelivery, reason string) err
 		_, err := g.c.DeadLetter(ctx, d.Message(), reason)
 		return err
 	})
-	if err != nil { // the message can't wait for it
-		g.o.Logger.ErrorContext(ctx, "ack: a message could not be kept as a dead letter", "error", g.c.redact(err))
-		return g.storeLetter(ctx, h, reason)
+	if err != nil { // the store may not have the body, so the message waits for the next try
+		return errors.New("ack: a message could not be kept as a dead letter: " + g.c.redact(err))
 	}
 	return nil
 }

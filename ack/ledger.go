@@ -59,7 +59,8 @@ type Operations interface {
 	ListRefusedDeliveries(ctx context.Context, req ListRefusedDeliveries) (RefusedPage, error)
 
 	// PruneEvidence deletes expired records and refused deliveries, at most limit in total, and returns how many. A limit
-	// of 0 is DefaultPageLimit. It keeps every record whose effect or local commit is unfinished. The ledger remembers for each
+	// of 0 is DefaultPageLimit. It keeps every record whose effect or local commit is unfinished, and every one that
+	// has a dead letter in the store and can be reopened. Their letters stay too. The ledger remembers for each
 	// scope up to when it has deleted records, and refuses older messages without a record as a [RetentionGap].
 	PruneEvidence(ctx context.Context, limit int) (int, error)
 }

@@ -71,9 +71,10 @@ func (c *consumer) NewHandler(d Delivery, m Message) receiver.Handler {
 }
 
 // receive runs the loop of a gate.
-func (g *Gate) receive(ctx context.Context, s Source, handle func(ctx context.Context, d Delivery)) error {
+func (g *Gate) receive(ctx context.Context, s Source, replays receiver.SideTask, handle func(ctx context.Context, d Delivery)) error {
 	holdFor := max(g.o.MaxExtension, g.c.Lease.Cap, g.c.lease())
 	c := consumer{options: g.o.ofLoop(holdFor, g.c.redact), recorder: g, letters: g.letters}
+	c.options.SideTask = replays
 	c.hasOwnDeadLetters = g.c.DeadLetter != nil
 	if !g.hasOwnStopTimeout { // a service can only lengthen the default, because a call that is cut off is in doubt
 		c.options.StopTimeout = max(DefaultStopTimeout, port.MarksOf(ctx).Service.StopTimeout)

@@ -58,15 +58,21 @@ type EnvelopeDelivery interface {
 
 // contentOf returns what the dead letter of a delivery keeps.
 func contentOf(d Delivery) deadletter.Content {
+	if enveloped, ok := originalOf(d).(EnvelopeDelivery); ok {
+		return enveloped.Envelope().content()
+	}
+	return envelopeOf(originalOf(d).Message()).content()
+}
+
+// originalOf returns a delivery as its source has made it.
+func originalOf(d Delivery) Delivery {
 	switch d := d.(type) {
 	case *heldDelivery:
-		return contentOf(d.original)
+		return originalOf(d.original)
 	case rekeyedDelivery:
-		return contentOf(d.Delivery)
-	case EnvelopeDelivery:
-		return d.Envelope().content()
+		return originalOf(d.Delivery)
 	}
-	return envelopeOf(d.Message()).content()
+	return d
 }
 
 // headerKind is the header from which the library's sources read the Kind.

@@ -16,10 +16,10 @@ import (
 func (c *onceConsumer[Answer, T]) replayMarked(s ReplaySource) receiver.SideTask {
 	return func(receiving, handling context.Context, try func(handle func())) {
 		replayer := letters.Replayer{Store: c.letters, Handler: c.name, Logger: c.options.Logger, BeginsLate: c.isBehindWrapper(receiving)}
-		replayer.Handle = func(ctx context.Context, h deadletter.Head, content deadletter.Content) (result deadletter.Result, err error) {
+		replayer.Handle = func(ctx context.Context, r deadletter.Review, content deadletter.Content) (result deadletter.Result, err error) {
 			try(func() {
 				if err = receiving.Err(); err == nil { // else the stop has begun while it was waiting
-					result, err = c.replay(ctx, s, h, content)
+					result, err = c.replay(ctx, s, r.Head, content)
 				}
 			})
 			return result, err

@@ -12,7 +12,7 @@ import (
 )
 
 // A ReplaySource is a [Source] whose dead letters in the store can be replayed. An operator marks a letter with the action Replay of
-// package ops. [Once] then has the source decode it, and handles the message without the broker. A consumer with any other source
+// package ops. [Once] or a [Gate] then has the source decode it, and handles the message without the broker. A consumer with any other source
 // takes no marks, and the status says so if no other one does.
 type ReplaySource interface {
 	Source
@@ -30,9 +30,9 @@ type ReplaySource interface {
 }
 
 // receivedOf returns what a letter keeps of the message that its handler got. content is that of the same delivery.
-func receivedOf(h *heldDelivery, content deadletter.Content) *deadletter.Received {
-	m := h.message
-	_, hasEnvelope := h.original.(EnvelopeDelivery)
+func receivedOf(d Delivery, content deadletter.Content) *deadletter.Received {
+	m := d.Message()
+	_, hasEnvelope := originalOf(d).(EnvelopeDelivery)
 	return &deadletter.Received{
 		Kind: []byte(m.Kind), Subject: []byte(m.Subject), OrderKey: []byte(m.OrderKey),
 		Traceparent: []byte(m.Traceparent), Tracestate: []byte(m.Tracestate),

@@ -288,7 +288,7 @@ func TestFailedReplayIsADeadLetterAgain(t *testing.T) {
 
 // takeAndDie does what a process does that its letter kills.
 func (s *replayShop) takeAndDie(taker string) bool {
-	_, found, err := port.Of(s.db).Letters().TakeMark(s.Context(), "orders", taker)
+	_, found, err := port.Of(s.db).Letters().TakeMark(s.Context(), deadletter.Taker{Handler: "orders", ID: taker})
 	require.NoError(s, err)
 	return found
 }

@@ -21,7 +21,8 @@ type ReplayError struct {
 	//   - "conflict": another message has its key.
 	//   - "retention_gap": it is older than the answers that are kept, so it may have been handled.
 	//   - "malformed": its key or its time of publication can't be stored.
-	//   - "gate": it belongs to a gate, and not to ack.Once.
+	//   - "in_doubt": nobody knows yet whether the call of its gate has happened. Resolve that first.
+	//   - "given_up": its gate has given the message up, and the record can't be reopened.
 	//   - "incomplete": its body is not completely stored, so its broker still has it.
 	//   - "still_delivered": it is provisional, and its broker has delivered it within the last hour.
 	//   - "no_letter": the store has no body. The broker's dead-letter destination may have it.

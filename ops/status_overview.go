@@ -107,8 +107,10 @@ type Place struct {
 
 	Abandoned   int `json:"abandoned,omitzero"`    // of Waiting, the jobs that have lost their worker
 	DeadLetters int `json:"dead_letters,omitzero"` // of a gate or of new_jobs, the stored messages that have not been handled
-	Replayable  int `json:"replayable,omitzero"`   // of a gate's Stuck, the messages whose dead letters await a replay. They are also among Refused
+	Replayable  int `json:"replayable,omitzero"`   // of a gate's Stuck, the messages whose dead letters await a replay
 	Reopenable  int `json:"reopenable,omitzero"`   // of Failed, the messages that have used up their attempts, and that [Retry] can reopen
+
+	ReopenedByReplay int `json:"-"` // the messages that are both Replayable and Reopenable
 
 	GivenUpAt time.Time `json:"given_up_at,omitzero"` // of the latest of Reopenable
 

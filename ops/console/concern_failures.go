@@ -62,7 +62,7 @@ func stuckHeadline(g *group, stuck int) string {
 	} else if stuck > 0 {
 		parts = append(parts, g.count(stuck, g.words.oneStuck, g.words.stuck))
 	}
-	if failed := g.Replayable + g.Reopenable; failed > 0 {
+	if failed := g.Replayable + g.Reopenable - g.ReopenedByReplay; failed > 0 {
 		parts = append(parts, g.count(failed, "message was", "messages were")+" refused or given up")
 	}
 	return strings.Join(parts, ". ")
@@ -293,7 +293,7 @@ func (d *diagnosis) addCalls(f *finding) error {
 	if err := d.offerReplay(f); err != nil {
 		return err
 	}
-	if d.group.Stuck+d.group.Reopenable > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
+	if d.group.Stuck+d.group.Reopenable-d.group.ReopenedByReplay > 1 || len(items) == 0 || len(f.Samples[0].Buttons) == 0 {
 		f.Buttons = append(f.Buttons, button{Label: "See all", URL: filterLink("list", filter)})
 	}
 	return nil

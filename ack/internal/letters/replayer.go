@@ -22,20 +22,21 @@ import (
 //  1. Its mark is leased, and the take is counted. That is durable before the handler runs, so a letter that kills its process
 //     uses up its takes.
 //  2. It is handled like a delivery, while the lease is renewed. If the lease ends all the same, or the broker delivers the message
-//     meanwhile, the lock and the answer of the message let only one of the two have an effect.
+//     meanwhile, the answer or the record of the message lets only one of the two have an effect.
 //  3. The mark is deleted, and the result is noted. After a crash before that, the next take finds the answer.
 //
 // It handles one letter at a time, so that a crash counts against no other one.
 type Replayer struct {
 	Store   Store
-	Handler string
+	Handler string // or the scope of a gate
+	IsGate  bool
 	Logger  *slog.Logger
 
 	// BeginsLate delays the first look. It is for a store behind a user's wrapper, which then sees no call of a short-lived consumer.
 	BeginsLate bool
 
 	// Handle tries a letter once. After an error the result is open, and the letter is tried again.
-	Handle func(ctx context.Context, h deadletter.Head, c deadletter.Content) (deadletter.Result, error)
+	Handle func(ctx context.Context, r deadletter.Review, c deadletter.Content) (deadletter.Result, error)
 
 	taker   string
 	reached deadletter.Store // only for listening; nil before the first request
@@ -73,7 +74,7 @@ func (r *Replayer) replayOrWait(ctx, handling context.Context) error {
 	var taken deadletter.Review
 	var found bool
 	err := r.Store(ctx, anyKey, func(ctx context.Context, s deadletter.Store) (err error) {
-		taken, found, err = s.TakeMark(ctx, r.Handler, r.taker)
+		taken, found, err = s.TakeMark(ctx, deadletter.Taker{Handler: r.Handler, ID: r.taker, IsGate: r.IsGate})
 		return err
 	})
 	switch {
@@ -98,6 +99,7 @@ const settleTimeout = 5 * time.Second
 func (r *Replayer) replay(ctx context.Context, taken deadletter.Review) error {
 	log := r.Logger.With("subject", countersign.NewSubject(countersign.DeliverySubject, taken.Key))
 	result, open := r.handleLeased(ctx, taken)
+	result.IsOfGate = r.IsGate
 	settle := func(ctx context.Context, s deadletter.Store) error { return s.EndMark(ctx, taken.Mark, result) }
 	if open != nil {
 		log.WarnContext(ctx, "ack: a replay was interrupted, and is tried again", "error", open)
@@ -140,7 +142,7 @@ func (r *Replayer) handleLeased(ctx context.Context, taken deadletter.Review) (d
 	if taken.Label.Subject != "" {
 		ctx = datasubject.With(ctx, taken.Label)
 	}
-	return r.Handle(ctx, taken.Head, content)
+	return r.Handle(ctx, taken, content)
 }
 
 var errDeleted = errors.New("its dead letter was deleted")

@@ -100,6 +100,8 @@ type Place struct {
 	Replayable  int
 	Reopenable  int
 
+	ReopenedByReplay int
+
 	GivenUpAt time.Time
 	RefusedAt time.Time
 	Refusal   ack.Refusal

@@ -178,6 +178,13 @@ func (g *gateTallies) addRecord(r ack.Record) {
 	}
 	for _, t := range g.of(r.Key) {
 		t.addRecord(r)
+		switch {
+		case !g.isReplayable[r.Key]:
+		case AwaitsReopening(r):
+			t.ReopenedByReplay++
+		case IsStuckDelivery(r): // a message is stuck only once
+			t.replayable--
+		}
 	}
 }
 

@@ -50,7 +50,9 @@ func (r *reader) readMarks(ctx context.Context, letters deadletter.Store, gates 
 	handlers := slices.Sorted(maps.Keys(byHandler))
 	var wanted []port.Work
 	for _, handler := range handlers {
-		wanted = append(wanted, port.Work{Kind: port.ConsumerDuty, Name: handler}, port.Work{Kind: port.ReplayDuty, Name: handler})
+		for _, kind := range []port.DutyKind{port.ConsumerDuty, port.GateDuty, port.ReplayDuty} {
+			wanted = append(wanted, port.Work{Kind: kind, Name: handler})
+		}
 	}
 	isUnhandled, err := r.findUnhandled(ctx, wanted) // a consumer of 1d212f7b is not listed, and takes no marks either
 	if err != nil {
@@ -61,7 +63,7 @@ func (r *reader) readMarks(ctx context.Context, letters deadletter.Store, gates 
 		for _, t := range gates.of(handler + ":") {
 			t.marks.add(marks, r.report.Now)
 			switch {
-			case isUnhandled[port.Work{Kind: port.ConsumerDuty, Name: handler}]:
+			case isUnhandled[port.Work{Kind: port.ConsumerDuty, Name: handler}] && isUnhandled[port.Work{Kind: port.GateDuty, Name: handler}]:
 				t.marks.withoutConsumer.add(handler, len(marks))
 			case isUnhandled[port.Work{Kind: port.ReplayDuty, Name: handler}]:
 				t.marks.withoutDecoder.add(handler, len(marks))

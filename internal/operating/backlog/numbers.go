@@ -79,6 +79,7 @@ func (p *Place) AddCounts(other Place) {
 	p.DeadLetters += other.DeadLetters
 	p.Replayable += other.Replayable
 	p.Reopenable += other.Reopenable
+	p.ReopenedByReplay += other.ReopenedByReplay
 	p.AtLeast = p.AtLeast || other.AtLeast
 }
 

@@ -63,6 +63,9 @@ func (o Origin) Consumer() string {
 	}
 	name, hasID := strings.CutSuffix(o.Key, ":"+ShortID(o.MessageID))
 	if !hasID {
+		name, hasID = strings.CutSuffix(o.Key, ":?"+o.Delivery)
+	}
+	if !hasID {
 		return ""
 	}
 	return name

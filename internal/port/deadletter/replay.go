@@ -25,8 +25,15 @@ const (
 	LongestSilence = time.Hour
 )
 
-// Replays are the requests with which an operator marks letters, and a consumer of ack.Once handles them again. A mark only decides
-// who tries a letter and when. The effect happens once because the consumer locks the message and stores its answer, as for a delivery.
+// The reason of a letter begins with one of these after a replay that has not succeeded. They are stored format.
+const (
+	FailedReplayPrefix  = "the replay has failed: "
+	RefusedReplayPrefix = "the replay was refused, because "
+)
+
+// Replays are the requests with which an operator marks letters, and their consumer handles them again. A mark only
+// decides who tries a letter and when. The effect happens once for the same reason as with a delivery: ack.Once locks
+// the message and stores its answer, and a gate goes by its record.
 type Replays interface {
 	// ReviewLetters returns the first letters of each key, with what has become of them. Keys without letters are left out.
 	ReviewLetters(ctx context.Context, keys []string) (map[string]Reviews, error)
@@ -48,7 +55,7 @@ type Replays interface {
 
 	// TakeMark leases a mark of a handler to a consumer, which must hold no other one. So the request can be repeated after any error.
 	// It ends the marks that it comes across and that can't be replayed any more.
-	TakeMark(ctx context.Context, handler, taker string) (r Review, found bool, err error)
+	TakeMark(ctx context.Context, t Taker) (r Review, found bool, err error)
 
 	// RenewMark begins the lease of a mark anew. Like the next two, it does nothing if the mark has another taker by now.
 	RenewMark(ctx context.Context, m Mark) error
@@ -58,6 +65,13 @@ type Replays interface {
 
 	// EndMark deletes a mark, and notes the result in its letter.
 	EndMark(ctx context.Context, m Mark, r Result) error
+}
+
+// A Taker is a consumer that looks for marks.
+type Taker struct {
+	Handler string // or the scope of a gate
+	ID      string
+	IsGate  bool // a gate and a handler of ack.Once can have one name, and leave each other's letters alone
 }
 
 // A Mark asks the consumer of a letter to handle it again. Its JSON is stored format. It has names only, because 1d212f7b leaves it
@@ -91,6 +105,9 @@ type Review struct {
 	HandledAt time.Time // zero unless the message was handled after all
 	Obstacle  Obstacle  // to marking it
 	Mark      Mark      // zero unless it is marked
+
+	IsOfGate  bool // as far as that is known: see [Origin.Consumer]
+	CanReopen bool // its gate has given the message up, and a replay reopens the record
 
 	Label datasubject.Label // only from TakeMark
 }
@@ -134,13 +151,16 @@ type Decision struct {
 
 // A Result is the end of a replay. Exactly one of its first four fields is set.
 type Result struct {
-	HandledAs string   // the id of the message's answer
+	HandledAs string   // the id of the message's answer, or its key at a gate
 	Failure   string   // the handler's error, redacted
 	Obstacle  Obstacle // why the handler did not run
 	Undecoded string   // why the source has made no message of the letter, redacted
 
 	ErrorText string            // of a Failure, or empty: see [Content]
 	Label     datasubject.Label // of a Failure: as in [Letter]
+
+	IsOfGate bool
+	HasMoved bool // after a Failure, the gate has stored the letter under another key, so this one is deleted
 }
 
 // An Obstacle says why a letter can't be marked or replayed, or why its mark can't be withdrawn. Users see its values.
@@ -151,7 +171,8 @@ const (
 	Changed        Obstacle = "changed"
 	NoLetter       Obstacle = "no_letter"
 	Handled        Obstacle = "handled"
-	OfGate         Obstacle = "gate"
+	InDoubt        Obstacle = "in_doubt"
+	GivenUp        Obstacle = "given_up"
 	Incomplete     Obstacle = "incomplete"
 	StillDelivered Obstacle = "still_delivered"
 	Malformed      Obstacle = "malformed"
@@ -166,7 +187,8 @@ var causes = map[Obstacle]string{
 	Changed:        "it has changed",
 	NoLetter:       "the store has no dead letter of it",
 	Handled:        "its message was handled already",
-	OfGate:         "it belongs to a gate, and only ack.Once replays dead letters",
+	InDoubt:        "nobody knows yet whether its call has happened",
+	GivenUp:        "its gate has given the message up for good",
 	Incomplete:     "its body is not completely stored, so its broker still has it",
 	StillDelivered: "its broker has delivered it within the last hour, and will do so again",
 	Malformed:      "the message is malformed",

@@ -29,10 +29,16 @@ func ReopensDelivery(kind string, a model.Action) bool {
 	return a == model.Retry && kind == countersign.DeliverySubject
 }
 
-// ReopenWarning belongs in each preview of such an action.
-const ReopenWarning = "Your application may have compensated for the failed message, or may have sent it again under a new key. " +
-	"Check that first, or a customer can be charged twice. " +
-	"A retry only reopens the record: afterwards, send the message again, or retry its job."
+// ReopensByReplay reports whether an action replays a dead letter whose message a gate has given up.
+func ReopensByReplay(i model.Item, a model.Action) bool { return a == model.Replay && i.ReplayReopens }
+
+// CompensationWarning belongs in each preview of such a replay.
+const CompensationWarning = "Your application may have compensated for the failed message, or may have sent it again under a new key. " +
+	"Check that first, or a customer can be charged twice."
+
+// ReopenWarning belongs in each preview of a retry that reopens a delivery.
+const ReopenWarning = CompensationWarning +
+	" A retry only reopens the record: afterwards, replay its dead letter, send the message again, or retry its job."
 
 // PauseWarning belongs in each form and each answer for a pause. A pause is stored with the job kind of one tenant.
 const PauseWarning = "A pause holds for one tenant. " +

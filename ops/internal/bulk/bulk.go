@@ -77,7 +77,7 @@ func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Ite
 	if isHidden { // the outbox lists the messages of hidden owners, so "it has changed" would mislead
 		return seen, decision.NotOffered(d.Action, model.Item{Note: "It belongs to a tenant or an owner that this console does not show."})
 	}
-	now, err := v.Read(ctx, seen.Subject)
+	now, err := readAgain(ctx, v, d.Action, seen)
 	switch {
 	case err != nil:
 		return seen, err
@@ -91,6 +91,25 @@ func doOne(ctx context.Context, v *record.View, d model.Decision, seen model.Ite
 	d.Subject = seen.Subject
 	d.Seen = now.Seen
 	return now, decision.CarryOut(ctx, v, d)
+}
+
+// readAgain reads the record of an item. If that was listed as a dead letter, an action on letters goes by the letters,
+// and not by the record that a gate has under the same name.
+func readAgain(ctx context.Context, v *record.View, action model.Action, seen model.Item) (model.Item, error) {
+	now, err := v.Read(ctx, seen.Subject)
+	isOnLetters := action == model.Replay || action == model.Withdraw || action == model.Erase
+	if err != nil || !isOnLetters || !deadletter.IsVersion(seen.Seen) || deadletter.IsVersion(now.Seen) {
+		return now, err
+	}
+	_, keys, err := seen.Subject.Parse()
+	if err != nil {
+		return now, err
+	}
+	letters, err := v.LetterItems(ctx, keys)
+	if err != nil || len(letters) == 0 {
+		return now, err
+	}
+	return letters[0], nil
 }
 
 // explainsItself reports whether an action is tried although the item does not offer it, because the store knows better: only the

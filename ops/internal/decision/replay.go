@@ -21,7 +21,7 @@ func changeMarks(ctx context.Context, v *record.View, d model.Decision, names []
 	subject := now.Item.Subject
 	req := deadletter.Decision{Key: names[0], By: operatorOf(d)}
 	if d.Seen != "" {
-		if d.Seen != now.Item.Seen {
+		if d.Seen != now.Item.Seen && d.Seen != now.Letters.Version() { // a gate's record has a Seen of its own
 			return v.ChangedError(subject)
 		}
 		req.Seen = now.Letters.Version()

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/jobstep"
 	"github.com/countersign/countersign/internal/jobwait"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/port/inspect"
 	"github.com/countersign/countersign/occurrence"
 	"github.com/countersign/countersign/ops/model"
@@ -48,9 +49,26 @@ func (v *View) addErrorsOfDoubts(ctx context.Context, jobs []occurrence.Occurren
 // DeliveryItems returns records of the ledger as items, with the errors of the calls that are in doubt.
 func (v *View) DeliveryItems(ctx context.Context, records []ack.Record) ([]model.Item, error) {
 	byCall, err := v.readErrorsOfCalls(ctx, records)
+	if err != nil {
+		return nil, err
+	}
+	var keys []string
+	for _, r := range records {
+		if _, _, isCall := jobstep.ParseCallKey(r.Key); !isCall {
+			keys = append(keys, r.Key)
+		}
+	}
+	var letters map[string]deadletter.Reviews
+	if len(keys) > 0 {
+		letters, err = v.ReviewLetters(ctx, keys...)
+	}
 	var items []model.Item
 	for _, r := range records {
 		i := DeliveryItem(r)
+		if canReplay(letters[r.Key]) {
+			addLettersToRecord(&i, r, letters[r.Key])
+			i.State = string(r.State) // by which it was listed
+		}
 		i.Error = cmp.Or(byCall[r.Key], i.Error)
 		items = append(items, i)
 	}

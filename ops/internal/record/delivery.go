@@ -52,6 +52,8 @@ func explainTypeName(i *model.Item) {
 }
 
 const (
+	noteOfReopening = "It has used up its attempts, and none has had an effect."
+
 	silentNote  = "The message has not come for more than an hour: the broker may have given it up."
 	overdueNote = "The message has not come for longer than its contract keeps evidence."
 )
@@ -89,7 +91,7 @@ func messageDeliveryItem(r ack.Record) model.Item {
 		i.Note = "A worker handles it."
 	}
 	if r.CanReopen() {
-		i.Note = "It has used up its attempts, and none has had an effect. To have it handled, retry it, and then send the message again or retry its job."
+		i.Note = noteOfReopening + " To have it handled, retry it, and then send the message again or retry its job."
 	}
 	if r.IsOverdue() {
 		i.HasStoppedComing = true

@@ -193,9 +193,15 @@ func (v *View) ReadDelivery(ctx context.Context, key string) (d Delivery, err er
 	default:
 		return d, v.UnknownError(DeliverySubject(key))
 	}
-	if len(d.Letters) > 0 {
+	switch {
+	case len(d.Letters) == 0:
+		return d, nil
+	case d.Record.Key != "":
+		addLettersToRecord(&d.Item, d.Record, d.Letters)
+	default:
 		addLetter(&d.Item, letterItem(d.Letters))
 	}
+	showReplayError(&d.Item, d.Letters)
 	return d, nil
 }
 

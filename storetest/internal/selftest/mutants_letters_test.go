@@ -81,11 +81,11 @@ func (l brokenLetters) CountFailure(ctx context.Context, m deadletter.Message, r
 	return l.Store.CountFailure(ctx, m, reason)
 }
 
-func (l brokenLetters) TakeMark(ctx context.Context, handler, taker string) (deadletter.Review, bool, error) {
+func (l brokenLetters) TakeMark(ctx context.Context, taker deadletter.Taker) (deadletter.Review, bool, error) {
 	if l.ignoresLeases {
-		taker = "anybody"
+		taker.ID = "anybody"
 	}
-	return l.Store.TakeMark(ctx, handler, taker)
+	return l.Store.TakeMark(ctx, taker)
 }
 
 func (l brokenLetters) ReviewLetters(ctx context.Context, keys []string) (map[string]deadletter.Reviews, error) {

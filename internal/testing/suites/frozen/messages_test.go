@@ -158,7 +158,7 @@ var messageOperations = []operation{
 	{name: "TakeMark", covers: []string{"RenewMark", "EndMark"}, prepare: func(s *scene) work {
 		s.markLetter()
 		return onLetters(func(ctx context.Context, l deadletter.Store) error {
-			review, found, err := l.TakeMark(ctx, message.Handler, "consumer")
+			review, found, err := l.TakeMark(ctx, deadletter.Taker{Handler: message.Handler, ID: "consumer"})
 			if err != nil || !found {
 				return err
 			}
@@ -168,7 +168,7 @@ var messageOperations = []operation{
 	}},
 	{name: "ReleaseMark", prepare: func(s *scene) work {
 		s.markLetter()
-		review, _, err := lettersOf(s.db).TakeMark(s.ctx, message.Handler, "consumer")
+		review, _, err := lettersOf(s.db).TakeMark(s.ctx, deadletter.Taker{Handler: message.Handler, ID: "consumer"})
 		check(err)
 		return onLetters(func(ctx context.Context, l deadletter.Store) error { return l.ReleaseMark(ctx, review.Mark) }, nil)
 	}},

@@ -13,5 +13,6 @@
 //     answer. Reads leave them out, and the consumer that wrote them, pruning and erasure delete them.
 //   - A refusal and a dead letter stay when their message is handled later. Reads say so, and pruning deletes them no later than the
 //     answer or the record on which that rests: see letters_review.go.
+//   - A gate's record and its letter don't expire while the record can be reopened: see letters_gate.go.
 //   - An operator can mark a letter for replay: see marks.go.
 package ledger

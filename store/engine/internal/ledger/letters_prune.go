@@ -28,7 +28,7 @@ func (l *Ledger) pruneLetters(ctx context.Context, limit int, now time.Time) (pr
 			return pruned, err
 		}
 		expired := slices.DeleteFunc(oldest.Rows(), isKept)
-		unneeded, err := l.withoutNeeded(ctx, expired, now)
+		unneeded, err := l.withoutNeeded(ctx, expired)
 		if err != nil {
 			return pruned, err
 		}
@@ -53,30 +53,16 @@ func (l *Ledger) pruneLetters(ctx context.Context, limit int, now time.Time) (pr
 	return pruned, nil
 }
 
-// withoutNeeded leaves out the letters of unfinished records, and the provisional letters that will go with their records.
-func (l *Ledger) withoutNeeded(ctx context.Context, heads []deadletter.Head, now time.Time) ([]deadletter.Head, error) {
-	if len(heads) == 0 {
-		return nil, nil
-	}
-	records := table.Find(evidenceOf)
-	isAsked := map[string]bool{}
-	for _, h := range heads {
-		if !isAsked[h.Key] {
-			isAsked[h.Key] = true
-			records.Add(schema.EvidenceRow{Key: h.Key})
-		}
-	}
-	if err := l.db.Read(ctx, &records.Read); err != nil {
+// withoutNeeded leaves out the letters of unfinished records and of those that can be reopened, and the provisional
+// letters that will go with their records.
+func (l *Ledger) withoutNeeded(ctx context.Context, heads []deadletter.Head) ([]deadletter.Head, error) {
+	o, err := readOutcomes(ctx, l.db, heads, nil)
+	if err != nil {
 		return nil, err
 	}
-	isFinished := map[string]bool{}
-	for row := range records.Each {
-		record, damage := row.Decode(now) // Verify reports it
-		isFinished[row.Key] = damage == nil && ackrules.CanBePruned(record)
-	}
 	return slices.DeleteFunc(slices.Clone(heads), func(h deadletter.Head) bool {
-		finished, hasRecord := isFinished[h.Key]
-		return hasRecord && (!finished || isOfRecord(h))
+		record, hasRecord := o.records[h.Key]
+		return hasRecord && (!ackrules.CanBePruned(record) || isOfRecord(h) || o.awaitsReopening(h))
 	}), nil
 }
 

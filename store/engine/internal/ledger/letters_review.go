@@ -171,24 +171,10 @@ func (o outcomes) answeredAt(h deadletter.Head) time.Time {
 
 // letterHandledAt returns when the message of a letter was handled, or zero.
 func (o outcomes) letterHandledAt(h deadletter.Head) time.Time {
-	if !o.isOfGate(h) {
-		return o.answeredAt(h)
+	if o.isOfGate(h) {
+		return o.gateLetterHandledAt(h)
 	}
-	if r, isRefused := o.refusals[refusalID{h.Key, h.Delivery}]; isRefused {
-		return o.gateHandledAt(r)
-	}
-	if isReopened := !o.records[h.Key].OperatorAt.Before(h.KeptAt); isReopened && !h.Provisional {
-		return o.gateHandledAt(ack.RefusedDelivery{Key: h.Key, Refusal: ack.Exhausted})
-	}
-	return time.Time{}
-}
-
-// isOfGate reports whether a letter is known to be that of a gate. A letter without a handler can also be one that ack.Once of
-// 1d212f7b has stored. That has no record, and its refusal has no fingerprint.
-func (o outcomes) isOfGate(h deadletter.Head) bool {
-	_, hasRecord := o.records[h.Key]
-	hasFingerprint := o.refusals[refusalID{h.Key, h.Delivery}].Fingerprint.Version != 0
-	return h.Handler == "" && (h.Provisional || hasRecord || hasFingerprint)
+	return o.answeredAt(h)
 }
 
 // obstacleTo returns what is known to prevent the replay of a letter, or "".
@@ -204,7 +190,7 @@ func (o outcomes) obstacleTo(h deadletter.Head) deadletter.Obstacle {
 	case !o.letterHandledAt(h).IsZero():
 		return deadletter.Handled
 	case o.isOfGate(h):
-		return deadletter.OfGate
+		return o.obstacleAtGate(h)
 	case h.IsPartial():
 		return deadletter.Incomplete
 	case m.Handler == "", refusal == ack.Malformed && !h.IsKeyless(): // the replay of a keyless letter looks for a key again
@@ -220,7 +206,11 @@ func (o outcomes) obstacleTo(h deadletter.Head) deadletter.Obstacle {
 // review adds to a letter what has become of it. mark is zero if it has none.
 func (o outcomes) review(h deadletter.Head, mark deadletter.Mark, now time.Time) deadletter.Review {
 	r := deadletter.Review{Head: h, HandledAt: o.letterHandledAt(h), Obstacle: o.obstacleTo(h), Mark: mark}
+	r.IsOfGate = o.isOfGate(h)
+	r.CanReopen = o.awaitsReopening(h)
 	switch {
+	case r.Obstacle == deadletter.InDoubt && mark.IsHeld(now): // the call of the replay is under way
+		r.Obstacle = deadletter.Marked
 	case r.Obstacle != "":
 	case !mark.At.IsZero():
 		r.Obstacle = deadletter.Marked

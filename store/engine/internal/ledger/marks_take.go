@@ -26,12 +26,13 @@ func (l letters) ListenForMarks(handler string) (woken <-chan struct{}, leave fu
 }
 
 // TakeMark implements [deadletter.Replays]. Without marks, it makes one read.
-func (l letters) TakeMark(ctx context.Context, handler, taker string) (deadletter.Review, bool, error) {
-	if err := cmp.Or(countersign.CheckIdentity("handler's name", handler), countersign.CheckIdentity("taker", taker)); err != nil {
+func (l letters) TakeMark(ctx context.Context, taker deadletter.Taker) (deadletter.Review, bool, error) {
+	err := cmp.Or(countersign.CheckIdentity("handler's name", taker.Handler), countersign.CheckIdentity("taker", taker.ID))
+	if err != nil {
 		return deadletter.Review{}, false, err
 	}
 	for page := (deadletter.Page{Limit: marksPerLook}); ; {
-		rows, next, err := readMarkRows(ctx, l.db, schema.ReplaysPrefixOf(handler), page)
+		rows, next, err := readMarkRows(ctx, l.db, schema.ReplaysPrefixOf(taker.Handler), page)
 		if err != nil {
 			return deadletter.Review{}, false, err
 		}
@@ -44,7 +45,7 @@ func (l letters) TakeMark(ctx context.Context, handler, taker string) (deadlette
 }
 
 // takeFirst takes the first of some marks that is free.
-func (l letters) takeFirst(ctx context.Context, rows []schema.PropertyRow, taker string) (taken deadletter.Review, found bool, err error) {
+func (l letters) takeFirst(ctx context.Context, rows []schema.PropertyRow, taker deadletter.Taker) (taken deadletter.Review, found bool, err error) {
 	marks, stray, err := splitMarks(ctx, l.db, rows)
 	if err != nil {
 		return taken, false, err
@@ -57,7 +58,7 @@ func (l letters) takeFirst(ctx context.Context, rows []schema.PropertyRow, taker
 		return taken, false, err
 	}
 	for _, m := range marks {
-		if m.Taker != taker && !m.IsFree(now) {
+		if m.Taker != taker.ID && !m.IsFree(now) {
 			continue
 		}
 		err := l.change(ctx, m.Key, func(ctx context.Context, tx driver.Tx) (err error) {
@@ -72,7 +73,7 @@ func (l letters) takeFirst(ctx context.Context, rows []schema.PropertyRow, taker
 }
 
 // take leases a mark if it is still free, or ends it if its letter can't be replayed.
-func take(ctx context.Context, tx driver.Tx, seen deadletter.Mark, taker string) (r deadletter.Review, isTaken bool, err error) {
+func take(ctx context.Context, tx driver.Tx, seen deadletter.Mark, taker deadletter.Taker) (r deadletter.Review, isTaken bool, err error) {
 	held := table.Find(lockLetter, headOfMark(seen))
 	all, now, err := lockAndReview(ctx, tx, held)
 	if err != nil {
@@ -82,21 +83,22 @@ func take(ctx context.Context, tx driver.Tx, seen deadletter.Mark, taker string)
 		return r, false, deleteLetters(ctx, tx, held.Rows())
 	}
 	r = all[0]
-	isOwn := r.Mark.Taker == taker
+	isOwn := r.Mark.Taker == taker.ID
+	isOfOther := taker.IsGate && r.Handler != "" || !taker.IsGate && r.IsOfGate
 	switch {
-	case r.Mark.At.IsZero(), !isOwn && !r.Mark.IsFree(now):
+	case r.Mark.At.IsZero(), isOfOther, !isOwn && !r.Mark.IsFree(now):
 		return r, false, nil
 	case r.Obstacle == deadletter.Handled:
 		return r, false, unmark(ctx, tx, r.Head, r.Mark)
 	case r.Obstacle != deadletter.Marked:
-		return r, false, endMark(ctx, tx, r.Head, r.Mark, deadletter.Result{Obstacle: r.Obstacle}, now)
+		return r, false, endMark(ctx, tx, r.Head, r.Mark, deadletter.Result{Obstacle: r.Obstacle, IsOfGate: taker.IsGate}, now)
 	case !isOwn && r.Mark.Takes >= deadletter.MaxTakes:
 		failure := fmt.Sprintf("its consumer has died or lost its lease %d times", r.Mark.Takes)
-		return r, false, endMark(ctx, tx, r.Head, r.Mark, deadletter.Result{Failure: failure}, now)
+		return r, false, endMark(ctx, tx, r.Head, r.Mark, deadletter.Result{Failure: failure, IsOfGate: taker.IsGate}, now)
 	case !isOwn:
 		r.Mark.Takes++
 	}
-	r.Mark.Taker = taker
+	r.Mark.Taker = taker.ID
 	r.Mark.Until = now.Add(deadletter.MarkLease)
 	label := table.Find(schema.LabelByKey, schema.LabelRow{LabelledKey: schema.LetterLabelKey(r.Head)})
 	if err := tx.Read(ctx, &label.Read); err != nil {
@@ -165,6 +167,9 @@ func (l letters) changeTaken(ctx context.Context, taken deadletter.Mark, change 
 // endMark deletes the mark of a locked letter. Unless the message was handled, it is then a dead letter as after its last delivery: it
 // has a refusal with the new reason, and no count of failures.
 func endMark(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.Mark, r deadletter.Result, now time.Time) error {
+	if r.IsOfGate {
+		return endMarkOfGate(ctx, tx, h, m, r, now)
+	}
 	h.Handler = m.Handler
 	if r.HandledAs != "" {
 		h.MessageID = r.HandledAs
@@ -175,16 +180,21 @@ func endMark(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.
 			return err
 		}
 	}
-	h.Provisional = false
-	h.KeptAt = now
-	h.Reason = reasonAfter(r, h.Reason)
-	if err := replaceErrorText(ctx, tx, &h, r.ErrorText); err != nil {
+	if err := noteFailedReplay(ctx, tx, &h, r, now); err != nil {
 		return err
 	}
 	if err := refuseAgain(ctx, tx, h, r); err != nil {
 		return err
 	}
 	return unmark(ctx, tx, h, m)
+}
+
+// noteFailedReplay gives a locked letter the result of a replay that has not succeeded. The caller must write the head.
+func noteFailedReplay(ctx context.Context, tx driver.Tx, h *deadletter.Head, r deadletter.Result, now time.Time) error {
+	h.Provisional = false
+	h.KeptAt = now
+	h.Reason = reasonAfter(r, h.Reason)
+	return replaceErrorText(ctx, tx, h, r.ErrorText)
 }
 
 // refuseAgain stores the refusal of a letter whose replay has not succeeded, and the data subject that its handler has named.
@@ -222,9 +232,9 @@ func refusalAfter(r deadletter.Result) ack.Refusal {
 
 // reasonAfter returns the new reason of a letter. If the handler has not run, its last error is still of use.
 func reasonAfter(r deadletter.Result, before string) string {
-	const refused, earlier = "the replay was refused, because ", "; before that, "
+	const refused, earlier = deadletter.RefusedReplayPrefix, "; before that, "
 	if r.Failure != "" {
-		return repeat.ErrorText("the replay has failed: "+r.Failure, ack.MaxReasonBytes)
+		return repeat.ErrorText(deadletter.FailedReplayPrefix+r.Failure, ack.MaxReasonBytes)
 	}
 	if strings.HasPrefix(before, refused) {
 		_, before, _ = strings.Cut(before, earlier)

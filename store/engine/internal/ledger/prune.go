@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -47,11 +48,11 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 			return 0, err
 		}
 		rows := over.Rows()
-		for _, row := range rows {
-			if _, ok := row.Prunable(now); ok {
-				keys = append(keys, row)
-			}
+		prunable, err := findPrunable(ctx, l.db, rows, now)
+		if err != nil {
+			return 0, err
 		}
+		keys = append(keys, prunable...)
 		if len(rows) < limit || rows[len(rows)-1].ExpiresAt.After(now) {
 			break
 		}
@@ -67,6 +68,16 @@ func (l *Ledger) PruneEvidence(ctx context.Context, limit int) (int, error) {
 	return pruned + prunedLetters, err
 }
 
+// findPrunable returns the records that have expired, and that no dead letter needs.
+func findPrunable(ctx context.Context, db driver.Reader, rows []schema.EvidenceRow, now time.Time) ([]schema.EvidenceRow, error) {
+	expired := slices.DeleteFunc(slices.Clone(rows), func(row schema.EvidenceRow) bool {
+		_, ok := row.Prunable(now)
+		return !ok
+	})
+	awaitsReopening, err := findAwaitingReopening(ctx, db, expired)
+	return slices.DeleteFunc(expired, func(row schema.EvidenceRow) bool { return awaitsReopening[row.Key] }), err
+}
+
 // prune deletes rows, except records that are needed again since they were read.
 func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliveries []schema.RefusedRow, now time.Time) error {
 	if len(keys)+len(deliveries) == 0 {
@@ -80,11 +91,12 @@ func (l *Ledger) prune(ctx context.Context, keys []schema.EvidenceRow, deliverie
 		gone := table.Delete(schema.EvidenceTable)
 		var goneKeys []string
 		watermarks := map[string]time.Time{}
-		for row := range known.Each {
-			through, ok := row.Prunable(now)
-			if !ok {
-				continue
-			}
+		prunable, err := findPrunable(ctx, tx, known.Rows(), now)
+		if err != nil {
+			return err
+		}
+		for _, row := range prunable {
+			through, _ := row.Prunable(now)
 			gone.Add(row)
 			goneKeys = append(goneKeys, row.Key)
 			if name := watermarkOf(row.Key); through.After(watermarks[name]) {

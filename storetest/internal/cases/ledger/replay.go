@@ -83,14 +83,14 @@ func replayLetters(l letterTest) {
 	l.expectListed(ops.Filter{State: "replaying"}, letterSubject("replayed"))
 
 	takes := l.race("TakeMark", func(n int) (bool, error) {
-		_, found, err := l.consumer.TakeMark(ctx, "orders", fmt.Sprint("consumer ", n))
+		_, found, err := l.consumer.TakeMark(ctx, deadletter.Taker{Handler: "orders", ID: fmt.Sprint("consumer ", n)})
 		return found, err
 	})
 	if takes != 1 {
 		l.Fatalf("%d consumers have taken one mark", takes)
 	}
 	l.db.Clock.Pass(deadletter.MarkLease + time.Second)
-	taken, found, err := l.consumer.TakeMark(ctx, "orders", "successor")
+	taken, found, err := l.consumer.TakeMark(ctx, deadletter.Taker{Handler: "orders", ID: "successor"})
 	if err != nil || !found || taken.Mark.Takes != 2 {
 		l.Fatalf("after the lease: want the second take, got %+v, %v", taken.Mark, err)
 	}
