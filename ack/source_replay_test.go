@@ -649,7 +649,7 @@ func TestLetterOfAGateIsNotReplayedAndCanBeHandledLater(t *testing.T) {
 		m.SchemaVersion = 2
 		contract.SchemaVersions = []uint32{1}
 		run(s.T, s.db, contract, newBroker(m), charge)
-		s.assertRefused(ops.Replay, "k", "malformed")
+		assert.Contains(s, s.item("k").Actions, ops.Replay)
 
 		time.Sleep(time.Second)
 		contract.SchemaVersions = nil
@@ -659,7 +659,7 @@ func TestLetterOfAGateIsNotReplayedAndCanBeHandledLater(t *testing.T) {
 		other := message("k", "another body")
 		other.ID = "another delivery"
 		run(s.T, s.db, contract, newBroker(other), charge)
-		s.assertRefused(ops.Replay, "k", "gate")
+		s.assertRefused(ops.Replay, "k", "conflict")
 		assert.Equal(s, "1 delivery was refused; 1 dead letter is kept", s.status())
 	})
 }

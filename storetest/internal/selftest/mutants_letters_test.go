@@ -22,6 +22,7 @@ type brokenLetters struct {
 	deadletter.Store
 	dropsHeaders, keepsForGood, erasesNothing, forgetsFailures  bool
 	ignoresLeases, ignoresAnswers, dropsErrors, forgetsRefusals bool
+	ignoresGates                                                bool
 }
 
 // A brokenPort hands out broken letters.
@@ -85,6 +86,7 @@ func (l brokenLetters) TakeMark(ctx context.Context, taker deadletter.Taker) (de
 	if l.ignoresLeases {
 		taker.ID = "anybody"
 	}
+	taker.IsGate = taker.IsGate && !l.ignoresGates
 	return l.Store.TakeMark(ctx, taker)
 }
 
@@ -115,5 +117,6 @@ var letterMutants = []mutant{
 	{"erases no dead letters", inLetterErasure, brokenLetters{erasesNothing: true}.asFault()},
 	{"counts no failed attempts", inFailures, brokenLetters{forgetsFailures: true}.asFault()},
 	{"gives a mark to several consumers", inMarks, brokenLetters{ignoresLeases: true}.asFault()},
+	{"gives no mark to a gate", "evidence/letter_of_a_gate_stays_until_its_replay", brokenLetters{ignoresGates: true}.asFault()},
 	{"a dead letter stays one after its answer", inHandledLater, brokenLetters{ignoresAnswers: true}.asFault()},
 }

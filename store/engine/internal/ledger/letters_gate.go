@@ -38,16 +38,17 @@ func isCurable(h deadletter.Head, r ack.RefusedDelivery) bool {
 // before its letter. So if the record has counted a conflict, the letter's reason says whether it is that one.
 func (o outcomes) refusalOfGate(h deadletter.Head) ack.Refusal {
 	record, hasRecord := o.records[h.Key]
-	refusal := o.refusals[refusalID{h.Key, h.Delivery}].Refusal
+	r := o.refusals[refusalID{h.Key, h.Delivery}]
+	isAdmittedSince := r.Refusal != ack.Conflict && record.ReceivedAt.After(r.FirstAt)
 	switch {
 	case (!hasRecord || record.Conflicts > 0) && hasReasonOf(h, deadletter.Conflict):
 		return ack.Conflict
 	case !hasRecord && hasReasonOf(h, deadletter.RetentionGap):
 		return ack.RetentionGap
-	case refusal == ack.Exhausted, refusal == ack.Conflict && record.Conflicts > 0:
+	case r.Refusal == ack.Exhausted, r.Refusal == ack.Conflict && record.Conflicts > 0, isAdmittedSince:
 		return ""
 	}
-	return refusal
+	return r.Refusal
 }
 
 // hasReasonOf reports whether a gate has refused the message of a letter for an obstacle, at first or in a replay.
@@ -58,13 +59,10 @@ func hasReasonOf(h deadletter.Head, obstacle deadletter.Obstacle) bool {
 
 // gateLetterHandledAt returns when a gate has finished the message of a letter, or zero.
 func (o outcomes) gateLetterHandledAt(h deadletter.Head) time.Time {
-	if o.refusalOfGate(h) == "" {
-		return o.gateHandledAt(ack.RefusedDelivery{Key: h.Key, Refusal: ack.Exhausted})
+	if o.refusalOfGate(h) != "" {
+		return time.Time{}
 	}
-	if r := o.refusals[refusalID{h.Key, h.Delivery}]; r.Refusal == o.refusalOfGate(h) {
-		return o.gateHandledAt(r)
-	}
-	return time.Time{}
+	return o.gateHandledAt(ack.RefusedDelivery{Key: h.Key, Refusal: ack.Exhausted})
 }
 
 // obstacleAtGate returns what is known to prevent the replay of a gate's letter that is not handled, or "".

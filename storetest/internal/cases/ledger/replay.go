@@ -107,6 +107,43 @@ func replayLetters(l letterTest) {
 	}
 }
 
+func replayAtGate(l letterTest) {
+	ctx := l.Context()
+	admit := func(id string, steps ...ack.Step) {
+		l.Helper()
+		_, err := l.operator.AdmitDelivery(ctx, ack.AdmitDelivery{
+			Key: "orders:" + id, Delivery: "d", Owner: "w", Attempt: "a", Fingerprints: []ack.Fingerprint{{Version: 1}}, Steps: steps,
+			Terms: ack.Terms{Effect: ack.ExternalWithoutLookup, AttemptLimit: 1, Lease: time.Minute, KeepFor: time.Hour},
+		})
+		l.must("AdmitDelivery", err)
+		l.giveUp("", id, time.Hour)
+	}
+	admit("closed", ack.Step{Event: ack.Denied, Value: "no"})
+	admit("declined", ack.Step{Event: ack.GiveUp, Value: "no"})
+	admit("doubtful", ack.Step{Event: ack.ResponseLost}, ack.Step{Event: ack.GiveBack})
+	for id, why := range map[string]deadletter.Obstacle{"declined": deadletter.GivenUp, "doubtful": deadletter.InDoubt} {
+		err := l.decide(ops.Replay, id)
+		if refusal, ok := errors.AsType[*ops.ReplayError](err); !ok || refusal.Why != string(why) {
+			l.Errorf("the replay of %q: want the obstacle %s, got %v", id, why, err)
+		}
+	}
+	l.db.Clock.Pass(2 * time.Hour)
+	l.prune(retention.Policy{})
+	l.expectListed(ops.Filter{State: "dead_letter"}, letterSubject("closed"), letterSubject("doubtful"))
+
+	l.must("Replay", l.decide(ops.Replay, "closed"))
+	taken, found, err := l.consumer.TakeMark(ctx, deadletter.Taker{Handler: "orders", ID: "gate", IsGate: true})
+	if err != nil || !found || !taken.CanReopen {
+		l.Fatalf("want the letter of a record that can be reopened, got %+v, %v", taken, err)
+	}
+	l.must("EndMark", l.consumer.EndMark(ctx, taken.Mark, deadletter.Result{Failure: "still closed", IsOfGate: true}))
+	l.must("Erase", l.decide(ops.Erase, "closed"))
+	l.prune(retention.Policy{})
+	if r, err := l.operator.GetEvidence(ctx, "orders:closed"); err != nil || r.Key != "" {
+		l.Errorf("without its letter: want no record, got %+v, %v", r, err)
+	}
+}
+
 func handleLettersLater(l letterTest) {
 	l.giveUp("orders", "handled", 0)
 	l.giveUp("orders", "dead", 0)
