@@ -116,17 +116,21 @@ func (m *untypedMachine) uncheckedDecoderOf(v Version) decoder {
 		return nil
 	}
 	for _, codec := range slices.Backward(m.codecs) {
-		switch {
-		case codec.Version != v.Codec:
-		case upcast != nil:
+		if codec.Version != v.Codec {
+			continue
+		}
+		decode := codec.Decode
+		if codeOf(decode) == unmarshalCode {
+			decode = unmarshalEvent
+		}
+		if upcast != nil {
 			return func(data []byte) (any, error) {
-				return upcast(func(into any) error { return codec.Decode(data, into) })
+				return upcast(func(into any) error { return decode(data, into) })
 			}
-		default:
-			return func(data []byte) (any, error) {
-				event := untyped.New(m.eventType)
-				return event, codec.Decode(data, event)
-			}
+		}
+		return func(data []byte) (any, error) {
+			event := untyped.New(m.eventType)
+			return event, decode(data, event)
 		}
 	}
 	return nil
@@ -179,7 +183,7 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 		if e.ID == "" {
 			e.ID = derivedEffectID(c, i)
 		}
-		p, err := h.encodePayload(ctx, c.Owner, "effect", e.ID, e.Payload, e.Version)
+		p, err := h.encodePayload("effect", e.ID, e.Payload, e.Version)
 		if err != nil {
 			return Commit{}, nil, err
 		}
@@ -187,14 +191,14 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 	}
 	for _, r := range d.Receipts {
 		id := cmp.Or(r.ID, r.EffectID)
-		p, err := h.encodePayload(ctx, c.Owner, "receipt", id, r.Payload, r.Version)
+		p, err := h.encodePayload("receipt", id, r.Payload, r.Version)
 		if err != nil {
 			return Commit{}, nil, err
 		}
 		c.Receipts = append(c.Receipts, TerminalReceipt{ID: id, EffectID: r.EffectID, Outcome: r.Outcome, Payload: p})
 	}
 	for _, l := range d.Latest {
-		p, err := h.encodePayload(ctx, c.Owner, "latest value", l.Name, l.Value, l.Version)
+		p, err := h.encodePayload("latest value", l.Name, l.Value, l.Version)
 		if err != nil {
 			return Commit{}, nil, err
 		}
@@ -241,8 +245,10 @@ func (h *untypedHost) roundTrip(event any) (p Payload, decoded any, err error) {
 // judgeLosses compares an event with its decoded copy. It returns the losses to log, or the error that refuses the
 // event. The machine's codec decides which is which.
 func (m *untypedMachine) judgeLosses(sent, back reflect.Value) (logged []loss, err error) {
+	const eventHasName = false
 	if m.hasDefaultCodec {
-		return findLosses(sent, back, nil)
+		lost := findLosses(sent, back, nil)
+		return lost, checkRefused(lost, eventHasName)
 	}
 	if m.eventType.Kind() == reflect.Interface {
 		return nil, nil // the codec of Types has checked the event itself
@@ -256,7 +262,6 @@ func (m *untypedMachine) judgeLosses(sent, back reflect.Value) (logged []loss, e
 	}
 	// Types has stored the event as plain JSON, because it can't tell a struct from the payload of an effect.
 	f.compare(sent, back, whole, 0)
-	const eventHasName = false
 	return f.lost, checkRefused(f.lost, eventHasName)
 }
 
@@ -273,7 +278,7 @@ func (h *untypedHost) emptyEvent() Payload {
 }
 
 // encodePayload encodes the value of an effect or a receipt.
-func (h *untypedHost) encodePayload(ctx context.Context, owner, what, id string, v any, schema uint32) (Payload, error) {
+func (h *untypedHost) encodePayload(what, id string, v any, schema uint32) (Payload, error) {
 	if p, ok := v.(Payload); ok {
 		return p, nil
 	}
@@ -282,15 +287,13 @@ func (h *untypedHost) encodePayload(ctx context.Context, owner, what, id string,
 	if v == nil {
 		return p, nil
 	}
+	encode := codec.Encode
+	if h.machine.hasDefaultCodec {
+		encode = marshalWhole
+	}
 	var err error
-	if p.Bytes, err = codec.Encode(v); err != nil {
+	if p.Bytes, err = encode(v); err != nil {
 		return p, &countersign.MalformedError{Field: fmt.Sprintf("payload of %s %.40q", what, id), Reason: "can't be encoded: " + err.Error()}
-	}
-	if !h.machine.hasDefaultCodec {
-		return p, nil
-	}
-	if err := checkNotOpaque(reflect.ValueOf(v)); err != nil { // released programs have such payloads, so it is no refusal
-		warnOnce(ctx, "durable: a payload is stored without some of its data", err.Error(), "owner", owner)
 	}
 	return p, nil
 }

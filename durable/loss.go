@@ -16,7 +16,7 @@ import (
 //
 // An event counts as equal to its decoded copy unless one of these has happened:
 //
-//   - A value comes back missing or empty.
+//   - A value comes back missing or empty, such as that of an unexported field.
 //   - A struct or an event inside an interface comes back as another type.
 //   - A number inside an interface comes back rounded.
 //
@@ -31,14 +31,14 @@ const maxLossDepth = 100
 const lostTypeRemedy = "give it a concrete type; to add metadata to events, let the machine's Event be the interface " +
 	"of durable.Types, and embed a struct with the metadata in each event"
 
-// A loss is something that an event has and its decoded copy lacks. [Types] refuses an event only for the losses that
-// [loss.isRefused] names, and logs the others, because working programs have them.
+// A loss is something that an event has and its decoded copy lacks. The built-in codecs refuse an event for the losses
+// that [loss.isRefused] names, and log the others, because correct programs have them.
 type loss struct {
 	text string
 	harm harm
 
-	// isStructural marks an unexported field, a struct in an interface or an empty value that was reached through
-	// nothing but fields, lists and plain keys, where no encoder of the user's has a say.
+	// isStructural marks a struct in an interface or an empty value that was reached through nothing but fields, lists
+	// and plain keys, where no encoder of the user's has a say.
 	isStructural bool
 }
 
@@ -46,19 +46,19 @@ type loss struct {
 type harm int
 
 const (
-	harmPossible harm = iota // a correct program can have this loss, such as a cache in an unexported field
+	harmPossible harm = iota // a correct program can have this loss, such as the type of a time in a map[string]any
 	harmEmptied              // a type's own methods have emptied a value: certain, unless other elements keep theirs
 	harmMissing              // a value comes back empty: certain, unless a decoder of the user's is at work around it
-	harmCertain              // such as a wrapped event's type, or a number's digits
+	harmCertain              // such as a wrapped event's type, a number's digits or an unexported field
 )
 
-// isRefused reports whether [Types] refuses an event with this loss. An event has a name if the machine's Event is an
-// interface, and none if it is a struct or a snapshot.
+// isRefused reports whether a built-in codec refuses an event with this loss. An event has a name if [Types] stores it
+// and the machine's Event is an interface.
 func (l loss) isRefused(eventHasName bool) bool {
 	return l.harm != harmPossible || eventHasName && l.isStructural
 }
 
-// checkRefused returns the error for the first loss that [Types] refuses.
+// checkRefused returns the error for the first loss that is refused.
 func checkRefused(lost []loss, eventHasName bool) error {
 	for _, l := range lost {
 		if l.isRefused(eventHasName) {
@@ -75,27 +75,27 @@ func logLosses(ctx context.Context, lost []loss, attributes ...any) {
 	}
 }
 
-// findLosses compares an event with its decoded copy. The error is for the losses that nobody can have meant: the event's own type,
-// and a struct of which nothing is stored. lost describes each other one. The texts have types and fields, but no values.
-func findLosses(sent, back reflect.Value, types *typeCodec) (lost []loss, err error) {
+// findLosses compares an event with its decoded copy. The texts have types and fields, but no values.
+func findLosses(sent, back reflect.Value, types *typeCodec) []loss {
 	event, decoded := indirect(sent), indirect(back)
 	if !event.IsValid() {
-		return nil, nil
+		return nil
 	}
 	f := lossFinder{types: types}
-	if decoded.IsValid() && decoded.Type() != event.Type() {
-		text := fmt.Sprintf("the event's type %v comes back as %v: use the codec of durable.Types for events of several types", event.Type(), decoded.Type())
-		if event.Kind() == reflect.Struct {
-			return nil, errors.New(text)
+	if t := event.Type(); decoded.IsValid() && decoded.Type() != t {
+		const text = "the event's type %v comes back as %v: use the codec of durable.Types for events of several types"
+		l := loss{text: fmt.Sprintf(text, t, decoded.Type())}
+		if t.Kind() == reflect.Struct || t.Kind() != reflect.Map && isDeclared(t) {
+			l.harm = harmCertain
 		}
-		f.lost = append(f.lost, loss{text: text, isStructural: true})
-	}
-	if err := checkNotOpaque(event); err != nil {
-		return nil, err
+		f.add(l)
 	}
 	f.compare(event, decoded, place{owner: event.Type()}, 0)
-	return f.lost, nil
+	return f.lost
 }
+
+// isDeclared reports whether a type has a name of its own, and is not one in which package json keeps a document.
+func isDeclared(t reflect.Type) bool { return t.PkgPath() != "" && t.PkgPath() != "encoding/json" }
 
 // indirect follows pointers and interfaces. The result is invalid if one is nil.
 func indirect(v reflect.Value) reflect.Value {
@@ -103,49 +103,6 @@ func indirect(v reflect.Value) reflect.Value {
 		v = v.Elem()
 	}
 	return v
-}
-
-// checkNotOpaque returns an error if v has a struct of which package json would store nothing.
-func checkNotOpaque(v reflect.Value) error {
-	if t := findOpaque(v, 0); t != nil {
-		return fmt.Errorf("%v has no exported field, so its data would be lost: export its fields, give it MarshalJSON and UnmarshalJSON, "+
-			"or tag the field that has or embeds it with `json:\"-\"`", t)
-	}
-	return nil
-}
-
-// findOpaque returns the type of a struct in v that is not zero and has no exported field, or nil.
-func findOpaque(v reflect.Value, depth int) reflect.Type {
-	v = indirect(v)
-	if !v.IsValid() || !isComposite(v.Type()) || depth > maxLossDepth || encodesItself(v) {
-		return nil
-	}
-	isOpaque := v.Kind() == reflect.Struct
-	hasData := false
-	switch v.Kind() {
-	case reflect.Struct:
-		for _, field := range factsOf(v.Type()).fields {
-			value := v.Field(field.index)
-			if !field.isEncoded {
-				hasData = hasData || !isEmpty(value)
-				continue
-			}
-			isOpaque = false
-			if t := findOpaque(value, depth+1); t != nil {
-				return t
-			}
-		}
-	default:
-		for _, element := range v.Seq2() {
-			if t := findOpaque(element, depth+1); t != nil {
-				return t
-			}
-		}
-	}
-	if isOpaque && hasData {
-		return v.Type()
-	}
-	return nil
 }
 
 // A place is the field of a struct in which a value is, however deep. It has no field for the event itself.
@@ -216,6 +173,7 @@ func (f *lossFinder) compare(sent, back reflect.Value, at place, depth int) {
 	hasOtherType := back.IsValid() && back.Type() != sent.Type()
 	switch {
 	case hasOtherType && (sent.Kind() == reflect.Struct || f.holdsEvent(holder)):
+		f.noteDropped(sent, depth)
 		l := f.lostType(holder, back, at)
 		l.isStructural = true
 		f.add(l)
@@ -242,10 +200,10 @@ func (f *lossFinder) holdsEvent(v reflect.Value) bool {
 	case held.Kind() == reflect.Struct && f.types != nil:
 		hasName := f.types.names[held] != "" || f.types.names[reflect.PointerTo(held)] != ""
 		return hasName || v.Type() == f.types.event && v.Type().Name() != ""
-	case v.Kind() != reflect.Interface, held.PkgPath() == "", held.PkgPath() == "encoding/json":
+	case v.Kind() != reflect.Interface, !isDeclared(held):
 		return false
-	case f.types == nil:
-		return v.Type().Name() != ""
+	case f.types == nil: // a value with a text form, such as a time or a UUID, is an attribute and no event
+		return v.Type().Name() != "" && !implements[encoding.TextMarshaler](reflect.PointerTo(held))
 	}
 	return f.types.names[v.Elem().Type()] != ""
 }
@@ -313,8 +271,7 @@ func (f *lossFinder) compareFields(sent, back reflect.Value, depth int) {
 		if field.isEncoded {
 			f.compare(value, decoded, at, depth+1)
 		} else if !isEmpty(value) && isEmpty(decoded) { // UnmarshalJSON may have computed it
-			text := at.String() + " is not exported, so it is not stored: export it, or tag it with `json:\"-\"`"
-			f.add(loss{text: text, isStructural: true})
+			f.add(unexportedLoss(at))
 		}
 	}
 }
@@ -350,8 +307,10 @@ func (f *lossFinder) compareEntries(sent, back reflect.Value, at place, depth in
 			decoded = byName[nameOfKey(entry.Key())]
 			finder = &underOtherKeys
 		}
-		if decoded.IsValid() { // otherwise a decoder has normalised the key
+		if decoded.IsValid() {
 			finder.compare(entry.Value(), decoded, at, depth+1)
+		} else { // a decoder has normalised the key
+			f.noteDropped(entry.Value(), depth+1)
 		}
 	}
 	for _, l := range underOtherKeys.lost {

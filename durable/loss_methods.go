@@ -81,7 +81,7 @@ func (f *lossFinder) compareEmbedding(sent, back reflect.Value, depth int) {
 			var inner lossFinder
 			inner.compare(value, decoded, at, depth+1)
 			if len(inner.lost) > 0 {
-				f.note(harmCertain, at, "is not stored, because an embedded type encodes the whole struct: give that type a field name")
+				f.add(embeddingLoss(at))
 			}
 		}
 	}

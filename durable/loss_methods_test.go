@@ -114,15 +114,15 @@ type with[T any] struct{ Value T }
 func having[T any](value T) with[T] { return with[T]{value} }
 
 func TestTypesWithTheirOwnMethods(t *testing.T) {
-	checkLoss(t, "value receiver", logged, "pointer receiver", having(starless{500}))
-	checkLoss(t, "as the event", logged, "starless", starless{500})
-	checkLoss(t, "one of two fields", logged, "misspelt", having(misspelt{"Bonn", "53111"}))
-	checkLoss(t, "zero has a name", logged, "level", having([]level{1}))
-	checkLoss(t, "key", logged, "key", having(map[level]int{1: 5}))
+	checkLoss(t, "value receiver", refused, "pointer receiver", having(starless{500}))
+	checkLoss(t, "as the event", refused, "starless", starless{500})
+	checkLoss(t, "one of two fields", refused, "misspelt", having(misspelt{"Bonn", "53111"}))
+	checkLoss(t, "zero has a name", refused, "level", having([]level{1}))
+	checkLoss(t, "key", refused, "key", having(map[level]int{1: 5}))
 	checkLoss(t, "shorter list", tolerated, "firstOnly", having(firstOnly{1, 2}))
-	checkLoss(t, "amount in a text", logged, "unscanned", having(unscanned{500, "EUR"}))
-	checkLoss(t, "encoder panics afterwards", logged, "dangling", having(dangling{new(5)}))
-	checkLoss(t, "metadata beside an embedded encoder", logged, "commonFields", struct {
+	checkLoss(t, "amount in a text", refused, "unscanned", having(unscanned{500, "EUR"}))
+	checkLoss(t, "encoder panics afterwards", refused, "dangling", having(dangling{new(5)}))
+	checkLoss(t, "metadata beside an embedded encoder", refused, "commonFields", struct {
 		commonFields
 		time.Time
 	}{commonFields{"ann"}, time.Now()})
@@ -141,13 +141,13 @@ func TestNumbersInAnInterface(t *testing.T) {
 		checkLoss(t, string(n), kept, "", having(map[string]any{"n": n}))
 	}
 	for _, n := range []json.Number{"700000000000000123", "700000000000000100", "1.234567890123456789", "1e-400"} {
-		checkLoss(t, string(n), logged, "rounded", having(map[string]any{"n": n}))
+		checkLoss(t, string(n), refused, "rounded", having(map[string]any{"n": n}))
 		checkLoss(t, "typed "+string(n), kept, "", having(n))
 	}
 	for _, format := range []string{"%.16g", "%.20g", "%.18E", "%.30f"} {
 		checkLoss(t, format, kept, "", having[any](json.Number(fmt.Sprintf(format, -9.2))))
 	}
-	checkLoss(t, "raw", logged, "rounded", having[any](json.RawMessage(`{"id":700000000000000123}`)))
+	checkLoss(t, "raw", refused, "rounded", having[any](json.RawMessage(`{"id":700000000000000123}`)))
 	checkLoss(t, "raw zero", kept, "", having[any](json.RawMessage(`0`)))
 }
 
@@ -158,9 +158,9 @@ func (c jsonColumn) MarshalJSON() ([]byte, error) { return json.Marshal(map[stri
 
 func TestInterfacesBehindAnEncoder(t *testing.T) {
 	body := map[string]any{"id": json.Number("700000000000000123")}
-	checkLoss(t, "long id", logged, "rounded", having(jsonColumn(body)))
-	checkLoss(t, "event with an encoder", logged, "rounded", sealed{[]any{body}})
-	checkLoss(t, "typed list", logged, "rounded", having(jsonColumn{"ids": []int64{1<<53 + 1}}))
+	checkLoss(t, "long id", refused, "rounded", having(jsonColumn(body)))
+	checkLoss(t, "event with an encoder", refused, "rounded", sealed{[]any{body}})
+	checkLoss(t, "typed list", refused, "rounded", having(jsonColumn{"ids": []int64{1<<53 + 1}}))
 	checkLoss(t, "struct", tolerated, "Paid", having(jsonColumn{"event": &Paid{5}}))
 	checkLoss(t, "whole", kept, "", having(jsonColumn{"a": json.Number("0"), "b": nil, "c": map[int]int{1: 2}, "d": 7e17}))
 }
@@ -196,12 +196,10 @@ func TestWrappedEventKeepsItsTypeOrIsRefused(t *testing.T) {
 		require.NoError(t, storeOne(t, mode, having[Event]("text"), codec))
 		assert.Empty(t, log.String())
 
-		require.NoError(t, storeOne(t, mode, cached{1, 2}, codec))
-		assert.Contains(t, log.String(), "double")
+		assert.ErrorContains(t, storeOne(t, mode, cached{1, 2}, codec), "double")
 		require.NoError(t, storeOne(t, mode, having[Event](Paid{5}), salted(codec)))
 		assert.Contains(t, log.String(), "Paid, which comes back as")
-		require.NoError(t, storeOne(t, mode, having[Event](note("late"))))
-		assert.Contains(t, log.String(), "note, which comes back as")
+		assert.ErrorContains(t, storeOne(t, mode, having[Event](note("late"))), "note, which comes back as")
 		assert.ErrorContains(t, storeOne(t, mode, struct{ opaqueMoney }{opaqueMoney{5}}), "`json:\"-\"`")
 	}
 }

@@ -2,6 +2,7 @@ package durable_test
 
 import (
 	"database/sql"
+	"database/sql/driver"
 	"encoding/json"
 	"log/slog"
 	"math/big"
@@ -58,13 +59,13 @@ func (d *derived) UnmarshalJSON(data []byte) error {
 	return err
 }
 
-// A lossVerdict is what the default codec does with an event. Types refuses what that logs, except for a tolerated one.
+// A lossVerdict is what both built-in codecs do with an event.
 type lossVerdict int
 
 const (
 	kept      lossVerdict = iota
 	tolerated             // both codecs log it
-	logged
+	logged                // the default codec logs it, and Types refuses it
 	refused
 )
 
@@ -113,16 +114,21 @@ func TestEventsThatLoseData(t *testing.T) {
 	checkLoss(t, "in an interface", refused, "opaqueMoney", struct{ Any any }{struct{ Total opaqueMoney }{amount}})
 	checkLoss(t, "marshaler without an address", refused, "encodedMoney", struct{ Any any }{encodedMoney{5}})
 
-	checkLoss(t, "unexported field", logged, "total", withCache{"book", amount})
-	checkLoss(t, "in many elements", logged, "total", struct{ All []withCache }{[]withCache{{}, {"a", amount}, {"b", amount}}})
+	checkLoss(t, "unexported field", refused, "total", withCache{"book", amount})
+	checkLoss(t, "in many elements", refused, "total", struct{ All []withCache }{[]withCache{{}, {"a", amount}, {"b", amount}}})
 	checkLoss(t, "struct in an interface", logged, "Details", struct{ Details map[string]any }{map[string]any{"a": Paid{5}}})
-	checkLoss(t, "large integer in an interface", logged, "rounded", struct{ ID any }{int64(1<<53 + 1)})
-	checkLoss(t, "no method to decode", logged, "UnmarshalJSON", struct{ Total writeOnly }{writeOnly{5}})
-	checkLoss(t, "embedded time", logged, "Item", struct {
+	checkLoss(t, "time in a declared interface", logged, "Value", having[driver.Value](time.Now()))
+	checkLoss(t, "wrapped event", refused, "embed a struct", having[Event](Paid{5}))
+	checkLoss(t, "unexported field in an interface", refused, "total", having[any]([]withCache{{"a", amount}}))
+	checkLoss(t, "unexported field under a time", refused, "total", having(map[time.Time]withCache{time.Now(): {"a", amount}}))
+	checkLoss(t, "under a normalised key", refused, "opaqueMoney", having(map[lowerKey]opaqueMoney{"A": amount}))
+	checkLoss(t, "large integer in an interface", refused, "rounded", struct{ ID any }{int64(1<<53 + 1)})
+	checkLoss(t, "no method to decode", refused, "UnmarshalJSON", struct{ Total writeOnly }{writeOnly{5}})
+	checkLoss(t, "embedded time", refused, "Item", struct {
 		time.Time
 		Item string
 	}{time.Now(), "book"})
-	checkLoss(t, "hidden by another field", logged, "By", struct {
+	checkLoss(t, "hidden by another field", refused, "By", struct {
 		commonFields
 		By string
 	}{commonFields{"ann"}, "bob"})
@@ -163,7 +169,8 @@ func TestEventsThatLoseData(t *testing.T) {
 func TestDefaultCodecRefusesAStructInAnInterface(t *testing.T) {
 	log := captureWarnings(t)
 	host := durable.NewHost(memory.New(), recorder[any](), creating)
-	for _, event := range []any{Paid{5}, &Paid{5}, voided{}, time.Now()} {
+	type note string
+	for _, event := range []any{Paid{5}, &Paid{5}, voided{}, time.Now(), note("late")} {
 		assert.ErrorContains(t, mustBe[*countersign.MalformedError](t, tell(t, host, "1", event), countersign.ErrMalformed), "durable.Types")
 	}
 	require.NoError(t, tell(t, host, "1", any(map[string]any{"paid": 5})))

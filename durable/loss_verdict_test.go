@@ -80,7 +80,6 @@ func TestTypesOnlyLogsWhatACorrectProgramCanLose(t *testing.T) {
 	inEvents := refusedAs{namedEvent: true}
 	checkVerdict(t, "time in a map", inEvents, map[string]any{"at": time.Now()})
 	checkVerdict(t, "struct in a map", inEvents, map[string]any{"by": commonFields{"ann"}})
-	checkVerdict(t, "unexported field", inEvents, halfPrivate{1, 2})
 	checkVerdict(t, "one of two quantities", inEvents, lastEmptied{{"book", 1}, {"pen", 2}})
 }
 
@@ -90,6 +89,7 @@ func TestTypesRefusesCertainLossesInEveryForm(t *testing.T) {
 	checkVerdict(t, "wrapped event", always, map[string]any{"last": &Paid{5}})
 	checkVerdict(t, "wrapped event without a name", always, []Event{Issued{}})
 	checkVerdict(t, "wrapped event behind an encoder", always, jsonColumn{"last": Paid{5}})
+	checkVerdict(t, "unexported field", always, halfPrivate{1, 2})
 	checkVerdict(t, "long id", always, map[string]any{"id": int64(long)})
 	checkVerdict(t, "long id with an encoder", always, map[string]any{"id": big.NewInt(long)})
 	checkVerdict(t, "long id in a struct", always, map[string]any{"user": having[int64](long)})
@@ -115,5 +115,5 @@ func (k *lowerKey) UnmarshalText(text []byte) error {
 }
 
 func TestNormalisedKeyHidesNoLossOfAnotherEntry(t *testing.T) {
-	checkVerdict(t, "plain key", refusedAs{namedEvent: true}, map[lowerKey]halfPrivate{"a": {1, 2}, "B": {1, 0}})
+	checkVerdict(t, "plain key", refusedAs{namedEvent: true, snapshot: true}, map[lowerKey]halfPrivate{"a": {1, 2}, "B": {1, 0}})
 }

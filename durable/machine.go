@@ -77,10 +77,19 @@ type Machine[State, Command, Event any] struct {
 	// without codecs has Codec{Version: 1, Encode: json.Marshal, Decode: json.Unmarshal},
 	// which you must then list too.
 	//
-	// The default refuses an event that is a struct and would come back as another type,
-	// or that has data in a struct without exported fields. For any other field that JSON
-	// loses, it logs a warning once. The tag `json:"-"` says that a field need not be stored.
-	// With a codec of your own, an event is refused only if it can't be encoded and decoded.
+	// With the default codec and with [Types], [Host.Handle] returns a [*countersign.MalformedError] for an event that
+	// would lose a value, such as that of an unexported field, or the digits of a long number in an interface. It does
+	// the same for an event that would lose its type, also inside a field of a declared interface type, and for a
+	// payload whose encoding would lack a value. The tag `json:"-"` says that a field need not be stored.
+	//
+	// Values come back as package json decodes them: an int in an any becomes a float64, and invalid UTF-8 is replaced.
+	// A struct in an any becomes a map or a text, which is logged once. A type with its own methods for JSON or text
+	// may normalise its value, but is refused if all values of a field come back missing, empty or zero. Fewer values,
+	// as after a merge of two lines, are logged once. A field that both methods leave out is not noticed.
+	//
+	// Both codecs log once if a field of a stored event seems renamed, and read the event all the same.
+	// With a codec of your own, also with one that lists json.Marshal, an event is refused only if it can't be encoded
+	// and decoded.
 	Codecs []Codec
 }
 

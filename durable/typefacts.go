@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"reflect"
 	"sync"
+
+	"github.com/countersign/countersign/internal/jsonfields"
 )
 
 // typeFacts say how package json treats a type. The search for losses needs them for each value of each event, and
@@ -16,7 +18,8 @@ type typeFacts struct {
 	isProtobuf        bool // a generated message, whose unexported fields are only caches
 	embedsEncoder     bool // an embedded field has an encoder, which may be the one that the struct has
 
-	fields []fieldFacts // those of a struct that are meant to be stored
+	fields    []fieldFacts          // those of a struct that are meant to be stored
+	ambiguous []reflect.StructField // see [jsonfields.Ambiguous]
 }
 
 type fieldFacts struct {
@@ -24,6 +27,7 @@ type fieldFacts struct {
 	index             int
 	isEncoded         bool // package json looks at the field
 	isEmbeddedEncoder bool
+	isPromoting       bool // an embedded struct whose fields are encoded in its place
 }
 
 // knownFacts has the *[typeFacts] of each reflect.Type that has occurred in an event or a payload.
@@ -54,13 +58,17 @@ func newTypeFacts(t reflect.Type) *typeFacts {
 		return facts
 	}
 	facts.isProtobuf = implements[interface{ ProtoMessage() }](pointer)
+	facts.ambiguous = jsonfields.Ambiguous(t)
 	for field := range t.Fields() {
 		if field.Name == "_" || field.Tag.Get("json") == "-" {
 			continue
 		}
 		isEmbeddedEncoder := field.Anonymous && (hasEncoder(field.Type) || hasEncoder(reflect.PointerTo(field.Type)))
 		facts.embedsEncoder = facts.embedsEncoder || isEmbeddedEncoder
-		facts.fields = append(facts.fields, fieldFacts{field.Name, field.Index[0], isEncoded(field), isEmbeddedEncoder})
+		facts.fields = append(facts.fields, fieldFacts{
+			name: field.Name, index: field.Index[0], isEncoded: isEncoded(field),
+			isEmbeddedEncoder: isEmbeddedEncoder, isPromoting: jsonfields.IsPromoting(field),
+		})
 	}
 	return facts
 }

@@ -9,10 +9,8 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"sync"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/jsonfields"
 )
 
 // Types returns a JSON codec for a machine whose Event is an interface with several types. It stores the name of each event's type:
@@ -23,23 +21,17 @@ import (
 // type in the map, so put a pointer there if Decide returns pointers. The version is that of the [Codec]. It can't be 1, under which
 // the default codec stores events without their names.
 //
-// Nothing is lost silently. [Host.Handle] returns a [*countersign.MalformedError] for an event whose type has no name, or that has a
-// field which JSON would lose, such as an unexported one. Tag a field with `json:"-"` if it need not be stored. A stored name that is
-// not in the map is a [*DecodeError]. So all processes must know a new type before the first one writes it.
-//
-// Values come back as package json decodes them: an int in an interface becomes a float64, and invalid UTF-8 in a string is replaced.
-// A number that the float64 would round is refused. A type with its own methods for JSON or text may normalise its
-// value, but is refused if all values of a field come back missing, empty or zero. Fewer values, as after a merge of
-// two lines, are logged once. A field that both methods leave out is not noticed. If a field of a stored event seems
-// renamed, the codec logs that once.
+// It refuses and logs what the default codec does: see [Machine].Codecs. [Host.Handle] also returns a
+// [*countersign.MalformedError] for an event whose type has no name, and for a named event with a struct in an
+// interface, such as a time in a map[string]any. A stored name that is not in the map is a [*DecodeError]. So all
+// processes must know a new type before the first one writes it.
 //
 // Only the machine's Event itself gets a name. So an event that is wrapped in a struct, for example with its time and
-// author, would lose its type and is refused. Embed a struct with such metadata in each event instead. If the machine's
-// Event is no interface, it is stored as plain JSON with the same checks. But an unexported field is then only logged,
-// and so is a struct in an interface that is no event, such as a time in a map[string]any.
+// author, would lose its type and is refused. Embed a struct with such metadata in each event instead.
 //
-// The payloads of effects and receipts, latest values and checkpoints are plain JSON, and are refused if they have data in a struct
-// without exported fields. If the arguments are malformed, the codec returns a [*countersign.MalformedError] for each event.
+// If the machine's Event is no interface, it is stored as plain JSON. So are the payloads of effects and receipts,
+// latest values and checkpoints. If the arguments are malformed, the codec returns a [*countersign.MalformedError] for
+// each event.
 func Types[Event any](version uint32, types map[string]Event) Codec {
 	examples := make(map[string]any, len(types))
 	for name, example := range types {
@@ -126,10 +118,7 @@ func (c *typeCodec) encode(v any) ([]byte, error) {
 	}
 	event, isEvent := eventOf(v)
 	if !isEvent {
-		if err := checkNotOpaque(reflect.ValueOf(v)); err != nil {
-			return nil, err
-		}
-		return json.Marshal(v)
+		return marshalWhole(v)
 	}
 	if event.IsNil() {
 		return nil, errors.New("it is nil")
@@ -149,10 +138,7 @@ func (c *typeCodec) encode(v any) ([]byte, error) {
 	if err := json.Unmarshal(data, back.Interface()); err != nil {
 		return nil, err
 	}
-	lost, err := findLosses(sent.Elem(), back.Elem(), c)
-	if err != nil {
-		return nil, err
-	}
+	lost := findLosses(sent.Elem(), back.Elem(), c)
 	const eventHasName = true
 	if err := checkRefused(lost, eventHasName); err != nil {
 		return nil, err
@@ -180,8 +166,8 @@ func (c *typeCodec) decode(data []byte, into any) error {
 	if !t.AssignableTo(event.Type()) {
 		return fmt.Errorf("the type %v of %q does not implement %v", t, stored.Type, event.Type())
 	}
-	decoded, err := decodeData(stored.Data, t)
-	if err != nil {
+	decoded := reflect.New(t)
+	if err := unmarshalEvent(stored.Data, decoded.Interface()); err != nil {
 		return fmt.Errorf("%q: %w", stored.Type, err)
 	}
 	event.Set(decoded.Elem())
@@ -202,31 +188,6 @@ func parseEnvelope(data []byte) (envelope, error) {
 	return stored, err
 }
 
-// decodeData returns a pointer to an event of a type. It logs a field that seems renamed, because package json leaves the new one
-// zero. That is no error, since one field can really have been removed and another added.
-func decodeData(data []byte, t reflect.Type) (reflect.Value, error) {
-	decoded := reflect.New(t)
-	if decodeStrictly(data, decoded.Interface()) == nil {
-		return decoded, nil
-	}
-	decoded = reflect.New(t)
-	if err := json.Unmarshal(data, decoded.Interface()); err != nil {
-		return decoded, err
-	}
-	fields, isKnown := comparedFields.Load(t)
-	if !isKnown {
-		fields, _ = comparedFields.LoadOrStore(t, jsonfields.Compared(t))
-	}
-	if rename, isRenamed := fields.(jsonfields.Fields).FindRenamed(data); isRenamed {
-		warnOnce(context.Background(), "durable: a field of an event seems renamed, so stored events lack its value: give the field its old name in a json tag",
-			"the event has the type "+t.String(), "stored", rename.Stored, "wanted", rename.Wanted)
-	}
-	return decoded, nil
-}
-
-// comparedFields has the [jsonfields.Fields] of each type of event that was stored with a field which it lacks now.
-var comparedFields sync.Map
-
 // decodeStrictly returns an error for a field for which into has no room.
 func decodeStrictly(data []byte, into any) error {
 	strict := json.NewDecoder(bytes.NewReader(data))
@@ -240,7 +201,7 @@ func decodePlain(data []byte, into any) error {
 	var stored envelope
 	isEvent := bytes.HasPrefix(data, []byte(`{"type":`)) && json.Unmarshal(data, &stored) == nil && stored.Data != nil
 	if !isEvent {
-		return json.Unmarshal(data, into)
+		return unmarshalEvent(data, into)
 	}
 	if err := decodeStrictly(data, into); err != nil {
 		return fmt.Errorf("the event %q can't be decoded into %T: let the function of From take the machine's type Event", stored.Type, into)

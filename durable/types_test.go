@@ -130,31 +130,31 @@ func TestUpcastFromAStructOfARetiredNameFails(t *testing.T) {
 	mustBe[*durable.DecodeError](t, err, countersign.ErrRefused)
 }
 
-func TestRenamedFieldOfAStoredEventIsLogged(t *testing.T) {
-	log := captureWarnings(t)
-	decode := func(data string) {
-		stored := durable.Payload{SchemaVersion: 1, CodecVersion: 2, Bytes: []byte(`{"type":"paid","data":` + data + `}`)}
-		_, err := invoiceMachine.Decode("invoice-1", durable.Record{Payload: stored})
-		require.NoError(t, err)
-	}
-	decode(`{"Cents":5,"Removed":1}`)
-	assert.Empty(t, log.String())
-	decode(`{"Amount":5}`)
-	assert.Contains(t, log.String(), "stored=Amount wanted=Cents")
+func checkRenameIsLogged[E any](t *testing.T, name string, m durable.Machine[[]E, E, E], codec uint32, format string) {
+	t.Run(name, func(t *testing.T) {
+		log := captureWarnings(t)
+		decode := func(data string) {
+			stored := durable.Payload{SchemaVersion: 1, CodecVersion: codec, Bytes: fmt.Appendf(nil, format, data)}
+			_, err := m.Decode("o", durable.Record{Payload: stored})
+			require.NoError(t, err)
+		}
+		decode(`{"Cents":5,"Removed":1}`)
+		decode(`{}`)
+		assert.Empty(t, log.String())
+		decode(`{"Amount":5}`)
+		assert.Contains(t, log.String(), "stored=Amount wanted=Cents")
+	})
 }
 
-func TestPayloadOfAnEffectLosesNothingSilently(t *testing.T) {
-	log := captureWarnings(t)
-	send := func(codecs ...durable.Codec) error {
-		m := recorder[Event](codecs...)
-		m.Decide = func([]Event, Event) (durable.Decision[Event], error) {
-			return durable.Decision[Event]{Events: []Event{"sent"}, Effects: []durable.EffectRequest{{Payload: struct{ Amount opaqueMoney }{opaqueMoney{5}}}}}, nil
-		}
-		return tell(t, durable.NewHost(memory.New(), m, creating), "1", nil)
-	}
-	require.NoError(t, send())
-	assert.Contains(t, log.String(), "opaqueMoney")
-	assert.ErrorContains(t, send(durable.Types(2, map[string]Event{"text": ""})), "opaqueMoney")
+func TestRenamedFieldOfAStoredEventIsLogged(t *testing.T) {
+	types := durable.Types(2, map[string]Event{"paid": Paid{}})
+	checkRenameIsLogged(t, "named", recorder[Event](types), 2, `{"type":"paid","data":%s}`)
+	checkRenameIsLogged(t, "struct", recorder[Paid](types), 2, "%s")
+	checkRenameIsLogged(t, "default codec", recorder[Paid](), 1, "%s")
+	moved := recorder[Event](types, durable.Codec{Version: 1, Encode: json.Marshal, Decode: json.Unmarshal})
+	moved.Version = 2
+	moved.Upcast = durable.Upcast[Event]{1: durable.From(func(old Paid) Event { return old })}
+	checkRenameIsLogged(t, "default codec in a list", moved, 1, "%s")
 }
 
 func TestTypesReadsEverySpellingOfItsEnvelope(t *testing.T) {
