@@ -20,7 +20,8 @@
 //	}
 //	order, position, err := orders.State(ctx, "order-42")
 //
-// The guide is docs/core/owners.md.
+// A host stores nothing for a refused command, so a duplicate is decided again. To make a refusal final, handle the
+// command inside once.Do, as the guide docs/core/owners.md does.
 //
 // # Guarantees
 //

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"testing"
 	"time"
@@ -109,8 +110,35 @@ func readPosition(t *testing.T, db durable.Store, owner string) uint64 {
 }
 
 func newOrderHost(db durable.Store) *orderHost {
-	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
+	orders := durable.NewHost(db, orderMachine, &durable.HostOptions{Create: true})
 	return orders
+}
+
+// deliverCommandOnce returns what the broker was told.
+func deliverCommandOnce(ctx context.Context, db once.Database[*sqlite.Tx], msg *commandMessage) string {
+	message := once.Message{Handler: "command-order", ID: msg.ID, Body: msg.Body, PublishedAt: msg.PublishedAt}
+	_, err := once.Do(ctx, db, message, func(ctx context.Context, tx *sqlite.Tx) (bool, error) {
+		orders := durable.NewHost(tx, orderMachine, &durable.HostOptions{Create: true}) // the first commit creates the owner
+		inbox := durable.Inbox{ID: message.Handler + "/" + msg.ID, PublishedNow: true}
+		_, err := orders.Handle(ctx, durable.Grant{Owner: msg.OrderID}, inbox, msg.Command)
+		switch {
+		case errors.Is(err, durable.ErrUnchanged): // a success without events
+			return false, nil
+		case durable.RefusesDelivery(err):
+			slog.WarnContext(ctx, "a command is refused", "error", err)
+			return false, once.Refuse(err)
+		}
+		return true, err
+	})
+	switch {
+	case once.AckSafe(err): // committed or refused, now or earlier
+		msg.Ack()
+	case once.IsDeadLetter(err): // such as a known id with another body
+		msg.Reject()
+	default:
+		msg.Retry()
+	}
+	return msg.told
 }
 
 // deliverCommand returns what the broker was told.
@@ -182,6 +210,24 @@ func changeOrderWithRows(ctx context.Context, db once.Database[*sqlite.Tx], msg 
 		return true, nil
 	})
 	return err
+}
+
+func TestOwnersDecideEachMessageOnce(t *testing.T) {
+	db := openShop(t, changesTable)
+	deliver := func(id string, command Command) string {
+		return deliverCommandOnce(t.Context(), db, newCommandMessage(id, time.Now(), command))
+	}
+	early := Remove{ChangeID: "a", Item: "book"}
+	assert.Equal(t, "ack", deliver("message-1", early))
+	assert.Equal(t, "ack", deliver("message-2", Add{ChangeID: "b", Item: "book"}))
+	assert.Equal(t, "ack", deliver("message-1", early))
+	assert.EqualValues(t, 1, readPosition(t, db, "order-42"), "the duplicate does not remove the book")
+
+	assert.Equal(t, "reject", deliver("message-2", Pay{}), "the id has another body")
+	assert.Equal(t, "retry", deliver("message-3", "a command of the next deployment"))
+	assert.Equal(t, "ack", deliver("message-4", Pay{}))
+	assert.Equal(t, "ack", deliver("message-5", Pay{}), "the refusal is stored")
+	assert.EqualValues(t, 2, readPosition(t, db, "order-42"))
 }
 
 func TestOwnersHandle(t *testing.T) {

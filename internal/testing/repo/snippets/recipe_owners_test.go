@@ -66,6 +66,21 @@ func TestRecipeOwner(t *testing.T) {
 		},
 	}.Check)
 
+	command := func(id string, c Command) recipe.Message {
+		return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
+			return retryIfTold(deliverCommandOnce(ctx, p.DB, newCommandMessage(id, sentAt, c)))
+		}
+	}
+	t.Run("host in once.Do", recipe.Recipe{
+		Deploy: deployOrderHost,
+		Steps: []recipe.Step{
+			recipe.At(0, command("1", Add{"a", "book"})),
+			recipe.At(3*time.Hour, command("2", Pay{Cents: 250}), command("3", Pay{Cents: 250})),
+		},
+		Read: describeOrder,
+		Want: []string{`stock.reserve {"ChangeID":"a","Item":"book"}`, "[book] paid: true at 2"},
+	}.Check)
+
 	change := func(id string, commands ...Command) recipe.Message {
 		return func(ctx context.Context, p *recipe.Process, sentAt time.Time) error {
 			return retryUnlessSettled(changeOrderWithRows(ctx, p.DB, newCommandMessage(id, sentAt, commands...)))
