@@ -26,6 +26,9 @@ type Store interface {
 
 	// RegisterConstraints adds, replaces and removes constraints. It carries out all
 	// changes of the request, or none.
+	//
+	// Register the event types first. The error is a [*countersign.MalformedError] if a constraint names an unknown
+	// type, or a property that the schemas of all its type's generations rule out.
 	RegisterConstraints(ctx context.Context, req RegisterConstraints) (Registered, error)
 
 	// ReadDefinitions returns everything that is registered in an event store, ordered

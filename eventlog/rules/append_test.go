@@ -77,7 +77,7 @@ func (t *table) writeClaims(tb require.TestingT, freed []ClaimKey, made []Claim)
 	}
 }
 
-func testCatalog(t require.TestingT, revision uint64) *Catalog {
+func testTypes(t require.TestingT) eventlog.Definitions {
 	register := eventlog.RegisterEventTypes{EventStore: "shop"}
 	for _, id := range []string{"named", "renamed", "gone", "opened", "closed"} {
 		register.Types = append(register.Types, eventlog.EventType{ID: id, Schema: []byte(`{"type":"object"}`)})
@@ -85,14 +85,18 @@ func testCatalog(t require.TestingT, revision uint64) *Catalog {
 	require.NoError(t, register.Check())
 	plan, err := DecideEventTypes(eventlog.Definitions{}, register)
 	require.NoError(t, err)
-	all := plan.ApplyTo(eventlog.Definitions{})
+	return plan.ApplyTo(eventlog.Definitions{})
+}
+
+func testCatalog(t require.TestingT, revision uint64) *Catalog {
+	all := testTypes(t)
 	constraints := eventlog.RegisterConstraints{EventStore: "shop", Constraints: []eventlog.Constraint{
 		{Name: "name", Kind: eventlog.UniqueValue, Covers: []eventlog.Covered{{Type: "named", Properties: []string{"name"}}, {Type: "renamed", Properties: []string{"to"}}}, RemovedBy: []string{"gone"}, IgnoreCase: true},
 		{Name: "mail", Kind: eventlog.UniqueValue, Covers: []eventlog.Covered{{Type: "named", Properties: []string{"mail", "name"}}}, Within: eventlog.Within{StreamID: true}},
 		{Name: "open", Kind: eventlog.UniqueEventType, Covers: []eventlog.Covered{{Type: "opened"}}, RemovedBy: []string{"closed"}},
 	}}
 	require.NoError(t, constraints.Check())
-	plan, err = DecideConstraints(all, constraints)
+	plan, err := DecideConstraints(all, constraints)
 	require.NoError(t, err)
 	all = plan.ApplyTo(all)
 	all.Constraints = revision
@@ -231,7 +235,7 @@ func TestRebuiltIndexIsTheSameAsANewOne(t *testing.T) {
 			tab.events = append(tab.events, eventlog.Recorded{Number: uint64(n), Event: drawEvent(t)})
 		}
 		tab.state.Next = uint64(len(tab.events))
-		var registered eventlog.Definitions
+		registered := testTypes(t)
 		for range rapid.IntRange(1, 6).Draw(t, "registrations") {
 			req := eventlog.RegisterConstraints{EventStore: "shop"}
 			if name := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "constraint"); rapid.IntRange(0, 3).Draw(t, "removes") == 0 {

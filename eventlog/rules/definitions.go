@@ -44,7 +44,8 @@ func DecideEventTypes(before eventlog.Definitions, req eventlog.RegisterEventTyp
 }
 
 // DecideConstraints decides a registration of constraints that passed its Check. A
-// removed constraint keeps its row, with an empty body.
+// removed constraint keeps its row, with an empty body. A constraint that does not fit the registered event types is a
+// [*countersign.MalformedError], also if it is stored already.
 func DecideConstraints(before eventlog.Definitions, req eventlog.RegisterConstraints) (DefinitionPlan, error) {
 	plan := DefinitionPlan{Revision: before.Revision, Constraints: before.Constraints}
 	put := func(name string, body []byte) {
@@ -54,7 +55,11 @@ func DecideConstraints(before eventlog.Definitions, req eventlog.RegisterConstra
 			plan.Put = append(plan.Put, eventlog.Definition{Kind: eventlog.ConstraintDefinition, Name: name, Body: body, First: cmp.Or(old.First, changed), Changed: changed})
 		}
 	}
+	types := newRegisteredTypes(before)
 	for _, c := range req.Constraints {
+		if err := types.check(c); err != nil {
+			return DefinitionPlan{}, err
+		}
 		body, err := encodeConstraint(c)
 		if err != nil {
 			return DefinitionPlan{}, err

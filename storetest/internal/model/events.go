@@ -3,6 +3,7 @@ package model
 import (
 	"cmp"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -80,6 +81,18 @@ func (d definitions) typeOf(id string, generation uint32) int {
 	return slices.IndexFunc(d.Types, func(t eventlog.EventType) bool { return t.ID == id && t.Generation == generation })
 }
 
+// knowsTypesOf reports whether all event types of a constraint are registered.
+func (d definitions) knowsTypesOf(c eventlog.Constraint) bool {
+	unknown := slices.Clone(c.RemovedBy)
+	for _, covered := range c.Covers {
+		unknown = append(unknown, covered.Type)
+	}
+	for _, t := range d.Types {
+		unknown = slices.DeleteFunc(unknown, func(id string) bool { return id == t.ID })
+	}
+	return len(unknown) == 0
+}
+
 func (m *Model) registerConstraints(r eventlog.RegisterConstraints) Answer {
 	d := m.Stores[r.EventStore]
 	d.Rules, d.Removed = slices.Clone(d.Rules), slices.Clone(d.Removed)
@@ -87,6 +100,9 @@ func (m *Model) registerConstraints(r eventlog.RegisterConstraints) Answer {
 		d.Rules = slices.DeleteFunc(d.Rules, func(o rule) bool { return o.Name == name })
 	}
 	for _, c := range r.Constraints {
+		if !d.knowsTypesOf(c) {
+			return Answer{Err: &countersign.MalformedError{Field: fmt.Sprintf("constraint %.80q", c.Name)}}
+		}
 		without(c.Name)
 		d.Rules = append(d.Rules, rule{c})
 		d.Removed = slices.DeleteFunc(d.Removed, func(name string) bool { return name == c.Name })

@@ -34,7 +34,9 @@ func newOrderPlaced() eventlog.Event {
 func newOrderLog(t *testing.T, db store.Backend) *eventlog.Client {
 	t.Helper()
 	var types []eventlog.EventType
-	for _, id := range []string{"order-placed", "invoice-created", "registered", "renamed"} {
+	for _, id := range []string{
+		"order-placed", "invoice-created", "registered", "renamed", "account-closed", "opened", "checked-out",
+	} {
 		types = append(types, eventlog.EventType{ID: id, Schema: []byte("true")})
 	}
 	_, err := db.RegisterEventTypes(t.Context(), eventlog.RegisterEventTypes{EventStore: "shop", Types: types})

@@ -77,7 +77,8 @@ var writeKinds = []writeKind{
 		appendTo(s, name)
 		return eventlog.RegisterEventTypes{EventStore: name, Types: sample.StandardTypes}
 	}},
-	{"a registration of constraints", needEvents, func(_ *session.Session, name string) any {
+	{"a registration of constraints", needEvents, func(s *session.Session, name string) any {
+		s.Send(model.Accepted, eventlog.RegisterEventTypes{EventStore: name, Types: sample.StandardTypes})
 		constraints := []eventlog.Constraint{sample.UniqueName("a"), sample.UniqueName("b")}
 		return eventlog.RegisterConstraints{EventStore: name, Constraints: constraints}
 	}},

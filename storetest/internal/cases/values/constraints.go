@@ -77,6 +77,7 @@ func compareValues(t suite.T, h suite.Harness) {
 // one step.
 func constrainLater(t suite.T, h suite.Harness) {
 	s := session.New(t, h)
+	s.Send(model.Malformed, sample.Constrain(onProperties("one"))) // its event types are unknown
 	s.Send(model.Accepted, sample.Register(sample.StandardTypes...))
 	for batch, n := range []int{eventlog.MaxEvents, 30} {
 		var events []eventlog.Event
