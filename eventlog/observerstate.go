@@ -119,8 +119,8 @@ type Observers interface {
 	// To rebuild a table, empty it and call ReplayObserver in the same transaction, as docs/core/events.md shows.
 	// Otherwise an event that is handled between the two steps counts twice.
 	//
-	// A replay of a projection's observer applies no record again, because the projection
-	// remembers how far it has followed each owner. To rebuild it, run it under a new name.
+	// The observer of a projection can't be replayed: that is a [*countersign.MalformedError]. To rebuild a
+	// projection, run it under a new name.
 	ReplayObserver(ctx context.Context, req ReplayObserver) (ObserverState, error)
 
 	// ReadObserver returns the state of an observer. If it doesn't exist, the error is

@@ -8,7 +8,6 @@ import (
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
-	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/internal/testing/neglect"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/projection"
@@ -105,9 +104,6 @@ func TestAgesOfProjections(t *testing.T) {
 
 	catchUp()
 	requireAge(0, "")
-	_, err = db.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: projection.Key("p")})
-	require.NoError(t, err)
-	requireAge(time.Hour, "")
 }
 
 func TestStatusHasAKindOfMessagesThatOnlyWaitsBehindAnother(t *testing.T) {

@@ -321,7 +321,9 @@ func TestPageIsCheckedWhenItIsSaved(t *testing.T) {
 			require.NoError(t, db.SaveCheckpoint(t.Context(), save))
 		}, []string{"a0: 1", "a1: 2"}},
 		"another fence": {func(t *testing.T, db *memory.Store) {
-			_, err := db.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: projection.Key("rows")})
+			held, err := db.ReadObserver(t.Context(), projection.Key("rows"))
+			require.NoError(t, err)
+			_, err = db.ClaimObserver(t.Context(), eventlog.ClaimObserver{Key: held.Key, Holder: held.Holder})
 			require.NoError(t, err)
 		}, nil},
 	} {

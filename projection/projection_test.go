@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/countersigntest"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/durable/proof"
@@ -199,4 +200,20 @@ func TestErasedOwnerIsForgotten(t *testing.T) {
 			assert.Equal(t, "b", r.Owner)
 		}
 	})
+}
+
+func TestReplayOfAProjectionIsRefused(t *testing.T) {
+	db := memory.New()
+	commit(t, db, "a", 0, "x")
+	apply := func(context.Context, *memory.Tx, string, []durable.Record) error { return nil }
+	require.NoError(t, projection.NewTx(db, "lines", apply, silently).CatchUp(t.Context()))
+	for _, owner := range []string{"", "a"} {
+		replay := eventlog.ReplayObserver{Key: projection.Key("lines"), Source: owner}
+		_, err := db.ReplayObserver(t.Context(), replay)
+		assert.ErrorIs(t, err, countersign.ErrMalformed)
+		assert.ErrorContains(t, db.InTx(t.Context(), func(ctx context.Context, tx *memory.Tx) error {
+			_, err := tx.ReplayObserver(ctx, replay)
+			return err
+		}), "under a new name")
+	}
 }

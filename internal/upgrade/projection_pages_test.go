@@ -82,8 +82,6 @@ func projectInTurns[T store.Backend](p pair, db projection.TxBackend[T]) {
 			_, err := p.db.EraseOwner(ctx, durable.EndOwner{Owner: owner, Operator: "ann"})
 			require.NoError(p, err)
 			want[owner] = append(want[owner], `{"position":0}`)
-			_, err = db.ReplayObserver(ctx, eventlog.ReplayObserver{Key: projection.Key(peer.RowsProjection)})
-			require.NoError(p, err)
 		}
 
 		if round%2 == 0 {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/audit"
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/eventlog"
 	"github.com/countersign/countersign/projection"
@@ -75,11 +76,10 @@ func TestOperatorLearnsHowToRebuildAProjection(t *testing.T) {
 	}, projection.Options{})
 	require.NoError(t, sales.CatchUp(t.Context()))
 	key := projection.Key("sales")
-	_, err := db.ReplayObserver(t.Context(), eventlog.ReplayObserver{Key: key, Source: "order-1", Operator: "ann", Reason: "a bug"})
-	require.NoError(t, err)
-
 	ns := key.Sequence.Namespace
 	subject := string(countersign.NewSubject(countersign.PartitionSubject, ns.EventStore, ns.Name, key.Sequence.Name, key.Name, "order-1"))
+	ofOlderRelease := audit.Act{Operator: "ann", Action: "replay", Subject: countersign.Subject(subject), Reason: "a bug"}
+	require.NoError(t, db.RecordAct(t.Context(), ofOlderRelease))
 	assert.Contains(t, s.run(0, "acts"), advice)
 	assert.Contains(t, s.run(0, "show "+subject), advice)
 	assert.Contains(t, s.run(2, "replay -reason bug "+subject), advice)

@@ -87,6 +87,9 @@ func (e *Events) ReplayObserver(ctx context.Context, req eventlog.ReplayObserver
 	if err := e.check(ctx, req.Check()); err != nil {
 		return eventlog.ObserverState{}, err
 	}
+	if projection.IsKey(req.Key) {
+		return eventlog.ObserverState{}, errReplayOfProjection
+	}
 	var sources []string
 	if req.Source != "" {
 		sources = []string{req.Source}

@@ -58,6 +58,12 @@ func DropProjection(ctx context.Context, tx driver.Tx, name string, dropCheckpoi
 	return deleteObserver(ctx, tx, observer.Key)
 }
 
+// errReplayOfProjection refuses a replay. The checkpoints would keep every record from being applied again, so a table
+// that the caller has emptied would stay empty.
+var errReplayOfProjection = &countersign.MalformedError{
+	Field: "replay", Reason: "would apply no record of a projection again: to rebuild it, run it under a new name",
+}
+
 // errSkipInProjection refuses a skip. An event of the feed stands for all new records of an owner, so
 // a skip would only hide that the owner is stuck, until its next commit.
 var errSkipInProjection = &countersign.MalformedError{Field: "skip", Reason: "is not possible in a projection: let its function ignore the record that fails, and retry"}
