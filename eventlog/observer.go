@@ -49,8 +49,8 @@ type ObserverOptions struct {
 	// sequence, except for partitions that are set aside. A delivery that hangs then holds up
 	// all others until DeliveryTimeout.
 	//
-	// The default of a [NewTxPageObserver] is 1. A higher value only lets it retry failed partitions alongside its
-	// other pages.
+	// The default of a [NewTxObserver] or a [NewTxPageObserver] is 1. A higher value only lets it retry failed
+	// partitions alongside new events, so the handler must then not read and write back a row that sources share.
 	Concurrency int
 	// DeliveryTimeout is when the context of a delivery ends. The delivery has then failed,
 	// unless the handler returns nil. The default is DefaultDeliveryTimeout. For a
@@ -139,9 +139,9 @@ func NewObserver(s ObserverLog, handler Handler, o ObserverOptions) (*Observer, 
 // So the rows of each event are written exactly once, whatever crashes. Write your rows with
 // tx.SQL on SQLite, tx.PGX on Postgres, or with the context on MongoDB.
 //
-// The handler can run more than once for an event, but only one run is committed. The events
-// are handled one after another, each in a transaction of its own; only partitions that have
-// failed are handled beside them. So a handler that hangs holds up the others until its
+// The handler can run more than once for an event, but only one run is committed. By default, events and their retries
+// are handled one after another, each in a transaction of its own. So the handler can read and write back a row that
+// several sources share. A failing partition is set aside, but a handler that hangs holds up the others until its
 // [ObserverOptions].DeliveryTimeout. Keep it short, and call no other services.
 //
 // [NewTxPageObserver] catches up much faster, because it commits many events at once.
@@ -157,6 +157,7 @@ func NewTxObserver[T Observers](s TxLog[T], handler func(ctx context.Context, tx
 			return handler(ctx, tx, b.delivery(page[0]))
 		})
 	}
+	o.Concurrency = cmp.Or(o.Concurrency, 1)
 	return newObserver(&Observer{store: s, o: o, inTx: true, handler: handle})
 }
 

@@ -17,7 +17,7 @@ const (
 	MaxErrorBytes    = 4 << 10          // of an error's text; a longer one loses its middle
 	MaxPartitionSave = 10_000           // partitions of one SaveObserver
 
-	DefaultConcurrency     = 16               // of ObserverOptions
+	DefaultConcurrency     = 16               // of ObserverOptions, unless the handler gets a transaction
 	DefaultDeliveryTimeout = 30 * time.Second // of ObserverOptions
 )
 

@@ -624,3 +624,43 @@ func TestTxObserverRollsBackWithItsHandler(t *testing.T) {
 		assert.EqualValues(t, 3, tail.Next)
 	})
 }
+
+// A slowTxLog notes whether two transactions would be open together on a database server.
+type slowTxLog struct {
+	*memory.Store
+	open       atomic.Int64
+	hasOverlap atomic.Bool
+}
+
+func (l *slowTxLog) InTx(ctx context.Context, body func(context.Context, *memory.Tx) error) error {
+	if l.open.Add(1) > 1 {
+		l.hasOverlap.Store(true)
+	}
+	defer l.open.Add(-1)
+	time.Sleep(300 * time.Millisecond)
+	return l.Store.InTx(ctx, body)
+}
+
+func TestTxObserverRetriesBetweenItsOtherEventsByDefault(t *testing.T) {
+	for _, concurrency := range []int{0, 2} {
+		virtually(t, func(t *testing.T, w *world) {
+			w.append("broken", "late", "late too")
+			w.append(slices.Repeat([]string{"healthy"}, 20)...)
+			log := &slowTxLog{Store: w.store}
+			o, err := eventlog.NewTxObserver(log, func(ctx context.Context, _ *memory.Tx, d eventlog.Delivery) error {
+				if d.Source == "broken" || d.Source != "healthy" && d.Attempt == 1 {
+					return errors.New("not now")
+				}
+				return w.handle(ctx, d)
+			}, eventlog.ObserverOptions{
+				Name: "reader", Sequence: shop, Concurrency: concurrency, Logger: slog.New(slog.DiscardHandler),
+			})
+			require.NoError(t, err)
+			stop := w.run(o)
+			time.Sleep(time.Minute)
+			require.ErrorIs(t, stop(), context.Canceled)
+			assert.Len(t, w.seen, 22, "the failing partition stops no other")
+			assert.Equal(t, concurrency > 1, log.hasOverlap.Load())
+		})
+	}
+}

@@ -35,7 +35,8 @@ type News struct {
 
 // NewTxPages is like [NewTx], but apply gets a page of the waiting owners in one call and one transaction. What it
 // writes is committed together with their checkpoints, or not at all, so each record counts exactly once. Write a page
-// with one round trip, such as a batch: on a distant database, a statement for each record can be slower than NewTx.
+// with one round trip, such as a batch, because on a distant database a statement for each record takes most of the
+// time.
 //
 // A page is never empty, has each owner at most once, and never waits to fill. It has at most 1,000 records and 1 MiB
 // of payloads, or one larger record. It has fewer if apply is slow. A long history spans several pages. Pages run one

@@ -80,6 +80,7 @@ func BenchmarkCatchUp(b *testing.B) {
 			{"NewTxPages", "", fillOwners(10), backlog},
 			{"NewTxPages", "OfOneEvent", fillOwners(1), backlog / 4},
 			{"NewTx", "", fillOwners(10), backlog / 4},
+			{"ConcurrentNewTx", "", fillOwners(10), backlog / 4},
 		} {
 			ours := newDatabase(b, kind)
 			db := ours.openStore(b)

@@ -67,7 +67,7 @@ func fillOwners(eventsEach int) filler {
 	}
 }
 
-// builders build the read model under a new name, each with the constructor that is its key.
+// builders build the read model under a new name, each with the constructor that its key names.
 var builders = map[string]func(ctx context.Context, db *store.Database) error{
 	"NewTxPageObserver": func(ctx context.Context, db *store.Database) error {
 		o, err := eventlog.NewTxPageObserver(db, applyEvents, eventlog.ObserverOptions{Name: rand.Text(), Sequence: shopLog})
@@ -88,11 +88,16 @@ var builders = map[string]func(ctx context.Context, db *store.Database) error{
 	"NewTxPages": func(ctx context.Context, db *store.Database) error {
 		return projection.NewTxPages(db, rand.Text(), applyNews, projection.Options{IDPrefix: "cart-"}).CatchUp(ctx)
 	},
-	"NewTx": func(ctx context.Context, db *store.Database) error {
+	"NewTx":           builderOfNewTx(0),
+	"ConcurrentNewTx": builderOfNewTx(16),
+}
+
+func builderOfNewTx(concurrency int) func(ctx context.Context, db *store.Database) error {
+	return func(ctx context.Context, db *store.Database) error {
 		return projection.NewTx(db, rand.Text(), func(ctx context.Context, tx store.Tx, owner string, records []durable.Record) error {
 			return applyNews(ctx, tx, []projection.News{{Owner: owner, Records: records}})
-		}, projection.Options{IDPrefix: "cart-"}).CatchUp(ctx)
-	},
+		}, projection.Options{IDPrefix: "cart-", Concurrency: concurrency}).CatchUp(ctx)
+	}
 }
 
 func applyEvents(ctx context.Context, tx store.Tx, page []eventlog.Delivery) error {

@@ -30,6 +30,7 @@ var readModelsPart = part{
 			withBaselines("events of `projection.NewTxPages`", "CatchUp", "NewTxPages"),
 			withBaselines("the same, with one event for each owner", "CatchUp", "NewTxPagesOfOneEvent"),
 			withBaselines("events of `projection.NewTx`", "CatchUp", "NewTx"),
+			withBaselines("the same, with a `Concurrency` of 16", "CatchUp", "ConcurrentNewTx"),
 		}},
 		{section: "Commands during a rebuild", columns: bothDatabases, rows: []row{
 			duringRebuild("NewTxPageObserver"), duringRebuild("NewTxObserver"), duringRebuild("NewTxPages"), duringRebuild("NewTx"),
