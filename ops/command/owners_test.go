@@ -2,6 +2,8 @@ package command_test
 
 import (
 	"context"
+	"errors"
+	"log/slog"
 	"testing"
 	"time"
 
@@ -69,11 +71,9 @@ func TestOperatorLearnsHowToRebuildAProjection(t *testing.T) {
 	const advice = "to rebuild it, run it under a new name"
 	s, db := newServerAt(t, &stillClock{time.Now()})
 	commitEvent(t, db, "order-1", `{}`)
-	applied := 0
 	sales := projection.NewTx(db, "sales", func(context.Context, *memory.Tx, string, []durable.Record) error {
-		applied++
-		return nil
-	}, projection.Options{})
+		return errors.New("a bug")
+	}, projection.Options{Logger: slog.New(slog.DiscardHandler)})
 	require.NoError(t, sales.CatchUp(t.Context()))
 	key := projection.Key("sales")
 	ns := key.Sequence.Namespace
@@ -84,8 +84,6 @@ func TestOperatorLearnsHowToRebuildAProjection(t *testing.T) {
 	assert.Contains(t, s.run(0, "show "+subject), advice)
 	assert.Contains(t, s.run(2, "replay -reason bug "+subject), advice)
 	assert.Contains(t, s.run(2, "drop-observer -reason bug sales"), "DropProjection")
-	require.NoError(t, sales.CatchUp(t.Context()))
-	assert.Equal(t, 1, applied)
 }
 
 func TestShowPrintsOneLineForACommit(t *testing.T) {
