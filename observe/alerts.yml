@@ -224,8 +224,8 @@ groups:
         annotations:
           summary: "{{ $value }} messages of {{ $labels.gate }} have used up their attempts, some of them in the last hour"
           description: >-
-            `countersign list` has their subjects, and `countersign show SUBJECT` the reason. If the work is still needed, reopen them with
-            `countersign retry -reason WHY SUBJECT`, and send them again.
+            `countersign list` has their subjects, and `countersign show SUBJECT` the reason. If the work is still needed, run
+            `countersign replay -reason WHY SUBJECT`. If the database has no dead letter, reopen them with `retry`, and send them again.
 
       - alert: CountersignObserverStopped
         expr: max by (job, sequence, observer) (countersign_observers_oldest_age_seconds) > 600

@@ -25,7 +25,7 @@ const (
 	Signal      Action = "signal"  // send a signal to a flow: see Decision.Signal
 
 	Keep     Action = "keep"     // say that a record which an erasure has listed is somebody else's: only for ops.DecideErasure
-	Replay   Action = "replay"   // mark the dead letters of a delivery, so that ack.Once handles them again: see ops.ReplayError. A refused row of new_jobs becomes a job at once
+	Replay   Action = "replay"   // mark the dead letters of a delivery, so that their consumer handles them again: see ops.ReplayError. A refused row of new_jobs becomes a job at once
 	Withdraw Action = "withdraw" // take those marks back, unless a consumer is replaying the letter
 )
 

@@ -22,6 +22,10 @@ func (w *world) replayLetters(ctx context.Context, p *process) {
 	for _, item := range page.Items {
 		switch {
 		case slices.Contains(item.Actions, ops.Replay):
+			_, names, _ := item.Subject.Parse()
+			if o := w.orderOfRecord(names[0]); o.consumer.shape != "" {
+				o.mayBeReopened.Store(true)
+			}
 			w.decide(ctx, p, ops.Decision{Action: ops.Replay, Subject: item.Subject, Seen: item.Seen})
 		case slices.Contains(item.Actions, ops.Withdraw) && w.goesWrong("withdrawal", 3):
 			w.decide(ctx, p, ops.Decision{Action: ops.Withdraw, Subject: item.Subject})
