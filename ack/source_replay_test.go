@@ -640,7 +640,7 @@ func TestMessageThatCameAgainIsNoProblemAnyMore(t *testing.T) {
 	}
 }
 
-func TestLetterOfAGateIsNotReplayedAndCanBeHandledLater(t *testing.T) {
+func TestLetterOfAGateCanBeHandledLater(t *testing.T) {
 	inReplayShop(t, func(s *replayShop) {
 		contract := payments()
 		contract.OperationScope = "orders"

@@ -36,7 +36,7 @@ func TestDeadLettersAreReplayedOneOrAll(t *testing.T) {
 
 	preview := s.run(0, "replay -reason fixed -name orders -dry-run")
 	assert.Contains(t, preview, "would replay 2 of 3 records")
-	assert.Contains(t, preview, "because it belongs to a gate")
+	assert.Contains(t, preview, "because its broker has delivered it within the last hour")
 	out := s.run(1, "replay -reason fixed -name orders "+regexp.MustCompile(`-all -seen \w+`).FindString(preview))
 	assert.Contains(t, out, "2 done, 0 changed meanwhile, 1 refused")
 	assert.Contains(t, s.run(1, "status"), "2 are marked for replay")
@@ -73,4 +73,26 @@ func TestRetryReopensExhaustedMessagesOfAGate(t *testing.T) {
 	confirmation := regexp.MustCompile(`-all -seen \w+`).FindString(preview)
 	assert.Contains(t, s.run(0, "retry -reason back -name shop/payments "+confirmation+" deliveries"), "2 done")
 	assert.Contains(t, s.run(1, "retry -reason again delivery/shop%2Fpayments:1"), "somebody was first")
+}
+
+func TestReplayOfAGatesLettersWarnsOfCompensation(t *testing.T) {
+	s, db := newServerAt(t, &stillClock{time.Now()})
+	for _, id := range []string{"1", "2"} {
+		origin := deadletter.Origin{Key: "payments:" + id, MessageID: id, Delivery: "d"}
+		_, err := db.AdmitDelivery(t.Context(), ack.AdmitDelivery{
+			Key: origin.Key, Delivery: "d", Fingerprints: []ack.Fingerprint{{Version: 1}}, Owner: "worker", Attempt: "1",
+			Terms: ack.Terms{Effect: ack.ExternalWithKey, Lease: time.Minute, AttemptLimit: 1},
+			Steps: []ack.Step{{Event: ack.Denied, Value: "the bank is down"}},
+		})
+		require.NoError(t, err)
+		_, err = port.Of(db).Letters().KeepLetter(t.Context(), deadletter.Letter{Origin: origin})
+		require.NoError(t, err)
+	}
+	assert.Regexp(t, `would be replaying.*\n.*may have compensated`, s.run(0, "replay -dry-run -reason back delivery/payments:1"))
+
+	preview := s.run(0, "replay -reason back -name payments -dry-run")
+	assert.Contains(t, preview, "may have compensated")
+	confirmation := regexp.MustCompile(`-all -seen \w+`).FindString(preview)
+	assert.Contains(t, s.run(0, "replay -reason back -name payments "+confirmation), "2 done")
+	assert.Contains(t, s.run(1, "status"), "2 are marked for replay")
 }

@@ -81,7 +81,7 @@ func (t *teller) addHandled(i model.Item) {
 // handledMessages returns the messages of the letters that ack.Once has handled. Their answers say how that has ended.
 func handledMessages(letters deadletter.Reviews) (messages []countersign.Subject) {
 	for _, r := range letters {
-		if !r.HandledAt.IsZero() {
+		if !r.HandledAt.IsZero() && !r.IsOfGate {
 			messages = append(messages, countersign.NewSubject(countersign.MessageSubject, r.Consumer(), r.MessageID))
 		}
 	}
