@@ -1,4 +1,4 @@
-package group_test
+package memory_test
 
 import (
 	"context"
