@@ -509,6 +509,14 @@ var constraintMutants = []mutant{
 		}
 		return next(r)
 	})},
+	{"accepts a constraint on an unknown type", "constraints/cover_thousands_of_stored_events", instead(func(
+		ctx context.Context, b *broken, r eventlog.RegisterConstraints, next func(eventlog.RegisterConstraints) (any, error),
+	) (any, error) {
+		if d, _ := b.Backend.ReadDefinitions(ctx, r.EventStore); isValid(r) && len(d.All) == 0 && len(r.Constraints) > 0 {
+			return eventlog.Registered{Revision: 1, Changed: true}, nil
+		}
+		return next(r)
+	})},
 	{"removes no constraint", inEvents, sends(func(_ *broken, r *eventlog.RegisterConstraints) { r.Remove = nil })},
 	{"covers the first generation alone", inEvents, overlooks(func(v violation) bool { return isUnique(v) && v.Generation > 1 })},
 }
