@@ -22,8 +22,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The release and this version's pages take a projection over from each other, also in the middle of a history. Each
-// round replays the feed, so that each version also meets the checkpoints that the other has finished.
+// The release and this version's pages take a projection over from each other, also in the middle of a history.
 func TestProjectionPagesAndTheReleaseTakeTurns(t *testing.T) {
 	tier.Slow(t)
 	t.Parallel()
