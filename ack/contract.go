@@ -58,12 +58,15 @@ type Message struct {
 
 	// Kind tells kinds of messages apart, in the same way on every broker. It is the Kind that was given to relay.Send, also where
 	// all kinds share one queue or topic. A message of another sender has the value of its header Countersign-Kind, or else its Subject.
+	//
+	// A message with a known Key, the same Payload and another Kind is a [Conflict]. It is a repetition instead if either
+	// of the two has no Kind, KeyIsCustom or WasDeadLetter.
 	Kind string
 	// Subject is where the message was published: the subject of NATS, the topic of Kafka or Pub/Sub, the routing key of RabbitMQ, or
 	// the name of an SQS queue.
 	Subject string
-	// Headers are the message's headers or attributes. Like Kind and Subject, they are no part of its identity: a message with a
-	// known Key and the same Payload is a repetition, whatever they are. Each call of a handler gets its own copy.
+	// Headers are the message's headers or attributes. Like Subject, they are no part of its identity. Each
+	// call of a handler gets its own copy.
 	Headers Headers
 
 	// OrderKey is the Key that was given to relay.Send, or the key by which the broker orders the message, or empty. One consumer

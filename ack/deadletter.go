@@ -45,7 +45,7 @@ func lettersOfDatabase[T once.Tx](db once.Database[T], handler string) letters.S
 func newLetter(key string, m Message, content deadletter.Content, reason string, keepFor time.Duration) deadletter.Letter {
 	origin := deadletter.Origin{
 		Key: key, MessageID: m.Key, Delivery: keys.Identity(m.ID), Reason: repeat.ErrorText(reason, MaxReasonBytes), SchemaVersion: m.SchemaVersion,
-		PayloadSum: sha256.Sum256(m.Payload),
+		PayloadSum: sha256.Sum256(m.Payload), KindSum: m.kindSum(),
 	}
 	if m.Key == "" {
 		origin.MessageID = m.ID

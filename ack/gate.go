@@ -1,7 +1,6 @@
 package ack
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -171,7 +170,7 @@ func (g *Gate) handle(ctx context.Context, d Delivery, handle Handler) {
 	case admitted.Refused == OtherVersion:
 		t.nack("this worker doesn't know the version of the fingerprint", g.c.pause(m.ReceiveCount)) // a newer one does
 	case admitted.Refused != "":
-		t.refuse(admitted.Refused, cmp.Or(req.Malformed, string(admitted.Refused)))
+		t.refuse(admitted.Refused, reasonOfRefusal(req, admitted))
 	case t.record.Owner == t.owner:
 		if decision.Acknowledge || t.record.Attempt != t.owner { // the first try was committed after all, or the message was known
 			answer = nil
@@ -191,7 +190,7 @@ func (t *task) admission() AdmitDelivery {
 	m := t.message
 	req := AdmitDelivery{
 		Request: rand.Text(), Key: t.key, SchemaVersion: m.SchemaVersion, Delivery: keys.Identity(m.ID), ReceiveCount: max(m.ReceiveCount, 0), DeliveryEnds: m.Deadline, PublishedAt: m.PublishedAt,
-		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner, KeyIsPosition: m.keyIsPosition(),
+		Terms: t.c.terms(), Owner: t.owner, Attempt: t.owner, KeyIsPosition: m.keyIsPosition(), KindSum: m.kindSum(),
 	}
 	var err error
 	runner.Call(t.ctx, DefaultTimeout, &err, func(context.Context) error {

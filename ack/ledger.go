@@ -162,6 +162,7 @@ type Record struct {
 	State         State       `json:"state"`
 	Terms         Terms       `json:"terms"`
 	Fingerprint   Fingerprint `json:"fingerprint"`
+	KindSum       int64       `json:"kind_sum,omitzero"`       // of the first delivery: see [AdmitDelivery]
 	SchemaVersion uint32      `json:"schema_version,omitzero"` // of the message
 
 	Delivery     string    `json:"delivery"` // the latest one
@@ -284,6 +285,10 @@ type AdmitDelivery struct {
 	Malformed string
 	// Refusal is what such a delivery is listed as: [Conflict], [RetentionGap] or [Exhausted]. Empty is [Malformed].
 	Refusal Refusal
+
+	// KindSum is a hash of the message's Kind, or 0 if that says nothing about its identity. If the record has one too,
+	// and they differ, the delivery is a [Conflict].
+	KindSum int64 `json:",omitzero"`
 
 	// KeyIsPosition says that the key is a position in a stream: see [OtherPublication].
 	KeyIsPosition bool

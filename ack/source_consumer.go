@@ -104,5 +104,8 @@ func (g *Gate) receive(ctx context.Context, s Source, replays receiver.SideTask,
 
 // newRefusal returns the request that lists a delivery as refused, and changes no record.
 func newRefusal(scope string, m Message, why Refusal, reason string) AdmitDelivery {
-	return AdmitDelivery{Request: rand.Text(), Key: keys.Refusal(scope, m.Key, m.ID), Delivery: keys.Identity(m.ID), Malformed: reason, Refusal: why}
+	return AdmitDelivery{
+		Request: rand.Text(), Key: keys.Refusal(scope, m.Key, m.ID), Delivery: keys.Identity(m.ID), KindSum: m.kindSum(),
+		Malformed: reason, Refusal: why,
+	}
 }

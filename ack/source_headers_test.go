@@ -73,7 +73,6 @@ func TestOtherHeadersMakeNoOtherMessage(t *testing.T) {
 		handler.start(t, run, b, db, ack.Options{})
 		for _, value := range []string{"first", "second"} {
 			b.sendChanged(func(m *ack.Message) {
-				m.Kind = value
 				m.Subject = value
 				m.OrderKey = value
 				m.Headers = tenantHeader(value)

@@ -22,6 +22,7 @@ type heldDelivery struct {
 	handledAs string // the key that the handler of Once got
 	failures  int    // of that handler, with this delivery
 	errorText string // of its latest failure, for the dead letter
+	isSpared  bool   // it is the replay of a letter to which the watermark of that handler does not apply
 
 	dataSubject datasubject.Slot // see [withLabel]
 	logContext  logging.Context  // the context that the handler of Once has in the current try

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/ack/internal/answer"
 	"github.com/countersign/countersign/ack/internal/letters"
 	"github.com/countersign/countersign/ack/internal/receiver"
 	"github.com/countersign/countersign/internal/port"
@@ -27,8 +28,8 @@ import (
 //     dead letter at once.
 //   - A message without a key becomes a dead letter, whose replay asks the source for a key again. If nobody would keep that
 //     letter, the message stays at its broker, and Once returns a [*countersign.MalformedError].
-//   - A message with a malformed key, with a known key and another payload, or older than the answers that are kept, is
-//     rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
+//   - A message with a malformed key, with a known key and another payload or Kind, or older than the answers that are kept,
+//     is rejected. Before that, it is stored for [Operations.ListRefusedDeliveries] under the key "handler:key", and its [Keeper] gets
 //     its body.
 //   - After any other error the message comes again, after a delay that doubles with each failure. Operators see it as
 //     failing until it succeeds. That includes a transaction that can't commit, because the handler has ended it or has violated a
@@ -43,8 +44,10 @@ import (
 //
 // A delivery that has a Deadline is extended while its handler runs, for up to [Options].MaxExtension.
 //
-// In a service of package app, the service's StopTimeout and Logger are the defaults of the options. If the service deletes old
-// answers, a message without a PublishedAt counts as published when it is delivered.
+// In a service of package app, the service's StopTimeout and Logger are the defaults of the options.
+//
+// If a message has no PublishedAt, retention deletes its answer and leaves its id, unless you set
+// [Options].PublishedNow. A dead letter whose handler has failed can be replayed at any age.
 //
 // If neither db nor its transactions are a [Ledger], a refused delivery is stored as a refusal of [once.Do] instead, under the
 // handler's name with "/refused" at its end. Dead letters and failed attempts are then reached through the context of LockMessage.
@@ -82,7 +85,6 @@ func Once[Answer any, T once.Tx](ctx context.Context, s Source, db once.Database
 	}
 	c := &onceConsumer[Answer, T]{db: db, name: handler, handler: handle, options: o, letters: store}
 	c.failures = letters.NewFailureLog(store, handler, o.ReconcileEvery, o.Logger)
-	c.datesMessages = service.PrunesAnswers
 	c.consumer = &consumer{
 		options: o.ofLoop(o.MaxExtension, Contract{}.redact), recorder: c, subjectOf: c.subjectOf, letters: store,
 		handle: func(ctx context.Context, d Delivery) { c.handle(ctx, d.(*heldDelivery)) },
@@ -109,10 +111,6 @@ type onceConsumer[Answer any, T once.Tx] struct {
 	name    string
 	handler func(ctx context.Context, tx T, m Message) (Answer, error)
 	options Options
-
-	// datesMessages gives a message without a time of publication that of its delivery. Otherwise its answer would be kept for ever,
-	// and it would be rejected as soon as the answer to another message was pruned.
-	datesMessages bool
 
 	consumer *consumer
 	letters  letters.Store
@@ -218,7 +216,7 @@ func (c *onceConsumer[Answer, T]) acknowledge(ctx context.Context, d *heldDelive
 // logRefusal logs the answer of a message if it is a refusal.
 func (c *onceConsumer[Answer, T]) logRefusal(ctx context.Context, d *heldDelivery, outcome string, tried onceTry) {
 	refusal := tried.err
-	if refusal == nil {
+	if refusal == nil || errors.Is(refusal, once.ErrErased) { // nobody needs the answer of a duplicate
 		return
 	}
 	if redact.IsSafe(tried.returned) {
@@ -254,6 +252,9 @@ func (c *onceConsumer[Answer, T]) logger(m Message) *slog.Logger {
 func refusalOf(err error) (why Refusal, reason string) {
 	if !once.IsDeadLetter(err) {
 		return "", ""
+	}
+	if errors.Is(err, answer.ErrOtherKind) {
+		return Conflict, reasonOtherKind
 	}
 	if _, conflict := errors.AsType[*once.IDConflictError](err); conflict {
 		return Conflict, "its key belongs to another message"

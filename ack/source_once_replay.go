@@ -19,7 +19,7 @@ func (c *onceConsumer[Answer, T]) replayMarked(s ReplaySource) receiver.SideTask
 		replayer.Handle = func(ctx context.Context, r deadletter.Review, content deadletter.Content) (result deadletter.Result, err error) {
 			try(func() {
 				if err = receiving.Err(); err == nil { // else the stop has begun while it was waiting
-					result, err = c.replay(ctx, s, r.Head, content)
+					result, err = c.replay(ctx, s, r, content)
 				}
 			})
 			return result, err
@@ -36,8 +36,10 @@ func (c *onceConsumer[Answer, T]) isBehindWrapper(ctx context.Context) bool {
 }
 
 // replay makes one try with a dead letter. An error says that a stop or an outage has prevented a result.
-func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s ReplaySource, h deadletter.Head, content deadletter.Content) (deadletter.Result, error) {
-	m, problem := decodeLetter(ctx, s, h, content)
+func (c *onceConsumer[Answer, T]) replay(
+	ctx context.Context, s ReplaySource, letter deadletter.Review, content deadletter.Content,
+) (deadletter.Result, error) {
+	m, problem := decodeLetter(ctx, s, letter.Head, content)
 	if err := ctx.Err(); err != nil {
 		return deadletter.Result{}, err
 	}
@@ -47,7 +49,7 @@ func (c *onceConsumer[Answer, T]) replay(ctx context.Context, s ReplaySource, h 
 	}
 	limited, cancel := context.WithTimeout(ctx, c.options.MaxExtension) // a handler that hangs would hold up all other letters
 	defer cancel()
-	d := &heldDelivery{message: m, handledAs: m.Key}
+	d := &heldDelivery{message: m, handledAs: m.Key, isSpared: letter.IsSpared}
 	tried := c.tryTwice(limited, d)
 	why, reason := refusalOf(tried.err)
 	switch {

@@ -430,13 +430,14 @@ func TestOperatorLearnsThatASourceCannotDecode(t *testing.T) {
 
 func TestReplayIsRefusedWithItsReason(t *testing.T) {
 	inReplayShop(t, func(s *replayShop) {
-		messages := s.giveUp("old", "overtaken", "handled", "marked")
+		messages := s.giveUp("overtaken", "handled", "marked")
 		s.deliver(succeeds, ack.Message{ID: "1", Key: "pruned", PublishedAt: time.Now()})
 		time.Sleep(2 * time.Hour)
 		s.prune(retention.Policy{Answers: time.Hour})
+		s.deliver(succeeds, ack.Message{ID: "0", Key: "old", PublishedAt: messages[0].PublishedAt})
 		s.assertRefused(ops.Replay, "old", "retention_gap")
 
-		again := messages[2]
+		again := messages[1]
 		again.PublishedAt = time.Now()
 		other := ack.Message{ID: "2", Key: "overtaken", PublishedAt: time.Now()}
 		s.deliver(succeeds, again, other, ack.Message{ID: "3", Key: "bad\x00"})
@@ -500,6 +501,7 @@ func TestObstacleThatComesAfterTheMarkIsShown(t *testing.T) {
 			require.NoError(s, err)
 		}
 		answer("pruned")
+		s.change("dead_letters", driver.Put, func(row map[string]*any) { *row["pruning"] = string(deadletter.Exposed) })
 		time.Sleep(2 * time.Hour)
 		s.prune(retention.Policy{Answers: time.Hour})
 		answer("overtaken")

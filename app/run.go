@@ -140,7 +140,7 @@ func (s *Service) refuseLateHandlers() (allow func()) {
 
 // markForConsumers returns a context with the settings that a consumer takes from its service.
 func (s *Service) markForConsumers(ctx context.Context) context.Context {
-	settings := port.Service{StopTimeout: s.options.StopTimeout, Logger: s.options.Logger, PrunesAnswers: s.options.policy().Answers > 0}
+	settings := port.Service{StopTimeout: s.options.StopTimeout, Logger: s.options.Logger}
 	return port.Mark(ctx, func(m *port.Marks) { m.Service = settings })
 }
 

@@ -38,6 +38,6 @@ func (r EraseAnswer) Check() error {
 	return countersign.CheckText("reason", r.Reason, audit.MaxReasonBytes)
 }
 
-// ErrErased is the cause of an [*UnreadableAnswerError] after [Eraser.EraseAnswer]. It matches
-// [countersign.ErrRefused].
+// ErrErased is the cause of an [*UnreadableAnswerError] after [Eraser.EraseAnswer], or after retention has left only
+// the id of a message. It matches [countersign.ErrRefused].
 var ErrErased = fmt.Errorf("once: the answer was erased: %w", countersign.ErrRefused)

@@ -50,6 +50,10 @@ type Key struct {
 
 	PublishedAt  time.Time // in UTC, truncated to microseconds; zero if the message has none
 	PublishedNow bool      // the store sets PublishedAt to its own time, and never returns a [*countersign.RetentionGapError]
+
+	// Package ack sets these two. A store keeps them with the record.
+	KindSum int64 `json:",omitzero"` // a hash of the message's kind; 0 if that is not known
+	KeepsID bool  `json:",omitzero"` // retention deletes only the record's Answer
 }
 
 // Check reports the first rule that the key breaks, as
@@ -67,8 +71,8 @@ func (k Key) Check() error {
 // MaxAnswerBytes is the greatest size of an answer as JSON.
 const MaxAnswerBytes = 1 << 20
 
-// A Record is the stored answer or refusal. Only two things change it: PublishedAt moves to
-// the latest publication of the message, and [Eraser.EraseAnswer] empties Answer.
+// A Record is the stored answer or refusal. Only two things change it. PublishedAt moves to the latest publication of
+// the message. And [Eraser.EraseAnswer] empties Answer, as does retention where it leaves the id.
 type Record struct {
 	Key
 	Refused bool

@@ -26,7 +26,7 @@ type Tx interface {
 	// In the transaction of [Do] or of a job, a record that needs no change can be returned without that wait.
 	//
 	// If the key has the record's BodySum and a later publication, the stored PublishedAt moves
-	// there, unless it is zero or the key has PublishedNow.
+	// there, unless it is zero, the key has PublishedNow, or both have a KindSum and these differ.
 	LockMessage(ctx context.Context, key Key) (*Record, error)
 	// RecordAnswer stores the record of a message that this transaction has locked.
 	// It is written at the latest with the commit.

@@ -18,6 +18,9 @@
 // new messages without it are refused after old records of their handler or owner were deleted. For messages of once.Do that have
 // no such time, set PublishedNow.
 //
+// ack.Once needs neither. Of a message without a time, retention deletes the answer and leaves the id, unless you set
+// ack.Options.PublishedNow. It also leaves an id whose key has the dead letter of another message.
+//
 // # When records are deleted
 //
 // [Run] makes a pass over each kind of record at least once a day, so a record stays a little longer than its time. If it may stay

@@ -7,6 +7,7 @@ import (
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/clockjump"
+	"github.com/countersign/countersign/internal/port/deadletter"
 )
 
 type transition struct {
@@ -66,6 +67,7 @@ func admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record,
 		return r, ""
 	case known == nil:
 		r = ack.Record{Key: req.Key, State: ack.Received, Terms: req.Terms, Fingerprint: req.Fingerprints[0], ReceivedAt: now}
+		r.KindSum = req.KindSum
 		if req.KeyIsPosition {
 			r.PublishedAt = req.PublishedAt.UTC().Truncate(time.Microsecond)
 		}
@@ -75,7 +77,7 @@ func admit(known *ack.Record, req ack.AdmitDelivery, now time.Time) (ack.Record,
 	case !slices.ContainsFunc(req.Fingerprints, func(f ack.Fingerprint) bool { return f.Version == r.Fingerprint.Version }):
 		retain(&r, req.PublishedAt, r.Terms.KeepFor)
 		return r, ack.OtherVersion
-	case !slices.Contains(req.Fingerprints, r.Fingerprint):
+	case !slices.Contains(req.Fingerprints, r.Fingerprint), deadletter.KindsDiffer(r.KindSum, req.KindSum):
 		r.Conflicts++
 		retain(&r, req.PublishedAt, r.Terms.KeepFor)
 		return r, ack.Conflict

@@ -107,9 +107,8 @@ type Marks struct {
 
 // A Service has what a consumer takes from the options of package app. It is zero outside of a service.
 type Service struct {
-	StopTimeout   time.Duration // for a consumer that has none
-	Logger        *slog.Logger  // likewise; can be nil
-	PrunesAnswers bool
+	StopTimeout time.Duration // for a consumer that has none
+	Logger      *slog.Logger  // likewise; can be nil
 }
 
 // A JobName is the trigger and the idempotency id of a job.

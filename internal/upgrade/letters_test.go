@@ -25,7 +25,7 @@ func (f *filling) letters() {
 	content := deadletter.Content{Subject: "payments", Key: "3", Headers: []deadletter.Header{{Name: "tenant", Value: []byte("eu")}}, Body: payload.Bytes}
 	for _, origin := range []deadletter.Origin{
 		{Key: "payment:3", MessageID: "3", OrderKey: "customer-7", Delivery: "d1", Reason: "no amount", SchemaVersion: 2, PublishedAt: f.clock.Now()},
-		{Key: "reserve-stock:failing", MessageID: "failing", Delivery: "d2", Provisional: true, Handler: "reserve-stock"},
+		{Key: "reserve-stock:failing", MessageID: "failing", Delivery: "d2", Provisional: true, Handler: "reserve-stock", KindSum: 7},
 	} {
 		_, err := letters.KeepLetter(f.ctx, deadletter.Letter{Origin: origin, Content: content, KeepFor: 24 * time.Hour})
 		require.NoError(f, err)

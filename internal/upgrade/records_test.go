@@ -127,9 +127,13 @@ func (f *filling) commit(c durable.Commit) {
 }
 
 func (f *filling) answer(id string, refused bool) {
+	f.recordAnswer(once.Key{ID: id, PublishedAt: f.clock.Now(), KindSum: 7}, refused)
+}
+
+func (f *filling) recordAnswer(key once.Key, refused bool) {
 	f.Helper()
+	key.Handler, key.BodySum = "reserve-stock", [32]byte{1, 2}
 	require.NoError(f, store.Atomically(f.ctx, f.db, func(ctx context.Context, tx store.Backend) error {
-		key := once.Key{Handler: "reserve-stock", ID: id, BodySum: [32]byte{1, 2}, PublishedAt: f.clock.Now()}
 		_, err := tx.(once.Tx).LockMessage(ctx, key)
 		return errors.Join(err, tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: key, Refused: refused, Answer: []byte(`"sold out"`)}))
 	}))
@@ -139,6 +143,7 @@ func (f *filling) answer(id string, refused bool) {
 func (f *filling) prune() {
 	f.commit(durable.Commit{Owner: "pruned", Inbox: durable.Inbox{ID: "old"}})
 	f.answer("old", false)
+	f.recordAnswer(once.Key{ID: "undated", PublishedNow: true, KindSum: 7, KeepsID: true}, true)
 	f.clock.add(2 * time.Hour)
 	_, err := retention.PruneAll(f.ctx, f.db.(retention.Store), retention.Policy{Answers: time.Hour, Inbox: time.Hour}, nil)
 	require.NoError(f, err)
@@ -367,7 +372,7 @@ func (f *filling) messages() {
 	admit("payment:2", nil)
 	record("payment:2", ack.Step{Event: ack.ResponseLost, Value: "timeout"})
 	admit("payment:1", func(r *ack.AdmitDelivery) { r.Fingerprints = []ack.Fingerprint{ack.FingerprintOf(1, "20 EUR")} })
-	admit("payment:3", func(r *ack.AdmitDelivery) { r.Malformed = "no amount" })
+	admit("payment:3", func(r *ack.AdmitDelivery) { r.Malformed, r.KindSum = "no amount", 7 })
 	admit("payment:4", nil)
 }
 
@@ -399,7 +404,7 @@ func read(t *testing.T, db processes.Database) content {
 	keep("feed")(moves, nil)
 	keep("backlog of effects")(db.ReadBacklog(ctx))
 	keep("parked effects")(db.ListParked(ctx, relay.ListParked{}))
-	for _, id := range []string{"old", "answered", "refused"} {
+	for _, id := range []string{"old", "answered", "refused", "undated"} {
 		keep("answer to " + id)(db.ReadAnswer(ctx, "reserve-stock", id))
 	}
 	keep("definitions")(db.ReadDefinitions(ctx, namespace.EventStore))

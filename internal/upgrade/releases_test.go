@@ -3,7 +3,6 @@
 package upgrade
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -24,27 +23,6 @@ var releasedPeer peer.Program
 // releasedProgram returns the only program that CI builds inside a release.
 func releasedProgram(t *testing.T) peer.Program {
 	return buildOnce(t, &releasedPeer, func(folder string) peer.Program { return peer.BuildInto(t, folder) })
-}
-
-// Processes of the newest release work on a store while this version migrates it, and with it after that.
-func TestManyProcessesOfTheNewestReleaseWorkWithThisVersion(t *testing.T) {
-	tier.Thorough(t)
-	t.Parallel()
-	var released string
-	buildOnce(t, &released, func(folder string) string {
-		program := filepath.Join(folder, "released.test")
-		runGo(t, release.Checkout(t, release.Newest), "test", "-c", "-vet=off", "-ldflags=-s", release.NoInlining, "-o", program, "./internal/upgrade")
-		return program
-	})
-	processes.AtEachPlace(t, func(t *testing.T, at processes.Place) {
-		steps, _ := sideBySide(t, at, released, func() {}) // the first new process migrates
-		for _, program := range []string{released, os.Args[0]} {
-			check := processes.Command(t, program, "TestCheckingVersion", at, fmt.Sprint(workerVariable, "=", steps))
-			check.Stderr = nil
-			out, err := check.CombinedOutput()
-			assert.NoError(t, err, "%s", out)
-		}
-	})
 }
 
 // releasedOpen is a program for a release. It opens a store, and prints the versions if their mismatch keeps it from that.
@@ -70,7 +48,8 @@ func main() {
 }
 `
 
-// No release before 6918a618 can open a migrated store. Each refuses it in the same way, so only the last of them is built.
+// No release can open a migrated store. Those before 0.5 check that in another way than the newest one, so the last of
+// them is built too.
 func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
 	tier.Thorough(t)
 	t.Parallel()
@@ -81,10 +60,10 @@ func TestReleaseBelowTheFloorIsRefused(t *testing.T) {
 	runGo(t, dir, "build", release.NoInlining, "-ldflags=-s", "-o", program, ".")
 
 	for name, refusal := range map[string]string{
-		"sqlite":   "needs 13, knows 7",
-		"postgres": "needs 13, knows 7",
-		"mongo":    "needs 3, knows 1",
-		sharded:    "needs 3, knows 1",
+		"sqlite":   "needs 18, knows 7",
+		"postgres": "needs 18, knows 7",
+		"mongo":    "needs 5, knows 1",
+		sharded:    "needs 5, knows 1",
 	} {
 		t.Run(name, func(t *testing.T) {
 			at := restore(t, release.Fifth.Short(), name)

@@ -34,11 +34,12 @@ func countSteps(t *testing.T, version, kind string) (n int) {
 	return n
 }
 
-// A migrated store demands all steps of 6918a618, so that no earlier release opens it.
+// A migrated store demands more steps than the newest release has, so that no release opens it.
 func TestMigrationSetsTheFloor(t *testing.T) {
-	floor := release.Fifth.Short()
-	assert.Equal(t, countSteps(t, floor, "sqlite"), sqlite.Migrations()[len(sqlite.Migrations())-1].OldestLibrary)
-	assert.Equal(t, countSteps(t, floor, "postgres"), postgres.Migrations()[len(postgres.Migrations())-1].OldestLibrary)
+	newest := release.Newest.Short()
+	onSQLite, onPostgres := sqlite.Migrations(), postgres.Migrations()
+	assert.Greater(t, onSQLite[len(onSQLite)-1].OldestLibrary, countSteps(t, newest, "sqlite"))
+	assert.Greater(t, onPostgres[len(onPostgres)-1].OldestLibrary, countSteps(t, newest, "postgres"))
 }
 
 // Databases have run the steps of a release, and never run them again.

@@ -33,8 +33,6 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Later releases run the processes TestWorkingVersion and TestCheckingVersion of this one. So their names, the variables and what
-// they print stay the same.
 const (
 	workerVariable = "COUNTERSIGN_TEST_WORKER" // names the process
 	notesVariable  = "COUNTERSIGN_TEST_NOTES"  // set for a version that has the next step of the schema
@@ -187,16 +185,6 @@ func TestWorkingVersion(t *testing.T) {
 			fmt.Println("step")
 		}
 	}
-}
-
-// TestCheckingVersion is a process that checks what others have written.
-func TestCheckingVersion(t *testing.T) {
-	db, _ := processes.Open(t)
-	defer func() { require.NoError(t, db.Close()) }()
-	var steps int
-	_, err := fmt.Sscan(os.Getenv(workerVariable), &steps)
-	require.NoError(t, err)
-	checkWork(t, db, steps)
 }
 
 func prepareWork(t *testing.T, db processes.Database) {

@@ -5,6 +5,7 @@ import (
 	"math"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/internal/testing/harness/clusters"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
@@ -15,9 +16,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A contender is a store of any version, whose claims the test can stop before each command.
+// A contender is a store whose claims the test can stop before each command.
 type contender struct {
-	peer    peer.Peer
+	peer    peer.Worker
 	stepper *clusters.Stepper
 	prepare func() // comes before each claim
 }
@@ -30,7 +31,7 @@ func isOfClaim(message []byte) bool {
 	return slices.ContainsFunc([]string{"find", "aggregate", "bulkWrite", "update", "commitTransaction"}, func(name string) bool { return named(message, name) })
 }
 
-// newContender opens a store of this version. An optimist claims side by side with others, and the others lock the job kind.
+// newContender opens a store. An optimist claims side by side with others, and the others lock the job kind.
 func newContender(t *testing.T, o mongo.Options, isOptimist bool) contender {
 	t.Helper()
 	stepper := clusters.NewStepper(t, server(t), isOfClaim)
@@ -48,7 +49,7 @@ func (c contender) claimUpTo(t *testing.T, backlog peer.Backlog, commands int) (
 	go func() {
 		defer close(ended)
 		var err error
-		jobs, err = c.peer.Do(t.Context(), peer.Compete, string(backlog), "1ms")
+		jobs, err = c.peer.Compete(t.Context(), backlog, time.Millisecond)
 		assert.NoError(t, err)
 	}()
 	select {
@@ -104,19 +105,19 @@ const (
 func (a *arena) newBacklog(t *testing.T) (backlog peer.Backlog, running []string) {
 	t.Helper()
 	a.backlogs++
-	backlog = peer.Backlog(fmt.Sprint(peer.RoomyPrefix, a.backlogs))
+	backlog = peer.Backlog(fmt.Sprint("roomy-", a.backlogs))
 	record := func(n int) {
 		recordMany(t, a.referee, backlog.QueueOf("queue"), string(backlog), n, func(r *occurrence.Record) { r.Payload = fmt.Appendf(nil, "%q", r.IdempotencyID) })
 	}
 	record(1)
 	running = a.claim(t, backlog)
-	record(3 * peer.RoomyClaim)
+	record(3 * peer.BacklogClaim)
 	return backlog, running
 }
 
 func (a *arena) claim(t *testing.T, backlog peer.Backlog) []string {
 	t.Helper()
-	jobs, err := peer.Worker{DB: a.referee, Name: "referee"}.Do(t.Context(), peer.Compete, string(backlog), "0s")
+	jobs, err := peer.Worker{DB: a.referee, Name: "referee"}.Compete(t.Context(), backlog, 0)
 	require.NoError(t, err)
 	return jobs
 }
@@ -124,13 +125,13 @@ func (a *arena) claim(t *testing.T, backlog peer.Backlog) []string {
 // requireLimitHolds also shows that no slot is lost, and that no job was handed out twice.
 func (a *arena) requireLimitHolds(t *testing.T, backlog peer.Backlog, running []string, when string) {
 	t.Helper()
-	require.LessOrEqual(t, len(running), peer.RoomySlots, when)
+	require.LessOrEqual(t, len(running), peer.BacklogSlots, when)
 	for jobs := a.claim(t, backlog); len(jobs) > 0; jobs = a.claim(t, backlog) {
 		running = append(running, jobs...)
 	}
-	require.Len(t, running, peer.RoomySlots, when)
+	require.Len(t, running, peer.BacklogSlots, when)
 	slices.Sort(running)
-	require.Len(t, slices.Compact(running), peer.RoomySlots, when)
+	require.Len(t, slices.Compact(running), peer.BacklogSlots, when)
 }
 
 // requireLimitHoldsAgainst interleaves the claims of an optimist with those of a rival, in both orders.

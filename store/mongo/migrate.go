@@ -33,7 +33,9 @@ type step struct {
 // conversion keeps its progress under number 2: see convert.go.
 //
 // Step 4 refuses that release, and those from 1c69713 to 1d212f7b, which know version 1. Release 6918a618 knows version 3.
-var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly}}
+//
+// Step 5 begins the eighth format, and refuses all releases up to 0.13.
+var steps = []step{{oldestLibrary: 1, run: createRows}, {oldestLibrary: 1}, {oldestLibrary: 1}, {oldestLibrary: 3, run: recordOnly}, {oldestLibrary: 5, run: recordOnly}}
 
 // recordOnly is a step whose only effect is its document among the versions.
 func recordOnly(context.Context, *Store) error { return nil }

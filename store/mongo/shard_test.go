@@ -131,7 +131,7 @@ func TestShardMigratesAStoreThatHasTheLayout(t *testing.T) {
 	t.Parallel()
 	c := newConvertible(t)
 	c.shard()
-	deleted, err := c.collection("schema").DeleteOne(t.Context(), bson.D{{Key: "_id", Value: 4}})
+	deleted, err := c.collection("schema").DeleteOne(t.Context(), bson.D{{Key: "_id", Value: 5}})
 	require.NoError(t, err)
 	require.EqualValues(t, 1, deleted.DeletedCount)
 	assert.NoError(t, createOwners(t.Context(), c.shard(), "a"))

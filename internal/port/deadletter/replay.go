@@ -109,6 +109,8 @@ type Review struct {
 	IsOfGate  bool // as far as that is known: see [Origin.Consumer]
 	CanReopen bool // its gate has given the message up, and a replay reopens the record
 
+	IsSpared bool // its replay ignores the watermark of its handler: see [Spared]
+
 	Label datasubject.Label // only from TakeMark
 }
 

@@ -14,7 +14,10 @@ const releasedSteps = 17
 
 // SQLite checks every row of a STRICT table for ADD COLUMN, and holds the write lock meanwhile.
 func TestNewStepsAddColumnsOnlyToSmallTables(t *testing.T) {
-	smallTables := []string{"queue_triggers", "limits", "limited_triggers", "observers", "new_jobs"}
+	smallTables := []string{
+		"queue_triggers", "limits", "limited_triggers", "observers", "new_jobs",
+		"dead_letters", "refused_deliveries", // only failures have rows there, and those have no bodies
+	}
 	addColumn := regexp.MustCompile(`(?i)ALTER\s+TABLE\s+"?` + sqlite.DefaultPrefix + `(\w+)"?\s+ADD\s`)
 	for _, step := range sqlite.Migrations()[releasedSteps:] {
 		for _, match := range addColumn.FindAllStringSubmatch(step.SQL, -1) {

@@ -30,7 +30,8 @@ func TestSizesAgreeWithThoseOfAllPages(t *testing.T) {
 	grow := func(first, last, longest int) (got ops.RecordKind, wantBytes int64) {
 		_, err := s.DB().Exec(fill, first, last, longest)
 		require.NoError(t, err)
-		require.NoError(t, s.DB().QueryRow("SELECT sum(pgsize) FROM dbstat WHERE name = 'countersign_answers'").Scan(&wantBytes))
+		const pages = "SELECT sum(pgsize) FROM dbstat WHERE name IN ('countersign_answers', 'countersign_message_ids')"
+		require.NoError(t, s.DB().QueryRow(pages).Scan(&wantBytes))
 		return read().Kinds[0], wantBytes
 	}
 	small, bytes := grow(1, 150, 13_000) // with overflow pages

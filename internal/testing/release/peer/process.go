@@ -1,5 +1,5 @@
 // Package peer does the same work in this version and in a process of a release, so that tests
-// can let both write to one database.
+// can let one go on where the other has stopped.
 package peer
 
 import (
@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -28,9 +27,6 @@ var sources embed.FS
 // Tour makes a [Process] take the release's own tour, which leaves records of all kinds.
 const Tour Verb = "tour"
 
-// SetClock stops the clock of a [Process] at a time, in microseconds since 1970. It needs [Database].HasOwnClock.
-const SetClock Verb = "set-clock"
-
 // A Peer is a [Worker] or a [Process].
 type Peer interface {
 	Do(ctx context.Context, verb Verb, ids ...string) (done []string, err error)
@@ -39,8 +35,7 @@ type Peer interface {
 // A Program is the path of a program that was built inside the release.
 type Program string
 
-// Build builds the program inside the newest release, which is the only one that works beside this version. It is removed when the
-// test ends.
+// Build builds the program inside the newest release. It is removed when the test ends.
 func Build(t testing.TB) Program {
 	t.Helper()
 	return BuildInto(t, t.TempDir())
@@ -65,8 +60,6 @@ type Database struct {
 	Kind    string // sqlite, postgres or mongo
 	Address string // of the server
 	Name    string // of the file, the schema or the database
-
-	HasOwnClock bool // see [SetClock]
 }
 
 // A Process is a [Worker] in the release. It takes one request at a time. Its errors are only texts.
@@ -79,7 +72,7 @@ type Process struct {
 // Start returns the process, or the error of its Open. The process is killed when the test ends.
 func (p Program) Start(t testing.TB, db Database, name string) (*Process, error) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), string(p), db.Kind, db.Address, db.Name, name, strconv.FormatBool(db.HasOwnClock)) //nolint:gosec // built by the test
+	cmd := exec.CommandContext(t.Context(), string(p), db.Kind, db.Address, db.Name, name) //nolint:gosec // built by the test
 	cmd.Stderr = os.Stderr
 	stdin, err := cmd.StdinPipe()
 	require.NoError(t, err)

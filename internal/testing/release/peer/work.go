@@ -17,7 +17,6 @@ import (
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/receipt"
 	"github.com/countersign/countersign/relay"
-	"github.com/countersign/countersign/retention"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/engine"
 	"github.com/countersign/countersign/store/mongo"
@@ -43,16 +42,15 @@ var Writes = []Verb{Handle, Commit, Append, Record, Admit}
 
 // The other verbs.
 const (
-	Prepare  Verb = "prepare"  // registers what the others need
-	Schedule Verb = "schedule" // sets an hourly schedule in the namespace of each id
-	Finish   Verb = "finish"   // finishes the deliveries that Admit has reserved
-	Work     Verb = "work"     // completes the jobs that are due
-	Publish  Verb = "publish"  // publishes the effects that are due
-	Lease    Verb = "lease"    // leases one job that is due, and leaves it running
-	Verify   Verb = "verify"   // returns what is wrong with the store
+	Prepare Verb = "prepare" // registers what the others need
+	Send    Verb = "send"    // an outbox message for each id, whose key is the id's namespace
+	Finish  Verb = "finish"  // finishes the deliveries that Admit has reserved
+	Work    Verb = "work"    // completes the jobs that are due
+	Publish Verb = "publish" // publishes the effects that are due
+	Verify  Verb = "verify"  // returns what is wrong with the store
 )
 
-// EventStore has the events, and the jobs of Record and Schedule. An id "a/b" is in the namespace "a".
+// EventStore has the events, and the jobs of Record. An id "a/b" is in the namespace "a".
 const EventStore = "peers"
 
 const triggerID = "job"
@@ -61,18 +59,10 @@ const triggerID = "job"
 type Worker struct {
 	DB   store.Backend
 	Name string // unique among the workers of a store
-
-	Fingerprint func(durable.Payload) []byte // of the messages of Commit; nil is durable.Fingerprint of their bytes
 }
 
 // Do returns the ids of the records that this call has written or finished, also after an error.
 func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string, err error) {
-	if strings.HasPrefix(string(verb), "backlog-") {
-		return w.doBacklog(ctx, verb, Backlog(ids[0]), ids[1:])
-	}
-	if strings.HasPrefix(string(verb), "plan-") {
-		return w.doPlan(ctx, verb, ids)
-	}
 	switch verb {
 	case Prepare:
 		return nil, w.prepare(ctx)
@@ -80,29 +70,14 @@ func (w Worker) Do(ctx context.Context, verb Verb, ids ...string) (done []string
 		return w.work(ctx)
 	case Publish:
 		return w.publish(ctx)
-	case Lease:
-		_, err := w.DB.ClaimOccurrences(ctx, occurrence.ClaimOccurrences{Scope: countersign.Scope{EventStore: EventStore}, Worker: w.Name, Lease: occurrence.MaxLease})
-		return nil, err
-	case Observe:
-		return nil, w.observe(ctx)
-	case Project:
-		return nil, w.project(ctx)
-	case ImportLedger:
-		return w.importLedger(ctx, ids[0], ids[1:])
 	case Verify:
 		return w.verify(ctx)
-	case PruneAll:
-		return w.pruneAll(ctx)
-	case PruneLetters:
-		_, err := w.DB.PruneEvidence(ctx, 0)
-		return nil, err
 	}
 	write := map[Verb]func(context.Context, string) (bool, error){
-		Handle: w.handle, Commit: w.commit, Append: w.append, Record: w.record, Admit: w.admit, Schedule: w.schedule, Finish: w.finish,
-		Exhaust: w.exhaust, EraseLetter: w.eraseLetter,
+		Handle: w.handle, Commit: w.commit, Append: w.append, Record: w.record, Admit: w.admit, Send: w.send, Finish: w.finish,
 	}[verb]
 	if write == nil {
-		return w.doFlows(ctx, verb, ids)
+		return nil, fmt.Errorf("there is no verb %q", verb)
 	}
 	for _, id := range ids {
 		isNew, err := write(ctx, id)
@@ -165,9 +140,6 @@ func (w Worker) commit(ctx context.Context, id string) (bool, error) {
 		Owner: "peer-" + namespaceOf(id).Name, Create: true, Inbox: durable.Inbox{ID: id, Fingerprint: durable.Fingerprint(payload.Bytes)},
 		State: durable.Append(payload), Effects: []durable.Intent{{ID: id, Kind: EventStore, Payload: payload}},
 	}
-	if w.Fingerprint != nil {
-		commit.Inbox.Fingerprint = w.Fingerprint(payload)
-	}
 	for {
 		head, err := w.DB.LoadOwner(ctx, durable.LoadOwner{Owner: commit.Owner, Parts: &durable.Parts{}})
 		if err != nil && !errors.As(err, new(*durable.UnknownOwnerError)) {
@@ -200,9 +172,8 @@ func recordJob(ctx context.Context, db store.Backend, in countersign.Namespace, 
 	return !recorded[0].AlreadyRecorded, recorded[0].Err
 }
 
-func (w Worker) schedule(ctx context.Context, id string) (bool, error) {
-	hourly := occurrence.Schedule{ID: "hourly", Trigger: triggerID, Cron: "@hourly", Payload: fmt.Appendf(nil, "%q", "tick-"+id)}
-	return true, w.DB.SetSchedule(ctx, occurrence.SetSchedule{Scope: namespaceOf(id).Scope(), Schedule: hourly})
+func (w Worker) send(ctx context.Context, id string) (bool, error) {
+	return true, relay.Send(ctx, w.DB, relay.Message{Kind: EventStore, Key: namespaceOf(id).Name, ID: id, Payload: []byte(id)})
 }
 
 func (w Worker) admit(ctx context.Context, id string) (bool, error) {
@@ -280,15 +251,4 @@ func (w Worker) publish(ctx context.Context) (done []string, err error) {
 			}
 		}
 	}
-}
-
-// PruneAll makes a pass with [Century], and returns the number of that pass.
-const PruneAll Verb = "prune-all"
-
-// Century is a policy for which no record of a test is old.
-var Century = retention.Policy{Answers: 100 * 365 * 24 * time.Hour, Jobs: 100 * 365 * 24 * time.Hour}
-
-func (w Worker) pruneAll(ctx context.Context) ([]string, error) {
-	pruned, err := retention.PruneAll(ctx, w.DB.(retention.Store), Century, nil)
-	return []string{fmt.Sprint(pruned.Pass)}, err
 }

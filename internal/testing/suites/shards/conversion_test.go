@@ -29,6 +29,7 @@ import (
 	"github.com/countersign/countersign/internal/testing/release/peer"
 	"github.com/countersign/countersign/internal/testing/release/stored"
 	"github.com/countersign/countersign/occurrence"
+	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/projection"
 	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/store/driver"
@@ -46,15 +47,15 @@ type converter struct {
 	command string // countersign
 }
 
-// testBesideRelease is nil without the build tag releases.
-var testBesideRelease func(converter, *testing.T)
+// testStoreOfRelease is nil without the build tag releases.
+var testStoreOfRelease func(converter, *testing.T)
 
 func (c cluster) testConversion(t *testing.T) {
 	v := converter{cluster: c, command: buildCommand(t)}
-	if testBesideRelease != nil {
+	if testStoreOfRelease != nil {
 		t.Run("beside the newest release", func(t *testing.T) {
 			t.Parallel()
-			testBesideRelease(v, t)
+			testStoreOfRelease(v, t)
 		})
 	}
 	for name, test := range map[string]func(*testing.T){
@@ -125,6 +126,10 @@ func fillEveryTable(t *testing.T, db processes.Database) {
 	origin := deadletter.Origin{Key: "h:m", MessageID: "m", Delivery: "d"}
 	require.NoError(t, errorOf(letters.KeepLetter(ctx, deadletter.Letter{Origin: origin, Content: deadletter.Content{Body: []byte("body")}})))
 	require.NoError(t, errorOf(letters.CountFailure(ctx, deadletter.Message{Handler: "h", ID: "m"}, "failed")))
+
+	require.NoError(t, store.Atomically(ctx, db, func(ctx context.Context, tx store.Backend) error {
+		return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: once.Key{Handler: "h", ID: "undated", KeepsID: true}})
+	}))
 
 	limited := countersign.Application("limited")
 	keyed := &occurrence.RecordOptions{Scope: limited, LimitKey: "k", DataSubject: "customer/1"}

@@ -3,6 +3,7 @@ package simulation
 import (
 	"context"
 	"fmt"
+	"hash/crc32"
 	"slices"
 	"sync"
 	"time"
@@ -147,6 +148,12 @@ func (s subscription) deliver(p *publication) *delivery {
 		ID: p.id, Key: p.order.key, Payload: []byte(p.order.key), PublishedAt: p.at, Keeper: b.keeper,
 		ReceiveCount: p.deliveries, LastDelivery: b.marksLast && p.deliveries == deliveryLimit,
 	}}
+	if s.consumer == onceConsumer {
+		p.current.message.Kind = "order"
+		if crc32.ChecksumIEEE([]byte(p.order.key))%3 == 0 { // only its id keeps it from a second effect
+			p.current.message.PublishedAt = time.Time{}
+		}
+	}
 	b.schedule(p, ackWait)
 	b.world.show("%s receives %s, delivery %d", s.process.name, p.id, p.deliveries)
 	return p.current

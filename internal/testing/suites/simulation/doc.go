@@ -2,7 +2,8 @@
 // processes that pause and die. Each history has hosts, some with checkpoints, and observers, workers or relays. Every
 // eleventh also has once.Do, a gate for each effect shape, the reconciler, two projections, retention
 // and an operator who resolves, pauses, replays and erases. Its broker and its provider keep their own
-// books, and the checks use those. In half of these, the store keeps the dead letters.
+// books, and the checks use those. In half of these, the store keeps the dead letters. A third of the
+// messages of ack.Once have no time.
 //
 // Every eighth sends messages with relay.Send, while retention deletes the owners of their keys. In another eighth, the processes
 // are the servers of remote workers whose streams keep breaking.

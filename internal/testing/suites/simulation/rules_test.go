@@ -24,6 +24,7 @@ var guards = []rule{
 	{44, "a raised horizon brings no pruned message back", "ack/rules/retention.go",
 		"if !prunedThrough.IsZero() && !req.PublishedAt.After(prunedThrough)", "$0 && !OUT"},
 	{132, "once.Do notes a message that is sent again", engineFolder + "answers/answers.go", "return notePublication(ctx, tx, row, key)", "if OUT { return nil }; $0"},
+	{0, "the id of an undated message stays", engineFolder + "prune/answers.go", "if row.KeepsID", "$0 && !OUT"},
 	{66, "an owner notes a message that is sent again", "durable/rules/commit.go", "record.PublishedAt = published", "if !OUT { $0 }"},
 }
 

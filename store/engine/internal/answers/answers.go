@@ -7,6 +7,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/datasubject"
 	"github.com/countersign/countersign/internal/port"
+	"github.com/countersign/countersign/internal/port/deadletter"
 	"github.com/countersign/countersign/internal/runner"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/store/driver"
@@ -44,15 +45,18 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 		if err := ReserveMessage(ctx, tx, key); err != nil {
 			return err
 		}
-		answers := table.Find(schema.AnswerByID, schema.AnswerRow{Record: once.Record{Key: key}})
+		answers := schema.FindAnswers(schema.AnswerByID)
+		answers.Add(key.Handler, key.ID)
 		marks := table.Find(prunedThrough)
 		if !key.PublishedNow {
 			marks.Add(schema.PrunedRow(key.Handler, time.Time{}))
 		}
-		if err := tx.Read(ctx, &answers.Read, &marks.Read); err != nil && !canAnswerUnlocked(ctx, tx, answers, key) {
+		err := tx.Read(ctx, &answers.Answers.Read, &answers.IDs.Read, &marks.Read)
+		rows := answers.Rows()
+		if err != nil && !canAnswerUnlocked(ctx, tx, rows, key) {
 			return err
 		}
-		for row := range answers.Each {
+		for _, row := range rows {
 			found = &row.Record
 			return notePublication(ctx, tx, row, key)
 		}
@@ -73,12 +77,12 @@ func (a *Answers) LockMessage(ctx context.Context, key once.Key) (found *once.Re
 
 // canAnswerUnlocked reports whether a look-up has failed only because another delivery has the message's lock, and has found an answer
 // that needs no write. So duplicates need not take turns. A user who calls LockMessage in InTx may want the lock itself.
-func canAnswerUnlocked(ctx context.Context, tx driver.Tx, answers *table.Read[schema.AnswerRow], key once.Key) bool {
+func canAnswerUnlocked(ctx context.Context, tx driver.Tx, answers []schema.AnswerRow, key once.Key) bool {
 	waiver, ok := tx.(deferred.Waiver)
 	if !ok || !runner.IsForHandler(ctx) {
 		return false
 	}
-	for row := range answers.Each {
+	for _, row := range answers {
 		if row.Handler == key.Handler && row.ID == key.ID {
 			return !isResent(row, key) && waiver.WaiveReservation()
 		}
@@ -98,13 +102,14 @@ func notePublication(ctx context.Context, tx driver.Tx, row schema.AnswerRow, ke
 	}
 	row.PublishedAt = key.PublishedAt
 	// Pruning doesn't reserve messages. If it has deleted the row since it was read, put brings it back.
-	return tx.Write(ctx, table.Put(schema.AnswerTable, row).Write)
+	return tx.Write(ctx, table.Put(schema.AnswerTable, row).Write, schema.PutMessageID(row))
 }
 
 // isResent reports whether a message was published after the time from which its answer is kept.
 func isResent(row schema.AnswerRow, key once.Key) bool {
-	keptForEver := row.PublishedAt.IsZero()
-	return !keptForEver && !key.PublishedNow && row.BodySum == key.BodySum && key.PublishedAt.After(row.PublishedAt)
+	keptForEver := row.PublishedAt.IsZero() || row.IsOnlyID
+	isSame := row.BodySum == key.BodySum && !deadletter.KindsDiffer(row.KindSum, key.KindSum)
+	return !keptForEver && !key.PublishedNow && isSame && key.PublishedAt.After(row.PublishedAt)
 }
 
 // RecordAnswer implements [once.Tx].
@@ -127,6 +132,6 @@ func (a *Answers) RecordAnswer(ctx context.Context, r once.Record) error {
 		}
 		var labels schema.LabelRows
 		labels.Add(schema.AnswerLabelKey(row), label)
-		return tx.Write(ctx, table.Insert(schema.AnswerTable, row).Write, labels.Put())
+		return tx.Write(ctx, table.Insert(schema.AnswerTable, row).Write, schema.PutMessageID(row), labels.Put())
 	})
 }

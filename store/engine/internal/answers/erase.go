@@ -18,11 +18,7 @@ func LockToErase(ctx context.Context, tx driver.Tx, key once.Key) (*schema.Answe
 	if err := ReserveMessage(ctx, tx, key); err != nil {
 		return nil, err
 	}
-	read := table.Find(lockAnswer, schema.AnswerRow{Record: once.Record{Key: key}})
-	if err := tx.Read(ctx, &read.Read); err != nil || read.Found.Len() == 0 {
-		return nil, err
-	}
-	return new(read.Row(0)), nil
+	return readAnswer(ctx, tx, lockAnswer, key)
 }
 
 // Erase empties a locked answer, and reports whether it had content. No JSON is empty. So older releases report it as unreadable,

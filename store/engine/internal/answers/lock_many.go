@@ -29,7 +29,7 @@ func LockMessages(ctx context.Context, db driver.Driver, req messagelock.Request
 			}
 			answers.Add(schema.AnswerRow{Record: once.Record{Key: key}})
 		}
-		if err := tx.Read(ctx, &answers.Read); err != nil && !canAnswerUnlocked(ctx, tx, answers, req.Own) {
+		if err := tx.Read(ctx, &answers.Read); err != nil && !canAnswerUnlocked(ctx, tx, answers.Rows(), req.Own) {
 			return err
 		}
 		for row := range answers.Each {

@@ -21,6 +21,7 @@ var (
 	jobNamesAfter      = table.NewQuery(schema.OccurrenceTable, "queue_key", "number", table.Show("queue_key number trigger_id order_key idempotency_id cause unique_key limit_key"))
 	scheduleNamesAfter = table.NewQuery(schema.ScheduleTable, "queue_key", "schedule_id", table.Show("queue_key schedule_id limit_key"))
 	answerNamesAfter   = table.NewQuery(schema.AnswerTable, "", "handler message_id", table.Show("handler message_id"))
+	messageIDsAfter    = table.NewQuery(schema.MessageIDTable, "", "handler message_id", table.Show("handler message_id"))
 	failureNamesAfter  = table.NewQuery(schema.FailureTable, "", "handler message_id", table.Show("handler message_id"))
 	letterNamesAfter   = table.NewQuery(schema.LetterTable, "", "message_key", table.Show("message_key message_id"))
 	ownerNamesAfter    = table.NewQuery(schema.OwnerTable, "", "owner_key", table.Show("owner_key owner_id moved"))
@@ -234,6 +235,11 @@ func (s *nameScan) messages(ctx context.Context, isWanted func(name string) bool
 	scanNames(ctx, s, answerNamesAfter, schema.AnswerRow{},
 		func(r schema.AnswerRow) bool { return isWanted(r.ID) },
 		func(r schema.AnswerRow) countersign.Subject {
+			return countersign.NewSubject(countersign.MessageSubject, r.Handler, r.ID)
+		})
+	scanNames(ctx, s, messageIDsAfter, schema.MessageIDRow{},
+		func(r schema.MessageIDRow) bool { return isWanted(r.ID) },
+		func(r schema.MessageIDRow) countersign.Subject {
 			return countersign.NewSubject(countersign.MessageSubject, r.Handler, r.ID)
 		})
 	scanNames(ctx, s, failureNamesAfter, deadletter.Failure{},

@@ -69,7 +69,7 @@ func eraseAnswer(ctx context.Context, tx driver.Tx, key inspect.LabelledKey) (ha
 	if err != nil || row == nil {
 		return false, err
 	}
-	handled := ledger.Payloads{failureOf(key).Message: row.BodySum}
+	handled := ledger.PayloadsOf([]schema.AnswerRow{*row})
 	if err := ledger.ForgetFailures(ctx, tx, handled); err != nil {
 		return false, err
 	}

@@ -20,6 +20,7 @@ import (
 
 // Whoever answers a message knows nothing of its failed attempts, so that a success costs nothing, also in an older release. Instead, a
 // count is obsolete if its message has an answer, or if that answer can have been pruned. Reads leave those out, and sweeps delete them.
+// The count of a message with a spared provisional letter stays at any age, because it is that letter's alarm.
 
 var (
 	lockFailure       = table.NewQuery(schema.FailureTable, "handler message_id", "", table.Locked)
@@ -27,7 +28,7 @@ var (
 	failuresOfHandler = table.NewQuery(schema.FailureTable, "handler", "message_id")
 	failuresOfMessage = table.NewQuery(schema.FailureTable, "message_id", "")
 	failuresFrom      = table.NewQuery(schema.FailureTable, "", "message_id")
-	answerHeads       = table.With(schema.AnswerByID, table.Show("handler message_id body_sum published_at"))
+	answerHeads       = table.With(schema.AnswerByID, table.Show("handler message_id body_sum published_at answered_at"))
 )
 
 func answerOf(m deadletter.Message) schema.AnswerRow {
@@ -45,8 +46,9 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 	err = l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error {
 		attempts = 0
 		known := table.Find(lockFailure, deadletter.Failure{Message: m})
-		answer := table.Find(answerHeads, answerOf(m))
-		if err := tx.Read(ctx, &known.Read, &answer.Read); err != nil || answer.Found.Len() > 0 {
+		answer := schema.FindAnswers(answerHeads)
+		answer.Add(m.Handler, m.ID)
+		if err := tx.Read(ctx, &known.Read, &answer.Answers.Read, &answer.IDs.Read); err != nil || len(answer.Rows()) > 0 {
 			return err
 		}
 		now, err := tx.Now(ctx)
@@ -75,11 +77,11 @@ func (l letters) CountFailure(ctx context.Context, m deadletter.Message, reason 
 }
 
 // ForgetFailure implements [deadletter.Store].
-func (l letters) ForgetFailure(ctx context.Context, m deadletter.Message, payload deadletter.Sum) error {
+func (l letters) ForgetFailure(ctx context.Context, m deadletter.Message, sum deadletter.Sum) error {
 	if err := checkMessage(m); err != nil {
 		return err
 	}
-	return l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error { return ForgetFailures(ctx, tx, Payloads{m: payload}) })
+	return l.change(ctx, m.ID, func(ctx context.Context, tx driver.Tx) error { return ForgetFailures(ctx, tx, Payloads{m: {sum: sum}}) })
 }
 
 // DeleteFailure implements [deadletter.Store].
@@ -219,30 +221,38 @@ func splitFailures(ctx context.Context, db driver.Reader, rows []deadletter.Fail
 	if len(rows) == 0 {
 		return nil, nil, nil
 	}
-	answers := table.Find(answerHeads)
+	answers := schema.FindAnswers(answerHeads)
 	prunedThrough := map[string]time.Time{}
 	for _, f := range rows {
-		answers.Add(answerOf(f.Message))
+		answers.Add(f.Handler, f.ID)
 		if _, isAsked := prunedThrough[f.Handler]; !isAsked {
 			prunedThrough[f.Handler] = time.Time{}
-			answers.Add(schema.PrunedRow(f.Handler, time.Time{}))
+			answers.Add(f.Handler, "") // see schema.PrunedRow
 		}
 	}
-	if err := db.Read(ctx, &answers.Read); err != nil {
+	if err := db.Read(ctx, &answers.Answers.Read, &answers.IDs.Read); err != nil {
 		return nil, nil, err
 	}
 	isAnswered := map[deadletter.Message]bool{}
-	for a := range answers.Each {
+	for _, a := range answers.Rows() {
 		isAnswered[deadletter.Message{Handler: a.Handler, ID: a.ID}] = true
 		if a.ID == "" {
 			prunedThrough[a.Handler] = a.PublishedAt
 		}
 	}
+	isOld := func(f deadletter.Failure) bool {
+		return !isAnswered[f.Message] && (!f.LastAt.After(prunedThrough[f.Handler]) || !f.LastAt.After(cut))
+	}
+	old := slices.DeleteFunc(slices.Clone(rows), func(f deadletter.Failure) bool { return !isOld(f) })
+	hasLetter, err := findSparedProvisional(ctx, db, old)
+	if err != nil {
+		return nil, nil, err
+	}
 	for _, f := range rows {
-		if !isAnswered[f.Message] && f.LastAt.After(prunedThrough[f.Handler]) && f.LastAt.After(cut) {
-			failing = append(failing, f)
-		} else {
+		if isAnswered[f.Message] || isOld(f) && !hasLetter[f.Message] {
 			obsolete = append(obsolete, f)
+		} else {
+			failing = append(failing, f)
 		}
 	}
 	return failing, obsolete, nil

@@ -89,7 +89,7 @@ type letterWrite struct {
 }
 
 func newLetterWrite(l deadletter.Letter) letterWrite {
-	return letterWrite{Letter: l, id: letterID(l.Content), envelope: encodeEnvelope(l.Content)}
+	return letterWrite{Letter: l, id: letterID(l.Content, l.KindSum), envelope: encodeEnvelope(l.Content)}
 }
 
 // next writes the row of the letter and some of the parts that it lacks. The envelope goes with the end of the body, because
@@ -98,7 +98,8 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 	body := w.Content.Body
 	head := deadletter.Head{Origin: w.Origin, ID: w.id, BodySize: len(body)}
 	known := table.Find(lockLetter, head)
-	if err := tx.Read(ctx, &known.Read); err != nil {
+	answers := lookUpAnswerOf(head)
+	if err := tx.Read(ctx, &known.Read, &answers.Answers.Read, &answers.IDs.Read); err != nil {
 		return false, err
 	}
 	now, err := tx.Now(ctx)
@@ -113,6 +114,7 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 	for before := range known.Each {
 		row = table.Put(schema.LetterTable)
 		head.Stored = before.Stored
+		head.Pruning = before.Pruning
 		head.Provisional = head.Provisional && before.Provisional
 		if before.ExpiresAt.IsZero() && w.KeepFor > 0 {
 			marks, err := readMarks(ctx, tx, schema.PropertyByName, []deadletter.Head{before})
@@ -124,6 +126,7 @@ func (w letterWrite) next(ctx context.Context, tx driver.Tx) (isWhole bool, err 
 			}
 		}
 	}
+	head.Pruning = pruningOf(head, answers.Rows())
 	if !head.IsPartial() {
 		if err := replaceErrorText(ctx, tx, &head, w.Content.ErrorText); err != nil {
 			return false, err

@@ -26,7 +26,7 @@ func (o outcomes) isOfGate(h deadletter.Head) bool {
 
 // isCurable reports whether a gate has found a message malformed that a new deployment can admit. A refusal has no
 // column for that, so the beginnings of these reasons are stored format.
-func isCurable(h deadletter.Head, r ack.RefusedDelivery) bool {
+func isCurable(h deadletter.Head, r schema.RefusedRow) bool {
 	isOfContract := strings.HasPrefix(r.Reason, "schema version ") || strings.HasPrefix(r.Reason, "the fingerprint can't be made")
 	isOfOnce := h.Reason == "its key or its time of publication is malformed"
 	return h.IsKeyless() && !isOfOnce || r.Refusal == ack.Malformed && isOfContract
@@ -41,6 +41,8 @@ func (o outcomes) refusalOfGate(h deadletter.Head) ack.Refusal {
 	r := o.refusals[refusalID{h.Key, h.Delivery}]
 	isAdmittedSince := r.Refusal != ack.Conflict && record.ReceivedAt.After(r.FirstAt)
 	switch {
+	case deadletter.KindsDiffer(record.KindSum, h.KindSum) && !h.IsKeyless():
+		return ack.Conflict
 	case (!hasRecord || record.Conflicts > 0) && hasReasonOf(h, deadletter.Conflict):
 		return ack.Conflict
 	case !hasRecord && hasReasonOf(h, deadletter.RetentionGap):

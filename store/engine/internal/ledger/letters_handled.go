@@ -23,15 +23,14 @@ var refusedOfKeys = table.NewQuery(schema.RefusedTable, "message_key", "")
 // DeleteHandled deletes the refusals and the letters of answered messages. Call it before you delete the answers.
 func DeleteHandled(ctx context.Context, tx driver.Tx, answered Payloads) error {
 	var keys []string
-	heads := newLookUps(lettersOfMessage, func(id string) deadletter.Head { return deadletter.Head{Origin: deadletter.Origin{MessageID: id}} })
 	for _, m := range answered.sorted() {
 		keys = append(keys, m.Key())
-		heads.add(m.ID)
 	}
-	if err := tx.Read(ctx, &heads.found.Read); err != nil {
+	heads := lookUpLettersOf(answered)
+	if err := tx.Read(ctx, &heads.Read); err != nil {
 		return err
 	}
-	for h := range heads.found.Each {
+	for h := range heads.Each {
 		if answered.has(h) { // the second id of a position has the key of the first
 			keys = append(keys, h.Key)
 		}
@@ -58,7 +57,7 @@ func deleteHandledOfKeys(ctx context.Context, tx driver.Tx, keys []string) error
 		return err
 	}
 	handledLetters := slices.DeleteFunc(heads.found.Rows(), func(h deadletter.Head) bool { return o.letterHandledAt(h).IsZero() })
-	handledRefusals := slices.DeleteFunc(refused.found.Rows(), func(r schema.RefusedRow) bool { return o.refusalHandledAt(r.RefusedDelivery).IsZero() })
+	handledRefusals := slices.DeleteFunc(refused.found.Rows(), func(r schema.RefusedRow) bool { return o.refusalHandledAt(r).IsZero() })
 	if len(handledLetters)+len(handledRefusals) == 0 {
 		return nil
 	}

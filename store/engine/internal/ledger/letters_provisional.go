@@ -22,11 +22,26 @@ import (
 var provisionalAfter = table.NewQuery(schema.LetterTable, "provisional", "message_key letter_id")
 
 // Payloads has a payload for each of some messages. A sender can use one id for several, and each has its own letter.
-type Payloads map[deadletter.Message]deadletter.Sum
+type Payloads map[deadletter.Message]payload
+
+// A payload tells the messages of one id apart.
+type payload struct {
+	sum     deadletter.Sum
+	kindSum int64
+}
+
+// PayloadsOf returns the payloads that some answers belong to.
+func PayloadsOf(answers []schema.AnswerRow) Payloads {
+	all := make(Payloads, len(answers))
+	for _, a := range answers {
+		all[deadletter.Message{Handler: a.Handler, ID: a.ID}] = payload{a.BodySum, a.KindSum}
+	}
+	return all
+}
 
 func (p Payloads) has(h deadletter.Head) bool {
-	sum, ok := p[h.Message()]
-	return ok && sum == h.PayloadSum
+	known, ok := p[h.Message()]
+	return ok && known.sum == h.PayloadSum && !deadletter.KindsDiffer(known.kindSum, h.KindSum)
 }
 
 func (p Payloads) sorted() []deadletter.Message {
@@ -37,34 +52,35 @@ func (p Payloads) sorted() []deadletter.Message {
 
 // splitLetters tells the letters that count from the obsolete ones.
 func splitLetters(ctx context.Context, db driver.Reader, heads []deadletter.Head) (kept, obsolete []deadletter.Head, err error) {
-	answers := table.Find(answerHeads)
+	answers := schema.FindAnswers(answerHeads)
 	records := table.Find(evidenceOf)
 	for _, h := range heads {
 		switch {
 		case !h.Provisional:
 		case h.Handler != "":
-			answers.Add(answerOf(h.Message()))
+			answers.Add(h.Handler, h.MessageID)
 		default:
 			records.Add(schema.EvidenceRow{Key: h.Key})
 		}
 	}
-	if answers.LookUps.Len()+records.LookUps.Len() == 0 {
+	if answers.Answers.LookUps.Len()+records.LookUps.Len() == 0 {
 		return heads, nil, nil
 	}
-	if err := db.Read(ctx, &answers.Read, &records.Read); err != nil {
+	if err := db.Read(ctx, &answers.Answers.Read, &answers.IDs.Read, &records.Read); err != nil {
 		return nil, nil, err
 	}
-	answered := Payloads{}
-	for a := range answers.Each {
-		answered[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a.BodySum
-	}
-	isProved := map[string]bool{}
+	answered := PayloadsOf(answers.Rows())
+	proved := map[string]ack.Record{}
 	for row := range records.Each {
 		record, damage := row.Decode(time.Time{}) // Verify reports it
-		isProved[row.Key] = damage == nil && (record.State == ack.Acknowledged || ack.Decide(record).Acknowledge)
+		if damage == nil && (record.State == ack.Acknowledged || ack.Decide(record).Acknowledge) {
+			proved[row.Key] = record
+		}
 	}
 	for _, h := range heads {
-		if h.Provisional && (answered.has(h) || h.Handler == "" && isProved[h.Key]) {
+		record, isProved := proved[h.Key]
+		isProved = isProved && h.Handler == "" && !deadletter.KindsDiffer(record.KindSum, h.KindSum)
+		if h.Provisional && (answered.has(h) || isProved) {
 			obsolete = append(obsolete, h)
 		} else {
 			kept = append(kept, h)

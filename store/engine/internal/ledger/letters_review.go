@@ -22,15 +22,13 @@ import (
 // mostLettersOfKey is how many letters of one key are reviewed. A sender can use one key for any number of messages.
 const mostLettersOfKey = 100
 
-var answerTimes = table.With(schema.AnswerByID, table.Show("handler message_id body_sum published_at answered_at"))
-
 // A refusalID is the primary key of a refused delivery.
 type refusalID struct{ key, delivery string }
 
 // outcomes are what the store knows about the messages of some letters and refusals.
 type outcomes struct {
 	letters  map[string][]deadletter.Head // by their keys
-	refusals map[refusalID]ack.RefusedDelivery
+	refusals map[refusalID]schema.RefusedRow
 	answers  map[deadletter.Message]schema.AnswerRow // with the rows that say how far answers were pruned
 	records  map[string]ack.Record
 }
@@ -38,13 +36,13 @@ type outcomes struct {
 // readOutcomes reads what decides about letters and refusals. It also reads the refusal of each letter.
 func readOutcomes(ctx context.Context, db driver.Reader, heads []deadletter.Head, refused []schema.RefusedRow) (outcomes, error) {
 	o := outcomes{
-		letters: map[string][]deadletter.Head{}, refusals: map[refusalID]ack.RefusedDelivery{},
-		answers: map[deadletter.Message]schema.AnswerRow{}, records: map[string]ack.Record{},
+		letters: map[string][]deadletter.Head{}, refusals: map[refusalID]schema.RefusedRow{},
+		records: map[string]ack.Record{},
 	}
 	if len(heads)+len(refused) == 0 {
 		return o, nil
 	}
-	answers := newLookUps(answerTimes, answerOf)
+	answers := newAnswerLookUps()
 	records := newLookUps(evidenceOf, func(key string) schema.EvidenceRow { return schema.EvidenceRow{Key: key} })
 	refusals := newLookUps(refusedByID, refusedRowOf)
 	for _, h := range heads {
@@ -62,17 +60,15 @@ func readOutcomes(ctx context.Context, db driver.Reader, heads []deadletter.Head
 			answers.add(m)
 		}
 	}
-	if err := db.Read(ctx, &answers.found.Read, &records.found.Read, &refusals.found.Read); err != nil {
+	if err := db.Read(ctx, &answers.Answers.Read, &answers.IDs.Read, &records.found.Read, &refusals.found.Read); err != nil {
 		return o, err
 	}
-	for a := range answers.found.Each {
-		o.answers[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a
-	}
+	o.answers = answers.byMessage()
 	for row := range records.found.Each {
 		o.records[row.Key], _ = row.Decode(time.Time{}) // Verify reports a damaged one
 	}
 	for r := range refusals.found.Each {
-		o.refusals[refusalID{r.Key, r.Delivery}] = r.RefusedDelivery
+		o.refusals[refusalID{r.Key, r.Delivery}] = r
 	}
 	return o, nil
 }
@@ -93,6 +89,31 @@ func (l lookUps[K, R]) add(key K) {
 		l.isAsked[key] = true
 		l.found.Add(l.rowOf(key))
 	}
+}
+
+// answerLookUps are like [lookUps], for answers and the ids that pruning has left.
+type answerLookUps struct {
+	schema.AnswerLookUp
+	isAsked map[deadletter.Message]bool
+}
+
+func newAnswerLookUps() answerLookUps {
+	return answerLookUps{schema.FindAnswers(answerHeads), map[deadletter.Message]bool{}}
+}
+
+func (l answerLookUps) add(m deadletter.Message) {
+	if !l.isAsked[m] {
+		l.isAsked[m] = true
+		l.Add(m.Handler, m.ID)
+	}
+}
+
+func (l answerLookUps) byMessage() map[deadletter.Message]schema.AnswerRow {
+	all := map[deadletter.Message]schema.AnswerRow{}
+	for _, a := range l.Rows() {
+		all[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a
+	}
+	return all
 }
 
 func refusedRowOf(id refusalID) schema.RefusedRow {
@@ -118,8 +139,8 @@ func messagesOfKey(key string) (all []deadletter.Message) {
 }
 
 // refusalHandledAt returns when the message of a refusal was handled, or zero.
-func (o outcomes) refusalHandledAt(r ack.RefusedDelivery) time.Time {
-	if at := o.gateHandledAt(r); !at.IsZero() {
+func (o outcomes) refusalHandledAt(r schema.RefusedRow) time.Time {
+	if at := o.gateHandledAt(r.RefusedDelivery); !at.IsZero() {
 		return at
 	}
 	payload := r.Fingerprint.Sum
@@ -130,7 +151,8 @@ func (o outcomes) refusalHandledAt(r ack.RefusedDelivery) time.Time {
 			knowsPayload = true
 		}
 		// Only a letter has the id of the answer if that is long, or is the second one of a position.
-		if knowsPayload && h.PayloadSum == payload && h.Handler != "" && !o.answeredAt(h).IsZero() {
+		isOwn := knowsPayload && h.PayloadSum == payload && !deadletter.KindsDiffer(h.KindSum, r.KindSum)
+		if isOwn && h.Handler != "" && !o.answeredAt(h).IsZero() && hasKind(o.answers[messageOf(h)], h.KindSum, r.Refusal) {
 			return o.answeredAt(h)
 		}
 	}
@@ -140,11 +162,18 @@ func (o outcomes) refusalHandledAt(r ack.RefusedDelivery) time.Time {
 	for _, m := range messagesOfKey(r.Key) {
 		// An earlier answer can be that of another message at the same position.
 		a, isAnswered := o.answers[m]
-		if isAnswered && !a.AnsweredAt.Before(r.FirstAt) && (!knowsPayload || a.BodySum == payload) {
+		isOwn := (!knowsPayload || a.BodySum == payload) && hasKind(a, r.KindSum, r.Refusal)
+		if isAnswered && isOwn && !a.AnsweredAt.Before(r.FirstAt) {
 			return a.AnsweredAt
 		}
 	}
 	return time.Time{}
+}
+
+// hasKind reports whether an answer can be that of a refused message, as far as their kinds tell. An answer of unknown
+// kind settles any refusal except for a conflict, which may have been one with that very answer's message.
+func hasKind(a schema.AnswerRow, kindSum int64, refusal ack.Refusal) bool {
+	return kindSum == 0 || a.KindSum == kindSum || a.KindSum == 0 && refusal != ack.Conflict
 }
 
 // gateHandledAt returns when a gate has finished the message of a refusal, or zero. An exhausted message is that of the record. Any
@@ -163,7 +192,8 @@ func (o outcomes) gateHandledAt(r ack.RefusedDelivery) time.Time {
 func (o outcomes) answeredAt(h deadletter.Head) time.Time {
 	a, isAnswered := o.answers[messageOf(h)]
 	mayBeOther := h.Handler == "" && a.AnsweredAt.Before(h.KeptAt) // 1d212f7b stores only the first id of a position
-	if !isAnswered || a.BodySum != h.PayloadSum || mayBeOther {
+	isOwn := a.BodySum == h.PayloadSum && hasKind(a, h.KindSum, o.refusals[refusalID{h.Key, h.Delivery}].Refusal)
+	if !isAnswered || !isOwn || mayBeOther {
 		return time.Time{}
 	}
 	return a.AnsweredAt
@@ -186,6 +216,7 @@ func (o outcomes) obstacleTo(h deadletter.Head) deadletter.Obstacle {
 	prunedThrough := o.answers[deadletter.Message{Handler: m.Handler}].PublishedAt
 	// Without a time of publication, an answer has that of its delivery, which is after the letter.
 	earliest := cmp.Or(h.PublishedAt, h.KeptAt)
+	isOther := a.BodySum != h.PayloadSum || deadletter.KindsDiffer(a.KindSum, h.KindSum)
 	switch {
 	case !o.letterHandledAt(h).IsZero():
 		return deadletter.Handled
@@ -195,8 +226,10 @@ func (o outcomes) obstacleTo(h deadletter.Head) deadletter.Obstacle {
 		return deadletter.Incomplete
 	case m.Handler == "", refusal == ack.Malformed && !h.IsKeyless(): // the replay of a keyless letter looks for a key again
 		return deadletter.Malformed
-	case refusal == ack.Conflict, isAnswered && a.BodySum != h.PayloadSum && !mayBePosition && !h.IsKeyless():
+	case refusal == ack.Conflict, isAnswered && isOther && !mayBePosition && !h.IsKeyless():
 		return deadletter.Conflict
+	case o.isSpared(h):
+		return ""
 	case refusal == ack.RetentionGap, !isAnswered && countersign.CheckRetention(m.Handler, m.ID, earliest, prunedThrough) != nil:
 		return deadletter.RetentionGap
 	}
@@ -208,6 +241,7 @@ func (o outcomes) review(h deadletter.Head, mark deadletter.Mark, now time.Time)
 	r := deadletter.Review{Head: h, HandledAt: o.letterHandledAt(h), Obstacle: o.obstacleTo(h), Mark: mark}
 	r.IsOfGate = o.isOfGate(h)
 	r.CanReopen = o.awaitsReopening(h)
+	r.IsSpared = o.isSpared(h)
 	switch {
 	case r.Obstacle == deadletter.InDoubt && mark.IsHeld(now): // the call of the replay is under way
 		r.Obstacle = deadletter.Marked
@@ -290,7 +324,7 @@ func noteHandled(ctx context.Context, db driver.Reader, refused []schema.Refused
 	}
 	o, err := readOutcomes(ctx, db, heads, refused)
 	for n := range refused {
-		refused[n].HandledAt = o.refusalHandledAt(refused[n].RefusedDelivery)
+		refused[n].HandledAt = o.refusalHandledAt(refused[n])
 	}
 	return o, err
 }

@@ -180,6 +180,9 @@ func endMark(ctx context.Context, tx driver.Tx, h deadletter.Head, m deadletter.
 			return err
 		}
 	}
+	if r.Obstacle == deadletter.Conflict || r.Obstacle == deadletter.RetentionGap {
+		h.Pruning = deadletter.Exposed
+	}
 	if err := noteFailedReplay(ctx, tx, &h, r, now); err != nil {
 		return err
 	}
@@ -211,6 +214,7 @@ func refuseAgain(ctx context.Context, tx driver.Tx, h deadletter.Head, r deadlet
 	row.Refusal = refusalAfter(r)
 	row.Reason = h.Reason
 	row.Fingerprint = ack.Fingerprint{Version: deadletter.PayloadVersion, Sum: h.PayloadSum}
+	row.KindSum = h.KindSum
 	row.LastAt = h.KeptAt
 	row.Count++
 	var labels schema.LabelRows

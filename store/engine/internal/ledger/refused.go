@@ -51,6 +51,7 @@ func storeRefused(ctx context.Context, tx driver.Tx, refused []*ledgerRequest, l
 		labelOf[row] = r.label
 		row.Refusal = r.refused
 		row.Reason = r.admit.Malformed
+		row.KindSum = r.admit.KindSum
 		row.LastAt = now
 		row.Count++
 		if len(r.admit.Fingerprints) > 0 {

@@ -102,17 +102,14 @@ func (l *Ledger) deleteAnswered(ctx context.Context, heads []deadletter.Head) ([
 	if len(heads) == 0 {
 		return nil, nil
 	}
-	answers := newLookUps(answerTimes, answerOf)
+	answers := newAnswerLookUps()
 	for _, h := range heads {
 		answers.add(messageOf(h))
 	}
-	if err := l.db.Read(ctx, &answers.found.Read); err != nil {
+	if err := l.db.Read(ctx, &answers.Answers.Read, &answers.IDs.Read); err != nil {
 		return nil, err
 	}
-	known := outcomes{answers: make(map[deadletter.Message]schema.AnswerRow, len(heads))}
-	for a := range answers.found.Each {
-		known.answers[deadletter.Message{Handler: a.Handler, ID: a.ID}] = a
-	}
+	known := outcomes{answers: answers.byMessage()}
 	return slices.DeleteFunc(heads, func(h deadletter.Head) bool { return !known.answeredAt(h).IsZero() }), nil
 }
 
@@ -124,7 +121,7 @@ func obstacleWithoutLookUp(h deadletter.Head, refused []schema.RefusedRow) deadl
 	})
 	var known outcomes
 	if isRead {
-		known.refusals = map[refusalID]ack.RefusedDelivery{id: refused[at].RefusedDelivery}
+		known.refusals = map[refusalID]schema.RefusedRow{id: refused[at]}
 	}
 	return known.obstacleTo(h)
 }

@@ -9,6 +9,7 @@
 //   - Each record is checked again in the transaction that deletes it.
 //   - That transaction also stores a mark, so that no message is handled a second time. The mark is the latest time among the
 //     deleted records, and not the cut: a clock that is ahead must not refuse the messages to come. marks.go repairs a mark in the future.
+//   - An answer that leaves its id raises no mark. The id moves to a table that no pass reads: see answers.go.
 //   - Unfinished work, and effects that the ledger waits for, are never deleted.
 //   - The order of the parts of a pass is stored format.
 package prune

@@ -44,7 +44,11 @@ var (
 		set: func(rows []schema.AnswerRow, to time.Time) driver.Write {
 			write := table.Put(schema.AnswerTable)
 			for _, row := range rows {
-				write.Add(schema.PrunedRow(row.Handler, to))
+				row.PublishedAt = to
+				if row.AnsweredAt.After(to) { // see schema.PrunedRow
+					row.AnsweredAt = to
+				}
+				write.Add(row)
 			}
 			return write.Write
 		},

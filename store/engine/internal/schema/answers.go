@@ -11,6 +11,9 @@ import (
 type AnswerRow struct {
 	once.Record
 	AnsweredAt time.Time
+
+	// IsOnlyID says that pruning has deleted the answer, and that the row was made from a [MessageIDRow].
+	IsOnlyID bool
 }
 
 // The tables and common queries of answers.
@@ -29,11 +32,11 @@ var (
 	AnswerByID = table.NewQuery(AnswerTable, "handler message_id", "", table.Confirmed)
 )
 
-// PrunedRow returns the row that says up to when the answers of a handler may be deleted. It is among the answers, and has no message
-// id, so that a message needs only one query.
+// PrunedRow returns the row that says up to when the answers of a handler may be deleted. It is among the answers, and
+// has no message id, so that a message needs only one query.
+//
+// Its AnsweredAt is the part of that watermark which releases up to 0.13 have raised, or zero. They wrote the watermark
+// into both columns, and deleted answers whatever dead letters their keys had.
 func PrunedRow(handler string, through time.Time) AnswerRow {
-	row := AnswerRow{AnsweredAt: through}
-	row.Handler = handler
-	row.PublishedAt = through
-	return row
+	return AnswerRow{Record: once.Record{Key: once.Key{Handler: handler, PublishedAt: through}}}
 }

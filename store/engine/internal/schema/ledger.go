@@ -28,6 +28,7 @@ type (
 	RefusedRow struct {
 		ack.RefusedDelivery
 		ExpiresAt time.Time
+		KindSum   int64 // of the message; 0 if it is not known
 	}
 )
 
@@ -57,6 +58,7 @@ var (
 			table.Required("first_at", &r.FirstAt),
 			table.Required("last_at", &r.LastAt),
 			table.Optional("expires_at", &r.ExpiresAt),
+			table.Optional("kind_sum", &r.KindSum),
 		}
 	},
 		table.Index{Name: "refused_deliveries_expires", Columns: "expires_at message_key delivery"})

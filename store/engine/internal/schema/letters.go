@@ -39,6 +39,8 @@ var (
 			table.Optional("handler", &r.Handler).Max(idBytes),
 			table.Required("payload_sum", &r.PayloadSum),
 			table.Optional("order_key", &r.OrderKey).Max(idBytes),
+			table.Optional("kind_sum", &r.KindSum),
+			table.Optional("pruning", (*string)(&r.Pruning)).Max(wordBytes),
 		}
 	},
 		table.Index{Name: "dead_letters_message", Columns: "message_id message_key letter_id"},

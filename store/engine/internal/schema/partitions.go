@@ -14,6 +14,7 @@ import (
 func withPartitions(tables []*driver.Table) []*driver.Table {
 	table.PartitionBy(&AnswerTable.Table, "handler message_id")
 	AnswerTable.Partition.EmptyIsCommon = true // see PrunedRow
+	table.PartitionBy(&MessageIDTable.Table, "handler message_id")
 	table.PartitionBy(&FailureTable.Table, "handler message_id")
 
 	table.PartitionBy(&EvidenceTable.Table, "message_key")

@@ -19,6 +19,7 @@ var tables = withPartitions([]*driver.Table{
 	&PagedTable.Table, &PageTable.Table, &UniqueKeyTable.Table,
 	&LetterTable.Table, &LetterPartTable.Table, &FailureTable.Table,
 	&LimitTable.Table, &LimitedTriggerTable.Table, &LimitKeyTable.Table, &NewJobTable.Table, &LabelTable.Table,
+	&MessageIDTable.Table,
 })
 
 // Children are the tables whose rows begin with the key of a parent, by the name of the parent's table. An unfinished erasure stores

@@ -208,6 +208,9 @@ func (v *verifier) others(ctx context.Context, _, _ int64) error {
 	if err := table.Each(ctx, v.db, schema.AnswerTable, v.answer); err != nil {
 		return err
 	}
+	if err := v.messageIDs(ctx); err != nil {
+		return err
+	}
 	if err := table.Each(ctx, v.db, schema.KeyTable, v.subjectKey); err != nil {
 		return err
 	}

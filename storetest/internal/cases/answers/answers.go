@@ -1,6 +1,7 @@
 package answers
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/once"
 	"github.com/countersign/countersign/retention"
+	"github.com/countersign/countersign/store"
 	"github.com/countersign/countersign/storetest/internal/sample"
 	"github.com/countersign/countersign/storetest/internal/session"
 	"github.com/countersign/countersign/storetest/internal/suite"
@@ -42,6 +44,36 @@ func keepResentAnswers(t suite.T, h suite.Harness) {
 	_, err := session.Deliver(t.Context(), s.Store, "till", once.Message{Handler: "sell", ID: "message", PublishedAt: resent}, "fifth", nil)
 	if _, gap := errors.AsType[*countersign.RetentionGapError](err); !gap {
 		t.Errorf("want a retention gap after pruning, got %v", err)
+	}
+}
+
+// keepIDs stores a record as ack.Once does for a message without a time.
+func keepIDs(t suite.T, h suite.Harness) {
+	s := session.New(t, h)
+	key := once.Key{Handler: "sell", ID: "undated", BodySum: [32]byte{1}, PublishedNow: true, KindSum: 7, KeepsID: true}
+	deliver := func() (found *once.Record) {
+		t.Helper()
+		err := s.Store.Backend.(store.Transactor).Atomically(t.Context(), func(ctx context.Context, tx store.Backend) (err error) {
+			if found, err = tx.(once.Tx).LockMessage(ctx, key); found != nil || err != nil {
+				return err
+			}
+			return tx.(once.Tx).RecordAnswer(ctx, once.Record{Key: key, Refused: true, Answer: []byte("personal")})
+		})
+		if err != nil {
+			t.Fatalf("deliver: %v", err)
+		}
+		return found
+	}
+	deliver()
+	for _, wanted := range []int{1, 0} {
+		s.DB.Clock.Pass(2 * sample.Day)
+		if p := s.Prune(retention.Policy{Answers: sample.Day}); p.Answers != wanted {
+			t.Errorf("want %d answers deleted, got %+v", wanted, p)
+		}
+		r := deliver()
+		if r == nil || len(r.Answer) > 0 || !r.Refused || r.BodySum != key.BodySum || r.KindSum != key.KindSum {
+			t.Fatalf("want the record of %+v without its content, got %+v", key, r)
+		}
 	}
 }
 

@@ -24,6 +24,7 @@ var Cases = []suite.Case{
 	{Group: "once", Name: "answers_come_back_byte_by_byte", Needs: []suite.Need{suite.NeedAnswers}, Run: storeAnswers},
 	{Group: "once", Name: "concurrent_deliveries_get_one_answer", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners}, Run: deliverAtOnce},
 	{Group: "once", Name: "answers_outlive_their_latest_publication", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedRetention}, Run: keepResentAnswers},
+	{Group: "once", Name: "ids_can_outlive_their_answers", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedRetention}, Run: keepIDs},
 	{Group: "once", Name: "erased_answers_stay_handled", Needs: []suite.Need{suite.NeedAnswers, suite.NeedOwners, suite.NeedAnswerEraser}, Run: eraseAnswers},
 	{Group: "once", Name: "rejected_messages_are_listed", Needs: []suite.Need{suite.NeedAnswers, suite.NeedLedgerOperations, suite.NeedRetention}, Run: listRejectedMessages},
 	{Group: "once", Name: "positions_can_be_reused", Needs: []suite.Need{suite.NeedAnswers, suite.NeedRetention}, Run: reusePositionWithOnce},

@@ -169,10 +169,9 @@ func handleLettersLater(l letterTest) {
 	l.db.Clock.Pass(2 * time.Hour)
 	l.prune(retention.Policy{Answers: time.Hour})
 	expectOneLeft()
-	l.expectListed(ops.Filter{}, letterSubject("dead")) // nobody can replay it any more, but its refusal is recent
 	l.db.Clock.Pass(deadletter.RefusalShownFor)
 	expectOneLeft()
-	l.expectListed(ops.Filter{})
+	l.expectListed(ops.Filter{}, letterSubject("dead")) // it can be replayed at any age
 	for _, id := range []string{"handled", "at:the:broker", "of a gate"} {
 		if err := l.decide(ops.Replay, id); !errors.As(err, new(*ops.UnknownSubjectError)) {
 			l.Errorf("pruning has left a record of %q: %v", id, err)

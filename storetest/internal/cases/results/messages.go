@@ -3,6 +3,7 @@ package results
 import (
 	"bytes"
 	"crypto/sha256"
+	"math"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -27,6 +28,7 @@ func fullAdmission(label string) ack.AdmitDelivery {
 	return ack.AdmitDelivery{
 		Key: ledgerScope + ledgerID(label), Fingerprints: []ack.Fingerprint{ack.FingerprintOf(3, label)}, SchemaVersion: 4,
 		Delivery: sample.LongName("delivery " + label), ReceiveCount: 5, DeliveryEnds: scriptStart.Add(time.Minute), PublishedAt: scriptStart, KeyIsPosition: true,
+		KindSum: math.MaxInt64,
 		Terms: ack.Terms{
 			Version: 2, Effect: ack.ExternalWithKey, HandoffIsComplete: true, AttemptLimit: 9, Lease: time.Minute, ProviderWindow: 12 * time.Hour, KeepFor: 24 * time.Hour,
 		},
@@ -139,6 +141,8 @@ func (p *Pair) readAnswers(all ...once.Record) {
 // compareAnswers also compares the acts of operators, and the keys of persons.
 func compareAnswers(p *Pair) {
 	all := []once.Record{fullAnswer("b", "2", 0), fullAnswer("b", "1", 0), fullAnswer("a", "1", 0)}
+	all[0].KindSum = math.MaxInt64
+	all[1].KindSum, all[1].KeepsID = 7, true
 	all[1].Refused = true
 	all[1].Answer = sample.EveryByte()
 	for _, r := range all {

@@ -58,7 +58,7 @@ func sendLongestNames(t suite.T, h suite.Harness) {
 		{l.Met[suite.NeedLedger], "dead_letters dead_letter_parts failed_attempts", keepLongLetter},
 		{l.Met[suite.NeedLedger], "data_subjects", keepLongLabels},
 		{l.Met.Meets(suite.NeedQueues), "data_subjects", keepInheritedTenant},
-		{has.Transactions, "answers", keepLongAnswer},
+		{has.Transactions, "answers message_ids", keepLongAnswer},
 		{true, "subject_keys", keepLongSubject},
 	} {
 		if part.applies {
@@ -388,7 +388,7 @@ func keepLongLetter(l lengthTest) {
 }
 
 func keepLongAnswer(l lengthTest) {
-	key := once.Key{Handler: sample.LongName("handler"), ID: sample.LongName("answered")}
+	key := once.Key{Handler: sample.LongName("handler"), ID: sample.LongName("answered"), KindSum: 1}
 	var found *once.Record
 	hasAnswers := false
 	for range 2 {

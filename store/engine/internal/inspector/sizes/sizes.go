@@ -26,7 +26,7 @@ type recordTables struct {
 
 // tablesByKind leaves out [inspect.OtherRecords], which has all other tables.
 var tablesByKind = map[inspect.RecordKind]recordTables{
-	inspect.AnswerRecords: {counted: tables(&schema.AnswerTable.Table)},
+	inspect.AnswerRecords: {counted: tables(&schema.AnswerTable.Table), parts: tables(&schema.MessageIDTable.Table)},
 	inspect.JobRecords: {
 		counted: tables(&schema.OccurrenceTable.Table, &schema.NewJobTable.Table),
 		parts:   tables(&schema.UniqueKeyTable.Table, &schema.LimitTable.Table, &schema.LimitedTriggerTable.Table, &schema.LimitKeyTable.Table),

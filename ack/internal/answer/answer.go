@@ -1,0 +1,78 @@
+// Package answer adds to the transaction of [once.Do] what only a consumer knows of a message: its kind, whether its id
+// must outlive its answer, and whether that id is a position in a stream. It touches only the answers of that message.
+package answer
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/port/deadletter"
+	"github.com/countersign/countersign/internal/telemetry"
+	"github.com/countersign/countersign/once"
+)
+
+// Terms say how the answer to a message is found and stored.
+type Terms struct {
+	KindSum    int64 // see [once.Key]
+	KeepsID    bool  // likewise
+	IsPosition bool  // another message can have had the id before
+	IsSpared   bool  // no answer of its key can have been deleted, however old it is: see [deadletter.Spared]
+}
+
+// ErrOtherKind accompanies a [*once.IDConflictError] if the two messages differ only in their kinds.
+var ErrOtherKind = fmt.Errorf("the kinds differ: %w", countersign.ErrRefused)
+
+// DB is the database of one call of [once.Do].
+type DB[T once.Tx] struct {
+	Database once.Database[T]
+	Terms    Terms
+	FoundAs  *string // is set to the key of a message that has a record already
+}
+
+// Telemetry returns that of the database.
+func (db DB[T]) Telemetry() countersign.Telemetry { return telemetry.Of(db.Database) }
+
+// InTx implements [once.Database].
+func (db DB[T]) InTx(ctx context.Context, body func(ctx context.Context, tx *Tx[T]) error) error {
+	return db.Database.InTx(ctx, func(ctx context.Context, tx T) error {
+		return body(ctx, &Tx[T]{Inner: tx, terms: db.Terms, foundAs: db.FoundAs})
+	})
+}
+
+// Tx is a transaction of [DB].
+type Tx[T once.Tx] struct {
+	Inner T
+	ID    string // the key of the new answer, after LockMessage has found no record
+
+	terms   Terms
+	foundAs *string
+}
+
+// LockMessage returns the record of the message. If that belongs to another kind, the error matches [ErrOtherKind].
+func (t *Tx[T]) LockMessage(ctx context.Context, key once.Key) (record *once.Record, err error) {
+	t.ID = key.ID
+	key.KindSum = t.terms.KindSum
+	key.PublishedNow = key.PublishedNow || t.terms.IsSpared // which skips the watermark
+	if t.terms.IsPosition {
+		record, err = t.lockPosition(ctx, key)
+	} else {
+		record, err = t.Inner.LockMessage(ctx, key)
+	}
+	if record == nil || err != nil {
+		return record, err
+	}
+	if record.ID != "" {
+		*t.foundAs = record.ID
+	}
+	if record.BodySum == key.BodySum && deadletter.KindsDiffer(record.KindSum, key.KindSum) {
+		return nil, fmt.Errorf("%w (%w)", &once.IDConflictError{Handler: key.Handler, ID: key.ID}, ErrOtherKind)
+	}
+	return record, nil
+}
+
+// RecordAnswer stores the answer under the chosen key.
+func (t *Tx[T]) RecordAnswer(ctx context.Context, r once.Record) error {
+	r.ID, r.KindSum, r.KeepsID = t.ID, t.terms.KindSum, t.terms.KeepsID
+	return t.Inner.RecordAnswer(ctx, r)
+}
