@@ -21,7 +21,7 @@ import (
 // examples/mapstore, either honour it or refuse it as part of a feature.
 func TestRulesKnowEveryFieldOfTheRequests(t *testing.T) {
 	for request, known := range map[reflect.Type]string{
-		reflect.TypeFor[occurrence.RecordOccurrences]():  "Scope Records",
+		reflect.TypeFor[occurrence.RecordOccurrences]():  "Scope Records IsBulk",
 		reflect.TypeFor[occurrence.Record]():             "Trigger IdempotencyID Payload Kind NotBefore Priority OrderKey Delay UniqueKey Replace MaxDelay LimitKey DataSubject UntilEnded",
 		reflect.TypeFor[occurrence.ClaimOccurrences]():   "Scope Worker Max Lease Triggers Wait Definitions Limits WithinQueue HasBegun Remote",
 		reflect.TypeFor[occurrence.Definition]():         "AttemptLimit LiveLeases RateLimit GivesUp",
