@@ -24,7 +24,9 @@ import (
 // mux returns a router with one route, which responds with the number of runs.
 func (f *fleet) mux(pattern string) *http.ServeMux {
 	mux := http.NewServeMux()
-	mux.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, "run ", f.runs.Add(1)) })
+	mux.HandleFunc(pattern, func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = fmt.Fprint(w, "run ", f.runs.Add(1))
+	})
 	return mux
 }
 

@@ -118,8 +118,6 @@ func declaredNames(node ast.Decl) (names []string) {
 }
 
 // usedNames returns the names in a declaration that are neither local nor selected from something else.
-//
-//nolint:staticcheck // go/types would need the compiled imports, and a name too many only keeps a needless helper
 func usedNames(file *ast.File, declared ast.Decl) (names []string) {
 	isSelected := map[*ast.Ident]bool{}
 	for node := range ast.Preorder(declared) {
