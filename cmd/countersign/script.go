@@ -59,7 +59,7 @@ func sqliteScript(prefix string, state schemaState) (string, error) {
 
 // statementEnd matches a semicolon with the space and comments after it. It also matches comments,
 // strings and triggers, so that their semicolons are passed over.
-var statementEnd = regexp.MustCompile(`(?ms:^CREATE TRIGGER .*?^END)|--.*|'[^']*'|;(?:\s|--.*)*`)
+var statementEnd = regexp.MustCompile(`(?ms:^CREATE TRIGGER .*?^END)|--.*|/\*.*?\*/|'[^']*'|;(?:\s|--.*)*`)
 
 // chainStatements puts the line break after each statement into a comment.
 //

@@ -97,7 +97,7 @@ func rename(t *testing.T, db processes.Database, at processes.Place, isNext bool
 func refuseWrites(t *testing.T, db processes.Database, _ processes.Place, isNext bool) {
 	database := db.(*mongo.Store).Database()
 	versions := database.Collection(mongo.DefaultPrefix + "schema")
-	next := bson.M{"_id": int64(99), "oldest_library": int64(99)}
+	next := bson.M{"_id": int64(6), "oldest_library": int64(6)}
 	validator := bson.M{}
 	var err error
 	if isNext {
