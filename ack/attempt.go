@@ -84,6 +84,9 @@ func (t *task) call(a *Attempt, limit time.Duration) (Evidence, error) {
 			// Only the handler is told, so the gate still waits for its evidence.
 			handling, stop := withJobCancellation(ctx, t.delivery)
 			defer stop()
+			if h := heldOf(t.delivery); h != nil {
+				h.wasAttempted.Store(true)
+			}
 			e, err := t.handler(handling, a)
 			if err != nil {
 				return err

@@ -8,7 +8,7 @@
 //
 // For example:
 //
-//	source := kafka.Source(client, kafka.SourceOptions{DeadLetter: "orders.dead"})
+//	source := kafka.Source(client, kafka.SourceOptions{})
 //	err := ack.Once(ctx, source, db, "bill-order", func(ctx context.Context, tx *postgres.Tx, m ack.Message) (struct{}, error) {
 //		_, err := tx.PGX.Exec(ctx, "INSERT INTO bills (body) VALUES ($1)", m.Payload)
 //		return struct{}{}, err // after an error, the message is delivered again

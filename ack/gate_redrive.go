@@ -12,11 +12,16 @@ import (
 // is the key, a gate takes the message for a new one, and repeats its effect. The source's own copy has the key in a
 // header. So a gate has the source copy a message that may have had its effect. It leaves any other message to the
 // broker's policy, because SQS can redrive only those to their source.
+//
+// Pub/Sub's policy can take a message before its last delivery. So there, a gate never gives such a message back. It tries again
+// itself, and makes the copy if it stops first.
 
 // A redrivableDelivery is a [Delivery] of a broker with such dead letters. Package pull implements it.
 type redrivableDelivery interface {
 	// HasBrokersKey reports whether the message's key is the broker's id.
 	HasBrokersKey() bool
+	// MayLeaveEarly reports whether the broker's policy can take the message although this is not its last delivery.
+	MayLeaveEarly() bool
 	// CopyToDeadLetters copies the message as Reject does, but leaves the delivery without an answer.
 	CopyToDeadLetters(ctx context.Context, reason string) error
 }
@@ -31,6 +36,19 @@ const copyAttempts = 4
 func (h *heldDelivery) losesKeyInRedrive() bool {
 	d, ok := h.original.(redrivableDelivery)
 	return ok && d.HasBrokersKey() && h.Limit() != 0
+}
+
+// MustStay implements [receiver.Handler]. It is true if an early dead letter would lose a key that a gate needs.
+func (h *heldDelivery) MustStay(ctx context.Context, isOutage bool) bool {
+	d, ok := h.original.(redrivableDelivery)
+	if !ok || !d.MayLeaveEarly() || !h.losesKeyInRedrive() {
+		return false
+	}
+	gate, isGate := h.consumer.recorder.(*Gate)
+	if isGate && isOutage { // the ledger can't tell
+		return h.wasAttempted.Load() || h.original.Message().ReceiveCount > 1
+	}
+	return isGate && gate.mustKeepKey(ctx, h)
 }
 
 // mustKeepKey reports whether the message would lose its key in the broker's dead letters, and may have had its effect.
@@ -53,7 +71,8 @@ func (r Record) mayHaveHadEffect() bool {
 	return !isBeforeEffect || r.Unanswered || r.Doubtful || r.isHandedOver()
 }
 
-// copyWithKey has the source make the dead letter of a redrivable delivery, and reports whether that has worked.
+// copyWithKey has the source make the dead letter of a redrivable delivery. If that fails, the store keeps the letter. It reports
+// whether one of the two has worked.
 func (c *consumer) copyWithKey(ctx context.Context, log *slog.Logger, h *heldDelivery, reason string) bool {
 	err := receiver.CallBroker(ctx, func(ctx context.Context) error {
 		var backoff runner.Backoff
@@ -64,6 +83,11 @@ func (c *consumer) copyWithKey(ctx context.Context, log *slog.Logger, h *heldDel
 			}
 		}
 	})
+	if err != nil && h.message.Keeper.allowsBody() && c.recorder.storeLetter(ctx, h, reason) == nil {
+		log.WarnContext(ctx, "ack: the dead-letter destination has not taken a message, so the gate has kept it instead",
+			"error", c.options.Redact(err))
+		return true
+	}
 	if err != nil {
 		log.ErrorContext(ctx, "ack: a message that may have had its effect becomes a dead letter without its key, so a redrive can "+
 			"repeat the effect: let the gate send to the dead-letter destination", "error", c.options.Redact(err))

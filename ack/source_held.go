@@ -3,6 +3,7 @@ package ack
 import (
 	"bytes"
 	"context"
+	"sync/atomic"
 	"time"
 
 	"github.com/countersign/countersign"
@@ -26,6 +27,8 @@ type heldDelivery struct {
 
 	dataSubject datasubject.Slot // see [withLabel]
 	logContext  logging.Context  // the context that the handler of Once has in the current try
+
+	wasAttempted atomic.Bool // the handler of a gate has begun with this delivery
 }
 
 // heldOf returns the delivery of a gate's task as the loop holds it, or nil.

@@ -137,7 +137,7 @@ func (c *consumer) retire(ctx context.Context, h *heldDelivery, why Refusal, rea
 		rejecting = withLetterFallback(ctx, log, func(ctx context.Context) error { return c.recorder.storeLetter(ctx, h, reason) })
 	}
 	isForPolicy := why == Exhausted && h.reachesBrokersQueue()
-	needsCopy := isForPolicy && keeper.isBroker() && c.recorder.mustKeepKey(ctx, h)
+	needsCopy := why == Exhausted && keeper.isBroker() && c.recorder.mustKeepKey(ctx, h)
 	isCopied := needsCopy && c.copyWithKey(rejecting, log, h, reason)
 	err := receiver.CallBroker(rejecting, func(ctx context.Context) error {
 		switch {

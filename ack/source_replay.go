@@ -63,7 +63,7 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 	var decoded Message
 	e := envelopeOfLetter(c)
 	if c.Key == "" {
-		e.NeedsKey, e.ID, e.PublishedAt = true, h.Delivery, h.PublishedAt
+		e.NeedsKey, e.ID, e.PublishedAt = true, h.Delivery, publishedAt(h, c)
 	}
 	err := runner.CallAside(ctx, DefaultTimeout, func(context.Context) (err error) {
 		decoded, err = s.DecodeLetter(e)
@@ -76,7 +76,7 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 		return m, "its source has decoded another payload than at first"
 	}
 	m = Message{
-		ID: h.Delivery, Key: cmp.Or(c.Key, decoded.Key), SchemaVersion: h.SchemaVersion, PublishedAt: h.PublishedAt, ReceiveCount: 1,
+		ID: h.Delivery, Key: cmp.Or(c.Key, decoded.Key), SchemaVersion: h.SchemaVersion, PublishedAt: publishedAt(h, c), ReceiveCount: 1,
 		Payload: bytes.Clone(decoded.Payload), Headers: decoded.Headers,
 		Kind: decoded.Kind, Subject: decoded.Subject, OrderKey: cmp.Or(h.OrderKey, decoded.OrderKey), IDIsPosition: decoded.IDIsPosition,
 		Traceparent: decoded.Traceparent, Tracestate: decoded.Tracestate,
@@ -84,6 +84,9 @@ func decodeLetter(ctx context.Context, s ReplaySource, h deadletter.Head, c dead
 	}
 	if c.Received != nil {
 		m.restore(*c.Received)
+	}
+	if e.NeedsKey { // it belongs to the new key
+		m.IDIsPosition = decoded.IDIsPosition
 	}
 	return m, ""
 }
@@ -97,8 +100,16 @@ func (m *Message) restore(r deadletter.Received) {
 	m.IDIsPosition = r.IDIsPosition
 	m.Traceparent = string(r.Traceparent)
 	m.Tracestate = string(r.Tracestate)
-	// The letter's row has microseconds. If they differ, it has those of a later publication.
-	if rest := time.Duration(r.Nanosecond - m.PublishedAt.Nanosecond()); !m.PublishedAt.IsZero() && rest > 0 && rest < time.Microsecond {
-		m.PublishedAt = m.PublishedAt.Add(rest)
+}
+
+// publishedAt returns the time of a letter's message, with its nanoseconds.
+func publishedAt(h deadletter.Head, c deadletter.Content) time.Time {
+	if c.Received == nil || h.PublishedAt.IsZero() {
+		return h.PublishedAt
 	}
+	// The letter's row has microseconds. If they differ, it has those of a later publication.
+	if rest := time.Duration(c.Received.Nanosecond - h.PublishedAt.Nanosecond()); rest > 0 && rest < time.Microsecond {
+		return h.PublishedAt.Add(rest)
+	}
+	return h.PublishedAt
 }

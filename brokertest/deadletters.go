@@ -40,6 +40,7 @@ func (d watchedDelivery) Reject(ctx context.Context, reason string) error {
 // keepDeadLetter sends a message whose key belongs to another one.
 func keepDeadLetter(q *queue) {
 	q.needs("DeadLetters", q.DeadLetters != nil)
+	deadLetters := q.DeadLetters()
 	db := q.databaseWithAnswer("a")
 	var version uint32
 	if q.PublishWithVersion != nil {
@@ -53,7 +54,7 @@ func keepDeadLetter(q *queue) {
 		page, err := db.ListRefusedDeliveries(context.Background(), ack.ListRefusedDeliveries{Key: handlerName + ":a"})
 		wasRecorded.Store(err == nil && len(page.Deliveries) > 0)
 	}}, db, 1, nil)
-	m := q.receiveDeadLetter(q.DeadLetters())
+	m := q.receiveDeadLetter(deadLetters)
 	if m.Key != "a" || !bytes.Equal(m.Payload, payloadOf("a")) || m.SchemaVersion != version {
 		q.Errorf("the dead letter has the key %q, the payload %q and the schema version %d", m.Key, m.Payload, m.SchemaVersion)
 	}
@@ -127,6 +128,9 @@ func keepForeignDeadLetter(q *queue) {
 
 func breakDeadLetters(q *queue) {
 	q.needs("BreakDeadLetters", q.BreakDeadLetters != nil)
+	if q.DeadLetters != nil {
+		q.DeadLetters()
+	}
 	q.publish("a")
 	d := q.receiveKey(q.source, "a")
 	q.must("break the dead-letter destination", q.BreakDeadLetters(q.Context()))

@@ -106,10 +106,11 @@ func keepKindOfDeadLetter(q *queue) {
 	q.needs("Publisher", q.Publisher != nil)
 	q.needs("DeadLetters", q.DeadLetters != nil)
 	pub := newSent("orders.placed", "order 42")
+	destination := q.DeadLetters()
 	in := q.openInboxOf(q.source, q.databaseWithAnswer(pub.ID))
 	publisher := q.Publisher()
 	q.needsDescription(in, publisher)
-	deadLetters := q.openInboxOf(q.DeadLetters(), newDatabase())
+	deadLetters := q.openInboxOf(destination, newDatabase())
 	q.must("publish", q.send(publisher, pub, receiveTimeout))
 	q.expectKindAndKey(q.awaitMessage(deadLetters, pub.ID), pub)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
 )
 
@@ -70,7 +71,7 @@ func (f *firstDelivery) Receive(ctx context.Context) (ack.Delivery, error) {
 }
 
 // handleOne gives the next delivery to [ack.Once], and reports whether the handler has run. If there
-// was no delivery, it returns the error that has ended the consumer.
+// was no delivery, or it was given back for lack of a key, it returns the error that has ended the consumer.
 func (q *queue) handleOne(s ack.Source, db *memory.Store) (handled bool, err error) {
 	ctx, cancel := context.WithTimeout(q.Context(), receiveTimeout)
 	defer cancel()
@@ -79,17 +80,18 @@ func (q *queue) handleOne(s ack.Source, db *memory.Store) (handled bool, err err
 		handled = true
 		return true, nil
 	}, ack.Options{Logger: slog.New(slog.DiscardHandler)})
-	if first.delivery == nil {
+	if first.delivery == nil || errors.Is(err, countersign.ErrMalformed) {
 		return false, err
 	}
 	return handled, nil
 }
 
-// omitKey accepts a source that makes up a key, and one that ends and leaves the message at the broker.
+// omitKey accepts a source that makes up a key, one whose message becomes a dead letter that can be replayed, and one
+// that ends and leaves the message at the broker.
 func omitKey(q *queue) {
 	q.needs("PublishWithoutKey", q.PublishWithoutKey != nil)
 	db := memory.New()
-	for range 2 { // equal payloads are two messages
+	for sent := 1; sent <= 2; sent++ { // equal payloads are two messages
 		q.must("publish", q.PublishWithoutKey(q.Context(), []byte("payload")))
 		handled, err := q.handleOne(q.source, db)
 		if errors.Is(err, countersign.ErrMalformed) {
@@ -99,10 +101,17 @@ func omitKey(q *queue) {
 		if err != nil {
 			q.Fatalf("a message without a key was not handled, and the source has not refused it: %v", err)
 		}
-		if !handled {
+		if _, canReplay := q.source.(ack.ReplaySource); !handled && (!canReplay || q.countLetters(db) != sent) {
 			q.failOrRepeat("a message without a key was delivered, but not handled")
 		}
 	}
+}
+
+func (q *queue) countLetters(db *memory.Store) int {
+	q.Helper()
+	page, err := ops.List(q.Context(), db, ops.Filter{Kind: countersign.DeliverySubject, State: "dead_letter"})
+	q.must("list the dead letters", err)
+	return len(page.Items)
 }
 
 func (q *queue) expectRefusedAgain(db *memory.Store) {

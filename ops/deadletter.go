@@ -11,8 +11,8 @@ import (
 	"github.com/countersign/countersign/store"
 )
 
-// A DeadLetter is a message that has left its broker without being handled. The store keeps it if its source has no other
-// dead-letter destination, and was not told to drop it. Its fields can have personal data.
+// A DeadLetter is a message that has left its broker without being handled. The store keeps it if its queue has no
+// dead-letter policy, and its source was not told to drop it. Its fields can have personal data.
 //
 // A row of the table new_jobs that could not become a job is one too. Its Subject is the kind, its Body is the payload, and its Headers
 // are the other columns.

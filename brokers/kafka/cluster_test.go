@@ -90,12 +90,11 @@ func (c *cluster) client(tb testing.TB, options ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// A topic has a consumer group and a dead-letter topic of its own.
+// A topic has a consumer group of its own.
 type topic struct {
 	tb         testing.TB
 	cluster    *cluster
 	name       string // also of the group
-	dead       string
 	partitions int32
 	settings   map[string]*string
 	admin      *kadm.Client
@@ -109,12 +108,11 @@ type topic struct {
 func (c *cluster) topic(tb testing.TB, partitions int32, settings ...string) *topic {
 	tb.Helper()
 	name := "test-" + rand.Text()
-	o := &topic{tb: tb, cluster: c, name: name, dead: name + ".dead", partitions: partitions, settings: map[string]*string{}, admin: kadm.NewClient(c.client(tb))}
+	o := &topic{tb: tb, cluster: c, name: name, partitions: partitions, settings: map[string]*string{}, admin: kadm.NewClient(c.client(tb))}
 	for pair := range slices.Chunk(settings, 2) {
 		o.settings[pair[0]] = &pair[1]
 	}
 	o.create(o.name, partitions, o.settings)
-	o.create(o.dead, 1, nil)
 	await(tb, "the group's coordinator", func() bool { // a new broker needs some time for it
 		_, err := o.backlog(tb.Context())
 		return err == nil
@@ -122,7 +120,7 @@ func (c *cluster) topic(tb testing.TB, partitions int32, settings ...string) *to
 	tb.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		defer cancel()
-		_, _ = o.admin.DeleteTopics(ctx, o.name, o.dead)
+		_, _ = o.admin.DeleteTopics(ctx, o.name)
 	})
 	o.newProducer()
 	return o
@@ -199,7 +197,7 @@ func (o *topic) member(options ...kgo.Opt) *kgo.Client {
 }
 
 func (o *topic) sourceOptions() kafka.SourceOptions {
-	return kafka.SourceOptions{DeadLetter: o.dead, Logger: slog.New(slog.NewTextHandler(&o.log, nil))}
+	return kafka.SourceOptions{DropRejected: true, Logger: slog.New(slog.NewTextHandler(&o.log, nil))}
 }
 
 func (o *topic) source(options ...kgo.Opt) ack.Source {

@@ -16,7 +16,7 @@
 //		kgo.DisableAutoCommit(),
 //		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 //	)
-//	source := kafka.Source(client, kafka.SourceOptions{DeadLetter: "orders.dead"})
+//	source := kafka.Source(client, kafka.SourceOptions{})
 //	err = ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //
 // The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].
@@ -31,9 +31,13 @@ const (
 	HeaderKind          = "Countersign-Kind"
 	HeaderSchemaVersion = "Countersign-Schema-Version"
 	HeaderCodecVersion  = "Countersign-Codec-Version"
-	HeaderReason        = "Countersign-Reason"    // of a dead letter: why it was rejected
-	HeaderOrigin        = "Countersign-Origin"    // of a dead letter: where it was, as topic/partition/offset
-	HeaderSenderID      = "Countersign-Sender-Id" // of a dead letter: the sender's id, if that was not its key
+)
+
+// The headers of a dead letter that an older release has published to a topic. Its [HeaderID] is the key that its record had.
+const (
+	HeaderReason   = "Countersign-Reason"    // why it was rejected
+	HeaderOrigin   = "Countersign-Origin"    // where it was, as topic/partition/offset
+	HeaderSenderID = "Countersign-Sender-Id" // the sender's id, if that was not its key
 )
 
 const module = "kafka"

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"strconv"
 	"testing"
 	"time"
 
@@ -22,7 +21,7 @@ import (
 
 func TestDrill(t *testing.T) {
 	brokerrun.RunDrill(t, brokerrun.Drill{
-		Server: "kafka", OrdersByDefault: true, LimitsDeadLetters: true, Create: createForDrill, Connect: connectForDrill,
+		Server: "kafka", OrdersByDefault: true, Create: createForDrill, Connect: connectForDrill,
 	})
 }
 
@@ -36,11 +35,7 @@ func connectForDrill(t *testing.T, hosts []string) brokerrun.Clients {
 				return err
 			}
 			defer client.Close()
-			var options kafka.SourceOptions
-			if group == brokerrun.Shipping {
-				options.DeadLetter = "orders.dead"
-			}
-			return consume(kafka.Source(client, options))
+			return consume(kafka.Source(client, kafka.SourceOptions{}))
 		},
 	}
 }
@@ -48,16 +43,15 @@ func connectForDrill(t *testing.T, hosts []string) brokerrun.Clients {
 func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations {
 	c := &cluster{seeds: brokerrun.Hosts(nodes)}
 	admin := kadm.NewClient(c.client(t, kgo.MetadataMinAge(100*time.Millisecond)))
-	create := func(name string, partitions int32, settings map[string]*string) {
+	create := func(name string, partitions int32) {
 		require.EventuallyWithT(t, func(collect *assert.CollectT) { // a node may not have joined yet
-			_, err := admin.CreateTopic(t.Context(), partitions, int16(len(nodes)), settings, name)
+			_, err := admin.CreateTopic(t.Context(), partitions, int16(len(nodes)), nil, name)
 			if !errors.Is(err, kerr.TopicAlreadyExists) {
 				require.NoError(collect, err)
 			}
 		}, patience, 100*time.Millisecond)
 	}
-	create("orders.dead", 1, map[string]*string{"max.message.bytes": new(strconv.Itoa(brokerrun.MaxDeadLetterBytes))})
-	create("orders", 6, nil)
+	create("orders", 6)
 
 	return brokerrun.Destinations{
 		Leader: func(ctx context.Context) (string, error) { return findLeader(ctx, admin, len(nodes)) },
@@ -66,7 +60,6 @@ func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations
 			billing, billingErr := lagOf(ctx, admin, brokerrun.Billing, "orders")
 			return shipping + billing, errors.Join(shippingErr, billingErr)
 		},
-		DeadLetters: func(ctx context.Context) (int, error) { return lagOf(ctx, admin, "nobody", "orders.dead") },
 	}
 }
 

@@ -25,7 +25,7 @@ func must[T any](value T, err error) T {
 
 // A relay publishes the messages of a transaction, and a consumer handles each once, in the order of their key.
 func Example() {
-	cluster := must(kfake.NewCluster(kfake.SeedTopics(4, "orders", "orders.dead"))) // in place of your Kafka
+	cluster := must(kfake.NewCluster(kfake.SeedTopics(4, "orders"))) // in place of your Kafka
 	defer cluster.Close()
 	brokers := cluster.ListenAddrs()
 	ctx, stop := context.WithCancel(context.Background())
@@ -43,7 +43,7 @@ func Example() {
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 	))
 	defer client.Close()
-	source := kafka.Source(client, kafka.SourceOptions{DeadLetter: "orders.dead"})
+	source := kafka.Source(client, kafka.SourceOptions{})
 
 	db := memory.New() // or a database: then tx has your own rows, too
 	err := db.InTx(ctx, func(ctx context.Context, tx *memory.Tx) error {
@@ -73,7 +73,7 @@ func Example() {
 
 // A handler of a compacted topic needs the key of each record, and must tell a tombstone from an empty value.
 func ExampleSourceOptions_tombstones() {
-	cluster := must(kfake.NewCluster(kfake.SeedTopics(1, "prices", "prices.dead"))) // in place of your Kafka
+	cluster := must(kfake.NewCluster(kfake.SeedTopics(1, "prices"))) // in place of your Kafka
 	defer cluster.Close()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -84,8 +84,7 @@ func ExampleSourceOptions_tombstones() {
 
 	type Change struct{ Key, Value []byte } // JSON keeps nil and empty apart
 	source := kafka.Source(client, kafka.SourceOptions{
-		DeadLetter: "prices.dead",
-		Payload:    func(r *kgo.Record) []byte { return must(json.Marshal(Change{r.Key, r.Value})) },
+		Payload: func(r *kgo.Record) []byte { return must(json.Marshal(Change{r.Key, r.Value})) },
 	})
 	err := ack.Once(ctx, source, memory.New(), "prices", func(_ context.Context, _ *memory.Tx, m ack.Message) (struct{}, error) {
 		defer stop()

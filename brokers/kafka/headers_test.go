@@ -4,7 +4,6 @@ import (
 	"testing"
 
 	"github.com/countersign/countersign/ack"
-	"github.com/countersign/countersign/brokers/kafka"
 	"github.com/countersign/countersign/internal/testing/pulltest"
 	"github.com/stretchr/testify/assert"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -17,17 +16,4 @@ func TestHandlerGetsTheKeyAndTheHeadersOfARecord(t *testing.T) {
 	m := pulltest.HandleNext(t, o.source())
 	assert.Equal(t, "\xff\x00", m.OrderKey)
 	assert.Equal(t, ack.Headers{{Name: "via", Value: []byte("b")}, {Name: "null"}, {Name: "via", Value: []byte{0xff}}}, m.Headers)
-}
-
-func TestDeadLetterOfAForeignRecordKeepsItsKind(t *testing.T) {
-	t.Parallel()
-	c := fakeCluster(t)
-	o := c.topic(t, 1)
-	last := c.topic(t, 1)
-	o.produce(record("key", "a"))
-	pulltest.RejectNext(t, o.source())
-	pulltest.RejectNext(t, kafka.Source(c.client(t, consumerOptions(o.dead, o.dead)...), kafka.SourceOptions{DeadLetter: last.name}))
-	m := pulltest.HandleNext(t, last.source())
-	assert.Equal(t, o.name, m.Kind)
-	assert.Equal(t, last.name, m.Subject)
 }

@@ -1,7 +1,6 @@
 package kafka
 
 import (
-	"cmp"
 	"slices"
 	"strings"
 
@@ -34,9 +33,4 @@ func withID(r *kgo.Record, id string) *kgo.Record {
 		}
 	}
 	return &changed
-}
-
-// senderIDOf returns the id that the sender gave a record, also if the record has been a dead letter before.
-func senderIDOf(r *kgo.Record) string {
-	return cmp.Or(broker.ReadSenderID(headerTexts(r)), broker.ReadHeaders(headerTexts(r)).Key)
 }

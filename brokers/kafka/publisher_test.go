@@ -179,7 +179,7 @@ func TestPublisherRefusesUnsafeSettings(t *testing.T) {
 		"kgo.RequiredAcks":              c.client(t, kgo.RequiredAcks(kgo.NoAck()), kgo.DisableIdempotentWrite()),
 		"kgo.TransactionalID":           c.client(t, kgo.TransactionalID("id")),
 		"kgo.ManualFlushing":            c.client(t, kgo.ManualFlushing()),
-		"kgo.DefaultProduceTopicAlways": c.client(t, kgo.DefaultProduceTopic(o.dead), kgo.DefaultProduceTopicAlways()),
+		"kgo.DefaultProduceTopicAlways": c.client(t, kgo.DefaultProduceTopic("other"), kgo.DefaultProduceTopicAlways()),
 		"kgo.RecordPartitioner":         c.client(t, kgo.RecordPartitioner(kgo.RoundRobinPartitioner())),
 		"client is nil":                 nil,
 	} {

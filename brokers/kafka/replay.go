@@ -15,7 +15,7 @@ func (s *source) DecodeLetter(e ack.Envelope) (ack.Message, error) {
 		r.Headers = append(r.Headers, kgo.RecordHeader{Key: h.Name, Value: h.Value})
 	}
 	m := broker.ReadHeaders(headerTexts(r))
-	describe(&m, r)
+	s.describe(&m, r)
 	m.IDIsPosition = true
 	m.Payload = r.Value
 	if s.o.Payload != nil {

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"regexp"
-	"slices"
-	"strings"
 
 	"github.com/countersign/countersign"
-	"github.com/countersign/countersign/internal/broker"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -29,9 +26,8 @@ func (p *problems) addIf(found bool, setting, reason string) {
 	}
 }
 
-// checkSource refuses options and settings of the client with which a source could lose a message. hasStore says
-// that its consumer keeps the bodies of rejected records.
-func checkSource(c *client, o SourceOptions, hasStore bool) error {
+// checkSource refuses settings of the client with which a source could lose a message.
+func checkSource(c *client) error {
 	var p problems
 	p.addIf(option[string](c, kgo.ConsumerGroup) == "", "client's kgo.ConsumerGroup", "is not set, so no offset can be committed: pass kgo.ConsumerGroup with a name to kgo.NewClient")
 	p.addIf(!option[bool](c, kgo.DisableAutoCommit), "client's kgo.DisableAutoCommit",
@@ -45,35 +41,13 @@ func checkSource(c *client, o SourceOptions, hasStore bool) error {
 		"depends on the end of a partition, so it skips records that the broker still has: leave it out")
 	topics := c.topics()
 	p.addIf(len(topics) == 0 && !option[bool](c, kgo.ConsumeRegex), "client's kgo.ConsumeTopics", "is not set: pass kgo.ConsumeTopics with your topics to kgo.NewClient")
-	switch {
-	case o.DeadLetter != "":
-		p.addIf(!isTopicName(o.DeadLetter), deadLetterOption, "is not a valid name of a topic: use only letters, digits, dots, - and _")
-		p.addIf(slices.Contains(topics, o.DeadLetter) || c.matches(o.DeadLetter), deadLetterOption,
-			"is a topic that the client consumes, so a rejected record would come again for ever: choose another topic")
-		p = append(p, checkProducer(c))
-	case !o.DropRejected && !hasStore:
-		p = append(p, broker.NoDeadLetter(module))
-	}
 	return errors.Join(p...)
 }
-
-const deadLetterOption = "kafka.SourceOptions.DeadLetter"
 
 // followsEnd reports whether an offset is at the end of a partition, or relative to it.
 func followsEnd(o kgo.Offset) bool {
 	at := o.EpochOffset().Offset
 	return at == kgo.NewOffset().AtEnd().EpochOffset().Offset || at == kgo.LookbackOffset(1).EpochOffset().Offset
-}
-
-// matches reports whether a client with ConsumeRegex would consume the topic.
-func (c *client) matches(topic string) bool {
-	isMatch := func(pattern string) bool {
-		matched, _ := regexp.MatchString(pattern, topic) // the client has compiled it
-		return matched
-	}
-	return option[bool](c, kgo.ConsumeRegex) &&
-		slices.ContainsFunc(option[[]string](c, kgo.ConsumeTopics), isMatch) &&
-		!slices.ContainsFunc(option[[]string](c, kgo.ConsumeExcludeTopics), isMatch)
 }
 
 // checkProducer refuses settings with which a record can be lost, stay unsent, or go to another topic.
@@ -93,20 +67,6 @@ func checkPublisher(c *client) error {
 	keyed := &kgo.Record{Topic: "topic", Key: []byte("key")}
 	isConsistent := option[kgo.Partitioner](c, kgo.RecordPartitioner).ForTopic(keyed.Topic).RequiresConsistency(keyed)
 	p.addIf(!isConsistent, "client's kgo.RecordPartitioner", "ignores keys, so their records would lose their order: leave it out")
-	return errors.Join(p...)
-}
-
-// checkDeadLetterTopic refuses a topic that can't keep dead letters. What the client may not read is no error.
-func checkDeadLetterTopic(ctx context.Context, c *client, topic string) error {
-	policy, err := c.topicSetting(ctx, topic, "cleanup.policy")
-	var p problems
-	p.addIf(errors.Is(err, kerr.UnknownTopicOrPartition) && !option[bool](c, kgo.AllowAutoTopicCreation), deadLetterOption,
-		"is a topic that does not exist: create it")
-	p.addIf(strings.Contains(policy, "compact"), "dead-letter topic's cleanup.policy",
-		"is "+policy+", which drops all but the last dead letter of a key: set it to delete")
-	if _, isAnswer := errors.AsType[*kerr.Error](err); err != nil && !isAnswer {
-		return err
-	}
 	return errors.Join(p...)
 }
 

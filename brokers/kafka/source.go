@@ -12,23 +12,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// SourceOptions are the options of [Source]. If neither DeadLetter nor DropRejected is set, [ack.Once] and gates keep a rejected
-// record as a dead letter in their store. A loop of your own around Receive needs one of the two.
+// SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
-	// DeadLetter is the topic for rejected records. They keep their key, value and headers, and get [HeaderID], [HeaderReason] and
-	// [HeaderOrigin] if there is room. The topic must exist, and must not be compacted. If it refuses a record as too
-	// large or invalid, [ack.Once] and gates keep that record in their store instead. After any other failure the
-	// record comes again.
-	DeadLetter string
-	// DropRejected commits rejected records without a copy, if DeadLetter is empty.
+	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it, the
+	// store keeps such a message as a dead letter.
 	DropRejected bool
 
 	// Key returns what identifies the message for its sender. That is rarely the record's Key, which many records share. Nil
 	// takes the header [HeaderID]. If the result is empty, the key is the record's position, such as "orders/3/17": see
 	// [ack.Message].IDIsPosition. It must not change the record.
 	//
-	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
-	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
+	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that has
+	// the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged letter.
 	Key func(r *kgo.Record) string
 	// Payload returns what the handler gets. Nil takes the record's Value, which is nil for a tombstone. The payload also tells a
 	// repetition from a conflict. The result must be the same each time, and it must not change the record. When a dead letter is
@@ -49,12 +44,13 @@ type SourceOptions struct {
 //     acknowledgments are not confirmed. After a crash or a rebalance, records that were finished can come again.
 //   - A record that is given back waits in the source, and so do the later ones of its key. A partition is paused while
 //     4 MiB of it wait, or its share of 64 MiB.
+//   - In a loop of your own, Reject fails and gives the record back, unless [SourceOptions].DropRejected is set.
 //   - A topic that is deleted and created again is read from its start. So is a partition whose broker has lost the end
 //     of its log and can't say from where, if the client would resume by timestamp as it does by default.
 //
 // The client needs ConsumerGroup, ConsumeTopics, DisableAutoCommit and FetchIsolationLevel(ReadCommitted). It must not start or
-// reset at the end of a partition, and for dead letters it must wait for all in-sync replicas. Otherwise Receive takes no
-// record, and returns a [*countersign.MalformedError] for each setting.
+// reset at the end of a partition. Otherwise Receive takes no record, and returns a [*countersign.MalformedError] for each
+// setting.
 //
 // If retention has deleted records before they were read, the source logs an error and goes on. To stop instead, give the client
 // ConsumeStartOffset(NewOffset().AtStart()) and ConsumeResetOffset(NoResetOffset()). Then, and if the client is closed, the error
@@ -114,7 +110,7 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &delivery{session: session, entry: e, message: s.message(e, broker.HasStore(ctx)), deadLetter: s.o.DeadLetter}, nil
+	return &delivery{session: session, entry: e, message: s.message(e, broker.HasStore(ctx))}, nil
 }
 
 // start returns the running session. If there is none, it checks the settings and begins one.
@@ -127,13 +123,8 @@ func (s *source) start(ctx context.Context) (*session, error) {
 	if s.session != nil {
 		return s.session, nil
 	}
-	if err := checkSource(s.client, s.o, broker.HasStore(ctx)); err != nil {
+	if err := checkSource(s.client); err != nil {
 		return nil, err
-	}
-	if s.o.DeadLetter != "" {
-		if err := checkDeadLetterTopic(ctx, s.client, s.o.DeadLetter); err != nil {
-			return nil, err
-		}
 	}
 	if err := s.client.take(ctx); err != nil {
 		return nil, err
@@ -157,7 +148,7 @@ func (s *source) Flush(ctx context.Context) error {
 	if session != nil {
 		return errors.Join(session.stop(ctx), s.client.release(ctx, true))
 	}
-	if checkSource(s.client, s.o, true) != nil {
+	if checkSource(s.client) != nil {
 		return nil // the client may be meant for something else
 	}
 	return s.client.release(ctx, false) // it has joined its group by itself

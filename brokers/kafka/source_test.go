@@ -298,7 +298,7 @@ func TestCompactedTopicWithTombstone(t *testing.T) {
 	tombstone := receive(t, s, "y deleted: true")
 	o.awaitCommitted(3)
 	require.NoError(t, tombstone.Reject(t.Context(), "on purpose"))
-	assert.Nil(t, o.read(o.dead, 1)[0].Value)
+	assert.Nil(t, tombstone.(ack.EnvelopeDelivery).Envelope().Body)
 	assert.Empty(t, o.log.String())
 }
 
@@ -373,8 +373,6 @@ func TestBrokersThatAreAwayAreReported(t *testing.T) {
 			o := fakeCluster(t).topic(t, 1)
 			n := &network{isDown: !wasConnected}
 			options := o.sourceOptions()
-			options.DeadLetter = ""
-			options.DropRejected = true
 			s := kafka.Source(o.member(kgo.Dialer(n.dial)), options)
 			if wasConnected {
 				o.produce(record("", "before"))
@@ -441,6 +439,7 @@ func TestMessageOfARecord(t *testing.T) {
 		&kgo.Record{Value: []byte("a"), Timestamp: at, Headers: []kgo.RecordHeader{{Key: "order", Value: []byte("42")}, {Key: "Traceparent", Value: []byte("trace")}}},
 		&kgo.Record{Key: []byte("tombstone"), Timestamp: at})
 	options := o.sourceOptions()
+	options.DropRejected = false
 	options.Key = func(r *kgo.Record) string {
 		if len(r.Headers) == 0 {
 			return ""
@@ -458,33 +457,6 @@ func TestMessageOfARecord(t *testing.T) {
 	receive(t, s, "a")
 }
 
-func TestDeadLetterKeepsTheRecord(t *testing.T) {
-	onBoth(t, func(t *testing.T, c *cluster) {
-		o := c.topic(t, 1)
-		o.delete(o.dead)
-		o.create(o.dead, 1, map[string]*string{"max.message.bytes": new("1100")})
-		own := kgo.RecordHeader{Key: "own", Value: []byte{0xff}}
-		full := make([]byte, 1000)
-		_, _ = rand.Read(full)
-		o.produce(&kgo.Record{Key: []byte("key"), Value: []byte("a"), Headers: []kgo.RecordHeader{own}, Timestamp: time.Now().Add(-time.Hour)},
-			&kgo.Record{Value: full})
-		s := o.source()
-		require.NoError(t, receive(t, s, "a").Reject(t.Context(), "a reason"))
-		require.NoError(t, receive(t, s, string(full)).Reject(t.Context(), "a reason"))
-
-		letters := o.read(o.dead, 2)
-		position := []byte(o.name + "/0/0")
-		assert.Equal(t, "key", string(letters[0].Key))
-		assert.Equal(t, []kgo.RecordHeader{
-			own, {Key: kafka.HeaderID, Value: position}, {Key: kafka.HeaderOrigin, Value: position}, {Key: kafka.HeaderReason, Value: []byte("a reason")},
-		}, letters[0].Headers)
-		assert.WithinDuration(t, time.Now(), letters[0].Timestamp, 30*time.Minute)
-		assert.Equal(t, full, letters[1].Value)
-		assert.Empty(t, letters[1].Headers, "there is no room")
-		o.awaitCommitted(2)
-	})
-}
-
 func TestRejectedRecordIsDroppedOnRequest(t *testing.T) {
 	t.Parallel()
 	o := fakeCluster(t).topic(t, 1)
@@ -495,7 +467,7 @@ func TestRejectedRecordIsDroppedOnRequest(t *testing.T) {
 }
 
 func TestClientServesOneSourceAtATime(t *testing.T) {
-	for name, options := range map[string][]kgo.Opt{"names": nil, "regex": {kgo.ConsumeRegex(), kgo.ConsumeExcludeTopics(`\.dead$`)}} {
+	for name, options := range map[string][]kgo.Opt{"names": nil, "regex": {kgo.ConsumeRegex()}} {
 		t.Run(name, func(t *testing.T) {
 			onBoth(t, func(t *testing.T, c *cluster) {
 				o := c.topic(t, 1)
@@ -520,7 +492,6 @@ func TestClientServesOneSourceAtATime(t *testing.T) {
 func TestUnsafeSettingsAreRefused(t *testing.T) {
 	onBoth(t, func(t *testing.T, c *cluster) {
 		o := c.topic(t, 1)
-		compacted := c.topic(t, 1, "cleanup.policy", "compact")
 		o.produce(record("", "a"))
 		groups := 0
 		safeWith := func(options ...kgo.Opt) []kgo.Opt {
@@ -528,27 +499,19 @@ func TestUnsafeSettingsAreRefused(t *testing.T) {
 			return slices.Concat(consumerOptions(fmt.Sprint(o.name, groups), o.name), options)
 		}
 		for _, test := range []struct {
-			setting    string
-			options    []kgo.Opt
-			deadLetter string
+			setting string
+			options []kgo.Opt
 		}{
-			{"kgo.ConsumerGroup", []kgo.Opt{kgo.ConsumeTopics(o.name)}, o.dead},
-			{"kgo.DisableAutoCommit", []kgo.Opt{kgo.ConsumerGroup(o.name), kgo.ConsumeTopics(o.name)}, o.dead},
-			{"kgo.ConsumeTopics", consumerOptions(o.name), o.dead},
-			{"kgo.FetchIsolationLevel", safeWith(kgo.FetchIsolationLevel(kgo.ReadUncommitted())), o.dead},
-			{"kgo.ConsumeStartOffset", safeWith(kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd().Relative(-5))), o.dead},
-			{"kgo.ConsumeStartOffset", safeWith(kgo.ConsumeStartOffset(kgo.LookbackOffset(time.Hour))), o.dead},
-			{"kgo.ConsumeResetOffset", safeWith(kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd())), o.dead},
-			{"kgo.RequiredAcks", safeWith(kgo.RequiredAcks(kgo.LeaderAck()), kgo.DisableIdempotentWrite()), o.dead},
-			{"SourceOptions.DeadLetter is not set", safeWith(), ""},
-			{"SourceOptions.DeadLetter is not a valid", safeWith(), "no spaces"},
-			{"SourceOptions.DeadLetter is a topic that the client consumes", safeWith(), o.name},
-			{"SourceOptions.DeadLetter is a topic that the client consumes", safeWith(kgo.ConsumeRegex()), o.dead},
-			{"SourceOptions.DeadLetter is a topic that does not exist", safeWith(), o.name + ".missing"},
-			{"cleanup.policy", safeWith(), compacted.name},
+			{"kgo.ConsumerGroup", []kgo.Opt{kgo.ConsumeTopics(o.name)}},
+			{"kgo.DisableAutoCommit", []kgo.Opt{kgo.ConsumerGroup(o.name), kgo.ConsumeTopics(o.name)}},
+			{"kgo.ConsumeTopics", consumerOptions(o.name)},
+			{"kgo.FetchIsolationLevel", safeWith(kgo.FetchIsolationLevel(kgo.ReadUncommitted()))},
+			{"kgo.ConsumeStartOffset", safeWith(kgo.ConsumeStartOffset(kgo.NewOffset().AtEnd().Relative(-5)))},
+			{"kgo.ConsumeStartOffset", safeWith(kgo.ConsumeStartOffset(kgo.LookbackOffset(time.Hour)))},
+			{"kgo.ConsumeResetOffset", safeWith(kgo.ConsumeResetOffset(kgo.NewOffset().AtEnd()))},
 		} {
 			client := c.client(t, test.options...)
-			_, err := tryReceive(t, kafka.Source(client, kafka.SourceOptions{DeadLetter: test.deadLetter}), patience)
+			_, err := tryReceive(t, kafka.Source(client, kafka.SourceOptions{}), patience)
 			assert.ErrorIs(t, err, countersign.ErrMalformed, test.setting)
 			assert.ErrorContains(t, err, test.setting)
 			client.Close()

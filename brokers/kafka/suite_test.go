@@ -129,13 +129,6 @@ func (o *topic) queue() brokertest.Queue {
 				return kafka.Source(newClient(consumerOptions(o.name, o.name)...), kafka.SourceOptions{Logger: o.sourceOptions().Logger})
 			}}
 		},
-		DeadLetters: func() ack.Source {
-			return kafka.Source(newClient(consumerOptions(o.dead, o.dead)...), kafka.SourceOptions{DropRejected: true})
-		},
-		BreakDeadLetters: func(context.Context) error {
-			o.delete(o.dead)
-			return nil
-		},
 		Recreate: func(context.Context) error {
 			o.recreate()
 			return nil
@@ -179,7 +172,7 @@ func BenchmarkOnce(b *testing.B) {
 		return brokerrun.Contest{
 			Publish: func(ctx context.Context, key string, payload []byte) error { return o.publish(ctx, key, payload) },
 			Source: func() ack.Source {
-				return kafka.Source(o.member(), kafka.SourceOptions{DeadLetter: o.dead, Logger: slog.Default()})
+				return kafka.Source(o.member(), kafka.SourceOptions{Logger: slog.Default()})
 			},
 			Loop: o.plainLoop,
 		}

@@ -48,7 +48,7 @@ func (c *client) keepUnreadMoving() {
 	var waitingSince time.Time
 	for runner.Sleep(c.Context(), checkUnreadEvery) == nil && !c.hasReader() {
 		// A client that a source would refuse may be meant for something else.
-		if c.BufferedFetchRecords() == 0 || checkSource(c, SourceOptions{}, true) != nil {
+		if c.BufferedFetchRecords() == 0 || checkSource(c) != nil {
 			waitingSince = time.Time{}
 			continue
 		}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"strconv"
@@ -26,9 +27,6 @@ func ackWait(c jetstream.ConsumerConfig, receiveCount int) time.Duration {
 
 func (s *source) delivery(a arrival) (ack.Delivery, error) {
 	msg := a.msg
-	if s.o.DeadLetter != "" && msg.Subject() == s.o.DeadLetter {
-		return nil, errOwnDeadLetter
-	}
 	meta, err := msg.Metadata()
 	if err != nil {
 		return nil, err
@@ -44,11 +42,9 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 	m.Tracestate = joinHeader(msg.Headers(), headerTracestate)
 	config := s.config()
 	m.LastDelivery = config.MaxDeliver > 0 && m.ReceiveCount >= config.MaxDeliver
-	m.Key = s.keyOf(msg)
-	if m.Key == "" && s.o.Key == nil {
-		m.Key = m.ID
-		m.IDIsPosition = true
-	}
+	m.Key, m.IDIsPosition = s.keyOrPosition(msg, m.ID)
+	m.KeyIsCustom = s.o.Key != nil
+	m.WasDeadLetter = broker.HasReason(allHeaders(msg.Headers()))
 	if s.o.OrderKey != nil {
 		m.OrderKey = s.o.OrderKey(msg)
 	} else {
@@ -58,7 +54,7 @@ func (s *source) delivery(a arrival) (ack.Delivery, error) {
 	m.Subject = msg.Subject()
 	m.Headers = broker.EnvelopeHeaders(allHeaders(msg.Headers()))
 	m.ExpiresAt = s.expiry(msg, m.PublishedAt)
-	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
+	m.Keeper = broker.Keeper(false, s.o.DropRejected)
 	d := &delivery{msg: msg, m: m, source: s, deletions: a.deletions}
 	if wait := ackWait(config, m.ReceiveCount); wait > 0 {
 		d.m.Deadline = a.at.Add(wait)
@@ -122,20 +118,16 @@ func (d *delivery) Ack(ctx context.Context) (bool, error) {
 	return err == nil, err
 }
 
-func (d *delivery) Nack(ctx context.Context, reason string, delay time.Duration) error {
-	if d.m.LastDelivery && d.source.o.DeadLetter != "" { // the server has no dead letters of its own
-		return d.Reject(ctx, reason)
-	}
+func (d *delivery) Nack(_ context.Context, _ string, delay time.Duration) error {
 	d.source.hasUnsent.Store(true)
 	return d.answer(func() error { return d.msg.NakWithDelay(delay) })
 }
 
 func (d *delivery) Extend(context.Context) error { return d.answer(d.msg.InProgress) }
 
-// Reject leaves the message unanswered if it can't be copied, so it comes again after AckWait.
 func (d *delivery) Reject(ctx context.Context, reason string) error {
-	if err := d.copyDeadLetter(ctx, reason); err != nil {
-		return ack.Safe(fmt.Errorf("natsjetstream: publish a dead letter: %w", err))
+	if err := broker.CheckKept(ctx, d.m.Keeper); err != nil {
+		return errors.Join(err, d.Nack(ctx, reason, ack.FirstRetry))
 	}
 	d.source.hasUnsent.Store(true)
 	return d.answer(func() error { return d.msg.TermWithReason(reason) })

@@ -4,7 +4,7 @@
 // [Publisher] for the outbox:
 //
 //	publisher := natsjetstream.New(js, natsjetstream.Options{}) // for app.Options or relay.New
-//	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{DeadLetter: "orders.dead", DeadLetterPublisher: js})
+//	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{JetStream: js})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //
 // The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].

@@ -19,7 +19,7 @@ import (
 )
 
 func TestDrill(t *testing.T) {
-	brokerrun.RunDrill(t, brokerrun.Drill{Server: "nats", LimitsDeadLetters: true, Create: createForDrill, Connect: connectForDrill})
+	brokerrun.RunDrill(t, brokerrun.Drill{Server: "nats", Create: createForDrill, Connect: connectForDrill})
 }
 
 // connectForDrill has the options of the guide. DontRandomize lets the drill choose the node.
@@ -41,11 +41,7 @@ func connectForDrill(t *testing.T, hosts []string) brokerrun.Clients {
 	return brokerrun.Clients{
 		Publisher: natsjetstream.New(js, natsjetstream.Options{}),
 		WithSource: func(_ context.Context, name string, consume func(ack.Source) error) error {
-			var options natsjetstream.SourceOptions
-			if name == brokerrun.Shipping {
-				options = natsjetstream.SourceOptions{DeadLetter: "dead", DeadLetterPublisher: js}
-			}
-			return consume(natsjetstream.Source(consumers[name], options))
+			return consume(natsjetstream.Source(consumers[name], natsjetstream.SourceOptions{JetStream: js}))
 		},
 	}
 }
@@ -55,8 +51,6 @@ func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations
 	require.EventuallyWithT(t, func(c *assert.CollectT) { // a new cluster must elect its leader first
 		ctx, cancel := context.WithTimeout(t.Context(), requestTimeout)
 		defer cancel()
-		_, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "dead", Replicas: len(nodes), MaxMsgSize: brokerrun.MaxDeadLetterBytes})
-		require.NoError(c, err)
 		stream, err := js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.>"}, Replicas: len(nodes)})
 		require.NoError(c, err)
 		_, err = stream.CreateOrUpdateConsumer(ctx, jetstream.ConsumerConfig{Durable: brokerrun.Shipping, MaxAckPending: 1})
@@ -81,7 +75,6 @@ func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations
 			}
 			return backlog, err
 		},
-		DeadLetters: (&topic{js: js, name: "dead"}).backlog,
 	}
 }
 

@@ -46,7 +46,7 @@ func Example_send() {
 	// Output: orders.placed of order-42: {"item":"book"}
 }
 
-// Each order is handled once. A rejected message would go to the subject orders.dead.
+// Each order is handled once. A rejected message would become a dead letter in the database.
 func ExampleSource() {
 	folder := must(os.MkdirTemp("", "nats"))
 	defer func() { _ = os.RemoveAll(folder) }()
@@ -63,7 +63,7 @@ func ExampleSource() {
 	consumer := must(js.CreateConsumer(ctx, "orders", jetstream.ConsumerConfig{Durable: "place", FilterSubject: "orders.new"}))
 	db := memory.New() // or a database
 
-	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{DeadLetter: "orders.dead", DeadLetterPublisher: js})
+	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{JetStream: js})
 	err := ack.Once(ctx, source, db, "place-order", func(ctx context.Context, tx *memory.Tx, m ack.Message) (struct{}, error) {
 		fmt.Printf("%s: %s\n", m.Key, m.Payload)
 		stop()

@@ -10,6 +10,29 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
+// The headers of a dead letter that an older release has published to a stream. A source reads them if it returns.
+const (
+	HeaderID       = "Countersign-Id" // the key that its message had
+	HeaderReason   = "Countersign-Reason"
+	HeaderSubject  = "Countersign-Subject"
+	HeaderSenderID = "Countersign-Sender-Id" // the Nats-Msg-Id that its message had, if that was not the key
+)
+
+// letterIDPrefix begins the Nats-Msg-Id of such a letter.
+const letterIDPrefix = "dead-letter/"
+
+// originalSubject returns the subject from which such a letter was copied, or "".
+func originalSubject(msg jetstream.Msg) string { return msg.Headers().Get(HeaderSubject) }
+
+// keyOrPosition returns the key of a message. If the source has no Key function, its position replaces a missing id.
+func (s *source) keyOrPosition(msg jetstream.Msg, position string) (key string, isPosition bool) {
+	key = s.keyOf(msg)
+	if key == "" && s.o.Key == nil {
+		return position, true
+	}
+	return key, false
+}
+
 // keyOf returns the key of a message, or "" if it has none. Package broker explains the rules for a dead letter that
 // has come back.
 func (s *source) keyOf(msg jetstream.Msg) string {
@@ -61,9 +84,3 @@ type msgWithHeader struct {
 }
 
 func (m msgWithHeader) Headers() nats.Header { return m.header }
-
-// senderIDOf returns the id that the sender gave a message, also if the message has been a dead letter before.
-func senderIDOf(msg jetstream.Msg) string {
-	header := msg.Headers()
-	return cmp.Or(header.Get(HeaderSenderID), letterKeyOf(header), header.Get(jetstream.MsgIDHeader))
-}

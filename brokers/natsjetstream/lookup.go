@@ -27,7 +27,7 @@ const (
 
 // A streamReader is the part of [jetstream.JetStream] that a look-up needs.
 type streamReader interface {
-	streamFinder
+	Stream(ctx context.Context, name string) (jetstream.Stream, error)
 	StreamNameBySubject(ctx context.Context, subject string) (string, error)
 	Conn() *nats.Conn
 }

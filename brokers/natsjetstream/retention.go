@@ -2,7 +2,6 @@ package natsjetstream
 
 import (
 	"context"
-	"log/slog"
 	"strconv"
 	"time"
 
@@ -10,50 +9,29 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// A streamFinder is the part of [jetstream.JetStream] that reads a stream's settings. A consumer gives no access to them, so a source
-// knows its stream's MaxAge only if it has a DeadLetterPublisher.
-type streamFinder interface {
-	Stream(ctx context.Context, name string) (jetstream.Stream, error)
-}
-
 // A retention says which messages a stream deletes by itself.
 type retention struct {
-	maxAge          time.Duration // 0 if the stream has no MaxAge, or if that is unknown
-	discardsLetters bool          // the stream confirms the source's dead letters without keeping them: see interest.go
-	readAt          time.Time
+	maxAge time.Duration // 0 if the stream has no MaxAge, or if that is unknown
+	readAt time.Time
 }
 
-// rereadRetention is how long a change of the stream's MaxAge or of its consumers can go unnoticed.
+// rereadRetention is how long a change of the stream's MaxAge can go unnoticed.
 const rereadRetention = time.Minute
 
 // readRetention asks the server if that is due. After a failure the former value stays: a client may be allowed to fetch, but not to ask.
 func (s *source) readRetention(ctx context.Context) {
-	finder, canAsk := s.o.DeadLetterPublisher.(streamFinder)
 	info := s.consumer.CachedInfo()
 	known := *s.retention.Load()
-	if !canAsk || info == nil || time.Since(known.readAt) < rereadRetention {
+	if s.o.JetStream == nil || info == nil || time.Since(known.readAt) < rereadRetention {
 		return
 	}
 	asking, cancel := context.WithTimeout(ctx, fetchWait)
 	defer cancel()
-	if stream, err := finder.Stream(asking, info.Stream); err == nil {
+	if stream, err := s.o.JetStream.Stream(asking, info.Stream); err == nil {
 		known.maxAge = stream.CachedInfo().Config.MaxAge
-		if broker.HasStore(ctx) { // a loop of the user's has no other place for a letter
-			s.readInterest(ctx, stream, &known)
-		}
 	}
 	known.readAt = time.Now()
 	s.retention.Store(&known)
-}
-
-// readInterest updates known.discardsLetters. After a failure the former value stays, and the source warns once.
-func (s *source) readInterest(ctx context.Context, stream jetstream.Stream, known *retention) {
-	discards, err := discardsSubject(ctx, stream, s.o.DeadLetter)
-	if err == nil {
-		known.discardsLetters = discards
-	} else if ctx.Err() == nil {
-		s.interestWarning.Do(func() { slog.WarnContext(ctx, warnOfUnknownInterest, "error", err) })
-	}
 }
 
 // expiry returns when the server deletes a message for its age, or the zero time.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -21,24 +20,23 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the header Nats-Msg-Id, or, without it, the
 	// message's position in the stream: see [ack.Message].IDIsPosition.
 	//
-	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
-	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays at
+	// the broker instead, and the consumer ends with a [*countersign.MalformedError].
+	// In that replay, the message's Metadata has only its stream, its sequence in the stream and its timestamp.
+	//
+	// A dead letter that an older release has published keeps its key if it returns: Key is first called on a copy that has
+	// the letter's [HeaderSenderID] as its id. If the result is not its [HeaderID], Key is called on the unchanged letter.
 	Key func(msg jetstream.Msg) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it. Set [jetstream.Msg.Subject] to handle the messages of each subject in order.
 	OrderKey func(msg jetstream.Msg) string
 
-	// DeadLetter is the subject to which a rejected or exhausted message is copied, before the server is told. A stream must take
-	// that subject, and the consumer must not. DeadLetterPublisher is what [jetstream.New] returns. Set both or neither.
-	// If the stream refuses a message because that is too large, or because it is full or sealed, the consumer keeps
-	// the message in its store.
-	//
-	// A stream with interest retention discards a dead letter that no consumer wants. If that is the source's own
-	// stream, and the client may list its consumers, the store keeps the letter. The source checks that once a minute.
-	DeadLetter          string
-	DeadLetterPublisher jetstream.Publisher
-	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead
-	// letters in its store.
+	// JetStream is what [jetstream.New] returns. With it, the source reads its stream's MaxAge, to which a consumer gives no
+	// access. It is optional.
+	JetStream jetstream.JetStream
+
+	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it, the
+	// store keeps such a message as a dead letter.
 	DropRejected bool
 }
 
@@ -50,8 +48,9 @@ type SourceOptions struct {
 //   - Its AckWait should be at least as long as the contract's lease, which is 30 seconds by default.
 //   - Leave its MaxDeliver unlimited: a crash during the last delivery leaves the message unhandled. See [ack.LimitedSource].
 //   - The messages of an order key are handled one at a time. To keep their order across processes and crashes too, set MaxAckPending to 1.
-//   - A message that still fails shortly before the end of its Nats-TTL is rejected. So is one near the stream's MaxAge, if the
-//     DeadLetterPublisher can read that. Otherwise the store keeps the body for as long as the message is failing.
+//   - A message that still fails shortly before the end of its Nats-TTL is rejected. So is one near the stream's MaxAge, if
+//     [SourceOptions].JetStream is set. Otherwise the store keeps the body for as long as the message is failing.
+//   - In a loop of your own, Reject fails and gives the message back, unless [SourceOptions].DropRejected is set.
 //
 // It fetches as many messages at once as can be handled. Without a MaxDeliver, it also fetches ahead for fast handlers, at most as many again.
 //
@@ -75,9 +74,6 @@ type source struct {
 	refreshedAt atomic.Pointer[time.Time] // when the server was last asked about the consumer
 	deletions   atomic.Uint64             // how often the consumer was found deleted
 	hasUnsent   atomic.Bool               // an answer may still be in the client's buffer
-	warning     sync.Once                 // of a rejection without a copy
-
-	interestWarning sync.Once // of consumers that could not be listed
 }
 
 var (
@@ -107,9 +103,6 @@ const fetchWait = time.Second
 const refreshEvery = 10 * time.Second
 
 func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
-	if err := s.checkDeadLetter(); err != nil {
-		return nil, err
-	}
 	for ctx.Err() == nil {
 		s.fetch(ctx)
 		next, err := s.buffer.take()

@@ -9,6 +9,7 @@ import (
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/brokers/natsjetstream"
+	"github.com/countersign/countersign/internal/testing/pulltest"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 	"github.com/stretchr/testify/require"
@@ -151,7 +152,7 @@ func TestMessageKnowsItsOrderKeyAndItsEnd(t *testing.T) {
 	require.NoError(t, err)
 	consumer, err := js.CreateConsumer(t.Context(), "orders", jetstream.ConsumerConfig{Durable: "billing"})
 	require.NoError(t, err)
-	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{DeadLetter: "dead", DeadLetterPublisher: patientFinder{js}})
+	source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{JetStream: patientFinder{js}})
 	for _, c := range []struct {
 		header   nats.Header
 		orderKey string
@@ -163,7 +164,7 @@ func TestMessageKnowsItsOrderKeyAndItsEnd(t *testing.T) {
 	} {
 		_, err = js.PublishMsg(t.Context(), &nats.Msg{Subject: "orders", Header: c.header})
 		require.NoError(t, err)
-		m := receive(t, source).Message()
+		m := pulltest.Receive(t, source).Message()
 		require.Equal(t, c.orderKey, m.OrderKey)
 		require.Equal(t, c.lifetime, m.ExpiresAt.Sub(m.PublishedAt))
 	}

@@ -109,10 +109,6 @@ func (q *topic) source() ack.Source {
 	return natsjetstream.Source(q.consumer, natsjetstream.SourceOptions{DropRejected: true})
 }
 
-func (q *topic) sourceWith(deadLetters *topic) ack.Source {
-	return natsjetstream.Source(q.consumer, natsjetstream.SourceOptions{DeadLetter: deadLetters.name, DeadLetterPublisher: q.js})
-}
-
 func publisherTo(js jetstream.JetStream, subject string) relay.Publisher {
 	return natsjetstream.New(js, natsjetstream.Options{Subject: func(relay.Publication) string { return subject }})
 }
@@ -126,10 +122,9 @@ func TestSource(t *testing.T) {
 			t.Helper()
 			n := newNode(t)
 			q := newTopic(t, n.js, "orders", jetstream.ConsumerConfig{AckWait: lease})
-			dead := newTopic(t, n.js, "dead", jetstream.ConsumerConfig{})
 			return brokertest.Queue{
 				Publish:           q.publish,
-				Source:            func() ack.Source { return q.sourceWith(dead) },
+				Source:            q.source,
 				PublishWithoutKey: func(ctx context.Context, payload []byte) error { return q.publish(ctx, "", payload) },
 				PublishWithVersion: func(ctx context.Context, key string, payload []byte, version uint32) error {
 					header := nats.Header{natsjetstream.HeaderSchemaVersion: {fmt.Sprint(version)}}
@@ -161,9 +156,7 @@ func TestSource(t *testing.T) {
 				},
 				Backlog:                  q.backlog,
 				Restart:                  n.restart,
-				DeadLetters:              dead.source,
 				SourceWithoutDeadLetters: func() ack.Source { return natsjetstream.Source(q.consumer, natsjetstream.SourceOptions{}) },
-				BreakDeadLetters:         dead.delete,
 				Publisher:                func() relay.Publisher { return publisherTo(n.js, q.name) },
 				UnroutedPublisher:        func() relay.Publisher { return publisherTo(n.js, "nowhere") },
 				MaxBytes:                 maxPayload,

@@ -1,7 +1,7 @@
 package natsjetstream_test
 
 import (
-	"cmp"
+	"fmt"
 	"testing"
 	"time"
 
@@ -9,49 +9,39 @@ import (
 	"github.com/countersign/countersign/brokers/natsjetstream"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
 	"github.com/countersign/countersign/internal/testing/pulltest"
-	"github.com/countersign/countersign/ops"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
 
 func TestWaysBack(t *testing.T) {
 	t.Parallel()
 	brokerrun.RunWaysBack(t, brokerrun.WaysBack[*sharedStream]{
-		New:       newSharedStream,
+		New:       func(t *testing.T, _ brokerrun.Letter) *sharedStream { return newSharedStream(t) },
 		HasTopics: true,
-		Ways: []brokerrun.Way[*sharedStream]{
-			{Name: "as it is", Letter: brokerrun.OurLetter, Send: (*sharedStream).sendAsItIs},
-			{Name: "with the sender's id", Letter: brokerrun.OurLetter, Send: (*sharedStream).sendWithSendersID},
-		},
-		Exceptions: []brokerrun.Exception{{
-			Way: "as it is", Keys: []brokerrun.KeyRule{brokerrun.DefaultKey, brokerrun.PayloadKey}, Neighbour: brokerrun.KindAndID,
-			Reason:  "its Key reads the letter's own Nats-Msg-Id, as an archive of dead letters rightly does",
-			Warning: brokerrun.WarnsOfNeighbours,
-		}},
 	})
 }
 
-// A sharedStream is a [brokerrun.Topic]. Its dead letters have a stream of their own.
+// A sharedStream is a [brokerrun.Topic].
 type sharedStream struct {
-	t            *testing.T
-	js           jetstream.JetStream
-	orders, dead jetstream.Stream
-	letter       brokerrun.Letter
+	t      *testing.T
+	js     jetstream.JetStream
+	orders jetstream.Stream
 }
 
 const placedSubject = "orders.placed"
 
-func newSharedStream(t *testing.T, letter brokerrun.Letter) *sharedStream {
-	s := &sharedStream{t: t, js: newNode(t).js, letter: letter}
-	s.orders = must(s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders", Subjects: []string{placedSubject}, Duplicates: 100 * time.Millisecond}))
-	s.dead = must(s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "dead"}))
+func newSharedStream(t *testing.T) *sharedStream {
+	s := &sharedStream{t: t, js: newNode(t).js}
+	s.orders = must(s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "orders", Subjects: []string{"orders.*"}, Duplicates: 100 * time.Millisecond}))
 	return s
 }
 
 var keyFunctions = map[brokerrun.KeyRule]func(jetstream.Msg) string{
 	brokerrun.KindAndID:  func(msg jetstream.Msg) string { return msg.Subject() + "/" + msg.Headers().Get(jetstream.MsgIDHeader) },
 	brokerrun.PayloadKey: func(msg jetstream.Msg) string { return string(msg.Data()) },
+	brokerrun.NoKey:      func(jetstream.Msg) string { return "" },
 }
 
 // send publishes a message, after the stream's duplicate window if that is necessary.
@@ -66,81 +56,54 @@ func (s *sharedStream) Publish(id string, payload []byte) {
 }
 
 func (s *sharedStream) Source(consumer string, key brokerrun.KeyRule) ack.Source {
-	options := natsjetstream.SourceOptions{Key: keyFunctions[key]}
-	if consumer == brokerrun.FirstConsumer && s.letter == brokerrun.OurLetter {
-		options.DeadLetter = "dead"
-		options.DeadLetterPublisher = s.js
-	}
-	return natsjetstream.Source(must(s.orders.CreateOrUpdateConsumer(s.t.Context(), jetstream.ConsumerConfig{Durable: consumer})), options)
+	return s.sourceWithKey(consumer, keyFunctions[key])
 }
 
-func (s *sharedStream) LetterSource() ack.Source {
-	return natsjetstream.Source(must(s.dead.CreateConsumer(s.t.Context(), jetstream.ConsumerConfig{Durable: "letters"})), natsjetstream.SourceOptions{})
+func (s *sharedStream) sourceWithKey(consumer string, key func(jetstream.Msg) string) ack.Source {
+	c := must(s.orders.CreateOrUpdateConsumer(s.t.Context(), jetstream.ConsumerConfig{Durable: consumer}))
+	return natsjetstream.Source(c, natsjetstream.SourceOptions{Key: key})
 }
 
-func (s *sharedStream) PublishStored(letter ops.DeadLetter) {
-	header := nats.Header{}
-	for _, h := range letter.Headers {
-		header.Add(h.Name, string(h.Value))
-	}
-	s.send(letter.Subject, letter.Body, header)
-}
-
-func (s *sharedStream) lastLetter() *jetstream.RawStreamMsg {
-	return must(s.dead.GetLastMsgForSubject(s.t.Context(), "dead"))
-}
-
-func (s *sharedStream) sendAsItIs() {
-	letter := s.lastLetter()
-	s.send(letter.Header.Get(natsjetstream.HeaderSubject), letter.Data, letter.Header)
-}
-
-func (s *sharedStream) sendWithSendersID() {
-	letter := s.lastLetter()
-	letter.Header.Set(jetstream.MsgIDHeader, cmp.Or(letter.Header.Get(natsjetstream.HeaderSenderID), letter.Header.Get(natsjetstream.HeaderID)))
-	s.send(letter.Header.Get(natsjetstream.HeaderSubject), letter.Data, letter.Header)
-}
-
-func TestReturnedLetterCanBeRejectedAgain(t *testing.T) {
+func TestLetterOfAnOlderReleaseKeepsItsKey(t *testing.T) {
 	t.Parallel()
-	s := newSharedStream(t, brokerrun.OurLetter)
-	brokerrun.CheckSecondLetter(t, s, s.sendAsItIs)
-}
-
-func TestKeyOfAReturnedLetterFollowsItsID(t *testing.T) {
-	t.Parallel()
+	const ownID, letterKey = "dead-letter/orders.dead/orders/1@1", placedSubject + "/event-1"
 	withKind := keyFunctions[brokerrun.KindAndID]
-	onlyID := func(msg jetstream.Msg) string { return msg.Headers().Get(jetstream.MsgIDHeader) }
 	for name, c := range map[string]struct {
-		key      func(jetstream.Msg) string
-		id, want string // id is empty if the letter keeps its own
+		key               func(jetstream.Msg) string
+		subject, id, want string
 	}{
-		"an operator's new id":       {key: withKind, id: "event-2", want: placedSubject + "/event-2"},
-		"the letter's key as its id": {key: withKind, id: placedSubject + "/event-1", want: placedSubject + "/event-1"},
-		"a Key that takes the id":    {key: onlyID, want: "event-1"},
+		"as it is":                   {withKind, placedSubject, ownID, letterKey},
+		"with the sender's id":       {withKind, placedSubject, "event-1", letterKey},
+		"the letter's key as its id": {withKind, placedSubject, letterKey, letterKey},
+		"an operator's new id":       {withKind, placedSubject, "event-2", placedSubject + "/event-2"},
+		"a neighbour without Key":    {nil, placedSubject, ownID, "event-1"},
+		"read where it is":           {nil, "orders.dead", ownID, letterKey},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newSharedStream(t, brokerrun.OurLetter)
-			consumer := must(s.orders.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "orders"}))
-			source := natsjetstream.Source(consumer, natsjetstream.SourceOptions{Key: c.key, DeadLetter: "dead", DeadLetterPublisher: s.js})
-			s.Publish("event-1", nil)
-			require.NoError(t, receive(t, source).Reject(t.Context(), "on purpose"))
-			header := s.lastLetter().Header
-			header.Set(jetstream.MsgIDHeader, cmp.Or(c.id, header.Get(jetstream.MsgIDHeader)))
-			s.send(placedSubject, nil, header)
-			require.Equal(t, c.want, receive(t, source).Message().Key)
+			s := newSharedStream(t)
+			s.send(c.subject, nil, nats.Header{
+				jetstream.MsgIDHeader: {c.id}, "Countersign-Id": {letterKey}, "Countersign-Sender-Id": {"event-1"},
+				"Countersign-Reason": {"failed"}, "Countersign-Subject": {placedSubject},
+			})
+			m := pulltest.Receive(t, s.sourceWithKey("orders", c.key)).Message()
+			assert.Equal(t, c.want, m.Key)
+			assert.Equal(t, placedSubject, m.Kind)
+			assert.True(t, m.WasDeadLetter)
+			assert.Equal(t, c.key != nil, m.KeyIsCustom)
 		})
 	}
 }
 
-func TestArchiveGetsTheLettersOwnID(t *testing.T) {
+func TestReplayGivesKeyThePositionOfItsMessage(t *testing.T) {
 	t.Parallel()
-	s := newSharedStream(t, brokerrun.OurLetter)
-	s.Publish("event-1", nil)
-	require.NoError(t, receive(t, s.Source(brokerrun.FirstConsumer, brokerrun.DefaultKey)).Reject(t.Context(), "on purpose"))
-	onlyID := func(msg jetstream.Msg) string { return msg.Headers().Get(jetstream.MsgIDHeader) }
-	consumer := must(s.dead.CreateConsumer(t.Context(), jetstream.ConsumerConfig{Durable: "archive"}))
-	archive := natsjetstream.Source(consumer, natsjetstream.SourceOptions{Key: onlyID})
-	require.Equal(t, s.lastLetter().Header.Get(jetstream.MsgIDHeader), receive(t, archive).Message().Key)
+	s := newSharedStream(t)
+	s.send(placedSubject, nil, nil)
+	source := s.sourceWithKey("orders", func(msg jetstream.Msg) string {
+		meta := must(msg.Metadata())
+		return fmt.Sprint(meta.Stream, meta.Sequence.Stream, meta.Timestamp.UnixNano())
+	})
+	m := pulltest.Receive(t, source).Message()
+	e := ack.Envelope{Subject: m.Subject, NeedsKey: true, ID: m.ID, PublishedAt: m.PublishedAt}
+	require.Equal(t, m.Key, must(source.(ack.ReplaySource).DecodeLetter(e)).Key)
 }

@@ -13,7 +13,10 @@ import (
 	"github.com/countersign/countersign/internal/broker"
 )
 
-var errLetterTooLarge = ack.Safe(errors.New("pubsub: the message is too large to be published again"))
+var (
+	errLetterTooLarge = ack.Safe(errors.New("pubsub: the message is too large to be published again"))
+	errNoRoomForKey   = ack.Safe(errors.New("pubsub: the dead letter has no room for its key"))
+)
 
 // publishDeadLetter copies a message to a topic. If the topic refuses it, the consumer's store gets it.
 func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg *pubsubpb.PubsubMessage, key, reason string) error {
@@ -25,13 +28,7 @@ func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg 
 		return fmt.Errorf("pubsub: %s has no subscription: create one, so that the topic keeps the dead letters", topic)
 	}
 	original := publishableAttributes(msg.GetAttributes())
-	letter := &pubsubpb.PubsubMessage{Data: msg.GetData(), Attributes: maps.Clone(original), OrderingKey: msg.GetOrderingKey()}
-	setIfRoom(letter.Attributes, HeaderID, key)
-	setIfRoom(letter.Attributes, HeaderReason, broker.Reason(reason))
-	// Only the attribute is the sender's id, never the message's ID. A letter that is rejected again has it already.
-	if senderID := original[HeaderID]; original[HeaderSenderID] == "" && senderID != letter.Attributes[HeaderID] {
-		setIfRoom(letter.Attributes, HeaderSenderID, senderID)
-	}
+	letter := &pubsubpb.PubsubMessage{Data: msg.GetData(), Attributes: annotate(original, key, reason), OrderingKey: msg.GetOrderingKey()}
 	request := &pubsubpb.PublishRequest{Topic: topic, Messages: []*pubsubpb.PubsubMessage{letter}}
 	if isTooLarge(request) {
 		letter.Attributes = original
@@ -39,11 +36,30 @@ func (s *subscription) publishDeadLetter(ctx context.Context, topic string, msg 
 	if isTooLarge(request) {
 		return broker.KeepInStore(ctx, errLetterTooLarge)
 	}
+	// Without the attribute, the message would come back with a new key. A replay from the store doesn't.
+	if key == msg.GetMessageId() && letter.Attributes[HeaderID] != key && broker.KeepInStore(ctx, errNoRoomForKey) == nil {
+		return nil
+	}
 	_, err = s.client.TopicAdminClient.Publish(ctx, request, noRetry)
 	if isInvalidMessage(err) { // for example, it does not fit the topic's schema
 		return broker.KeepInStore(ctx, err)
 	}
 	return err
+}
+
+// annotate adds the attributes of a dead letter as far as there is room, the most important first.
+func annotate(original map[string]string, key, reason string) map[string]string {
+	annotated := maps.Clone(original)
+	// Only the attribute is the sender's id, never the message's ID. A letter that is rejected again has it already.
+	if senderID := original[HeaderID]; original[HeaderSenderID] == "" && key != "" && senderID != "" && senderID != key {
+		if len(annotated) >= maxAttributes { // Key needs the sender's id, and finds the key again with it
+			return annotated
+		}
+		annotated[HeaderSenderID] = senderID
+	}
+	setIfRoom(annotated, HeaderID, key)
+	setIfRoom(annotated, HeaderReason, broker.Reason(reason))
+	return annotated
 }
 
 // publishableAttributes renames the attributes that Pub/Sub adds to a delivery, and refuses from a publisher.

@@ -46,27 +46,27 @@ func TestDeadLetterKeepsWhatPubSubAllows(t *testing.T) {
 	}
 }
 
-func TestRejectedMessageIsDroppedOnlyOnRequest(t *testing.T) {
+func TestRejectedMessageIsDroppedOnlyWithoutAPolicy(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)
 	dead := s.newQueue("dead", nil)
-	q := s.newQueue("orders", policyTo(dead.id, 5))
-	q.sendKeys("", "a", "b")
-	require.NoError(t, pulltest.Receive(t, q.source(dropRejected)).Reject(t.Context(), "on purpose"))
-	assert.Empty(t, dead.published())
-	both := pubsub.SourceOptions{DropRejected: true, DeadLetter: dead.id}
-	require.NoError(t, pulltest.Receive(t, q.source(both)).Reject(t.Context(), "on purpose"))
-	assert.Len(t, dead.published(), 1)
-	assert.Zero(t, q.size())
+	for i, config := range []*pubsubpb.Subscription{nil, policyTo(dead.id, 5)} {
+		q := s.newQueue(fmt.Sprint("orders", i), config)
+		q.sendKeys("", "a")
+		require.NoError(t, pulltest.Receive(t, q.source(dropRejected)).Reject(t.Context(), "on purpose"))
+		assert.Len(t, dead.published(), i)
+		assert.Zero(t, q.size())
+	}
 }
 
 func TestUncheckedTopicWithoutASubscriptionGetsNoDeadLetter(t *testing.T) {
 	t.Parallel()
-	q := newServer(t).newQueue("orders", nil)
+	s := newServer(t)
+	s.newTopic("unread")
+	q := s.newQueue("orders", policyTo("unread", 5))
 	q.sendKeys("", "a")
-	q.newTopic("unread")
 	q.layer.inject(refuse[*pubsubpb.ListTopicSubscriptionsRequest](status.Error(codes.Unavailable, "away")))
-	d := pulltest.Receive(t, q.source(pubsub.SourceOptions{DeadLetter: "unread"}))
+	d := pulltest.Receive(t, q.source(pubsub.SourceOptions{}))
 	q.layer.inject(nil)
 	assert.ErrorContains(t, d.Reject(t.Context(), "on purpose"), "no subscription")
 	assert.Equal(t, 1, q.size())
@@ -76,10 +76,10 @@ func TestMessageThatTheTopicRefusesIsKeptInTheStore(t *testing.T) {
 	t.Parallel()
 	s := newServer(t)
 	dead := s.newQueue("dead", nil)
-	q := s.newQueue("orders", nil)
+	q := s.newQueue("orders", policyTo(dead.id, 5))
 	require.NoError(t, q.send(t.Context(), "", []byte("body"), nil))
 	q.layer.inject(refuse[*pubsubpb.PublishRequest](status.Error(codes.InvalidArgument, "Invalid data in message: Message failed schema validation.")))
-	pulltest.CheckLetterInStore(t, q.source(pubsub.SourceOptions{DeadLetter: dead.id}), []byte("body"))
+	pulltest.CheckLetterInStore(t, q.source(pubsub.SourceOptions{}), []byte("body"))
 	q.awaitEmpty()
 }
 

@@ -5,7 +5,7 @@
 //
 //	toOrders := func(relay.Publication) string { return "orders" } // one topic keeps a key's order
 //	publisher := pubsub.New(client, pubsub.Options{Topic: toOrders}) // for app.Options or relay.New
-//	source := pubsub.Source(client, "orders", pubsub.SourceOptions{DeadLetter: "rejected"})
+//	source := pubsub.Source(client, "orders", pubsub.SourceOptions{})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //
 // The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].

@@ -40,7 +40,7 @@ func exampleClient(ids ...string) (client *gcppubsub.Client, stop func()) {
 
 // A transaction sends a message, a relay publishes it, and a consumer handles it once.
 func Example() {
-	client, stopServer := exampleClient("orders", "rejected") // yours comes from pubsub.NewClient
+	client, stopServer := exampleClient("orders") // yours comes from pubsub.NewClient
 	defer stopServer()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -57,7 +57,7 @@ func Example() {
 	publisher := pubsub.New(client, pubsub.Options{Topic: toOrders})
 	go func() { _ = relay.New(db, publisher, relay.Options{}).Run(ctx) }()
 
-	source := pubsub.Source(client, "orders", pubsub.SourceOptions{DeadLetter: "rejected", ExactlyOnce: true})
+	source := pubsub.Source(client, "orders", pubsub.SourceOptions{ExactlyOnce: true})
 	err = ack.Once(ctx, source, db, "ship", func(_ context.Context, _ *memory.Tx, m ack.Message) (struct{}, error) {
 		fmt.Printf("shipping %s\n", m.Payload)
 		stop()
@@ -73,7 +73,7 @@ const uploaded = "OBJECT_FINALIZE" //nolint:misspell // the name that Cloud Stor
 
 // Cloud Storage can announce one upload twice, with two message IDs. The object and its generation identify it.
 func ExampleSource_cloudStorage() {
-	client, stopServer := exampleClient("uploads", "rejected")
+	client, stopServer := exampleClient("uploads")
 	defer stopServer()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
@@ -84,11 +84,10 @@ func ExampleSource_cloudStorage() {
 	}}).Get(ctx))
 
 	source := pubsub.Source(client, "uploads", pubsub.SourceOptions{
-		DeadLetter: "rejected",
 		Key: func(msg *pubsubpb.PubsubMessage) string {
 			a := msg.Attributes
 			if a["eventType"] != uploaded {
-				return "" // it is rejected
+				return "" // it becomes a dead letter
 			}
 			return a["bucketId"] + "/" + a["objectId"] + "#" + a["objectGeneration"]
 		},

@@ -89,11 +89,6 @@ func (q *queue) unsubscribe(ctx context.Context) error {
 	return err
 }
 
-func (q *queue) deleteTopic(ctx context.Context) error {
-	_, err := q.pstest.GServer.DeleteTopic(ctx, &pubsubpb.DeleteTopicRequest{Topic: q.config.Topic})
-	return err
-}
-
 func policyTo(id string, attempts int32) *pubsubpb.Subscription {
 	return &pubsubpb.Subscription{DeadLetterPolicy: &pubsubpb.DeadLetterPolicy{DeadLetterTopic: topicName(id), MaxDeliveryAttempts: attempts}}
 }

@@ -35,7 +35,7 @@ type model struct {
 	config   *pubsubpb.Subscription
 	messages []*modelMessage
 	dead     []string // the bodies that the dead-letter policy has taken
-	// extraAttempts is how often a message is delivered beyond the limit of its policy, which is approximate.
+	// extraAttempts is how often a message is delivered beyond the limit of its policy, which is approximate. It can be negative.
 	extraAttempts int32
 	// failure returns why a valid ack id fails, or "". It can be nil.
 	failure func(body string) string
@@ -80,7 +80,7 @@ func (s *model) sendKeys(orderingKey string, keys ...string) {
 	defer s.mu.Unlock()
 	for _, key := range keys {
 		s.messages = append(s.messages, &modelMessage{PubsubMessage: &pubsubpb.PubsubMessage{
-			MessageId: key, Data: []byte(key), OrderingKey: orderingKey, PublishTime: timestamppb.Now(), Attributes: texts{pubsub.HeaderID: key},
+			MessageId: "id-" + key, Data: []byte(key), OrderingKey: orderingKey, PublishTime: timestamppb.Now(), Attributes: texts{pubsub.HeaderID: key},
 		}})
 	}
 }

@@ -2,6 +2,7 @@ package pubsub_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/brokers/pubsub"
 	"github.com/countersign/countersign/internal/testing/pulltest"
@@ -30,4 +31,46 @@ func TestRedriveOfAMessageInDoubtChargesOnce(t *testing.T) {
 	shop.StartGate(orders.source(pubsub.SourceOptions{}))
 	orders.awaitEmpty()
 	assert.Equal(t, 1, shop.Charges())
+}
+
+// The policy takes the message as soon as it goes back, although it allows five attempts.
+func TestEarlyDeadLetterTakesNoMessageInDoubtFromAGate(t *testing.T) {
+	for name, isHidden := range map[string]bool{"known policy": false, "role of a subscriber": true} {
+		t.Run(name, func(t *testing.T) {
+			onModel(t, policyTo("dead", 5), func(s *model) {
+				s.extraAttempts = -4
+				if isHidden {
+					s.hideSettings()
+				}
+				s.sendKeys("", "a")
+				s.messages[0].Attributes = nil
+				shop := pulltest.NewShop(s)
+				shop.IsBankSilent.Store(true)
+				stop := shop.StartGate(pubsub.Source(s.client, "subscription", pubsub.SourceOptions{}))
+				time.Sleep(2 * time.Hour)
+				require.Equal(s, 1, s.size(), "the gate still has it")
+				stop()
+				assert.Zero(s, s.size())
+				assert.Empty(s, s.dead)
+				assert.Equal(s, 1, shop.DeadLetters(), "the model lets nobody publish, so the store has the letter")
+			})
+		})
+	}
+}
+
+func TestGateGivesBackWhatHasHadNoEffect(t *testing.T) {
+	onModel(t, policyTo("dead", 5), func(s *model) {
+		s.sendKeys("", "a")
+		s.messages[0].Attributes = nil
+		shop := pulltest.NewShop(s)
+		shop.IsBankAway.Store(true)
+		stop := shop.StartGate(s.source(pubsub.SourceOptions{}))
+		time.Sleep(2 * time.Second)
+		stop()
+		shop.IsBankAway.Store(false)
+		shop.StartGate(s.source(pubsub.SourceOptions{}))
+		time.Sleep(time.Minute)
+		assert.Equal(s, 1, shop.Charges())
+		assert.Zero(s, s.size())
+	})
 }

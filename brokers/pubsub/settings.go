@@ -20,7 +20,7 @@ type settings struct {
 	name        string
 	ackDeadline time.Duration
 	limit       int             // the MaxDeliveryAttempts, 0 without a dead-letter policy, or ack.UnknownLimit
-	deadLetter  string          // the name of the topic for rejected messages; empty if there is none
+	deadLetter  string          // the name of the policy's topic; empty if there is none
 	retentions  []time.Duration // those that the subscription may have
 
 	// These are known only if the client may read the subscription.
@@ -42,7 +42,7 @@ const (
 	deletedTopic     = "_deleted-topic_" // the Topic of a subscription that has outlived its own
 )
 
-const deadLetterField = "pubsub.SourceOptions.DeadLetter"
+const deadLetterField = "subscription's DeadLetterPolicy"
 
 // readSettings returns the subscription's settings, or refuses them.
 func (s *subscription) readSettings(ctx context.Context) (settings, error) {
@@ -54,36 +54,24 @@ func (s *subscription) readSettings(ctx context.Context) (settings, error) {
 	if err != nil && !isForbidden(err) {
 		return result, receiveError(err)
 	}
-	if err == nil {
-		result.read(config, s.options.DropRejected)
-		if err := s.checkConfig(config, result.deadLetter); err != nil {
-			return result, err
-		}
-	}
-	if result.deadLetter == "" && !s.options.DropRejected && !broker.HasStore(ctx) {
-		return result, broker.NoDeadLetter("pubsub")
-	}
-	policyTopic := config.GetDeadLetterPolicy().GetDeadLetterTopic()
-	if err := s.checkDeadLetterTopic(ctx, "subscription's DeadLetterPolicy", policyTopic, s.options.DeadLetter == "" && !s.options.DropRejected); err != nil {
-		return result, err
-	}
-	if s.options.DeadLetter == "" {
+	if err != nil {
 		return result, nil
 	}
-	return result, s.checkDeadLetterTopic(ctx, deadLetterField, result.deadLetter, true)
+	result.read(config)
+	if err := s.checkConfig(config, result.deadLetter); err != nil {
+		return result, err
+	}
+	return result, s.checkDeadLetterTopic(ctx, result.deadLetter)
 }
 
 // assumeSettings returns settings that are safe for any subscription.
 func (s *subscription) assumeSettings() (settings, error) {
 	name, err := fullName(s.client, subscriptions, "subscription", s.nameOrID)
 	result := settings{name: name, ackDeadline: defaultAckDeadline, limit: ack.UnknownLimit, retentions: []time.Duration{defaultRetention, longestRetention}}
-	if err == nil && s.options.DeadLetter != "" {
-		result.deadLetter, err = fullName(s.client, topics, deadLetterField, s.options.DeadLetter)
-	}
 	return result, err
 }
 
-func (s *settings) read(config *pubsubpb.Subscription, dropRejected bool) {
+func (s *settings) read(config *pubsubpb.Subscription) {
 	s.ackDeadline = cmp.Or(time.Duration(config.GetAckDeadlineSeconds())*time.Second, defaultAckDeadline)
 	s.wasRead = true
 	s.topic = config.GetTopic()
@@ -97,9 +85,7 @@ func (s *settings) read(config *pubsubpb.Subscription, dropRejected bool) {
 		return
 	}
 	s.limit = cmp.Or(int(policy.GetMaxDeliveryAttempts()), defaultMaxDeliveryAttempts)
-	if s.deadLetter == "" && !dropRejected {
-		s.deadLetter = policy.GetDeadLetterTopic()
-	}
+	s.deadLetter = policy.GetDeadLetterTopic()
 }
 
 // subject returns the id of the topic, or that of the subscription if the topic is unknown.
@@ -124,7 +110,7 @@ func (s *subscription) checkConfig(config *pubsubpb.Subscription, deadLetter str
 		}
 	}
 	if deadLetter == config.GetTopic() && config.GetFilter() == "" {
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the subscription's own topic, so a rejected message would come for ever: choose another topic"}
+		return &countersign.MalformedError{Field: deadLetterField, Reason: "names the subscription's own topic, so a rejected message would come for ever: choose another topic"}
 	}
 	return nil
 }
@@ -144,18 +130,18 @@ func exportSetting(config *pubsubpb.Subscription) string {
 	return ""
 }
 
-// checkDeadLetterTopic refuses a topic that is known to discard dead letters, and a missing one if the source needs
-// it for rejected messages. One that can't be reached loses nothing, because publishing fails too.
-func (s *subscription) checkDeadLetterTopic(ctx context.Context, field, topic string, isNeeded bool) error {
+// checkDeadLetterTopic refuses a topic that is known to discard dead letters, or to be missing.
+// One that can't be reached loses nothing, because publishing fails too.
+func (s *subscription) checkDeadLetterTopic(ctx context.Context, topic string) error {
 	if topic == "" {
 		return nil
 	}
 	drops, err := s.routes.drops(ctx, topic)
-	if isNeeded && status.Code(err) == codes.NotFound {
-		return &countersign.MalformedError{Field: field, Reason: "names " + topic + ", which does not exist: create it"}
+	if status.Code(err) == codes.NotFound {
+		return &countersign.MalformedError{Field: deadLetterField, Reason: "names " + topic + ", which does not exist: create it"}
 	}
 	if drops {
-		return &countersign.MalformedError{Field: field, Reason: "names " + topic + ", which has no subscription, so dead letters would be lost: create one"}
+		return &countersign.MalformedError{Field: deadLetterField, Reason: "names " + topic + ", which has no subscription, so dead letters would be lost: create one"}
 	}
 	return nil
 }

@@ -19,17 +19,12 @@ import (
 
 func TestUnsafeSettingsAreRefusedByName(t *testing.T) {
 	t.Parallel()
-	const deadLetter = "pubsub.SourceOptions.DeadLetter"
 	for i, c := range []struct {
 		config  *pubsubpb.Subscription
 		options pubsub.SourceOptions
 		field   string
 	}{
-		{nil, pubsub.SourceOptions{}, deadLetter},
-		{nil, pubsub.SourceOptions{DeadLetter: "orders"}, deadLetter},
-		{nil, pubsub.SourceOptions{DeadLetter: "unread"}, deadLetter},
-		{nil, pubsub.SourceOptions{DeadLetter: "missing"}, deadLetter},
-		{nil, pubsub.SourceOptions{DeadLetter: "projects/p/subscriptions/dead"}, deadLetter},
+		{policyTo("orders", 5), pubsub.SourceOptions{}, "subscription's DeadLetterPolicy"},
 		{nil, pubsub.SourceOptions{DropRejected: true, ExactlyOnce: true}, "subscription's EnableExactlyOnceDelivery"},
 		{policyTo("unread", 5), dropRejected, "subscription's DeadLetterPolicy"},
 		{&pubsubpb.Subscription{PushConfig: &pubsubpb.PushConfig{PushEndpoint: "https://127.0.0.1:1"}}, dropRejected, "subscription's PushConfig"},
@@ -77,14 +72,11 @@ func TestSourceWorksWithTheRoleOfASubscriber(t *testing.T) {
 	q := s.newQueue("orders", policyTo(dead.id, 5))
 	q.sendKeys("", "a")
 	s.layer.inject(denyReading)
-	assert.ErrorContains(t, pulltest.ReceiveError(t, q.source(pubsub.SourceOptions{})), "DeadLetter")
-
-	source := q.source(pubsub.SourceOptions{DeadLetter: dead.id})
+	source := q.source(pubsub.SourceOptions{})
 	d := pulltest.Receive(t, source)
 	assert.Equal(t, ack.UnknownLimit, source.(ack.LimitedSource).DeliveryLimit())
 	assert.LessOrEqual(t, time.Until(d.Message().Deadline), 10*time.Second)
-	require.NoError(t, d.Reject(t.Context(), "on purpose"))
-	assert.Len(t, dead.published(), 1)
+	assert.Equal(t, ack.KeptByStore, d.Message().Keeper, "the source sees no policy")
 }
 
 func TestOutageIsReportedAndEndsNothing(t *testing.T) {

@@ -28,6 +28,9 @@ type SourceOptions struct {
 	// message's ID. A sender that retries can publish one event twice, with two such IDs: take its own id then.
 	// Key is called concurrently, and must not change msg.
 	//
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. If nobody would keep that letter,
+	// the message stays at the broker, and the consumer ends with a [*countersign.MalformedError].
+	//
 	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
 	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
 	Key func(msg *pubsubpb.PubsubMessage) string
@@ -39,11 +42,8 @@ type SourceOptions struct {
 	// The source checks it if it may read the subscription, and otherwise believes you.
 	ExactlyOnce bool
 
-	// DeadLetter is the id or the name of the topic for rejected messages. Empty takes the topic of the DeadLetterPolicy. Without
-	// that too, the consumer keeps them as dead letters in its store. It also keeps those that the topic refuses as too
-	// large or for its schema.
-	DeadLetter string
-	// DropRejected acknowledges rejected messages without a copy, unless DeadLetter is set.
+	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless the
+	// source sees a DeadLetterPolicy.
 	DropRejected bool
 }
 
@@ -57,23 +57,27 @@ type SourceOptions struct {
 //   - With EnableMessageOrdering, the messages of an ordering key are handled one after another, and one that fails holds up its key.
 //   - A message that is given back comes again after the delay, which is at most ten minutes. Pub/Sub counts deliveries only
 //     with a DeadLetterPolicy. The delay grows without one too, because the store counts the attempts.
-//   - A rejected message is published to the dead-letter topic, and acknowledged only after that. The copy gets [HeaderID]
-//     and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-" before their name.
+//   - A rejected message is published to the topic of the DeadLetterPolicy, and acknowledged only after that. The copy gets
+//     [HeaderID] and [HeaderReason] if there is room. Attributes that begin with "goog" are reserved, and get "x-" before their name.
+//   - Without a policy, or if its topic refuses the message as too large or for its schema, the consumer keeps the message as a
+//     dead letter in its store. In a loop of your own, Reject then fails, and the message comes again.
 //   - With a DeadLetterPolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no attempts. If the subscription
 //     may be ordered too, each pull asks for one message, so that none loses an attempt to an earlier one of its key.
 //   - A redrive from the dead letters gives a message a new id. If that id is the key and the effect may have happened,
-//     a gate copies the message itself, with [HeaderID]. After a crash it can't, so set [SourceOptions].Key for a gate.
+//     a gate never gives the message back, because the policy can take it before its last attempt. It tries again itself, and
+//     makes a dead letter with [HeaderID] if it stops first. After a crash it can't, so set [SourceOptions].Key for a gate.
 //   - A message that still fails shortly before the end of the MessageRetentionDuration is rejected.
 //
 // The source reads the subscription before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, if the dead-letter topic has no subscription, or
-// if rejected messages have no place and its caller is no consumer of package ack. If the client is closed, or the subscription is
+// [*countersign.MalformedError] if it is no pull subscription, if ExactlyOnce is wrong, or if the dead-letter topic is missing
+// or has no subscription. If the client is closed, or the subscription is
 // deleted or detached, the error matches [countersign.ErrClosed]. If only its topic is deleted, it may still have messages: the source
 // goes on, and reports that once a minute.
 //
 // The client needs pubsub.subscriptions.consume, and pubsub.topics.publish on the dead-letter topic. The role of a subscriber
 // lacks pubsub.subscriptions.get. Without that, the source uses a lease of 10 seconds, assumes a retention of seven days,
-// keeps the order of all ordering keys, and can't tell which delivery is the last.
+// keeps the order of all ordering keys, and sees no DeadLetterPolicy: it can't tell which delivery is the last, and the store
+// keeps rejected messages.
 func Source(client *gcppubsub.Client, subscription string, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil
@@ -83,7 +87,7 @@ func Source(client *gcppubsub.Client, subscription string, o SourceOptions) ack.
 		Fetch:           s.pull,
 		Acknowledge:     s.acknowledge,
 		SetLease:        s.modifyAckDeadline,
-		DecodeLetter:    decodeLetter,
+		DecodeLetter:    s.decodeLetter,
 		ErrorCode:       errorCode,
 		FetchSize:       s.fetchSize,
 		DeliveryLimit:   s.deliveryLimit,
@@ -213,17 +217,15 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 	m.Subject = known.subject()
 	m.Kind = cmp.Or(m.Kind, m.Subject)
 	m.Headers = broker.EnvelopeHeaders(maps.All(attributes))
+	m.WasDeadLetter = m.WasDeadLetter || attributes[sourceAttribute] != ""
 	m.Keeper = broker.Keeper(known.deadLetter != "", s.options.DropRejected)
 	m.Envelope = func() ack.Envelope {
 		headers := broker.EnvelopeHeaders(maps.All(attributes))
 		return ack.Envelope{Subject: cmp.Or(known.topic, known.name), RoutingKey: []byte(msg.GetOrderingKey()), Headers: headers, Body: msg.GetData()}
 	}
-	if s.options.Key != nil {
-		m.Key = s.keyOf(msg)
-	} else {
-		m.IDIsPosition = m.Key == "" // an ID is unique only within its topic
-		m.Key = cmp.Or(m.Key, m.ID)
-	}
+	s.setKey(&m.Message, msg)
+	// Only a policy turns the count on. Pub/Sub honours its MaxDeliveryAttempts "on a best effort basis".
+	m.MayLeaveEarly = m.ReceiveCount > 0
 	if known.deadLetter != "" {
 		key := m.Key
 		m.DeadLetter = func(ctx context.Context, reason string) error {
@@ -231,6 +233,20 @@ func (s *subscription) newMessage(known *settings, received *pubsubpb.ReceivedMe
 		}
 	}
 	return m
+}
+
+// sourceAttribute is one of the attributes that a DeadLetterPolicy adds to the messages that it forwards.
+const sourceAttribute = "CloudPubSubDeadLetterSourceSubscription"
+
+// setKey replaces the Key that m has from its attributes, if the option or the message's ID decides.
+func (s *subscription) setKey(m *ack.Message, msg *pubsubpb.PubsubMessage) {
+	m.KeyIsCustom = s.options.Key != nil
+	m.IDIsPosition = !m.KeyIsCustom && m.Key == "" // an ID is unique only within its topic
+	if m.KeyIsCustom {
+		m.Key = s.keyOf(msg)
+	} else {
+		m.Key = cmp.Or(m.Key, msg.GetMessageId())
+	}
 }
 
 // keyOf returns what the Key function makes of a message, which may be a dead letter that has come back.

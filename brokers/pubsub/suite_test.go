@@ -18,6 +18,8 @@ import (
 	"github.com/countersign/countersign/relay"
 	"github.com/countersign/countersign/storetest/netfault"
 	"github.com/stretchr/testify/require"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const suiteLease = 2 * time.Second
@@ -51,8 +53,13 @@ func suiteQueue(t *testing.T, isStrict bool, lease time.Duration) brokertest.Que
 		AckDeadlineSeconds: int32(lease.Seconds()), EnableMessageOrdering: isStrict, EnableExactlyOnceDelivery: isStrict,
 	})
 	dead := s.newQueue("dead", nil)
+	setPolicy := func(ctx context.Context, limit int) error {
+		q.config.DeadLetterPolicy = policyTo(dead.id, int32(limit)).DeadLetterPolicy
+		err := q.unsubscribe(ctx)
+		return errors.Join(err, q.subscribe(ctx))
+	}
 	return brokertest.Queue{
-		Source:            func() ack.Source { return q.source(pubsub.SourceOptions{DeadLetter: dead.id, ExactlyOnce: isStrict}) },
+		Source:            func() ack.Source { return q.source(pubsub.SourceOptions{DropRejected: true, ExactlyOnce: isStrict}) },
 		Publisher:         func() relay.Publisher { return publisherTo(s.client, q.id) },
 		UnroutedPublisher: func() relay.Publisher { return publisherTo(s.client, "missing") },
 		MaxBytes:          gcppubsub.MaxPublishRequestBytes,
@@ -77,13 +84,9 @@ func suiteQueue(t *testing.T, isStrict bool, lease time.Duration) brokertest.Que
 			s.pstest.ClearMessages()
 			return errors.Join(err, q.subscribe(ctx))
 		},
-		LimitDeliveries: func(ctx context.Context, limit int) error {
-			q.config.DeadLetterPolicy = policyTo(dead.id, int32(limit)).DeadLetterPolicy
-			err := q.unsubscribe(ctx)
-			return errors.Join(err, q.subscribe(ctx))
-		},
-		Close:   func(context.Context) error { return s.client.Close() },
-		Backlog: q.backlog,
+		LimitDeliveries: setPolicy,
+		Close:           func(context.Context) error { return s.client.Close() },
+		Backlog:         q.backlog,
 		Restart: func(_ context.Context, whileDown func()) error {
 			proxy.Refuse(true)
 			proxy.Cut()
@@ -91,9 +94,15 @@ func suiteQueue(t *testing.T, isStrict bool, lease time.Duration) brokertest.Que
 			proxy.Refuse(false)
 			return nil
 		},
-		DeadLetters:              func() ack.Source { return dead.source(dropRejected) },
+		DeadLetters: func() ack.Source {
+			require.NoError(t, setPolicy(t.Context(), 100))
+			return dead.source(dropRejected)
+		},
 		SourceWithoutDeadLetters: func() ack.Source { return q.source(pubsub.SourceOptions{ExactlyOnce: isStrict}) },
-		BreakDeadLetters:         dead.deleteTopic,
+		BreakDeadLetters: func(context.Context) error { // pstest refuses to delete the topic of a policy
+			s.layer.inject(refuse[*pubsubpb.PublishRequest](status.Error(codes.NotFound, "the topic is deleted")))
+			return nil
+		},
 	}
 }
 

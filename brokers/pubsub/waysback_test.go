@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/brokers/pubsub"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
 	"github.com/countersign/countersign/internal/testing/pulltest"
-	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/require"
 )
 
@@ -20,24 +19,13 @@ func TestWaysBack(t *testing.T) {
 		New:       newSharedTopic,
 		HasTopics: true,
 		Ways: []brokerrun.Way[*sharedTopic]{
-			{Name: "as it is", Letter: brokerrun.OurLetter, Send: (*sharedTopic).sendAsItIs},
+			{Name: "read where it is", Letter: brokerrun.OurLetter, IsPrivate: true, Send: func(*sharedTopic) {}, Reader: (*sharedTopic).readLetters},
+			{Name: "read where it is", Letter: brokerrun.BrokersLetter, IsPrivate: true, Send: (*sharedTopic).exhaust, Reader: (*sharedTopic).readLetters},
 			{Name: "with the sender's id", Letter: brokerrun.OurLetter, Send: (*sharedTopic).sendWithSendersID},
 			{Name: "to its topic", Letter: brokerrun.BrokersLetter, Send: func(o *sharedTopic) {
 				o.exhaust()
 				o.sendAsItIs()
 			}},
-		},
-		Exceptions: []brokerrun.Exception{
-			{
-				Way: "as it is", Keys: []brokerrun.KeyRule{brokerrun.PayloadKey}, Neighbour: brokerrun.KindAndID,
-				Reason:  "its Key reads the first consumer's key as the id, which looks like an operator's new key",
-				Warning: brokerrun.WarnsOfNeighbours,
-			},
-			{
-				Way: "as it is", Keys: []brokerrun.KeyRule{brokerrun.KindAndID, brokerrun.PayloadKey}, Neighbour: brokerrun.DefaultKey,
-				Reason:  "a letter doesn't name its topic, so the neighbour can't tell that it is no reader of dead letters",
-				Warning: brokerrun.WarnsOfDefaultNeighbours,
-			},
 		},
 	})
 }
@@ -45,15 +33,14 @@ func TestWaysBack(t *testing.T) {
 // A sharedTopic is a [brokerrun.Topic]. The embedded queue has the first consumer's subscription.
 type sharedTopic struct {
 	*queue
-	dead   *queue
-	letter brokerrun.Letter
+	dead *queue
 }
 
 func newSharedTopic(t *testing.T, letter brokerrun.Letter) *sharedTopic {
 	s := newServer(t)
-	o := &sharedTopic{dead: s.newQueue("dead", nil), letter: letter}
+	o := &sharedTopic{dead: s.newQueue("dead", nil)}
 	var config *pubsubpb.Subscription
-	if letter == brokerrun.BrokersLetter {
+	if letter != brokerrun.StoredLetter {
 		config = policyTo("dead", 10)
 	}
 	o.queue = s.newQueue("orders", config)
@@ -63,6 +50,7 @@ func newSharedTopic(t *testing.T, letter brokerrun.Letter) *sharedTopic {
 var keyFunctions = map[brokerrun.KeyRule]func(*pubsubpb.PubsubMessage) string{
 	brokerrun.KindAndID:  func(msg *pubsubpb.PubsubMessage) string { return "placed/" + msg.GetAttributes()[pubsub.HeaderID] },
 	brokerrun.PayloadKey: func(msg *pubsubpb.PubsubMessage) string { return string(msg.GetData()) },
+	brokerrun.NoKey:      func(*pubsubpb.PubsubMessage) string { return "" },
 }
 
 func (o *sharedTopic) Publish(id string, payload []byte) {
@@ -77,20 +65,11 @@ func (o *sharedTopic) Source(consumer string, key brokerrun.KeyRule) ack.Source 
 		require.NoError(o, neighbour.subscribe(o.Context()))
 		return neighbour.source(options)
 	}
-	if o.letter == brokerrun.OurLetter {
-		options.DeadLetter = o.dead.id
-	}
 	return o.source(options)
 }
 
-func (o *sharedTopic) LetterSource() ack.Source { return o.dead.source(pubsub.SourceOptions{}) }
-
-func (o *sharedTopic) PublishStored(letter ops.DeadLetter) {
-	attributes := texts{}
-	for _, h := range letter.Headers {
-		attributes[h.Name] = string(h.Value)
-	}
-	require.NoError(o, o.send(o.Context(), string(letter.OrderKey), letter.Body, attributes))
+func (o *sharedTopic) readLetters(key brokerrun.KeyRule) ack.Source {
+	return o.dead.source(pubsub.SourceOptions{Key: keyFunctions[key]})
 }
 
 // pullOne returns the next message of a queue, or nil if it has none.

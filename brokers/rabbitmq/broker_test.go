@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"maps"
 	"net"
 	"strings"
 	"sync"
@@ -65,6 +66,22 @@ func newQueueAt(tb testing.TB, url string, arguments amqp.Table) *queue {
 	require.NoError(tb, q.declare(q.name, arguments))
 	require.NoError(tb, q.declare(q.dead, nil))
 	return q
+}
+
+// withDeadLetters creates the queue again, with the arguments that send its dead letters to another one.
+func (q *queue) withDeadLetters(dead string) *queue {
+	q.tb.Helper()
+	arguments := amqp.Table{"x-dead-letter-exchange": "", "x-dead-letter-routing-key": dead}
+	maps.Copy(arguments, q.arguments)
+	require.NoError(q.tb, q.recreate(arguments))
+	return q
+}
+
+// newQueueWithDeadLetters is like newQueue, and names the dead-letter queue in the arguments.
+func newQueueWithDeadLetters(tb testing.TB, arguments amqp.Table) *queue {
+	tb.Helper()
+	q := newQueue(tb, arguments)
+	return q.withDeadLetters(q.dead)
 }
 
 func (q *queue) connectAdmin() {
@@ -163,7 +180,7 @@ func (q *queue) take(name string) (msg amqp.Delivery) {
 }
 
 func (q *queue) options() rabbitmq.SourceOptions {
-	return rabbitmq.SourceOptions{DeadLetter: q.dead, Logger: slog.New(slog.NewTextHandler(&q.log, nil))}
+	return rabbitmq.SourceOptions{Logger: slog.New(slog.NewTextHandler(&q.log, nil))}
 }
 
 func (q *queue) source() ack.Source { return rabbitmq.Source(q.network.dial, q.name, q.options()) }

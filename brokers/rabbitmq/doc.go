@@ -7,7 +7,7 @@
 //	toOrders := func(relay.Publication) string { return "orders" } // one queue keeps a key's order
 //	publisher := rabbitmq.New(dial, rabbitmq.Options{RoutingKey: toOrders}) // for app.Options or relay.New
 //	defer publisher.Close()
-//	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{DeadLetter: "orders.dead"})
+//	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //
 // The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].

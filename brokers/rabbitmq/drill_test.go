@@ -38,11 +38,7 @@ func connectForDrill(t *testing.T, hosts []string) brokerrun.Clients {
 	return brokerrun.Clients{
 		Publisher: publisher,
 		WithSource: func(_ context.Context, queue string, consume func(ack.Source) error) error {
-			var options rabbitmq.SourceOptions
-			if queue == brokerrun.Shipping {
-				options.DeadLetter = "orders.dead"
-			}
-			return consume(rabbitmq.Source(dialInTurn(hosts), queue, options))
+			return consume(rabbitmq.Source(dialInTurn(hosts), queue, rabbitmq.SourceOptions{}))
 		},
 	}
 }
@@ -58,6 +54,7 @@ func createForDrill(t *testing.T, nodes []serverenv.Node) brokerrun.Destinations
 	if len(nodes) > 1 {
 		ordered = quorum(amqp.SingleActiveConsumerArg, true, "x-delivery-limit", -1)
 	}
+	ordered["x-dead-letter-exchange"], ordered["x-dead-letter-routing-key"] = "", "orders.dead"
 	for queue, arguments := range map[string]amqp.Table{brokerrun.Shipping: ordered, brokerrun.Billing: quorum(), "orders.dead": quorum()} {
 		_, err := ch.QueueDeclare(queue, true, false, false, false, arguments)
 		require.NoError(t, err)

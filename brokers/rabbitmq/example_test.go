@@ -31,12 +31,10 @@ func Example() {
 	conn := must(amqp.Dial(url))
 	defer conn.Close()
 	channel := must(conn.Channel())
-	for _, queue := range []string{"orders", "orders.dead"} {
-		must(channel.QueueDeclare(queue, true, false, false, false, amqp.Table{amqp.QueueTypeArg: amqp.QueueTypeQuorum}))
-	}
+	must(channel.QueueDeclare("orders", true, false, false, false, amqp.Table{amqp.QueueTypeArg: amqp.QueueTypeQuorum}))
 
 	dial := func() (*amqp.Connection, error) { return amqp.Dial(url) }
-	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{DeadLetter: "orders.dead"})
+	source := rabbitmq.Source(dial, "orders", rabbitmq.SourceOptions{})
 	toOrders := func(relay.Publication) string { return "orders" } // one queue keeps a key's order
 	publisher := rabbitmq.New(dial, rabbitmq.Options{RoutingKey: toOrders})
 	defer publisher.Close()

@@ -57,18 +57,18 @@ func TestHeadersOfEveryTypeBecomeText(t *testing.T) {
 func TestDeadLetterOfAForeignMessageKeepsItsKind(t *testing.T) {
 	t.Parallel()
 	last := newQueue(t, nil)
-	dead := newQueue(t, nil)
+	dead := newQueue(t, nil).withDeadLetters(last.name)
 	require.NoError(t, dead.withChannel(func(ch *amqp.Channel) error { return ch.QueueBind(dead.name, dead.name, "amq.direct", false, nil) }))
 	q := newQueue(t, amqp.Table{"x-dead-letter-exchange": "amq.direct", "x-dead-letter-routing-key": dead.name})
 	q.publish("a")
 	pulltest.RejectNext(t, rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{}))
-	pulltest.RejectNext(t, rabbitmq.Source(q.network.dial, dead.name, rabbitmq.SourceOptions{DeadLetter: last.name}))
+	pulltest.RejectNext(t, rabbitmq.Source(q.network.dial, dead.name, rabbitmq.SourceOptions{}))
 	assert.Equal(t, q.name, pulltest.HandleNext(t, last.source()).Kind)
 }
 
 func TestDeadLetterWithoutRoomForItsHeadersKeepsKindAndKey(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, nil)
+	q := newQueueWithDeadLetters(t, nil)
 	const frameSize = 128 << 10
 	headers := amqp.Table{rabbitmq.HeaderKind: "orders.placed", rabbitmq.HeaderKey: "order-42", "padding": strings.Repeat("x", frameSize-200)}
 	require.NoError(t, q.send(t.Context(), amqp.Publishing{MessageId: "a", Headers: headers}))

@@ -82,6 +82,11 @@ func withID(letter amqp.Delivery, id string) amqp.Delivery {
 	return letter
 }
 
+// defaultKey returns the id that the sender has given a message, or "".
+func defaultKey(msg amqp.Delivery) string {
+	return cmp.Or(broker.ReadHeaders(headerTexts(msg.Headers)).Key, msg.MessageId)
+}
+
 func readSenderID(msg amqp.Delivery) string { return broker.ReadSenderID(headerTexts(msg.Headers)) }
 
 // senderIDOf returns the id that the sender gave a message, also if the message has been a dead letter before.

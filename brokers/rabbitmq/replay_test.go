@@ -2,12 +2,37 @@ package rabbitmq
 
 import (
 	"testing"
+	"time"
 
 	"github.com/countersign/countersign/ack"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
+
+func TestKeyOfAReplayGetsTheWholeMessage(t *testing.T) {
+	at := time.Unix(1_767_225_600, 0).UTC()
+	msg := amqp.Delivery{
+		MessageId: "event-1", UserId: "guest", Exchange: "orders", RoutingKey: "placed", Timestamp: at, Body: []byte("order"),
+		Headers: amqp.Table{
+			"number": int64(42), "zero": int32(0), "bytes": []byte{0xff}, "text": "\xff", "null": nil, "time": at,
+			"list": []any{true, 1.5, amqp.Table{"price": amqp.Decimal{Scale: 2, Value: 999}}},
+		},
+	}
+	var got amqp.Delivery
+	s := &session{source: &source{queue: "queue", o: SourceOptions{Key: func(msg amqp.Delivery) string {
+		got = msg
+		return ""
+	}}}, hasStore: true}
+	d, err := s.deliver(s.newEntry(msg))
+	require.NoError(t, err)
+	e := d.(ack.EnvelopeDelivery).Envelope()
+	e.NeedsKey, got = true, amqp.Delivery{}
+	m, err := s.source.DecodeLetter(e)
+	require.NoError(t, err)
+	assert.Equal(t, msg, got)
+	assert.Equal(t, d.Message().Headers, m.Headers)
+}
 
 func TestLetterIsDecodedAsItsMessageWasDelivered(t *testing.T) {
 	for name, msg := range map[string]amqp.Delivery{

@@ -30,9 +30,6 @@ type session struct {
 	ended  chan struct{} // closed when the consumer gets no more messages, and those to be moved are done
 	closed chan *amqp.Error
 
-	outstanding int     // messages of the first prefetch that have not arrived; only the pump changes it
-	prefetched  *signal // they have all arrived: see stray.go
-
 	openedAt    time.Time
 	hasMessages atomic.Bool // the broker has delivered at least one
 	isCancelled atomic.Bool // by us
@@ -55,7 +52,7 @@ type entry struct {
 }
 
 func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*session, error) {
-	if err := checkOptions(source.queue, source.o); err != nil {
+	if err := checkQueueName(source.queue); err != nil {
 		return nil, err
 	}
 	conn, err := source.dial.connect()
@@ -65,7 +62,6 @@ func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*
 	s := &session{
 		source: source, sender: sender, conn: conn, tag: "countersign-" + rand.Text(), openedAt: time.Now(), hasStore: hasStore,
 		ready: make(chan *entry, prefetch), ended: make(chan struct{}), open: map[*entry]struct{}{}, waiting: map[*entry]*timer.Timer{},
-		prefetched: newSignal(),
 	}
 	messages, err := s.consume(prefetch)
 	if err != nil {
@@ -77,14 +73,11 @@ func openSession(source *source, sender *sender, prefetch int, hasStore bool) (*
 }
 
 func (s *session) consume(prefetch int) (_ <-chan amqp.Delivery, err error) {
-	s.settings, err = checkQueue(s.conn, s.source.queue, s.source.o, s.hasStore)
+	s.settings, err = checkQueue(s.conn, s.source.queue)
 	if err != nil {
 		return nil, err
 	}
 	s.source.limit.Store(int64(s.settings.deliveryLimit()))
-	if s.needsID() {
-		s.outstanding = s.countPrefetch(prefetch)
-	}
 	s.channel, err = s.conn.Channel()
 	if err != nil {
 		return nil, err
@@ -105,7 +98,6 @@ func (s *session) pump(messages <-chan amqp.Delivery) {
 	rotator := rotator{session: s, byKey: map[string]rotation{}}
 	for msg := range messages {
 		s.hasMessages.Store(true)
-		s.noteArrival(msg)
 		e := s.newEntry(msg)
 		switch {
 		case rotator.takes(e):

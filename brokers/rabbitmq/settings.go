@@ -26,7 +26,6 @@ const (
 	deliveryLimitArgument = "x-delivery-limit"
 	exchangeArgument      = "x-dead-letter-exchange"
 	routingKeyArgument    = "x-dead-letter-routing-key"
-	deadLetterOption      = "rabbitmq.SourceOptions.DeadLetter"
 )
 
 // deadLetterExchange returns the queue's own exchange for dead letters. Its name can be empty.
@@ -74,21 +73,15 @@ func (q queueSettings) timeToLive(msg amqp.Delivery) time.Duration {
 	return time.Duration(min(max(milliseconds, 0), math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 }
 
-// checkOptions needs no broker.
-func checkOptions(queue string, o SourceOptions) error {
-	switch {
-	case queue == "" || len(queue) > maxNameBytes:
+func checkQueueName(queue string) error {
+	if queue == "" || len(queue) > maxNameBytes {
 		return &countersign.MalformedError{Field: "queue", Reason: "must have a name of 1 to 255 bytes"}
-	case len(o.DeadLetter) > maxNameBytes:
-		return &countersign.MalformedError{Field: deadLetterOption, Reason: "has more than 255 bytes: choose a shorter name"}
-	case o.DeadLetter == queue:
-		return &countersign.MalformedError{Field: deadLetterOption, Reason: "is the source's own queue, so a rejected message would come again for ever: choose another queue"}
 	}
 	return nil
 }
 
 // checkQueue returns the settings of a queue, or refuses it.
-func checkQueue(conn *amqp.Connection, queue string, o SourceOptions, hasStore bool) (queueSettings, error) {
+func checkQueue(conn *amqp.Connection, queue string) (queueSettings, error) {
 	err := findQueue(conn, queue)
 	if isMissingQueue(err) {
 		return queueSettings{}, broker.Closed(module, err)
@@ -116,11 +109,6 @@ func checkQueue(conn *amqp.Connection, queue string, o SourceOptions, hasStore b
 		"is stream, which does not remember acknowledgments: use a quorum or a classic queue")
 	refuseIf(q.deliveryLimit() > 0 && !hasExchange, "queue's "+deliveryLimitArgument,
 		"is set without "+exchangeArgument+", so the broker drops messages after crashes: set both as arguments, or both in a policy")
-	if o.DeadLetter != "" {
-		refuseIf(isMissingQueue(findQueue(conn, o.DeadLetter)), deadLetterOption, "is a queue that does not exist: declare it")
-	} else if !q.takesDeadLetters(queue) && !o.DropRejected && !hasStore {
-		problems = append(problems, broker.NoDeadLetter(module))
-	}
 	return q, errors.Join(problems...)
 }
 

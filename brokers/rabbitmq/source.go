@@ -18,26 +18,16 @@ import (
 
 // SourceOptions are the options of [Source]. The zero value is useful.
 type SourceOptions struct {
-	// DeadLetter is the queue for rejected messages. If it is empty, they go to the exchange in the queue's arguments. A copy keeps
-	// the body and the headers, and gets [HeaderID], [HeaderReason] and [HeaderQueue]. The original is acknowledged
-	// after the broker has routed and confirmed the copy. Until then it comes again. Without either destination, the
-	// consumer keeps rejected messages as dead letters in its store. It also keeps those that the destination refuses
-	// because they are too large or it is full.
-	DeadLetter string
-	// DropRejected says that a source without either destination needs no copy. It leaves rejected messages to the broker, which drops
-	// them unless a policy names a dead-letter exchange.
+	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless the
+	// queue's arguments or a policy name a dead-letter exchange.
 	DropRejected bool
 
 	// Key returns what identifies the message for its sender. Nil takes the header [HeaderID], or else the MessageId.
 	// It must not change the message, and can be called concurrently.
 	//
-	// RabbitMQ gives messages no ids of its own. If a message has no key, it stays in the queue, and Receive returns a
-	// [*countersign.MalformedError]. In two cases the message becomes a dead letter instead:
-	//
-	//   - Key is nil, DropRejected is not set, and the source has seen an id in another message, which can be one that
-	//     it has only prefetched. The caller must be [ack.Once] or a gate.
-	//   - Key has returned "", and the source has a dead-letter destination. So set DeadLetter together with Key,
-	//     unless the queue has the argument x-dead-letter-exchange.
+	// RabbitMQ gives messages no ids of its own. A message without a key becomes a dead letter, whose replay calls Key
+	// again. If nobody would keep that letter, the message stays in the queue, and the consumer ends with a
+	// [*countersign.MalformedError].
 	//
 	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
 	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
@@ -58,6 +48,12 @@ type SourceOptions struct {
 // [HeaderRoutingKey], and the properties type, content-type, content-encoding, correlation-id, reply-to and app-id. An array becomes a
 // repeated header, a table becomes JSON, and a timestamp is given as in RFC 3339. A loop of your own around Receive finds all
 // that in the [ack.EnvelopeDelivery].
+//
+// If the queue has the argument x-dead-letter-exchange, a rejected message is copied there, with [HeaderID], [HeaderReason] and
+// [HeaderQueue]. The original is acknowledged after the broker has routed and confirmed the copy. Otherwise the consumer keeps
+// the message as a dead letter in its store. It also does so if the copy is too large or its queue is full, and if only a policy
+// names the exchange, because a source can't see policies. In a loop of your own, Reject fails and gives the message back if
+// the queue lacks that argument, unless [SourceOptions].DropRejected is set.
 //
 // If the broker has dead-lettered a message from this queue, and the message returns through the default exchange, it
 // gets its first exchange and routing key again, from the header x-death. That applies to shovels and retry queues.
@@ -86,7 +82,7 @@ func Source(dial Dial, queue string, o SourceOptions) ack.Source {
 	if dial == nil {
 		return nil
 	}
-	return &source{dial: dial, queue: queue, o: o, sawID: newSignal()}
+	return &source{dial: dial, queue: queue, o: o}
 }
 
 type source struct {
@@ -95,7 +91,6 @@ type source struct {
 	o     SourceOptions
 
 	limit atomic.Int64 // the deliveryLimit of the latest settings
-	sawID *signal      // a message with an id has arrived: see stray.go
 
 	mu       sync.Mutex
 	session  *session // nil before the first Receive, after its channel was closed, and after Flush
@@ -123,13 +118,6 @@ func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
 		}
 		select {
 		case e := <-session.ready:
-			if session.needsID() { // so this message has none
-				session.awaitID(ctx)
-				if ctx.Err() != nil {
-					session.retry(e, 0)
-					return nil, ctx.Err()
-				}
-			}
 			if !session.channel.IsClosed() { // otherwise the broker has taken it back
 				return session.deliver(e)
 			}

@@ -102,12 +102,13 @@ func TestMessageWithoutIDStaysThroughRestarts(t *testing.T) {
 	q := newQueue(t, quorum())
 	require.NoError(t, q.send(t.Context(), amqp.Publishing{Body: []byte("a")}))
 	for range beyondLimit {
-		err := ack.Once(t.Context(), q.source(), memory.New(), "handler", func(context.Context, *memory.Tx, ack.Message) (bool, error) {
+		source := rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{DropRejected: true})
+		err := ack.Once(t.Context(), source, memory.New(), "handler", func(context.Context, *memory.Tx, ack.Message) (bool, error) {
 			t.Error("a message without a key was handled")
 			return true, nil
 		}, ack.Options{})
 		require.ErrorIs(t, err, countersign.ErrMalformed)
-		require.ErrorContains(t, err, "SourceOptions.Key")
+		require.ErrorContains(t, err, "option Key")
 	}
 	assert.Zero(t, q.network.openConnections())
 	assert.Equal(t, "a", string(q.take(q.name).Body))
@@ -115,7 +116,7 @@ func TestMessageWithoutIDStaysThroughRestarts(t *testing.T) {
 
 func TestKeyOptionNamesMessagesOfOtherSenders(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, nil)
+	q := newQueueWithDeadLetters(t, nil)
 	options := q.options()
 	options.Key = func(msg amqp.Delivery) string { return msg.CorrelationId }
 	s := rabbitmq.Source(q.network.dial, q.name, options)
@@ -128,6 +129,7 @@ func TestKeyOptionNamesMessagesOfOtherSenders(t *testing.T) {
 	}
 	stop(t, s)
 
+	require.NoError(t, q.recreate(nil))
 	require.NoError(t, q.send(t.Context(), amqp.Publishing{Body: []byte("no key")}))
 	s = rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{Key: options.Key, DropRejected: true})
 	_, err := tryReceive(t, s, patience)
@@ -251,7 +253,7 @@ func TestDeclaredLimitEndsInARecordedDeadLetter(t *testing.T) {
 
 func TestStopHandsOverLastDeliveries(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, quorum("x-delivery-limit", 0, "x-dead-letter-exchange", "amq.direct"))
+	q := newQueueWithDeadLetters(t, quorum("x-delivery-limit", 0))
 	q.publish("a", "fetched")
 	s := q.source()
 	acknowledge(t, receive(t, s, "a"))
@@ -277,7 +279,7 @@ func TestDeadLetterExchangeWithoutQueueDropsNothing(t *testing.T) {
 
 func TestDeadLetterKeepsTheMessage(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, nil)
+	q := newQueueWithDeadLetters(t, nil)
 	other := newQueue(t, nil)
 	require.NoError(t, q.send(t.Context(), amqp.Publishing{
 		MessageId: "a", Body: []byte("a"), ContentType: "text/plain", Expiration: "3600000", UserId: "guest",
@@ -303,13 +305,29 @@ func TestDeadLetterKeepsTheMessage(t *testing.T) {
 
 func TestMessageThatTheDeadLetterQueueRefusesIsKeptInTheStore(t *testing.T) {
 	t.Parallel()
-	q := newQueue(t, quorum())
+	q := newQueueWithDeadLetters(t, quorum())
 	require.NoError(t, q.delete(q.dead))
 	require.NoError(t, q.declare(q.dead, amqp.Table{"x-max-length-bytes": 100, "x-overflow": "reject-publish"}))
 	body := make([]byte, 200)
 	require.NoError(t, q.send(t.Context(), amqp.Publishing{MessageId: "a", Body: body}))
 	pulltest.CheckLetterInStore(t, q.source(), body)
 	q.awaitLeft(0)
+}
+
+func TestMessagesWithoutIDsEndNoConsumer(t *testing.T) {
+	t.Parallel()
+	stray := amqp.Publishing{Body: []byte("by hand")}
+	q := newQueue(t, quorum())
+	require.NoError(t, q.send(t.Context(), stray))
+	c := pulltest.Consume(t, q.source(), ack.Options{}, nil)
+	pulltest.Await(t, "the refusal", func() bool { return len(c.Refusals()) == 1 })
+	c.Stop()
+	q.awaitLeft(0)
+
+	require.NoError(t, q.withDeadLetters(q.dead).send(t.Context(), stray, amqp.Publishing{MessageId: "a"}))
+	c = pulltest.Consume(t, q.source(), ack.Options{}, nil)
+	assert.Equal(t, stray.Body, q.take(q.dead).Body)
+	assert.Equal(t, []string{"a"}, c.AwaitHandled(1))
 }
 
 func TestRejectedMessageIsDroppedOnRequest(t *testing.T) {
@@ -346,12 +364,6 @@ func TestUnsafeSettingsAreRefused(t *testing.T) {
 		assert.ErrorIs(t, err, countersign.ErrMalformed, setting)
 		assert.ErrorContains(t, err, setting)
 	}
-	for setting, deadLetter := range map[string]string{
-		"DeadLetter is not set": "", "DeadLetter is the source's own": q.name, "DeadLetter is a queue that does not exist": q.name + ".missing",
-		"DeadLetter has more than": strings.Repeat("x", 256),
-	} {
-		refuses(setting, rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{DeadLetter: deadLetter}))
-	}
 	refuses("queue must have a name", rabbitmq.Source(q.network.dial, "", q.options()))
 	recovering := func() (*amqp.Connection, error) {
 		return amqp.DialConfig(q.url, amqp.Config{Recovery: &amqp.Recovery{}})
@@ -381,7 +393,10 @@ func TestUnsafeSettingsAreRefused(t *testing.T) {
 		{"x-dead-letter-exchange": "amq.direct", "x-dead-letter-routing-key": strings.Repeat("x", 200)}, // the broker cuts it off
 	} {
 		require.NoError(t, q.recreate(arguments))
-		refuses("DeadLetter is not set", rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{}))
+		q.publish("a")
+		s := q.source()
+		assert.ErrorContains(t, receive(t, s, "a").Reject(t.Context(), "on purpose"), "DropRejected")
+		stop(t, s)
 	}
 	assert.Zero(t, q.network.openConnections())
 

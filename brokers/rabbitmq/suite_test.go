@@ -84,8 +84,11 @@ func (q *queue) forSuite() brokertest.Queue {
 		},
 		Subject:           q.name,
 		PublishWithoutKey: func(ctx context.Context, payload []byte) error { return q.send(ctx, amqp.Publishing{Body: payload}) },
-		Source:            q.source,
+		Source: func() ack.Source {
+			return rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{DropRejected: true, Logger: q.options().Logger})
+		},
 		DeadLetters: func() ack.Source {
+			q.withDeadLetters(q.dead)
 			return rabbitmq.Source(q.network.dial, q.dead, rabbitmq.SourceOptions{DropRejected: true})
 		},
 		SourceWithoutDeadLetters: func() ack.Source { return rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{}) },

@@ -10,7 +10,6 @@ import (
 	"github.com/countersign/countersign/internal/serverenv"
 	"github.com/countersign/countersign/internal/testing/brokerrun"
 	"github.com/countersign/countersign/internal/testing/pulltest"
-	"github.com/countersign/countersign/ops"
 	amqp "github.com/rabbitmq/amqp091-go"
 	"github.com/stretchr/testify/require"
 )
@@ -18,21 +17,15 @@ import (
 func TestWaysBack(t *testing.T) {
 	t.Parallel()
 	serverenv.RabbitMQ.Address(t)
-	kindAndID := []brokerrun.KeyRule{brokerrun.KindAndID}
 	brokerrun.RunWaysBack(t, brokerrun.WaysBack[*exchange]{
-		New:             newExchange,
-		HasTopics:       true,
-		StoredIsPrivate: true,
+		New:       newExchange,
+		HasTopics: true,
 		Ways: []brokerrun.Way[*exchange]{
 			{Name: "shovel", Letter: brokerrun.OurLetter, IsPrivate: true, Send: (*exchange).shovel},
-			{Name: "as it is", Letter: brokerrun.OurLetter, Send: (*exchange).sendAsItIs},
 			{Name: "with the sender's id", Letter: brokerrun.OurLetter, Send: (*exchange).sendWithSendersID},
 			{Name: "shovel", Letter: brokerrun.BrokersLetter, IsPrivate: true, Send: func(x *exchange) {
 				x.exhaust()
 				x.shovel()
-			}},
-			{Name: "shovel twice", Letter: brokerrun.BrokersLetter, IsPrivate: true, Send: func(x *exchange) {
-				x.sendTo("", x.name, x.exhaustTwice())
 			}},
 			{Name: "shovel twice with its route", Letter: brokerrun.BrokersLetter, IsPrivate: true, Send: func(x *exchange) {
 				letter := x.exhaustTwice()
@@ -47,38 +40,18 @@ func TestWaysBack(t *testing.T) {
 				x.sendTo(death["exchange"].(string), death["routing-keys"].([]any)[0].(string), republished(letter))
 			}},
 		},
-		Exceptions: []brokerrun.Exception{
-			{
-				Way: "as it is", Keys: []brokerrun.KeyRule{brokerrun.PayloadKey}, Neighbour: brokerrun.KindAndID,
-				Reason:  "its Key reads the first consumer's key as the id, which looks like an operator's new key",
-				Warning: brokerrun.WarnsOfNeighbours,
-			},
-			{
-				Way: "shovel twice", Keys: kindAndID,
-				Reason:  "the broker replaces the x-death of a message that a client has published, so no header has the first route",
-				Warning: "Otherwise its routing key is the queue's name, and a `Key` that reads the routing key makes it a new message.",
-			},
-			{
-				Way: brokerrun.PublishedAgain, Keys: kindAndID,
-				Reason:  "the database has the message's key, but not its MessageId",
-				Warning: "If your `Key` reads the `MessageId`, get the original one from the sender, or the message is a new one.",
-			},
-		},
 	})
 }
 
 // An exchange is a [brokerrun.Topic] with a quorum queue for each consumer. The embedded queue is the first consumer's.
-type exchange struct {
-	*queue
-	letter brokerrun.Letter
-}
+type exchange struct{ *queue }
 
 const placed = "orders.placed"
 
 func newExchange(t *testing.T, letter brokerrun.Letter) *exchange {
-	x := &exchange{queue: newQueue(t, quorum()), letter: letter}
-	if letter == brokerrun.BrokersLetter {
-		require.NoError(t, x.recreate(quorum("x-dead-letter-exchange", "", "x-dead-letter-routing-key", x.dead)))
+	x := &exchange{queue: newQueue(t, quorum())}
+	if letter != brokerrun.StoredLetter {
+		x.withDeadLetters(x.dead)
 	}
 	x.do(func(ch *amqp.Channel) error {
 		return ch.ExchangeDeclare(x.name, "topic", true, false, false, false, nil)
@@ -97,6 +70,7 @@ var keyFunctions = map[brokerrun.KeyRule]func(amqp.Delivery) string{
 		return msg.RoutingKey + "/" + cmp.Or(headerText(msg, rabbitmq.HeaderID), msg.MessageId)
 	},
 	brokerrun.PayloadKey: func(msg amqp.Delivery) string { return string(msg.Body) },
+	brokerrun.NoKey:      func(amqp.Delivery) string { return "" },
 }
 
 func headerText(msg amqp.Delivery, name string) string {
@@ -123,9 +97,6 @@ func (x *exchange) Source(consumer string, key brokerrun.KeyRule) ack.Source {
 	name := x.name
 	options := x.options()
 	options.Key = keyFunctions[key]
-	if consumer != brokerrun.FirstConsumer || x.letter != brokerrun.OurLetter {
-		options.DeadLetter = ""
-	}
 	if consumer != brokerrun.FirstConsumer {
 		name += "." + consumer
 		require.NoError(x.tb, x.declare(name, quorum()))
@@ -133,18 +104,6 @@ func (x *exchange) Source(consumer string, key brokerrun.KeyRule) ack.Source {
 	}
 	x.do(func(ch *amqp.Channel) error { return ch.QueueBind(name, "orders.*", x.name, false, nil) })
 	return rabbitmq.Source(x.network.dial, name, options)
-}
-
-func (x *exchange) LetterSource() ack.Source {
-	return rabbitmq.Source(x.network.dial, x.dead, rabbitmq.SourceOptions{})
-}
-
-func (x *exchange) PublishStored(letter ops.DeadLetter) {
-	headers := amqp.Table{}
-	for _, h := range letter.Headers {
-		headers[h.Name] = string(h.Value)
-	}
-	x.sendTo("", letter.Subject, amqp.Publishing{Headers: headers, MessageId: letter.Key, Timestamp: letter.PublishedAt, Body: letter.Body})
 }
 
 // exhaust lets the broker dead-letter the next message of the first consumer's queue.
@@ -185,8 +144,6 @@ func (x *exchange) shovel() { x.sendTo("", x.name, republished(x.take(x.dead))) 
 func (x *exchange) sendToOrigin(letter amqp.Delivery) {
 	x.sendTo(headerText(letter, rabbitmq.HeaderExchange), headerText(letter, rabbitmq.HeaderRoutingKey), republished(letter))
 }
-
-func (x *exchange) sendAsItIs() { x.sendToOrigin(x.take(x.dead)) }
 
 func (x *exchange) sendWithSendersID() {
 	letter := x.take(x.dead)
@@ -270,13 +227,4 @@ func TestReturnedLetterKeepsTheSendersIDThroughAShovel(t *testing.T) {
 	x.exhaust()
 	x.shovel()
 	require.Equal(t, "event-1", pulltest.HandleNext(t, source).Key)
-}
-
-func TestKeyWithoutDeadLettersNamesTheRemedy(t *testing.T) {
-	t.Parallel()
-	q := newQueue(t, nil)
-	q.publish("event-1")
-	source := rabbitmq.Source(q.network.dial, q.name, rabbitmq.SourceOptions{DropRejected: true, Key: func(amqp.Delivery) string { return "" }})
-	defer stop(t, source)
-	require.ErrorContains(t, pulltest.ReceiveError(t, source), "set SourceOptions.DeadLetter or the queue's argument x-dead-letter-exchange")
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func (q *queue) rejectOne(o sqs.SourceOptions) {
+func (q *queue) rejectOne(source ack.Source) {
 	q.Helper()
-	require.NoError(q, pulltest.Receive(q, q.source(o)).Reject(q.Context(), "on purpose"))
+	require.NoError(q, pulltest.Receive(q, source).Reject(q.Context(), "on purpose"))
 }
 
 func TestRejectedMessageGoesToTheQueueOfTheRedrivePolicy(t *testing.T) {
@@ -31,15 +31,14 @@ func TestRejectedMessageGoesToTheQueueOfTheRedrivePolicy(t *testing.T) {
 	})
 }
 
-func TestRejectedMessageIsDroppedOnlyOnRequest(t *testing.T) {
+func TestRejectedMessageIsDroppedOnlyWithoutAPolicy(t *testing.T) {
 	onModel(t, func(s server) {
 		q := s.newQueue(standard, nil)
 		dead := s.newQueue(standard, nil)
-		q.redriveTo(dead, 10)
 		q.sendKeys("", "a", "b")
-		q.rejectOne(dropRejected)
-		assert.Zero(s, dead.size())
-		q.rejectOne(sqs.SourceOptions{DropRejected: true, DeadLetter: dead.name()})
+		q.rejectOne(q.source(dropRejected))
+		q.redriveTo(dead, 10)
+		q.rejectOne(q.source(dropRejected))
 		assert.Equal(s, 1, dead.size())
 		assert.Zero(s, q.size())
 	})
@@ -50,8 +49,8 @@ func TestConflictingMessagesAreBothKeptInAFIFOQueue(t *testing.T) {
 		q := s.newQueue(fifo, nil)
 		dead := s.newQueue(fifo, nil)
 		q.sendKeys("group", "a", "a")
-		q.rejectOne(sqs.SourceOptions{DeadLetter: dead.url})
-		q.rejectOne(sqs.SourceOptions{DeadLetter: dead.url})
+		q.rejectOne(q.sourceWith(dead))
+		q.rejectOne(q.sourceWith(dead))
 		assert.Equal(s, 2, dead.size())
 		assert.Equal(s, "group", dead.peek().Attributes["MessageGroupId"])
 	})
@@ -67,7 +66,7 @@ func TestMessageAtALimitIsKeptWithoutOurAttributes(t *testing.T) {
 			q := s.newQueue(standard, nil)
 			dead := s.newQueue(standard, settings{"MaximumMessageSize": "1030"})
 			require.NoError(s, q.send(s.Context(), "", body, attributes))
-			q.rejectOne(sqs.SourceOptions{DeadLetter: dead.url})
+			q.rejectOne(q.sourceWith(dead))
 			letter := dead.peek()
 			assert.Equal(s, body, *letter.Body)
 			assert.Equal(s, attributes, textsOf(letter))
@@ -85,10 +84,22 @@ func TestMessageThatTheQueueRefusesIsKeptInTheStore(t *testing.T) {
 			if code != "" { // otherwise it is refused for its size
 				s.refuse("SendMessage", code)
 			}
-			pulltest.CheckLetterInStore(s, q.source(sqs.SourceOptions{DeadLetter: dead.url}), []byte(body))
+			pulltest.CheckLetterInStore(s, q.sourceWith(dead), []byte(body))
 			assert.Zero(s, q.size())
 		})
 	}
+}
+
+func TestMessageWithoutRoomForItsKeyIsKeptInTheStore(t *testing.T) {
+	onModel(t, func(s server) {
+		ten := texts{}
+		for _, name := range numbered(10) {
+			ten[name] = "value"
+		}
+		q := s.newQueue(standard, nil)
+		require.NoError(s, q.send(s.Context(), "", "body", ten))
+		pulltest.CheckLetterInStore(s, q.sourceWith(s.newQueue(standard, nil)), []byte("body"))
+	})
 }
 
 func TestReservedAttributeIsRenamed(t *testing.T) {
@@ -97,7 +108,7 @@ func TestReservedAttributeIsRenamed(t *testing.T) {
 		dead := s.newQueue(standard, nil)
 		q.sendKeys("", "a")
 		s.model.queues[q.name()].messages[0].attributes["AWS.SNS.Type"] = attribute{DataType: "String", StringValue: "alert"}
-		q.rejectOne(sqs.SourceOptions{DeadLetter: dead.url})
+		q.rejectOne(q.sourceWith(dead))
 		assert.Equal(s, "alert", textsOf(dead.peek())["AWS_SNS.Type"])
 	})
 }
@@ -108,7 +119,7 @@ func TestBodyThatDoesNotFitItsEncodingIsNotHandled(t *testing.T) {
 			q := s.newQueue(standard, nil)
 			dead := s.newQueue(standard, nil)
 			require.NoError(s, q.send(s.Context(), "", "not base64!", texts{sqs.HeaderID: "a", sqs.HeaderEncoding: encoding}))
-			c := pulltest.Consume(s, q.source(sqs.SourceOptions{DeadLetter: dead.url}), ack.Options{}, nil)
+			c := pulltest.Consume(s, q.sourceWith(dead), ack.Options{}, nil)
 			assert.Equal(s, "not base64!", *dead.peek().Body)
 			assert.Empty(s, c.Handled())
 			assert.Len(s, c.Refusals(), 1)

@@ -6,7 +6,7 @@
 //
 //	toOrders := func(relay.Publication) string { return "orders" } // a key's order also needs a FIFO queue
 //	publisher := sqs.New(client, sqs.Options{Queue: toOrders}) // for app.Options or relay.New
-//	source := sqs.Source(client, "orders", sqs.SourceOptions{DeadLetter: "rejected"})
+//	source := sqs.Source(client, "orders", sqs.SourceOptions{})
 //	err := ack.Once(ctx, source, db, "bill-order", billOrder, ack.Options{})
 //
 // The guide is docs/guides/brokers.md. A source can also feed an [ack.Gate].

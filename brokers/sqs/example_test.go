@@ -33,7 +33,7 @@ func exampleClient(names ...string) *awssqs.Client {
 
 // A transaction sends a message, a relay publishes it, and a consumer handles it once.
 func Example() {
-	client := exampleClient("orders", "rejected") // yours comes from sqs.NewFromConfig
+	client := exampleClient("orders") // yours comes from sqs.NewFromConfig
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	db := memory.New() // or a database
@@ -49,7 +49,7 @@ func Example() {
 	publisher := sqs.New(client, sqs.Options{Queue: toOrders})
 	go func() { _ = relay.New(db, publisher, relay.Options{}).Run(ctx) }()
 
-	source := sqs.Source(client, "orders", sqs.SourceOptions{DeadLetter: "rejected"})
+	source := sqs.Source(client, "orders", sqs.SourceOptions{})
 	err = ack.Once(ctx, source, db, "ship", func(_ context.Context, _ *memory.Tx, m ack.Message) (struct{}, error) {
 		fmt.Printf("shipping %s\n", m.Payload)
 		stop()
@@ -63,7 +63,7 @@ func Example() {
 
 // SNS can deliver one notification twice. The queue then has two messages, and only the envelope tells that they are the same.
 func ExampleSource_sns() {
-	client := exampleClient("signups", "rejected")
+	client := exampleClient("signups")
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	signups := must(client.GetQueueUrl(ctx, &awssqs.GetQueueUrlInput{QueueName: new("signups")})).QueueUrl
@@ -73,10 +73,9 @@ func ExampleSource_sns() {
 
 	type envelope struct{ MessageID, Message string }
 	source := sqs.Source(client, *signups, sqs.SourceOptions{
-		DeadLetter: "rejected",
 		Key: func(msg types.Message) string {
 			var e envelope
-			_ = json.Unmarshal([]byte(*msg.Body), &e) // a message without a key is rejected
+			_ = json.Unmarshal([]byte(*msg.Body), &e) // a message without a key becomes a dead letter
 			return e.MessageID
 		},
 	})

@@ -123,6 +123,12 @@ func (q *queue) redriveTo(dead *queue, maxReceiveCount int) {
 	q.set("RedrivePolicy", fmt.Sprintf(`{"deadLetterTargetArn":%q,"maxReceiveCount":"%d"}`, attributes["QueueArn"], maxReceiveCount))
 }
 
+// sourceWith gives the queue a redrive policy whose limit no test reaches, and returns a source.
+func (q *queue) sourceWith(dead *queue) ack.Source {
+	q.redriveTo(dead, 1000)
+	return q.source(sqs.SourceOptions{})
+}
+
 // backlog counts the messages that are not deleted.
 func (q *queue) backlog(ctx context.Context) (int, error) {
 	attributes, err := q.attributes(ctx)

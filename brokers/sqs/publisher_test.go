@@ -46,7 +46,7 @@ func TestOnlyWhatSQSRefusesIsEncoded(t *testing.T) {
 			"": "empty", "\x00": "base64", "\x1b[0m": "base64", "\uFFFE": "base64", "\uFFFF": "base64", "\xff": "base64", "\xed\xa0\x80": "base64",
 		} {
 			require.NoError(s, q.publisher().Publish(s.Context(), newPublication("owner", payload)))
-			d := pulltest.Receive(s, q.source(sqs.SourceOptions{DeadLetter: dead.url}))
+			d := pulltest.Receive(s, q.sourceWith(dead))
 			assert.Equal(s, payload, string(d.Message().Payload))
 			require.NoError(s, d.Reject(s.Context(), "to see it as it was sent"))
 			sent := dead.peek()

@@ -50,18 +50,16 @@ func TestWhoMakesTheDeadLetterOfAGate(t *testing.T) {
 		}
 	}
 	for name, c := range map[string]struct {
-		options     sqs.SourceOptions
-		isDenied    bool
-		beforeStop  func(s server)
-		wantsCopy   bool
-		wantCharges int
+		options    sqs.SourceOptions
+		isDenied   bool
+		beforeStop func(s server)
+		wantsCopy  bool
 	}{
-		"in doubt":            {wantsCopy: true, wantCharges: 1},
-		"a send fails once":   {beforeStop: failSends(1), wantsCopy: true, wantCharges: 1},
-		"all calls denied":    {isDenied: true, wantCharges: 1},
-		"the sender's key":    {options: keyFromBody, wantCharges: 1},
-		"no right to send":    {beforeStop: failSends(100), wantCharges: 2},
-		"copies are unwanted": {options: dropRejected, wantCharges: 2},
+		"in doubt":          {wantsCopy: true},
+		"a send fails once": {beforeStop: failSends(1), wantsCopy: true},
+		"all calls denied":  {isDenied: true},
+		"the sender's key":  {options: keyFromBody},
+		"DropRejected":      {options: dropRejected, wantsCopy: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			onModel(t, func(s server) {
@@ -81,11 +79,25 @@ func TestWhoMakesTheDeadLetterOfAGate(t *testing.T) {
 				shop.StartGate(orders.source(c.options))
 				assert.Equal(s, c.wantsCopy, dead.redrive(orders))
 				orders.awaitSize(0)
-				assert.Equal(s, c.wantCharges, shop.Charges())
+				assert.Equal(s, 1, shop.Charges())
 				assert.Zero(s, dead.size())
 			})
 		})
 	}
+}
+
+func TestGateKeepsAMessageInDoubtThatItMayNotCopy(t *testing.T) {
+	onModel(t, func(s server) {
+		orders, dead := s.newOrders(3)
+		s.refuse("SendMessage", "AccessDenied")
+		shop := pulltest.NewShop(s)
+		shop.IsBankSilent.Store(true)
+		stop := shop.StartGate(orders.source(sqs.SourceOptions{}))
+		time.Sleep(time.Minute)
+		stop()
+		assert.Zero(s, orders.size()+dead.size())
+		assert.Equal(s, 1, shop.DeadLetters())
+	})
 }
 
 func TestGateCopiesAMessageInDoubtBeforeTheTwelveHoursEnd(t *testing.T) {

@@ -11,11 +11,15 @@ import (
 var errNotDecoded = ack.Safe(errors.New("sqs: the body does not fit its attribute " + HeaderEncoding))
 
 // decodeLetter is the method of [ack.ReplaySource]. The envelope has the queue's URL as its subject, and the body as SQS has it.
-func decodeLetter(e ack.Envelope) (ack.Message, error) {
-	msg := types.Message{Body: new(string(e.Body)), MessageAttributes: attributes{}}
-	for _, h := range e.Headers {
-		msg.MessageAttributes[h.Name] = newAttribute(string(h.Value))
+func (q *queue) decodeLetter(e ack.Envelope) (ack.Message, error) {
+	e, msg, hasOriginal := broker.CutOriginal[types.Message](e)
+	if !hasOriginal {
+		msg = types.Message{MessageId: &e.ID, MessageAttributes: attributes{}}
+		for _, h := range e.Headers {
+			msg.MessageAttributes[h.Name] = newAttribute(string(h.Value))
+		}
 	}
+	msg.Body = new(string(e.Body))
 	payload, isDecoded := decodeBody(msg)
 	if !isDecoded {
 		return ack.Message{}, errNotDecoded
@@ -24,6 +28,11 @@ func decodeLetter(e ack.Envelope) (ack.Message, error) {
 	m.Payload = payload
 	if isFIFO(e.Subject) {
 		m.OrderKey = keyOfGroup(string(e.RoutingKey), msg)
+	}
+	m.KeyIsCustom = q.options.Key != nil
+	if e.NeedsKey {
+		msg.Body = new(string(payload))
+		m.Key = q.keyOf(msg)
 	}
 	return m, nil
 }

@@ -20,7 +20,7 @@ type settings struct {
 	url        string
 	visibility time.Duration
 	limit      int             // the maxReceiveCount, 0 without a redrive policy, or ack.UnknownLimit
-	deadLetter string          // the URL or name of the queue for rejected messages; empty if there is none
+	deadLetter string          // the URL of the redrive policy's queue; empty if there is none
 	retentions []time.Duration // those that the queue may have
 }
 
@@ -36,14 +36,14 @@ const longestRetention = 14 * 24 * time.Hour
 
 // readSettings returns the queue's settings, or refuses them.
 func (q *queue) readSettings(ctx context.Context) (settings, error) {
-	if err := q.checkNames(); err != nil {
+	if err := checkQueue("queue", q.name); err != nil {
 		return settings{}, err
 	}
 	queueURL, err := q.queues.find(ctx, q.name)
 	if err != nil {
 		return settings{}, receiveError(err)
 	}
-	s := settings{url: queueURL, visibility: defaultVisibility, limit: ack.UnknownLimit, deadLetter: q.options.DeadLetter}
+	s := settings{url: queueURL, visibility: defaultVisibility, limit: ack.UnknownLimit}
 	s.retentions = []time.Duration{defaultRetention, longestRetention}
 	out, err := q.client.GetQueueAttributes(ctx, &awssqs.GetQueueAttributesInput{
 		QueueUrl: &queueURL,
@@ -55,47 +55,13 @@ func (q *queue) readSettings(ctx context.Context) (settings, error) {
 		return settings{}, receiveError(err)
 	}
 	if err == nil {
-		s.read(out.Attributes, q.options.DropRejected)
+		s.read(out.Attributes)
 	}
-	if err := s.check(q.options.DropRejected || broker.HasStore(ctx)); err != nil {
-		return s, err
-	}
-	err = q.findDeadLetterQueue(ctx, &s)
-	return s, err
-}
-
-const deadLetterField = "sqs.SourceOptions.DeadLetter"
-
-// findDeadLetterQueue refuses the name of a queue that SQS calls missing. It says the same of a queue that the client may only send
-// to, so a URL is believed. If SQS admits that it is the permission, the queue is taken to be beside the source's own.
-func (q *queue) findDeadLetterQueue(ctx context.Context, s *settings) error {
-	if q.options.DeadLetter == "" {
-		return nil
-	}
-	_, err := q.queues.find(ctx, q.options.DeadLetter)
-	switch {
-	case isMissingQueue(err):
-		return &countersign.MalformedError{
-			Field:  deadLetterField,
-			Reason: "is a queue that does not exist, or on which the client lacks sqs:GetQueueUrl: create it, grant that, or give its URL",
-		}
-	case isDenied(err):
-		s.deadLetter = s.siblingURL(q.options.DeadLetter)
-	}
-	return nil
-}
-
-func (q *queue) checkNames() error {
-	if q.options.DeadLetter != "" {
-		if err := checkQueue(deadLetterField, q.options.DeadLetter); err != nil {
-			return err
-		}
-	}
-	return checkQueue("queue", q.name)
+	return s, s.check()
 }
 
 // read takes over a queue's attributes. What it can't parse stays unknown.
-func (s *settings) read(attributes map[string]string, dropRejected bool) {
+func (s *settings) read(attributes map[string]string) {
 	if seconds, err := strconv.Atoi(attributes[string(types.QueueAttributeNameVisibilityTimeout)]); err == nil {
 		s.visibility = time.Duration(seconds) * time.Second
 	}
@@ -119,7 +85,7 @@ func (s *settings) read(attributes map[string]string, dropRejected bool) {
 		s.limit = count
 	}
 	name := policy.DeadLetterTargetArn[strings.LastIndex(policy.DeadLetterTargetArn, ":")+1:]
-	if s.deadLetter == "" && !dropRejected && name != "" {
+	if name != "" && name != nameOf(s.url) { // in its own queue, a rejected message would come for ever
 		s.deadLetter = s.siblingURL(name) // SQS requires the same account and region
 	}
 }
@@ -129,19 +95,14 @@ func (s *settings) siblingURL(name string) string {
 	return s.url[:strings.LastIndex(s.url, "/")+1] + name
 }
 
-func (s *settings) check(needsNoQueue bool) error {
-	switch {
-	case s.visibility <= 0:
-		return &countersign.MalformedError{
-			Field:  "queue's VisibilityTimeout",
-			Reason: fmt.Sprintf("is 0, so a message comes again while it is handled: set it to %v or more", defaultVisibility),
-		}
-	case s.deadLetter == "" && !needsNoQueue:
-		return broker.NoDeadLetter("sqs")
-	case s.deadLetter == s.url || s.siblingURL(s.deadLetter) == s.url:
-		return &countersign.MalformedError{Field: deadLetterField, Reason: "is the queue itself, so a rejected message would come for ever: choose another queue"}
+func (s *settings) check() error {
+	if s.visibility > 0 {
+		return nil
 	}
-	return nil
+	return &countersign.MalformedError{
+		Field:  "queue's VisibilityTimeout",
+		Reason: fmt.Sprintf("is 0, so a message comes again while it is handled: set it to %v or more", defaultVisibility),
+	}
 }
 
 // receiveError ends the source if its queue is gone.

@@ -37,11 +37,6 @@ func TestUnsafeSettingsAreRefusedByName(t *testing.T) {
 			field  string
 		}{
 			{visible.source(dropRejected), "queue's VisibilityTimeout"},
-			{q.source(sqs.SourceOptions{}), "sqs.SourceOptions.DeadLetter"},
-			{q.source(sqs.SourceOptions{DeadLetter: q.url}), "sqs.SourceOptions.DeadLetter"},
-			{q.source(sqs.SourceOptions{DeadLetter: q.name()}), "sqs.SourceOptions.DeadLetter"},
-			{q.source(sqs.SourceOptions{DeadLetter: "arn:aws:sqs:test:0:dead"}), "sqs.SourceOptions.DeadLetter"},
-			{q.source(sqs.SourceOptions{DeadLetter: "missing-" + q.name()}), "sqs.SourceOptions.DeadLetter"},
 			{sqs.Source(s.client, "", dropRejected), "queue"},
 		} {
 			var malformed *countersign.MalformedError
@@ -67,7 +62,6 @@ func TestSourceWorksWithoutThePermissionToReadSettings(t *testing.T) {
 		q := s.newQueue(standard, settings{"VisibilityTimeout": "0"})
 		q.sendKeys("", "a")
 		s.refuse("GetQueueAttributes", "AccessDenied")
-		assert.ErrorContains(s, pulltest.ReceiveError(s, q.source(sqs.SourceOptions{})), "DeadLetter")
 
 		source := q.source(dropRejected)
 		d := pulltest.Receive(s, source)
@@ -118,7 +112,7 @@ func TestLogHasTheCodeOfARefusedAnswer(t *testing.T) {
 		onModel(t, func(s server) {
 			q := s.newQueue(standard, nil)
 			q.sendKeys("", "good", "failing", strings.Repeat("too long", 100))
-			source := q.source(sqs.SourceOptions{DeadLetter: s.newQueue(standard, nil).url})
+			source := q.sourceWith(s.newQueue(standard, nil))
 			s.refuse(action, "AccessDenied")
 			ctx, cancel := context.WithTimeout(s.Context(), 10*time.Second)
 			defer cancel()
@@ -138,14 +132,7 @@ func TestLogHasTheCodeOfARefusedAnswer(t *testing.T) {
 func TestNameWithoutThePermissionToLookItUp(t *testing.T) {
 	onModel(t, func(s server) {
 		q := s.newQueue(standard, nil)
-		dead := s.newQueue(standard, nil)
-		q.sendKeys("", "a")
 		s.refuse("GetQueueUrl", "QueueDoesNotExist")
-		assert.ErrorContains(s, pulltest.ReceiveError(s, q.source(sqs.SourceOptions{DeadLetter: dead.name()})), "sqs:GetQueueUrl")
 		assert.ErrorContains(s, pulltest.ReceiveError(s, sqs.Source(s.client, q.name(), dropRejected)), "sqs:GetQueueUrl")
-
-		s.refuse("GetQueueUrl", "AccessDenied")
-		q.rejectOne(sqs.SourceOptions{DeadLetter: dead.name()})
-		assert.Equal(s, 1, dead.size())
 	})
 }

@@ -22,19 +22,18 @@ type SourceOptions struct {
 	// MessageId. SNS and S3 can send one event twice, with two such ids: take their own id from the body then.
 	// The Body of msg is decoded already. Key is called concurrently.
 	//
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. If nobody would keep that letter,
+	// the message stays at the broker, and the consumer ends with a [*countersign.MalformedError].
+	//
 	// A dead letter that is published again keeps its key: Key is first called on a copy that has the letter's
 	// [HeaderSenderID] as its id. If the result is not the letter's [HeaderID], Key is called on the unchanged letter.
-	// A letter has no room for HeaderSenderID if its message has nine attributes or more.
 	Key func(msg types.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message of a standard queue, or "" if it needs no order. Nil takes the key or
 	// the owner with which a relay has published it. It is called like Key. On a FIFO queue, the group decides instead.
 	OrderKey func(msg types.Message) string
 
-	// DeadLetter is the URL or the name of the queue for rejected messages. Empty takes the queue of the RedrivePolicy. Without
-	// that too, the consumer keeps them as dead letters in its store. It also keeps those that the queue refuses as too
-	// large or invalid.
-	DeadLetter string
-	// DropRejected deletes rejected messages without a copy, unless DeadLetter is set.
+	// DropRejected keeps the bodies of messages out of the consumer's store. A rejected message is then lost, unless the
+	// source sees a RedrivePolicy.
 	DropRejected bool
 }
 
@@ -47,8 +46,10 @@ type SourceOptions struct {
 //     only with raw message delivery. Without that, they are part of the payload.
 //   - The visibility timeout is the lease. Extensions and delays end 12 hours after the message was received, as SQS demands.
 //   - On a FIFO queue, the messages of a group are handled one after another, and one that fails holds up its group.
-//   - A rejected message is copied to the dead-letter queue, and deleted only after that. The copy gets [HeaderID] and
-//     [HeaderReason] if there is room. A message whose body doesn't fit its [HeaderEncoding] has no key, and so is rejected.
+//   - A rejected message is copied to the queue of the RedrivePolicy, and deleted only after that. The copy gets [HeaderID] and
+//     [HeaderReason] if there is room. Without a policy, or if that queue refuses the message as too large or invalid, the
+//     consumer keeps it as a dead letter in its store. In a loop of your own, Reject then fails, and the message comes again.
+//   - A message whose body doesn't fit its [HeaderEncoding] has no key.
 //   - With a RedrivePolicy, the source is an [ack.LimitedSource]: an outage of the database uses up no receives. It reads a FIFO
 //     queue one message at a time then, so that no message loses a receive to an earlier one of its group.
 //   - A redrive from the dead letters gives a message a new id. If that id is the key and the effect may have happened,
@@ -56,13 +57,13 @@ type SourceOptions struct {
 //   - A message that still fails shortly before the end of the MessageRetentionPeriod is rejected.
 //
 // The source reads the queue's settings before the first message, and then every minute. Receive returns a
-// [*countersign.MalformedError] if the VisibilityTimeout is 0, or if rejected messages have no place and its caller is
-// no consumer of package ack. If the queue is deleted,
-// its error matches [countersign.ErrClosed]. A consumer takes up to two seconds to stop, because it lets its long poll end.
+// [*countersign.MalformedError] if the VisibilityTimeout is 0. If the queue is deleted, its error matches
+// [countersign.ErrClosed]. A consumer takes up to two seconds to stop, because it lets its long poll end.
 //
 // The client needs sqs:ReceiveMessage, sqs:DeleteMessage and sqs:ChangeMessageVisibility, and sqs:SendMessage on the dead-letter
 // queue. A name needs sqs:GetQueueUrl too. Without sqs:GetQueueAttributes, the source uses a visibility timeout of 30 seconds,
-// assumes a retention of four days, and can't tell which delivery is the last.
+// assumes a retention of four days, and sees no RedrivePolicy: it can't tell which delivery is the last, and the store keeps
+// rejected messages.
 func Source(client *awssqs.Client, queue string, o SourceOptions) ack.Source {
 	if client == nil {
 		return nil
@@ -72,7 +73,7 @@ func Source(client *awssqs.Client, queue string, o SourceOptions) ack.Source {
 		Fetch:           q.receive,
 		Acknowledge:     q.delete,
 		SetLease:        q.changeVisibility,
-		DecodeLetter:    decodeLetter,
+		DecodeLetter:    q.decodeLetter,
 		ErrorCode:       errorCode,
 		FetchSize:       q.fetchSize,
 		DeliveryLimit:   q.deliveryLimit,
@@ -173,15 +174,12 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 		decoded.Body = new(string(payload))
 		return decoded
 	}
-	switch {
-	case !isDecoded:
-		m.Key = ""
-	case q.options.Key != nil:
+	m.Key = ""
+	if isDecoded {
 		m.Key = q.keyOf(decoded())
-	case m.Key == "":
-		// Not the MessageDeduplicationId: it can be the hash of the body, and is unique only for five minutes.
-		m.Key = m.ID
 	}
+	m.KeyIsCustom = q.options.Key != nil
+	m.WasDeadLetter = m.WasDeadLetter || systemAttribute(msg, types.MessageSystemAttributeNameDeadLetterQueueSourceArn) != ""
 	group := systemAttribute(msg, types.MessageSystemAttributeNameMessageGroupId)
 	switch {
 	case isFIFO(s.url): // on a standard queue, a group is only a tenant
@@ -197,12 +195,18 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 	m.Kind = cmp.Or(m.Kind, m.Subject)
 	m.Headers = broker.EnvelopeHeaders(attributeTexts(msg.MessageAttributes))
 	m.Keeper = broker.Keeper(s.deadLetter != "", q.options.DropRejected)
+	key := m.Key
 	m.Envelope = func() ack.Envelope {
 		headers := broker.EnvelopeHeaders(attributeTexts(msg.MessageAttributes))
-		return ack.Envelope{Subject: s.url, RoutingKey: []byte(group), Headers: headers, Body: []byte(aws.ToString(msg.Body))}
+		e := ack.Envelope{Subject: s.url, RoutingKey: []byte(group), Headers: headers, Body: []byte(aws.ToString(msg.Body))}
+		if key != "" {
+			return e
+		}
+		original := msg
+		original.Body, original.ReceiptHandle = nil, nil
+		return broker.AddOriginal(e, original)
 	}
 	if s.deadLetter != "" {
-		key := m.Key
 		m.DeadLetter = func(ctx context.Context, reason string) error {
 			return q.sendDeadLetter(ctx, s.deadLetter, msg, key, reason)
 		}
@@ -210,8 +214,12 @@ func (q *queue) newMessage(s *settings, msg types.Message) pull.Message {
 	return m
 }
 
-// keyOf returns what the Key function makes of a message, which may be a dead letter that has come back.
+// keyOf returns the key of a decoded message, which may be a dead letter that has come back.
 func (q *queue) keyOf(msg types.Message) string {
+	if q.options.Key == nil {
+		// Not the MessageDeduplicationId: it can be the hash of the body, and is unique only for five minutes.
+		return cmp.Or(broker.ReadHeaders(attributeTexts(msg.MessageAttributes)).Key, aws.ToString(msg.MessageId))
+	}
 	senderID := attributeText(msg.MessageAttributes[HeaderSenderID])
 	if senderID == "" {
 		return q.options.Key(msg)

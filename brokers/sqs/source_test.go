@@ -230,7 +230,7 @@ func TestFailingMessageLeavesBeforeTheRetentionEnds(t *testing.T) {
 		q := s.newQueue(fifo, settings{"MessageRetentionPeriod": "600"})
 		dead := s.newQueue(fifo, nil)
 		q.sendKeys("group", "poison", "b")
-		c := pulltest.Consume(s, q.source(sqs.SourceOptions{DeadLetter: dead.url}), ack.Options{}, failing("poison"))
+		c := pulltest.Consume(s, q.sourceWith(dead), ack.Options{}, failing("poison"))
 		time.Sleep(5 * time.Minute)
 		assert.Zero(s, dead.size())
 		time.Sleep(4 * time.Minute)

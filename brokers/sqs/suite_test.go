@@ -63,7 +63,7 @@ func suiteQueue(s server, suffix string, lease time.Duration) brokertest.Queue {
 		group = "group"
 	}
 	result := brokertest.Queue{
-		Source:    func() ack.Source { return q.source(sqs.SourceOptions{DeadLetter: dead.url}) },
+		Source:    func() ack.Source { return q.source(dropRejected) },
 		Publisher: func() relay.Publisher { return q.publisher() },
 		UnroutedPublisher: func() relay.Publisher {
 			return sqs.New(s.client, sqs.Options{Queue: func(relay.Publication) string { return "missing-" + q.name() }})
@@ -95,9 +95,12 @@ func suiteQueue(s server, suffix string, lease time.Duration) brokertest.Queue {
 			q.redriveTo(dead, limit)
 			return nil
 		},
-		Close:                    q.delete, // the client has no Close
-		Backlog:                  q.backlog,
-		DeadLetters:              func() ack.Source { return dead.source(dropRejected) },
+		Close:   q.delete, // the client has no Close
+		Backlog: q.backlog,
+		DeadLetters: func() ack.Source {
+			q.redriveTo(dead, 1000)
+			return dead.source(dropRejected)
+		},
 		SourceWithoutDeadLetters: func() ack.Source { return q.source(sqs.SourceOptions{}) },
 		BreakDeadLetters:         dead.delete,
 	}

@@ -147,12 +147,11 @@ func TestSourceOnNATS(t *testing.T) {
 			n := newNode(t)
 			c := dial(t, n.server.ClientURL())
 			q := c.newTopic("orders", 5*time.Second, 1)
-			dead := c.newTopic("dead", patience, 1)
 			messages, subscriber := c.subscribe(q.name, 1)
 			return brokertest.Queue{
 				Publish: q.publish,
 				Source: func() ack.Source {
-					return watermill.Source(messages, watermill.SourceOptions{Topic: q.name, DeadLetter: dead.name, DeadLetterPublisher: c.publisher})
+					return watermill.Source(messages, watermill.SourceOptions{Topic: q.name, DropRejected: true})
 				},
 				PublishWithHeaders: func(_ context.Context, key string, payload []byte, headers map[string]string) error {
 					msg := message.NewMessage(key, payload)
@@ -185,9 +184,7 @@ func TestSourceOnNATS(t *testing.T) {
 						whileDown()
 					})
 				},
-				DeadLetters:              func() ack.Source { return c.source(dead.name) },
 				SourceWithoutDeadLetters: func() ack.Source { return watermill.Source(messages, watermill.SourceOptions{}) },
-				BreakDeadLetters:         func(context.Context) error { return c.js.DeleteStream(dead.name) },
 				Publisher:                func() relay.Publisher { return c.publisherTo(q.name) },
 				UnroutedPublisher:        func() relay.Publisher { return c.publisherTo("nowhere") },
 			}

@@ -4,8 +4,8 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
-	"fmt"
 	"maps"
 	"strconv"
 	"strings"
@@ -28,9 +28,12 @@ type SourceOptions struct {
 	// Key returns what identifies the message for its sender. Nil takes the message's UUID, which messages of other
 	// clients than Watermill usually lack.
 	//
-	// A dead letter keeps its key if it is published again with its [MetadataID] as the UUID: Key is first called on
-	// a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key is called on the
-	// unchanged letter.
+	// If Key returns "", the message becomes a dead letter, whose replay calls Key again. With DropRejected, it stays at
+	// the broker instead, and the consumer ends with a [*countersign.MalformedError].
+	//
+	// A dead letter that an older release has published keeps its key if it returns with its [MetadataID] as the UUID: Key
+	// is first called on a copy whose UUID is the letter's [MetadataSenderID]. If the result is not MetadataID, Key is
+	// called on the unchanged letter.
 	Key func(msg *message.Message) string
 	// OrderKey returns the [ack.Message].OrderKey of a message, or "" if it needs no order. Nil takes the key or the owner with
 	// which a relay has published it.
@@ -38,12 +41,8 @@ type SourceOptions struct {
 	// PublishedAt returns when the message was published. Nil: nobody knows, so a gate keeps its records for ever.
 	PublishedAt func(msg *message.Message) time.Time
 
-	// DeadLetter is the topic to which DeadLetterPublisher copies a rejected message, before that is acknowledged. The publisher
-	// must wait for its broker. Set both or neither.
-	DeadLetter          string
-	DeadLetterPublisher message.Publisher
-	// DropRejected says that rejected messages need no copy. Without it and without DeadLetter, the consumer keeps them as dead
-	// letters in its store.
+	// DropRejected keeps the bodies of messages out of the consumer's store, so a rejected message is lost. Without it, the
+	// store keeps such a message as a dead letter.
 	DropRejected bool
 }
 
@@ -51,8 +50,8 @@ type SourceOptions struct {
 //
 //   - Watermill doesn't say whether the broker has confirmed an acknowledgment, so [ack.Contract].Confirms must be false. The
 //     records stay in the state acknowledgment_pending, and a message that comes again is acknowledged without a second effect.
-//   - It can't reject a message. A rejected one is acknowledged, after it was copied to [SourceOptions].DeadLetter or to the store.
-//   - A message without a key is given back, and the consumer ends with a [*countersign.MalformedError]. Set [SourceOptions].Key.
+//   - It can't reject a message. A rejected one is acknowledged, after the store has got it. In a loop of your own, Reject
+//     fails and gives the message back, unless [SourceOptions].DropRejected is set.
 //   - A handler gets the metadata as [ack.Message].Headers.
 //   - The schema version is that of [MetadataSchemaVersion], or 0.
 //   - Many of its subscribers deliver the next message only after the answer to the one before, and none can be asked to wait
@@ -69,7 +68,6 @@ func Source(messages <-chan *message.Message, o SourceOptions) ack.Source {
 type source struct {
 	messages <-chan *message.Message
 	o        SourceOptions
-	warning  sync.Once // of a rejection without a copy
 
 	mu sync.Mutex
 	// open has the messages to which the subscriber has no answer yet. Those that wait for the delay of a Nack have a timer.
@@ -128,28 +126,30 @@ func (*source) Confirms() bool { return false }
 var errChannelClosed = errors.New("the channel of Subscribe is closed: keep the subscriber and its context open until the consumer has ended")
 
 func (s *source) Receive(ctx context.Context) (ack.Delivery, error) {
-	if err := broker.CheckDeadLetter(module, s.o.DeadLetter, s.o.DeadLetterPublisher != nil); err != nil {
-		return nil, err
-	}
 	select {
 	case msg, open := <-s.messages:
 		if !open {
 			return nil, broker.Closed(module, errChannelClosed)
 		}
-		return s.delivery(msg)
+		return s.delivery(msg, broker.HasStore(ctx))
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
+func (s *source) delivery(msg *message.Message, hasStore bool) (ack.Delivery, error) {
 	key := s.keyOf(msg)
-	if key == "" { // rejecting would acknowledge it, and probably all other messages of its sender
+	if key == "" && !hasStore { // a loop of the user's might handle it under the empty key
 		msg.Nack()
 		return nil, &countersign.MalformedError{Field: "message's key", Reason: "is empty: set watermill.SourceOptions.Key to a function that finds a key in every message"}
 	}
 	m := ack.Message{ID: cmp.Or(msg.UUID, key), Key: key, Payload: bytes.Clone(msg.Payload)} // a dead letter needs the original
-	m.Keeper = broker.Keeper(s.o.DeadLetter != "", s.o.DropRejected)
+	if m.ID == "" {
+		m.ID = noUUIDPrefix + rand.Text()
+	}
+	m.Keeper = broker.Keeper(false, s.o.DropRejected)
+	m.KeyIsCustom = s.o.Key != nil
+	m.WasDeadLetter = broker.HasReason(maps.All(msg.Metadata))
 	if s.o.OrderKey != nil {
 		m.OrderKey = s.o.OrderKey(msg)
 	} else {
@@ -169,6 +169,13 @@ func (s *source) delivery(msg *message.Message) (ack.Delivery, error) {
 	s.remember(msg)
 	return &delivery{source: s, msg: msg, m: m}, nil
 }
+
+// The metadata of a dead letter that an older release has published to a topic. A source reads them if it returns.
+const (
+	MetadataID       = "Countersign-Id" // the key that its message had
+	MetadataReason   = "Countersign-Reason"
+	MetadataSenderID = "Countersign-Sender-Id" // the UUID that its message had, if that was not the key
+)
 
 // keyOf returns the key of a message, which may be a dead letter that has come back, or "".
 func (s *source) keyOf(msg *message.Message) string {
@@ -244,10 +251,10 @@ func (d *delivery) Extend(context.Context) error {
 	return nil
 }
 
-func (d *delivery) Reject(ctx context.Context, reason string) error {
-	if err := d.copyDeadLetter(ctx, reason); err != nil {
+func (d *delivery) Reject(ctx context.Context, _ string) error {
+	if err := broker.CheckKept(ctx, d.m.Keeper); err != nil {
 		d.source.nackAfter(d.msg, ack.FirstRetry)
-		return ack.Safe(fmt.Errorf("watermill: publish a dead letter: %w", err))
+		return err
 	}
 	_, err := d.Ack(ctx)
 	return err

@@ -1,11 +1,8 @@
 package watermill_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"log"
-	"strings"
 	"testing"
 	"time"
 
@@ -54,7 +51,7 @@ func TestSource(t *testing.T) {
 				return nil
 			},
 			Close:  func(context.Context) error { return broker.Close() },
-			Source: func() ack.Source { return watermill.Source(messages, watermill.SourceOptions{}) }, // the consumers share the channel
+			Source: func() ack.Source { return watermill.Source(messages, watermill.SourceOptions{DropRejected: true}) }, // the consumers share the channel
 		}
 	}})
 }
@@ -79,30 +76,7 @@ func TestMessageWithoutUUID(t *testing.T) {
 	byPayload := watermill.SourceOptions{Key: func(msg *message.Message) string { return string(msg.Payload) }}
 	d, err := watermill.Source(messages, byPayload).Receive(t.Context())
 	require.NoError(t, err)
-	require.Equal(t, ack.Message{ID: "order-1", Key: "order-1", Payload: msg.Payload}, d.Message())
-}
-
-func TestDeadLetterNeedsItsPublisher(t *testing.T) {
-	_, err := watermill.Source(make(chan *message.Message), watermill.SourceOptions{DeadLetter: "dead"}).Receive(t.Context())
-	require.ErrorIs(t, err, countersign.ErrMalformed)
-	require.ErrorContains(t, err, "SourceOptions.DeadLetterPublisher")
-}
-
-func TestRejectionWithoutACopyWarnsUnlessItIsWanted(t *testing.T) {
-	var logged bytes.Buffer
-	defer log.SetOutput(log.Writer())
-	log.SetOutput(&logged)
-	messages := make(chan *message.Message, 1)
-	for _, isWanted := range []bool{true, false} {
-		source := watermill.Source(messages, watermill.SourceOptions{DropRejected: isWanted})
-		for range 2 {
-			messages <- message.NewMessage("a", nil)
-			d, err := source.Receive(t.Context())
-			require.NoError(t, err)
-			require.NoError(t, d.Reject(t.Context(), "it can't be handled"))
-		}
-	}
-	require.Equal(t, 1, strings.Count(logged.String(), "SourceOptions.DeadLetter"))
+	require.Equal(t, ack.Message{ID: "order-1", Key: "order-1", Payload: msg.Payload, KeyIsCustom: true}, d.Message())
 }
 
 func TestFlushEndsTheDelayOfANack(t *testing.T) {

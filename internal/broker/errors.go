@@ -44,14 +44,6 @@ func TooLarge(size, limit int, cause error) error {
 	return relay.Never(&causedError{text: cause.Error(), kind: tooLarge, cause: cause})
 }
 
-// NoDeadLetter returns the error of a source that has no place for rejected messages.
-func NoDeadLetter(module string) error {
-	return &countersign.MalformedError{
-		Field:  module + ".SourceOptions.DeadLetter",
-		Reason: "is not set, so a rejected message would be lost: set it, or set DropRejected",
-	}
-}
-
 // A causedError gives a client's error one of the library's kinds.
 type causedError struct {
 	text  string

@@ -1,6 +1,4 @@
 // Package broker has what the modules under brokers share: the headers of a message, and the errors of sources and publishers.
-//
-// A program can combine such a module with a newer core, so names here are added and never changed.
 package broker
 
 import (
@@ -75,13 +73,10 @@ func MessageKey(p relay.Publication) string {
 	return ""
 }
 
-// ReadHeaders returns a message with the Key, the Kind, the SchemaVersion and the trace that the headers have.
-// It ignores the case of names, which some senders and transports change.
-//
-// The message is [ack.KeptByBroker], because the released modules that call it don't start without a destination or DropRejected.
-// Newer ones set the [Keeper] afterwards.
+// ReadHeaders returns a message with the Key, the Kind, the SchemaVersion, the trace and the WasDeadLetter that the headers
+// have. It ignores the case of names, which some senders and transports change.
 func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
-	m := ack.Message{Kind: ReadKind(headers), Keeper: ack.KeptByBroker}
+	m := ack.Message{Kind: ReadKind(headers), WasDeadLetter: HasReason(headers)}
 	var version string
 	for name, value := range headers {
 		readHeader(&m.Key, HeaderID, name, value)
@@ -93,6 +88,15 @@ func ReadHeaders(headers iter.Seq2[string, string]) ack.Message {
 		m.SchemaVersion = uint32(parsed)
 	}
 	return m
+}
+
+// HasReason reports whether a message has [HeaderReason], which marks the dead letters that a source has published.
+func HasReason(headers iter.Seq2[string, string]) bool {
+	var reason string
+	for name, value := range headers {
+		readHeader(&reason, HeaderReason, name, value)
+	}
+	return reason != ""
 }
 
 // ReadOrderKey returns the [OrderKey] with which a message was published, or "". Other senders can set [HeaderKey] to get an order.

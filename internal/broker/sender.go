@@ -4,6 +4,8 @@ import "iter"
 
 // A message that comes back from the dead letters must get the key that it had, in every consumer of its topic.
 //
+// Sources publish such letters only for the dead-letter policy of their queue. Older releases did so on every broker.
+//
 // A dead letter has the key of the consumer that rejected it in [HeaderID]. If that key came from SourceOptions.Key,
 // it has replaced the sender's id, so the letter also has that id in [HeaderSenderID]. When the letter returns:
 //

@@ -1,7 +1,5 @@
 // Package pull is an [ack.Source] for brokers that answer a request with a batch of messages, and lease each of them for
 // a time: SQS and Pub/Sub. Their modules supply the requests.
-//
-// A program can combine such a module with a newer core, so names here are added and never changed.
 package pull
 
 import (
@@ -24,7 +22,7 @@ type Broker struct {
 	// It gets no more handles than a fetch has returned.
 	SetLease func(ctx context.Context, handles []string, seconds int32) []error
 
-	// DecodeLetter is that of [ack.ReplaySource]. It is nil in the released modules.
+	// DecodeLetter is that of [ack.ReplaySource].
 	DecodeLetter func(e ack.Envelope) (ack.Message, error)
 
 	// ErrorCode returns the broker's code for the error of a request, such as "AccessDenied", or "". It can be nil.
@@ -71,10 +69,13 @@ type Message struct {
 	Handle      string // names the delivery in requests
 	Group       string // messages of a group are handled one after another; empty for none
 
-	// DeadLetter stores a copy before the message is rejected. Nil drops the message.
+	// DeadLetter copies the message to the destination of its queue's dead-letter policy. It is nil if there is none.
 	DeadLetter func(ctx context.Context, reason string) error
 	// Envelope returns the message for a dead letter in the store. If it is nil, that has only the payload.
 	Envelope func() ack.Envelope
+
+	// MayLeaveEarly says that the broker's policy can take the message before its count of deliveries has reached the limit.
+	MayLeaveEarly bool
 }
 
 // Transient marks the error of one handle, so that the request is repeated for that handle.

@@ -2,10 +2,12 @@ package pull
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/broker"
 )
 
 // A delivery is a leased message. Those behind it in its group share its fate: they are extended with
@@ -56,6 +58,9 @@ func (d *delivery) acknowledge(ctx context.Context) error {
 }
 
 func (d *delivery) Reject(ctx context.Context, reason string) error {
+	if err := broker.CheckKept(ctx, d.message.Keeper); err != nil {
+		return errors.Join(err, d.Nack(ctx, reason, ack.FirstRetry))
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.beginAnswer()
@@ -69,7 +74,10 @@ func (d *delivery) Reject(ctx context.Context, reason string) error {
 // HasBrokersKey tells a gate that the key is the broker's id, which a redrive from the dead letters changes.
 func (d *delivery) HasBrokersKey() bool { return d.message.Key == d.message.ID }
 
-// CopyToDeadLetters copies the message with its key, if the source has a destination. It is no answer: a gate then
+// MayLeaveEarly tells a gate that any delivery can be the last one before the broker's policy takes the message.
+func (d *delivery) MayLeaveEarly() bool { return d.message.MayLeaveEarly }
+
+// CopyToDeadLetters copies the message with its key, if its queue has a policy. It is no answer: a gate then
 // acknowledges the delivery, or gives it back to the broker's policy if the copy has failed.
 func (d *delivery) CopyToDeadLetters(ctx context.Context, reason string) error {
 	if d.message.DeadLetter == nil {

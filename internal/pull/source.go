@@ -70,9 +70,6 @@ func (s *Source) DeliveryLimit() int { return s.broker.DeliveryLimit() }
 
 // DecodeLetter implements [ack.ReplaySource].
 func (s *Source) DecodeLetter(e ack.Envelope) (ack.Message, error) {
-	if s.broker.DecodeLetter == nil {
-		return ack.Message{}, ack.Safe(errors.New("the broker's module is too old: update it"))
-	}
 	return s.broker.DecodeLetter(e)
 }
 
@@ -190,9 +187,6 @@ func (s *Source) newDeliveries(batch Batch, began time.Time) []*delivery {
 	for _, m := range batch.Messages {
 		m.Deadline = leased.Add(batch.Lease)
 		m.ExpiresAt = s.expiryOf(m, began)
-		if m.DeadLetter == nil && m.Keeper == ack.KeptByBroker { // a released module that was told to drop rejected messages
-			m.Keeper = ack.KeptByNobody
-		}
 		d := &delivery{source: s, message: m, lease: batch.Lease, fetched: began, deadline: m.Deadline}
 		if head := groups[m.Group]; head != nil {
 			head.followers = append(head.followers, d)

@@ -50,6 +50,8 @@ type Handler interface {
 	// SetDeadline sets the message's Deadline, after the delivery was extended.
 	SetDeadline(deadline time.Time)
 
+	// MustStay reports whether the broker must not get the message back after the latest try.
+	MustStay(ctx context.Context, isOutage bool) bool
 	// Retire stores the message as exhausted, and tells the broker. After an error, the delivery has no answer yet.
 	Retire(ctx context.Context, reason string) error
 	// StoreCopy stores the provisional letter of a message that has not failed.

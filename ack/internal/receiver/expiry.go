@@ -30,8 +30,11 @@ func (h *Held) isExpiring() bool {
 
 // MayNotComeAgain reports whether giving the message back with this delay could lose it.
 func (h *Held) MayNotComeAgain(delay time.Duration) bool {
-	if h.isLast || h.retiresAt.IsZero() {
-		return h.isLast
+	if h.isLast || h.mustStay {
+		return true
+	}
+	if h.retiresAt.IsZero() {
+		return false
 	}
 	expiresAt := h.retiresAt.Add(h.margin)
 	return delay >= time.Until(h.retiresAt) || delay >= time.Until(expiresAt)-redeliveryMargin

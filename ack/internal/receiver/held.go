@@ -67,6 +67,7 @@ type Held struct {
 	lapsed        chan struct{} // closed when the delivery is not extended any more; nil until that begins
 
 	// These are the results of the latest try.
+	mustStay    bool          // see [Handler].MustStay
 	finished    bool          // the broker was told
 	isSettled   bool          // and the message won't come again
 	outage      bool          // the database could not be reached
@@ -120,11 +121,16 @@ func (h *Held) Nack(ctx context.Context, reason string, delay time.Duration) err
 	if reason == ReasonOutage {
 		h.NoteOutage()
 	}
+	h.askWhetherToStay(ctx)
 	h.chooseToWaitOutDelay(ctx)
 	if h.stays() || h.restsHere() {
 		return nil
 	}
 	return h.release(ctx, reason, h.withRestOfDelay(delay))
+}
+
+func (h *Held) askWhetherToStay(ctx context.Context) {
+	h.mustStay = !h.isLast && h.handler.MustStay(ctx, h.outage)
 }
 
 // ReleaseForGood gives back a last delivery, so that the broker makes it a dead letter. It must be listed as exhausted before.

@@ -93,6 +93,9 @@ func (l *loop) tryHeld(ctx context.Context, h *Held) {
 	h.tryBegan.Store(int64(time.Since(h.received)))
 	l.try(func() { h.handler.Try(ctx) })
 	h.tryBegan.Store(noTry)
+	if !h.finished && h.reason == "" { // the broker's timeout would take it back
+		h.askWhetherToStay(ctx)
+	}
 	if !h.finished && h.reason == "" && h.hasDeadline && !h.isLeftToTimeout() { // its timeout is the usual delay
 		h.chooseToWaitOutDelay(ctx)
 	}
@@ -162,7 +165,10 @@ func (l *loop) giveBack(ctx context.Context, h *Held, reason string, delay time.
 // stopping, so the database gets that time once more.
 func (l *loop) giveUp(ctx context.Context, h *Held) {
 	reason := "the consumer has stopped during the last delivery"
-	if !h.isLast {
+	switch {
+	case h.mustStay:
+		reason = "the consumer has stopped, and the broker's dead-letter policy could lose the message's key"
+	case !h.isLast:
 		reason = "the consumer has stopped shortly before the end of the broker's retention"
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.options.StopTimeout)

@@ -23,17 +23,12 @@ const (
 
 var consumers = []string{Shipping, Billing}
 
-// MaxDeadLetterBytes is the size limit of the dead-letter destination of [Shipping], if the broker has such a setting.
-const MaxDeadLetterBytes = 100_000
-
 // A Drill connects [RunDrill] to one kind of broker.
 type Drill struct {
 	// Server is the broker's name for [serverenv.StartNodes].
 	Server string
 	// OrdersByDefault says that the manual promises the order of a key for [Billing] too.
 	OrdersByDefault bool
-	// LimitsDeadLetters says that the dead-letter destination refuses more than [MaxDeadLetterBytes].
-	LimitsDeadLetters bool
 	// Create makes the destinations of both consumers, with a replica on each node.
 	Create func(t *testing.T, nodes []serverenv.Node) Destinations
 	// Connect runs in each process of the service, whatever its role. A client that uses one node at a time must try
@@ -47,7 +42,7 @@ type Destinations struct {
 	Leader func(ctx context.Context) (host string, err error)
 	// Backlog counts the messages that a consumer has not acknowledged.
 	Backlog func(ctx context.Context) (int, error)
-	// DeadLetters counts the messages in the dead-letter destination of [Shipping].
+	// DeadLetters counts the messages in the dead-letter destination of [Shipping]. It is nil if the broker has no policy for that.
 	DeadLetters func(ctx context.Context) (int, error)
 }
 
@@ -146,11 +141,10 @@ func (r *run) meet(t *testing.T, faults ...fault) {
 		part(f.name, func(t *testing.T) { f.happen(r, t) })
 	}
 	part("no alarm so far", r.checkNoAlarm)
-	part("failing message goes to the broker's dead letters", r.failIntoBroker)
-	part("failing message goes to the store's dead letters", r.failIntoStore)
-	if r.drill.LimitsDeadLetters {
-		part("failing message is too large for the broker's dead letters", r.failTooLarge)
+	if r.destinations.DeadLetters != nil {
+		part("failing message goes to the broker's dead letters", r.failIntoBroker)
 	}
+	part("failing message goes to the store's dead letters", r.failIntoStore)
 	part("message is too large for the broker", r.sendTooLarge)
 	part("broker has all acknowledgments", func(t *testing.T) {
 		r.await(t, r.destinations.Backlog)

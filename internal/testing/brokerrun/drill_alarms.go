@@ -63,7 +63,9 @@ func (r *run) awaitEarlyAlarm(t *testing.T, want int) {
 func (r *run) checkNoAlarm(t *testing.T) {
 	r.alerts = r.awaitAlerts(t, func(a alerts) bool { return !a.isRed })
 	r.awaitEarlyAlarm(t, http.StatusOK)
-	r.awaitDeadLetters(t, 0)
+	if r.destinations.DeadLetters != nil {
+		r.awaitDeadLetters(t, 0)
+	}
 }
 
 // failIntoBroker is the first cause of an alarm, so the alerts must turn red although the store has no dead letter.
@@ -75,11 +77,6 @@ func (r *run) failIntoBroker(t *testing.T) {
 
 func (r *run) failIntoStore(t *testing.T) {
 	r.sendFailing(t, "fails-in-billing", order{FailsIn: Billing})
-	r.awaitStoredLetter(t)
-}
-
-func (r *run) failTooLarge(t *testing.T) {
-	r.sendFailing(t, "large-and-fails", order{FailsIn: Shipping, Padding: randomBytes(2 * MaxDeadLetterBytes)})
 	r.awaitStoredLetter(t)
 }
 

@@ -2,15 +2,11 @@ package brokerrun
 
 import (
 	"fmt"
-	"os"
 	"slices"
-	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/countersign/countersign/ack"
 	"github.com/countersign/countersign/internal/testing/harness/tier"
-	"github.com/countersign/countersign/ops"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 )
@@ -23,6 +19,7 @@ const (
 	DefaultKey KeyRule = "default key"
 	KindAndID  KeyRule = "kind and id" // the kind, a slash, and the sender's id
 	PayloadKey KeyRule = "payload key" // the whole payload
+	NoKey      KeyRule = "no key"      // a function that finds nothing
 )
 
 var keyRules = []KeyRule{DefaultKey, KindAndID, PayloadKey}
@@ -32,7 +29,7 @@ type Letter string
 
 // The letters of the table.
 const (
-	OurLetter     Letter = "our letter"      // a source copies the message to SourceOptions.DeadLetter
+	OurLetter     Letter = "our letter"      // a source copies the message to the destination of its queue's policy
 	BrokersLetter Letter = "broker's letter" // the broker moves the message by its own policy
 	StoredLetter  Letter = "stored letter"   // the consumer keeps the message in its database
 )
@@ -47,10 +44,6 @@ type Topic interface {
 	// Source returns a source of a consumer, which gets every message that is published from now on. The first consumer
 	// has the dead-letter destination that the run's [Letter] needs, and can ask for a second source.
 	Source(consumer string, key KeyRule) ack.Source
-	// LetterSource returns a source without Key that reads the dead-letter destination.
-	LetterSource() ack.Source
-	// PublishStored publishes a dead letter of the database again, as the manual says.
-	PublishStored(letter ops.DeadLetter)
 }
 
 // A Way is a documented way to send a dead letter back.
@@ -60,43 +53,22 @@ type Way[T Topic] struct {
 	// Send takes the only dead letter and sends it back. For a [BrokersLetter], the first consumer is stopped, and Send
 	// first lets the broker make the letter.
 	Send func(topic T)
+	// Reader returns a source that reads the letter where it is, after Send. It is nil for other ways.
+	Reader func(topic T, key KeyRule) ack.Source
 	// IsPrivate says that the other consumers of the topic don't get the message.
 	IsPrivate bool
 }
 
-// The names of the ways that all brokers have. [RunWaysBack] adds them.
-const (
-	ReadInPlace    = "read where it is"
-	Replayed       = "replay"
-	PublishedAgain = "published again"
-)
-
-// An Exception names the combinations in which a consumer has its effect twice, and no source can prevent that.
-type Exception struct {
-	Way  string
-	Keys []KeyRule // of the first consumer
-	// Neighbour is the rule of the second consumer that repeats its effect. If it is empty, the first consumer does.
-	Neighbour KeyRule
-
-	Reason  string
-	Warning string // the sentence of docs/run/dead-letters.md that warns of it
-}
-
-// WarnsOfNeighbours is the manual's warning for a letter that is published to a shared topic without its sender's id.
-const WarnsOfNeighbours = "If you skip this step, another consumer handles the message again if its `Key` reads the id " +
-	"and is not the `Key` of the consumer that rejected the message."
-
-// WarnsOfDefaultNeighbours is the manual's second warning for such a letter, on Pub/Sub and Watermill.
-const WarnsOfDefaultNeighbours = "On Pub/Sub and Watermill, so does a consumer without a `Key`, if the rejecting consumer has one."
+// replayed is the way that all brokers have. [RunWaysBack] adds it.
+const replayed = "replay"
 
 // WaysBack is one broker's part of the table.
 type WaysBack[T Topic] struct {
-	New        func(t *testing.T, letter Letter) T
-	Ways       []Way[T]
-	Exceptions []Exception
+	New  func(t *testing.T, letter Letter) T
+	Ways []Way[T]
 
-	HasTopics       bool // several consumers can get one message
-	StoredIsPrivate bool // PublishStored reaches only the first consumer
+	HasTopics  bool // several consumers can get one message
+	HasOwnKeys bool // the source makes a key up if the Key function finds none
 }
 
 // RunWaysBack checks that a dead letter that comes back is the same message. It combines each way back with each kind
@@ -104,22 +76,29 @@ type WaysBack[T Topic] struct {
 //
 // In each run, the first consumer fails, its message becomes a dead letter, and an operator sends that back. Then the
 // sender repeats the message too. Each consumer must have had its effect once, by books that the library doesn't see.
-// In a listed exception it must have had it twice, so the list can't outlive its reasons.
 //
 // Only make thorough runs the whole table. Otherwise each way runs once or twice.
+//
+// RunWaysBack also checks the replay of a message without a key, and a rejection that nobody would keep.
 func RunWaysBack[T Topic](t *testing.T, table WaysBack[T]) {
-	requireWarnings(t, table.Exceptions)
-	ways := append(slices.Clone(table.Ways),
-		Way[T]{Name: ReadInPlace, Letter: OurLetter, IsPrivate: true},
-		Way[T]{Name: Replayed, Letter: StoredLetter, IsPrivate: true},
-		Way[T]{Name: PublishedAgain, Letter: StoredLetter, IsPrivate: table.StoredIsPrivate},
-	)
-	var size tableSize
-	t.Cleanup(func() {
-		t.Logf("%d runs with %d combinations, of which %d are exceptions", size.runs.Load(), size.combinations.Load(), size.exceptions.Load())
+	t.Run("own loop", func(t *testing.T) {
+		t.Parallel()
+		runOwnLoop(t, table.New(t, StoredLetter))
 	})
+	for _, kind := range []consumerKind{gateThatGivesUp, onceConsumer} {
+		for _, key := range keyRules {
+			if table.HasOwnKeys || !tier.IsThorough() && key != KindAndID {
+				continue
+			}
+			t.Run(fmt.Sprintf("no key/%s/%s", kind, key), func(t *testing.T) {
+				t.Parallel()
+				runKeyless(t, table.New(t, StoredLetter), kind, key)
+			})
+		}
+	}
+	ways := append(slices.Clone(table.Ways), Way[T]{Name: replayed, Letter: StoredLetter, IsPrivate: true})
 	for _, way := range ways {
-		for _, kind := range kindsFor(way.Name, way.Letter) {
+		for _, kind := range kindsFor(way.Letter) {
 			for _, key := range keyRules {
 				if !tier.IsThorough() && !table.isInSample(way, kind, key) {
 					continue
@@ -131,23 +110,20 @@ func RunWaysBack[T Topic](t *testing.T, table WaysBack[T]) {
 					r.makeLetter()
 					r.sendBack()
 					r.repeat()
-					r.checkBooks(&size)
+					r.checkBooks()
 				})
 			}
 		}
 	}
 }
 
-// A tableSize counts what has run. A combination is a run with one of its neighbours, or a run without any.
-type tableSize struct{ runs, combinations, exceptions atomic.Int64 }
-
-// kindsFor returns the kinds of consumers whose letters can take a way.
-func kindsFor(way string, letter Letter) []consumerKind {
-	switch {
-	case way == Replayed: // operators can't replay the letters of a gate
-		return []consumerKind{onceConsumer}
-	case letter == BrokersLetter: // a gate that gives a message up makes the letter itself
+// kindsFor returns the kinds of consumers that can have a letter.
+func kindsFor(letter Letter) []consumerKind {
+	if letter == BrokersLetter { // a gate that gives a message up makes the letter itself
 		return []consumerKind{gateInDoubt, onceConsumer}
+	}
+	if letter == StoredLetter { // the replay of a call in doubt is refused
+		return []consumerKind{gateThatGivesUp, onceConsumer}
 	}
 	return []consumerKind{gateInDoubt, gateThatGivesUp, onceConsumer}
 }
@@ -155,20 +131,9 @@ func kindsFor(way string, letter Letter) []consumerKind {
 // isInSample selects the runs of a way that need the sender's id: one for a gate, and one for its neighbours.
 func (table WaysBack[T]) isInSample(way Way[T], kind consumerKind, key KeyRule) bool {
 	if kind == onceConsumer && key == PayloadKey {
-		return way.Name == Replayed || table.HasTopics && !way.IsPrivate
+		return way.Name == replayed || table.HasTopics && !way.IsPrivate
 	}
-	return kind == gateInDoubt && key == KindAndID
-}
-
-// requireWarnings checks that the manual has the warning of each exception. Tests run in the folder of a broker.
-func requireWarnings(t *testing.T, exceptions []Exception) {
-	manual, err := os.ReadFile("../../docs/run/dead-letters.md")
-	require.NoError(t, err)
-	for _, e := range exceptions {
-		require.NotEmpty(t, e.Reason)
-		require.NotEmpty(t, e.Warning)
-		require.True(t, strings.Contains(string(manual), e.Warning), "the manual lacks the warning %q", e.Warning)
-	}
+	return kind == kindsFor(way.Letter)[0] && key == KindAndID
 }
 
 // The only message of a run.
@@ -228,25 +193,23 @@ func (r *tableRun[T]) makeLetter() {
 		wantEffects = 1
 	}
 	require.Equal(r, wantEffects, r.first.effects.Load(), "effects before the letter's return")
-	r.first.repair()
+	r.first.repair(r.way.Name != replayed)
 }
 
 // sendBack does what the operator does, and waits until each consumer has finished with the result.
 func (r *tableRun[T]) sendBack() {
-	switch r.way.Name {
-	case Replayed:
+	if r.way.Name == replayed {
 		r.first.replay()
-		r.first.await("the replay", func() bool { return r.first.effects.Load() > 0 })
+		r.first.await("the replay", r.first.isLetterHandled)
+		require.Positive(r, r.first.effects.Load(), "the letter counts as handled without its effect")
 		return
-	case ReadInPlace:
-		r.first.consume(r.topic.LetterSource())
-	case PublishedAgain:
-		r.topic.PublishStored(r.first.storedLetter())
-	default:
-		r.way.Send(r.topic)
 	}
+	r.way.Send(r.topic)
 	if r.way.Letter == BrokersLetter {
 		r.first.consume(r.topic.Source(FirstConsumer, r.key))
+	}
+	if r.way.Reader != nil {
+		r.first.consume(r.way.Reader(r.topic, r.key))
 	}
 	r.first.awaitAcks(1)
 	require.Positive(r, r.first.effects.Load(), "the letter was acknowledged without its effect")
@@ -272,37 +235,10 @@ func (r *tableRun[T]) awaitNeighbours() {
 	}
 }
 
-// checkBooks compares each consumer's effects with the table.
-func (r *tableRun[T]) checkBooks(size *tableSize) {
-	size.runs.Add(1)
-	isFirstExcepted := r.checkEffects(r.first, "")
-	count := func(isException bool) {
-		size.combinations.Add(1)
-		if isException {
-			size.exceptions.Add(1)
-		}
-	}
-	if len(r.neighbours) == 0 {
-		count(isFirstExcepted)
-	}
+// checkBooks requires one effect of each consumer.
+func (r *tableRun[T]) checkBooks() {
+	assert.EqualValues(r, 1, r.first.effects.Load(), "effects of the first consumer")
 	for key, neighbour := range r.neighbours {
-		isExcepted := r.checkEffects(neighbour, key)
-		count(isFirstExcepted || isExcepted)
+		assert.EqualValues(r, 1, neighbour.effects.Load(), "effects of the neighbour with the %s", key)
 	}
-}
-
-// checkEffects checks one consumer, and reports whether it is an exception. neighbour is empty for the first consumer.
-func (r *tableRun[T]) checkEffects(c *tableConsumer, neighbour KeyRule) (isException bool) {
-	who := "the first consumer"
-	if neighbour != "" {
-		who = "the neighbour with the " + string(neighbour)
-	}
-	for _, e := range r.table.Exceptions {
-		if e.Way == r.way.Name && slices.Contains(e.Keys, r.key) && e.Neighbour == neighbour {
-			assert.EqualValues(r, 2, c.effects.Load(), "effects of %s, which is an exception because %s", who, e.Reason)
-			return true
-		}
-	}
-	assert.EqualValues(r, 1, c.effects.Load(), "effects of %s", who)
-	return false
 }

@@ -1,6 +1,7 @@
 package brokerrun
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -118,10 +119,10 @@ func (c *tableConsumer) findCharge(_ context.Context, r ack.Record) (ack.Finding
 	return ack.Finding{Evidence: r.ProviderKey}, nil
 }
 
-// repair ends the outage, and reopens the record that a gate has given up.
-func (c *tableConsumer) repair() {
+// repair ends the outage. It can also reopen the record that a gate has given up, which a replay does by itself.
+func (c *tableConsumer) repair(needsReopening bool) {
 	c.isFailing.Store(false)
-	if c.kind != gateThatGivesUp {
+	if c.kind != gateThatGivesUp || !needsReopening {
 		return
 	}
 	c.await("the reopened record", func() bool { // the gate can still be writing the record
@@ -139,11 +140,10 @@ func (c *tableConsumer) subject() countersign.Subject {
 	return countersign.NewSubject(countersign.DeliverySubject, c.recordKey())
 }
 
-func (c *tableConsumer) storedLetter() ops.DeadLetter {
+func (c *tableConsumer) isLetterHandled() bool {
 	letters, err := ops.ReadDeadLetters(c.t.Context(), c.db, c.subject())
 	require.NoError(c.t, err)
-	require.Len(c.t, letters, 1)
-	return letters[0]
+	return len(letters) == 0 || !letters[0].HandledAt.IsZero()
 }
 
 func (c *tableConsumer) replay() {
@@ -223,7 +223,7 @@ func (d *watchedDelivery) Reject(ctx context.Context, reason string) error {
 	assert.True(c.t, c.isFailing.Load(), "a healthy consumer has rejected a message: %s", reason)
 	err := d.Delivery.Reject(ctx, reason)
 	if err == nil {
-		c.key.Store(d.message.Key)
+		c.key.Store(cmp.Or(d.message.Key, "?"+d.message.ID))
 		c.rejections.Add(1)
 	}
 	return err

@@ -8,7 +8,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
@@ -74,6 +76,13 @@ func (s *Shop) findCharge(_ context.Context, r ack.Record) (ack.Finding, error) 
 		return ack.Finding{}, errNoAnswer
 	}
 	return ack.Finding{Evidence: r.ProviderKey}, nil
+}
+
+// DeadLetters returns how many messages have a dead letter in the store.
+func (s *Shop) DeadLetters() int {
+	page, err := ops.List(s.tb.Context(), s.ledger, ops.Filter{Kind: countersign.DeliverySubject, State: "dead_letter"})
+	require.NoError(s.tb, err)
+	return len(page.Items)
 }
 
 // Charges returns how often the bank has taken money.

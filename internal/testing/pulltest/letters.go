@@ -13,8 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// CheckLetterInStore lets a consumer give up the next message of a source, whose dead-letter destination must refuse
-// it. The store must then have the body, without a further attempt. The consumer has stopped when CheckLetterInStore
+// CheckLetterInStore lets a consumer give up the next message of a source, whose queue has no dead-letter destination
+// that takes it. The store must then have the body, without a further attempt. The consumer has stopped when CheckLetterInStore
 // returns.
 func CheckLetterInStore(tb testing.TB, s ack.Source, body []byte) {
 	tb.Helper()
