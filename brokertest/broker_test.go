@@ -188,6 +188,8 @@ func (*fakeSource) Confirms() bool { return true }
 func (s *fakeSource) DecodeLetter(e ack.Envelope) (ack.Message, error) {
 	m := broker.ReadEnvelope(e, e.Subject)
 	switch s.fault {
+	case "no key is made up":
+		return m, errors.New("a letter needs a key")
 	case "letter is not decoded":
 		m.Payload = bytes.ToValidUTF8(m.Payload, nil)
 	case "letter loses its headers":

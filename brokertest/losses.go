@@ -101,17 +101,33 @@ func omitKey(q *queue) {
 		if err != nil {
 			q.Fatalf("a message without a key was not handled, and the source has not refused it: %v", err)
 		}
-		if _, canReplay := q.source.(ack.ReplaySource); !handled && (!canReplay || q.countLetters(db) != sent) {
+		if !handled && q.countReplayable(db) != sent {
 			q.failOrRepeat("a message without a key was delivered, but not handled")
 		}
 	}
 }
 
-func (q *queue) countLetters(db *memory.Store) int {
+// countReplayable returns how many letters of messages without a key the source can decode.
+func (q *queue) countReplayable(db *memory.Store) (count int) {
 	q.Helper()
+	source, ok := q.source.(ack.ReplaySource)
+	if !ok {
+		return 0
+	}
 	page, err := ops.List(q.Context(), db, ops.Filter{Kind: countersign.DeliverySubject, State: "dead_letter"})
 	q.must("list the dead letters", err)
-	return len(page.Items)
+	for _, item := range page.Items {
+		letters, err := ops.ReadDeadLetters(q.Context(), db, item.Subject)
+		q.must("read the dead letters", err)
+		for _, letter := range letters {
+			e := envelopeOf(letter)
+			e.NeedsKey, e.ID, e.PublishedAt = true, letter.Delivery, letter.PublishedAt
+			if _, err := source.DecodeLetter(e); err == nil {
+				count++
+			}
+		}
+	}
+	return count
 }
 
 func (q *queue) expectRefusedAgain(db *memory.Store) {

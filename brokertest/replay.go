@@ -92,14 +92,18 @@ func (q *queue) awaitLetter(db *database, key string) ops.DeadLetter {
 	return letters[0]
 }
 
-// expectDecoded checks what the source alone makes of a letter. The letters of older releases have stored nothing else.
-func (q *queue) expectDecoded(source ack.ReplaySource, letter ops.DeadLetter, want ack.Message) {
-	q.Helper()
+func envelopeOf(letter ops.DeadLetter) ack.Envelope {
 	e := ack.Envelope{Subject: letter.Subject, RoutingKey: letter.OrderKey, Body: letter.Body}
 	for _, h := range letter.Headers {
 		e.Headers = append(e.Headers, ack.Header(h))
 	}
-	got, err := source.DecodeLetter(e)
+	return e
+}
+
+// expectDecoded checks what the source alone makes of a letter. The letters of older releases have stored nothing else.
+func (q *queue) expectDecoded(source ack.ReplaySource, letter ops.DeadLetter, want ack.Message) {
+	q.Helper()
+	got, err := source.DecodeLetter(envelopeOf(letter))
 	q.must("decode a dead letter", err)
 	if !bytes.Equal(got.Payload, want.Payload) {
 		q.Fatalf("the letter was decoded with the Payload %q, want %q", got.Payload, want.Payload)
