@@ -20,6 +20,9 @@ import (
 
 const oddText = "é😀 \x1b[2J\x7f\u009b\u202e\u2028\U000e0001"
 
+// escapedAccents is the beginning of oddText in an export.
+const escapedAccents = `\u00e9\ud83d\ude00`
+
 // oddExport returns the export of a store that has oddText.
 func oddExport(t *testing.T) string {
 	t.Helper()
@@ -38,11 +41,11 @@ func inUTF16(order binary.AppendByteOrder, text string) (b []byte) {
 	return b
 }
 
-func TestExportEscapesControls(t *testing.T) {
+func TestExportEscapesAllButPrintableASCII(t *testing.T) {
 	inEmptyFolder(t)
 	export := oddExport(t)
-	assert.Contains(t, export, "é😀")
-	assert.False(t, strings.ContainsFunc(export, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }), "%q", export)
+	assert.Contains(t, export, escapedAccents)
+	assert.False(t, strings.ContainsFunc(export, func(r rune) bool { return r != '\n' && (r > unicode.MaxASCII || !unicode.IsPrint(r)) }), "%q", export)
 	code, _, errs := runCommand(t, export, "import", "copy.db")
 	require.Zero(t, code, errs)
 	_, acts, _ := runCommand(t, "", "acts", "copy.db")
@@ -52,7 +55,8 @@ func TestExportEscapesControls(t *testing.T) {
 func TestImportTakesFilesAsTheyAreSaved(t *testing.T) {
 	inEmptyFolder(t)
 	export := oddExport(t)
-	crlf := strings.ReplaceAll(export, "\n", "\r\n")
+	unescaped := strings.ReplaceAll(export, escapedAccents, "é😀") // as older releases write it
+	crlf := strings.ReplaceAll(unescaped, "\n", "\r\n")
 	var zipped bytes.Buffer
 	zip := gzip.NewWriter(&zipped)
 	_, err := zip.Write([]byte(export))
@@ -68,7 +72,7 @@ func TestImportTakesFilesAsTheyAreSaved(t *testing.T) {
 		assert.Equal(t, export, again, name)
 	}
 	for name, content := range map[string][]byte{
-		"latin-1": []byte(strings.ReplaceAll(export, "é", "\xe9")), "half a character": append(inUTF16(binary.LittleEndian, export), 0), "half zipped": zipped.Bytes()[:zipped.Len()-4],
+		"latin-1": []byte(strings.ReplaceAll(unescaped, "é", "\xe9")), "half a character": append(inUTF16(binary.LittleEndian, export), 0), "half zipped": zipped.Bytes()[:zipped.Len()-4],
 	} {
 		code, _, _ := runCommand(t, string(content), "import", "-dry-run")
 		assert.Equal(t, exitError, code, name)

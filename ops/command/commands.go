@@ -179,7 +179,7 @@ var commands = []command{
 		},
 	},
 	{name: "verify", about: "Check every record, and print those that break a rule. The store can be in use.", example: "shop.db", run: verify, flags: printing},
-	{name: "export", about: "Write all records as JSON Lines. Stop all writers before.", example: "shop.db > shop.jsonl", run: export, flags: printing},
+	{name: "export", about: "Write all records as JSON Lines. Stop all writers before: if the store changes, the exit code is 1.", example: "shop.db > shop.jsonl", run: export, flags: printing},
 	{
 		name: "import", args: "[FILE]", about: "Read an export into an empty store, also of another kind. If it fails, run it again: it starts over.", example: "postgres://localhost/shop shop.jsonl",
 		access: itself, takesFile: true, most: 1, run: importAll, flags: func(o *options, f *flag.FlagSet) {

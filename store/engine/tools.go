@@ -90,8 +90,11 @@ func DriverOf(s Store) driver.Driver {
 }
 
 // Export writes all records of a store as JSON Lines: one object for each row, with its table and its columns, and in the
-// end one with the number of records. Nobody may write to the store meanwhile. While an import or an erasure is unfinished, the error
-// is a [*store.UnusableError].
+// end one with the number of records. It escapes all but ASCII. While an import or an erasure is unfinished, the
+// error is a [*store.UnusableError].
+//
+// Nobody may write to the store meanwhile, so Export reads it twice. If the readings differ, it marks the export as torn,
+// which [Import] refuses, and its error matches countersign.ErrConflict.
 func Export(ctx context.Context, s Store, w io.Writer) error {
 	return transfer.Export(ctx, DriverOf(s), w)
 }

@@ -80,6 +80,9 @@ func (e *exportReader) next() (*driver.Table, []any, error) {
 	if err := json.Unmarshal(text, &line); err != nil {
 		return nil, nil, e.malformed("is damaged or not complete: " + err.Error())
 	}
+	if line.Torn != "" {
+		return nil, nil, e.malformed(reasonTorn)
+	}
 	if line.Records != nil {
 		return nil, nil, e.checkEnd(*line.Records)
 	}
@@ -122,10 +125,11 @@ func (e *exportReader) checkEnd(records int) error {
 	return err
 }
 
-// An importedLine is an [exportedRow] or an [exportEnd].
+// An importedLine is an [exportedRow], a [tornMark] or an [exportEnd].
 type importedLine struct {
 	Table string                     `json:"table"`
 	Row   map[string]json.RawMessage `json:"row"`
+	tornMark
 	exportEnd
 }
 
