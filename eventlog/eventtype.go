@@ -19,7 +19,7 @@ type EventType struct {
 	// Schema is a JSON schema of the draft that its $schema names: 4, 6, 7 (the default), 2019-09
 	// or 2020-12. References to other documents are refused; nothing is ever fetched. The schema
 	// `true` accepts any JSON. Registration warns in [log/slog.Default] about keywords and
-	// formats that are not checked.
+	// formats that are not checked. A byte order mark before the schema is dropped.
 	Schema []byte
 }
 

@@ -24,7 +24,7 @@ type Trigger struct {
 	// Schema is a JSON schema for the payloads, of the draft that its $schema names: 4, 6, 7 (the
 	// default), 2019-09 or 2020-12. References to other documents are refused; nothing is ever
 	// fetched. The schema `true` accepts any JSON. Registration warns in [log/slog.Default] about
-	// keywords and formats that are not checked.
+	// keywords and formats that are not checked. A byte order mark before the schema is dropped.
 	Schema []byte
 }
 
@@ -101,7 +101,7 @@ func (r RegisterTriggers) Check() error {
 		if err != nil {
 			return &SchemaError{Trigger: t.ID, Err: err}
 		}
-		if pointer, found := findCompliance(t.Schema, source.Places()); found {
+		if pointer, found := findCompliance(source.Text(), source.Places()); found {
 			return &ComplianceError{Trigger: t.ID, Pointer: pointer}
 		}
 	}

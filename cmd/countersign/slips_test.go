@@ -115,7 +115,7 @@ func TestNewFileNeedsANameThatIsMeant(t *testing.T) {
 	t.Setenv(commonVariable, "")
 	slips := []string{
 		"true", "False", "0", "null", "$(DATABASE_URL)", "${DB}", "$db", "%DATABASE_URL%", "shop-$TENANT.db", "{{ .Values.db }}",
-		"<no value>", `"shop.db"`, "\u201cshop.db\u201d", "shop.db\r", "DATABASE_URL", "DATABASE_URL=shop.db", "\u2013x", "dry-run",
+		"<no value>", `"shop.db"`, "\u201cshop.db\u201d", "shop.db\n", "DATABASE_URL", "DATABASE_URL=shop.db", "\u2013x", "dry-run",
 		"up", "down", "status", "help", "y", "n",
 	}
 	for _, name := range append(slips, "file:true", "sqlite://$(DB)", filepath.Join(folder, "$(DB).db")) {

@@ -26,6 +26,7 @@ type DefinitionPlan struct {
 func DecideEventTypes(before eventlog.Definitions, req eventlog.RegisterEventTypes) (DefinitionPlan, error) {
 	plan := DefinitionPlan{Revision: before.Revision, Constraints: before.Constraints}
 	for _, t := range req.Types {
+		t.Schema = jsonschema.WithoutMark(t.Schema)
 		generation := max(t.Generation, 1)
 		old, ok := findDefinition(before, eventlog.EventTypeDefinition, t.ID, generation)
 		switch {

@@ -38,7 +38,7 @@ func NewCompiler(size int) *Compiler {
 
 // Compile is like the function [Compile], within what earlier schemas have left of the limits.
 func (c *Compiler) Compile(schema []byte) (*Source, error) {
-	p, err := c.compile(schema, (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
+	p, err := c.compile(WithoutMark(schema), (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
 		(*parser).findDiscriminators, (*parser).checkVisits, (*parser).checkEnvelope)
 	if err != nil {
 		return nil, err
@@ -63,7 +63,7 @@ type Loader struct{ compiler Compiler }
 // Load compiles a stored schema. The error is a [*SchemaError], and means that the text is damaged.
 func (l *Loader) Load(schema []byte) (*Schema, error) {
 	l.compiler.memory = math.MaxInt64
-	p, err := l.compiler.compile(Original(schema), (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
+	p, err := l.compiler.compile(WithoutMark(Original(schema)), (*parser).checkMetaschema, (*parser).bindDynamic, (*parser).checkInPlace,
 		(*parser).findDiscriminators)
 	if err != nil {
 		return nil, err

@@ -120,7 +120,7 @@ func (p *parser) checkDocument() error {
 // documents. A text that is not valid JSON is equal only to the same text. Each can be a
 // registered text or a stored one.
 func Equal(a, b []byte) bool {
-	a = Original(a)
-	b = Original(b)
+	a = WithoutMark(Original(a))
+	b = WithoutMark(Original(b))
 	return bytes.Equal(a, b) || bytes.Equal(jsonvalue.Identity(nil, a, false), jsonvalue.Identity(nil, b, false))
 }

@@ -21,6 +21,11 @@ func (p *parser) checkEnvelope() error {
 	return nil
 }
 
+// WithoutMark returns a schema without the byte order mark that an editor has saved before it. The mark is not stored.
+func WithoutMark(schema []byte) []byte {
+	return bytes.TrimPrefix(schema, []byte(jsonvalue.ByteOrderMark))
+}
+
 // Text returns the text to store. It shares no memory with the one that was compiled.
 func (s *Source) Text() []byte { return s.parser.tree.Doc }
 

@@ -9,6 +9,9 @@ import (
 // an array of scalars depth 1.
 const MaxDepth = 512
 
+// ByteOrderMark is what some editors put before a text in UTF-8.
+const ByteOrderMark = "\ufeff"
+
 // Limits says how large a document may be.
 type Limits struct {
 	Depth  int // of nested arrays and objects; 0 means [MaxDepth]
@@ -45,6 +48,9 @@ const (
 func scan(doc []byte, limits Limits, tree *Tree) error {
 	if !utf8.Valid(doc) {
 		return &SyntaxError{Offset: validPrefix(doc), Reason: "not UTF-8"}
+	}
+	if bytes.HasPrefix(doc, []byte(ByteOrderMark)) {
+		return &SyntaxError{Reason: "a byte order mark"}
 	}
 	var (
 		room   [64]byte

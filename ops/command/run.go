@@ -111,6 +111,7 @@ func Run(ctx context.Context, p Program, args []string, in io.Reader, out, errs 
 	c := newCall(p)
 	c.in, c.out, c.errs = in, out, errs
 	c.width = terminalWidth(out)
+	args = cleanArguments(args)
 	if len(args) == 0 {
 		c.usage(errs)
 		return exitError

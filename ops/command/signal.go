@@ -1,13 +1,14 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/internal/port/flowstore"
 	"github.com/countersign/countersign/ops"
 )
@@ -61,13 +62,15 @@ func (c *call) remarkOnName(ctx context.Context) string {
 }
 
 // readValue replaces the value "-" of a flag by the standard input. An argument can't be as long as a value.
+// Either loses what an editor has added.
 func (c *call) readValue(value *string, flagName string) error {
 	if *value != standardInput {
+		*value = cmp.Or(pasted.JSON(*value), *value) // a blank one is refused later, and must not look like none
 		return nil
 	}
-	const mostBytes = flowstore.MaxValueBytes + len("\r\n")
+	const mostBytes = flowstore.MaxValueBytes + len(pasted.ByteOrderMark+"\r\n")
 	text, err := io.ReadAll(io.LimitReader(c.in, int64(mostBytes)+1))
-	*value = strings.TrimSpace(string(text))
+	*value = pasted.JSON(string(text))
 	switch {
 	case err != nil:
 		return fmt.Errorf("the standard input for -%s can't be read: %w", flagName, err)

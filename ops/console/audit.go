@@ -5,11 +5,11 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/ack"
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -75,7 +75,7 @@ func (r *request) actFilter() (f ops.ActFilter, err error) {
 	f = ops.ActFilter{
 		Operator: r.query.Get("operator"),
 		Action:   ops.Action(r.query.Get("action")),
-		Record:   strings.TrimSpace(r.query.Get("record")), // as in a search
+		Record:   pasted.Trim(r.query.Get("record")), // as in a search
 		After:    r.query.Get("after"),
 		Newest:   true,
 		Limit:    pageSize,

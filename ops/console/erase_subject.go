@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 	"net/http"
-	"strings"
 	"time"
 
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -41,7 +41,7 @@ func (p *eraseSubjectPage) CheckURL() string { return p.URL() + "&check=yes" }
 func (p *eraseSubjectPage) HasRecords() bool { return p.Outcome.Erased != ops.DataSubjectRecords{} }
 
 func newEraseSubjectPage(r *request) *eraseSubjectPage {
-	return &eraseSubjectPage{Subject: strings.TrimSpace(r.query.Get("name"))}
+	return &eraseSubjectPage{Subject: pasted.Trim(r.query.Get("name"))}
 }
 
 func (p *eraseSubjectPage) response(status int) response {

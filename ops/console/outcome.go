@@ -3,8 +3,8 @@ package console
 import (
 	"slices"
 	"strconv"
-	"strings"
 
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -23,7 +23,7 @@ type outcomeForm struct {
 
 func outcomeFormOf(r *request) outcomeForm {
 	round, _ := strconv.Atoi(r.PostForm.Get("round")) // the form of an older release has none
-	return outcomeForm{Round: round, Step: r.PostForm.Get("step"), Kind: r.PostForm.Get("outcome"), Value: strings.TrimSpace(r.PostForm.Get("value"))}
+	return outcomeForm{Round: round, Step: r.PostForm.Get("step"), Kind: r.PostForm.Get("outcome"), Value: pasted.JSON(r.PostForm.Get("value"))}
 }
 
 // isComplete keeps an empty field from meaning that an undo was done.

@@ -41,8 +41,8 @@ func TestFormSendsASignalOnce(t *testing.T) {
 	assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", strings.Repeat("1", 4<<20)).text(), "too large")
 
 	large := `"` + strings.Repeat("/", 1<<20-10) + `"` // three times as long in a form
-	for range 2 {
-		assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", large).text(), "Signal sent by ann: phoned")
+	for _, value := range []string{"\ufeff" + large + "\r\n", large} { // the first is pasted from an editor
+		assert.Contains(t, form.submit("reason", "phoned", "signal", "plan", "value", value).text(), "Signal sent by ann: phoned")
 		app.Work(t)
 	}
 	assert.Contains(t, ann.get(story).text(), "in round 2")

@@ -3,8 +3,8 @@ package console
 import (
 	"context"
 	"slices"
-	"strings"
 
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops"
 	"github.com/countersign/countersign/ops/internal/shell"
 )
@@ -26,7 +26,7 @@ type searchPage struct {
 func showSearch(r *request) (response, error) {
 	data := searchPage{Text: r.query.Get("q")}
 	res := response{template: "search", title: "Search", data: &data}
-	id := strings.TrimSpace(data.Text)
+	id := pasted.Trim(data.Text)
 	if id == "" {
 		return res, nil
 	}

@@ -6,10 +6,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"net/http"
-	"strings"
 
 	"github.com/countersign/countersign"
 	"github.com/countersign/countersign/internal/digest"
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops"
 )
 
@@ -20,7 +20,7 @@ type signalForm struct {
 }
 
 func signalFormOf(r *request) signalForm {
-	return signalForm{Name: r.PostForm.Get("signal"), Value: strings.TrimSpace(r.PostForm.Get("value")), Token: r.PostForm.Get("token")}
+	return signalForm{Name: r.PostForm.Get("signal"), Value: pasted.JSON(r.PostForm.Get("value")), Token: r.PostForm.Get("token")}
 }
 
 // withDefaults fills in a name only if there is no choice, because a browser suggests only the names that match the field.

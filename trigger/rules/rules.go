@@ -12,6 +12,7 @@ import (
 // again if only its name has changed.
 func DecideRegistration(newest map[string]trigger.Definition, req trigger.RegisterTriggers, now time.Time) (put []trigger.Definition, revisions []uint32) {
 	for _, t := range req.Triggers {
+		t.Schema = jsonschema.WithoutMark(t.Schema)
 		d, ok := newest[t.ID]
 		switch {
 		case ok && req.KeepExisting:

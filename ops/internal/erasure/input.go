@@ -7,15 +7,16 @@ import (
 	"strings"
 
 	"github.com/countersign/countersign"
+	"github.com/countersign/countersign/internal/operating/pasted"
 	"github.com/countersign/countersign/ops/internal/record"
 	"github.com/countersign/countersign/ops/model"
 )
 
 // A mistake in the query finds nothing, and an erasure that finds nothing is complete. So the usual mistakes are repaired or refused.
 
-// searchTypedID searches for an id as it is, or else without the white space that was pasted with it.
+// searchTypedID searches for an id as it is, or else without the white space or byte order mark pasted with it.
 func searchTypedID(ctx context.Context, s record.Store, q model.ErasureQuery) (*planner, error) {
-	trimmed := strings.TrimSpace(q.ID)
+	trimmed := pasted.Trim(q.ID)
 	if trimmed != q.ID && checkQuery(q) == nil {
 		p, err := newPlanner(ctx, s, q, start{})
 		if err != nil || p.hasWholeMatch() {

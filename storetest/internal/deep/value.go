@@ -280,7 +280,7 @@ var (
 	}
 	badIntegers = []uint64{0, 1 << 31, 1 << 63, 1<<63 + 1, 1<<64 - 1}
 	badLengths  = []int64{-1, -1 << 31, 1 << 31}
-	badContents = []string{"", " ", "{", "nul", "1 2", "{}x", "{'a':1}", "[1,]", "\xff", "\"\xed\xa0\x80\"", "\"\x00\"", "\ufeff{}", "01", "NaN", strings.Repeat("[", 70_000)}
+	badContents = []string{"", " ", "{", "nul", "1 2", "{}x", "{'a':1}", "[1,]", "\xff", "\"\xed\xa0\x80\"", "\"\x00\"", "\ufeff\ufeff{}", "01", "NaN", strings.Repeat("[", 70_000)}
 	badTimes    = []time.Time{time.Date(10000, 1, 1, 0, 0, 0, 0, time.UTC), time.Date(0, 12, 31, 23, 59, 59, 0, time.UTC)}
 )
 
