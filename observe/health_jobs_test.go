@@ -140,3 +140,36 @@ func TestOneCustomersOwnKeyDoesNotMakeJobsLate(t *testing.T) {
 		assert.Equal(t, want, code, body)
 	}
 }
+
+func TestOverdueHandlerRaisesTheAlarmUntilItCompletesItsJob(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		database := countersigntest.Memory(t)
+		db := database.Open()
+		_, err := occurrence.Define[int]("mail", occurrence.JobOptions{}).Record(t.Context(), db, 1, nil)
+		require.NoError(t, err)
+		jobs, err := db.ClaimOccurrences(t.Context(), occurrence.ClaimOccurrences{Worker: "python", Lease: occurrence.MaxLease})
+		require.NoError(t, err)
+		require.Len(t, jobs, 1)
+		renewAfter := func(d time.Duration, isOverdue bool) (code int, body string) {
+			database.Advance(d)
+			renewal := occurrence.RenewLease{Lease: jobs[0].Lease, Length: occurrence.MaxLease, Overdue: isOverdue}
+			_, err := db.RenewLease(t.Context(), renewal)
+			require.NoError(t, err)
+			return checkAge(t, db)
+		}
+
+		_, body := renewAfter(4*time.Minute, false)
+		assert.Contains(t, body, `"running":1,"failing":0`)
+		code, body := renewAfter(2*time.Minute, true)
+		assert.Equal(t, http.StatusOK, code, "six minutes are within the limit")
+		assert.Contains(t, body, `"running":1,"failing":1`)
+		code, body = renewAfter(5*time.Minute, true)
+		assert.Equal(t, http.StatusServiceUnavailable, code)
+		assert.Contains(t, body, "the oldest job waits for 660 seconds")
+
+		_, err = db.CompleteOccurrence(t.Context(), occurrence.CompleteOccurrence{Lease: jobs[0].Lease})
+		require.NoError(t, err)
+		code, body = checkAge(t, db)
+		assert.Equal(t, http.StatusOK, code, body)
+	})
+}

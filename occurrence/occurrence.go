@@ -107,7 +107,8 @@ type Occurrence struct {
 	HeldSince time.Time `json:",omitzero"`
 
 	// FailingSince is the time of the first of the attempts that have failed in a row, while the job is unfinished or quarantined.
-	// A stored step, a postponement and an operator's retry each end such a row.
+	// A stored step, a postponement and an operator's retry each end such a row. An attempt whose handler is
+	// overdue counts from its claim: see [RenewLease].
 	FailingSince time.Time `json:",omitzero"`
 
 	// WaitReason is what the last run has left a waiting job waiting for: "sleeping", "awaiting_signal", "awaiting_children",

@@ -262,6 +262,11 @@ type RenewLease struct {
 	Scope  countersign.Scope
 	Lease  Lease
 	Length time.Duration // from now on; 0 is DefaultLease, a longer one than MaxLease is shortened to that
+
+	// Overdue says that the handler has outlasted its timeout, and still runs. The job gets that as its LastError, and
+	// counts as failing since its claim, so that alerts see it. Its lease and its attempts stay, and it can still be
+	// completed. Python and Node workers set it. A store without FailingSince can ignore it.
+	Overdue bool
 }
 
 // Check returns the first error in the request.

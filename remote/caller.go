@@ -36,7 +36,7 @@ type Right string
 const (
 	// Record permits recording jobs and starting flows. A job kind that is new is registered for that, without a schema.
 	Record Right = "record"
-	// Work permits claiming, settling and reading jobs, and effects that have a receipt, with their events.
+	// Work permits claiming, settling and reading jobs, and recording and reading receipts. Events need Append.
 	Work Right = "work"
 	// Define lets a claim set the attempts, concurrency and rate of job kinds, for all workers. Go workers with typed jobs need it
 	// besides Work. With the scope of the whole event store, it also permits defining named limits and the values of their keys.

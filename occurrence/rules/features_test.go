@@ -27,7 +27,7 @@ func TestRulesKnowEveryFieldOfTheRequests(t *testing.T) {
 		reflect.TypeFor[occurrence.Definition]():         "AttemptLimit LiveLeases RateLimit GivesUp",
 		reflect.TypeFor[occurrence.RateLimit]():          "Count Period Burst",
 		reflect.TypeFor[occurrence.Lease]():              "ID Epoch Worker Number WithoutFlows",
-		reflect.TypeFor[occurrence.RenewLease]():         "Scope Lease Length",
+		reflect.TypeFor[occurrence.RenewLease]():         "Scope Lease Length Overdue",
 		reflect.TypeFor[occurrence.CompleteOccurrence](): "Scope Lease ClosesGivenUp",
 		reflect.TypeFor[occurrence.FailOccurrence]():     "Scope Lease Error Never Delay Hold Discard",
 		reflect.TypeFor[occurrence.ReleaseOccurrence]():  "Scope Lease Delay Until Uncounted Throttles WithinQueue",

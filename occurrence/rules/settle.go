@@ -50,12 +50,19 @@ func (i Item) giveBack(l occurrence.Lease) (Decision, error) {
 	return d, err
 }
 
+// overdueError is the LastError of a job whose renewal was Overdue.
+const overdueError = "the handler has not returned at its timeout"
+
 // DecideRenew decides about a request to renew a lease.
 func DecideRenew(i Item, r occurrence.RenewLease, now time.Time) (Decision, error) {
 	if !i.holds(r.Lease) {
 		return i.lost(r.Lease)
 	}
 	i.LeaseUntil = now.Add(lease(r.Length))
+	if r.Overdue {
+		i.LastError = overdueError
+		i.FailingSince = cmp.Or(i.FailingSince, i.ClaimedAt, now)
+	}
 	return written(i)
 }
 

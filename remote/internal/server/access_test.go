@@ -227,7 +227,7 @@ func TestSomeRequestsNeedOtherRightsThanTheirCalls(t *testing.T) {
 		{"ClaimOccurrences", defining, home, anyOf(Define), true},
 		{"ClaimOccurrences", unbinding, whole, anyOf(Work, Define), false},
 		{"ClaimOccurrences", unbinding, whole, anyOf(Work, Operate, Register), true},
-		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Work), false},
+		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Work), true},
 		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Append), false},
 		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, home, anyOf(Read, Record), true},
 		{"AppendEvents", &pb.AppendEventsRequest{EffectReceipt: effect}, neighbour, allRights, true},

@@ -24,6 +24,7 @@ type call struct {
 
 	latestCaller  atomic.Pointer[Caller] // changes while a stream is open
 	releaseMemory func()                 // ends its present charge, or is nil: see memory.go
+	room          room                   // its charge of step 2
 }
 
 // callKey carries a call through connect's handler, which passes on nothing but the context.

@@ -41,7 +41,7 @@ func (c *call) appendWithoutReceipt(ctx context.Context, m *pb.AppendEventsReque
 	if err != nil {
 		return nil, err
 	}
-	if err := c.caller().permitNamespace(req.Sequence.Namespace, Append); err != nil {
+	if err := c.caller().permitNamespace(req.Sequence.Namespace, c.rights...); err != nil {
 		return nil, err
 	}
 	appended, err := c.db.events.AppendEvents(ctx, req)

@@ -144,6 +144,7 @@ func dispatch(ctx context.Context, _ connect.Spec, stream connect.ServerStream) 
 	if err == nil {
 		return nil
 	}
+	c.logRefusal(ctx, err)
 	c.logWithheld(ctx, err)
 	return wire.EncodeError(ctx, err)
 }

@@ -14,6 +14,7 @@ import (
 //
 //  1. While its body arrives, it is charged for the buffer, which grows with what the caller has really sent.
 //  2. Before the body is inflated or decoded, it waits until its lane has room for an estimate of all that it will allocate.
+//     The estimate assumes as many items as fit its size. After decoding, the call gives back the unused part.
 //  3. A long call then exchanges that for the size of its request, and each call for the size of a response that it sends.
 //
 // An observer repeats steps 2 and 3 for each snapshot: see [snapshotRoom]. The manual states the sum of all budgets.
@@ -37,13 +38,10 @@ const (
 	keptCost  = 3               // for each byte of a long call's request, or of a response
 	roomDelay = 5 * time.Second // how long a call waits in step 2
 
+	decodedItemCost = 2 << 10 // of an item that a request really has, such as a job, with the store's work for it
+
 	snapshotCost = 3 * readCost // for a page each of running, waiting and claimable jobs
 )
-
-// costOf estimates what a request of this size allocates until it has its response.
-func costOf(size int) int64 {
-	return callCost + byteCost*int64(size) + itemCost*int64(min(size/2, wire.MaxItems))
-}
 
 // A class says which calls share a lane, and how long they last.
 type class int
@@ -61,6 +59,15 @@ func (c class) isLong() bool { return c == attends || c == claims || c == observ
 
 // canDropResponse reports whether a call may fail instead of sending its response. A claim then gives its jobs back.
 func (c class) canDropResponse() bool { return c == reads || c == observes || c == claims }
+
+// costOf estimates what a request of this size allocates until it has its response.
+func (c class) costOf(size int, costOfItems int64) int64 {
+	cost := callCost + byteCost*int64(size) + costOfItems
+	if c == reads {
+		cost += readCost
+	}
+	return cost
+}
 
 // observingBytes has room for four snapshots.
 const observingBytes = 4 * snapshotCost
@@ -173,18 +180,30 @@ func (c *call) chargeBuffer(size int) error {
 
 // awaitRoom is step 2, for a message of this size. The call keeps the charge for its buffer while it waits.
 func (c *call) awaitRoom(ctx context.Context, size int) error {
-	cost := costOf(size)
-	if c.class == reads {
-		cost += readCost
-	}
 	l := c.memory.laneOf(c.class, size)
-	cost = min(cost, l.capacity)
+	maxItems := int64(min(size/2, wire.MaxItems))
+	cost := min(c.class.costOf(size, itemCost*maxItems), l.capacity)
 	if err := acquire(ctx, l.working, cost); err != nil {
 		return err
 	}
 	c.freeMemory()
-	c.releaseMemory = func() { l.working.Release(cost) }
+	c.room = room{budget: l.working, size: cost}
+	c.releaseMemory = func() { c.room.shrink(0) }
 	return nil
+}
+
+// A room is the memory that a call has got in step 2.
+type room struct {
+	budget *semaphore.Weighted
+	size   int64
+}
+
+// shrink gives back what exceeds size.
+func (r *room) shrink(size int64) {
+	if size < r.size {
+		r.budget.Release(r.size - size)
+		r.size = size
+	}
 }
 
 // acquire waits for at most roomDelay.

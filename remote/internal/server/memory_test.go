@@ -99,7 +99,7 @@ func (s gatedStore) RecordOccurrences(ctx context.Context, req occurrence.Record
 func TestLargeRequestsTakeTurnsAndDelayNoSettlement(t *testing.T) {
 	for _, encoding := range []string{"identity", "gzip"} {
 		synctest.Test(t, func(t *testing.T) {
-			const size, calls = 300 << 10, 7
+			const size, calls = 900 << 10, 24
 			db := newStore(t)
 			addJob(t, db, home, "running")
 			gated := gatedStore{store.Wrap(db), make(chan struct{}), new(atomic.Int32)}
@@ -129,6 +129,7 @@ func TestLargeRequestsTakeTurnsAndDelayNoSettlement(t *testing.T) {
 			for range calls - admitted {
 				assert.Equal(t, "retryable", <-kinds)
 			}
+			assert.Equal(t, 1, strings.Count(s.journal.String(), "no memory for it\" call=RecordOccurrence caller=admin"))
 			close(gated.gate)
 			for range admitted {
 				assert.Empty(t, <-kinds)
@@ -137,6 +138,37 @@ func TestLargeRequestsTakeTurnsAndDelayNoSettlement(t *testing.T) {
 			s.requireFreeMemory()
 		})
 	}
+}
+
+func TestDecodedRequestsKeepOnlyTheMemoryThatTheyNeed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, calls = 200 << 10, 12
+		db := newStore(t)
+		addJob(t, db, home, "registers the kind")
+		gated := gatedStore{store.Wrap(db), make(chan struct{}), new(atomic.Int32)}
+		s := serve(t, gated)
+		s.admin(overJSON)
+		kinds := make(chan string, calls)
+		for i := range calls {
+			go func() { kinds <- kindOf(s.handle("admin", "RecordOccurrence", strings.NewReader(recordOf(i, size)))) }()
+		}
+		synctest.Wait()
+		assert.EqualValues(t, calls, gated.entered.Load())
+		close(gated.gate)
+		for range calls {
+			assert.Empty(t, <-kinds)
+		}
+		s.requireFreeMemory()
+	})
+}
+
+func TestRefusalsBetweenTwoLinesAreCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var refusals refusalCount
+		assert.Equal(t, []int{1, 0, 0}, []int{refusals.add(), refusals.add(), refusals.add()})
+		pass(refusalLogInterval)
+		assert.Equal(t, 3, refusals.add())
+	})
 }
 
 func TestStalledBodiesUseOnlyTheirCallersShare(t *testing.T) {

@@ -52,7 +52,7 @@ var methods = map[string]method{
 	"GetFlowResult": {flows, observes, anyOf(ReadFlows), unary(withNewJobs((*call).getFlowResult))},
 
 	"RegisterEventTypes": {events, ordinary, anyOf(Register), unary((*call).registerEventTypes)},
-	"AppendEvents":       {events, ordinary, anyOf(Append, Work), unary((*call).appendEvents)}, // only Append, without a receipt
+	"AppendEvents":       {events, ordinary, anyOf(Append), unary((*call).appendEvents)},
 	"ReadEvents":         {events, reads, anyOf(Read), unary((*call).readEvents)},
 
 	"RecordEffectReceipt": {effectReceipts, ordinary, anyOf(Work, Append), unary((*call).recordReceipt)}, // only Work, with a step

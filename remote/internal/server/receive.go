@@ -52,12 +52,14 @@ func (c *call) receive(ctx context.Context, m proto.Message) error {
 	if err != nil {
 		return err
 	}
-	if err := wire.UnmarshalRequest(data, c.format.isJSON, m); err != nil {
+	items, err := wire.UnmarshalRequest(data, c.format.isJSON, m)
+	if err != nil {
 		return err
 	}
 	if c.class.isLong() {
 		return c.chargeLongCall(proto.Size(m))
 	}
+	c.room.shrink(c.class.costOf(len(data), decodedItemCost*int64(items)))
 	return nil
 }
 

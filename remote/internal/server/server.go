@@ -34,6 +34,7 @@ type Server struct {
 	log          *slog.Logger
 	routes       routes
 	memory       budgets
+	refusals     refusalCount
 	newJobs      *facade.NewJobs
 	takingNow    *semaphore.Weighted // one call at a time holds rows of new_jobs in memory
 

@@ -76,8 +76,8 @@ func ServerCodecs() []connect.Codec {
 	}
 }
 
-// UnmarshalRequest decodes a request as the [ServerCodecs] do.
-func UnmarshalRequest(data []byte, isJSON bool, m proto.Message) error {
+// UnmarshalRequest decodes a request as the [ServerCodecs] do. It returns how many items the scan has counted.
+func UnmarshalRequest(data []byte, isJSON bool, m proto.Message) (items int, _ error) {
 	if isJSON {
 		return unmarshalJSON(data, m)
 	}
@@ -87,7 +87,7 @@ func UnmarshalRequest(data []byte, isJSON bool, m proto.Message) error {
 type serverCodec struct {
 	name      string
 	marshal   func(dst *bytes.Buffer, m proto.Message) error // writes nothing if it fails
-	unmarshal func(data []byte, m proto.Message) error
+	unmarshal func(data []byte, m proto.Message) (items int, _ error)
 }
 
 func (c *serverCodec) Name() string { return c.name }
@@ -121,13 +121,15 @@ func (c *serverCodec) UnmarshalRead(_ context.Context, src io.Reader, msg any) e
 		return fmt.Errorf("%w: got %T", connectproto.ErrNotProtoMessage, msg)
 	}
 	if buffer, isBuffer := src.(*bytes.Buffer); isBuffer {
-		return c.unmarshal(buffer.Next(buffer.Len()), m)
+		_, err := c.unmarshal(buffer.Next(buffer.Len()), m)
+		return err
 	}
 	data, err := io.ReadAll(src)
 	if err != nil {
 		return err
 	}
-	return c.unmarshal(data, m)
+	_, err = c.unmarshal(data, m)
+	return err
 }
 
 func marshalBinary(dst *bytes.Buffer, m proto.Message) error {
@@ -147,23 +149,24 @@ func marshalJSON(dst *bytes.Buffer, m proto.Message) error {
 	return json.Compact(dst, data) // protojson adds spaces that differ between builds
 }
 
-func unmarshalBinary(data []byte, m proto.Message) error {
+func unmarshalBinary(data []byte, m proto.Message) (items int, _ error) {
 	var s binaryScanner
 	if err := s.message(data, m.ProtoReflect().Descriptor()); err != nil {
-		return err
+		return 0, err
 	}
-	return unreadable(proto.Unmarshal(data, m))
+	return int(s.items), unreadable(proto.Unmarshal(data, m))
 }
 
-func unmarshalJSON(data []byte, m proto.Message) error {
-	quoted, err := scanJSON(data, m.ProtoReflect().Descriptor())
+func unmarshalJSON(data []byte, m proto.Message) (items int, _ error) {
+	data = bytes.TrimPrefix(data, []byte("\ufeff")) // curl sends a file with the byte order mark that an editor has added
+	quoted, items, err := scanJSON(data, m.ProtoReflect().Descriptor())
 	if err != nil {
-		return err
+		return 0, err
 	}
 	if err := protojson.Unmarshal(quoted, m); err != nil {
-		return cmp.Or(findWrongValue(quoted, m.ProtoReflect().Descriptor()), unreadable(err))
+		return 0, cmp.Or(findWrongValue(quoted, m.ProtoReflect().Descriptor()), unreadable(err))
 	}
-	return nil
+	return items, nil
 }
 
 // unreadable makes a refusal of an error of package protobuf, which can be nil.

@@ -78,7 +78,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 		})
 	sendRequests(t, c, wire.EncodeConfigureLimitKey, wire.DecodeConfigureLimitKey,
 		occurrence.ConfigureLimitKey{EventStore: "shop", Limit: "endpoint", Key: "k", Concurrency: 6, RateLimit: definition.RateLimit})
-	sendRequests(t, c, wire.EncodeRenewLease, wire.DecodeRenewLease, occurrence.RenewLease{Scope: queue, Lease: lease, Length: time.Minute})
+	sendRequests(t, c, wire.EncodeRenewLease, wire.DecodeRenewLease, occurrence.RenewLease{Scope: queue, Lease: lease, Length: time.Minute, Overdue: true})
 	sendRequests(t, c, wire.EncodeCompleteOccurrence, wire.DecodeCompleteOccurrence,
 		occurrence.CompleteOccurrence{Scope: application, Lease: occurrence.Lease{ID: jobID}, ClosesGivenUp: true})
 	sendRequests(t, c, wire.EncodeFailOccurrence, wire.DecodeFailOccurrence,
@@ -109,6 +109,7 @@ func TestEachFieldOfARequestArrives(t *testing.T) {
 
 	assert.ElementsMatch(t, []string{
 		"CancelOccurrence.Operator", "RetryQuarantined.Operator", // from the credentials
+		"RecordOccurrences.IsBulk",                                                                // a server takes no larger batches
 		"Record.id_is_random", "RecordOccurrencesRequest.cause", "RecordOccurrencesRequest.trace", // from the context
 		"GetOccurrenceRequest.trigger", "GetOccurrenceRequest.idempotency_id", // for other languages
 		"AppendEventsRequest.violations_in_response", // from the protocol

@@ -21,21 +21,21 @@ func isJSONText(field protoreflect.FieldDescriptor) bool {
 }
 
 // scanJSON checks the fields and the lengths of lists in a request, and returns it with each unquoted JSON text in quotes. If there
-// is none, it returns data itself. An empty request is an empty message.
+// is none, it returns data itself. An empty request is an empty message. items is the number of list items.
 //
 // The scan only follows the structure. protojson reads the result afterwards, and refuses whatever else is wrong.
-func scanJSON(data []byte, message protoreflect.MessageDescriptor) ([]byte, error) {
+func scanJSON(data []byte, message protoreflect.MessageDescriptor) (quoted []byte, items int, _ error) {
 	if len(data) == 0 {
-		return []byte("{}"), nil
+		return []byte("{}"), 0, nil
 	}
 	s := jsonScanner{data: data}
 	if err := s.message(message); err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	if s.quoted == nil {
-		return data, nil
+		return data, int(s.items), nil
 	}
-	return append(s.quoted, data[s.copied:]...), nil
+	return append(s.quoted, data[s.copied:]...), int(s.items), nil
 }
 
 type jsonScanner struct {

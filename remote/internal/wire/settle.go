@@ -11,14 +11,14 @@ func EncodeRenewLease(r occurrence.RenewLease) (*pb.RenewOccurrenceLeaseRequest,
 	if err := r.Check(); err != nil {
 		return nil, err
 	}
-	return &pb.RenewOccurrenceLeaseRequest{Lease: EncodeLease(r.Scope, r.Lease), Length: EncodeDuration(r.Length)}, nil
+	return &pb.RenewOccurrenceLeaseRequest{Lease: EncodeLease(r.Scope, r.Lease), Length: EncodeDuration(r.Length), Overdue: r.Overdue}, nil
 }
 
 // DecodeRenewLease decodes the request.
 func DecodeRenewLease(m *pb.RenewOccurrenceLeaseRequest) (occurrence.RenewLease, error) {
 	var d decoder
 	scope, lease := d.lease(m.GetLease())
-	r := occurrence.RenewLease{Scope: scope, Lease: lease, Length: d.duration("length", m.GetLength())}
+	r := occurrence.RenewLease{Scope: scope, Lease: lease, Length: d.duration("length", m.GetLength()), Overdue: m.GetOverdue()}
 	return r, d.err
 }
 

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
+from protobuf.wkt import Duration
 from support import HANG, TENANT_TOKEN, TOKEN, WORK_TOKEN, Proxy, Server, eventually, serve, working
 
 import countersign
@@ -360,7 +361,7 @@ def test_a_handler_that_hangs_the_event_loop_ends_the_run_and_costs_its_neighbou
     assert sorted(server.job(kind, id).state for id in ids) == ["quarantined", "waiting", "waiting"]
 
 
-def test_the_default_timeout_gives_no_handler_up(
+def test_past_the_default_timeout_a_job_is_failing_and_can_still_complete(
     server: Server, worker: Worker, kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("countersign._attempts._DEFAULT_TIMEOUT", 1)
@@ -369,7 +370,30 @@ def test_the_default_timeout_gives_no_handler_up(
     worker.job(kind)(lambda _: go_on.wait(HANG))
     server.client.record(kind, 1, id="a")
     with working(worker):
-        eventually(lambda: "set the option timeout" in caplog.text)
+        eventually(lambda: server.job(kind, "a").failing_since is not None)
+        assert "timeout" in server.job(kind, "a").last_error
+        assert "set the option timeout" in caplog.text
+        go_on.set()
+        job = server.ended(kind, "a")
+    assert (job.state, job.attempt, job.failing_since) == ("completed", 1, None)
+
+
+def test_a_server_that_refuses_the_field_overdue_costs_no_lease(
+    server: Server, worker: Worker, kind: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr("countersign._attempts._DEFAULT_TIMEOUT", 1)
+    monkeypatch.setattr("countersign._attempts._OVERTIME", 0.05)
+
+    def refuse_overdue(*, lease: str, length: Duration, overdue: bool) -> pb.RenewOccurrenceLeaseRequest:
+        return renewal(lease="malformed" if overdue else lease, length=length, overdue=overdue)
+
+    renewal = pb.RenewOccurrenceLeaseRequest
+    monkeypatch.setattr(pb, "RenewOccurrenceLeaseRequest", refuse_overdue)
+    go_on = threading.Event()
+    worker.job(kind)(lambda _: go_on.wait(HANG))
+    server.client.record(kind, 1, id="a")
+    with working(worker):
+        eventually(lambda: "raises no alert" in caplog.text)
         go_on.set()
         job = server.ended(kind, "a")
     assert (job.state, job.attempt) == ("completed", 1)

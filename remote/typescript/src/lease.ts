@@ -1,4 +1,4 @@
-import { isTransient } from "./errors.js";
+import { isMalformed, isTransient } from "./errors.js";
 import type { Settings } from "./settings.js";
 import { Alarm, now, toDuration } from "./time.js";
 
@@ -8,6 +8,7 @@ import { Alarm, now, toDuration } from "./time.js";
  */
 export class Lease {
   #isKept = true;
+  #reportsOverdue = false;
   #confirmedAt = 0;
   #error: unknown;
   readonly #renewal = new Alarm(() => void this.renew().catch(() => undefined)); // it tries again by itself
@@ -37,16 +38,28 @@ export class Lease {
     this.#expiry.set(this.#confirmedAt + (this.settings.leaseMs * 7) / 8);
   }
 
+  /** Lets the renewals say that the handler has outlasted its timeout, so that the alerts see the job. */
+  reportOverdue(): void {
+    this.#reportsOverdue = true;
+    if (this.#isKept) this.#renewal.set(now());
+  }
+
   /** Rejects if it is not known afterwards whether the worker has the lease. */
   async renew(signal?: AbortSignal): Promise<void> {
     const { connection, leaseMs } = this.settings;
     const timeoutMs = Math.min(Math.max(leaseMs / 4, 250), 10_000);
     const askedAt = now();
+    const overdue = this.#reportsOverdue;
     try {
-      await connection.call("renewOccurrenceLease", { lease: this.token, length: toDuration(leaseMs) }, { signal, timeoutMs });
+      await connection.call("renewOccurrenceLease", { lease: this.token, length: toDuration(leaseMs), overdue }, { signal, timeoutMs });
       if (this.#isKept) this.confirm(askedAt);
     } catch (error) {
       if (!this.#isKept) return;
+      if (overdue && isMalformed(error)) {
+        this.settings.log("warn", "an overdue job raises no alert, because the server is too old", { err: error });
+        this.#reportsOverdue = false;
+        return this.renew(signal);
+      }
       if (isTransient(error)) {
         this.#error = error;
         this.#renewal.set(now() + Math.min(leaseMs / 20, 1_000));

@@ -41,7 +41,7 @@ interface TaskRun {
  *
  * - The lease is renewed all that time.
  * - Nothing can end a handler, so {@link abort} only asks it to. The job is not given back before the handler has returned,
- *   unless that hangs past a timeout which the program has set.
+ *   unless that hangs past a timeout which the program has set. Past the default one, it is reported as overdue.
  * - A handler that returns has done its work, unless it has taken the signal, and that is aborted.
  * - An attempt does not count if the handler has not begun, or throws after the worker has stopped it for reasons of its own.
  */
@@ -144,6 +144,7 @@ export class Task {
         this.#after(overtimeMs, () => {
           if (timeoutMs === undefined) {
             this.#log("error", "a handler does not return, and keeps its job: set the option timeoutMs to fail such attempts", {});
+            this.lease.reportOverdue();
             return;
           }
           this.#log("error", "a handler does not return, and is given up", {});

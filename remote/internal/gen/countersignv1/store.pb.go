@@ -230,8 +230,7 @@ type ReadCapabilitiesResponse struct {
 	// The scopes that the caller may use.
 	Scopes []*Scope `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
 	// The caller's rights, of "record", "work", "define", "append", "read", "register", "operate",
-	// "signal-flows", "cancel-flows" and "read-flows". The right "work" also permits appending events,
-	// together with a receipt.
+	// "signal-flows", "cancel-flows" and "read-flows".
 	Rights        []string `protobuf:"bytes,4,rep,name=rights,proto3" json:"rights,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2417,7 +2416,11 @@ type RenewOccurrenceLeaseRequest struct {
 	// The token of the claim.
 	Lease string `protobuf:"bytes,1,opt,name=lease,proto3" json:"lease,omitempty"`
 	// From now on. The default is a minute, and more than ten are shortened to ten.
-	Length        *durationpb.Duration `protobuf:"bytes,2,opt,name=length,proto3" json:"length,omitempty"`
+	Length *durationpb.Duration `protobuf:"bytes,2,opt,name=length,proto3" json:"length,omitempty"`
+	// The handler has outlasted its timeout, and still runs. The job then counts as failing since its claim,
+	// so that alerts see it. It keeps its lease, and can still be completed. If an older server refuses this
+	// field as malformed, renew without it.
+	Overdue       bool `protobuf:"varint,3,opt,name=overdue,proto3" json:"overdue,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2464,6 +2467,13 @@ func (x *RenewOccurrenceLeaseRequest) GetLength() *durationpb.Duration {
 		return x.Length
 	}
 	return nil
+}
+
+func (x *RenewOccurrenceLeaseRequest) GetOverdue() bool {
+	if x != nil {
+		return x.Overdue
+	}
+	return false
 }
 
 type CompleteOccurrenceRequest struct {
@@ -8282,10 +8292,11 @@ const file_countersign_v1_store_proto_rawDesc = "" +
 	"\fdata_subject\x18\x17 \x01(\tR\vdataSubject\x12\x1f\n" +
 	"\vtenant_hash\x18\x18 \x01(\tR\n" +
 	"tenantHash\x12#\n" +
-	"\rattempt_limit\x18\x19 \x01(\x05R\fattemptLimit\"f\n" +
+	"\rattempt_limit\x18\x19 \x01(\x05R\fattemptLimit\"\x80\x01\n" +
 	"\x1bRenewOccurrenceLeaseRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x121\n" +
-	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\"Y\n" +
+	"\x06length\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x06length\x12\x18\n" +
+	"\aoverdue\x18\x03 \x01(\bR\aoverdue\"Y\n" +
 	"\x19CompleteOccurrenceRequest\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\tR\x05lease\x12&\n" +
 	"\x0fcloses_given_up\x18\x02 \x01(\bR\rclosesGivenUp\"4\n" +

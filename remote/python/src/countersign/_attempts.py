@@ -2,6 +2,7 @@
 
 A lease is renewed until the outcome is stored, and an outcome is stored only after the handler has returned. So a handler that ignores
 a stop keeps its job and its place. The one exception is a handler that hangs past a timeout which the program has set: it is given up.
+Past the default timeout, its renewals say that it is overdue, so that the alerts see it.
 A settlement is repeated until a server answers, so a lost reply never runs a handler again.
 """
 
@@ -47,6 +48,7 @@ class Attempt:
     stop_reason: str = ""
     is_lost: bool = False
     is_renewing: bool = False
+    reports_overdue: bool = False
 
     def __str__(self) -> str:
         return f"job {self.job.trigger} {self.job.idempotency_id!r} (attempt {self.job.attempt})"
@@ -97,9 +99,8 @@ class Attempts:
         for attempt in self.unsettled:
             is_due = now() >= attempt.granted_at + self._link.lease / 3
             has_new_term = attempt.term != self._attendant.term and self._attendant.is_attending()
-            if (is_due or has_new_term) and not attempt.is_renewing and not attempt.is_lost:
-                attempt.is_renewing = True
-                self._link.tasks.create_task(self._renew(attempt))
+            if is_due or has_new_term:
+                self._start_renewal(attempt)
 
     def stop_handlers(self) -> None:
         for attempt, call in self.running.items():
@@ -116,6 +117,8 @@ class Attempts:
         attempt.hung_at = math.inf
         if attempt.kind.timeout is None:
             log.error("the handler of %s does not return, and keeps its job: set the option timeout to fail such attempts", attempt)
+            attempt.reports_overdue = True
+            self._start_renewal(attempt)
             return
         if not self.running.pop(attempt).has_begun:
             self._give_back_unbegun(attempt)
@@ -148,18 +151,27 @@ class Attempts:
             return "the worker stops"
         return _TIMEOUT if now() >= attempt.deadline else ""
 
+    def _start_renewal(self, attempt: Attempt) -> None:
+        if not attempt.is_renewing and not attempt.is_lost:
+            attempt.is_renewing = True
+            self._link.tasks.create_task(self._renew(attempt))
+
     async def _renew(self, attempt: Attempt) -> None:
         lease = self._link.lease
         asked_at = now()
         term = self._attendant.term
-        request = pb.RenewOccurrenceLeaseRequest(lease=attempt.job.lease, length=Duration.from_seconds(lease))
+        request = pb.RenewOccurrenceLeaseRequest(lease=attempt.job.lease, length=Duration.from_seconds(lease), overdue=attempt.reports_overdue)
         try:
             await self._link.call(request, pb.Settled, lease / 4)
             attempt.granted_at = asked_at
             attempt.term = term
         except CountersignError as error:
-            attempt.is_lost = self._link.is_final(error, "renew a lease")
-            await asyncio.sleep(min(lease / 20, 1))
+            if request.overdue and error.type == "malformed":  # the server is too old
+                log.warning("%s raises no alert: %s", attempt, error)
+                attempt.reports_overdue = False
+            else:
+                attempt.is_lost = self._link.is_final(error, "renew a lease")
+                await asyncio.sleep(min(lease / 20, 1))
         attempt.is_renewing = False
 
     def _end(self, attempt: Attempt, error: BaseException | None) -> None:

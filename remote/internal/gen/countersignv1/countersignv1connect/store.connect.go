@@ -488,7 +488,7 @@ type StoreClient interface {
 	// With an effect_receipt it can be repeated, and the first attempt that commits wins. Without one, a
 	// second call appends the events again.
 	//
-	// Right: append. With an effect_receipt, the right work permits it too.
+	// Right: append.
 	AppendEvents(context.Context, *countersignv1.AppendEventsRequest) (*countersignv1.AppendEventsResponse, error)
 	// ReadEvents returns a page of events, in the order of their numbers. A page ends before it has more
 	// than 3 MiB, but it has at least one event.
@@ -710,7 +710,7 @@ type StoreHandler interface {
 	// With an effect_receipt it can be repeated, and the first attempt that commits wins. Without one, a
 	// second call appends the events again.
 	//
-	// Right: append. With an effect_receipt, the right work permits it too.
+	// Right: append.
 	AppendEvents(context.Context, *countersignv1.AppendEventsRequest) (*countersignv1.AppendEventsResponse, error)
 	// ReadEvents returns a page of events, in the order of their numbers. A page ends before it has more
 	// than 3 MiB, but it has at least one event.

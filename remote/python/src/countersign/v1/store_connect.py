@@ -291,7 +291,7 @@ class Store(Protocol):
         With an effect_receipt it can be repeated, and the first attempt that commits wins. Without one, a
         second call appends the events again.
 
-        Right: append. With an effect_receipt, the right work permits it too.
+        Right: append.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
@@ -1382,7 +1382,7 @@ class StoreClient(ConnectClient):
         With an effect_receipt it can be repeated, and the first attempt that commits wins. Without one, a
         second call appends the events again.
 
-        Right: append. With an effect_receipt, the right work permits it too.
+        Right: append.
         """
         return await self.execute_unary(
             request=request,
@@ -1761,7 +1761,7 @@ class StoreSync(Protocol):
         With an effect_receipt it can be repeated, and the first attempt that commits wins. Without one, a
         second call appends the events again.
 
-        Right: append. With an effect_receipt, the right work permits it too.
+        Right: append.
         """
         raise ConnectError(Code.UNIMPLEMENTED, 'Not implemented')
 
@@ -2850,7 +2850,7 @@ class StoreClientSync(ConnectClientSync):
         With an effect_receipt it can be repeated, and the first attempt that commits wins. Without one, a
         second call appends the events again.
 
-        Right: append. With an effect_receipt, the right work permits it too.
+        Right: append.
         """
         return self.execute_unary(
             request=request,
