@@ -102,7 +102,11 @@ func TestKeepCoversMessagesWithoutATime(t *testing.T) {
 		assert.Equal(t, 2, runs)
 
 		time.Sleep(2 * time.Hour)
-		assert.False(t, hasAnswer(t, db))
+		left, err := db.FindAnswers(t.Context(), []string{"with a time", "1"})
+		require.NoError(t, err)
+		require.Len(t, left, 1)
+		assert.Empty(t, left[0].Answer)
+		deliver("1", time.Time{})
 		deliver("after the pruning", time.Time{})
 		assert.Equal(t, 3, runs)
 	})

@@ -47,7 +47,7 @@ func TestRunningProcessLearnsThatTheSchemaIsTooNew(t *testing.T) {
 			lockOut = refuseWrites
 		}
 		lockOut(t, db, at, true)
-		known := map[string]int{"sqlite": len(sqlite.Migrations()), "postgres": len(postgres.Migrations()), "mongo": 4}[at.Kind]
+		known := map[string]int{"sqlite": len(sqlite.Migrations()), "postgres": len(postgres.Migrations()), "mongo": 5}[at.Kind]
 		for name, request := range requests(db) {
 			err := request(t.Context())
 			if at.Kind == "mongo" && name == "load" {
