@@ -160,7 +160,8 @@ class Attempts:
         lease = self._link.lease
         asked_at = now()
         term = self._attendant.term
-        request = pb.RenewOccurrenceLeaseRequest(lease=attempt.job.lease, length=Duration.from_seconds(lease), overdue=attempt.reports_overdue)
+        length = Duration.from_seconds(lease)
+        request = pb.RenewOccurrenceLeaseRequest(lease=attempt.job.lease, length=length, overdue=attempt.reports_overdue)
         try:
             await self._link.call(request, pb.Settled, lease / 4)
             attempt.granted_at = asked_at
