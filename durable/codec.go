@@ -158,17 +158,24 @@ func (m *untypedMachine) decode(owner string, r Record) (any, error) {
 	return needed.decode(owner, r)
 }
 
-// encode adds the encoded decision to the commit. It doesn't check the limits and ids:
-// the store does. It also returns pointers to the events as readers will decode them.
+// encode adds the encoded decision to the commit. It also returns pointers to the events as readers will decode them.
+//
+// It stops at the first payload with which the commit is certainly too large, because a runaway decision could take
+// all memory. The store checks the exact size and the ids.
 func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Commit, []any, error) {
 	if len(d.Events) == 0 {
 		return Commit{}, nil, &countersign.MalformedError{Field: "decision", Reason: "has no event: add one that says what has happened, because each commit moves the position"}
 	}
+	if err := checkItems(len(d.Events) + len(d.Effects) + len(d.Receipts)); err != nil {
+		return Commit{}, nil, err
+	}
+	var size encodedSize
 	events := make([]Payload, len(d.Events))
 	decoded := make([]any, len(d.Events))
 	for i, event := range d.Events {
 		var err error
-		if events[i], decoded[i], err = h.encodeEvent(ctx, c.Owner, i, event); err != nil {
+		events[i], decoded[i], err = h.encodeEvent(ctx, c.Owner, i, event)
+		if err = cmp.Or(err, size.add(events[i])); err != nil {
 			return Commit{}, nil, err
 		}
 	}
@@ -184,7 +191,7 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 			e.ID = derivedEffectID(c, i)
 		}
 		p, err := h.encodePayload("effect", e.ID, e.Payload, e.Version)
-		if err != nil {
+		if err = cmp.Or(err, size.add(p)); err != nil {
 			return Commit{}, nil, err
 		}
 		c.Effects = append(c.Effects, Intent{ID: e.ID, Payload: p, Kind: e.Kind, NotBefore: e.NotBefore})
@@ -192,19 +199,28 @@ func (h *untypedHost) encode(ctx context.Context, c Commit, d Decision[any]) (Co
 	for _, r := range d.Receipts {
 		id := cmp.Or(r.ID, r.EffectID)
 		p, err := h.encodePayload("receipt", id, r.Payload, r.Version)
-		if err != nil {
+		if err = cmp.Or(err, size.add(p)); err != nil {
 			return Commit{}, nil, err
 		}
 		c.Receipts = append(c.Receipts, TerminalReceipt{ID: id, EffectID: r.EffectID, Outcome: r.Outcome, Payload: p})
 	}
 	for _, l := range d.Latest {
 		p, err := h.encodePayload("latest value", l.Name, l.Value, l.Version)
-		if err != nil {
+		if err = cmp.Or(err, size.add(p)); err != nil {
 			return Commit{}, nil, err
 		}
 		c.Latest = append(c.Latest, Latest{Name: l.Name, Payload: p})
 	}
 	return c, decoded, nil
+}
+
+// encodedSize is the number of bytes in the payloads that were encoded for a commit so far.
+type encodedSize int
+
+// add counts a payload. It returns a [*countersign.LimitError] if no commit can have them all.
+func (s *encodedSize) add(p Payload) error {
+	*s += encodedSize(len(p.Bytes))
+	return checkSize(int(*s))
 }
 
 // encodeEvent encodes the event behind a pointer. It decodes the result too, because a history never changes: an owner with an event

@@ -114,8 +114,8 @@ func (c Commit) Check() error {
 	if err := countersign.CheckText("tenant", c.Tenant, countersign.MaxIdentityBytes); err != nil {
 		return err
 	}
-	if items := len(c.State.AppendEvents) + len(c.Effects) + len(c.Receipts); items > MaxCommitItems {
-		return &countersign.LimitError{Field: "commit", Unit: "items", Limit: MaxCommitItems, Actual: int64(items)}
+	if err := checkItems(len(c.State.AppendEvents) + len(c.Effects) + len(c.Receipts)); err != nil {
+		return err
 	}
 	if err := c.State.check(); err != nil {
 		return err
@@ -133,7 +133,18 @@ func (c Commit) Check() error {
 	if err := checkLatest(c.Latest); err != nil {
 		return err
 	}
-	if size := c.Size(); size > MaxCommitBytes {
+	return checkSize(c.Size())
+}
+
+func checkItems(items int) error {
+	if items > MaxCommitItems {
+		return &countersign.LimitError{Field: "commit", Unit: "items", Limit: MaxCommitItems, Actual: int64(items)}
+	}
+	return nil
+}
+
+func checkSize(size int) error {
+	if size > MaxCommitBytes {
 		return &countersign.LimitError{Field: "commit", Unit: "bytes", Limit: MaxCommitBytes, Actual: int64(size)}
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"reflect"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -18,6 +19,7 @@ import (
 	"github.com/countersign/countersign/durable"
 	"github.com/countersign/countersign/store/memory"
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
 // A tally has a machine that adds numbers. It counts the calls of the machine's
@@ -436,6 +438,52 @@ func TestDecisionsTheContractRefuses(t *testing.T) {
 			assert.False(t, durable.RefusesDelivery(err))
 			assert.Equal(t, before, h.image(t))
 		})
+	}
+}
+
+// A countedPayload counts how often it is encoded.
+type countedPayload struct {
+	bytes int
+	count *int
+}
+
+func (p countedPayload) MarshalJSON() ([]byte, error) {
+	*p.count++
+	return []byte(`"` + strings.Repeat("x", p.bytes) + `"`), nil
+}
+
+func TestOversizedDecisionIsNotEncodedWhole(t *testing.T) {
+	h := newTallyHost(t, durable.EventHistory, nil)
+	type decision = durable.Decision[any]
+	var encoded int
+	large := countedPayload{bytes: durable.MaxCommitBytes / 4, count: &encoded}
+	small := countedPayload{count: &encoded}
+	one := []any{"1"}
+	effects := func(p any, n int) []durable.EffectRequest {
+		return slices.Repeat([]durable.EffectRequest{{Payload: p}}, n)
+	}
+	for name, c := range map[string]struct {
+		decision    decision
+		unit        string
+		wantEncoded int
+	}{
+		"events":   {decision{Events: slices.Repeat([]any{large}, 50)}, "bytes", 4},
+		"effects":  {decision{Events: one, Effects: effects(large, 50)}, "bytes", 4},
+		"receipts": {decision{Events: one, Receipts: slices.Repeat([]durable.EffectResult{{Payload: large}}, 50)}, "bytes", 4},
+		"items":    {decision{Events: one, Effects: effects(small, durable.MaxCommitItems)}, "items", 0},
+	} {
+		m := durable.Machine[int, int, any]{
+			Version: 1,
+			Codecs:  []durable.Codec{{Version: 1, Encode: json.Marshal, Decode: func([]byte, any) error { return nil }}},
+			Apply:   func(int, any) int { return 0 },
+			Decide:  func(int, int) (decision, error) { return c.decision, nil },
+		}
+		encoded = 0
+		_, err := durable.NewHost(h.tap, m, nil).Handle(t.Context(), h.auth, delivery("m1"), 1)
+		var limit *countersign.LimitError
+		require.ErrorAs(t, err, &limit, name)
+		assert.Equal(t, c.unit, limit.Unit, name)
+		assert.Equal(t, c.wantEncoded, encoded, name)
 	}
 }
 
