@@ -65,7 +65,7 @@ func (g *guesser) UnlockEarly(own *driver.Read) {
 // commitUnlockingEarly is [Store.commit] for a transaction whose locks must not wait for the disk.
 //
 //  1. It commits asynchronously, which releases the locks.
-//  2. In the same round trip, a second transaction locks ownRow, and commits as usual. That writes WAL, and the WAL is flushed in
+//  2. In the same round trip, a second transaction locks ownRow, and commits synchronously. That writes WAL, and the WAL is flushed in
 //     order, so the first commit is on disk when the second is. A logical message would do too, but change data capture would get one
 //     for each claim. It is sent only if the row was taken.
 //  3. If the server has got a synchronous standby meanwhile, [Store.flushWAL] follows, because a batch does not show whether its wait was cancelled.
@@ -78,7 +78,8 @@ func (s *Store) commitUnlockingEarly(ctx context.Context, conn *pgx.Conn, statem
 	end := &pgsql.Statement{Text: "COMMIT"}
 	lock := s.texts.Find(ownRow)
 	statements = append(statements, s.ask(stateBeforeEarlyUnlock, func(row []any) { state = s.noteState(row) }), end)
-	statements = append(statements, &pgsql.Statement{Text: "SELECT " + pgsql.PlannerSettings[lock.Planning].Set}, lock)
+	settings := &pgsql.Statement{Text: "SELECT " + flushAtCommit + ", " + pgsql.PlannerSettings[lock.Planning].Set}
+	statements = append(statements, settings, lock)
 	err := ownSession{conn}.run(ctx, statements...)
 	switch {
 	case end.Tag != "COMMIT":

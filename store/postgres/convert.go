@@ -71,7 +71,7 @@ func (s *Store) conversionError(ctx context.Context, err error) error {
 }
 
 func (s *Store) tryConversion(ctx context.Context, conn *pgxpool.Conn) error {
-	if err := script(ctx, conn, beginConversion+migrationLock(s.options.Schema)); err != nil {
+	if err := script(ctx, conn, beginConversion+"SELECT "+flushAtCommit+";\n"+migrationLock(s.options.Schema)); err != nil {
 		return err
 	}
 	found, err := s.hasFirstFormat(ctx, conn) // another process may have had the lock before

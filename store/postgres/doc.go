@@ -62,8 +62,11 @@
 //
 // # Failover
 //
-// With synchronous_commit off, or without a synchronous standby, committed work can be lost
-// with the server. With a synchronous standby, the store reports only what the standby has.
+// Commits survive a crash of the server: if synchronous_commit is off, the store raises it to
+// local for each transaction that writes its records, including one of yours. Without a synchronous
+// standby, committed work can still be lost with the server's disk or in a failover.
+//
+// With a synchronous standby, the store reports only what the standby has.
 // That includes duplicates and stored refusals. If the standby is away, or the wait for it is
 // cancelled, their outcome is unknown. Reads that find events, histories, answers, receipts or a
 // job wait for the standby, too, and get a [*store.UnavailableError] after [Options.BusyTimeout].

@@ -106,7 +106,7 @@ func (s *Store) confirm(ctx context.Context, conn *pgx.Conn, state sessionState)
 func (s *Store) flushWAL(ctx context.Context, conn *pgx.Conn, server serverID) error {
 	ctx, cancel := patient(ctx)
 	defer cancel()
-	if _, err := conn.Exec(ctx, beginReadCommitted); err != nil {
+	if _, err := conn.Exec(ctx, beginReadCommitted+"; SELECT "+flushAtCommit); err != nil {
 		return unconfirmed(err.Error())
 	}
 	script := fmt.Sprintf("%s WHERE %s = %d; COMMIT", writeWAL, selectServerID, server)

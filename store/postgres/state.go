@@ -34,22 +34,29 @@ const (
 	isolationLevel = "pg_catalog.current_setting('transaction_isolation')"
 )
 
-// A stateQuery returns a [sessionState] without its transaction, and can have more columns.
+// flushAtCommit makes the current transaction's commit wait for the server's disk, also if synchronous_commit is off.
+// The caller acknowledges what was committed, so a crash must not lose it. Stronger values stay, and the session has
+// its own value again after the transaction.
+const flushAtCommit = "CASE pg_catalog.current_setting('synchronous_commit')" +
+	" WHEN 'off' THEN pg_catalog.set_config('synchronous_commit', 'local', true) END"
+
+// A stateQuery returns a [sessionState] without its transaction, and can have more columns. Every transaction that
+// writes the library's records runs one before its commit, so it also carries [flushAtCommit].
 type stateQuery struct {
 	short, full *pgsql.Carrier
 	types       []driver.Type
 }
 
-const stateColumns = 3
+const stateColumns = 4
 
 func newStateQuery(more string, moreTypes ...driver.Type) stateQuery {
 	text := func(standbys string) string {
-		return "SELECT " + selectServerID + ", " + standbys + ", " + isolationLevel + more
+		return "SELECT " + selectServerID + ", " + standbys + ", " + isolationLevel + ", " + flushAtCommit + more
 	}
 	return stateQuery{
 		short: pgsql.NewCarrier(text(standbyNames)),
 		full:  pgsql.NewCarrier(text(waitedFor)),
-		types: append([]driver.Type{driver.Integer, driver.Text, driver.Text}, moreTypes...),
+		types: append([]driver.Type{driver.Integer, driver.Text, driver.Text, driver.Text}, moreTypes...),
 	}
 }
 
