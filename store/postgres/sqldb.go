@@ -86,11 +86,17 @@ func (d SQLStore) attempt(ctx context.Context, runs *retryState, body func(ctx c
 		return false, err
 	}
 	defer releaseSlots()
+	if d.store.calls.Closed() { // during the wait for the slots
+		return false, store.ErrClosed
+	}
 	pooled, conn, err := d.acquirePrimary(ctx)
 	if err != nil {
 		return isConnectionLost(err), err
 	}
 	defer func() { _ = pooled.Close() }()
+	if d.store.calls.Closed() { // during the wait for the connection
+		return false, store.ErrClosed
+	}
 	if err := d.checkDatabase(ctx, pooled); err != nil {
 		return isConnectionLost(err), err
 	}
